@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tenure::LockManager;
 use tenure::node::Routing;
-use tenure_harness::by_id::{self, BATCH, Coordinators, Leader, Peer, Spread, Table as ById};
+use tenure_harness::by_id::{self, BATCH, Coordinators, Leader, Baseline, Spread, Table as ById};
 use tenure_harness::measure::{Lane, Numbers, Sample, Seat};
 use tenure_harness::nodes::SHARDS;
 use tenure_harness::plan::{Pace, Plan};
@@ -26,13 +26,13 @@ const SPREADS: [(&str, Spread); 2] = [
 const JOURNALS: [(&str, bool); 2] = [("by id", false), ("with a journal", true)];
 
 pub(crate) fn run(plan: &Plan) {
-    beside_the_peer(plan);
+    beside_the_baseline(plan);
     heartbeats(plan);
 }
 
-fn beside_the_peer(plan: &Plan) {
+fn beside_the_baseline(plan: &Plan) {
     for (threads, label) in [(1, "1 thread"), (2, "2 threads")] {
-        let columns = ["tenure, ns", "peer, ns", "ratio"];
+        let columns = ["tenure, ns", "baseline, ns", "ratio"];
         let mut table = Table::new(plan, &format!("transaction by id, {label}"), &columns);
         for (routing_name, routing) in ROUTINGS {
             for (journal_name, has_journal) in JOURNALS {
@@ -51,13 +51,13 @@ fn beside_the_peer(plan: &Plan) {
 
 fn compare(plan: &Plan, leader: &Leader, spread: Spread, threads: u64) -> [f64; 3] {
     let routing = leader.node.routing();
-    let table = Peer::table(routing);
-    let peer = Peer::new(&table, routing);
+    let table = Baseline::table(routing);
+    let baseline = Baseline::new(&table, routing);
     let of_thread = |thread| Coordinators::new(leader, spread, Numbers::new(thread, 1));
     let idle = Mutex::new((0..threads).map(of_thread).collect());
     let lanes = [
         Lane::tenure(|seat| take_turn(seat, leader, &idle)),
-        Lane::new("peer", Kind::Product, |seat| take_turn(seat, &peer, &idle)),
+        Lane::new("baseline", Kind::Product, |seat| take_turn(seat, &baseline, &idle)),
     ];
     plan.compare("by id", &lanes, threads, Pace::millis(31, 20))
 }

@@ -1,6 +1,7 @@
-//! The everyday calls, uncontended, on a manager and on the shards of a node, each beside its peer.
+//! The everyday calls, uncontended, on a manager and on the shards of a node, each beside its
+//! baseline.
 
-mod peers;
+mod baselines;
 
 use tenure::{LockManager, Node};
 use tenure_harness::calls::{Call, Locks};
@@ -10,7 +11,7 @@ use tenure_harness::table::Target::AtLeast;
 use tenure_harness::table::{Table, Target};
 use tenure_harness::turns::geometric_mean;
 
-/// A name, a call, and the target for the peer's time over that of `tenure`.
+/// A name, a call, and the target for the baseline's time over that of `tenure`.
 type Row = (&'static str, Call, Target);
 
 /// The rows of the geometric mean.
@@ -45,13 +46,13 @@ const HEADLINE: [Row; 18] = [
     ("auto_renew", Call::AutoRenew, AtLeast(0.5)),
     ("introspection", Call::Introspection, AtLeast(0.6)),
     (
-        "session of 7 S and 3 X; peer: lock-db",
+        "session of 7 S and 3 X; baseline: lock-db",
         Call::Session,
         AtLeast(2.0),
     ),
 ];
 
-const COLUMNS: [&str; 3] = ["tenure, ns", "peer, ns", "ratio"];
+const COLUMNS: [&str; 3] = ["tenure, ns", "baseline, ns", "ratio"];
 
 const MEAN: Target = AtLeast(1.2);
 
@@ -104,7 +105,7 @@ fn compare<L: Locks + 'static, const SHARDED: bool>(
         }
         let locks: L = call.build(LockManager::builder());
         let tenure = Lane::tenure(move |seat| call.repeat(&locks, seat));
-        let lanes = [tenure, peers::lane::<SHARDED>(call)];
+        let lanes = [tenure, baselines::lane::<SHARDED>(call)];
         let figures = plan.compare(name, &lanes, threads, Pace::BRIEF);
         table.print(name, &figures, target);
         ratios.push(figures[2]);

@@ -25,7 +25,7 @@ use clap::Parser;
 use tenure_harness::plan::{Plan, fail};
 use tenure_harness::{plot, real, tpcc};
 
-/// Measures a node of tenure beside its peers, in one process and in turns.
+/// Measures a node of tenure beside its baselines, in one process and in turns.
 #[derive(Parser)]
 struct Options {
     #[command(flatten)]
@@ -49,9 +49,9 @@ fn main() {
     footprint::run(&plan);
     let sustained = by_id::sustain(&plan);
     drop((weighed, sustained));
-    let panels = real::run_peer(&plan);
+    let panels = real::run_baseline(&plan);
     if let Some(path) = options.plot.filter(|_| !panels.is_empty())
-        && let Err(error) = plot::write(&path, "the peer's time over that of tenure", &panels)
+        && let Err(error) = plot::write(&path, "the baseline's time over that of tenure", &panels)
     {
         fail(format!("{} can't be written: {error}", path.display()));
     }

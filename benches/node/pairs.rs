@@ -1,16 +1,16 @@
-//! An acquisition and its release, each pair with a new key on a random shard, beside the peer.
+//! An acquisition and its release, each pair with a new key on a random shard, beside the baseline.
 
 use tenure::LockManager;
 use tenure::node::Routing;
 
 use tenure_harness::measure::{Lane, Meter, NS};
 use tenure_harness::nodes::{self, Long, Name, OWNER, TTL, shard_of};
-use tenure_harness::peer::{self, Peer, UNLIMITED};
+use tenure_harness::baseline::{self, Baseline, UNLIMITED};
 use tenure_harness::plan::{Pace, Plan};
 use tenure_harness::table::{Table, Target};
 use tenure_harness::turns::{Kind, Track};
 
-/// A number of shards, and the target for the ratio to the peer there.
+/// A number of shards, and the target for the ratio to the baseline there.
 type Size = (u32, Target);
 
 const FASTER: Target = Target::AtLeast(1.3);
@@ -33,11 +33,11 @@ pub(crate) fn run(plan: &Plan) {
         by_caller(shards, None)
     });
     compare(plan, "Hashed", &WITH_TARGETS, |shards| {
-        let (node, peer) = (nodes::hashed(shards), Peer::<_>::new(shards, UNLIMITED));
+        let (node, baseline) = (nodes::hashed(shards), Baseline::<_>::new(shards, UNLIMITED));
         [
             lane(shards, Kind::Tenure, move |key| key.pair(&node)),
             lane(shards, Kind::Coarse, move |key| {
-                peer::released(peer.acquire(peer.by_hash(&key), &key))
+                baseline::released(baseline.acquire(baseline.by_hash(&key), &key))
             }),
         ]
     });
@@ -49,7 +49,7 @@ pub(crate) fn run(plan: &Plan) {
         };
         [
             lane(shards, Kind::Tenure, pair),
-            peer_by_caller(shards, UNLIMITED),
+            baseline_by_caller(shards, UNLIMITED),
         ]
     });
     compare(plan, "Ranges, integer keys", &NO_TARGETS, ranges::<u64>);
@@ -65,27 +65,27 @@ fn by_caller(shards: u32, limit: Option<usize>) -> [Lane<'static>; 2] {
     }
     let node = nodes::of_slots(builder, shards);
     let pair = move |key| nodes::pair_in(&node, shard_of(key, shards), key);
-    let peer = peer_by_caller(shards, limit.unwrap_or(UNLIMITED));
-    [lane(shards, Kind::Tenure, pair), peer]
+    let baseline = baseline_by_caller(shards, limit.unwrap_or(UNLIMITED));
+    [lane(shards, Kind::Tenure, pair), baseline]
 }
 
-fn peer_by_caller(shards: u32, limit: usize) -> Lane<'static> {
-    let peer = Peer::<_>::new(shards, limit);
+fn baseline_by_caller(shards: u32, limit: usize) -> Lane<'static> {
+    let baseline = Baseline::<_>::new(shards, limit);
     lane(shards, Kind::Coarse, move |key| {
-        peer::released(peer.acquire(peer.in_shard(shard_of(key, shards), &key), &key))
+        baseline::released(baseline.acquire(baseline.in_shard(shard_of(key, shards), &key), &key))
     })
 }
 
 fn ranges<K: Name + 'static>(shards: u32) -> [Lane<'static>; 2] {
-    let (node, peer) = (
+    let (node, baseline) = (
         nodes::of_ranges::<K>(shards),
-        Peer::<K>::of_ranges(nodes::boundaries::<K>(shards)),
+        Baseline::<K>::of_ranges(nodes::boundaries::<K>(shards)),
     );
     [
         lane(shards, Kind::Tenure, move |key| K::of(key).pair(&node)),
         lane(shards, Kind::Coarse, move |key| {
             let key = K::of(key);
-            peer::released(peer.acquire(peer.by_range(&key), &key))
+            baseline::released(baseline.acquire(baseline.by_range(&key), &key))
         }),
     ]
 }
@@ -96,13 +96,13 @@ fn lane(shards: u32, kind: Kind, pair: impl Fn(u64) -> bool + Sync + 'static) ->
         if kind == Kind::Tenure {
             "tenure"
         } else {
-            "peer"
+            "baseline"
         },
         kind,
         move |seat| {
             let (pair, mut numbers) = (&pair, seat.numbers());
-            // The usual warm-up is too short to bring thousands of the peer's shards back into the
-            // cache.
+            // The usual warm-up is too short to bring thousands of the baseline's shards back into
+            // the cache.
             let mut warm_up = 4 * shards;
             let mut next = move || pair(numbers.draw());
             while warm_up > 0 && next() {
@@ -113,8 +113,8 @@ fn lane(shards: u32, kind: Kind, pair: impl Fn(u64) -> bool + Sync + 'static) ->
     )
 }
 
-/// Prints a table for one thread and one for two. `contenders` makes `tenure` and the peer with so
-/// many shards. All sizes take turns, so they can be compared with each other as well.
+/// Prints a table for one thread and one for two. `contenders` makes `tenure` and the baseline with
+/// so many shards. All sizes take turns, so they can be compared with each other as well.
 fn compare(
     plan: &Plan,
     name: &str,
@@ -136,10 +136,10 @@ fn compare(
 }
 
 fn print(plan: &Plan, name: &str, sizes: &[Size], tracks: &[Track]) {
-    let mut table = Table::new(plan, name, &["tenure, ns", "peer, ns", "ratio"]);
+    let mut table = Table::new(plan, name, &["tenure, ns", "baseline, ns", "ratio"]);
     let (pairs, _) = tracks.as_chunks();
-    for ((shards, target), [tenure, peer]) in sizes.iter().zip(pairs) {
-        let figures = tenure.beside(peer, NS);
+    for ((shards, target), [tenure, baseline]) in sizes.iter().zip(pairs) {
+        let figures = tenure.beside(baseline, NS);
         table.print(&format!("a random shard of {shards}"), &figures, *target);
     }
     if let ([(1, _), .., (most, _)], [[at_one, _], .., [at_most, _]]) = (sizes, pairs) {

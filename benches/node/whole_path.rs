@@ -4,29 +4,29 @@ use std::sync::Mutex;
 
 use tenure::Node;
 use tenure_harness::measure::{Lane, NS, Seat};
-use tenure_harness::peer::Peer;
-use tenure_harness::peer::replicated::{self, Locks};
+use tenure_harness::baseline::Baseline;
+use tenure_harness::baseline::replicated::{self, Locks};
 use tenure_harness::plan::{Pace, Plan};
 use tenure_harness::table::{Table, Target};
 use tenure_harness::turns::Kind;
 use tenure_harness::whole_path::{Batches, Service, Shape, TASKS};
 
 const PACE: Pace = Pace::millis(21, 20);
-const PEER: &str = "the peer";
-const FLOOR: &str = "the peer on tenure's table";
+const BASELINE: &str = "the baseline";
+const FLOOR: &str = "the baseline on tenure's table";
 
 pub(crate) fn run(plan: &Plan) {
-    beside_the_peer(plan, 1, "whole path, 1 thread");
-    beside_the_peer(plan, 2, "whole path, 2 threads");
+    beside_the_baseline(plan, 1, "whole path, 1 thread");
+    beside_the_baseline(plan, 2, "whole path, 2 threads");
     by_shape(plan);
     bytes(plan);
 }
 
 /// Each thread runs a client of its own, and serves its requests on the same three servers.
-fn beside_the_peer(plan: &Plan, threads: u64, name: &str) {
-    let mut table = Table::new(plan, name, &["tenure, ns", "peer, ns", "ratio"]);
-    if table.wants(PEER) {
-        table.print(PEER, &compare::<Peer<[u8]>>(plan, threads), Target::None);
+fn beside_the_baseline(plan: &Plan, threads: u64, name: &str) {
+    let mut table = Table::new(plan, name, &["tenure, ns", "baseline, ns", "ratio"]);
+    if table.wants(BASELINE) {
+        table.print(BASELINE, &compare::<Baseline<[u8]>>(plan, threads), Target::None);
     }
     if table.wants(FLOOR) {
         table.print(FLOOR, &compare::<Node>(plan, threads), Target::None);
@@ -36,7 +36,7 @@ fn beside_the_peer(plan: &Plan, threads: u64, name: &str) {
 fn compare<L: Locks>(plan: &Plan, threads: u64) -> [f64; 3] {
     let service = Service::new(Shape::LockAll);
     let tables = L::of_servers();
-    let peer = replicated::Service::new(&tables);
+    let baseline = replicated::Service::new(&tables);
     let lanes = [
         lane(
             "tenure",
@@ -44,9 +44,9 @@ fn compare<L: Locks>(plan: &Plan, threads: u64) -> [f64; 3] {
             (0..threads).map(|number| service.client(number)),
         ),
         lane(
-            "peer",
+            "baseline",
             Kind::Product,
-            (0..threads).map(|number| peer.client(number)),
+            (0..threads).map(|number| baseline.client(number)),
         ),
     ];
     plan.compare("whole path", &lanes, threads, PACE)
@@ -92,10 +92,10 @@ fn bytes(plan: &Plan) {
             assert!(service.is_empty(), "a lock has outlived its holder");
         }
     }
-    if table.wants(PEER) {
-        let tables = Peer::of_servers();
-        let peer = replicated::Service::new(&tables);
-        table.print(PEER, &weigh(plan, peer.client(0)), Target::None);
+    if table.wants(BASELINE) {
+        let tables = Baseline::of_servers();
+        let baseline = replicated::Service::new(&tables);
+        table.print(BASELINE, &weigh(plan, baseline.client(0)), Target::None);
     }
 }
 

@@ -25,7 +25,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use tenure::LockManager;
-use tenure_harness::peer::{Peer, UNLIMITED};
+use tenure_harness::baseline::{Baseline, UNLIMITED};
 use tenure_harness::turns::Kind;
 
 pub(crate) use table::LeaseTable;
@@ -39,7 +39,7 @@ pub(crate) const HOLDER: u64 = 1;
 /// The TTL of leases that stay held while others are measured.
 pub(crate) const HELD_TTL: Duration = Duration::from_secs(24 * 3600);
 
-/// Of the peer. A mutex is smaller than a shard of `dashmap`, so there can be more of them.
+/// Of the baseline. A mutex is smaller than a shard of `dashmap`, so there can be more of them.
 const MUTEXES: u32 = 64;
 
 /// Is shown each contender.
@@ -65,7 +65,7 @@ pub(crate) trait Visit {
 
 /// Shows `visit` each contender, and how an empty one is made.
 pub(crate) fn each(visit: &mut impl Visit) {
-    let peer = || Peer::<u64>::new(MUTEXES, UNLIMITED);
+    let baseline = || Baseline::<u64>::new(MUTEXES, UNLIMITED);
     visit.table(TENURE, Kind::Tenure, LockManager::new);
     visit.table("dashmap kept, coarse", Kind::Coarse, kept::Kept::new);
     visit.table(
@@ -73,7 +73,7 @@ pub(crate) fn each(visit: &mut impl Visit) {
         Kind::Coarse,
         removed::Removed::new,
     );
-    visit.table("sharded mutex, coarse", Kind::Coarse, peer);
+    visit.table("sharded mutex, coarse", Kind::Coarse, baseline);
     visit.table("papaya, coarse", Kind::Coarse, papaya::Papaya::new);
     visit.table("scc, coarse", Kind::Coarse, scc::Scc::new);
     visit.table("lockable", Kind::Product, lockable::Lockable::default);

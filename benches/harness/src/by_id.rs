@@ -4,7 +4,7 @@
 //! steps 1 to 10, prepares with all tokens, and commits. With a journal, the leader cuts and
 //! applies its deltas after the prepares, and after the commits.
 
-mod peer;
+mod baseline;
 mod within;
 
 use std::hint::black_box;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tenure::node::{Journal, LogReplica, Routing, Span};
 use tenure::{Builder, Confirmation, FencingToken, HolderId, KeyHash, Mode, Node};
 
-pub use self::peer::Peer;
+pub use self::baseline::Baseline;
 pub use self::within::Within;
 use crate::measure::Numbers;
 use crate::nodes::{self, Long, Name, OWNER, SHARDS, TTL, shard_of};

@@ -21,7 +21,7 @@ pub mod crowds;
 pub mod hand_over;
 pub mod measure;
 pub mod nodes;
-pub mod peer;
+pub mod baseline;
 pub mod plan;
 #[cfg(feature = "plot")]
 pub mod plot;

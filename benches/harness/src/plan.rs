@@ -38,7 +38,8 @@ pub struct Plan {
     #[arg(long, hide = true)]
     bench: bool,
 
-    /// The targets are those of `tenure` against its peers, and say nothing about a user's table.
+    /// The targets are those of `tenure` against its baselines, and say nothing about a user's
+    /// table.
     #[arg(skip)]
     pub(crate) has_targets: bool,
 

@@ -12,14 +12,14 @@ use crate::check::{Abilities, PATIENCE, check, check_leases};
 use crate::contender::Contender;
 use crate::measure::{Lane, Sample, Seat};
 use crate::nodes::{Long, Name};
-use crate::peer::routed::{BY_CALLER, BY_HASH, BY_RANGE, Routed};
+use crate::baseline::routed::{BY_CALLER, BY_HASH, BY_RANGE, Routed};
 use crate::plan::{Pace, Plan, fail};
 use crate::table::Table;
 use crate::table::Target::{self, AtLeast};
 use crate::turns::{Kind, geometric_mean};
 use rows::{Loaded, ROUTINGS, Row};
 
-/// A name, a call, and the target for the peer's time over that of `tenure`.
+/// A name, a call, and the target for the baseline's time over that of `tenure`.
 type Case = (&'static str, Row, Target);
 
 const WORST: Target = AtLeast(0.6);
@@ -66,9 +66,9 @@ pub(crate) fn run<C: Contender>(plan: &Plan, name: &'static str, new: impl Fn(Ro
     });
 }
 
-/// Measures `tenure` beside the peer.
-pub fn run_peer(plan: &Plan) -> Vec<Ratios> {
-    let name = "peer";
+/// Measures `tenure` beside the baseline.
+pub fn run_baseline(plan: &Plan) -> Vec<Ratios> {
+    let name = "baseline";
     tables(plan, name, &|routing, held| match routing {
         Routing::Hashed { .. } => enter::<_, false>(name, Routed::<BY_HASH>::new, held),
         Routing::Caller { .. } => enter::<_, true>(name, Routed::<BY_CALLER>::new, held),

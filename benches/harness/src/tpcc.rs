@@ -88,13 +88,13 @@ fn print(plan: &Plan, name: &str, tracks: &[Track]) {
     if plan.has_targets && !cfg!(feature = "rocksdb") {
         table.skip("RocksDB", "add `--features rocksdb`");
     }
-    let (tenure, peers) = measured.split_at(2);
+    let (tenure, baselines) = measured.split_at(2);
     let by_throughput = |a: &&&Track, b: &&&Track| a.median(COMMITS).total_cmp(&b.median(COMMITS));
     // A user's table comes last, and the user wants its ratio.
     let rivals = if plan.has_targets {
-        peers
+        baselines
     } else {
-        &peers[peers.len() - 1..]
+        &baselines[baselines.len() - 1..]
     };
     let best = rivals
         .iter()

@@ -12,7 +12,7 @@ use moka::Expiry;
 use moka::ops::compute::{CompResult, Op};
 use moka::sync::Cache;
 use tenure_harness::Contender;
-use tenure_harness::peer::HeldBy;
+use tenure_harness::baseline::HeldBy;
 
 use super::table::{Handle, LeaseTable, Tokens};
 

@@ -14,7 +14,7 @@ use foldhash::fast::RandomState;
 use papaya::{HashMap, ResizeMode};
 use tenure::{Clock, CoarseClock};
 use tenure_harness::Contender;
-use tenure_harness::peer::HeldBy;
+use tenure_harness::baseline::HeldBy;
 
 use super::table::{Handle, LeaseTable};
 

@@ -7,7 +7,7 @@ use dashmap::{DashMap, Entry};
 use foldhash::fast::RandomState;
 use tenure::{Clock, CoarseClock};
 use tenure_harness::Contender;
-use tenure_harness::peer::HeldBy;
+use tenure_harness::baseline::HeldBy;
 
 use super::table::{Handle, LeaseTable, Record, SHARDS, Tokens};
 

@@ -12,7 +12,7 @@ use scc::HashMap;
 use scc::hash_map::Entry;
 use tenure::{Clock, CoarseClock};
 use tenure_harness::Contender;
-use tenure_harness::peer::HeldBy;
+use tenure_harness::baseline::HeldBy;
 
 use super::table::{Handle, LeaseTable, Record, Tokens};
 

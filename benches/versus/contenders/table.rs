@@ -7,7 +7,7 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 use tenure::{Lease, LockManager};
 use tenure_harness::Contender;
-use tenure_harness::peer::{HeldBy, Peer};
+use tenure_harness::baseline::{HeldBy, Baseline};
 
 /// The number of shards of the hand-rolled tables.
 ///
@@ -75,7 +75,7 @@ impl LeaseTable for LockManager {
     }
 }
 
-impl LeaseTable for Peer<u64> {
+impl LeaseTable for Baseline<u64> {
     fn sweep(&self) -> u64 {
         self.sweep()
     }

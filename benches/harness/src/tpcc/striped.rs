@@ -1,8 +1,8 @@
 //! Striped mutexes over hash tables, with lock modes, a FIFO queue for each key, and Tokio's
 //! channels to wake waiters.
 //!
-//! It is not the [`Peer`](crate::peer::Peer): queues and modes would slow that down in all rows
-//! that never wait.
+//! It is not the [`Baseline`](crate::baseline::Baseline): queues and modes would slow that down in
+//! all rows that never wait.
 //!
 //! Its answer to deadlocks is a timeout. They are rare here, while most waits are for a warehouse
 //! and would be aborts under wait-die.

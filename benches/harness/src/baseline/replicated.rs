@@ -1,4 +1,4 @@
-//! The peer of the [whole path](crate::whole_path): a hand-written, replicated lock service.
+//! The baseline of the [whole path](crate::whole_path): a hand-written, replicated lock service.
 //!
 //! A client sends three requests to each server that has one of its keys: lock, prepare and commit.
 //! Messages and entries have a checksum. A server keeps a record for each holder, and the set of
@@ -24,7 +24,7 @@ use smallvec::SmallVec;
 use self::server::Server;
 pub use self::tables::Locks;
 use self::wire::{COMMIT, LOCK, PREPARE, Reader, Writer};
-use super::PeerKey;
+use super::BaselineKey;
 use crate::nodes::range_starts;
 use crate::whole_path::{Batches, KEYS, Keys, SERVERS, TASKS, TTL, Traffic, WARM_UP, run_tasks};
 

@@ -1,8 +1,8 @@
-//! What the peers do for each everyday call.
+//! What the baselines do for each everyday call.
 //!
-//! The [`Peer`] has no waiters or options. Where a call has one, the peer takes a plain lease.
-//! Sessions are compared with a transaction of `lock-db`, which has no tokens, deadlines or shards
-//! that move.
+//! The [`Baseline`] has no waiters or options. Where a call has one, the baseline takes a plain
+//! lease. Sessions are compared with a transaction of `lock-db`, which has no tokens, deadlines or
+//! shards that move.
 
 use std::array;
 
@@ -14,13 +14,13 @@ use tenure_harness::calls::{
 };
 use tenure_harness::measure::{Lane, Meter, Sample, Seat};
 use tenure_harness::nodes::{SHARDS, shard_of};
-use tenure_harness::peer::{Guard, Peer, PeerKey, Slot, UNLIMITED, released};
+use tenure_harness::baseline::{Guard, Baseline, BaselineKey, Slot, UNLIMITED, released};
 use tenure_harness::turns::Kind;
 
-/// The mutexes of a peer that stands in for a manager.
+/// The mutexes of a baseline that stands in for a manager.
 const STRIPES: u32 = 64;
 
-/// The peer of a call: with a mutex for each shard if `SHARDED`, else with [`STRIPES`] that it
+/// The baseline of a call: with a mutex for each shard if `SHARDED`, else with [`STRIPES`] that it
 /// chooses by hash.
 pub(super) fn lane<const SHARDED: bool>(call: Call) -> Lane<'static> {
     match call {
@@ -35,79 +35,79 @@ pub(super) fn lane<const SHARDED: bool>(call: Call) -> Lane<'static> {
         Call::Limited => pairs::<SHARDED, _>(MAX_KEYS / STRIPES as usize, |number| number),
         Call::Tuple | Call::Row => pairs::<SHARDED, _>(UNLIMITED, tuple_of),
         Call::Bytes | Call::Array => pairs::<SHARDED, _>(UNLIMITED, bytes_of),
-        Call::Text(length) => with_peer::<SHARDED, [u8]>(UNLIMITED, move |peer, seat| {
+        Call::Text(length) => with_baseline::<SHARDED, [u8]>(UNLIMITED, move |baseline, seat| {
             let texts = &Texts::new(length);
             each_number(seat, move |at| {
-                released(acquire::<SHARDED, _>(peer, at, texts.of(at).as_bytes()))
+                released(acquire::<SHARDED, _>(baseline, at, texts.of(at).as_bytes()))
             })
         }),
-        Call::Lock(count) | Call::TryLock(count) => with_peer::<SHARDED, _>(UNLIMITED, {
-            move |peer, seat| {
+        Call::Lock(count) | Call::TryLock(count) => with_baseline::<SHARDED, _>(UNLIMITED, {
+            move |baseline, seat| {
                 let mut numbers = seat.numbers();
                 seat.repeat(move || {
                     let at = numbers.draw();
-                    transaction::<SHARDED>(peer, at, None, (0..count).map(|_| numbers.draw()))
+                    transaction::<SHARDED>(baseline, at, None, (0..count).map(|_| numbers.draw()))
                 })
             }
         }),
-        Call::AcquireAll => with_peer::<SHARDED, _>(UNLIMITED, |peer, seat| {
+        Call::AcquireAll => with_baseline::<SHARDED, _>(UNLIMITED, |baseline, seat| {
             let mut numbers = seat.numbers();
             seat.repeat(move || {
                 let keys: [u64; 4] = array::from_fn(|_| numbers.draw());
-                transaction::<SHARDED>(peer, keys[0], None, keys.into_iter())
+                transaction::<SHARDED>(baseline, keys[0], None, keys.into_iter())
             })
         }),
-        Call::Intention => with_peer::<SHARDED, _>(UNLIMITED, |peer, seat| {
-            let intend = move || peer.intend(slot::<SHARDED, _>(peer, TABLE, &TABLE), &TABLE);
+        Call::Intention => with_baseline::<SHARDED, _>(UNLIMITED, |baseline, seat| {
+            let intend = move || baseline.intend(slot::<SHARDED, _>(baseline, TABLE, &TABLE), &TABLE);
             let others: Vec<_> = (0..64).map(|_| intend()).collect();
             let mut numbers = seat.numbers();
             let sample = seat.repeat(move || {
-                transaction::<SHARDED>(peer, TABLE, intend(), (0..3).map(|_| numbers.draw()))
+                transaction::<SHARDED>(baseline, TABLE, intend(), (0..3).map(|_| numbers.draw()))
             });
             assert!(others.into_iter().all(released));
             sample
         }),
-        Call::Outstanding(count) => with_peer::<SHARDED, _>(UNLIMITED, move |peer, seat| {
-            let acquire = move |at| acquire::<SHARDED, _>(peer, at, &at).expect("a free key");
+        Call::Outstanding(count) => with_baseline::<SHARDED, _>(UNLIMITED, move |baseline, seat| {
+            let acquire = move |at| acquire::<SHARDED, _>(baseline, at, &at).expect("a free key");
             oldest_first(seat, count, acquire, Guard::release)
         }),
         Call::Session => lock_db_transactions(),
     }
 }
 
-fn with_peer<const SHARDED: bool, K: PeerKey + ?Sized + 'static>(
+fn with_baseline<const SHARDED: bool, K: BaselineKey + ?Sized + 'static>(
     limit: usize,
-    run: impl Fn(&Peer<K>, Seat<'_>) -> Sample + Sync + 'static,
+    run: impl Fn(&Baseline<K>, Seat<'_>) -> Sample + Sync + 'static,
 ) -> Lane<'static> {
-    let peer = Peer::new(if SHARDED { SHARDS } else { STRIPES }, limit);
-    Lane::new("peer", Kind::Coarse, move |seat| run(&peer, seat))
+    let baseline = Baseline::new(if SHARDED { SHARDS } else { STRIPES }, limit);
+    Lane::new("baseline", Kind::Coarse, move |seat| run(&baseline, seat))
 }
 
 #[inline(always)]
-fn acquire<'p, const SHARDED: bool, K: PeerKey + ?Sized>(
-    peer: &'p Peer<K>,
+fn acquire<'p, const SHARDED: bool, K: BaselineKey + ?Sized>(
+    baseline: &'p Baseline<K>,
     at: u64,
     key: &K,
 ) -> Option<Guard<'p, K>> {
-    peer.acquire(slot::<SHARDED, _>(peer, at, key), key)
+    baseline.acquire(slot::<SHARDED, _>(baseline, at, key), key)
 }
 
 #[inline(always)]
-fn slot<const SHARDED: bool, K: PeerKey + ?Sized>(peer: &Peer<K>, at: u64, key: &K) -> Slot {
+fn slot<const SHARDED: bool, K: BaselineKey + ?Sized>(baseline: &Baseline<K>, at: u64, key: &K) -> Slot {
     if SHARDED {
-        peer.in_shard(shard_of(at, SHARDS), key)
+        baseline.in_shard(shard_of(at, SHARDS), key)
     } else {
-        peer.by_hash(key)
+        baseline.by_hash(key)
     }
 }
 
-fn pairs<const SHARDED: bool, K: PeerKey + 'static>(
+fn pairs<const SHARDED: bool, K: BaselineKey + 'static>(
     limit: usize,
     key_of: impl Fn(u64) -> K + Copy + Sync + 'static,
 ) -> Lane<'static> {
-    with_peer::<SHARDED, K>(limit, move |peer, seat| {
+    with_baseline::<SHARDED, K>(limit, move |baseline, seat| {
         each_number(seat, move |at| {
-            released(acquire::<SHARDED, _>(peer, at, &key_of(at)))
+            released(acquire::<SHARDED, _>(baseline, at, &key_of(at)))
         })
     })
 }
@@ -115,7 +115,7 @@ fn pairs<const SHARDED: bool, K: PeerKey + 'static>(
 /// A transaction is a vector of guards. It doesn't check whether it has a key already.
 #[inline(always)]
 fn transaction<const SHARDED: bool>(
-    peer: &Peer<u64>,
+    baseline: &Baseline<u64>,
     at: u64,
     table: Option<Guard<'_, u64>>,
     keys: impl Iterator<Item = u64>,
@@ -123,7 +123,7 @@ fn transaction<const SHARDED: bool>(
     let mut guards = Vec::with_capacity(16);
     guards.extend(table);
     for key in keys {
-        match acquire::<SHARDED, _>(peer, at, &key) {
+        match acquire::<SHARDED, _>(baseline, at, &key) {
             Some(guard) => guards.push(guard),
             None => return false,
         }

@@ -1,4 +1,4 @@
-//! The two lock tables on which the service runs: that of the peer, and that of `tenure`.
+//! The two lock tables on which the service runs: that of the baseline, and that of `tenure`.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use tenure::node::Routing;
 use tenure::{HashSeed, KeyHash, LockManager, ManualClock, Mode, Node, Transaction};
 
 use crate::nodes::{self, Long, SHARDS, boundaries};
-use crate::peer::{Guard, Peer};
+use crate::baseline::{Guard, Baseline};
 use crate::whole_path::SERVERS;
 
 /// The lock table of a server. A call that fails panics.
@@ -26,14 +26,14 @@ pub trait Locks: Sized + Sync + 'static {
     fn commit(held: Self::Held<'_>);
 }
 
-/// A transaction on the table of the peer.
+/// A transaction on the table of the baseline.
 pub struct Guards<'t> {
     holder: u64,
     ttl: Duration,
     locks: Vec<Guard<'t, [u8]>>,
 }
 
-impl Locks for Peer<[u8]> {
+impl Locks for Baseline<[u8]> {
     type Held<'t> = Guards<'t>;
 
     fn of_servers() -> [Self; SERVERS] {

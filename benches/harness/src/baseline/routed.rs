@@ -1,10 +1,11 @@
-//! The [`Peer`] as a contender: with long keys under each routing, and with integers by their hash.
+//! The [`Baseline`] as a contender: with long keys under each routing, and with integers by their
+//! hash.
 
 use std::borrow::Borrow;
 use std::hint::black_box;
 use std::time::Duration;
 
-use super::{Guard, HeldBy, Peer, Slot, UNLIMITED};
+use super::{Guard, HeldBy, Baseline, Slot, UNLIMITED};
 use crate::contender::Contender;
 use crate::nodes::{Long, SHARDS, boundaries};
 
@@ -13,13 +14,13 @@ pub(crate) const BY_CALLER: u8 = 1;
 pub(crate) const BY_RANGE: u8 = 2;
 
 /// The routing is a constant, so that no call has to test it.
-pub(crate) struct Routed<const ROUTING: u8>(Peer<[u8]>);
+pub(crate) struct Routed<const ROUTING: u8>(Baseline<[u8]>);
 
 impl<const ROUTING: u8> Routed<ROUTING> {
     pub(crate) fn new() -> Self {
         Self(match ROUTING {
-            BY_RANGE => Peer::of_ranges(boundaries::<Long>(SHARDS)),
-            _ => Peer::new(SHARDS, UNLIMITED),
+            BY_RANGE => Baseline::of_ranges(boundaries::<Long>(SHARDS)),
+            _ => Baseline::new(SHARDS, UNLIMITED),
         })
     }
 
@@ -85,7 +86,7 @@ impl<const ROUTING: u8> Contender for Routed<ROUTING> {
     }
 }
 
-impl Contender<u64> for Peer<u64> {
+impl Contender<u64> for Baseline<u64> {
     type Lease<'table> = Guard<'table, u64>;
     type Refusal = HeldBy;
 

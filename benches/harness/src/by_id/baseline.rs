@@ -1,4 +1,4 @@
-//! The [peer](crate::peer) with a map of holders. It has no journal.
+//! The [baseline](crate::baseline) with a map of holders. It has no journal.
 //!
 //! In its favour: it does not remember the transactions that have ended, and a `prepare` compares
 //! only tokens.
@@ -13,7 +13,7 @@ use tenure::{FencingToken, HolderId};
 use super::{HELD, ROWS, Rows, Table};
 use crate::measure::Numbers;
 use crate::nodes::{Long, Name, SHARDS, boundaries};
-use crate::peer::{self, Guard, Slot, UNLIMITED};
+use crate::baseline::{self, Guard, Slot, UNLIMITED};
 
 const STRIPES: usize = 64;
 
@@ -21,24 +21,24 @@ const STRIPES: usize = 64;
 type Holders<'t> = HashMap<HolderId, Vec<(u64, Guard<'t, [u8]>)>, RandomState>;
 
 /// See the head of this file.
-pub struct Peer<'t> {
-    table: &'t peer::Peer<[u8]>,
+pub struct Baseline<'t> {
+    table: &'t baseline::Baseline<[u8]>,
     has_ranges: bool,
     holders: [Mutex<Holders<'t>>; STRIPES],
 }
 
-impl<'t> Peer<'t> {
+impl<'t> Baseline<'t> {
     /// The lock table for [`new`](Self::new).
-    pub fn table(routing: Routing) -> peer::Peer<[u8]> {
+    pub fn table(routing: Routing) -> baseline::Baseline<[u8]> {
         match routing {
-            Routing::Ranges => peer::Peer::of_ranges(boundaries::<Long>(SHARDS)),
-            _ => peer::Peer::new(SHARDS, UNLIMITED),
+            Routing::Ranges => baseline::Baseline::of_ranges(boundaries::<Long>(SHARDS)),
+            _ => baseline::Baseline::new(SHARDS, UNLIMITED),
         }
     }
 
     /// With other leases held.
-    pub fn new(table: &'t peer::Peer<[u8]>, routing: Routing) -> Self {
-        let peer = Self {
+    pub fn new(table: &'t baseline::Baseline<[u8]>, routing: Routing) -> Self {
+        let baseline = Self {
             table,
             has_ranges: routing == Routing::Ranges,
             holders: std::array::from_fn(|_| Mutex::default()),
@@ -46,10 +46,10 @@ impl<'t> Peer<'t> {
         let mut numbers = Numbers::new(0xFF, 0);
         for _ in 0..HELD {
             let row = Long::of(numbers.draw());
-            let lease = table.acquire(peer.slot(&row, None), &row);
+            let lease = table.acquire(baseline.slot(&row, None), &row);
             lease.expect("a free key");
         }
-        peer
+        baseline
     }
 
     #[inline(always)]
@@ -67,7 +67,7 @@ impl<'t> Peer<'t> {
     }
 }
 
-impl Table for Peer<'_> {
+impl Table for Baseline<'_> {
     type Prepared = bool;
 
     #[inline]

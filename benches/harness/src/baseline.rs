@@ -1,4 +1,4 @@
-//! The peer: mutexes over hash tables of owner, token and deadline. It reads the coarse clock
+//! The baseline: mutexes over hash tables of owner, token and deadline. It reads the coarse clock
 //! that `tenure` reads.
 //!
 //! In its favour: it has no waiters, and intention locks are only a count; a shard has no state,
@@ -29,7 +29,7 @@ const INTENDED: u64 = 1 << 63;
 pub const UNLIMITED: usize = usize::MAX;
 
 /// A key as the caller has it, and as the table stores it.
-pub trait PeerKey: Hash + Ord {
+pub trait BaselineKey: Hash + Ord {
     /// The form in the table.
     type Stored: Send + Sync;
 
@@ -45,7 +45,7 @@ pub trait PeerKey: Hash + Ord {
     }
 }
 
-impl<K: Copy + Hash + Ord + Send + Sync> PeerKey for K {
+impl<K: Copy + Hash + Ord + Send + Sync> BaselineKey for K {
     type Stored = Self;
 
     #[inline(always)]
@@ -59,7 +59,7 @@ impl<K: Copy + Hash + Ord + Send + Sync> PeerKey for K {
     }
 }
 
-impl PeerKey for [u8] {
+impl BaselineKey for [u8] {
     type Stored = SmallVec<[u8; 48]>;
 
     #[inline(always)]
@@ -82,7 +82,7 @@ impl PeerKey for [u8] {
 }
 
 /// A mutex and a hash table for each shard.
-pub struct Peer<K: PeerKey + ?Sized> {
+pub struct Baseline<K: BaselineKey + ?Sized> {
     clock: CoarseClock,
     hasher: RandomState,
     shards: Box<[Line<K::Stored>]>,
@@ -128,13 +128,13 @@ pub struct HeldBy {
 pub struct Slot(usize, u64);
 
 /// A lease. It is not released when it is dropped.
-pub struct Guard<'p, K: PeerKey + ?Sized> {
+pub struct Guard<'p, K: BaselineKey + ?Sized> {
     shard: &'p Mutex<Shard<K::Stored>>,
     hash: u64,
     token: u64,
 }
 
-impl<K: PeerKey + ?Sized> Peer<K> {
+impl<K: BaselineKey + ?Sized> Baseline<K> {
     /// An empty table.
     pub fn new(shards: u32, max_leases_per_shard: usize) -> Self {
         let table = || HashTable::with_capacity(2);
@@ -288,7 +288,7 @@ impl<K: PeerKey + ?Sized> Peer<K> {
     }
 }
 
-impl<K: PeerKey + ?Sized> Guard<'_, K> {
+impl<K: BaselineKey + ?Sized> Guard<'_, K> {
     pub(crate) fn token(&self) -> u64 {
         self.token
     }
@@ -312,7 +312,7 @@ impl<K: PeerKey + ?Sized> Guard<'_, K> {
 /// Whether the lease was granted and released. Not by `is_some_and`, which the compiler may leave
 /// as a call.
 #[inline(always)]
-pub fn released<K: PeerKey + ?Sized>(granted: Option<Guard<'_, K>>) -> bool {
+pub fn released<K: BaselineKey + ?Sized>(granted: Option<Guard<'_, K>>) -> bool {
     match granted {
         Some(guard) => guard.release(),
         None => false,
