@@ -112,8 +112,8 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, ToKey, Tok
 /// - Every operation on a key that has a queue, such as one with waiters. It takes one of 64 locks,
 ///   and so do [`transfer`](Self::transfer) and [`replace`](Self::replace).
 ///
-/// A lease is *plain* if it was entered once, belongs to no session, and has no lock-delay, minimum
-/// hold or automatic renewal.
+/// These costs are those of a *lease without options*. It has one hold, belongs to no session, and
+/// has no lock-delay, minimum hold or automatic renewal.
 ///
 /// [Memory](crate::manual::guarantees#memory) follows the number of leases that are held at once. A
 /// free key takes no memory. Cells are reused, and not given back to the operating system.

@@ -75,7 +75,7 @@ pub struct HolderSnapshot {
     /// The reentrancy count: holds that the owner has not released. Holds that have outlasted
     /// their own deadline don't count.
     pub entries: u32,
-    /// How long ago the lease was granted. For a lease that is or was a plain one, known only with
+    /// How long ago the lease was granted. For a lease that began without options, known only with
     /// [`introspection`](crate::Builder::introspection).
     pub age: Option<Duration>,
     /// How long the lease lasts if it is not renewed.

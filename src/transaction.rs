@@ -44,7 +44,7 @@
 //! | `list.rs`, `spare.rs` | the list, and the reuse of its memory |
 //! | `savepoint.rs`, `handle.rs`, `resume.rs` | savepoints; other threads' calls; restores |
 //! | `handler.rs` | abort, renewal, and operations on one lock; transactions by id share these |
-//! | `moved.rs`, `checks.rs`, `request/distributed.rs` | on a node: moves, journals, the coordinator |
+//! | `moved.rs`, `checks.rs`, `request/distributed.rs` | on a node: moves, journals, coordinator |
 
 mod all;
 mod checks;

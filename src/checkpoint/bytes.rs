@@ -53,8 +53,8 @@ fn check(content: &Content) -> Result<(), RestoreError> {
 impl Checkpoint {
     /// Returns the checkpoint in a compact binary form with a checksum. Needs the feature `serde`.
     ///
-    /// Equal checkpoints give equal bytes, in every version that writes this format. A plain lease
-    /// with small numbers for key, owner and token takes some 14 bytes.
+    /// Equal checkpoints give equal bytes, in every version that writes this format. A lease
+    /// without options with small numbers for key, owner and token takes some 14 bytes.
     ///
     /// ```
     /// use tenure::{Checkpoint, LockManager};

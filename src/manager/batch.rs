@@ -74,11 +74,11 @@ impl LockManager {
 
     /// Acquires a lease on each of several keys, or on none of them. Never waits.
     ///
-    /// The leases are plain ones, each with a guard of its own, in the order of the keys. The keys
-    /// are tried one after the other, and given back if one is refused. So another caller may meet
-    /// a key that is given back a moment later. Of several callers that want some of the same keys
-    /// at the same time, one succeeds, since all try them in the same order. To wait for the keys,
-    /// use [`acquire_all`](Self::acquire_all).
+    /// The leases have no options. Each has a guard of its own, and they are in the order of the
+    /// keys. The keys are tried one after the other, and given back if one is refused. So another
+    /// caller may meet a key that is given back a moment later. Of several callers that want some
+    /// of the same keys at the same time, one succeeds, since all try them in the same order. To
+    /// wait for the keys, use [`acquire_all`](Self::acquire_all).
     ///
     /// # Errors
     ///

@@ -171,8 +171,8 @@ impl<'m> Lease<'m> {
     /// safe until then, even if this process is paused. It then advances with each renewal of the
     /// term.
     ///
-    /// Costs a few loads for a plain lease, unless a resize has moved it. Takes a lock for other
-    /// leases.
+    /// Costs a few loads for a lease without options, unless a resize has moved it. Takes a lock
+    /// for other leases.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         let time = &self.engine.get().time;
@@ -318,7 +318,7 @@ impl<'m> Lease<'m> {
     ///
     /// Once this has returned `Ok`, no other owner is granted the key before that deadline (I5),
     /// unless the lease is released or revoked. Costs one compare-and-swap at most, and none if the
-    /// deadline is late enough already. Lock-free for a plain lease.
+    /// deadline is late enough already. Lock-free for a lease without options.
     ///
     /// # Errors
     ///
@@ -392,8 +392,8 @@ impl<'m> Lease<'m> {
     /// Dropping the guard does the same, but does not return whether the lease was still in force.
     ///
     /// If the lease was entered more than once, the last release ends it. Each earlier release ends
-    /// what its own hold asked for. Costs one compare-and-swap and is lock-free for a plain lease;
-    /// takes a lock for other leases.
+    /// what its own hold asked for. Costs one compare-and-swap and is lock-free for a lease without
+    /// options; takes a lock for other leases.
     ///
     /// # Errors
     ///
@@ -443,8 +443,9 @@ impl<'m> Lease<'m> {
 
     /// Returns the mode of the lease, or its last mode if the lease has ended.
     ///
-    /// Costs a few loads for a plain lease, unless a resize has moved it. Takes a lock for other
-    /// leases. The guard of a coordinating node counts only the holds that have a guard there.
+    /// Costs a few loads for a lease without options, unless a resize has moved it. Takes a lock
+    /// for other leases. The guard of a coordinating node counts only the holds that have a guard
+    /// there.
     #[must_use]
     pub fn mode(&self) -> Mode {
         if let Some(guard) = self.coordinated() {

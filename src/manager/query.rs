@@ -179,7 +179,8 @@ impl LockManager {
     ///
     /// Each key is consistent in itself, but different keys are seen at different moments. Takes
     /// one lock at a time, and time in the number of buckets, queues and leases. Names, and the
-    /// ages of plain leases, are only known with [`introspection`](crate::Builder::introspection).
+    /// ages of leases without options, are only known with
+    /// [`introspection`](crate::Builder::introspection).
     ///
     /// ```
     /// use std::time::Duration;

@@ -13,10 +13,10 @@ use super::LockManager;
 ///   no thread refers to them. A thread refers to the buckets that it used last until it uses the
 ///   manager again, [trims](LockManager::trim) or ends.
 /// - *Cells* take 64 bytes each. Their number follows the *largest* number of leases that were ever
-///   held at once: one cell for each plain lease and each session, and one or two for each key that
-///   has a queue. Cells are reused, but not freed before the manager is dropped: after ten million
-///   leases at once, 610 MiB stay.
-/// - *Queues* belong to keys that are waited for, or held by a lease that is not plain. They are
+///   held at once: one cell for each lease without options and each session, and one or two for
+///   each key that has a queue. Cells are reused, but not freed before the manager is dropped:
+///   after ten million leases at once, 610 MiB stay.
+/// - *Queues* belong to keys that are waited for, or held by a lease with options. They are
 ///   freed when they are empty, and so are sessions and names. The maps that contain them shrink
 ///   when the buckets do.
 ///

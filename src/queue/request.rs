@@ -6,6 +6,9 @@ use crate::table::Handle;
 use crate::types::{Key, OwnerId, Tick, Token};
 
 /// The part of a request that a plain lease needs.
+///
+/// A *plain lease* is what the reference calls a lease without options: it has one hold, no
+/// session, and no [`LeaseOptions`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PlainRequest {
     pub(crate) key: Key,
