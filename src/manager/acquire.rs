@@ -17,8 +17,18 @@
 //! | `Waiting` | a lease in force, or an error | `Done` |
 //! | `Waiting` | a lease that is over | `New`, within the same poll |
 //!
-//! The last step can't repeat forever within one poll. For each repetition, a held key has to be
-//! granted, and the new lease has to end, which takes as long as a lease lasts.
+//! The last transition can't repeat forever within one poll. For each repetition, a held key has to
+//! be granted, and the new lease has to end, which takes as long as a lease lasts.
+//!
+//! A poll tries these in turn, until one of them answers:
+//!
+//! 1. `grant_fast` grants a key that is not in use.
+//! 2. `poll_fast` begins to wait, by `join_fast`, `join_plain` or `join_slow`. In a later poll it
+//!    takes a light lease.
+//! 3. `poll_slow` takes any other answer, or stores the waker.
+//!
+//! Only the first is inlined into the caller. `poll_borrowed` and `poll_answer` are the two copies
+//! of `poll_fast`, which differ in what they return.
 
 mod distributed;
 
@@ -177,7 +187,7 @@ impl Extras {
         }
     }
 
-    /// [`Acquire::enter`] fills in the rest of the request.
+    /// [`Acquire::grant_or_join`] fills in the rest of the request.
     fn pinned(key: Key, name: Option<table::Pin>) -> Self {
         let plain = PlainRequest {
             key,
@@ -266,7 +276,7 @@ pub struct Acquire<'m> {
     // `drop` empties the last three. So its inlined part is one test, and no call.
     session: ManuallyDrop<Option<Arc<SessionCore>>>,
     /// All other options, if there are any. Its copies of the fields above are out of date until
-    /// [`enter`](Self::enter) is called.
+    /// [`grant_or_join`](Self::grant_or_join) is called.
     extras: ManuallyDrop<Option<Box<Extras>>>,
     state: ManuallyDrop<State>,
 }
@@ -455,7 +465,7 @@ impl<'m> Acquire<'m> {
 
     /// Grants the lease, or joins the queue if the caller `may_wait`.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn enter(&mut self, may_wait: bool) -> Result<Entered, Denied> {
+    fn grant_or_join(&mut self, may_wait: bool) -> Result<Entered, Denied> {
         let engine = self.engine.get();
         let mode = self.mode;
         if let Some(extras) = self.extras.as_deref_mut()
@@ -710,7 +720,7 @@ impl<'m> Acquire<'m> {
             return self.try_coordinated();
         }
         *self.state = State::Done;
-        let entered = self.enter(false)?;
+        let entered = self.grant_or_join(false)?;
         Ok(self.engine.get().requests().granted_now(entered)?)
     }
 
@@ -877,12 +887,12 @@ impl<'m> Acquire<'m> {
         if let State::New = *self.state
             && !self.is_coordinated()
             && !self.engine.is_closed()
-            && let Poll::Ready(answer) = self.begin_slow()
+            && let Poll::Ready(answer) = self.join_slow()
         {
             return answer;
         }
         let engine = self.engine.clone();
-        let future = poll_fn(|context| self.poll_any(context));
+        let future = poll_fn(|context| self.poll_answer(context));
         let answer = block_on(future, deadline(), Some(engine.get()));
         answer.unwrap_or(Err(AcquireError::TimedOut))
     }
@@ -916,7 +926,7 @@ impl<'m> Acquire<'m> {
 
     /// Grants a plain request, or joins any queue. `None` if the case is not simple.
     #[inline(never)]
-    fn join(&mut self, waker: &Waker) -> Option<Joined> {
+    fn join_plain(&mut self, waker: &Waker) -> Option<Joined> {
         let queues = self.engine.get().queues();
         let request = (&self.plain, self.mode, self.waits);
         let joined = if let Ok(acquired) = queues.ask_table(&self.plain, self.mode) {
@@ -946,10 +956,11 @@ impl<'m> Acquire<'m> {
         self.state = ManuallyDrop::new(next);
     }
 
+    /// Grants any request, or joins the queue. The next poll stores the waker.
     #[inline(never)]
-    fn begin_slow(&mut self) -> Poll<Answer> {
+    fn join_slow(&mut self) -> Poll<Answer> {
         *self.state = State::Done;
-        match self.enter(true)? {
+        match self.grant_or_join(true)? {
             Entered::Waiting(waiter) => {
                 *self.state = State::Waiting(waiter);
                 Poll::Pending
@@ -960,7 +971,7 @@ impl<'m> Acquire<'m> {
 
     /// Leaves the queue, and drops the options.
     #[inline(never)]
-    fn give_up(&mut self) {
+    fn drop_slow(&mut self) {
         let _extras = (self.session.take(), self.extras.take());
         if self.state.waits() {
             self.leave();
@@ -985,7 +996,7 @@ impl<'m> Acquire<'m> {
     /// own, so the caller copies an error as a whole. With the tag inside the error, it would write
     /// the guard in pieces on the fast path too.
     #[inline(never)]
-    fn poll_located(
+    fn poll_borrowed(
         &mut self,
         engine: &'m Engine,
         context: &Context<'_>,
@@ -1003,11 +1014,12 @@ impl<'m> Acquire<'m> {
             self.set_state(State::Done);
             return Poll::Ready(Ok(acquired));
         }
-        self.poll_any(context)
+        self.poll_answer(context)
     }
 
+    /// [`poll_fast`](Self::poll_fast) as a call, for an owned acquisition or a blocked thread.
     #[inline(never)]
-    fn poll_any(&mut self, context: &Context<'_>) -> Poll<Answer> {
+    fn poll_answer(&mut self, context: &Context<'_>) -> Poll<Answer> {
         self.poll_fast(context)
     }
 
@@ -1025,13 +1037,13 @@ impl<'m> Acquire<'m> {
                     if self.join_fast(context.waker()) {
                         return Poll::Pending;
                     }
-                    match self.join(context.waker()) {
+                    match self.join_plain(context.waker()) {
                         Some(Joined::Blocked) => return Poll::Pending,
                         Some(Joined::Granted(acquired)) => return Poll::Ready(Ok(acquired)),
                         None => {}
                     }
                 }
-                if let answer @ Poll::Ready(_) = self.begin_slow() {
+                if let answer @ Poll::Ready(_) = self.join_slow() {
                     return answer;
                 }
             }
@@ -1049,6 +1061,7 @@ impl<'m> Acquire<'m> {
         self.poll_slow(context)
     }
 
+    /// Takes the waiter's answer, or stores the waker.
     #[inline(never)]
     fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
@@ -1066,7 +1079,7 @@ impl<'m> Acquire<'m> {
                     return Poll::Ready(Err(AcquireError::Closed));
                 }
                 self.engine.get().queues().leave(waiter);
-                if let answer @ Poll::Ready(_) = self.begin_slow() {
+                if let answer @ Poll::Ready(_) = self.join_slow() {
                     return answer;
                 }
                 continue;
@@ -1105,7 +1118,7 @@ impl<'m> Acquire<'m> {
 impl<'m> Acquire<'m> {
     /// Like [`try_now`](Self::try_now).
     #[inline(never)]
-    pub(crate) fn try_out_of_line(self) -> Result<Lease<'m>, AcquireError> {
+    pub(crate) fn try_now_slow(self) -> Result<Lease<'m>, AcquireError> {
         let PlainRequest { key, owner, .. } = self.plain;
         let engine = self.engine.clone();
         Ok(Lease::with_engine(engine, key, owner, &self.try_slow()?))
@@ -1113,7 +1126,7 @@ impl<'m> Acquire<'m> {
 
     /// Like [`wait_timeout`](Self::wait_timeout), or like [`wait`](Self::wait) without a `timeout`.
     #[inline(never)]
-    pub(crate) fn wait_out_of_line(
+    pub(crate) fn wait_slow(
         self,
         timeout: Option<Duration>,
     ) -> Result<Lease<'m>, AcquireError> {
@@ -1126,11 +1139,11 @@ impl<'m> Acquire<'m> {
 
     /// Like [`poll`](Future::poll).
     #[inline(never)]
-    pub(crate) fn poll_out_of_line(
+    pub(crate) fn poll_lease_slow(
         &mut self,
         context: &Context<'_>,
     ) -> Poll<Result<Lease<'m>, AcquireError>> {
-        self.poll_any(context)
+        self.poll_answer(context)
             .map_ok(|acquired| self.lease(&acquired))
     }
 }
@@ -1151,7 +1164,7 @@ impl<'m> Future for Acquire<'m> {
             self.set_state(State::Done);
             located
         } else {
-            ready!(self.poll_located(engine, context))?
+            ready!(self.poll_borrowed(engine, context))?
         };
         Poll::Ready(Ok(Lease::new(engine, key, owner, &located)))
     }
@@ -1162,7 +1175,7 @@ impl Drop for Acquire<'_> {
     fn drop(&mut self) {
         let waits = self.state.waits();
         if waits || self.session.is_some() || self.extras.is_some() {
-            self.give_up();
+            self.drop_slow();
         }
     }
 }

@@ -471,7 +471,7 @@ impl<'m> AcquireAll<'m> {
                 engine.waits().refuse_slot_of_set(underway.session.core());
             }
             while underway.held.len() < self.keys.len() {
-                match underway.next.poll_out_of_line(context) {
+                match underway.next.poll_lease_slow(context) {
                     Poll::Pending => {
                         if begins {
                             // From now on, the manager wakes the future to see if it is still

@@ -247,7 +247,7 @@ impl Campaign {
     ///
     /// See [`Campaign`].
     pub fn wait(self) -> Result<Leadership, AcquireError> {
-        let lease = self.acquire.wait_out_of_line(None);
+        let lease = self.acquire.wait_slow(None);
         Leadership::new(lease, &self.announcer.0, self.ttl)
     }
 
@@ -259,7 +259,7 @@ impl Campaign {
     ///
     /// Those of [`Campaign`], and [`AcquireError::TimedOut`].
     pub fn wait_timeout(self, timeout: Duration) -> Result<Leadership, AcquireError> {
-        let lease = self.acquire.wait_out_of_line(Some(timeout));
+        let lease = self.acquire.wait_slow(Some(timeout));
         Leadership::new(lease, &self.announcer.0, self.ttl)
     }
 
@@ -270,7 +270,7 @@ impl Campaign {
     /// [`AcquireError::Held`] if there is a leader, with its owner and its remaining time.
     /// [`AcquireError::Delayed`] if a lock-delay still runs. The others are those of [`Campaign`].
     pub fn try_now(self) -> Result<Leadership, AcquireError> {
-        let lease = self.acquire.try_out_of_line();
+        let lease = self.acquire.try_now_slow();
         Leadership::new(lease, &self.announcer.0, self.ttl)
     }
 
@@ -290,7 +290,7 @@ impl Future for Campaign {
 
     /// Polls the campaign. Does not panic: after it has resolved, it stays pending.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.acquire.poll_out_of_line(context) {
+        match self.acquire.poll_lease_slow(context) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(lease) => {
                 let election = &self.announcer.0;

@@ -88,7 +88,7 @@ impl Watch {
         request.name = engine.get().shards().pin(plain.key, &plain.key);
         Acquire::of_request(engine, request)
             .shared()
-            .try_out_of_line()
+            .try_now_slow()
     }
 }
 

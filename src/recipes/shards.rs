@@ -312,7 +312,7 @@ impl ShardPool {
 async fn try_to_keep(acquire: Acquire<'_>, wait: Wait) -> Result<FencingToken, AcquireError> {
     let lease = match wait {
         Wait::Yield => acquire.try_async().await,
-        _ => acquire.try_out_of_line(),
+        _ => acquire.try_now_slow(),
     };
     Ok(lease?.detach())
 }
