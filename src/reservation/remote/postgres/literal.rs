@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use postgres_protocol::escape::escape_literal;
 use tokio_postgres::types::Type;
 
 /// A value, and the type that it has in the statement.
@@ -9,7 +10,7 @@ pub(crate) type Parameter<'a> = (&'a dyn Literal, Type);
 
 /// A value that can stand in a statement.
 pub(crate) trait Literal: Sync {
-    /// Appends one expression, whatever the value holds and whatever the session's settings are.
+    /// Appends one expression, whatever the value holds and whatever the server's settings are.
     fn write(&self, sql: &mut String);
 }
 
@@ -54,21 +55,16 @@ impl Literal for f64 {
     }
 }
 
-/// The form `E'…'` does not depend on `standard_conforming_strings`. The client's encoding is
-/// always UTF-8, so no byte of another character looks like a quote.
+/// The result does not depend on `standard_conforming_strings`. The client's encoding is always
+/// UTF-8, so no byte of another character looks like a quote.
 impl Literal for str {
     fn write(&self, sql: &mut String) {
-        sql.push_str("E'");
-        for character in self.chars() {
-            match character {
-                '\'' => sql.push_str("''"),
-                '\\' => sql.push_str(r"\\"),
-                // It would end the message. The server refuses it in this form.
-                '\0' => sql.push_str(r"\000"),
-                other => sql.push(other),
-            }
+        if self.contains('\0') {
+            // No text can have a NUL, and no message can carry one. The server refuses this form.
+            sql.push_str(r"E'\000'");
+        } else {
+            sql.push_str(&escape_literal(self));
         }
-        sql.push('\'');
     }
 }
 
