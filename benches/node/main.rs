@@ -16,6 +16,7 @@ mod journal;
 mod lasting;
 mod moves;
 mod pairs;
+mod reservations;
 mod store;
 mod whole_path;
 
@@ -62,6 +63,7 @@ fn main() {
     crowds::run(&plan);
     tpcc::run(&plan, Vec::new);
     pairs::run(&plan);
+    reservations::run(&plan);
     moves::run(&plan);
     lasting::run(&plan, options.runs);
     journal::run(&plan);

@@ -1,11 +1,9 @@
-//! A cluster on a real etcd: its requests at rest, the time until the shards of a killed member are
-//! served again, and durable locks.
+//! A cluster on a real etcd: its requests at rest, and the time until the shards of a killed member
+//! are served again.
 //!
 //! etcd's client needs `protoc` to build. So without the feature `etcd`, this section has Cargo
 //! build and run it apart.
 
-#[cfg(all(feature = "etcd", target_os = "linux"))]
-mod durable;
 #[cfg(all(feature = "etcd", target_os = "linux"))]
 mod etcd;
 mod tables;
@@ -13,12 +11,12 @@ mod tables;
 use std::env;
 use std::process::Command;
 
-use tables::{AT_REST, DURABLE, FAILOVER};
+use tables::{AT_REST, FAILOVER};
 use tenure_harness::plan::Plan;
 use tenure_harness::table::Table;
 
 pub(crate) fn run(plan: &Plan) {
-    if ![AT_REST, FAILOVER, DURABLE]
+    if ![AT_REST, FAILOVER]
         .iter()
         .any(|table| plan.wants(table))
     {

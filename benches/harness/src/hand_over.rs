@@ -10,4 +10,4 @@ mod meeting;
 pub mod tasks;
 pub mod threads;
 
-pub use meeting::{HAND_OVERS, P50, P99, TURNS};
+pub use meeting::{HAND_OVERS, P50, P99};

@@ -15,8 +15,7 @@ use tenure_harness::plan::Plan;
 use tenure_harness::table::{Table, Target};
 use tenure_test_support::servers;
 
-use super::durable;
-use super::tables::{AT_REST, DURABLE, FAILOVER};
+use super::tables::{AT_REST, FAILOVER};
 
 /// The endpoint, the cluster, its shards, and the member's address.
 const MEMBER: &str = "TENURE_BENCH_MEMBER";
@@ -37,9 +36,6 @@ pub(super) fn run(plan: &Plan) {
     }
     if plan.wants(FAILOVER) {
         failover(plan, &server.endpoint());
-    }
-    if plan.wants(DURABLE) {
-        durable::run(plan, &server.endpoint());
     }
 }
 

@@ -2,4 +2,3 @@
 
 pub(super) const AT_REST: &str = "etcd: three members at rest";
 pub(super) const FAILOVER: &str = "etcd: a member with 3,000 shards is killed";
-pub(super) const DURABLE: &str = "etcd: durable locks from 64 tasks";

@@ -4,16 +4,15 @@
 
 use std::time::Duration;
 
-use tenure_harness::hand_over::{TURNS, tasks, threads};
+use tenure_harness::hand_over::{tasks, threads};
 use tenure_harness::turns::{Kind, Trial};
 
 use crate::bench::Bench;
 
 pub(crate) fn run(bench: &mut Bench) {
     for (name, threads) in [("handoff/threads/2", 2), ("handoff/threads/4", 4)] {
-        let hold = Duration::ZERO;
         row(bench, name, |slice| {
-            threads::trials(threads::Case { threads, hold }, slice)
+            threads::trials(threads, slice)
         });
     }
     for (name, count) in [("handoff/tasks/2", 2), ("handoff/tasks/16", 16)] {
@@ -40,14 +39,7 @@ fn row<'t>(bench: &mut Bench, name: &str, trials: impl Fn(Duration) -> Vec<Trial
     } else {
         options.seconds / turns
     };
-    let without_turns = |mut trial: Trial<'t>| {
-        Trial::new(trial.name, trial.kind, move |round| {
-            let metrics = (trial.run)(round).into_iter();
-            metrics.filter(|(metric, _)| *metric != TURNS).collect()
-        })
-    };
     let trials = wanted(Duration::from_secs_f64(seconds))
-        .map(without_turns)
         .collect();
     let operation = "release a key that another waits for, until that one runs";
     bench.trials(name, operation, rounds, trials);

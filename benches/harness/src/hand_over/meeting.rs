@@ -11,8 +11,6 @@ pub const P50: &str = "p50_us";
 pub const P99: &str = "p99_us";
 /// The rate of hand-overs.
 pub const HAND_OVERS: &str = "handoffs_per_s";
-/// The rate of all turns.
-pub const TURNS: &str = "turns_per_s";
 
 /// The state that the threads or tasks share. Only the holder of the lock writes it, except
 /// `present`.
@@ -29,7 +27,6 @@ pub(super) struct Meeting {
 /// The turns of one thread or task.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    turns: u64,
     /// Of the hand-overs, in nanoseconds.
     latencies: Vec<f64>,
 }
@@ -64,7 +61,6 @@ impl Meeting {
         if last != me && last != u64::MAX {
             tally.latencies.push(now.saturating_sub(released) as f64);
         }
-        tally.turns += 1;
     }
 
     #[inline]
@@ -88,7 +84,6 @@ impl Meeting {
     /// Ends the slice.
     pub(super) fn metrics(&self, tallies: Vec<Tally>) -> Metrics {
         let seconds = self.now() as f64 / 1e9;
-        let turns: u64 = tallies.iter().map(|tally| tally.turns).sum();
         let latencies: Vec<_> = tallies
             .into_iter()
             .flat_map(|tally| tally.latencies)
@@ -97,7 +92,6 @@ impl Meeting {
             (P50, quantile(&latencies, 0.5) / 1e3),
             (P99, quantile(&latencies, 0.99) / 1e3),
             (HAND_OVERS, latencies.len() as f64 / seconds),
-            (TURNS, turns as f64 / seconds),
         ];
         // Without a hand-over there are no latencies.
         metrics.retain(|(_, value)| value.is_finite());

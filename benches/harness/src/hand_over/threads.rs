@@ -1,12 +1,11 @@
 //! Turns of threads.
 
 use std::future::Future;
-use std::hint;
 use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, ScopedJoinHandle, Thread};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tenure::LockManager;
 use tokio::sync::Semaphore;
@@ -17,18 +16,8 @@ use crate::turns::{Kind, Metrics, Trial};
 /// Long enough for any slice.
 const TTL: Duration = Duration::from_secs(60);
 
-/// The threads that take turns.
-#[derive(Clone, Copy, Debug)]
-pub struct Case {
-    /// Their number.
-    pub threads: u64,
-    /// How long each keeps the lock once another wants it: until the other has given up spinning,
-    /// or not at all.
-    pub hold: Duration,
-}
-
 /// Takes turns. `turn` runs its argument while it holds the lock.
-fn among(case: Case, length: Duration, turn: impl Fn(u64, &mut dyn FnMut()) + Sync) -> Metrics {
+fn among(threads: u64, length: Duration, turn: impl Fn(u64, &mut dyn FnMut()) + Sync) -> Metrics {
     let meeting = Meeting::new(length);
     let part = |me| {
         let mut tally = Tally::default();
@@ -39,12 +28,6 @@ fn among(case: Case, length: Duration, turn: impl Fn(u64, &mut dyn FnMut()) + Sy
                 while !meeting.may_end() {
                     thread::yield_now();
                 }
-                if !case.hold.is_zero() {
-                    let start = Instant::now();
-                    while start.elapsed() < case.hold {
-                        hint::spin_loop();
-                    }
-                }
                 meeting.end();
             });
         }
@@ -52,7 +35,7 @@ fn among(case: Case, length: Duration, turn: impl Fn(u64, &mut dyn FnMut()) + Sy
     };
     let tallies: Vec<Tally> = thread::scope(|scope| {
         let part = &part;
-        let threads: Vec<_> = (0..case.threads)
+        let threads: Vec<_> = (0..threads)
             .map(|me| scope.spawn(move || part(me)))
             .collect();
         let joined = threads.into_iter().map(ScopedJoinHandle::join);
@@ -87,40 +70,40 @@ fn block_on<F: Future>(future: F) -> F::Output {
     }
 }
 
-/// The contenders, each with slices of that length.
+/// The contenders, each with so many threads and slices of that length.
 ///
 /// A waiter of `parking_lot`'s gives its processor away a few times before it joins the queue, and
 /// is overtaken until then, `unlock_fair` or not: on a machine with other things to do, that is
 /// most of the time.
-pub fn trials(case: Case, length: Duration) -> Vec<Trial<'static>> {
+pub fn trials(threads: u64, length: Duration) -> Vec<Trial<'static>> {
     let locks = LockManager::new();
     let fair = parking_lot::Mutex::new(());
     let semaphore = Semaphore::new(1);
     let unfair = std::sync::Mutex::new(());
     vec![
         Trial::new("tenure, acquire().wait()", Kind::Tenure, move |_| {
-            among(case, length, |me, during| {
+            among(threads, length, |me, during| {
                 let lease = locks.acquire(1, me, TTL).wait().expect("its turn");
                 during();
                 lease.release().expect("live");
             })
         }),
         Trial::new("parking_lot Mutex, unlock_fair", Kind::Product, move |_| {
-            among(case, length, |_, during| {
+            among(threads, length, |_, during| {
                 let guard = fair.lock();
                 during();
                 parking_lot::MutexGuard::unlock_fair(guard);
             })
         }),
         Trial::new("tokio Semaphore, blocked on", Kind::Product, move |_| {
-            among(case, length, |_, during| {
+            among(threads, length, |_, during| {
                 let permit = block_on(semaphore.acquire());
                 during();
                 drop(permit.expect("never closed"));
             })
         }),
         Trial::new("std Mutex (not fair)", Kind::Product, move |_| {
-            among(case, length, |_, during| {
+            among(threads, length, |_, during| {
                 let guard = unfair.lock().unwrap_or_else(PoisonError::into_inner);
                 during();
                 drop(guard);

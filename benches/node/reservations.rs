@@ -6,8 +6,23 @@ use std::time::Duration;
 
 use tenure::LockManager;
 use tenure::reservation::{File, Memory, Reservation};
-use tenure_harness::measure::Lane;
+use tenure_harness::measure::{Lane, NS};
+use tenure_harness::plan::{Pace, Plan};
+use tenure_harness::table::{Table, Target};
 use tenure_harness::turns::Kind;
+
+/// Ratios are to a manager without a reservation.
+pub(crate) fn run(plan: &Plan) {
+    let name = "reservations, pair";
+    if !plan.wants(name) {
+        return;
+    }
+    let tracks = plan.measure(name, &lanes(), 1, Pace::millis(201, 3));
+    let mut table = Table::new(plan, name, &["ns", "ratio"]);
+    for track in &tracks {
+        table.print(track.name, &tracks[0].beside(track, NS)[1..], Target::None);
+    }
+}
 
 /// A manager with those tokens, never dropped.
 fn manager(tokens: impl Reservation) -> &'static LockManager {
@@ -29,7 +44,7 @@ fn pairs(name: &'static str, locks: &'static LockManager) -> Lane<'static> {
 
 /// Servers are those that `TENURE_TEST_ETCD` and `TENURE_TEST_POSTGRES` name, if the features are
 /// on.
-pub(crate) fn lanes() -> Vec<Lane<'static>> {
+fn lanes() -> Vec<Lane<'static>> {
     let path = env::temp_dir().join(format!("tenure-bench-{}", std::process::id()));
     let file = File::open(&path).expect("a place for the file");
     #[allow(unused_mut, reason = "without the features there are no others")]

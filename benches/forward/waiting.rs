@@ -1,3 +1,0 @@
-//! See `main.in`.
-
-include!("main.in");
