@@ -41,8 +41,8 @@
 //! all of these (`node/holder_records.rs`).
 
 mod answer;
-mod holds;
 mod holders;
+mod holds;
 mod lanes;
 mod light;
 mod map;
@@ -61,10 +61,10 @@ use std::task::Waker;
 
 use crossbeam_utils::CachePadded;
 
-pub(crate) use self::holds::{AutoRenewal, Hold};
 pub(crate) use self::holders::{
     GuardedHolds, Holder, Holders, Lead, LeaveOutcome, Numbered, Numbering, delayed,
 };
+pub(crate) use self::holds::{AutoRenewal, Hold};
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
 pub(crate) use self::light::{Light, Readers, Reserved};
 use self::map::QueueMap;

@@ -51,7 +51,6 @@
 // - `budget`, `config`, `credentials`, `error`, `frames`, `glob`, `lifecycle`, `limits`,
 //   `refusals`, `resp`, `scheduler`, `stats`, `syntax/`, `topology`
 
-mod exit_delay;
 mod budget;
 mod builder;
 mod check;
@@ -63,6 +62,7 @@ mod config;
 mod credentials;
 mod disconnect;
 mod error;
+mod exit_delay;
 mod frames;
 #[cfg(any(fuzzing, test))]
 #[doc(hidden)]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tenure::LockManager;
 use tenure::node::Routing;
-use tenure_harness::by_id::{self, BATCH, Coordinators, Leader, Baseline, Spread, Table as ById};
+use tenure_harness::by_id::{self, BATCH, Baseline, Coordinators, Leader, Spread, Table as ById};
 use tenure_harness::measure::{Lane, Numbers, Sample, Seat};
 use tenure_harness::nodes::SHARDS;
 use tenure_harness::plan::{Pace, Plan};
@@ -57,7 +57,9 @@ fn compare(plan: &Plan, leader: &Leader, spread: Spread, threads: u64) -> [f64; 
     let idle = Mutex::new((0..threads).map(of_thread).collect());
     let lanes = [
         Lane::tenure(|seat| take_turn(seat, leader, &idle)),
-        Lane::new("baseline", Kind::Product, |seat| take_turn(seat, &baseline, &idle)),
+        Lane::new("baseline", Kind::Product, |seat| {
+            take_turn(seat, &baseline, &idle)
+        }),
     ];
     plan.compare("by id", &lanes, threads, Pace::millis(31, 20))
 }

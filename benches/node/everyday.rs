@@ -36,7 +36,11 @@ const HEADLINE: [Row; 18] = [
     ("key (u32, u64), a tuple", Call::Tuple, AtLeast(1.2)),
     ("key of 16 bytes, a slice", Call::Bytes, AtLeast(1.2)),
     ("100 leases held", Call::Outstanding(100), AtLeast(1.1)),
-    ("10,000 leases held", Call::Outstanding(10_000), AtLeast(1.1)),
+    (
+        "10,000 leases held",
+        Call::Outstanding(10_000),
+        AtLeast(1.1),
+    ),
     (
         "max_keys or max_leases_per_shard",
         Call::Limited,

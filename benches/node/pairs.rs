@@ -3,9 +3,9 @@
 use tenure::LockManager;
 use tenure::node::Routing;
 
+use tenure_harness::baseline::{self, Baseline, UNLIMITED};
 use tenure_harness::measure::{Lane, Meter, NS};
 use tenure_harness::nodes::{self, Long, Name, OWNER, TTL, shard_of};
-use tenure_harness::baseline::{self, Baseline, UNLIMITED};
 use tenure_harness::plan::{Pace, Plan};
 use tenure_harness::table::{Table, Target};
 use tenure_harness::turns::{Kind, Track};

@@ -16,10 +16,7 @@ use tenure_harness::plan::Plan;
 use tenure_harness::table::Table;
 
 pub(crate) fn run(plan: &Plan) {
-    if ![AT_REST, FAILOVER]
-        .iter()
-        .any(|table| plan.wants(table))
-    {
+    if ![AT_REST, FAILOVER].iter().any(|table| plan.wants(table)) {
         return;
     }
     let runs = |program: &str| Command::new(program).arg("--version").output().is_ok();

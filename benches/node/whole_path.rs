@@ -3,9 +3,9 @@
 use std::sync::Mutex;
 
 use tenure::Node;
-use tenure_harness::measure::{Lane, NS, Seat};
 use tenure_harness::baseline::Baseline;
 use tenure_harness::baseline::replicated::{self, Locks};
+use tenure_harness::measure::{Lane, NS, Seat};
 use tenure_harness::plan::{Pace, Plan};
 use tenure_harness::table::{Table, Target};
 use tenure_harness::turns::Kind;
@@ -26,7 +26,11 @@ pub(crate) fn run(plan: &Plan) {
 fn beside_the_baseline(plan: &Plan, threads: u64, name: &str) {
     let mut table = Table::new(plan, name, &["tenure, ns", "baseline, ns", "ratio"]);
     if table.wants(BASELINE) {
-        table.print(BASELINE, &compare::<Baseline<[u8]>>(plan, threads), Target::None);
+        table.print(
+            BASELINE,
+            &compare::<Baseline<[u8]>>(plan, threads),
+            Target::None,
+        );
     }
     if table.wants(FLOOR) {
         table.print(FLOOR, &compare::<Node>(plan, threads), Target::None);

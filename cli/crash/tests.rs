@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, io, thread};
 
-use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::servers::{self, Control};
+use tenure_test_support::timeout::TIMEOUT;
 
 use super::lives::{End, Ledger};
 use super::{CHILD, run_child};

@@ -149,7 +149,8 @@ impl Saved {
     }
 
     fn has_max_hold(&self) -> bool {
-        self.options.is_some_and(|options| options.max_hold.is_some())
+        self.options
+            .is_some_and(|options| options.max_hold.is_some())
     }
 
     /// Returns `true` if both are holds of the same lease.

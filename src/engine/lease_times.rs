@@ -109,11 +109,7 @@ pub(super) fn delayed_until(
     let mut until = holder.delayed_until;
     for hold in holder.taken() {
         let has_lapsed = hold.deadline <= current_tick;
-        let hold_end = if has_lapsed {
-            Some(hold.deadline)
-        } else {
-            end
-        };
+        let hold_end = if has_lapsed { Some(hold.deadline) } else { end };
         if let Some(end) = hold_end {
             until = until.max(delayed(hold, end, |end, delay| time.after(end, delay)));
         }

@@ -36,10 +36,10 @@
 
 mod admit;
 mod enter;
-mod holds;
 mod frozen;
 mod hand_over;
 mod holders;
+mod holds;
 mod hot_key;
 mod join;
 mod leases;

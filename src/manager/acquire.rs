@@ -1126,10 +1126,7 @@ impl<'m> Acquire<'m> {
 
     /// Like [`wait_timeout`](Self::wait_timeout), or like [`wait`](Self::wait) without a `timeout`.
     #[inline(never)]
-    pub(crate) fn wait_slow(
-        self,
-        timeout: Option<Duration>,
-    ) -> Result<Lease<'m>, AcquireError> {
+    pub(crate) fn wait_slow(self, timeout: Option<Duration>) -> Result<Lease<'m>, AcquireError> {
         let PlainRequest { key, owner, .. } = self.plain;
         let engine = self.engine.clone();
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));

@@ -11,7 +11,7 @@ pub(crate) use self::numbering::{Lead, Numbered, Numbering};
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-use super::holds::{Holds, Hold};
+use super::holds::{Hold, Holds};
 use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
 use super::{Request, SessionCore, Signal};
@@ -483,8 +483,7 @@ impl Holder {
         let Some(number) = number.filter(|&number| self.good(number, tick).is_some()) else {
             return false;
         };
-        self.holds
-            .change(number, |hold| hold.mode = new(hold.mode));
+        self.holds.change(number, |hold| hold.mode = new(hold.mode));
         self.update(tick);
         true
     }
@@ -544,8 +543,7 @@ impl Holder {
     pub(crate) fn maintain(&mut self, tick: Tick, renew: impl Fn(&mut Hold)) {
         for number in self.holds.to_renew(tick) {
             if self.is_offered(number) {
-                self.holds
-                    .change(number, |hold| hold.defer_renewal(tick));
+                self.holds.change(number, |hold| hold.defer_renewal(tick));
             } else {
                 self.holds.change(number, &renew);
             }

@@ -86,9 +86,7 @@ impl Watch {
         let engine = EngineRef::Borrowed(election.locks.engine(), None);
         let mut request = Request::plain(plain);
         request.name = engine.get().shards().pin(plain.key, &plain.key);
-        Acquire::of_request(engine, request)
-            .shared()
-            .try_now_slow()
+        Acquire::of_request(engine, request).shared().try_now_slow()
     }
 }
 

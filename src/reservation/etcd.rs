@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use etcd_client::ConnectOptions;
 
-use self::store_client::{StoreClient, State};
+use self::store_client::{State, StoreClient};
 use super::remote::etcd::{Connection, Servers};
 use super::remote::{Candidate, backend, block_on, check_name, open};
 use super::{ConnectError, Reservation, ReservationError};

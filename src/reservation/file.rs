@@ -8,8 +8,8 @@
 //! ```
 
 pub(crate) mod disk;
-pub(crate) mod lock;
 mod format;
+pub(crate) mod lock;
 mod store;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;

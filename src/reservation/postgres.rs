@@ -1,7 +1,7 @@
 //! Authority over a shard and its tokens from `PostgreSQL`.
 
-mod store_client;
 mod statements;
+mod store_client;
 
 use std::fmt;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::{Config, Socket};
 
-use self::store_client::{StoreClient, State};
 use self::statements::Statements;
+use self::store_client::{State, StoreClient};
 use super::remote::postgres::{Connection, Purpose, Servers, quoted};
 use super::remote::{Candidate, backend, open};
 use super::{ConnectError, Reservation, ReservationError};

@@ -8,10 +8,10 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use super::exit_delay::exit_delay_of;
 use super::config::Config;
 use super::disconnect::{disconnect_when_unfit, drain};
 use super::error::ServerError;
+use super::exit_delay::exit_delay_of;
 use super::keyspace::Shards;
 use super::lifecycle::{Signals, lifecycle};
 use super::net::{self, Listeners};

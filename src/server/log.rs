@@ -18,11 +18,11 @@ mod database;
 mod directory;
 mod disk;
 mod entry;
-mod sync_point;
 mod origin;
 mod peers;
 mod reserve;
 mod runs;
+mod sync_point;
 mod witness;
 mod writer;
 
@@ -31,8 +31,8 @@ pub(super) use self::directory::{Directory, TOKENS, about};
 pub(super) use self::entry::{
     Base, Content, Entry, GroupState, Members, Position, State, Vote, index_after,
 };
-pub(super) use self::sync_point::SyncPoint;
 pub(super) use self::origin::Origin;
 pub(super) use self::peers::Known;
 pub(super) use self::runs::{Progress, Runs};
+pub(super) use self::sync_point::SyncPoint;
 pub(super) use self::writer::Log;

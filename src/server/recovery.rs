@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use super::error::{ErrorKind, ServerError};
 use super::legacy::{self, Contents, Lost};
-use super::log::{Database, Directory, Entry, Found, SyncPoint, Origin, State, TOKENS};
+use super::log::{Database, Directory, Entry, Found, Origin, State, SyncPoint, TOKENS};
 use super::syntax::{MAX_DURATION, check_token_bound};
 use super::table::{
     BLOCKED, Cursor, Entry as Holders, NEVER, SCRIPTS, STRIPES, TOKEN_MARGIN, Table,
@@ -104,7 +104,9 @@ impl Damage {
             has_lost_locks: !found.damage.is_empty() || is_of_group,
             has_lost_tokens: is_wiped
                 || !found.damage.is_empty()
-                    && found.sync_point.is_none_or(|sync_point| sync_point == SyncPoint::default()),
+                    && found
+                        .sync_point
+                        .is_none_or(|sync_point| sync_point == SyncPoint::default()),
             is_of_group,
         }
     }
@@ -305,7 +307,9 @@ fn salvage(directory: &Directory) -> io::Result<(Table, Damage)> {
     }
     let known = [
         table.header.last_token,
-        found.sync_point.map_or(0, |sync_point| sync_point.last_token),
+        found
+            .sync_point
+            .map_or(0, |sync_point| sync_point.last_token),
         legacy::reserved(&directory.path)?.unwrap_or(0),
     ];
     blocked.header = table.header;

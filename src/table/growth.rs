@@ -241,7 +241,10 @@ impl<L: Layout> Table<L> {
             // The cells that it has freed would count as used, and keep the table from shrinking.
             // In a table that grows, the thread is about to need them.
             while !is_growing && self.spill(local) {}
-        } else if is_oversized(self.newest().len(), self.cells_in_use.load(Ordering::Relaxed)) {
+        } else if is_oversized(
+            self.newest().len(),
+            self.cells_in_use.load(Ordering::Relaxed),
+        ) {
             self.hysteresis.note_idle_turn();
         }
     }

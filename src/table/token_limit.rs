@@ -179,13 +179,22 @@ impl<L: Layout> Table<L> {
     /// Moves some of the buckets to an array that is `shut`, or else to an open one. True if all
     /// are in one; false if none can be made.
     #[inline(never)]
-    fn move_some(&self, local: &mut Local, progress: &mut MoveProgress, shut: bool) -> Option<bool> {
+    fn move_some(
+        &self,
+        local: &mut Local,
+        progress: &mut MoveProgress,
+        shut: bool,
+    ) -> Option<bool> {
         let newest = self.newest();
         if newest.parent.is_some() {
             // After a whole round, the rest is being moved by other threads, which may have
             // stalled. So this thread moves everything that is left, without waiting for them.
             let is_round = progress.moved >= newest.len();
-            let groups = if is_round { usize::MAX } else { GROUPS_PER_CALL };
+            let groups = if is_round {
+                usize::MAX
+            } else {
+                GROUPS_PER_CALL
+            };
             self.help_resize(local, groups);
             progress.moved = progress.moved.saturating_add(groups);
             return None;

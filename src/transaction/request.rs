@@ -753,7 +753,10 @@ impl<'t> LockRequest<'t> {
 impl Drop for LockRequest<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
-        if !matches!((&*self.stage, &*self.target), (Stage::New | Stage::Done, None)) {
+        if !matches!(
+            (&*self.stage, &*self.target),
+            (Stage::New | Stage::Done, None)
+        ) {
             self.clear();
         }
     }

@@ -448,7 +448,10 @@ fn no_cell_is_missed_while_threads_register_and_the_wheel_turns() {
         let mut now = clock.load(Ordering::SeqCst);
         turn(now);
         while let Some(first) = deadlines.out().min() {
-            assert!(first > now, "a cell due at {first} is still pending at {now}");
+            assert!(
+                first > now,
+                "a cell due at {first} is still pending at {now}"
+            );
             let due = bench.next_due().expect("something is registered");
             assert!(due <= first, "next due at {due}, after {first}");
             assert!(due > now, "due at {due}, and was not visited");

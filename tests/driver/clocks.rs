@@ -6,9 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{Clock, CoarseClock, Lease, LockManager, SystemClock};
-use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::HOUR;
 use tenure_test_support::threads::on_threads;
+use tenure_test_support::timeout::eventually;
 
 const THREADS: u64 = 4;
 /// Between two looks at something that another thread will change.

@@ -1,8 +1,8 @@
 //! What a resize must not leave behind. Real time: the driver thread is at work.
 
 use tenure::LockManager;
-use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::{HOUR, hold};
+use tenure_test_support::timeout::eventually;
 
 #[test]
 fn a_growth_that_has_started_is_finished_without_further_calls() {

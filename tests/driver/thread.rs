@@ -6,8 +6,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{Clock, LockManager, Loss, Timestamp};
-use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::HOUR;
+use tenure_test_support::timeout::eventually;
 
 const NAME: &str = "a-driver";
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tenure::{FencingToken, HashSeed, Key, Lease, LockManager, ToKey};
-use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::setup::{hold, manual, ms};
 use tenure_test_support::threads::within;
+use tenure_test_support::timeout::TIMEOUT;
 
 /// Every call there is, on `key`, which may be held or free, and afterwards is as it was.
 fn every_call(manager: &LockManager, key: u64) {

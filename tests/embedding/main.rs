@@ -36,10 +36,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{Acquire, AcquireError, Lease, LockManager, ManualClock};
-use tenure_test_support::timeout::{TIMEOUT, eventually};
 use tenure_test_support::setup::{HOUR, SECOND, hold, manual, on};
 use tenure_test_support::task::{Wakes, poll_with, waiting};
 use tenure_test_support::threads::within;
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 const MS: Duration = Duration::from_millis(1);
 

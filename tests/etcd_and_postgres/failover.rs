@@ -11,7 +11,7 @@ use tenure::resources::postgres as resource;
 use tenure::{FencingToken, LockManager};
 use tenure_test_support::servers::{Bypass, Replicated};
 use tenure_test_support::stores::{
-    LONG, TIMEOUT, SLOTS, assert_held, done, eventually, member, take,
+    LONG, SLOTS, TIMEOUT, assert_held, done, eventually, member, take,
 };
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, Error, NoTls};

@@ -20,8 +20,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
 use tenure::reservation::{Etcd, Postgres};
 use tenure::{AcquireError, LockManager, SystemClock};
-use tenure_test_support::timeout::{TIMEOUT, eventually};
 use tenure_test_support::servers;
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 const KEYS: u64 = 2;
 const TTL: Duration = Duration::from_millis(300);

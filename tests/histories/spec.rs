@@ -375,8 +375,7 @@ impl Held {
 
     /// Whether all holds that may last admit another lease in that mode.
     fn admits(&self, mode: Mode, now: u64) -> bool {
-        self.lasting(now)
-            .all(|hold| may_be_beside(hold.mode, mode))
+        self.lasting(now).all(|hold| may_be_beside(hold.mode, mode))
     }
 
     /// Whether the guard of a hold can be good.
@@ -1076,10 +1075,7 @@ impl State {
         // Without a lock-delay, it comes to the same.
         if next.leases[at].holds[hold].delay > 0 {
             let mut lapsed = next.clone();
-            if lapsed
-                .lapse(step, at, |hold| hold.id == guard.id)
-                .is_some()
-            {
+            if lapsed.lapse(step, at, |hold| hold.id == guard.id).is_some() {
                 after.push(lapsed);
             }
         }
@@ -1126,9 +1122,7 @@ impl State {
             return Some(());
         };
         let mode = held.holds[hold].mode;
-        self.lapse(step, at, |hold| {
-            hold.id == guard || covers(hold.mode, mode)
-        })
+        self.lapse(step, at, |hold| hold.id == guard || covers(hold.mode, mode))
     }
 
     fn be_outgrown(&mut self, step: &Step, guard: GuardId) -> Option<()> {
@@ -1274,9 +1268,10 @@ impl State {
             }
             that(hold.from <= hold.till)?;
         }
-        for other in held.holds.extract_if(.., |hold| {
-            hold.id != guard.id && !covers(from, hold.mode)
-        }) {
+        for other in held
+            .holds
+            .extract_if(.., |hold| hold.id != guard.id && !covers(from, hold.mode))
+        {
             let (from, till) = after((other.from, other.till), other.delay);
             let has_lapsed = other.delay > 0 && !other.may_last(self.now);
             let may_have = held.session.is_none() && other.from <= step.hi;

@@ -6,9 +6,9 @@ mod certificates;
 #[cfg(feature = "cluster")]
 mod cluster;
 mod deposed;
+mod disconnects;
 #[cfg(target_os = "linux")]
 mod disks;
-mod disconnects;
 mod embedded;
 #[cfg(feature = "cluster")]
 mod failover;

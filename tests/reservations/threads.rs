@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use tenure::reservation::{Authority, Block, Memory, Reservation, ReservationError};
 use tenure::{AcquireError, LockManager, SystemClock};
-use tenure_test_support::timeout::{TIMEOUT, eventually, with_enough_time};
 use tenure_test_support::setup::two_keys;
 use tenure_test_support::task::{on_wake, waiting};
 use tenure_test_support::threads::on_threads;
+use tenure_test_support::timeout::{TIMEOUT, eventually, with_enough_time};
 
 const TERM: Duration = Duration::from_millis(400);
 const TTL: Duration = Duration::from_secs(60);

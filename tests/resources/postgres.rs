@@ -6,8 +6,8 @@ use tenure::resources::postgres::{
     CREATE_TABLE, HIGHEST, READ, UPDATE, WRITE, read, update, write,
 };
 use tenure::{FencingToken, StaleToken};
-use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::servers::{Postgres, unique};
+use tenure_test_support::timeout::TIMEOUT;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use tokio_postgres::types::ToSql;

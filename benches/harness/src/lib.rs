@@ -12,6 +12,7 @@
 #![allow(clippy::missing_panics_doc, clippy::missing_errors_doc)]
 
 mod attempt;
+pub mod baseline;
 pub mod by_id;
 pub mod calls;
 pub mod check;
@@ -21,7 +22,6 @@ pub mod crowds;
 pub mod hand_over;
 pub mod measure;
 pub mod nodes;
-pub mod baseline;
 pub mod plan;
 #[cfg(feature = "plot")]
 pub mod plot;

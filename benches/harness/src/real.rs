@@ -8,11 +8,11 @@ use std::thread;
 use tenure::node::Routing;
 use tenure::{KeyHash, LockManager};
 
+use crate::baseline::routed::{BY_CALLER, BY_HASH, BY_RANGE, Routed};
 use crate::check::{Abilities, PATIENCE, check, check_leases};
 use crate::contender::Contender;
 use crate::measure::{Lane, Sample, Seat};
 use crate::nodes::{Long, Name};
-use crate::baseline::routed::{BY_CALLER, BY_HASH, BY_RANGE, Routed};
 use crate::plan::{Pace, Plan, fail};
 use crate::table::Table;
 use crate::table::Target::{self, AtLeast};

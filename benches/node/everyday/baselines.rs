@@ -8,13 +8,13 @@ use std::array;
 
 use lock_db::{LockMode, ResourceId, TxnId};
 use tenure::Mode;
+use tenure_harness::baseline::{Baseline, BaselineKey, Guard, Slot, UNLIMITED, released};
 use tenure_harness::calls::{
     Call, MAX_KEYS, MAX_LEASES_PER_SHARD, SESSION_MODES, TABLE, Texts, bytes_of, each_number,
     oldest_first, tuple_of,
 };
 use tenure_harness::measure::{Lane, Meter, Sample, Seat};
 use tenure_harness::nodes::{SHARDS, shard_of};
-use tenure_harness::baseline::{Guard, Baseline, BaselineKey, Slot, UNLIMITED, released};
 use tenure_harness::turns::Kind;
 
 /// The mutexes of a baseline that stands in for a manager.
@@ -58,7 +58,8 @@ pub(super) fn lane<const SHARDED: bool>(call: Call) -> Lane<'static> {
             })
         }),
         Call::Intention => with_baseline::<SHARDED, _>(UNLIMITED, |baseline, seat| {
-            let intend = move || baseline.intend(slot::<SHARDED, _>(baseline, TABLE, &TABLE), &TABLE);
+            let intend =
+                move || baseline.intend(slot::<SHARDED, _>(baseline, TABLE, &TABLE), &TABLE);
             let others: Vec<_> = (0..64).map(|_| intend()).collect();
             let mut numbers = seat.numbers();
             let sample = seat.repeat(move || {
@@ -67,10 +68,13 @@ pub(super) fn lane<const SHARDED: bool>(call: Call) -> Lane<'static> {
             assert!(others.into_iter().all(released));
             sample
         }),
-        Call::Outstanding(count) => with_baseline::<SHARDED, _>(UNLIMITED, move |baseline, seat| {
-            let acquire = move |at| acquire::<SHARDED, _>(baseline, at, &at).expect("a free key");
-            oldest_first(seat, count, acquire, Guard::release)
-        }),
+        Call::Outstanding(count) => {
+            with_baseline::<SHARDED, _>(UNLIMITED, move |baseline, seat| {
+                let acquire =
+                    move |at| acquire::<SHARDED, _>(baseline, at, &at).expect("a free key");
+                oldest_first(seat, count, acquire, Guard::release)
+            })
+        }
         Call::Session => lock_db_transactions(),
     }
 }
@@ -93,7 +97,11 @@ fn acquire<'p, const SHARDED: bool, K: BaselineKey + ?Sized>(
 }
 
 #[inline(always)]
-fn slot<const SHARDED: bool, K: BaselineKey + ?Sized>(baseline: &Baseline<K>, at: u64, key: &K) -> Slot {
+fn slot<const SHARDED: bool, K: BaselineKey + ?Sized>(
+    baseline: &Baseline<K>,
+    at: u64,
+    key: &K,
+) -> Slot {
     if SHARDED {
         baseline.in_shard(shard_of(at, SHARDS), key)
     } else {

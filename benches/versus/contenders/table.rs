@@ -7,7 +7,7 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 use tenure::{Lease, LockManager};
 use tenure_harness::Contender;
-use tenure_harness::baseline::{HeldBy, Baseline};
+use tenure_harness::baseline::{Baseline, HeldBy};
 
 /// The number of shards of the hand-rolled tables.
 ///

@@ -56,14 +56,20 @@ impl Batches {
         for key in 1..=held {
             granted(&locks, key).detach();
         }
-        Self { locks, held, in_flight }
+        Self {
+            locks,
+            held,
+            in_flight,
+        }
     }
 
     fn lanes(&self) -> Vec<Lane<'_>> {
         let lane = |name, kind, acquire: Acquire, release: Release| {
             // Outlives the slices: to fill it takes longer than one of them.
             let ring = Mutex::new(Ring {
-                granted: (0..self.in_flight).map(|_| Vec::with_capacity(BATCH)).collect(),
+                granted: (0..self.in_flight)
+                    .map(|_| Vec::with_capacity(BATCH))
+                    .collect(),
                 oldest: 0,
             });
             Lane::new(name, kind, move |seat| {

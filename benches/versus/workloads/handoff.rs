@@ -11,9 +11,7 @@ use crate::bench::Bench;
 
 pub(crate) fn run(bench: &mut Bench) {
     for (name, threads) in [("handoff/threads/2", 2), ("handoff/threads/4", 4)] {
-        row(bench, name, |slice| {
-            threads::trials(threads, slice)
-        });
+        row(bench, name, |slice| threads::trials(threads, slice));
     }
     for (name, count) in [("handoff/tasks/2", 2), ("handoff/tasks/16", 16)] {
         let runtime = tasks::runtime(2);
@@ -39,8 +37,7 @@ fn row<'t>(bench: &mut Bench, name: &str, trials: impl Fn(Duration) -> Vec<Trial
     } else {
         options.seconds / turns
     };
-    let trials = wanted(Duration::from_secs_f64(seconds))
-        .collect();
+    let trials = wanted(Duration::from_secs_f64(seconds)).collect();
     let operation = "release a key that another waits for, until that one runs";
     bench.trials(name, operation, rounds, trials);
 }

@@ -77,16 +77,20 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         mode: Mode,
     ) -> Result<Handle, RenewalFailure> {
-        let weakened =
-            self.with_holder(thread, name, |queued| {
-                let tick = queued.thread.tick;
-                queued.change_holder(name.token, false, |holder| {
-                    let good = holder.set_mode(name.hold, tick, |old| {
-                        if old.covers(mode) { mode } else { old }
-                    });
-                    (good, Handle::queued(holder.mode.code(), name.hold))
-                })
-            });
+        let weakened = self.with_holder(thread, name, |queued| {
+            let tick = queued.thread.tick;
+            queued.change_holder(name.token, false, |holder| {
+                let good =
+                    holder.set_mode(
+                        name.hold,
+                        tick,
+                        |old| {
+                            if old.covers(mode) { mode } else { old }
+                        },
+                    );
+                (good, Handle::queued(holder.mode.code(), name.hold))
+            })
+        });
         match weakened.flatten() {
             Some((true, handle)) => Ok(handle),
             Some((false, _)) => Err(RenewalFailure::Ended(Ended::Expired)),

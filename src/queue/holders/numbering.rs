@@ -2,7 +2,7 @@
 //! finds its own hold on the next node.
 
 use super::Holder;
-use crate::queue::holds::{Holds, Hold};
+use crate::queue::holds::{Hold, Holds};
 use crate::table::MAX_HOLDS;
 use crate::types::{Epoch, Mode, Tick, Token};
 

@@ -168,7 +168,9 @@ fn what_another_writes_is_noticed_before_anything_is_handed_out() {
     let mut store = shard.open().unwrap();
     shard.reserve(&mut store, 10).unwrap();
     for other in [9, 11] {
-        shard.disk.put(&path(), super::format::line(other).as_bytes());
+        shard
+            .disk
+            .put(&path(), super::format::line(other).as_bytes());
         let error = shard.reserve(&mut store, 1).unwrap_err().to_string();
         assert!(error.contains("another program writes"), "{error}");
     }
@@ -179,7 +181,11 @@ fn what_another_writes_is_noticed_before_anything_is_handed_out() {
 #[test]
 fn a_left_over_temporary_file_is_of_no_importance() {
     let temporary = Path::new("directory/tokens.tmp");
-    for content in [String::new(), super::format::line(0), super::format::line(77)] {
+    for content in [
+        String::new(),
+        super::format::line(0),
+        super::format::line(77),
+    ] {
         let mut shard = Shard::default();
         shard.live().unwrap();
         shard.disk.put(temporary, content.as_bytes());

@@ -82,8 +82,7 @@ impl Outcomes {
         let mut has_last = false;
         let batch = if tunnels.is_empty() { &[] } else { batch };
         for receipt in Receipt::all_of(batch) {
-            let Some(mut logged) = tunnels.get(&receipt.tunnel).map(|logged| logged.lock())
-            else {
+            let Some(mut logged) = tunnels.get(&receipt.tunnel).map(|logged| logged.lock()) else {
                 continue;
             };
             if receipt.is_last() {

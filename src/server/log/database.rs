@@ -12,8 +12,8 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, ffi};
 
 use super::directory::{Directory, about, create_file, in_use};
 use super::entry::{Content, Entry, Position, State, index_after, seal, unseal};
-use super::sync_point::{SyncPoint, boot, uptime};
 use super::runs::{Runs, Synced};
+use super::sync_point::{SyncPoint, boot, uptime};
 use crate::server::table::{Header, Table};
 
 pub(super) const ENTRIES: &str = "entries.db";
@@ -144,8 +144,13 @@ impl Database {
             create_file(&folder.join(SYNC_POINT))?;
             let connection = connect(folder, SHRINKABLE).map_err(convert(folder))?;
             connection.execute_batch(TABLES).map_err(convert(folder))?;
-            let mut database =
-                Self::new(connection, folder, State::default(), None, SyncPoint::default())?;
+            let mut database = Self::new(
+                connection,
+                folder,
+                State::default(),
+                None,
+                SyncPoint::default(),
+            )?;
             // The recovery wait begins with the next start.
             database.boot = [0; 20];
             database.write(&[&Write::State(State::default())])?;
@@ -199,7 +204,8 @@ impl Database {
     ) -> io::Result<Found> {
         let folder = &directory.log();
         let mut found = Found {
-            sync_point: SyncPoint::read(&folder.join(SYNC_POINT)).map_err(about(&folder.join(SYNC_POINT)))?,
+            sync_point: SyncPoint::read(&folder.join(SYNC_POINT))
+                .map_err(about(&folder.join(SYNC_POINT)))?,
             ..Found::default()
         };
         if found.sync_point.is_none() {
@@ -241,9 +247,9 @@ impl Database {
         found.tolerate(scanned)?;
         let next = index_after(last);
         if found.damage.is_empty()
-            && found
-                .sync_point
-                .is_some_and(|sync_point| (sync_point.version, sync_point.next) > (state.version, next))
+            && found.sync_point.is_some_and(|sync_point| {
+                (sync_point.version, sync_point.next) > (state.version, next)
+            })
         {
             let frames = connection.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| {
                 row.get::<_, i64>(1)

@@ -139,7 +139,8 @@ impl Origin {
         origin.witness = witness.as_ref().and_then(identity_of_witness);
         let reached = match database {
             Some(database) => Some(database.synced()),
-            None => SyncPoint::read(&folder.join(SYNC_POINT))?.map(|sync_point| (sync_point.version, sync_point.next)),
+            None => SyncPoint::read(&folder.join(SYNC_POINT))?
+                .map(|sync_point| (sync_point.version, sync_point.next)),
         };
         let finding = match witness.zip(reached) {
             Some((witness, reached)) if witness.synced > reached => Finding::Overwritten,
@@ -205,7 +206,8 @@ impl Origin {
         let (run_status, was_run_written) = last_change(&file);
         let (sync_point_status, was_sync_point_written) = last_change(&self.metadata(SYNC_POINT)?);
         // `rsync --inplace` leaves the unchanged files alone, and sets the times of the others.
-        let is_sync_point_restored = was_run_written && !was_sync_point_written && sync_point_status > run_status;
+        let is_sync_point_restored =
+            was_run_written && !was_sync_point_written && sync_point_status > run_status;
         let is_touched = origin_status != run.origin_status || is_sync_point_restored;
         Ok(if is_touched && permissions(&file) == run.permissions {
             Finding::Overwritten

@@ -255,7 +255,9 @@ impl Decoder<'_> {
         self.start = self.at;
         let (token, length) = match &self.text[self.at..] {
             [] | [0, ..] => (Token::End, 0),
-            [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (Token::Punctuation(*byte), 1),
+            [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => {
+                (Token::Punctuation(*byte), 1)
+            }
             [b'"', ..] => return self.string(),
             [b't', b'r', b'u', b'e', ..] => (Token::Scalar(Value::Boolean(true)), 4),
             [b'f', b'a', b'l', b's', b'e', ..] => (Token::Scalar(Value::Boolean(false)), 5),

@@ -144,7 +144,8 @@ impl<'n> ConnectionState<'n> {
         self.must_yield = false;
         self.apply_back_pressure();
         if let Some(group) = self.node.router.group() {
-            self.disconnect.review(group, &self.client, self.has_input());
+            self.disconnect
+                .review(group, &self.client, self.has_input());
         }
     }
 
@@ -655,8 +656,11 @@ impl<'n> ConnectionState<'n> {
                 Answer::Refusal(error) => {
                     let group = self.node.router.group();
                     if group.is_some_and(|group| {
-                        self.disconnect
-                            .refuses_by_close(group, &self.client, command.is_transaction)
+                        self.disconnect.refuses_by_close(
+                            group,
+                            &self.client,
+                            command.is_transaction,
+                        )
                     }) {
                         self.close();
                         break;

@@ -13,7 +13,10 @@ fn sized(buckets: usize, cells_in_use: usize) -> Bench {
         assert!(bench.table.resize(&bench.table.newest(), 1 << bits));
         while bench.table.help_resize(&mut bench.local, buckets) {}
     }
-    bench.table.cells_in_use.store(cells_in_use, Ordering::Relaxed);
+    bench
+        .table
+        .cells_in_use
+        .store(cells_in_use, Ordering::Relaxed);
     bench
 }
 
@@ -31,7 +34,11 @@ fn an_array_that_has_just_grown_does_not_shrink_for_a_few_ends() {
         let mut bench = sized(buckets, cells_in_use);
         bench.table.keep_sized(&mut bench.local);
         assert_eq!(bench.table.size(), (2 * buckets, true));
-        assert!(!sized(2 * buckets, cells_in_use * 3 / 4).table.wants_resize());
+        assert!(
+            !sized(2 * buckets, cells_in_use * 3 / 4)
+                .table
+                .wants_resize()
+        );
         assert!(sized(2 * buckets, cells_in_use / 8).table.wants_resize());
     }
 }
@@ -46,7 +53,11 @@ fn a_small_array_has_three_to_sixteen_buckets_for_each_cell() {
         assert_eq!(wants, buckets < 64, "{cells_in_use} cells");
         bench.table.keep_sized(&mut bench.local);
         let started = buckets != 64;
-        assert_eq!(bench.table.size(), (buckets, started), "{cells_in_use} cells");
+        assert_eq!(
+            bench.table.size(),
+            (buckets, started),
+            "{cells_in_use} cells"
+        );
         assert_eq!(bench.local.resized, started);
         assert_eq!(bench.table.wants_resize(), started);
         // The same call helps.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions};
 use tenure::node::cluster::{Etcd, MAX_VALUE, Postgres, SessionId, Store, StoreError};
-use tenure_test_support::timeout::eventually;
 use tenure_test_support::secured::{self, Certificates, PASSWORD};
 use tenure_test_support::servers::{self, Control, unique};
+use tenure_test_support::timeout::eventually;
 
 use super::{assert_mentions, client, config};
 use crate::{block_on, connect};

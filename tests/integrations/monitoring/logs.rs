@@ -6,8 +6,8 @@ use std::thread;
 
 use tenure::ManualClock;
 use tenure::node::{Journal, LogError, LogReplica, Node, Routing};
-use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::setup::{SECOND, hold, move_shard, on};
+use tenure_test_support::timeout::TIMEOUT;
 
 use super::observer::Observer;
 use super::world::{NOTHING, TTL, World};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tenure::node::cluster::{Cluster, ClusterError, HookKind, Hooks, Memory, Store};
 use tenure::node::{Node, Routing};
-use tenure_test_support::timeout::{TIMEOUT, eventually};
 use tenure_test_support::setup::{SECOND, hold, ms};
 use tenure_test_support::stores::switch::Switch;
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 use super::observer::Observer;
 use super::world::{NOTHING, TTL};
@@ -183,10 +183,7 @@ fn a_member_that_is_cut_off_reports_its_lapse_and_the_shards_that_it_has_lost() 
     eventually("the lapse", || {
         of_a.get("tenure_member_status status=rejoining") == 1
     });
-    assert!(matches!(
-        a.check_within(TIMEOUT),
-        Err(ClusterError::NoTerm)
-    ));
+    assert!(matches!(a.check_within(TIMEOUT), Err(ClusterError::NoTerm)));
     eventually("its event", || {
         of_a.events("term")
             .last()

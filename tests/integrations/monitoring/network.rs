@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use tenure::node::network::{Listener, Network, Security};
 use tenure::node::{Node, NodeBuilder, Routing};
-use tenure_test_support::timeout::eventually;
 use tenure_test_support::task::Task;
+use tenure_test_support::timeout::eventually;
 
 use super::observer::Observer;
 use super::world::TTL;

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use tenure::{Lease, LockManager, ReleaseError, RenewError, Timestamp, ValidateError};
-use tenure_test_support::timeout::{TIMEOUT, give_way};
 use tenure_test_support::setup::{manual, ms};
 use tenure_test_support::threads::spin;
+use tenure_test_support::timeout::{TIMEOUT, give_way};
 
 const KEY: u64 = 7;
 

@@ -4,9 +4,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, Lease, LockManager};
-use tenure_test_support::timeout::{eventually, with_enough_time};
 use tenure_test_support::setup::{HOUR, SECOND, manual, ms, two_keys};
 use tenure_test_support::task::Task;
+use tenure_test_support::timeout::{eventually, with_enough_time};
 
 /// As long as the second key is held by another, and also if it is granted and the future woken in
 /// vain.

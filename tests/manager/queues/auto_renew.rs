@@ -2,10 +2,10 @@
 
 use tenure::{EventKind, Lease, LockManager, Loss};
 use tenure_test_support::observed::kinds;
-use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::{assert_idle, manual, ms, pass};
 use tenure_test_support::task::Task;
 use tenure_test_support::threads::on_threads;
+use tenure_test_support::timeout::eventually;
 
 /// A lease on "k" that the manager renews. The lengths are in ticks.
 fn renewed(manager: &LockManager, ttl: u64, max_hold: u64) -> Lease<'_> {

@@ -4,9 +4,9 @@
 use std::sync::atomic::AtomicI64;
 
 use tenure_test_support::effort::sample;
-use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::setup::limited;
 use tenure_test_support::threads::while_repeating;
+use tenure_test_support::timeout::TIMEOUT;
 
 use super::*;
 

@@ -5,8 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::LockManager;
-use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::setup::{hold, share};
+use tenure_test_support::timeout::TIMEOUT;
 
 #[test]
 fn all_waiters_come_back_when_the_manager_goes() {

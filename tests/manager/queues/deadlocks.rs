@@ -3,9 +3,9 @@
 use std::thread;
 
 use tenure::{AcquireError, LockManager, Mode, OwnerId, Victim};
-use tenure_test_support::timeout::give_way;
 use tenure_test_support::setup::{hold, manual_with, ms, share};
 use tenure_test_support::task::Task;
+use tenure_test_support::timeout::give_way;
 
 fn detecting(depth: usize) -> LockManager {
     manual_with(LockManager::builder().deadlock_detection(depth)).0

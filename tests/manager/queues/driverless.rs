@@ -10,8 +10,8 @@ use tenure::recipes::Election;
 use tenure::{
     AcquireError, Clock, EventKind, Lease, LockManager, Loss, ManualClock, SystemClock, Timestamp,
 };
-use tenure_test_support::timeout::{eventually, with_enough_time};
 use tenure_test_support::setup::{HOUR, SECOND, hold, manual, ms, share};
+use tenure_test_support::timeout::{eventually, with_enough_time};
 
 /// Long enough for a loaded machine, and much shorter than an hour.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! Waiting for a lease (I7): the order of arrival, hand-over, and what waiters are told.
 
-use tenure_test_support::timeout::eventually;
 use tenure_test_support::task::{Wakes, on_wake, waiting};
+use tenure_test_support::timeout::eventually;
 
 use super::*;
 

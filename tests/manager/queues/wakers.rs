@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::panic;
 use std::sync::{Barrier, Mutex, mpsc};
 
-use tenure_test_support::timeout::eventually;
 use tenure_test_support::task::{Wakes, on_wake, poll_with, waiting};
+use tenure_test_support::timeout::eventually;
 
 /// The payload of a panic may panic in its turn.
 #[test]

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use tenure::recipes::{Election, Leadership, Observer};
 use tenure::{AcquireError, Loss, OwnerId, ReleaseError, RenewError};
 use tenure_test_support::observed::assert_says;
-use tenure_test_support::timeout::give_way;
 use tenure_test_support::setup::{manual, ms, on, pass};
 use tenure_test_support::task::Task;
 use tenure_test_support::threads::spin;
+use tenure_test_support::timeout::give_way;
 
 /// Long enough in real time for whatever must not happen to be missed.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,9 +8,9 @@ use std::time::Duration;
 use rusqlite::Connection;
 use tenure::LockManager;
 use tenure::recipes::{Once, OnceError, once};
-use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::manual;
 use tenure_test_support::task::Task;
+use tenure_test_support::timeout::eventually;
 
 use crate::recipes::work;
 

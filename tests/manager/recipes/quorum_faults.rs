@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use tenure::recipes::{Claim, Node, NodeError, Quorum, QuorumError, QuorumLease};
 use tenure::{FencingToken, LockManager};
 use tenure_test_support::ledger::{Ledger, TERM};
-use tenure_test_support::timeout::TIMEOUT;
 use tenure_test_support::threads::within;
+use tenure_test_support::timeout::TIMEOUT;
 
 use crate::recipes::quorum::managers;
 

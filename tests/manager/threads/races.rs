@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, FencingToken, Lease, LockManager, Mode};
 use tenure_test_support::effort::sample;
-use tenure_test_support::timeout::{eventually, give_way};
 use tenure_test_support::setup::{HOUR, hold, limited, manual, manual_with, ms};
 use tenure_test_support::task::{Task, waiting};
 use tenure_test_support::threads::{spin, while_repeating};
+use tenure_test_support::timeout::{eventually, give_way};
 
 use crate::threads::scaled;
 

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use tenure::{Builder, Event, EventKind, LockManager, Mode};
 use tenure_test_support::effort::sample;
-use tenure_test_support::timeout::eventually;
 use tenure_test_support::setup::ms;
 use tenure_test_support::threads::{on_threads, while_repeating};
+use tenure_test_support::timeout::eventually;
 
 use crate::threads::occupancy::Occupancy;
 

@@ -7,10 +7,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::LockManager;
-use tenure_test_support::timeout::{TIMEOUT, eventually};
 use tenure_test_support::setup::{HOUR, SECOND, ms};
 use tenure_test_support::task::Task;
 use tenure_test_support::threads::{on_threads, spin};
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 use crate::threads::occupancy::Occupancy;
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tenure::{AcquireError, LockManager, Mode, Transaction};
 use tenure::{TransactionError, Victim};
 use tenure_test_support::lock_modes::both;
-use tenure_test_support::timeout::give_way;
 use tenure_test_support::setup::{manual, manual_with};
 use tenure_test_support::threads::on_threads;
+use tenure_test_support::timeout::give_way;
 
 use crate::transactions::poll;
 

@@ -16,7 +16,6 @@ pub mod effort;
 pub mod ledger;
 pub mod lock_modes;
 pub mod observed;
-pub mod timeout;
 pub mod process;
 #[cfg(unix)]
 pub mod secured;
@@ -27,5 +26,6 @@ pub mod simulator;
 pub mod stores;
 pub mod task;
 pub mod threads;
+pub mod timeout;
 #[cfg(target_os = "linux")]
 pub mod unsynced;

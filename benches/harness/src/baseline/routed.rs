@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use std::hint::black_box;
 use std::time::Duration;
 
-use super::{Guard, HeldBy, Baseline, Slot, UNLIMITED};
+use super::{Baseline, Guard, HeldBy, Slot, UNLIMITED};
 use crate::contender::Contender;
 use crate::nodes::{Long, SHARDS, boundaries};
 

@@ -11,9 +11,9 @@ use tenure::node::Routing;
 use tenure::{FencingToken, HolderId};
 
 use super::{HELD, ROWS, Rows, Table};
+use crate::baseline::{self, Guard, Slot, UNLIMITED};
 use crate::measure::Numbers;
 use crate::nodes::{Long, Name, SHARDS, boundaries};
-use crate::baseline::{self, Guard, Slot, UNLIMITED};
 
 const STRIPES: usize = 64;
 

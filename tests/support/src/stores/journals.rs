@@ -11,7 +11,7 @@ use tenure::{AcquireError, FencingToken, HolderId, Mode};
 
 use super::ledger::Ledger;
 use super::switch::Switch;
-use super::{Fixture, LONG, TIMEOUT, SLOTS, assert_held, done, eventually, loads, member, take};
+use super::{Fixture, LONG, SLOTS, TIMEOUT, assert_held, done, eventually, loads, member, take};
 
 pub fn journaled(store: impl Store, address: &str) -> ClusterBuilder {
     member(store, address).shards(4).with_journal()

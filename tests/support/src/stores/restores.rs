@@ -11,7 +11,7 @@ use tenure::node::Node;
 use tenure::node::cluster::{Cluster, ClusterBuilder, ClusterError, File, Status, Store};
 
 use super::journals::{assert_kept, journaled, take_and_release, take_durably};
-use super::{Fixture, LONG, TIMEOUT, SLOTS, done, eventually, loads};
+use super::{Fixture, LONG, SLOTS, TIMEOUT, done, eventually, loads};
 
 /// A store that no other test uses, and its backup tool.
 pub trait Backups: Fixture {

@@ -4,7 +4,7 @@ use tenure::node::cluster::{Cluster, ClusterError, Status, Store};
 use tenure::node::{Node, Routing, Span};
 use tenure::{AcquireError, FencingToken};
 
-use super::{Fixture, LONG, TIMEOUT, SLOTS, assert_held, done, eventually, loads, member, take};
+use super::{Fixture, LONG, SLOTS, TIMEOUT, assert_held, done, eventually, loads, member, take};
 
 /// Releases the leases of `take`, and takes the keys again (I2).
 fn assert_tokens_rise(members: &[&Cluster], tokens: &[FencingToken]) {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tenure::node::Routing;
 use tenure::{HashSeed, KeyHash, LockManager, ManualClock, Mode, Node, Transaction};
 
+use crate::baseline::{Baseline, Guard};
 use crate::nodes::{self, Long, SHARDS, boundaries};
-use crate::baseline::{Guard, Baseline};
 use crate::whole_path::SERVERS;
 
 /// The lock table of a server. A call that fails panics.
