@@ -873,8 +873,8 @@ impl<'m> Process<'m> {
                     floor: Some(checkpoint.floor().map_or(0, FencingToken::get)),
                 }
             } else {
-                let found = snapshot.iter().find(|hold| hold.key == key);
-                let holders = found.map_or(&[][..], |hold| &hold.holders);
+                let found = snapshot.iter().find(|of_key| of_key.key == key);
+                let holders = found.map_or(&[][..], |of_key| &of_key.holders);
                 let holders = holders.iter().map(|holder| {
                     let (from, till) = within(holder.remaining);
                     Seen {
@@ -885,7 +885,7 @@ impl<'m> Process<'m> {
                         till,
                     }
                 });
-                let waiters = found.map_or(&[][..], |hold| &hold.waiters);
+                let waiters = found.map_or(&[][..], |of_key| &of_key.waiters);
                 let waiters = waiters.iter().filter(|waiter| !waiter.upgrades);
                 Everyone {
                     holders: holders.collect(),
@@ -893,7 +893,11 @@ impl<'m> Process<'m> {
                     // table was read.
                     waiters: Some(waiters.map(|waiter| waiter.owner.0).collect())
                         .filter(|waiters: &Vec<u64>| !waiters.is_empty()),
-                    kept: Some(found.and_then(|hold| hold.delayed).map_or((0, 0), within)),
+                    kept: Some(
+                        found
+                            .and_then(|of_key| of_key.delayed)
+                            .map_or((0, 0), within),
+                    ),
                     floor: None,
                 }
             };

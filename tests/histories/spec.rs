@@ -100,7 +100,7 @@ pub(crate) struct Grant {
     pub(crate) whole: u64,
     /// Its lock-delay, and until when at least the key is not granted to others, between these.
     pub(crate) delay: u64,
-    pub(crate) hold: (u64, u64),
+    pub(crate) min_hold: (u64, u64),
     /// The manager renews it until some time between these, or not at all if they are [`NEVER`].
     pub(crate) cap: (u64, u64),
     /// When it ends at the earliest, and at the latest, if its TTL counts from where it may first,
@@ -145,7 +145,7 @@ struct Hold {
     till: u64,
     cap: (u64, u64),
     delay: u64,
-    hold: (u64, u64),
+    min_hold: (u64, u64),
     unsure: bool,
     /// The caller had it by that point, and by that time. If it was over before, it has left
     /// nothing.
@@ -321,7 +321,7 @@ impl Grant {
             }
             that(from <= till)?;
         }
-        let has_options = self.delay > 0 || self.hold != (0, 0) || self.cap != NEVER;
+        let has_options = self.delay > 0 || self.min_hold != (0, 0) || self.cap != NEVER;
         let plain = request.session.is_none() && !has_options;
         Some(Hold {
             id: self.id,
@@ -330,7 +330,7 @@ impl Grant {
             till,
             cap: self.cap,
             delay: self.delay,
-            hold: self.hold,
+            min_hold: self.min_hold,
             unsure: self.unsure,
             heard: self.heard,
             unguarded: first && plain,
@@ -499,7 +499,7 @@ impl State {
 
     /// Whether an upgrade of that lease would wait for another one, and that one for this lease.
     fn is_deadlocked(&self, at: usize, wanted: Mode) -> bool {
-        let keeps_out = |held: &Held, wanted| !held.admits(wanted, self.now);
+        let keeps_out = |holder: &Held, wanted| !holder.admits(wanted, self.now);
         self.upgraders.iter().any(|&(_, token, they_want)| {
             let theirs = self.known(token).map(|at| &self.leases[at]);
             theirs.is_some_and(|theirs| {
@@ -527,7 +527,7 @@ impl State {
     /// A lease of its own owner keeps a waiter out.
     fn be_barred(&mut self, id: u32, request: &Acquire) -> Option<()> {
         self.dequeue(id);
-        let bars = |held: &Held| held.owner == request.owner && self.ends(held).1 > self.now;
+        let bars = |holder: &Held| holder.owner == request.owner && self.ends(holder).1 > self.now;
         that(request.reentrant && self.leases.iter().any(bars))
     }
 
@@ -572,14 +572,14 @@ impl State {
     }
 
     /// The first point at which the lease may be over, and the first at which it must be.
-    fn ends(&self, held: &Held) -> (u64, u64) {
-        let lasting = held.holds.iter().filter(|hold| !hold.lapsed);
-        let ends = lasting.map(|hold| self.hold_ends(held, hold));
+    fn ends(&self, holder: &Held) -> (u64, u64) {
+        let lasting = holder.holds.iter().filter(|hold| !hold.lapsed);
+        let ends = lasting.map(|hold| self.hold_ends(holder, hold));
         ends.fold((0, 0), |all, one| (all.0.max(one.0), all.1.max(one.1)))
     }
 
-    fn hold_ends(&self, held: &Held, hold: &Hold) -> (u64, u64) {
-        match held.session.and_then(|id| self.session(id)) {
+    fn hold_ends(&self, holder: &Held, hold: &Hold) -> (u64, u64) {
+        match holder.session.and_then(|id| self.session(id)) {
             Some(session) if session.closed => (0, 0),
             Some(session) => (
                 hold.from.min(session.deadline),
@@ -591,7 +591,7 @@ impl State {
 
     fn known(&self, token: u64) -> Option<usize> {
         let mut leases = self.leases.iter();
-        leases.position(|held| held.token == Token::Known(token) || held.had(token))
+        leases.position(|holder| holder.token == Token::Known(token) || holder.had(token))
     }
 
     /// Where the lease of that token stands, if it is in force. A grant whose answer was not heard
@@ -603,12 +603,12 @@ impl State {
     /// The same if its owner is known.
     fn live_of(&mut self, step: &Step, token: u64, owner: Option<u64>) -> Option<usize> {
         self.at(step, 0)?;
-        let is_own = |held: &Held| owner.is_none_or(|owner| owner == held.owner);
+        let is_own = |holder: &Held| owner.is_none_or(|owner| owner == holder.owner);
         let at = match self.known(token) {
             Some(at) => at,
-            None => self.leases.iter().position(|held| match held.token {
+            None => self.leases.iter().position(|holder| match holder.token {
                 Token::Known(_) => false,
-                Token::Between(low, high) => low < token && token < high && is_own(held),
+                Token::Between(low, high) => low < token && token < high && is_own(holder),
             })?,
         };
         that(is_own(&self.leases[at]))?;
@@ -626,9 +626,9 @@ impl State {
         let now = self.now;
         let (_, must) = self.ends(&self.leases[at]);
         that(now < must)?;
-        let held = &mut self.leases[at];
-        if held.session.is_none()
-            && let Some(only) = held.only(now)
+        let holder = &mut self.leases[at];
+        if holder.session.is_none()
+            && let Some(only) = holder.only(now)
         {
             only.from = only.from.max(now + 1);
         }
@@ -638,9 +638,9 @@ impl State {
     /// Where the lease of that token stands, and the hold of that guard, if that is good.
     fn good(&mut self, step: &Step, guard: GuardId) -> Option<(usize, usize)> {
         let at = self.live(step, guard.token)?;
-        let held = &self.leases[at];
-        let hold = held.hold(guard.id)?;
-        that(held.may_be_good(hold, self.now))?;
+        let holder = &self.leases[at];
+        let hold = holder.hold(guard.id)?;
+        that(holder.may_be_good(hold, self.now))?;
         Some((at, hold))
     }
 
@@ -652,14 +652,14 @@ impl State {
 
     /// Those holds of a lease have lapsed by now. (In a session, none does before that is over.)
     fn lapse(&mut self, step: &Step, at: usize, is_gone: impl Fn(&Hold) -> bool) -> Option<()> {
-        let held = &self.leases[at];
+        let holder = &self.leases[at];
         let gone = |hold: &&Hold| !hold.lapsed && is_gone(hold);
-        let ends = held.holds.iter().filter(gone);
-        let free_at = ends.map(|hold| self.hold_ends(held, hold).0).max();
+        let ends = holder.holds.iter().filter(gone);
+        let free_at = ends.map(|hold| self.hold_ends(holder, hold).0).max();
         self.at(step, free_at.unwrap_or(0))?;
-        let held = &mut self.leases[at];
-        if held.session.is_none() {
-            for hold in held.holds.iter_mut().filter(|hold| is_gone(hold)) {
+        let holder = &mut self.leases[at];
+        if holder.session.is_none() {
+            for hold in holder.holds.iter_mut().filter(|hold| is_gone(hold)) {
                 hold.lapsed = true;
             }
         }
@@ -668,11 +668,11 @@ impl State {
 
     /// The lease is live, and in that mode: holds of others have lapsed.
     fn be_in(&mut self, step: &Step, at: usize, mode: Mode) -> Option<()> {
-        let held = &self.leases[at];
+        let holder = &self.leases[at];
         if mode == Mode::Exclusive {
-            return that(held.may_cover(mode, self.now));
+            return that(holder.may_cover(mode, self.now));
         }
-        that(held.lasting(self.now).any(|hold| hold.mode == mode))?;
+        that(holder.lasting(self.now).any(|hold| hold.mode == mode))?;
         self.lapse(step, at, |hold| !is_alike(hold.mode, mode))?;
         self.live_at(at)
     }
@@ -687,20 +687,20 @@ impl State {
 
     /// By its own deadline, or with its session.
     fn end_by_time(&mut self, at: usize) {
-        let held = self.leases.remove(at);
-        let unclean = match held.session.and_then(|id| self.session(id)) {
+        let holder = self.leases.remove(at);
+        let unclean = match holder.session.and_then(|id| self.session(id)) {
             Some(session) if session.expired => Some((session.deadline, session.deadline)),
             Some(session) if session.closed => None,
-            _ => Some(self.ends(&held)),
+            _ => Some(self.ends(&holder)),
         };
-        self.keep(&held, unclean);
+        self.keep(&holder, unclean);
     }
 
     /// Keeps the key free after a lease, whose unclean end, if it was one, was between these. The
     /// time of a hold that has lapsed before counts from there.
-    fn keep(&mut self, held: &Held, unclean: Option<(u64, u64)>) {
-        let mut kept = vec![held.left];
-        for hold in &held.holds {
+    fn keep(&mut self, holder: &Held, unclean: Option<(u64, u64)>) {
+        let mut kept = vec![holder.left];
+        for hold in &holder.holds {
             let end = match unclean {
                 _ if !hold.may_last(self.now) => Some((hold.from, hold.till)),
                 Some((from, till)) => Some((hold.from.min(from), hold.till.min(till))),
@@ -711,7 +711,7 @@ impl State {
             // The caller may have taken notice only after that.
             let unsure = hold.unsure || unclean.is_some_and(|(from, _)| from <= hold.heard.1);
             let least = |(from, till)| (if unsure { 0 } else { from }, till);
-            kept.extend(by_hold.chain([hold.hold]).map(least));
+            kept.extend(by_hold.chain([hold.min_hold]).map(least));
         }
         for (from, till) in kept {
             self.kept = (self.kept.0.max(from), self.kept.1.max(till));
@@ -739,9 +739,9 @@ impl State {
     fn admits(&self, mode: Mode) -> bool {
         let live = || {
             let leases = self.leases.iter();
-            leases.filter(|held| self.now < self.ends(held).1)
+            leases.filter(|holder| self.now < self.ends(holder).1)
         };
-        let alike = |held: &Held| held.admits(mode, self.now);
+        let alike = |holder: &Held| holder.admits(mode, self.now);
         match mode {
             Mode::Permit { of } => live().count() < of as usize && live().all(alike),
             Mode::Exclusive => live().next().is_none(),
@@ -754,12 +754,12 @@ impl State {
         let mut free_at = 0;
         let mut gone = vec![];
         let mut ends: Vec<(u64, u64, usize)> = vec![];
-        for (at, held) in self.leases.iter().enumerate() {
-            let (may, must) = self.ends(held);
+        for (at, holder) in self.leases.iter().enumerate() {
+            let (may, must) = self.ends(holder);
             if Some(at) == but {
                 continue;
             }
-            let lasting = || held.holds.iter().filter(|hold| !hold.lapsed);
+            let lasting = || holder.holds.iter().filter(|hold| !hold.lapsed);
             if !lasting().any(|hold| may_be_beside(hold.mode, mode)) {
                 free_at = free_at.max(may);
                 gone.push(at);
@@ -771,7 +771,7 @@ impl State {
             // Of a lease that stays, the holds that are in the way have lapsed.
             let others = lasting().filter(|hold| !may_be_beside(hold.mode, mode));
             free_at = others.fold(free_at, |free_at, other| {
-                free_at.max(self.hold_ends(held, other).0)
+                free_at.max(self.hold_ends(holder, other).0)
             });
         }
         if let Mode::Permit { of } = mode {
@@ -821,7 +821,7 @@ impl State {
             that(self.queue.is_empty())?;
         }
         self.end_blockers(step, request.mode, None)?;
-        let held = Held {
+        let holder = Held {
             token: self.token(grant.token, rules)?,
             owner: request.owner,
             holds: vec![grant.hold(true)?],
@@ -833,19 +833,19 @@ impl State {
         if grant.unheard {
             self.unheard.insert(grant.id);
         }
-        self.leases.push(held);
+        self.leases.push(holder);
         Some(())
     }
 
     /// Enters the lease that the owner has there.
     fn enter(&mut self, at: usize, grant: &Grant, rules: Rules) -> Option<()> {
-        let (request, held) = (&grant.request, &mut self.leases[at]);
+        let (request, holder) = (&grant.request, &mut self.leases[at]);
         that(rules.reentrant && request.reentrant)?;
-        that(request.owner == held.owner && request.session == held.session)?;
+        that(request.owner == holder.owner && request.session == holder.session)?;
         // One that has lost a lease joins the queue first.
         that(!self.unheard.contains(&grant.id))?;
-        that(held.may_cover(request.mode, self.now))?;
-        held.holds.push(grant.hold(false)?);
+        that(holder.may_cover(request.mode, self.now))?;
+        holder.holds.push(grant.hold(false)?);
         self.dequeue(grant.id);
         Some(())
     }
@@ -860,7 +860,7 @@ impl State {
         } else {
             that(self.is_queued(grant.id))?;
             let mut leases = self.leases.iter();
-            leases.position(|held| held.owner == owner)?
+            leases.position(|holder| holder.owner == owner)?
         };
         self.live_at(at)?;
         self.enter(at, grant, rules)?;
@@ -875,8 +875,8 @@ impl State {
         Some(match token {
             Some(token) => {
                 that(!rules.fenced || token > self.last)?;
-                for held in &mut self.leases {
-                    if let Token::Between(_, high) = &mut held.token
+                for holder in &mut self.leases {
+                    if let Token::Between(_, high) = &mut holder.token
                         && rules.fenced
                     {
                         *high = token.min(*high);
@@ -896,7 +896,7 @@ impl State {
     /// The lease that has the hold of that operation.
     fn entered(&self, id: u32) -> Option<usize> {
         let mut leases = self.leases.iter();
-        leases.position(|held| held.hold(id).is_some())
+        leases.position(|holder| holder.hold(id).is_some())
     }
 
     /// A waiter goes away. If it was granted the key and has not heard of that yet, the key passes
@@ -905,11 +905,11 @@ impl State {
         self.dequeue(id);
         self.unheard.remove(&id);
         if let Some(at) = self.entered(id) {
-            let held = &mut self.leases[at];
-            held.holds.retain(|hold| hold.id != id);
-            if held.holds.is_empty() {
-                let held = self.leases.remove(at);
-                self.keep(&held, None);
+            let holder = &mut self.leases[at];
+            holder.holds.retain(|hold| hold.id != id);
+            if holder.holds.is_empty() {
+                let holder = self.leases.remove(at);
+                self.keep(&holder, None);
             }
         }
     }
@@ -921,8 +921,8 @@ impl State {
         if rules.reentrant && request.reentrant {
             // It would enter its own lease, if that held all that it asks for.
             for own in 0..self.leases.len() {
-                let held = &self.leases[own];
-                if held.owner == request.owner && held.session == request.session {
+                let holder = &self.leases[own];
+                if holder.owner == request.owner && holder.session == request.session {
                     self.lapse(step, own, |hold| covers(hold.mode, request.mode))?;
                 }
             }
@@ -943,16 +943,16 @@ impl State {
     fn lasts_exactly(&mut self, at: usize, from: u64, till: u64) -> Option<()> {
         let (may, must) = self.ends(&self.leases[at]);
         that(from <= must && may <= till)?;
-        let held = &mut self.leases[at];
-        if held.session.is_some() {
+        let holder = &mut self.leases[at];
+        if holder.session.is_some() {
             return Some(());
         }
         // The longest of its holds lasts until then. One that the manager renews may last longer
         // later.
-        for hold in held.holds.iter_mut().filter(|hold| hold.cap == NEVER) {
+        for hold in holder.holds.iter_mut().filter(|hold| hold.cap == NEVER) {
             hold.till = hold.till.min(till).max(hold.from);
         }
-        let mut longest = held.holds.iter_mut().filter(|hold| hold.till >= from);
+        let mut longest = holder.holds.iter_mut().filter(|hold| hold.till >= from);
         if let (Some(only), None) = (longest.next(), longest.next()) {
             only.from = only.from.max(from);
         }
@@ -963,9 +963,9 @@ impl State {
     fn renew_hold(&mut self, step: &Step, guard: GuardId, renewal: Renewal) -> Option<()> {
         let Renewal { end, latest, told } = renewal;
         let (at, hold) = self.good(step, guard)?;
-        let held = &mut self.leases[at];
-        let alone = held.holds.len() == 1;
-        let hold = &mut held.holds[hold];
+        let holder = &mut self.leases[at];
+        let alone = holder.holds.len() == 1;
+        let hold = &mut holder.holds[hold];
         let deadline = told.expect("guards are told of their deadline");
         // It is never moved back.
         let latest = hold.till.max(latest).min(hold.cap.1);
@@ -991,10 +991,10 @@ impl State {
         let latest = told.map_or(u64::MAX, |_| latest);
         let at = self.live(step, token)?;
         let now = self.now;
-        let held = &mut self.leases[at];
-        let alone = held.lasting(now).count() == 1;
+        let holder = &mut self.leases[at];
+        let alone = holder.lasting(now).count() == 1;
         let mut least = end;
-        for hold in held.holds.iter_mut().filter(|hold| hold.may_last(now)) {
+        for hold in holder.holds.iter_mut().filter(|hold| hold.may_last(now)) {
             least = least.min(hold.cap.0);
             if alone || hold.from > step.hi {
                 hold.from = hold.from.max(end.min(hold.cap.0));
@@ -1023,14 +1023,14 @@ impl State {
             let left = hold.map(|(at, hold)| live.leave_hold(step, at, hold, token));
             return left.map(|()| live).into_iter().collect();
         }
-        let held = live.leases[at].clone();
-        let mut order: Vec<usize> = (0..held.holds.len()).rev().collect();
+        let holder = live.leases[at].clone();
+        let mut order: Vec<usize> = (0..holder.holds.len()).rev().collect();
         // Holds that have this token come first. A former token names no others.
-        let former = held.had(token).then_some(token);
-        let has_it = |hold: usize| held.holds[hold].former == former;
+        let former = holder.had(token).then_some(token);
+        let has_it = |hold: usize| holder.holds[hold].former == former;
         order.retain(|&hold| former.is_none() || has_it(hold));
-        order.sort_by_key(|&hold| (!has_it(hold), !held.holds[hold].unguarded));
-        order.retain(|&hold| held.holds[hold].may_last(live.now));
+        order.sort_by_key(|&hold| (!has_it(hold), !holder.holds[hold].unguarded));
+        order.retain(|&hold| holder.holds[hold].may_last(live.now));
         let (mut after, mut lapsed) = (vec![], vec![]);
         for hold in order {
             let mut next = live.clone();
@@ -1038,11 +1038,11 @@ impl State {
             if gone.is_none() {
                 break;
             }
-            if held.holds[hold].may_last(next.now) {
+            if holder.holds[hold].may_last(next.now) {
                 next.leave_hold(step, at, hold, token);
                 after.push(next);
             }
-            lapsed.push(held.holds[hold].id);
+            lapsed.push(holder.holds[hold].id);
         }
         after
     }
@@ -1050,14 +1050,14 @@ impl State {
     /// Takes out a hold with all that it has asked for but its minimum hold.
     fn leave_hold(&mut self, step: &Step, at: usize, hold: usize, token: u64) {
         let now = self.now;
-        let held = &mut self.leases[at];
-        let left = held.holds.remove(hold);
+        let holder = &mut self.leases[at];
+        let left = holder.holds.remove(hold);
         let unsure = left.unsure || step.call < left.heard.0;
-        held.left.0 = held.left.0.max(if unsure { 0 } else { left.hold.0 });
-        held.left.1 = held.left.1.max(left.hold.1);
-        if held.lasting(now).next().is_none() {
-            let held = self.leases.remove(at);
-            self.keep(&held, None);
+        holder.left.0 = holder.left.0.max(if unsure { 0 } else { left.min_hold.0 });
+        holder.left.1 = holder.left.1.max(left.min_hold.1);
+        if holder.lasting(now).next().is_none() {
+            let holder = self.leases.remove(at);
+            self.keep(&holder, None);
             self.ended.insert((token, step.ret));
         }
     }
@@ -1080,8 +1080,8 @@ impl State {
             }
         }
         // The lease itself may be over, so that this says nothing of its end.
-        let held = &next.leases[at];
-        if next.now < next.ends(held).1 && held.may_be_good(hold, next.now) {
+        let holder = &next.leases[at];
+        if next.now < next.ends(holder).1 && holder.may_be_good(hold, next.now) {
             next.leave_hold(step, at, hold, guard.token);
             after.push(next);
         } else if after.is_empty() {
@@ -1110,18 +1110,18 @@ impl State {
         let Some(at) = self.known(token) else {
             return that(token <= self.last);
         };
-        let held = &self.leases[at];
-        if by == By::Token && held.had(token) {
+        let holder = &self.leases[at];
+        if by == By::Token && holder.had(token) {
             return self.lapse(step, at, |hold| hold.former == Some(token));
         }
-        let (By::Guard(guard), None) = (by, held.session) else {
+        let (By::Guard(guard), None) = (by, holder.session) else {
             return self.end(step, at);
         };
         // Given back by token, or lapsed, with all that held the key for it.
-        let Some(hold) = held.hold(guard) else {
+        let Some(hold) = holder.hold(guard) else {
             return Some(());
         };
-        let mode = held.holds[hold].mode;
+        let mode = holder.holds[hold].mode;
         self.lapse(step, at, |hold| hold.id == guard || covers(hold.mode, mode))
     }
 
@@ -1152,10 +1152,10 @@ impl State {
             }
         };
         for at in (0..self.leases.len()).rev() {
-            let held = &self.leases[at];
+            let holder = &self.leases[at];
             // A checkpoint has no part of an acquisition of many keys that waits for the others.
-            let is_part = whole && held.whole > step.call;
-            if !is_seen(held.token) && !is_part {
+            let is_part = whole && holder.whole > step.call;
+            if !is_seen(holder.token) && !is_part {
                 self.end(step, at)?;
             }
         }
@@ -1196,10 +1196,10 @@ impl State {
     /// ended.
     fn was_shared(&self, step: &Step, token: u64, owner: u64) -> bool {
         self.known(token).is_some_and(|at| {
-            let held = &self.leases[at];
-            let mut modes = held.holds.iter().map(|hold| hold.mode);
+            let holder = &self.leases[at];
+            let mut modes = holder.holds.iter().map(|hold| hold.mode);
             let is_shared = modes.all(|mode| mode != Mode::Exclusive);
-            is_shared && held.owner == owner && step.lo < self.ends(held).1
+            is_shared && holder.owner == owner && step.lo < self.ends(holder).1
         })
     }
 
@@ -1207,20 +1207,20 @@ impl State {
         if !self.was_shared(step, token, owner) {
             self.live_of(step, token, Some(owner))?;
         }
-        while let Some(mut held) = self.leases.first().cloned() {
-            let (_, must) = self.ends(&held);
+        while let Some(mut holder) = self.leases.first().cloned() {
+            let (_, must) = self.ends(&holder);
             if self.now >= must {
                 self.end_by_time(0);
                 continue;
             }
             self.leases.remove(0);
-            for hold in &mut held.holds {
+            for hold in &mut holder.holds {
                 hold.unsure |= step.call < hold.heard.0;
                 // The clock says no more.
                 hold.heard = (0, 0);
             }
-            self.keep(&held, Some((step.lo, step.hi)));
-            if let Token::Known(token) = held.token {
+            self.keep(&holder, Some((step.lo, step.hi)));
+            if let Token::Known(token) = holder.token {
                 self.ended.insert((token, step.ret));
             }
         }
@@ -1246,44 +1246,44 @@ impl State {
         self.end_blockers(step, mode, Some(at))?;
         // It must still be in force.
         let (at, hold) = self.good(step, guard)?;
-        let mut held = self.leases.remove(at);
-        let Token::Known(old) = held.token else {
+        let mut holder = self.leases.remove(at);
+        let Token::Known(old) = holder.token else {
             return None;
         };
-        for other in &mut held.holds {
+        for other in &mut holder.holds {
             other.former.get_or_insert(old);
         }
         // The guard is told of the lease's deadline, which may be that of another hold.
-        let least = if held.holds.len() == 1 {
+        let least = if holder.holds.len() == 1 {
             grant.least
         } else {
             0
         };
-        let hold = &mut held.holds[hold];
+        let hold = &mut holder.holds[hold];
         (hold.mode, hold.lapsed, hold.former) = (mode, false, None);
-        if held.session.is_none() {
+        if holder.session.is_none() {
             hold.from = hold.from.max(least.max(grant.end).min(hold.cap.0));
             if hold.cap == NEVER {
                 hold.till = grant.most;
             }
             that(hold.from <= hold.till)?;
         }
-        for other in held
+        for other in holder
             .holds
             .extract_if(.., |hold| hold.id != guard.id && !covers(from, hold.mode))
         {
             let (from, till) = after((other.from, other.till), other.delay);
             let has_lapsed = other.delay > 0 && !other.may_last(self.now);
-            let may_have = held.session.is_none() && other.from <= step.hi;
+            let may_have = holder.session.is_none() && other.from <= step.hi;
             let may_have = has_lapsed || other.delay > 0 && may_have;
-            let least = other.hold.0.max(if has_lapsed { from } else { 0 });
-            let most = other.hold.1.max(if may_have { till } else { 0 });
-            held.left.0 = held.left.0.max(if other.unsure { 0 } else { least });
-            held.left.1 = held.left.1.max(most);
+            let least = other.min_hold.0.max(if has_lapsed { from } else { 0 });
+            let most = other.min_hold.1.max(if may_have { till } else { 0 });
+            holder.left.0 = holder.left.0.max(if other.unsure { 0 } else { least });
+            holder.left.1 = holder.left.1.max(most);
         }
-        held.token = self.token(grant.token, rules)?;
+        holder.token = self.token(grant.token, rules)?;
         self.kept = (0, 0);
-        self.leases.push(held);
+        self.leases.push(holder);
         Some(())
     }
 }
