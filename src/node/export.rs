@@ -243,7 +243,7 @@ impl Writer {
 
     pub(super) fn numbering(&mut self, numbering: &Numbering) {
         self.number(numbering.next);
-        self.list(&numbering.entries, |out, entry| {
+        self.list(&numbering.holds, |out, entry| {
             out.number(entry.number);
             out.token(entry.token);
             out.put([u8::from(entry.is_guarded)]);
@@ -330,7 +330,7 @@ impl Writer {
             self.put(entry.entries.to_le_bytes());
         }
         self.nanos(entry.remaining);
-        self.option(entry.terms, |out, options| {
+        self.option(entry.options, |out, options| {
             out.nanos(options.lock_delay);
             out.nanos(options.min_hold);
             out.option(options.max_hold, Self::nanos);
@@ -425,7 +425,7 @@ impl Reader<'_> {
     pub(super) fn numbering(&mut self) -> Option<Numbering> {
         Some(Numbering {
             next: self.number()?,
-            entries: self.list(Self::numbered_entry)?,
+            holds: self.list(Self::numbered_entry)?,
         })
     }
 
@@ -489,7 +489,7 @@ impl Reader<'_> {
                 self.small()?
             },
             remaining: self.nanos()?,
-            terms: self.option(Self::options)?,
+            options: self.option(Self::options)?,
         };
         Some((entry, index >= TRANSFERRED))
     }

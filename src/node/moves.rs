@@ -508,7 +508,7 @@ impl NodeHandler<'_> {
             }
         }
         for ((key, token), numbering) in &export.holders.entries {
-            if !self.with_key(*key, |locked| locked.number_entries(*token, numbering)) {
+            if !self.with_key(*key, |locked| locked.number_holds(*token, numbering)) {
                 return false;
             }
         }

@@ -106,7 +106,7 @@ impl Host<Wide> for NodeState {
 }
 
 impl Forwarding<Wide> for NodeState {
-    fn patience(&self) -> Option<Duration> {
+    fn timeout(&self) -> Option<Duration> {
         self.outbox.call_timeout()
     }
 

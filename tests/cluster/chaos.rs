@@ -15,7 +15,7 @@ use tenure::node::cluster::{Cluster, ClusterError, Memory, Pending, Store};
 use tenure_test_support::stores::journals::journaled;
 use tenure_test_support::stores::ledger::Ledger;
 use tenure_test_support::stores::{
-    LONG, PATIENCE, SLOTS, assert_held, done, eventually, member, take,
+    LONG, SLOTS, TIMEOUT, assert_held, done, eventually, member, take,
 };
 
 use crate::relay::{Outcome, Relay};
@@ -101,7 +101,7 @@ fn no_lease_is_lost_while_calls_fail_and_all_members_keep_their_terms() {
             relays[random.usize(..3)].deliver();
             changed += calls
                 .into_iter()
-                .filter_map(|call| match call.wait_timeout(PATIENCE) {
+                .filter_map(|call| match call.wait_timeout(TIMEOUT) {
                     Err(ClusterError::TimedOut) => panic!("a change never ended"),
                     answer => answer.ok(),
                 })

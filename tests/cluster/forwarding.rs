@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tenure::node::cluster::{Cluster, Memory, Store};
 use tenure::{Lease, Mode};
 use tenure_test_support::stores::guards::first;
-use tenure_test_support::stores::{LONG, PATIENCE, SLOTS, done, eventually, member};
+use tenure_test_support::stores::{LONG, SLOTS, TIMEOUT, done, eventually, member};
 
 use crate::relay::{Call, Outcome, Relay};
 use crate::wait_until;
@@ -110,7 +110,7 @@ fn a_guard_fails_at_once_when_its_member_was_dropped() {
     drop(a);
     let started = Instant::now();
     lease.release().unwrap_err();
-    assert!(started.elapsed() < PATIENCE);
+    assert!(started.elapsed() < TIMEOUT);
 }
 
 struct Releaser(Mutex<Option<(Lease<'static>, mpsc::Sender<()>)>>);
@@ -138,7 +138,7 @@ fn a_release_in_a_waker_on_the_members_own_thread_returns_and_is_delivered() {
             .is_pending()
     );
     done(b.split(0..1, 1..SLOTS));
-    returned.recv_timeout(PATIENCE).unwrap();
+    returned.recv_timeout(TIMEOUT).unwrap();
     await_release(&b);
 }
 

@@ -13,7 +13,7 @@ use std::{env, thread};
 use tenure::AcquireError;
 use tenure::node::cluster::{Cluster, File};
 use tenure_test_support::stores::journals::journaled;
-use tenure_test_support::stores::{PATIENCE, done, eventually};
+use tenure_test_support::stores::{TIMEOUT, done, eventually};
 
 const MEMBER: &str = "TENURE_TEST_MEMBER";
 const TEST: &str =
@@ -126,7 +126,7 @@ fn no_durable_lock_is_lost_revived_or_granted_twice_when_processes_are_killed() 
         processes.push_back(Process::start(directory.path(), number, sender.clone()));
         // The first promise of a member comes while shards are still moving to it.
         for _ in 0..random.u32(1..40) {
-            while note(promises.recv_timeout(PATIENCE).unwrap()) != number {}
+            while note(promises.recv_timeout(TIMEOUT).unwrap()) != number {}
         }
         if processes.len() > 1 {
             processes.remove(random.usize(..2));

@@ -32,11 +32,11 @@ mod memory {
 }
 
 use tenure::node::cluster::{ClusterError, Memory, Pending, SessionId, Store};
-use tenure_test_support::stores::{PATIENCE, eventually};
+use tenure_test_support::stores::{TIMEOUT, eventually};
 
 #[track_caller]
 fn refusal<T: std::fmt::Debug>(pending: Pending<T>) -> ClusterError {
-    pending.wait_timeout(PATIENCE).unwrap_err()
+    pending.wait_timeout(TIMEOUT).unwrap_err()
 }
 
 #[track_caller]

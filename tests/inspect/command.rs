@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use tenure::node::network::{Client, Listener, Network, Security};
 use tenure::node::{Node, NodeBuilder, Routing, Span};
 use tenure::{AcquireError, Mode, TransactionError};
-use tenure_test_support::patience::eventually;
 use tenure_test_support::secured::Certificates;
+use tenure_test_support::timeout::eventually;
 
 use crate::world::HASHED;
 

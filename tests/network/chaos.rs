@@ -16,9 +16,9 @@ use tenure::node::Node;
 use tenure::node::cluster::{Cluster, Etcd, Postgres};
 use tenure::node::network::{Network, Security};
 use tenure::{FencingToken, Mode};
-use tenure_test_support::patience::{PATIENCE, eventually};
 use tenure_test_support::servers::{self, unique};
 use tenure_test_support::stores::done;
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 use crate::proxy::Proxy;
 use crate::{ANY_PORT, LONG, SECRET, node};
@@ -221,7 +221,7 @@ fn assert_safe_under_faults(kind: &str, store: &str) {
         let connecting = network().patience(patience).connect(node(), &addresses);
         connecting.wait().unwrap()
     };
-    let keeper = connect(PATIENCE);
+    let keeper = connect(TIMEOUT);
     let kept = (KEYS..2 * KEYS).map(|key| keeper.try_acquire(key, 0, LONG).unwrap());
     let kept: Vec<_> = kept.collect();
     let clients = [(); 3].map(|()| connect(TERM / 2));

@@ -9,9 +9,9 @@ use tenure::node::cluster::{Changes, Cluster, Memory, SessionId, Store, StoreErr
 use tenure::node::network::{Client, NetworkError};
 use tenure::node::{Node, Routing};
 use tenure::{AcquireError, KeyHash, LockManager, Mode};
-use tenure_test_support::patience::{PATIENCE, eventually};
 use tenure_test_support::stores::done;
 use tenure_test_support::stores::switch::Switch;
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 use crate::proxy::Proxy;
 use crate::{ANY_PORT, LONG, assert_works, connect, join, member, node, plain};
@@ -205,7 +205,7 @@ fn a_transaction_keeps_its_locks_through_the_crash_of_the_member_that_its_client
     let store = Memory::new();
     let start = || member(store.connect()).term(Duration::from_secs(2));
     let mut members = Vec::from([(); 3].map(|()| join(start().listen(&plain()))));
-    let client = connect(&plain().patience(PATIENCE), members[0].address());
+    let client = connect(&plain().patience(TIMEOUT), members[0].address());
     let mut batch = client.transaction(1, LONG);
     let keys = (0..30_u64).map(|key| (key, Mode::Exclusive));
     let tokens = batch.lock_all(keys).wait().unwrap();
@@ -351,7 +351,7 @@ fn a_client_goes_on_after_the_recovery_of_its_cluster() {
     let builder = || member(store.connect()).term(Duration::from_secs(1));
     let first = join(builder().listen(&plain()));
     let address = first.address().to_owned();
-    let client = connect(&plain().patience(PATIENCE), &address);
+    let client = connect(&plain().patience(TIMEOUT), &address);
     drop(first);
     done(builder().recover(Duration::ZERO, 100));
     let _second = join(builder().listen_at(&plain(), address));

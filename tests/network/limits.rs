@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tenure::Mode;
 use tenure::node::network::{Listener, Network, NetworkError, Security};
-use tenure_test_support::patience::{PATIENCE, eventually};
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 use crate::proxy::Proxy;
 use crate::{LONG, SECRET, assert_works, connect, node, plain, server};
@@ -43,7 +43,7 @@ fn assert_closed(mut socket: &TcpStream, filler: &[u8]) {
         .set_read_timeout(Some(Duration::from_millis(100)))
         .unwrap();
     loop {
-        assert!(start.elapsed() < PATIENCE, "the connection stays open");
+        assert!(start.elapsed() < TIMEOUT, "the connection stays open");
         match socket.read(&mut [0; 4096]) {
             Ok(1..) => {}
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
@@ -162,7 +162,7 @@ fn strangers_take_no_place_of_a_client() {
 #[test]
 fn a_call_for_many_long_keys_passes_the_queues() {
     let (server, listener) = server(&plain());
-    let client = connect(&plain().patience(PATIENCE), listener.address());
+    let client = connect(&plain().patience(TIMEOUT), listener.address());
     let keys = (0..20_000).map(|key| (format!("{key:040}"), Mode::Exclusive));
     let mut batch = client.transaction(1, LONG);
     batch.lock_all(keys).wait().unwrap();

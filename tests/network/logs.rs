@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tenure::Mode;
 use tenure::node::network::Listener;
 use tenure::node::{LogReplica, Node};
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 
 use crate::proxy::Proxy;
 use crate::{ANY_PORT, LONG, NO_PEERS, SLOTS, connect, node, plain};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tenure::node::LogReplica;
 use tenure::node::network::NetworkError;
 use tenure::{AcquireError, Mode};
-use tenure_test_support::patience::{PATIENCE, eventually};
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 use crate::proxy::Proxy;
 use crate::{ANY_PORT, LONG, NO_PEERS, SLOTS, assert_works, connect, node, plain, server};
@@ -100,7 +100,7 @@ fn a_listener_that_shuts_down_answers_the_calls_that_it_has() {
 fn a_listener_can_be_replaced_at_once_and_its_clients_keep_their_locks_and_waits() {
     let (server, mut listener) = server(&plain());
     let address = listener.address().to_owned();
-    let client = connect(&plain().patience(PATIENCE), &address);
+    let client = connect(&plain().patience(TIMEOUT), &address);
     let lease = client.try_acquire("alice", 1, LONG).unwrap();
     std::thread::scope(|scope| {
         let waiter = scope.spawn(|| client.acquire("alice", 2, LONG).wait());
@@ -119,7 +119,7 @@ fn a_listener_can_be_replaced_at_once_and_its_clients_keep_their_locks_and_waits
 fn a_client_leaves_a_connection_that_has_gone_silent() {
     let (_server, listener) = server(&plain());
     let proxy = Proxy::to(listener.local_address());
-    let client = connect(&plain().patience(PATIENCE), &proxy.address);
+    let client = connect(&plain().patience(TIMEOUT), &proxy.address);
     proxy.set_cut_off(true);
     eventually("the timeout", || client.peers()[0].error.is_some());
     proxy.set_cut_off(false);

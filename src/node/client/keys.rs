@@ -14,7 +14,7 @@ use crate::node::wire::leases::{LeaseOp, LeaseState, MOST_LEASES, Refusal};
 use crate::node::wire::{Digest, Found, Item, Op};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, FIRST_ENTRY};
+use crate::table::{BY_TOKEN, FIRST_HOLD};
 use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp, Token};
 
 /// A shard keeps a receipt for twice the call timeout, and for so long at least.
@@ -44,7 +44,7 @@ impl Coordinator {
         leases: Vec<(Target, Token)>,
     ) -> Vec<KeyResult> {
         let entry = match op {
-            KeyOp::ValidateOwn | KeyOp::ReleaseOwn => FIRST_ENTRY,
+            KeyOp::ValidateOwn | KeyOp::ReleaseOwn => FIRST_HOLD,
             _ => BY_TOKEN,
         };
         let items = leases.into_iter();

@@ -26,7 +26,7 @@ use crate::node::wire::{Found, Item, Op};
 use crate::queue::Acquired;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
-use crate::table::{FIRST_ENTRY, Handle};
+use crate::table::{FIRST_HOLD, Handle};
 use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Tick, Token};
 
 /// So many grants may be over before their replies have come. Then the TTL is too short.
@@ -224,7 +224,7 @@ impl State {
     pub(super) fn name_entry(&mut self, entry: Option<u64>) -> Option<Item> {
         let (item, _) = self.locks.only()?;
         let own = item.names_entry.then_some(item.step);
-        item.step = entry.or(own).unwrap_or(FIRST_ENTRY);
+        item.step = entry.or(own).unwrap_or(FIRST_HOLD);
         item.names_entry = true;
         item.seen = None;
         Some(item.clone())
@@ -283,7 +283,7 @@ impl Holder {
         let mut state = self.state.lock();
         let is_guarded = !state.is_detached;
         let (item, _) = state.locks.only()?;
-        (is_guarded && item.names_entry && item.step != FIRST_ENTRY).then_some(item.step)
+        (is_guarded && item.names_entry && item.step != FIRST_HOLD).then_some(item.step)
     }
 
     /// Begins a change of the lease's mode. Returns its order and its item.

@@ -15,11 +15,11 @@ use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::STEPS_OF_SETS;
 use crate::queue::{Acquired, SessionCore, Signal};
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, FIRST_ENTRY};
+use crate::table::{BY_TOKEN, FIRST_HOLD};
 use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Timestamp, Token};
 
 impl Coordination for Arc<Coordinator> {
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         Coordinator::call_timeout(self)
     }
 
@@ -82,7 +82,7 @@ impl Coordination for Arc<Coordinator> {
 
     fn watch(&self, target: Target, token: Token, ends_by_transfer: bool) -> Arc<Signal> {
         let entry = if ends_by_transfer {
-            FIRST_ENTRY
+            FIRST_HOLD
         } else {
             BY_TOKEN
         };

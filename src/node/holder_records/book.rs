@@ -25,7 +25,7 @@ use crate::node::journal::{Log, NotedEnd};
 use crate::queue::{Acquired, LockName, Phase};
 use crate::routing::{KnownGate, ShardJournal, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
-use crate::table::FIRST_ENTRY;
+use crate::table::FIRST_HOLD;
 use crate::types::{HolderId, Key, Mode, Tick, Timestamp};
 
 /// The most notes of keys that a book keeps in a list.
@@ -385,11 +385,11 @@ impl Book {
         step: (u64, Mode),
         place: Place<'_>,
     ) {
-        if granted.handle.queued_code().is_some() && granted.handle.entry() != FIRST_ENTRY {
+        if granted.handle.queued_code().is_some() && granted.handle.hold() != FIRST_HOLD {
             if let Place::Key(name) = place {
                 self.decided.insert(id, (key, name));
             }
-            return self.add_reentry(id, (key, granted.token), granted.handle.entry());
+            return self.add_reentry(id, (key, granted.token), granted.handle.hold());
         }
         let is_logged = self.notes.is_some();
         let Some(record) = self.record_mut(id) else {

@@ -26,7 +26,7 @@ use crate::node::wire::leases::{LeaseOp, Refusal};
 use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
-use crate::table::{BY_TOKEN, FIRST_ENTRY, Handle, Name, RenewalFailure};
+use crate::table::{BY_TOKEN, FIRST_HOLD, Handle, Name, RenewalFailure};
 use crate::types::{Key, Mode, Nanos, OwnerId, Tick, Token};
 
 /// The receipt of a release is kept for so long if a late copy could end a further entry (I1).
@@ -87,10 +87,10 @@ pub(in crate::node) enum Change {
 /// Finds a lease that is in force. The guard of its first entry has lost one that was transferred.
 pub(in crate::node) fn sight(engine: &Engine, name: &Name) -> Result<Sighting, Failure> {
     let leases = engine.leases();
-    let own = match name.entry {
+    let own = match name.hold {
         BY_TOKEN => Tick::ENDLESS,
-        FIRST_ENTRY => leases.owned_until(name).ok_or(Failure::Over)?,
-        _ => engine.queues().entry_deadline(name).ok_or(Failure::Over)?,
+        FIRST_HOLD => leases.owned_until(name).ok_or(Failure::Over)?,
+        _ => engine.queues().hold_deadline(name).ok_or(Failure::Over)?,
     };
     let seen = leases.validate(name, engine.time.now());
     let mut lease = Sighting::from(&seen.map_err(|_| Failure::Over)?);
@@ -114,7 +114,7 @@ fn deadline_after(engine: &Engine, ttl: Nanos) -> Tick {
 
 fn renew(engine: &Engine, book: &Book, name: &Name, ttl: Duration) -> Result<(), Failure> {
     let lease = sight(engine, name)?;
-    if name.entry == BY_TOKEN {
+    if name.hold == BY_TOKEN {
         check_unbound(engine, book, name.key, &lease)?;
     }
     let deadline = deadline_after(engine, nanos(ttl));
@@ -123,7 +123,7 @@ fn renew(engine: &Engine, book: &Book, name: &Name, ttl: Duration) -> Result<(),
         .renew_by_key(name, deadline, engine.time.now())
     {
         // The heartbeat of its session has prolonged it.
-        Err(RenewalFailure::InSession) if name.entry != BY_TOKEN => Ok(()),
+        Err(RenewalFailure::InSession) if name.hold != BY_TOKEN => Ok(()),
         renewed => Ok(renewed.map(drop)?),
     }
 }
@@ -137,11 +137,11 @@ impl Piece<'_> {
         let entry = if self.item.names_entry {
             self.item.step
         } else {
-            FIRST_ENTRY
+            FIRST_HOLD
         };
         let present = engine.leases().counted_token(key, token);
         Name {
-            entry,
+            hold: entry,
             ..engine.name(key, present.unwrap_or(token))
         }
     }
@@ -233,7 +233,7 @@ impl Address<'_> {
     /// commit then releases it, and leaves less behind.
     pub(in crate::node) fn lists(self, piece: &Piece<'_>) -> bool {
         let lock = (piece.item.target.key, piece.item.token);
-        piece.item.step == FIRST_ENTRY
+        piece.item.step == FIRST_HOLD
             && self.evaluate(|call| {
                 let book = piece.shard.lock();
                 let listed = book.record(call.id).and_then(|record| record.get(lock.0));
@@ -292,7 +292,7 @@ impl Address<'_> {
                 Ok(Change::Lease(lease))
             }),
             LeaseOp::Detach => self.in_book(piece, |call, _| {
-                engine.queues().unguard_entry(&name);
+                engine.queues().unguard_hold(&name);
                 if call.has_fact(Fact::DefersRelease) {
                     // A retry finds the entry gone.
                     let _ = engine.leases().release_remote(&name, false);
@@ -345,7 +345,7 @@ impl Address<'_> {
             };
             let request = Request {
                 upgrade: Some(name.token),
-                entry: name.entry,
+                hold: name.hold,
                 is_remote: true,
                 waits: WaitPolicy::ForKey,
                 ..Request::in_mode(plain, mode)
@@ -403,7 +403,7 @@ impl Call<'_> {
                 state.locks.insert(name.key, name.token);
             }
             lock.upgrade(name.token, is_logged);
-            lock.handle = Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY);
+            lock.handle = Handle::queued(Mode::Exclusive.code(), FIRST_HOLD);
         }
     }
 
@@ -418,7 +418,7 @@ impl Call<'_> {
         self.refuse_waiting(&mut book, &|_| true);
         let lock = book.record(self.id).and_then(|record| record.get(key));
         if let Some(name) = lock.map(|lock| self.engine.transactions().name(key, lock.token)) {
-            self.engine.queues().cancel_entry(&name);
+            self.engine.queues().cancel_hold(&name);
             book.note(self.id, key);
         }
         drop(book);

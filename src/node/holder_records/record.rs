@@ -13,7 +13,7 @@ use crate::node::released_locks::Released;
 use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
-use crate::table::{FIRST_ENTRY, Handle, HeldName};
+use crate::table::{FIRST_HOLD, Handle, HeldName};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 /// A record with more locks has an index.
@@ -86,7 +86,7 @@ impl Lock {
         let (key, token) = name;
         steps.sort_by_key(|step| step.0);
         let granted = Acquired {
-            handle: Handle::queued(Mode::Exclusive.code(), FIRST_ENTRY),
+            handle: Handle::queued(Mode::Exclusive.code(), FIRST_HOLD),
             token,
             deadline: Tick::ZERO,
         };

@@ -107,7 +107,7 @@ impl Book {
         if self.reentries.range(of_key.clone()).next().is_none() {
             return false;
         }
-        let Some(guarded) = engine.queues().guarded_entries(name) else {
+        let Some(guarded) = engine.queues().guarded_holds(name) else {
             return false;
         };
         if Digest::of_entries(key, guarded.all) == known {
@@ -192,7 +192,7 @@ impl Call<'_> {
     pub(super) fn reentry(&self) -> Option<Name> {
         let receipt = Receipt::read(&self.holder.core.state.lock().undone)?;
         Some(Name {
-            entry: receipt.number,
+            hold: receipt.number,
             ..self.engine.name(receipt.key?, receipt.token)
         })
     }
@@ -209,7 +209,7 @@ impl Call<'_> {
                 .at(name.key, None, |at| shard.span.has(at))
                 == Some(true)
         {
-            self.engine.queues().cancel_entry(&name);
+            self.engine.queues().cancel_hold(&name);
             book.note(self.id, name.key);
         }
     }

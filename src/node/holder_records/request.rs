@@ -30,7 +30,7 @@ use crate::queue::{
 use crate::routing::{KnownGate, Span};
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Ordering};
-use crate::table::{FIRST_ENTRY, Given, table_can_hold};
+use crate::table::{FIRST_HOLD, Given, table_can_hold};
 use crate::transaction::{InSpace, enter_request};
 use crate::types::{FencingToken, HolderId, Key, Mode, Tick, Timestamp, Token};
 
@@ -564,7 +564,7 @@ impl Call<'_> {
                 return Ok(Progress::Granted(FencingToken::granted(token)));
             }
             request.upgrade = Some(token);
-            request.entry = FIRST_ENTRY;
+            request.hold = FIRST_HOLD;
             request.mode = held.join(asked.mode);
         }
         if self.is_prepared {

@@ -57,7 +57,7 @@ impl Records<Wide> for Holders {
         clippy::redundant_closure_for_method_calls,
         reason = "a call has a lifetime"
     )]
-    fn release_entry(&self, engine: &Engine, lock: LockName) -> bool {
+    fn release_hold(&self, engine: &Engine, lock: LockName) -> bool {
         self.with_entered(engine, lock, |call| call.count_release())
             .is_some()
             || self.defer_release(engine, lock)

@@ -60,7 +60,7 @@ impl PlainRow {
 
 impl PlainLease {
     fn fits(entry: &Saved) -> bool {
-        entry.entries == 1 && entry.terms.is_none()
+        entry.entries == 1 && entry.options.is_none()
     }
 
     fn of(entry: &Saved) -> Self {
@@ -79,7 +79,7 @@ impl PlainLease {
             mode: self.mode,
             entries: 1,
             remaining: self.deadline.since_origin(),
-            terms: None,
+            options: None,
         }
     }
 }
@@ -213,7 +213,7 @@ impl Row {
                 for entry in &row.leases {
                     let deadline = entry.remaining.after_origin();
                     visit(deadline);
-                    if let Some(terms) = &entry.terms {
+                    if let Some(terms) = &entry.options {
                         visit(deadline.saturating_plus(terms.lock_delay));
                         visit(terms.min_hold.after_origin());
                     }
@@ -266,7 +266,7 @@ impl Row {
             Self::Full(row) => {
                 let own = row.entries_of(token);
                 for entry in &mut row.leases[own] {
-                    let most = entry.terms.and_then(|terms| terms.max_hold);
+                    let most = entry.options.and_then(|terms| terms.max_hold);
                     entry.remaining = entry
                         .remaining
                         .max(until.since_origin().min(most.unwrap_or(Nanos::MAX)));
@@ -314,7 +314,7 @@ impl FullRow {
 /// Changes each time of an entry.
 pub(super) fn convert_times(entry: &mut Saved, convert: impl Fn(Nanos) -> Nanos) {
     entry.remaining = convert(entry.remaining);
-    if let Some(terms) = &mut entry.terms {
+    if let Some(terms) = &mut entry.options {
         if terms.min_hold > Nanos::ZERO {
             terms.min_hold = convert(terms.min_hold);
         }

@@ -221,7 +221,7 @@ impl Parts {
             // It has expired without a leader. Its lock-delay and its minimum hold follow.
             has_changed = true;
             for entry in entries {
-                let terms = entry.terms.unwrap_or_default();
+                let terms = entry.options.unwrap_or_default();
                 let deadline = entry.remaining.after_origin();
                 kept = kept.max(deadline.saturating_plus(terms.lock_delay));
                 kept = kept.max(terms.min_hold.after_origin());
@@ -256,11 +256,11 @@ impl Parts {
             self.left(time.after_origin()).unwrap_or(Nanos::ZERO)
         });
         entry.remaining = entry.remaining.max(Nanos(1));
-        if let Some(terms) = &mut entry.terms {
+        if let Some(terms) = &mut entry.options {
             terms.max_hold = terms.max_hold.map(|most| most.max(entry.remaining));
         }
-        entry.terms = entry
-            .terms
+        entry.options = entry
+            .options
             .filter(|terms| *terms != SavedOptions::default());
         entry
     }

@@ -196,7 +196,7 @@ impl SessionHandler<'_, Wide> {
             let name = engine.name(key, token);
             // An error says that the lease is over.
             if core.is_closed_by_id() || saved.remaining.is_zero() {
-                let _ = engine.leases().release_session_entries(&name, false);
+                let _ = engine.leases().release_session_holds(&name, false);
             } else {
                 let _ = engine.leases().renew_by_key(&name, core.deadline(), now);
             }

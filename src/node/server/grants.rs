@@ -121,7 +121,7 @@ impl Serving<'_> {
             }
             let lease = piece.while_served(|| sight(engine, &name))?;
             let entry = Entry {
-                number: name.entry,
+                number: name.hold,
                 lease: LeaseState {
                     token,
                     ..this.state_of(&lease, horizon)

@@ -11,7 +11,7 @@ use crate::node::holder_records::{Failure, Piece};
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::waits::Queued;
 use crate::node::wire::{Done, Found, Verdict};
-use crate::table::{BY_TOKEN, FIRST_ENTRY};
+use crate::table::{BY_TOKEN, FIRST_HOLD};
 use crate::types::{Loss, OwnerId, Tick, Token};
 
 /// The engine has no signal for a grant. So a watch reads a key so often that has no such signal.
@@ -75,7 +75,7 @@ impl Serving<'_> {
         while !self.report(piece, op, loss) {
             let signal = (piece.item.token != Token::NONE).then(|| {
                 let signal = engine.queues().signal(&name, Tick::ENDLESS);
-                if name.entry == FIRST_ENTRY || matches!(op, LeaseOp::AwaitChange(_)) {
+                if name.hold == FIRST_HOLD || matches!(op, LeaseOp::AwaitChange(_)) {
                     engine.queues().watch_transfer(&name, &signal);
                 }
                 signal

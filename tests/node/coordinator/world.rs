@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tenure::node::{LogReplica, Node, Routing, Span};
 use tenure::{Builder, HashSeed, LockManager, ManualClock};
-use tenure_test_support::patience;
+use tenure_test_support::timeout;
 
 use crate::coordinator::messages::force_format_1;
 
@@ -293,12 +293,12 @@ impl World {
         call: impl FnOnce() -> T + Send,
         mut work: impl FnMut(),
     ) -> T {
-        self.connect(patience::PATIENCE);
+        self.connect(timeout::TIMEOUT);
         thread::scope(|scope| {
             let caller = scope.spawn(call);
             while !caller.is_finished() {
                 work();
-                patience::give_way();
+                timeout::give_way();
             }
             caller.join().unwrap()
         })

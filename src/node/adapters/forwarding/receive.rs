@@ -166,7 +166,7 @@ impl OutboxHandler<'_> {
         let engine = self.engine;
         let leases = engine.leases();
         let name = Name {
-            entry,
+            hold: entry,
             ..engine.name(key, token)
         };
         let now = engine.time.now();
@@ -204,10 +204,10 @@ impl OutboxHandler<'_> {
                 .release_remote(&name, unclean)
                 .map(|()| Tick::ENDLESS),
             Op::Close { unclean } => leases
-                .release_session_entries(&name, unclean)
+                .release_session_holds(&name, unclean)
                 .map(|()| Tick::ENDLESS),
             Op::Detach => {
-                engine.queues().unguard_entry(&name);
+                engine.queues().unguard_hold(&name);
                 self.deadline_of(&name, now)
             }
             _ => self.deadline_of(&name, now),

@@ -20,7 +20,7 @@ use crate::node::client::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use crate::node::client::{Coordinator, NEVER};
 use crate::node::wire::{Ask, Item, Op};
 use crate::sync::Arc;
-use crate::table::FIRST_ENTRY;
+use crate::table::FIRST_HOLD;
 use crate::types::{FencingToken, Loss, Mode, Timestamp};
 
 /// The automatic renewal that the entries of a lease have asked for.
@@ -210,7 +210,7 @@ impl Holder {
     fn has_first_entry(&self) -> bool {
         let state = self.state.lock();
         let mut items = state.locks.iter().map(|(item, _)| item);
-        items.any(|own| !own.names_entry || own.step == FIRST_ENTRY)
+        items.any(|own| !own.names_entry || own.step == FIRST_HOLD)
     }
 
     /// Whether a lease has the options that a further entry asks for. Only its grant sets them.
@@ -269,7 +269,7 @@ impl Guard {
         let Some((item, held)) = state.locks.only() else {
             return false;
         };
-        if item.names_entry && item.step != FIRST_ENTRY {
+        if item.names_entry && item.step != FIRST_HOLD {
             return false;
         }
         item.names_entry = false;

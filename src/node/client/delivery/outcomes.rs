@@ -6,7 +6,7 @@ use crate::error::AcquireError;
 use crate::node::client::packing::Batch;
 use crate::node::wire::{Format, Found, Item, Op, Reply, Verdict};
 use crate::routing::ShardState;
-use crate::table::FIRST_ENTRY;
+use crate::table::FIRST_HOLD;
 use crate::types::{Timestamp, Token};
 
 /// The answer to a request for a lease that a node of release 0.3.0 can't carry out.
@@ -112,7 +112,7 @@ impl Call<'_> {
     /// Whether a node of release 0.3.0 has no call for the item, so that it ends with `OldNode`.
     fn is_unknown_to_old_node(&self, item: &Item) -> bool {
         // Its record can stand for a first entry.
-        let has_record = !item.names_entry || item.step == FIRST_ENTRY && !item.is_by_token;
+        let has_record = !item.names_entry || item.step == FIRST_HOLD && !item.is_by_token;
         match &self.op {
             Op::Lease(_) => true,
             Op::Lock(ask) if item.token == Token::NONE => ask.entered().is_some(),

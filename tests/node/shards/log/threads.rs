@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use tenure::ReleaseError;
-use tenure_test_support::patience::eventually;
+use tenure_test_support::timeout::eventually;
 
 use super::*;
 
