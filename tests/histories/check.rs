@@ -573,7 +573,7 @@ fn grant_of(op: &Op, acquire: &Acquire) -> Grant {
         },
         whole: if acquire.one_of_many { op.ret } else { 0 },
         delay: acquire.lock_delay,
-        min_hold: match acquire.min_hold {
+        kept_until: match acquire.min_hold {
             0 => (0, 0),
             length => after((op.lo, op.hi), length),
         },
@@ -597,7 +597,7 @@ fn waiter(op: &Op, acquire: &Acquire, others: &Unheard) -> Vec<Step> {
     // No caller has had it: it has no delays, and is not renewed. But it ends at its limit.
     let vain = Grant {
         delay: 0,
-        min_hold: (0, 0),
+        kept_until: (0, 0),
         cap: NEVER,
         end: grant.end.min(grant.cap.0),
         latest: match grant.cap {

@@ -100,7 +100,7 @@ pub(crate) struct Grant {
     pub(crate) whole: u64,
     /// Its lock-delay, and until when at least the key is not granted to others, between these.
     pub(crate) delay: u64,
-    pub(crate) min_hold: (u64, u64),
+    pub(crate) kept_until: (u64, u64),
     /// The manager renews it until some time between these, or not at all if they are [`NEVER`].
     pub(crate) cap: (u64, u64),
     /// When it ends at the earliest, and at the latest, if its TTL counts from where it may first,
@@ -145,7 +145,7 @@ struct Hold {
     till: u64,
     cap: (u64, u64),
     delay: u64,
-    min_hold: (u64, u64),
+    kept_until: (u64, u64),
     unsure: bool,
     /// The caller had it by that point, and by that time. If it was over before, it has left
     /// nothing.
@@ -321,7 +321,7 @@ impl Grant {
             }
             that(from <= till)?;
         }
-        let has_options = self.delay > 0 || self.min_hold != (0, 0) || self.cap != NEVER;
+        let has_options = self.delay > 0 || self.kept_until != (0, 0) || self.cap != NEVER;
         let plain = request.session.is_none() && !has_options;
         Some(Hold {
             id: self.id,
@@ -330,7 +330,7 @@ impl Grant {
             till,
             cap: self.cap,
             delay: self.delay,
-            min_hold: self.min_hold,
+            kept_until: self.kept_until,
             unsure: self.unsure,
             heard: self.heard,
             unguarded: first && plain,
@@ -711,7 +711,7 @@ impl State {
             // The caller may have taken notice only after that.
             let unsure = hold.unsure || unclean.is_some_and(|(from, _)| from <= hold.heard.1);
             let least = |(from, till)| (if unsure { 0 } else { from }, till);
-            kept.extend(by_hold.chain([hold.min_hold]).map(least));
+            kept.extend(by_hold.chain([hold.kept_until]).map(least));
         }
         for (from, till) in kept {
             self.kept = (self.kept.0.max(from), self.kept.1.max(till));
@@ -1053,8 +1053,11 @@ impl State {
         let holder = &mut self.leases[at];
         let left = holder.holds.remove(hold);
         let unsure = left.unsure || step.call < left.heard.0;
-        holder.left.0 = holder.left.0.max(if unsure { 0 } else { left.min_hold.0 });
-        holder.left.1 = holder.left.1.max(left.min_hold.1);
+        holder.left.0 = holder
+            .left
+            .0
+            .max(if unsure { 0 } else { left.kept_until.0 });
+        holder.left.1 = holder.left.1.max(left.kept_until.1);
         if holder.lasting(now).next().is_none() {
             let holder = self.leases.remove(at);
             self.keep(&holder, None);
@@ -1276,8 +1279,8 @@ impl State {
             let has_lapsed = other.delay > 0 && !other.may_last(self.now);
             let may_have = holder.session.is_none() && other.from <= step.hi;
             let may_have = has_lapsed || other.delay > 0 && may_have;
-            let least = other.min_hold.0.max(if has_lapsed { from } else { 0 });
-            let most = other.min_hold.1.max(if may_have { till } else { 0 });
+            let least = other.kept_until.0.max(if has_lapsed { from } else { 0 });
+            let most = other.kept_until.1.max(if may_have { till } else { 0 });
             holder.left.0 = holder.left.0.max(if other.unsure { 0 } else { least });
             holder.left.1 = holder.left.1.max(most);
         }

@@ -52,7 +52,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     }
 
     /// Called after a holder has ended a lease in the table. An export may have read it just
-    /// before. False if no courier takes the release there: then it counts as failed.
+    /// before. False if no transport takes the release there: then it counts as failed.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::engine) fn released_in_table(self, key: Key, token: Token) -> bool {
         if !self.engine.shards().is_exported(key) {
@@ -83,7 +83,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         loop {
             let before = shards.generation();
             if shards.is_exported(key) {
-                // Without a courier, the holder can't try again after a thaw.
+                // Without a transport, the holder can't try again after a thaw.
                 if !engine.forwarding().is_on() {
                     let _ = release();
                 }

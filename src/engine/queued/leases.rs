@@ -68,7 +68,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             if !self.engine.shards().is_exported(name.key) || name.hold == BY_TOKEN {
                 return queued.leave_hold(name, dropped);
             }
-            // Without a courier a guard can't try again after a thaw, so its hold ends. But the
+            // Without a transport a guard can't try again after a thaw, so its hold ends. But the
             // export has that hold.
             if !self.engine.forwarding().is_on() {
                 queued.leave_hold(name, dropped);
@@ -95,7 +95,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let left = self.with_holder(thread, name, |queued| {
             let holder = queued.queue.holders.get(name.token);
             let is_exported = self.engine.shards().is_exported(name.key);
-            // As in `release`, an exported hold ends here only without a courier.
+            // As in `release`, an exported hold ends here only without a transport.
             let stays = is_exported && self.engine.forwarding().is_on();
             if stays || holder.is_none_or(|holder| holder.was_transferred) {
                 return false;

@@ -17,7 +17,7 @@ pub(crate) type Route = (Vec<u8>, Option<Span>);
 
 /// The part of a node that sends calls to other nodes.
 pub(crate) trait Forwarding<L: Layout> {
-    /// How long a guard waits for a verdict. `None` if the node has no courier.
+    /// How long a guard waits for a verdict. `None` if the node has no transport.
     fn timeout(&self) -> Option<Duration>;
     /// Sends one call for each of these locks.
     fn ask(
@@ -43,7 +43,7 @@ impl<L: Layout> Engine<L> {
 }
 
 impl<L: Layout> Forwarder<'_, L> {
-    /// Whether the node has a courier.
+    /// Whether the node has a transport.
     pub(crate) fn is_on(self) -> bool {
         self.engine.host().and_then(Forwarding::timeout).is_some()
     }
@@ -56,7 +56,7 @@ impl<L: Layout> Forwarder<'_, L> {
             .unwrap_or_default()
     }
 
-    /// Sends one call for each of these locks. Without a courier, each is unanswered at once.
+    /// Sends one call for each of these locks. Without a transport, each is unanswered at once.
     pub(crate) fn ask(
         self,
         locks: impl IntoIterator<Item = LockName>,
