@@ -27,7 +27,7 @@ impl<'table, T: LeaseTable> Churn<'table, T> {
         }
     }
 
-    /// Gets all of them held.
+    /// Acquires all of them.
     pub(crate) fn fill(&mut self) {
         for _ in 0..self.leases.len() {
             self.next();

@@ -1114,7 +1114,7 @@ impl<'m> Acquire<'m> {
 }
 
 /// Entry points without the fast path, which takes some 4 kB of code at each call. They lose
-/// nothing for an acquisition of a [`Request`] or in a session: the fast path grants neither.
+/// nothing for an acquisition of a `Request` or in a session: the fast path grants neither.
 impl<'m> Acquire<'m> {
     /// Like [`try_now`](Self::try_now).
     #[inline(never)]

@@ -13,7 +13,7 @@ use crate::contender::Contender;
 use crate::nodes::{SHARDS, TTL};
 
 /// A call that takes longer is taken to wait forever.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The optional methods that a contender has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub fn in_time<T: Send + 'static>(
 ) -> Checked<T> {
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || sender.send(check()));
-    match receiver.recv_timeout(PATIENCE) {
+    match receiver.recv_timeout(TIMEOUT) {
         Ok(checked) => checked,
         Err(RecvTimeoutError::Disconnected) => Err("one of its methods has panicked"),
         Err(RecvTimeoutError::Timeout) => Err(overdue),

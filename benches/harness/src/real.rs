@@ -9,7 +9,7 @@ use tenure::node::Routing;
 use tenure::{KeyHash, LockManager};
 
 use crate::baseline::routed::{BY_CALLER, BY_HASH, BY_RANGE, Routed};
-use crate::check::{Abilities, PATIENCE, check, check_leases};
+use crate::check::{Abilities, TIMEOUT, check, check_leases};
 use crate::contender::Contender;
 use crate::measure::{Lane, Sample, Seat};
 use crate::nodes::{Long, Name};
@@ -154,7 +154,7 @@ fn tables(plan: &Plan, name: &'static str, enter: Enter<'_>) -> Vec<Ratios> {
 fn watch(fault: String) -> Sender<()> {
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || {
-        if receiver.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+        if receiver.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             fail(fault);
         }
     });

@@ -23,7 +23,7 @@ const LOCKS_A_TRANSACTION: u64 = 100;
 /// Threads that spin during a join, for each processor.
 const LOAD: usize = 4;
 /// A join that takes longer has failed.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// If this process was started for one run, makes it, prints its figures and exits.
 pub(crate) fn run_if_child() {
@@ -95,8 +95,8 @@ fn join_once(locks: u64) -> ! {
     let join = |address: &str| {
         let node = nodes::builder(Routing::Hashed { slots: SLOTS });
         let member = Cluster::builder(node, store.connect(), address).join();
-        let member = member.wait_timeout(PATIENCE).expect("the member joins");
-        let spread = member.rebalance().wait_timeout(PATIENCE);
+        let member = member.wait_timeout(TIMEOUT).expect("the member joins");
+        let spread = member.rebalance().wait_timeout(TIMEOUT);
         spread.expect("the shards are spread");
         member
     };

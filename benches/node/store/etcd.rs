@@ -24,7 +24,7 @@ const VICTIM: &str = "victim";
 /// The shortest that etcd has with its default timing. What a failover takes beyond the term does
 /// not depend on it.
 const TERM: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn run(plan: &Plan) {
     if let Ok(member) = env::var(MEMBER) {
@@ -203,10 +203,7 @@ impl Drop for Process {
 fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !holds() {
-        assert!(
-            begin.elapsed() < PATIENCE,
-            "not within {PATIENCE:?}: {what}"
-        );
+        assert!(begin.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         sleep(Duration::from_millis(2));
     }
 }

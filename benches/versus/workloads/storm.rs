@@ -158,7 +158,7 @@ impl Storm {
     }
 
     /// A storm that is not over by then won't be.
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         20 * (self.calm + self.run_up)
     }
 
@@ -167,7 +167,7 @@ impl Storm {
         let before = cpu_time::of_threads(DRIVER);
         begin();
         let start = Instant::now();
-        while expired() < self.leases && start.elapsed() < self.patience() {
+        while expired() < self.leases && start.elapsed() < self.timeout() {
             thread::sleep(Duration::from_micros(200));
         }
         let took = start.elapsed();
@@ -188,7 +188,7 @@ impl Storm {
             cpu: Duration::ZERO,
             took: Duration::ZERO,
         };
-        while ended.leases < self.leases && start.elapsed() < self.patience() {
+        while ended.leases < self.leases && start.elapsed() < self.timeout() {
             let (start, waited_before) = (Instant::now(), waited());
             ended.leases += table.sweep();
             ended.cpu += start

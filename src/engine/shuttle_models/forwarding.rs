@@ -39,11 +39,8 @@ impl World {
                 forward.answer(call.origin, call.number, verdict);
             }
         });
-        let patience = Duration::ZERO;
-        let transport = Transport {
-            call_timeout: patience,
-            send,
-        };
+        let call_timeout = Duration::ZERO;
+        let transport = Transport { call_timeout, send };
         self.engine.outbox().set_transport(Some(transport));
     }
 

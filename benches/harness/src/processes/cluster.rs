@@ -14,7 +14,7 @@ use super::server::{self, SLOTS, Settings};
 use crate::plan::fail;
 
 /// As in the manual.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Dropping it kills the servers.
 pub(super) struct Cluster {
@@ -40,7 +40,7 @@ impl Cluster {
             })?);
             servers.push(server);
         }
-        client.forward_with(PATIENCE, move |call| {
+        client.forward_with(TIMEOUT, move |call| {
             let slots = call.span().as_slots().expect("routing by hash");
             links[(slots.start / share) as usize].send(call.into_bytes());
         });

@@ -11,7 +11,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::script::{Script, TERMINALS, Tape};
 use crate::attempt::Attempt;
-use crate::check::{Checked, PATIENCE};
+use crate::check::{Checked, TIMEOUT};
 use crate::contender::Contender;
 use crate::turns::{Metrics, quantile};
 
@@ -136,7 +136,7 @@ fn run<K: ?Sized + 'static, C: Contender<K>>(
         }
     }
     drop(sender);
-    let receive = |_| match receiver.recv_timeout(length + PATIENCE) {
+    let receive = |_| match receiver.recv_timeout(length + TIMEOUT) {
         Ok(tally) => tally,
         Err(RecvTimeoutError::Disconnected) => Err("`attempt` has panicked"),
         Err(RecvTimeoutError::Timeout) => Err(

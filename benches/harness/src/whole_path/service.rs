@@ -11,7 +11,7 @@ use super::{
     Batches, KEYS, Keys, ROUND, SERVERS, SHARDS, Shape, TASKS, Traffic, WARM_UP, border, run_tasks,
 };
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than any run.
 const TERM: Duration = Duration::from_secs(86_400);
 
@@ -53,7 +53,7 @@ impl Service {
         };
         let network = Network::default();
         let sent = Arc::clone(&network.sent);
-        node.forward_with(PATIENCE, move |call| {
+        node.forward_with(TIMEOUT, move |call| {
             sent.lock().expect("no panic").push(call);
         });
         let mut client = Client {
