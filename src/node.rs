@@ -107,11 +107,11 @@ use crate::types::{Epoch, FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
 /// # Cost
 ///
 /// All shards share one table, one timing wheel and one driver thread. A grant reads one more word
-/// than on a plain manager. An idle shard takes a few hundred bytes. To [freeze](Self::freeze) or
-/// [close](Self::close) a shard reads the whole table, without blocking other shards, unless the
-/// node has [an index](NodeBuilder::index_shards).
+/// than on a manager without a node. An idle shard takes a few hundred bytes. To
+/// [freeze](Self::freeze) or [close](Self::close) a shard reads the whole table, without blocking
+/// other shards, unless the node has [an index](NodeBuilder::index_shards).
 ///
-/// # Differences from a plain manager
+/// # Differences from a manager without a node
 ///
 /// - The upper bits of a token are the epoch of its shard. Tokens are raised by
 ///   [epochs](Self::raise_epoch) only: a call with `at_least` fails if the next token is lower.

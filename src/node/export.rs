@@ -7,7 +7,7 @@
 //! - fingerprint of the cluster: `u128`
 //! - span: 0 and two `u32`, or 1 and two strings
 //! - the shard's epoch, and the next: two `u64`
-//! - entries of leases, by key and token: list of: key `u128`, owner `u64`, token `u64`, mode `u8`
+//! - holds of leases, by key and token: list of: key `u128`, owner `u64`, token `u64`, mode `u8`
 //!   (plus 128 if the lease was transferred), permits `u32`, times entered `u32`, remaining `u64`,
 //!   option of lease options
 //!   - lease options: lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of
@@ -29,8 +29,8 @@
 //!   time for which it is remembered, 0, list of locks. If it has expired: the same with 1 and no
 //!   lock
 //! - format 3: leases that were entered more than once, sorted: list of: lock, number of the next
-//!   entry `u64`, list of its entries
-//!   - its entries: number `u64` (even if it is the first, or of a session), token `u64`, 1 if it
+//!   hold `u64`, list of its holds
+//!   - its holds: number `u64` (even if it is the first, or of a session), token `u64`, 1 if it
 //!     has a guard or else 0 `u8`, option of the mode if it has lapsed
 //! - format 3: receipts of forwarded releases, sorted: list of: position as a string, the caller's
 //!   node and the number of its call (two `u64`), remaining
@@ -53,7 +53,7 @@ const FRAME: Frame = Frame {
     known: 3,
     compact_from: u32::MAX,
 };
-/// The length of an entry without options.
+/// The length of a hold without options.
 const PLAIN_BYTES: usize = 50;
 const TRANSFERRED: u8 = 128;
 const NUMERIC: u8 = 64;
@@ -62,8 +62,8 @@ const NUMERIC: u8 = 64;
 /// [`Node::export`](crate::Node::export) for [`Node::import`](crate::Node::import).
 ///
 /// Send its [bytes](Self::to_bytes) over your network, or put them in your log. They have a version
-/// and a checksum, and all later versions read them. A plain lease takes 50 bytes. They do not
-/// contain the hash seed.
+/// and a checksum, and all later versions read them. A lease without options takes 50 bytes. They
+/// do not contain the hash seed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Export {
     pub(super) fingerprint: u128,
@@ -138,8 +138,8 @@ impl Export {
         out.span(span);
         out.epoch(epochs.source);
         out.epoch(epochs.next);
-        out.list(&content.leases, |out, entry| {
-            out.entry(entry, transferred.binary_search(&entry.name()).is_ok());
+        out.list(&content.leases, |out, hold| {
+            out.saved_hold(hold, transferred.binary_search(&hold.name()).is_ok());
         });
         out.list(&content.kept, |out, kept| {
             out.key(kept.key);
@@ -229,7 +229,7 @@ impl Writer {
             out.time(session.remaining);
             out.list(&session.leases, |out, lease| out.lock(*lease));
         });
-        self.list(&holders.entries, |out, (lease, numbering)| {
+        self.list(&holders.holds, |out, (lease, numbering)| {
             out.lock(*lease);
             out.numbering(numbering);
         });
@@ -243,11 +243,11 @@ impl Writer {
 
     pub(super) fn numbering(&mut self, numbering: &Numbering) {
         self.number(numbering.next);
-        self.list(&numbering.holds, |out, entry| {
-            out.number(entry.number);
-            out.token(entry.token);
-            out.put([u8::from(entry.is_guarded)]);
-            out.option(entry.lapsed, |out, mode| out.mode(mode, 0));
+        self.list(&numbering.holds, |out, hold| {
+            out.number(hold.number);
+            out.token(hold.token);
+            out.put([u8::from(hold.is_guarded)]);
+            out.option(hold.lapsed, |out, mode| out.mode(mode, 0));
         });
     }
 
@@ -319,18 +319,18 @@ impl Writer {
         self.list(&range.parts, Self::bounds);
     }
 
-    pub(super) fn entry(&mut self, entry: &Saved, was_transferred: bool) {
-        self.key(entry.key);
-        self.number(entry.owner.0);
-        self.token(entry.token);
-        self.mode(entry.mode, u8::from(was_transferred) * TRANSFERRED);
+    pub(super) fn saved_hold(&mut self, hold: &Saved, was_transferred: bool) {
+        self.key(hold.key);
+        self.number(hold.owner.0);
+        self.token(hold.token);
+        self.mode(hold.mode, u8::from(was_transferred) * TRANSFERRED);
         if self.is_compact {
-            self.number(entry.entries.into());
+            self.number(hold.entries.into());
         } else {
-            self.put(entry.entries.to_le_bytes());
+            self.put(hold.entries.to_le_bytes());
         }
-        self.nanos(entry.remaining);
-        self.option(entry.options, |out, options| {
+        self.nanos(hold.remaining);
+        self.option(hold.options, |out, options| {
             out.nanos(options.lock_delay);
             out.nanos(options.min_hold);
             out.option(options.max_hold, Self::nanos);
@@ -353,16 +353,16 @@ impl Reader<'_> {
         let mut leases = Vec::<Saved>::with_capacity(self.len() / PLAIN_BYTES);
         let mut transferred = vec![];
         for _ in 0..self.number()? {
-            let (entry, was_transferred) = self.entry()?;
-            if leases.last().is_some_and(|last| last.is_of(&entry)) {
-                // All entries of a lease have to agree.
-                if was_transferred != (transferred.last() == Some(&entry.name())) {
+            let (hold, was_transferred) = self.saved_hold()?;
+            if leases.last().is_some_and(|last| last.is_of(&hold)) {
+                // All holds of a lease have to agree.
+                if was_transferred != (transferred.last() == Some(&hold.name())) {
                     return None;
                 }
             } else if was_transferred {
-                transferred.push(entry.name());
+                transferred.push(hold.name());
             }
-            leases.push(entry);
+            leases.push(hold);
         }
         let kept = self.list(|reader| {
             let key = reader.key()?;
@@ -410,7 +410,7 @@ impl Reader<'_> {
                     leases: reader.list(Self::lock)?,
                 })
             })?,
-            entries: self.list(|reader| Some((reader.lock()?, reader.numbering()?)))?,
+            holds: self.list(|reader| Some((reader.lock()?, reader.numbering()?)))?,
             receipts: self.list(|reader| {
                 let receipt = Receipt {
                     position: reader.string()?.into(),
@@ -425,11 +425,11 @@ impl Reader<'_> {
     pub(super) fn numbering(&mut self) -> Option<Numbering> {
         Some(Numbering {
             next: self.number()?,
-            holds: self.list(Self::numbered_entry)?,
+            holds: self.list(Self::numbered_hold)?,
         })
     }
 
-    fn numbered_entry(&mut self) -> Option<Numbered> {
+    fn numbered_hold(&mut self) -> Option<Numbered> {
         Some(Numbered {
             number: self.number()?,
             token: Token(self.number()?),
@@ -471,14 +471,14 @@ impl Reader<'_> {
         })
     }
 
-    /// An entry of a lease, and whether that lease was transferred.
-    pub(super) fn entry(&mut self) -> Option<(Saved, bool)> {
+    /// A hold of a lease, and whether that lease was transferred.
+    pub(super) fn saved_hold(&mut self) -> Option<(Saved, bool)> {
         let key = self.key()?;
         let owner = OwnerId(self.number()?);
         let token = self.token()?;
         let [index] = self.take()?;
         let mode = self.mode_at(index % TRANSFERRED)?;
-        let entry = Saved {
+        let hold = Saved {
             key,
             owner,
             token,
@@ -491,7 +491,7 @@ impl Reader<'_> {
             remaining: self.nanos()?,
             options: self.option(Self::options)?,
         };
-        Some((entry, index >= TRANSFERRED))
+        Some((hold, index >= TRANSFERRED))
     }
 
     /// The rest of a released range. `None` unless each piece lies before the next.

@@ -42,7 +42,7 @@ pub(crate) struct SavedHolders {
     pub(crate) transactions: Vec<SavedTransaction>,
     pub(crate) sessions: Vec<SavedSession>,
     /// For the leases that were entered more than once.
-    pub(crate) entries: Vec<(LockName, Numbering)>,
+    pub(crate) holds: Vec<(LockName, Numbering)>,
     pub(crate) receipts: Vec<(Receipt, Duration)>,
     /// Only at a takeover, with times from now. An export has them among its transactions.
     pub(crate) ends: Ends,
@@ -129,7 +129,7 @@ impl SavedHolders {
             labels,
             transactions,
             sessions,
-            entries,
+            holds,
             receipts,
             ends,
             homes,
@@ -137,7 +137,7 @@ impl SavedHolders {
         labels.is_empty()
             && transactions.is_empty()
             && sessions.is_empty()
-            && entries.is_empty()
+            && holds.is_empty()
             && receipts.is_empty()
             && ends.is_empty()
             && homes.is_empty()
@@ -147,7 +147,7 @@ impl SavedHolders {
         self.labels.is_sorted_by(|one, next| one.0 < next.0)
             && self.transactions.is_sorted_by(|one, next| one.id < next.id)
             && self.sessions.is_sorted_by(|one, next| one.id < next.id)
-            && self.entries.is_sorted_by(|one, next| one.0 < next.0)
+            && self.holds.is_sorted_by(|one, next| one.0 < next.0)
             && self.receipts.is_sorted_by(|one, next| one.0 < next.0)
             && self
                 .transactions

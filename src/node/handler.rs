@@ -13,7 +13,7 @@ pub(crate) struct NodeHandler<'e> {
 impl Engine {
     /// # Panics
     ///
-    /// On a plain manager, which no code of a node gets.
+    /// On a manager without a node, which no code of a node gets.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn node(&self) -> NodeHandler<'_> {
         let routes = self.table.router().expect("a node's engine has routes");

@@ -15,7 +15,7 @@
 //! | `pieces.rs` | whether an absent piece of a range was released or lost |
 //! | `absent.rs` | holders that have no record here, and yet are not new |
 //! | `leases.rs`, `receipts.rs` | calls that go to a lease itself; what their retries find |
-//! | `reentries.rs` | the further entries of a lease, and its releases by token |
+//! | `reentries.rs` | the further holds of a lease, and its releases by token |
 //! | `lease_groups.rs` | the leases that belong to a set, or to a session that has moved |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
@@ -123,7 +123,7 @@ pub(crate) struct Holders {
     ended: Ended,
     absent: Absent,
     entered: Entered,
-    /// Set before a book gets its first further entry. It saves other releases by token a look.
+    /// Set before a book gets its first further hold. It saves other releases by token a look.
     has_reentries: AtomicBool,
     /// The tick of the alarm for the next sweep, or `u64::MAX`.
     next_sweep: AtomicU64,
@@ -153,14 +153,14 @@ struct Holder {
     has_unsettled: bool,
     /// The last upgrade of a lease's guard that has waited.
     upgrade: Option<Arc<Waiter>>,
-    plain: Plain,
+    simple: Simple,
 }
 
 /// What the general path has found at the end of its last call, for `adapters/fast.rs`.
 #[derive(Clone, Copy, Debug, Default)]
-struct Plain {
-    /// The transaction is plain, and its records are kept for long enough, up to this reading of
-    /// the clock. 0 if it is not plain.
+struct Simple {
+    /// The transaction is simple, and its records are kept for long enough, up to this reading of
+    /// the clock. 0 if it is not simple.
     until: Timestamp,
     is_prepared: bool,
     has_age: bool,

@@ -217,11 +217,7 @@ impl Inspector {
         self.inquire(|scope| async move {
             let (found, unanswered) = scope.broadcast(list(query, Rows::All)).await;
             Page {
-                items: found
-                    .entries
-                    .into_values()
-                    .map(|entry| entry.lock)
-                    .collect(),
+                items: found.items.into_values().map(|item| item.lock).collect(),
                 next: found.last.map(Cursor),
                 unnamed: found.census.unnamed(),
                 unanswered: unanswered.into_vec(),
@@ -235,15 +231,15 @@ impl Inspector {
     pub fn waits(&self, query: Query) -> Inquiry<Page<Wait>> {
         self.inquire(|mut scope| async move {
             let (found, mut unanswered) = scope.broadcast(list(query, Rows::Waiters)).await;
-            let blockers = found.entries.values().flat_map(|entry| &entry.blockers);
+            let blockers = found.items.values().flat_map(|item| &item.blockers);
             let blockers = blockers.copied().collect();
             let locks = describe(&mut scope, blockers, &mut unanswered).await;
-            let waits = found.entries.into_values().map(|entry| Wait {
-                blockers: (entry.blockers.iter())
-                    .filter_map(|row| Some(named_by(&entry.lock, locks.get(row)?.clone())))
+            let waits = found.items.into_values().map(|item| Wait {
+                blockers: (item.blockers.iter())
+                    .filter_map(|row| Some(named_by(&item.lock, locks.get(row)?.clone())))
                     .collect(),
-                has_more_blockers: entry.has_more_blockers,
-                waiter: entry.lock,
+                has_more_blockers: item.has_more_blockers,
+                waiter: item.lock,
             });
             Page {
                 items: waits.collect(),
@@ -368,12 +364,7 @@ async fn describe(
         *unanswered = unanswered.with(&silent);
         let last = found.last.unwrap_or(bounds.1).clamp(bounds.0, bounds.1);
         rows.retain(|row| *row > last);
-        locks.extend(
-            found
-                .entries
-                .into_iter()
-                .map(|(row, entry)| (row, entry.lock)),
-        );
+        locks.extend(found.items.into_iter().map(|(row, item)| (row, item.lock)));
     }
     locks
 }

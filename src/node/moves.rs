@@ -304,7 +304,7 @@ impl NodeHandler<'_> {
         }
         saver.ranges = engine.spaces().export(span, saver.now);
         let transferred = std::mem::take(&mut saver.transferred);
-        let entries = std::mem::take(&mut saver.numberings);
+        let holds = std::mem::take(&mut saver.numberings);
         let content = saver.finish();
         let mut transactions = leaving.transactions;
         transactions.extend((engine.transactions()).export(&content, frozen.publishers.as_deref()));
@@ -326,7 +326,7 @@ impl NodeHandler<'_> {
                 ),
                 ends: Ends::default(),
                 homes: BTreeMap::new(),
-                entries,
+                holds,
                 receipts: engine.outbox().export_receipts(span),
             },
             content,
@@ -507,7 +507,7 @@ impl NodeHandler<'_> {
                 return false;
             }
         }
-        for ((key, token), numbering) in &export.holders.entries {
+        for ((key, token), numbering) in &export.holders.holds {
             if !self.with_key(*key, |locked| locked.number_holds(*token, numbering)) {
                 return false;
             }

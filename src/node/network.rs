@@ -109,7 +109,8 @@ impl Network {
         self
     }
 
-    /// Sets how long a call waits for an answer before it fails with `Unanswered`.
+    /// Sets the *call timeout*: how long a call waits for an answer before it fails with
+    /// `Unanswered`.
     ///
     /// Default: two terms on a member of a cluster, and 10 s on another listener. A client takes
     /// that of the first node that it reaches, so that its calls outlast a failover.

@@ -62,7 +62,7 @@ pub(crate) fn attach(engine: &Engine, label: &str) -> Arc<Holders> {
 impl Engine {
     /// # Panics
     ///
-    /// On a plain manager, which no code of a node gets.
+    /// On a manager without a node, which no code of a node gets.
     pub(super) fn node_state(&self) -> &NodeState {
         let state = self
             .host()

@@ -21,7 +21,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::leases::{Entry, LeaseOp, LeaseState, LeaseTerms, Refusal};
+use self::leases::{AskOptions, Hold, LeaseOp, LeaseState, Refusal};
 use self::waits::{Graph, Queued, Search, Turn};
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::error::AcquireError;
@@ -55,9 +55,9 @@ pub(crate) struct Item {
     pub(crate) token: Token,
     /// The holder counts on the grant of that step, which may not have been durable.
     pub(crate) needs_step: bool,
-    /// Its step is the number of an entry of the lease, or `BY_TOKEN`. So the call goes to the
+    /// Its step is the number of a hold of the lease, or `BY_TOKEN`. So the call goes to the
     /// lease itself, and not to the holder's record. Format 1 has no such flag.
-    pub(crate) names_entry: bool,
+    pub(crate) names_hold: bool,
     /// Its id has no record of the lease. It is not sent.
     pub(crate) is_by_token: bool,
     /// Set if a summary can stand for it. It is not sent.
@@ -158,7 +158,7 @@ pub(crate) struct Ask {
     /// The grant of a lease is durable before the reply.
     pub(crate) is_lease: bool,
     /// Set for a lease that has options or a session.
-    pub(crate) terms: Option<Arc<LeaseTerms>>,
+    pub(crate) options: Option<Arc<AskOptions>>,
     /// Set in format 2 for a wait, and for the pieces of a range that waits.
     pub(crate) turn: Option<Turn>,
 }
@@ -166,7 +166,7 @@ pub(crate) struct Ask {
 impl Ask {
     /// The number of the holder whose lease it is to enter, if its coordinator has that.
     pub(crate) fn entered(&self) -> Option<u64> {
-        self.terms.as_ref()?.conditions.enters
+        self.options.as_ref()?.conditions.enters
     }
 }
 
@@ -183,7 +183,7 @@ pub(crate) enum TokenOp {
     Validate,
     /// For the TTL of the item.
     Renew,
-    /// A retry must not end a further entry (I1). A shard keeps a receipt, which moves with an
+    /// A retry must not end a further hold (I1). A shard keeps a receipt, which moves with an
     /// export, but is not in a journal. So a shard with a journal first replies with its epoch, and
     /// carries out only a release that names that epoch.
     Release(Option<Epoch>),
@@ -406,9 +406,9 @@ pub(crate) enum Found {
     Lease(OwnerId, Mode),
     /// The release by token has to name it.
     Epoch(Epoch),
-    /// The grant of a further entry, or of a lease in a session.
-    Entry(Box<Entry>),
-    /// The lease that a call by entry or token has found, or those of a key.
+    /// The grant of a further hold, or of a lease in a session.
+    Hold(Box<Hold>),
+    /// The lease that a call by hold or token has found, or those of a key.
     Leases(Box<[LeaseState]>),
     Refused(Refusal),
     Loss(Loss),

@@ -6,7 +6,7 @@ use tenure::node::inspect::Query;
 use tenure::node::{Node, ShardError};
 
 use crate::exchange::{self, reseal};
-use crate::world::{HASHED, PATIENCE, poll};
+use crate::world::{CALL_TIMEOUT, HASHED, poll};
 
 #[test]
 fn a_changed_message_is_taken_or_refused() {
@@ -33,7 +33,7 @@ fn a_changed_message_is_taken_or_refused() {
 fn a_request_is_refused_if_it_is_cut_off_foreign_or_passed_as_an_answer() {
     let [operator, server] = [(); 2].map(|()| Node::new("bank", HASHED).unwrap());
     let (sender, calls) = mpsc::channel();
-    operator.forward_with(PATIENCE, move |call| _ = sender.send(call));
+    operator.forward_with(CALL_TIMEOUT, move |call| _ = sender.send(call));
     let _ = poll(Box::pin(operator.inspect().locks(Query::new())).as_mut());
     let call = calls.recv().unwrap();
     let is_refused = |result| matches!(result, Err(ShardError::BadMessage { .. }));

@@ -6,7 +6,7 @@ use tenure::Mode;
 use tenure::node::inspect::Query;
 use tenure::node::{Routing, Span};
 
-use crate::world::{HASHED, PATIENCE, TTL, WITH_NAMES, World, account, names, shards, worlds};
+use crate::world::{CALL_TIMEOUT, HASHED, TTL, WITH_NAMES, World, account, names, shards, worlds};
 
 #[test]
 fn a_silent_node_costs_one_timeout_and_hides_no_other() {
@@ -29,7 +29,7 @@ fn a_silent_node_costs_one_timeout_and_hides_no_other() {
             assert_eq!(names(&page.items), names(&expected));
             assert_eq!(page.unanswered, missing);
             let elapsed = world.now().saturating_duration_since(start);
-            assert_eq!(elapsed.as_secs(), PATIENCE.as_secs());
+            assert_eq!(elapsed.as_secs(), CALL_TIMEOUT.as_secs());
 
             // Later pages need not wait.
             let rest = world.run(world.inspect().except(page.unanswered).locks(Query::new()));

@@ -11,7 +11,7 @@ use tenure::node::{Forwarded, LogReplica, Node, NodeBuilder, Routing, Span};
 use tenure::{Builder, Clock, LockManager, ManualClock, Timestamp};
 
 pub(crate) const TTL: Duration = Duration::from_secs(60);
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const HASHED: Routing = Routing::Hashed { slots: 48 };
 const STEP: Duration = Duration::from_millis(5);
 
@@ -120,7 +120,7 @@ impl World {
 
     fn connect(&self, node: &Node) {
         let network = self.network.0.clone();
-        node.forward_with(PATIENCE, move |call| _ = network.send(call));
+        node.forward_with(CALL_TIMEOUT, move |call| _ = network.send(call));
     }
 
     pub(crate) fn client(&self, label: &str) -> Node {

@@ -154,7 +154,7 @@ async fn start_waiters(world: &World) -> Rc<RefCell<Vec<Result<usize, AcquireErr
 }
 
 #[test]
-fn waiters_on_a_coordinator_outlast_the_patience_and_keep_their_order() {
+fn waiters_on_a_coordinator_outlast_the_timeout_and_keep_their_order() {
     slow(1, 1).run(async |world| {
         let mut holder = world.begin_with_ttl(0, 60 * SECOND);
         holder.write(0).await.unwrap();
@@ -177,7 +177,7 @@ fn waiters_on_a_coordinator_learn_that_their_node_is_silent() {
         slow_down(world).await;
         let answers = start_waiters(world).await;
         world.cluster().stall(0, 60 * SECOND);
-        world.sleep(2 * world.setting.patience + SECOND).await;
+        world.sleep(2 * world.setting.timeout + SECOND).await;
         assert_eq!(answers.take(), vec![Err(AcquireError::Unanswered); 10]);
     });
 }

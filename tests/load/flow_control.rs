@@ -58,7 +58,7 @@ fn bursts_are_neither_refused_nor_retried() {
     let setting = Setting {
         message_time: 1,
         queue: 1 << 20,
-        patience: 20 * SECOND,
+        timeout: 20 * SECOND,
         ..slow(1, 1)
     };
     setting.run(async |world| {
@@ -78,7 +78,7 @@ fn bursts_are_neither_refused_nor_retried() {
 fn a_burst_that_overflows_the_queue_is_served() {
     let setting = Setting {
         message_time: 1,
-        patience: 10 * SECOND,
+        timeout: 10 * SECOND,
         ..slow(1, 1)
     };
     setting.run(async |world| {

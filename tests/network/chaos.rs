@@ -217,8 +217,8 @@ fn assert_safe_under_faults(kind: &str, store: &str) {
     let addresses = members
         .each_ref()
         .map(|member| member.front.address.clone());
-    let connect = |patience| {
-        let connecting = network().patience(patience).connect(node(), &addresses);
+    let connect = |timeout| {
+        let connecting = network().patience(timeout).connect(node(), &addresses);
         connecting.wait().unwrap()
     };
     let keeper = connect(TIMEOUT);

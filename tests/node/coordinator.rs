@@ -3,9 +3,9 @@
 mod cluster;
 mod costs;
 mod damage;
-mod entries;
 mod exchange;
 mod faults;
+mod holds;
 mod keys;
 mod leases;
 mod limits;

@@ -16,7 +16,7 @@ use crate::program::Reshape;
 
 const SERVERS: usize = 3;
 const SLOTS: u32 = 12;
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) const NAMES: [&str; 5] = [
     "b",
@@ -170,7 +170,9 @@ impl Cluster {
         });
         for (_, node) in (0..).zip(&network.nodes).filter(|(at, _)| is_caller(*at)) {
             let network = Arc::downgrade(&network);
-            node.forward_with(PATIENCE, move |call| post(&network, Message::Call(call)));
+            node.forward_with(CALL_TIMEOUT, move |call| {
+                post(&network, Message::Call(call));
+            });
         }
         network.deliver();
         Self {

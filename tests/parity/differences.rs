@@ -20,9 +20,9 @@ pub(crate) enum Difference {
     Shards,
     /// The coordinator renews, at other moments than a manager, and sees no `set_ttl` of others.
     Renewal,
-    /// In a lease that was entered again, a guard may end with its own entry. A release by token
-    /// may end another entry, or do so later, while the lease has a guard.
-    Entry,
+    /// In a lease that was entered again, a guard may end with its own hold. A release by token
+    /// may end another hold, or do so later, while the lease has a guard.
+    Hold,
     /// A transfer takes the lease from its first guard.
     Transfer,
     /// A watch may name another cause. One by token ends at any time after an upgrade.
@@ -34,7 +34,7 @@ impl Difference {
         Self::Replies,
         Self::Shards,
         Self::Renewal,
-        Self::Entry,
+        Self::Hold,
         Self::Transfer,
         Self::Watch,
     ];
@@ -44,7 +44,7 @@ impl Difference {
             Self::Replies => "difference: the last replies",
             Self::Shards => "difference: a call for several shards",
             Self::Renewal => "difference: a renewal",
-            Self::Entry => "difference: an entry",
+            Self::Hold => "difference: an entry",
             Self::Transfer => "difference: a transfer",
             Self::Watch => "difference: a watch",
         }
@@ -64,10 +64,10 @@ pub(crate) struct Verdict {
 pub(crate) struct History {
     renewed: BTreeSet<usize>,
     entered: BTreeSet<usize>,
-    /// Those of them on which the entry of a guard may have lapsed.
+    /// Those of them on which the hold of a guard may have lapsed.
     lapsed: BTreeSet<usize>,
     upgraded: BTreeSet<usize>,
-    /// Each key with the nodes of its guards. `None` stands for a detached entry, or a session.
+    /// Each key with the nodes of its guards. `None` stands for a detached hold, or a session.
     places: BTreeSet<(usize, Option<usize>)>,
     watched_in_set: BTreeSet<usize>,
     /// The keys on which a call was made that has a listed difference.
@@ -104,10 +104,10 @@ impl History {
             }
             Operation::AcquireAll(_, keys, ..)
             | Operation::Transaction(_, TransactionCall::LockAll(keys, _)) => {
-                self.grouped.extend(keys)
+                self.grouped.extend(keys);
             }
             Operation::Transaction(_, TransactionCall::Lock(key, _)) => {
-                _ = self.grouped.insert(key)
+                _ = self.grouped.insert(key);
             }
             Operation::Token(_, pick, call) => {
                 if let Some((key, _)) = run.lease_of(pick) {
@@ -130,7 +130,7 @@ impl History {
         match call {
             TokenCall::Release => {
                 let is_guarded = self.entered.contains(&key) && run.has_guard(key);
-                self.note_if(is_guarded, key, Difference::Entry);
+                self.note_if(is_guarded, key, Difference::Hold);
             }
             TokenCall::Transfer(_) => {
                 let is_held = is_renewed || run.has_guard(key) || run.is_in_set(key);
@@ -195,7 +195,7 @@ impl History {
             own.call.starts_with("Lease::") && matches!(own.text.trim(), "" | "Expired" | "MaxHold")
         };
         if found.is_some_and(|own| says_lapsed(own) && is_among(own, &self.lapsed)) {
-            return Some(Difference::Entry);
+            return Some(Difference::Hold);
         }
         let is_about = |key| {
             let mut answers = expected.into_iter().chain(found);

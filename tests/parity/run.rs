@@ -63,14 +63,14 @@ pub(crate) use either;
 struct Guard<'w> {
     key: usize,
     lease: Lease<'w>,
-    /// Its own entry lasts until then at least.
+    /// Its own hold lasts until then at least.
     until: Timestamp,
     /// Dropped with the guard.
     watch: Option<Lost>,
 }
 
 enum Wait<'w> {
-    /// With the time for which its entry lasts at least.
+    /// With the time for which its hold lasts at least.
     Acquire(
         (usize, Duration),
         Waiting<'w, Result<Lease<'w>, AcquireError>>,
@@ -205,7 +205,7 @@ impl<'w> Run<'w> {
         self.guards.iter().any(|guard| guard.key == key) || self.waits.iter().any(is_upgrade)
     }
 
-    /// The keys of the guards whose own entries may have lapsed.
+    /// The keys of the guards whose own holds may have lapsed.
     pub(crate) fn old_guards(&self) -> impl Iterator<Item = usize> {
         let old = self.guards.iter().filter(|guard| guard.until <= self.now());
         old.map(|guard| guard.key)

@@ -249,7 +249,7 @@ impl<'w> Detection<'w> {
             step,
             token: Token::NONE,
             needs_step: false,
-            names_entry: false,
+            names_hold: false,
             is_by_token: false,
             seen: None,
             ..*self.awaited

@@ -136,7 +136,7 @@ pub(super) struct Call<'c> {
     /// The number of its last request.
     requests: u64,
     outcomes: Vec<Outcome>,
-    call_timeout: Nanos,
+    overall_timeout: Nanos,
     gives_up: Timestamp,
     /// Set if it may be new work.
     newcomer: Option<&'c dyn Newcomer>,
@@ -191,7 +191,7 @@ impl Coordinator {
             replies: vec![],
             requests: 0,
             outcomes: items.iter().map(blank).collect(),
-            call_timeout: nanos(call_timeout),
+            overall_timeout: nanos(call_timeout),
             gives_up: now.saturating_add(call_timeout),
             newcomer: None,
             refusal: NEVER,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::delivery::{Newcomer, Outcome};
 use super::heartbeats::Caller;
-use super::lease_state::{Chores, Entries};
+use super::lease_state::{Chores, Holds};
 use super::locks::{Grant, Locks};
 use super::tasks::Running;
 use super::turns::{Parking, Waited};
@@ -20,7 +20,7 @@ use crate::engine::seam::coordination::{
 };
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::wire::leases::{LeaseOp, LeaseTerms};
+use crate::node::wire::leases::{AskOptions, LeaseOp};
 use crate::node::wire::{Earlier, Found, Item, MOST_ITEMS, Op};
 use crate::queue::{SessionCore, Signal};
 use crate::sync::wake::wake_all;
@@ -37,7 +37,7 @@ pub(crate) enum Kind {
     Transaction,
     /// One lease, or those of an `acquire_all`.
     Lease {
-        terms: Option<Arc<LeaseTerms>>,
+        options: Option<Arc<AskOptions>>,
         session: Option<Arc<SessionCore>>,
     },
 }
@@ -87,10 +87,10 @@ pub(super) struct State {
     longest_ttl: Duration,
     /// The key of a single lease, and the number of its first guard.
     pub(super) listing: Option<(Target, u64)>,
-    /// The end of its lease with all entries, by the last reply. It comes earlier if another entry
+    /// The end of its lease with all holds, by the last reply. It comes earlier if another hold
     /// is left, so it counts only until a check has no answer.
     pub(super) whole: Option<Timestamp>,
-    /// The other entries of its lease that this node has detached, and not released by token.
+    /// The other holds of its lease that this node has detached, and not released by token.
     pub(super) detached_others: u32,
     /// The newest token that the upgrade of another guard on this node has given its lease.
     pub(super) upgraded_to: Token,
@@ -100,8 +100,8 @@ pub(super) struct State {
     pub(super) is_in_part: bool,
     /// How a lock has ended that is found over before its deadline.
     pub(super) early_loss: Loss,
-    /// Set if the lease is adapted (`adapters/entries.rs`), with the end of its `max_hold`.
-    pub(super) entries: Option<Box<Entries>>,
+    /// Set if the lease is adapted (`adapters/holds.rs`), with the end of its `max_hold`.
+    pub(super) holds: Option<Box<Holds>>,
     pub(super) held_until: Timestamp,
     /// That of the request under way.
     pub(super) waker: Option<Waker>,
@@ -241,7 +241,7 @@ impl Coordinator {
             changes: 0,
             is_in_part: false,
             early_loss: Loss::Revoked,
-            entries: None,
+            holds: None,
             waker: None,
             signals: vec![],
             is_watched: false,
@@ -648,7 +648,7 @@ impl Holder {
                     Ok(Found::OldNode) => answered = Err(TransactionError::Unanswered),
                     // The call has named the token from before an upgrade.
                     Err(TransactionError::Lost { .. })
-                        if item.names_entry && item.token != items[at].token =>
+                        if item.names_hold && item.token != items[at].token =>
                     {
                         answered = Err(TransactionError::Unanswered);
                     }
@@ -865,8 +865,9 @@ impl Holder {
     pub(super) fn conditions(&self) -> Conditions {
         match &self.kind {
             Kind::Lease {
-                terms: Some(terms), ..
-            } => terms.conditions,
+                options: Some(options),
+                ..
+            } => options.conditions,
             _ => Conditions::default(),
         }
     }
@@ -881,7 +882,12 @@ impl Holder {
         let running = self.check();
         let (items, before) = self.take_all(TransactionError::Ended, Loss::Released);
         self.leave_session();
-        if let (Kind::Lease { terms: Some(_), .. }, [item]) = (&self.kind, &items[..])
+        if let (
+            Kind::Lease {
+                options: Some(_), ..
+            },
+            [item],
+        ) = (&self.kind, &items[..])
             && item.token == Token::NONE
         {
             return Ok(self.give_up(Op::Lease(LeaseOp::Withdraw), items));

@@ -22,16 +22,16 @@ const SHORTEST_MEMORY: Duration = Duration::from_secs(10);
 
 impl Coordinator {
     /// The item of a call that names a lease by its token, or only a key.
-    pub(super) fn item_of(&self, target: Target, token: Token, entry: u64) -> Item {
+    pub(super) fn item_of(&self, target: Target, token: Token, hold: u64) -> Item {
         Item {
             id: self.new_id(OwnerId::default()),
             ttl: self.call_timeout().saturating_mul(2).max(SHORTEST_MEMORY),
             target,
-            step: entry,
+            step: hold,
             mode: Mode::Exclusive,
             token,
             needs_step: false,
-            names_entry: true,
+            names_hold: true,
             is_by_token: true,
             seen: None,
         }
@@ -43,13 +43,13 @@ impl Coordinator {
         op: KeyOp,
         leases: Vec<(Target, Token)>,
     ) -> Vec<KeyResult> {
-        let entry = match op {
+        let hold = match op {
             KeyOp::ValidateOwn | KeyOp::ReleaseOwn => FIRST_HOLD,
             _ => BY_TOKEN,
         };
         let items = leases.into_iter();
         let items: Vec<_> = items
-            .map(|(target, token)| self.item_of(target, token, entry))
+            .map(|(target, token)| self.item_of(target, token, hold))
             .collect();
         let together = match op {
             KeyOp::Validate | KeyOp::ValidateOwn => Some(Op::Confirm(None)),
@@ -93,8 +93,8 @@ impl Coordinator {
     async fn release(&self, item: &Item) -> KeyResult {
         let key = item.target.key;
         let guards = self.guards_of(key, Some(item.token));
-        let entries = guards.iter().filter_map(|own| own.guarded_reentry());
-        let op = LeaseOp::Release(Digest::of_entries(key, entries));
+        let holds = guards.iter().filter_map(|own| own.guarded_reentry());
+        let op = LeaseOp::Release(Digest::of_holds(key, holds));
         match self.reply(item, &self.ask_one(Op::Lease(op), item).await) {
             Err(KeyFailure::Unknown | KeyFailure::Counted) => {
                 self.reply(item, &self.release_by_old_call(item).await)
@@ -224,7 +224,7 @@ impl Coordinator {
     /// Lets the guards of a lease see a release by token, which may have had no answer.
     async fn note_release(&self, key: Key, token: Token, is_answered: bool) {
         let mut guards = self.guards_of(key, Some(token));
-        // With a tally, it ends no entry of a guard.
+        // With a tally, it ends no hold of a guard.
         guards.retain(|guard| !guard.state.lock().has_tally());
         let mut is_for_other = false;
         for guard in &guards {

@@ -35,15 +35,15 @@ impl Chores {
     }
 }
 
-/// The guards of a lease on a node of release 0.3.0 (`adapters/entries.rs`).
+/// The guards of a lease on a node of release 0.3.0 (`adapters/holds.rs`).
 #[derive(Default)]
-pub(super) struct Entries {
+pub(super) struct Holds {
     /// The mode that each guard counts on, by its number.
     pub(super) modes: BTreeMap<u64, Mode>,
     /// The end of the automatic renewal of each guard that has one.
     pub(super) renewals: BTreeMap<u64, Timestamp>,
     pub(super) is_upgrading: bool,
-    /// Set once a second entry was asked for, or an upgrade was given up.
+    /// Set once a second hold was asked for, or an upgrade was given up.
     pub(super) tally: Option<Tally>,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Entries {
 pub(super) struct Tally {
     /// Its shard counts the releases by token, and that is durable.
     pub(super) is_known: bool,
-    /// The number of the entries that were detached, and the mode that they need.
+    /// The number of the holds that were detached, and the mode that they need.
     pub(super) detached: u64,
     pub(super) mode: Option<Mode>,
     /// The end of their automatic renewal.

@@ -1,9 +1,9 @@
-//! The guards of leases. Each has a holder of its own, and one entry of a lease of the engine. A
+//! The guards of leases. Each has a holder of its own, and one hold of a lease of the engine. A
 //! guard has no room for a pointer, so it finds its holder by a number.
 //!
 //! The holder's record on the shard is the identity of its request. Calls for a plain lease go to
-//! that record, which costs a journal least. A guard *names its entry* instead once its lease is in
-//! a session, has further entries, or changes its mode (`holder_records/leases.rs`).
+//! that record, which costs a journal least. A guard *names its hold* instead once its lease is in
+//! a session, has further holds, or changes its mode (`holder_records/leases.rs`).
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -21,7 +21,7 @@ use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{Ending, FIRST_GUARD, LeaseRequest, Target};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::wire::leases::{LeaseOp, LeaseTerms};
+use crate::node::wire::leases::{AskOptions, LeaseOp};
 use crate::node::wire::{Found, Item, Op};
 use crate::queue::Acquired;
 use crate::sync::Arc;
@@ -64,7 +64,7 @@ impl Coordinator {
             let opened = request.session.as_ref().map(|core| self.open_session(core));
             let (session, heartbeats) = opened.unzip();
             let kind = Kind::Lease {
-                terms: LeaseTerms::of(request.conditions, session),
+                options: AskOptions::of(request.conditions, session),
                 session: request.session.clone(),
             };
             let holder = guard(self.holder(request.owner, request.ttl, kind), |holder| {
@@ -110,7 +110,7 @@ impl Coordinator {
         guard.acquired().ok_or(AcquireError::SessionOver)
     }
 
-    /// Acquires a lease, or a further entry, for a new holder.
+    /// Acquires a lease, or a further hold, for a new holder.
     pub(super) async fn acquire_new(
         self: &Arc<Self>,
         target: Target,
@@ -205,27 +205,27 @@ impl Drop for Holder {
 }
 
 impl State {
-    fn names_entry(&self) -> bool {
-        self.locks.iter().any(|(item, _)| item.names_entry)
+    fn names_hold(&self) -> bool {
+        self.locks.iter().any(|(item, _)| item.names_hold)
     }
 
     /// Whether the last reply for its one lease was in format 1.
     pub(super) fn is_of_old_node(&mut self) -> bool {
         let only = self.locks.only();
-        only.is_some_and(|(own, _)| own.seen.is_none() && !own.names_entry)
+        only.is_some_and(|(own, _)| own.seen.is_none() && !own.names_hold)
     }
 
-    /// Tells the entries of one lease from others, although an upgrade leaves them their tokens.
+    /// Tells the holds of one lease from others, although an upgrade leaves them their tokens.
     pub(super) fn newest_token(&self) -> Option<Token> {
         Some(self.upgraded_to.max(self.locks.last()?.token.to_token()))
     }
 
-    /// From now on, the calls for its one lease name that entry, or else the one that they have.
-    pub(super) fn name_entry(&mut self, entry: Option<u64>) -> Option<Item> {
+    /// From now on, the calls for its one lease name that hold, or else the one that they have.
+    pub(super) fn name_hold(&mut self, hold: Option<u64>) -> Option<Item> {
         let (item, _) = self.locks.only()?;
-        let own = item.names_entry.then_some(item.step);
-        item.step = entry.or(own).unwrap_or(FIRST_HOLD);
-        item.names_entry = true;
+        let own = item.names_hold.then_some(item.step);
+        item.step = hold.or(own).unwrap_or(FIRST_HOLD);
+        item.names_hold = true;
         item.seen = None;
         Some(item.clone())
     }
@@ -234,14 +234,14 @@ impl State {
     #[cold]
     pub(super) fn note_whole(&mut self, outcome: &Outcome) {
         let lease = match &outcome.result {
-            Ok(Found::Leases(leases)) if self.entries.is_none() => leases.first(),
-            Ok(Found::Entry(entry)) => Some(&entry.lease),
+            Ok(Found::Leases(leases)) if self.holds.is_none() => leases.first(),
+            Ok(Found::Hold(hold)) => Some(&hold.lease),
             _ => None,
         };
         let Some(lease) = lease else { return };
         self.whole = Some(outcome.sent.saturating_plus(lease.lasts));
         if self.listing.is_some() {
-            self.name_entry(None);
+            self.name_hold(None);
         }
     }
 }
@@ -249,13 +249,13 @@ impl State {
 impl Holder {
     /// The mode of a lease, until it has ended: that of its guards on this node.
     ///
-    /// A reply may name a stronger one, which an upgrade that was given up or an entry on another
+    /// A reply may name a stronger one, which an upgrade that was given up or a hold on another
     /// node has caused. That may go unnoticed at any time, so no guard counts on it (I1).
     /// `tests/spin/clusters/modes.pml` checks that.
     pub(super) fn mode(&self) -> Option<Mode> {
         let state = self.state.lock();
         let own = state.locks.last()?;
-        if state.listing.is_none() || state.entries.is_some() {
+        if state.listing.is_none() || state.holds.is_some() {
             return Some(own.mode);
         }
         let lease = state.newest_token();
@@ -278,24 +278,24 @@ impl Holder {
         Some(mode)
     }
 
-    /// The number of its entry, if that is a further one and has a guard.
+    /// The number of its hold, if that is a further one and has a guard.
     pub(super) fn guarded_reentry(&self) -> Option<u64> {
         let mut state = self.state.lock();
         let is_guarded = !state.is_detached;
         let (item, _) = state.locks.only()?;
-        (is_guarded && item.names_entry && item.step != FIRST_HOLD).then_some(item.step)
+        (is_guarded && item.names_hold && item.step != FIRST_HOLD).then_some(item.step)
     }
 
     /// Begins a change of the lease's mode. Returns its order and its item.
     fn begin_change(&self) -> Result<(u64, Item), TransactionError> {
         self.check()?;
         let mut state = self.state.lock();
-        let item = state.name_entry(None).ok_or(TransactionError::Ended)?;
+        let item = state.name_hold(None).ok_or(TransactionError::Ended)?;
         state.changes += 1;
         Ok((state.changes, item))
     }
 
-    /// Weakens its entry in the background. That also gives up each earlier upgrade.
+    /// Weakens its hold in the background. That also gives up each earlier upgrade.
     fn weaken(&self, mode: Mode) -> Result<Ending, TransactionError> {
         let (order, item) = self.begin_change()?;
         let op = Op::Lease(LeaseOp::Weaken { order });
@@ -325,14 +325,14 @@ impl Guard {
     }
 
     fn is_adapted(&self) -> bool {
-        self.holder.state.lock().entries.is_some()
+        self.holder.state.lock().holds.is_some()
     }
 
-    /// The holders of the other entries of its lease on this node.
+    /// The holders of the other holds of its lease on this node.
     fn others(&self) -> Vec<Arc<Holder>> {
         let holder = &self.holder;
         let state = holder.state.lock();
-        let Some(lease) = state.locks.last().filter(|_| state.names_entry()) else {
+        let Some(lease) = state.locks.last().filter(|_| state.names_hold()) else {
             return vec![];
         };
         drop(state);
@@ -349,7 +349,7 @@ impl Guard {
         self.holder.state.lock().whole = None;
     }
 
-    /// Gives up the guard, and keeps its entry.
+    /// Gives up the guard, and keeps its hold.
     pub(super) fn detach(&self) {
         if self.unlist() {
             return self.detach_adapted();
@@ -375,14 +375,14 @@ impl Guard {
         }
         self.withdraw_from_others();
         if unclean {
-            let item = holder.state.lock().name_entry(None);
+            let item = holder.state.lock().name_hold(None);
             holder.lose(Loss::Released);
             holder.give_up(Op::Lease(LeaseOp::Fail), item.into_iter().collect());
         }
         holder.end()
     }
 
-    /// Makes its entry a shared one. That goes on in the background.
+    /// Makes its hold a shared one. That goes on in the background.
     pub(super) fn downgrade(self: &Arc<Self>) -> Result<Ending, TransactionError> {
         if self.is_adapted() {
             return self.downgrade_adapted();
@@ -428,14 +428,14 @@ impl Guard {
             .spawn_clean_up(Err(TransactionError::Closed), downgrade))
     }
 
-    /// Gives its entry a stronger mode.
+    /// Gives its hold a stronger mode.
     pub(super) async fn upgrade(
         self: Arc<Self>,
         mode: Mode,
         ttl: Duration,
         may_wait: bool,
     ) -> Result<Acquired, AcquireError> {
-        let is_upgraded = !self.is_adapted() && self.upgrade_entry(mode, ttl, may_wait).await?;
+        let is_upgraded = !self.is_adapted() && self.upgrade_hold(mode, ttl, may_wait).await?;
         if !is_upgraded {
             let listing = self.holder.state.lock().listing.clone();
             let (target, _) = listing
@@ -447,7 +447,7 @@ impl Guard {
     }
 
     /// False if the lease is on a node of release 0.3.0.
-    async fn upgrade_entry(
+    async fn upgrade_hold(
         &self,
         mode: Mode,
         ttl: Duration,

@@ -229,8 +229,8 @@ impl<'h> Locking<'h> {
         'h: 'c,
     {
         let holder = self.holder;
-        let (is_lease, terms) = match &holder.kind {
-            Kind::Lease { terms, .. } => (true, terms.clone()),
+        let (is_lease, options) = match &holder.kind {
+            Kind::Lease { options, .. } => (true, options.clone()),
             Kind::Transaction => (false, None),
         };
         let mut state = holder.state.lock();
@@ -241,7 +241,7 @@ impl<'h> Locking<'h> {
             waits,
             age: state.age,
             is_lease,
-            terms,
+            options,
             turn,
         });
         let earlier = state.earlier.clone();
@@ -325,7 +325,7 @@ impl<'h> Locking<'h> {
                 mode,
                 token,
                 needs_step: false,
-                names_entry: false,
+                names_hold: false,
                 is_by_token: false,
                 seen: None,
             });
@@ -459,7 +459,7 @@ impl<'h> Locking<'h> {
             let outcome = &outcomes[at];
             let (key, token) = match &outcome.result {
                 Ok(Found::Lock(key, token)) => (key.as_deref(), *token),
-                Ok(Found::Entry(entry)) => (None, entry.lease.token),
+                Ok(Found::Hold(hold)) => (None, hold.lease.token),
                 Ok(Found::OldNode) => return Err(UNKNOWN_TO_OLD_NODE),
                 _ => return Err(AcquireError::Unanswered),
             };
@@ -489,11 +489,11 @@ impl<'h> Locking<'h> {
         }
         let mut shard = None;
         if let [outcome] = outcomes
-            && let Ok(Found::Entry(entry)) = &outcome.result
+            && let Ok(Found::Hold(hold)) = &outcome.result
         {
-            shard = entry.shard.as_ref();
+            shard = hold.shard.as_ref();
             state.is_in_part = shard.is_some();
-            state.name_entry(Some(entry.number));
+            state.name_hold(Some(hold.number));
             state.note_whole(outcome);
         }
         drop(state);

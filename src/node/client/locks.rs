@@ -83,7 +83,7 @@ impl Held {
             Ok(Found::Lock(_, token)) => Some(token),
             _ => item.seen.map(|seen| seen.token),
         };
-        let token = token.filter(|_| !item.names_entry);
+        let token = token.filter(|_| !item.names_hold);
         // An upgrade that was given up may have changed it. The guard of a lease keeps its own.
         if let Some(token) = token
             && item.needs_step

@@ -1,11 +1,11 @@
 //! What replies have said about other nodes. It only decides which items travel together, in
-//! which format and how soon: the transport finds the node, and a wrong entry costs one more
+//! which format and how soon: the transport finds the node, and a wrong route costs one more
 //! request.
 
 use crate::node::wire::{Format, Reply, Verdict};
 use crate::routing::{Span, SpanMap};
 
-/// With more entries, all are forgotten.
+/// With more routes, all are forgotten.
 const CAPACITY: usize = 1 << 17;
 
 #[derive(Default)]

@@ -81,12 +81,12 @@ impl Coordination for Arc<Coordinator> {
     }
 
     fn watch(&self, target: Target, token: Token, ends_by_transfer: bool) -> Arc<Signal> {
-        let entry = if ends_by_transfer {
+        let hold = if ends_by_transfer {
             FIRST_HOLD
         } else {
             BY_TOKEN
         };
-        Holder::signal(&self.holder_by_token(target, token, entry))
+        Holder::signal(&self.holder_by_token(target, token, hold))
     }
 
     fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp> {

@@ -55,7 +55,7 @@ pub(super) struct Members {
 struct Group {
     /// Those whose leases are in the node's part of the session.
     holders: Vec<Arc<Holder>>,
-    /// A lease with several entries comes several times.
+    /// A lease with several holds comes several times.
     leases: Vec<(Key, Token)>,
 }
 
@@ -205,7 +205,7 @@ impl Coordinator {
             promised: Tick::ZERO,
             expiry: None,
         });
-        let terms = InSession {
+        let options = InSession {
             number: members.id.number(),
             lasts: Nanos::ZERO,
             until: self.start_of(members.promised.max(session.deadline())),
@@ -218,7 +218,7 @@ impl Coordinator {
                 std::mem::swap(&mut members.expiry, &mut expiry);
             }
         }
-        (terms, heartbeats)
+        (options, heartbeats)
     }
 
     async fn expire(self: Arc<Self>, session: Arc<SessionCore>) {

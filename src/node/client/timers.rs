@@ -38,14 +38,14 @@ enum Slot {
 
 /// The place of a timer.
 #[derive(Clone, Copy)]
-struct Entry {
+struct Position {
     due: Timestamp,
     bucket: u64,
     slot: usize,
 }
 
 impl Timers {
-    fn insert(&mut self, due: Timestamp, waker: Waker) -> Entry {
+    fn insert(&mut self, due: Timestamp, waker: Waker) -> Position {
         let bucket = self.sleeping.entry(due).or_insert_with(|| {
             self.count += 1;
             Bucket {
@@ -63,7 +63,7 @@ impl Timers {
             bucket.slots.push(Slot::Sleeper(waker));
         }
         bucket.sleepers += 1;
-        Entry {
+        Position {
             due,
             bucket: bucket.number,
             slot,
@@ -71,16 +71,16 @@ impl Timers {
     }
 
     /// The caller drops the result.
-    fn remove(&mut self, entry: Entry) -> Option<Slot> {
+    fn remove(&mut self, position: Position) -> Option<Slot> {
         let bucket = self
             .sleeping
-            .get_mut(&entry.due)
-            .filter(|own| own.number == entry.bucket)?;
-        let hole = Slot::Hole(bucket.first_hole.replace(entry.slot));
-        let sleeper = std::mem::replace(&mut bucket.slots[entry.slot], hole);
+            .get_mut(&position.due)
+            .filter(|own| own.number == position.bucket)?;
+        let hole = Slot::Hole(bucket.first_hole.replace(position.slot));
+        let sleeper = std::mem::replace(&mut bucket.slots[position.slot], hole);
         bucket.sleepers -= 1;
         if bucket.sleepers == 0 {
-            self.sleeping.remove(&entry.due);
+            self.sleeping.remove(&position.due);
         }
         Some(sleeper)
     }
@@ -89,7 +89,7 @@ impl Timers {
 /// Wakes one future at a time that may change.
 pub(super) struct Timer<'c> {
     coordinator: &'c Coordinator,
-    entry: Option<Entry>,
+    position: Option<Position>,
 }
 
 impl Timer<'_> {
@@ -106,7 +106,7 @@ impl Timer<'_> {
         let due = due.map_or(NEVER, Timestamp::from_nanos);
         let waker = context.waker().clone();
         let mut timers = coordinator.timers.lock();
-        self.entry = Some(timers.insert(due, waker));
+        self.position = Some(timers.insert(due, waker));
         let needs_alarm = timers.alarm.is_none_or(|alarm| due < alarm);
         drop(timers);
         if needs_alarm {
@@ -122,8 +122,8 @@ impl Timer<'_> {
 
     #[inline]
     fn clear(&mut self) {
-        if let Some(entry) = self.entry.take() {
-            let sleeper = self.coordinator.timers.lock().remove(entry);
+        if let Some(position) = self.position.take() {
+            let sleeper = self.coordinator.timers.lock().remove(position);
             drop(sleeper);
         }
     }
@@ -139,7 +139,7 @@ impl Coordinator {
     pub(super) fn timer(&self) -> Timer<'_> {
         Timer {
             coordinator: self,
-            entry: None,
+            position: None,
         }
     }
 

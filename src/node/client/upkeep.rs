@@ -108,7 +108,7 @@ impl Holder {
     }
 
     /// Keeps the locks alive for so long. If that `is_limit`, they count as lost then, unless a
-    /// further entry has lifted the limit. They are left to expire (invariant 5).
+    /// further hold has lifted the limit. They are left to expire (invariant 5).
     pub(crate) fn auto_renew(self: &Arc<Self>, max_hold: Duration, is_limit: bool) {
         let holder = Arc::clone(self);
         let end = self.coordinator.now().saturating_add(max_hold);

@@ -21,16 +21,16 @@ use crate::types::{Loss, Timestamp, Token};
 const MOST_WATCHED: usize = 16;
 
 impl Coordinator {
-    /// A holder for an entry whose guard is not here. It only checks and watches that.
+    /// A holder for a hold whose guard is not here. It only checks and watches that.
     pub(super) fn holder_by_token(
         self: &Arc<Self>,
         target: Target,
         token: Token,
-        entry: u64,
+        hold_number: u64,
     ) -> Arc<Holder> {
-        let mut item = self.item_of(target, token, entry);
+        let mut item = self.item_of(target, token, hold_number);
         let kind = Kind::Lease {
-            terms: None,
+            options: None,
             session: None,
         };
         let holder = self.holder(item.id.owner(), item.ttl, kind);
@@ -46,7 +46,7 @@ impl Coordinator {
         let mut state = holder.state.lock();
         item.id = state.id;
         state.locks.ask(std::slice::from_ref(&item));
-        if let Some(own) = state.locks.hold(entry, held) {
+        if let Some(own) = state.locks.hold(hold_number, held) {
             own.token = token;
         }
         drop(state);
@@ -55,7 +55,7 @@ impl Coordinator {
 }
 
 impl Holder {
-    /// The deadline of the locks. That of a lease may come from another entry on this node, which
+    /// The deadline of the locks. That of a lease may come from another hold on this node, which
     /// can't be left unnoticed.
     fn safe_until(&self) -> Option<Timestamp> {
         let own = self.deadline()?;
@@ -74,7 +74,7 @@ impl Holder {
         Some(deadlines.fold(own, Ord::max))
     }
 
-    /// The same, with the entries on other nodes that the last check has found.
+    /// The same, with the holds on other nodes that the last check has found.
     pub(super) fn deadline_of_whole(&self) -> Option<Timestamp> {
         let own = self.safe_until()?;
         let state = self.state.lock();
@@ -160,7 +160,7 @@ impl Holder {
                 Ok(Found::Loss(_)) if item().is_some_and(|own| own.token != sent.token) => {
                     pause = Duration::ZERO;
                 }
-                Ok(Found::Loss(loss)) if self.state.lock().entries.is_none() => {
+                Ok(Found::Loss(loss)) if self.state.lock().holds.is_none() => {
                     return self.report(loss);
                 }
                 // The holder notes the result.

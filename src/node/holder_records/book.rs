@@ -65,9 +65,9 @@ pub(super) struct Book {
     pub(super) ends: Ends,
     /// The requests that wait.
     pub(super) waiting: BTreeSet<(Key, HolderId)>,
-    /// The holders of further entries in leases (`reentries.rs`). Some may have ended.
+    /// The holders of further holds in leases (`reentries.rs`). Some may have ended.
     pub(super) reentries: BTreeSet<(Key, HolderId)>,
-    /// The reentrant requests that may have got a first entry without a shield (`reentries.rs`).
+    /// The reentrant requests that may have got a first hold without a shield (`reentries.rs`).
     /// Some may have ended.
     pub(super) unshielded: BTreeSet<(Key, HolderId)>,
     /// The holders whose receipts were written here (`receipts.rs`). Some may have ended.
@@ -659,7 +659,7 @@ fn release(
     let is_queued = is_key && lock.handle.queued_code().is_some();
     let was_plain = release_in_table(engine, lock, now)
         || is_queued && queues.release_light(lock.handle, lock.id(), now);
-    // The token of this entry may go with it, while the lease stays.
+    // The token of this hold may go with it, while the lease stays.
     let was_entered =
         !was_plain && is_key && queues.was_entered(&engine.name(lock.key, lock.token));
     let released = if was_plain {

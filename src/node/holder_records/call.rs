@@ -8,7 +8,7 @@ use super::book::{Book, Shard, State};
 use super::ended::EndsOfHolder;
 use super::queueing::Queueing;
 use super::record::{Lock, Record};
-use super::{Holder, Holders, Plain};
+use super::{Holder, Holders, Simple};
 use crate::engine::Engine;
 use crate::engine::seam::{Answers, Op, Route};
 use crate::engine::ticks::nanos;
@@ -131,7 +131,7 @@ impl Holder {
             turn: None,
             has_unsettled: false,
             upgrade: None,
-            plain: Plain::default(),
+            simple: Simple::default(),
         }
     }
 
@@ -206,7 +206,7 @@ impl Holders {
             let kept_until = call.begin(now, kept_for);
             f(&mut call);
             call.finish();
-            call.holder.plain = call.find_plain(generation, kept_until);
+            call.holder.simple = call.find_simple(generation, kept_until);
             (call.is_needed(), kept_until)
         };
         if is_needed {
@@ -331,20 +331,20 @@ impl<'c> Call<'c> {
 
     /// What the fast paths may rely on, if the records are kept until that tick.
     #[inline]
-    fn find_plain(&self, generation: u64, kept_until: Tick) -> Plain {
+    fn find_simple(&self, generation: u64, kept_until: Tick) -> Simple {
         let holder = &*self.holder;
         debug_assert!(
             holder.turn.is_none() || holder.is_published,
             "a transaction that waits is published"
         );
         let state = holder.core.state.lock();
-        let is_plain = !holder.is_published
+        let is_simple = !holder.is_published
             && !holder.has_ranges
             && self.ends.is_empty()
             && state.undone.is_empty();
         let until = holder.needs_call_at(self.engine, kept_until);
-        Plain {
-            until: if is_plain && holder.generation == generation {
+        Simple {
+            until: if is_simple && holder.generation == generation {
                 until
             } else {
                 Timestamp::ZERO
@@ -690,7 +690,7 @@ impl<'c> Call<'c> {
         let rest = self.rest_of(shard, &lock);
         let released = self.release(shard, book, &lock);
         // After a rollback, the step answers a forwarded call, unless that is for another piece of
-        // a range. A coordinator that still names the token counts on an entry that was lost.
+        // a range. A coordinator that still names the token counts on a hold that was lost.
         let is_forgotten =
             !self.keeps_tokens && lock.is_rolled_back(&self.holder.core.state.lock().undone);
         if let Some(record) = book.record_mut(self.id) {

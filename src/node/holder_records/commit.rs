@@ -121,7 +121,7 @@ impl Call<'_> {
         };
         let draft = &mut drafts[at];
         draft.shards.push(Arc::clone(shard));
-        if !record.is_plain() {
+        if !record.is_simple() {
             for (lock, rest) in record.released() {
                 draft.released.push(lock);
                 draft.notes.add(lock, rest);

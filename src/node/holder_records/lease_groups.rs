@@ -1,6 +1,6 @@
 //! The leases that belong to a coordinator's set, or to a session that has come with them from
 //! another node. The engine takes them for single ones. So this file refuses what a manager refuses
-//! for them: a renewal by token, and an entry from outside.
+//! for them: a renewal by token, and a hold from outside.
 
 use super::book::Book;
 use super::call::Call;
@@ -64,11 +64,11 @@ impl Call<'_> {
     ) -> Result<(), AcquireError> {
         let engine = self.engine;
         let owner = self.id.owner();
-        let terms = self.queueing.as_mut().and_then(|own| own.terms.as_mut());
-        let Some(terms) = terms.filter(|terms| terms.conditions.is_reentrant) else {
+        let options = self.queueing.as_mut().and_then(|own| own.options.as_mut());
+        let Some(options) = options.filter(|options| options.conditions.is_reentrant) else {
             return Ok(());
         };
-        let id = terms.session.map(|own| HolderId::new(owner, own.number));
+        let id = options.session.map(|own| HolderId::new(owner, own.number));
         let session = id.and_then(|id| engine.sessions.with_id(id));
         let is_closed = |token| match (book.group_of(engine, owner, (key, token)), &session) {
             (Some(LeaseGroup::Session(its)), Some(own)) => !Arc::ptr_eq(&its, own),
@@ -79,7 +79,7 @@ impl Call<'_> {
         if own.is_empty() || !own.iter().all(|lease| is_closed(lease.contents.token)) {
             return Ok(());
         }
-        terms.conditions.is_reentrant = false;
+        options.conditions.is_reentrant = false;
         if may_wait && own.iter().any(|lease| !mode.is_compatible(lease.mode)) {
             let waits = [(owner, key)].into_iter().collect();
             let cycle = Box::new(Cycle { waits });

@@ -1,5 +1,5 @@
-//! A coordinator's calls that go to a lease itself: those of a guard that names its entry, and
-//! those by key or token. The engine carries them out, as it does on a plain manager.
+//! A coordinator's calls that go to a lease itself: those of a guard that names its hold, and
+//! those by key or token. The engine carries them out, as it does without a node.
 //!
 //! Each runs under the lock of the shard's book, so an export has all of it or nothing. One that
 //! must not take effect twice leaves a fact or a receipt in the record of its id (`receipts.rs`).
@@ -29,7 +29,7 @@ use crate::sync::wake::postpone;
 use crate::table::{BY_TOKEN, FIRST_HOLD, Handle, Name, RenewalFailure};
 use crate::types::{Key, Mode, Nanos, OwnerId, Tick, Token};
 
-/// The receipt of a release is kept for so long if a late copy could end a further entry (I1).
+/// The receipt of a release is kept for so long if a late copy could end a further hold (I1).
 const LONGEST_DELAY: Duration = Duration::from_secs(600);
 
 /// Why a call has no result.
@@ -59,7 +59,7 @@ pub(in crate::node) struct Sighting {
     pub(in crate::node) owner: OwnerId,
     pub(in crate::node) mode: Mode,
     pub(in crate::node) deadline: Tick,
-    /// That of the entry that the call has named. It is not after the lease's.
+    /// That of the hold that the call has named. It is not after the lease's.
     pub(in crate::node) own_deadline: Tick,
 }
 
@@ -84,7 +84,7 @@ pub(in crate::node) enum Change {
     Lifted(Nanos),
 }
 
-/// Finds a lease that is in force. The guard of its first entry has lost one that was transferred.
+/// Finds a lease that is in force. The guard of its first hold has lost one that was transferred.
 pub(in crate::node) fn sight(engine: &Engine, name: &Name) -> Result<Sighting, Failure> {
     let leases = engine.leases();
     let own = match name.hold {
@@ -129,19 +129,19 @@ fn renew(engine: &Engine, book: &Book, name: &Name, ttl: Duration) -> Result<(),
 }
 
 impl Piece<'_> {
-    /// The entry that its item names. A lease with a tally is found by any token that it has had.
+    /// The hold that its item names. A lease with a tally is found by any token that it has had.
     /// The caller holds no lock.
     pub(in crate::node) fn name(&self, engine: &Engine) -> Name {
         let key = self.item.target.key;
         let token = self.item.token.max(Token(1));
-        let entry = if self.item.names_entry {
+        let hold = if self.item.names_hold {
             self.item.step
         } else {
             FIRST_HOLD
         };
         let present = engine.leases().counted_token(key, token);
         Name {
-            hold: entry,
+            hold,
             ..engine.name(key, present.unwrap_or(token))
         }
     }
@@ -183,8 +183,8 @@ impl Piece<'_> {
         })
     }
 
-    /// Checks the entry, and renews it if there is a TTL.
-    pub(in crate::node) fn confirm_entry(
+    /// Checks the hold, and renews it if there is a TTL.
+    pub(in crate::node) fn confirm_hold(
         &self,
         engine: &Engine,
         ttl: Option<Duration>,
@@ -229,7 +229,7 @@ impl Address<'_> {
         })
     }
 
-    /// Whether the holder's record has the entry of the piece as its lock, or has ended with it. A
+    /// Whether the holder's record has the hold of the piece as its lock, or has ended with it. A
     /// commit then releases it, and leaves less behind.
     pub(in crate::node) fn lists(self, piece: &Piece<'_>) -> bool {
         let lock = (piece.item.target.key, piece.item.token);
@@ -241,8 +241,8 @@ impl Address<'_> {
             })
     }
 
-    /// Leaves the entry of a guard. After an `unclean` end, its lock-delay begins.
-    pub(in crate::node) fn leave_entry(
+    /// Leaves the hold of a guard. After an `unclean` end, its lock-delay begins.
+    pub(in crate::node) fn leave_hold(
         self,
         piece: &Piece<'_>,
         unclean: bool,
@@ -260,7 +260,7 @@ impl Address<'_> {
             Fact::Released.add_to(&mut call.holder.core.state.lock().undone);
             if call.has_fact(Fact::DefersRelease) {
                 let by_token = call.engine.name(name.key, name.token);
-                // The lease may have ended with this entry.
+                // The lease may have ended with this hold.
                 let _ = call.release_by_token(book, &by_token, Digest::default());
             }
             Ok(Change::Made)
@@ -276,7 +276,7 @@ impl Address<'_> {
         let engine = self.engine;
         let name = piece.name(engine);
         match op {
-            LeaseOp::Fail => self.leave_entry(piece, true),
+            LeaseOp::Fail => self.leave_hold(piece, true),
             LeaseOp::Withdraw => self.evaluate(|call| call.withdraw(piece)),
             LeaseOp::Weaken { order } => self.in_book(piece, |call, _| {
                 sight(engine, &name)?;
@@ -294,7 +294,7 @@ impl Address<'_> {
             LeaseOp::Detach => self.in_book(piece, |call, _| {
                 engine.queues().unguard_hold(&name);
                 if call.has_fact(Fact::DefersRelease) {
-                    // A retry finds the entry gone.
+                    // A retry finds the hold gone.
                     let _ = engine.leases().release_remote(&name, false);
                 }
                 Ok(Change::Made)
@@ -311,8 +311,8 @@ impl Address<'_> {
         }
     }
 
-    /// Begins the upgrade of a guard's entry.
-    pub(in crate::node) fn upgrade_entry(
+    /// Begins the upgrade of a guard's hold.
+    pub(in crate::node) fn upgrade_hold(
         self,
         piece: &Piece<'_>,
         (order, ttl): (u64, Nanos),
@@ -327,7 +327,7 @@ impl Address<'_> {
             }
             call.pass(order.saturating_sub(1));
             let lease = sight(engine, &name)?;
-            // A lease in the table has one entry, which has that mode already.
+            // A lease in the table has one hold, which has that mode already.
             if lease.mode.covers(mode) {
                 engine.queues().share_mode(&name, mode);
                 return Ok(None);

@@ -1,12 +1,12 @@
 //! The options of a coordinator's request that only a queue needs.
 
-use crate::node::wire::leases::LeaseTerms;
+use crate::node::wire::leases::AskOptions;
 use crate::queue::{Order, Published, Standing};
 
 /// See the head of this file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::node) struct Queueing {
-    pub(in crate::node) terms: Option<LeaseTerms>,
+    pub(in crate::node) options: Option<AskOptions>,
     /// Its number among the waiters, unless it is a newcomer.
     pub(in crate::node) position: Option<u64>,
     pub(in crate::node) standing: Option<Standing>,

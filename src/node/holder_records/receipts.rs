@@ -25,12 +25,12 @@ const PARTS: u64 = 16;
 /// The value of part 0. A transaction by id is unlikely to have a rollback of just that step.
 const SEAL: u64 = 0x7c5e_19a4_d36b;
 
-/// A fact about the guard of an entry. It is never taken back.
+/// A fact about the guard of a hold. It is never taken back.
 #[derive(Clone, Copy)]
 pub(super) enum Fact {
     /// A release by token waits for this guard (`reentries.rs`).
     DefersRelease = 1,
-    /// The guard has left its entry while that was in force.
+    /// The guard has left its hold while that was in force.
     Released = 2,
 }
 
@@ -57,7 +57,7 @@ pub(super) fn has_passed(undone: &Undone, order: u64) -> bool {
     undone.contains(step_of(order))
 }
 
-/// Whether a request with that step is out of date. Once a guard has changed or left its entry, a
+/// Whether a request with that step is out of date. Once a guard has changed or left its hold, a
 /// late copy of its request would undo that.
 #[inline]
 pub(super) fn refuses(undone: &Undone, step: u64) -> bool {
@@ -96,9 +96,9 @@ pub(super) struct Receipt {
     pub(super) token: Token,
     pub(super) owner: OwnerId,
     pub(super) mode: Mode,
-    /// The number of an entry, or a time in nanoseconds.
+    /// The number of a hold, or a time in nanoseconds.
     pub(super) number: u64,
-    /// Set for a further entry.
+    /// Set for a further hold.
     pub(super) key: Option<Key>,
 }
 

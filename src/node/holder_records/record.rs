@@ -332,7 +332,7 @@ impl Record {
 
     /// Whether it has few locks, has given up none, and has never waited.
     #[inline]
-    pub(super) fn is_plain(&self) -> bool {
+    pub(super) fn is_simple(&self) -> bool {
         self.rare.is_none()
     }
 

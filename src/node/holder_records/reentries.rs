@@ -1,20 +1,20 @@
-//! The further entries that coordinators have made in a lease.
+//! The further holds that coordinators have made in a lease.
 //!
-//! Each is an entry of the engine. Its holder has a record without a lock, whose receipt names the
-//! entry. So a retry of its request gets the same one.
+//! Each is a hold of the engine. Its holder has a record without a lock, whose receipt names the
+//! hold. So a retry of its request gets the same one.
 //!
 //! # A release by token
 //!
-//! Such a release ends an entry that is detached. But `detach` does not wait, so the release may
-//! overtake its message, and would end the entry of a guard instead (I1). So it is *deferred* while
-//! the lease has a further entry with a remote guard, and none that is known to be detached. It
+//! Such a release ends a hold that is detached. But `detach` does not wait, so the release may
+//! overtake its message, and would end the hold of a guard instead (I1). So it is *deferred* while
+//! the lease has a further hold with a remote guard, and none that is known to be detached. It
 //! flags the record of one such guard.
 //!
 //! | a guard with the flag | then |
 //! |---|---|
-//! | is detached | its entry ends |
-//! | is released | its entry ends, and the release by token begins again |
-//! | lets its entry lapse | nothing: the detached entry lasts until its deadline |
+//! | is detached | its hold ends |
+//! | is released | its hold ends, and the release by token begins again |
+//! | lets its hold lapse | nothing: the detached hold lasts until its deadline |
 //!
 //! All of that runs under the lock of the book. `tests/spin/clusters/reentries.pml` checks it.
 
@@ -36,7 +36,7 @@ impl Address<'_> {
     /// Gives the first holder of the lease that this one has entered its shield
     /// (`client/adapters/tally.rs`). That is the one that the request has `named`, or one whose own
     /// request may have been under way beside it.
-    pub(in crate::node) fn shield_first_entry(
+    pub(in crate::node) fn shield_first_hold(
         self,
         piece: &Piece<'_>,
         named: Option<u64>,
@@ -83,12 +83,12 @@ impl Book {
         })
     }
 
-    /// Notes that the holder's request has got that further entry.
+    /// Notes that the holder's request has got that further hold.
     #[cold]
-    pub(super) fn add_reentry(&mut self, id: HolderId, (key, token): LockName, entry: u64) {
+    pub(super) fn add_reentry(&mut self, id: HolderId, (key, token): LockName, hold: u64) {
         let receipt = Receipt {
             token,
-            number: entry,
+            number: hold,
             key: Some(key),
             ..Receipt::default()
         };
@@ -99,7 +99,7 @@ impl Book {
         self.note(id, key);
     }
 
-    /// Defers a release by token if it has to. `known` is the digest of the further entries whose
+    /// Defers a release by token if it has to. `known` is the digest of the further holds whose
     /// guards are on the caller's node: no `detach` of those is on its way.
     pub(super) fn defer_release(&mut self, engine: &Engine, name: &Name, known: Digest) -> bool {
         let key = name.key;
@@ -110,7 +110,7 @@ impl Book {
         let Some(guarded) = engine.queues().guarded_holds(name) else {
             return false;
         };
-        if Digest::of_entries(key, guarded.all) == known {
+        if Digest::of_holds(key, guarded.all) == known {
             return false;
         }
         let lease = engine.leases().find(name, engine.time.now());
@@ -187,7 +187,7 @@ impl Holders {
 }
 
 impl Call<'_> {
-    /// The name of the holder's further entry, if it has got one.
+    /// The name of the holder's further hold, if it has got one.
     #[inline]
     pub(super) fn reentry(&self) -> Option<Name> {
         let receipt = Receipt::read(&self.holder.core.state.lock().undone)?;
@@ -197,7 +197,7 @@ impl Call<'_> {
         })
     }
 
-    /// Takes back the further entry of a holder that is aborted, since no guard has got it.
+    /// Takes back the further hold of a holder that is aborted, since no guard has got it.
     #[inline(never)]
     pub(super) fn cancel_reentry(&mut self, shard: &Shard, book: &mut Book) {
         book.catch_up(self.id);
@@ -214,7 +214,7 @@ impl Call<'_> {
         }
     }
 
-    /// The deadline of the lease of that entry, while the entry is there. Its record has to last as
+    /// The deadline of the lease of that hold, while the hold is there. Its record has to last as
     /// long.
     #[cold]
     pub(super) fn deadline_of_reentry(&self, name: &Name) -> Option<Tick> {
@@ -236,7 +236,7 @@ impl Call<'_> {
 }
 
 impl Digest {
-    pub(in crate::node) fn of_entries(key: Key, numbers: impl IntoIterator<Item = u64>) -> Self {
+    pub(in crate::node) fn of_holds(key: Key, numbers: impl IntoIterator<Item = u64>) -> Self {
         let mut digest = Self::default();
         for number in numbers {
             digest.add((key, Token::NONE), number);

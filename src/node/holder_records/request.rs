@@ -23,7 +23,7 @@ use super::record::{Lock, Record, Waiting};
 use super::verdicts::Piece;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
-use crate::node::wire::leases::LeaseTerms;
+use crate::node::wire::leases::AskOptions;
 use crate::queue::{
     Acquired, Age, Entered, PlainRequest, Request, TransactionCore, WaitPolicy, Waiter, Work,
 };
@@ -423,7 +423,7 @@ impl Call<'_> {
         let is_special = self.is_prepared
             || asked.names_token()
             || !table_can_hold(mode)
-            || (self.queueing.as_ref()).is_some_and(|own| own.terms.is_some());
+            || (self.queueing.as_ref()).is_some_and(|own| own.options.is_some());
         if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
             return None;
         }
@@ -517,7 +517,7 @@ impl Call<'_> {
     ) -> Attempt {
         let engine = self.engine;
         let step = (asked.step, asked.mode);
-        // The server checks that the entry of a retry is still there.
+        // The server checks that the hold of a retry is still there.
         if let Some(name) = self.reentry() {
             return Ok(Progress::Granted(FencingToken::granted(name.token)));
         }
@@ -571,8 +571,8 @@ impl Call<'_> {
             return Err(AcquireError::Prepared);
         }
         self.check_further(further, &request)?;
-        if let Some(terms) = self.queueing.as_ref().and_then(|own| own.terms.as_ref()) {
-            if terms.conditions.is_reentrant {
+        if let Some(options) = self.queueing.as_ref().and_then(|own| own.options.as_ref()) {
+            if options.conditions.is_reentrant {
                 book.note_unshielded(self.id, key);
             }
             self.keep_out_of_groups(book, (key, asked.mode), may_wait)?;
@@ -708,11 +708,11 @@ impl Call<'_> {
             let given = asked.name().map_or(Given::Pinned, Given::Bytes);
             request.name = self.engine.shards().pin_given(key, given);
         }
-        if let Some(terms) = &queueing.terms {
-            self.take_terms(&mut request, terms)?;
+        if let Some(options) = &queueing.options {
+            self.take_lease_options(&mut request, options)?;
             // Only a plain lease can replace others. No coordinator asks for more.
             let is_plain = place.is_none() && request.upgrade.is_none() && request.fits_table();
-            if terms.conditions.replaces && is_plain && request.mode == Mode::Exclusive {
+            if options.conditions.replaces && is_plain && request.mode == Mode::Exclusive {
                 return Ok(Entered::Granted(self.engine.requests().replace(&request)?));
             }
         }
@@ -739,8 +739,12 @@ impl Call<'_> {
 
     /// Gives the request for a lease its options and its session.
     #[cold]
-    fn take_terms(&self, request: &mut Request, terms: &LeaseTerms) -> Result<(), AcquireError> {
-        let conditions = &terms.conditions;
+    fn take_lease_options(
+        &self,
+        request: &mut Request,
+        options: &AskOptions,
+    ) -> Result<(), AcquireError> {
+        let conditions = &options.conditions;
         request.is_remote = true;
         request.plain.at_least = conditions.at_least;
         request.options.lock_delay = conditions.lock_delay;
@@ -750,7 +754,7 @@ impl Call<'_> {
         if conditions.is_reentrant {
             self.holders.has_reentries.store(true, Ordering::SeqCst);
         }
-        if let Some(session) = &terms.session {
+        if let Some(session) = &options.session {
             let id = HolderId::new(self.id.owner(), session.number);
             let core = self.engine.sessions.with_id(id);
             request.session = Some(core.ok_or(AcquireError::SessionOver)?);

@@ -142,7 +142,7 @@ impl Address<'_> {
         })
     }
 
-    /// The name of the holder's further entry in a lease, if it has got one.
+    /// The name of the holder's further hold in a lease, if it has got one.
     pub(in crate::node) fn reentry(self) -> Option<Name> {
         self.evaluate(|call| call.reentry())
     }
@@ -257,7 +257,7 @@ impl Call<'_> {
         Ok(Some(self.holder.core.ttl))
     }
 
-    /// Whether the record's lock has further entries. The journal would prolong all of them, so the
+    /// Whether the record's lock has further holds. The journal would prolong all of them, so the
     /// call has to name its own (`server/leases.rs`).
     fn has_entered_lease(&self, book: &Book) -> bool {
         let engine = self.engine;

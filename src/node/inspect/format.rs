@@ -11,7 +11,7 @@
 
 use super::found::{Deadlock, HotKey, KeyName, LONGEST_NAME, Lock, Row};
 use super::messages::{
-    Body, Census, Counts, Ending, Entry, Findings, Hint, Listing, Located, MOST_BLOCKERS,
+    Body, Census, Counts, Ending, Findings, Hint, Item, Listing, Located, MOST_BLOCKERS,
     MOST_HINTS, MOST_WAITS, Question, Reply, Request, RequestId, Rows, Slice, Task,
 };
 use super::query::{MOST_ROWS, Query};
@@ -298,8 +298,8 @@ fn read_key(reader: &mut Reader<'_>) -> Option<KeyName> {
     })
 }
 
-fn write_entry(out: &mut Writer, entry: &Entry) {
-    let lock = &entry.lock;
+fn write_item(out: &mut Writer, item: &Item) {
+    let lock = &item.lock;
     write_key(out, &lock.key);
     out.number(lock.number);
     out.option(lock.remaining, Writer::time);
@@ -310,16 +310,16 @@ fn write_entry(out: &mut Writer, entry: &Entry) {
     out.put([lock.in_session.into(), lock.is_prepared.into()]);
     out.option(lock.client.as_deref(), write_label);
     write_label(out, &lock.node);
-    out.list(&entry.blockers, |out, row| write_row(out, *row));
-    out.put([entry.has_more_blockers.into()]);
+    out.list(&item.blockers, |out, row| write_row(out, *row));
+    out.put([item.has_more_blockers.into()]);
 }
 
-fn read_entry(reader: &mut Reader<'_>) -> Option<Entry> {
+fn read_item(reader: &mut Reader<'_>) -> Option<Item> {
     let key = read_key(reader)?;
     let number = reader.number()?;
     let remaining = reader.option(Reader::time)?;
     let token = remaining.map(|_| FencingToken::new(number));
-    Some(Entry {
+    Some(Item {
         lock: Lock {
             key,
             number,
@@ -340,7 +340,7 @@ fn read_entry(reader: &mut Reader<'_>) -> Option<Entry> {
 }
 
 fn write_findings(out: &mut Writer, findings: &Findings) {
-    out.list(&findings.entries, write_entry);
+    out.list(&findings.items, write_item);
     out.option(findings.last, write_row);
     out.list(&findings.hot, |out, hot| {
         write_key(out, &hot.key);
@@ -369,7 +369,7 @@ fn write_findings(out: &mut Writer, findings: &Findings) {
 
 fn read_findings(reader: &mut Reader<'_>) -> Option<Findings> {
     Some(Findings {
-        entries: reader.at_most(MOST_ROWS, read_entry)?,
+        items: reader.at_most(MOST_ROWS, read_item)?,
         last: reader.option(read_row)?,
         hot: reader.at_most(MOST_ROWS, |reader| {
             Some(HotKey {
@@ -403,7 +403,7 @@ fn read_findings(reader: &mut Reader<'_>) -> Option<Findings> {
     })
 }
 
-/// No less than the size of an entry or a hot key with that key, apart from its labels and
+/// No less than the size of an item or a hot key with that key, apart from its labels and
 /// blockers.
 pub(super) fn size_of_key(key: &KeyName) -> usize {
     let bounds =
@@ -411,9 +411,9 @@ pub(super) fn size_of_key(key: &KeyName) -> usize {
     113 + key.name.as_ref().map_or(0, Vec::len) + key.range.as_ref().map_or(0, bounds)
 }
 
-/// No less than the size of the entry in a message.
-pub(super) fn size_of_entry(entry: &Entry) -> usize {
-    let lock = &entry.lock;
+/// No less than the size of the item in a message.
+pub(super) fn size_of_item(item: &Item) -> usize {
+    let lock = &item.lock;
     let labels = lock.node.len() + lock.client.as_ref().map_or(0, String::len);
-    size_of_key(&lock.key) + labels + 27 * entry.blockers.len()
+    size_of_key(&lock.key) + labels + 27 * item.blockers.len()
 }

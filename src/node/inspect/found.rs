@@ -183,11 +183,11 @@ pub struct Deadlock {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page<T> {
-    /// The entries. A page may be short, or even empty, and still have a next one.
+    /// The items. A page may be short, or even empty, and still have a next one.
     pub items: Vec<T>,
     /// The start of the [next page](super::Query::after), or `None` if this is the last one.
     pub next: Option<Cursor>,
-    /// The spans for which no node has answered in time, in their order. Any entry there may be
+    /// The spans for which no node has answered in time, in their order. Any item there may be
     /// missing. Adjacent shards come as one span.
     pub unanswered: Vec<Span>,
     /// The number of locks that could not be compared with the [prefix](super::Query::prefix),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
 
 use super::found::{Deadlock, HotKey, Lock, Row};
-use super::messages::{Census, Counts, Entry, Findings, Question};
+use super::messages::{Census, Counts, Findings, Item, Question};
 use crate::types::Key;
 
 /// The most deadlocks of a list.
@@ -14,7 +14,7 @@ const MOST_DEADLOCKS: usize = 64;
 /// See the head of this file.
 #[derive(Default)]
 pub(super) struct Merged {
-    pub(super) entries: BTreeMap<Row, Entry>,
+    pub(super) items: BTreeMap<Row, Item>,
     /// Rows behind this one were left out.
     pub(super) last: Option<Row>,
     pub(super) census: Census,
@@ -35,7 +35,7 @@ pub(super) fn sort_by_heat(keys: &mut [HotKey]) {
 impl Merged {
     pub(super) fn add(&mut self, question: &Question, findings: Findings) {
         match question {
-            Question::List(listing) => self.add_entries(findings, listing.query.limit),
+            Question::List(listing) => self.add_items(findings, listing.query.limit),
             Question::Hot(limit) => {
                 self.hot.extend(findings.hot);
                 sort_by_heat(&mut self.hot);
@@ -63,20 +63,20 @@ impl Merged {
         }
     }
 
-    fn add_entries(&mut self, findings: Findings, limit: usize) {
+    fn add_items(&mut self, findings: Findings, limit: usize) {
         self.census.add(findings.census);
         self.last = self.last.into_iter().chain(findings.last).min();
-        for entry in findings.entries {
-            match self.entries.entry(entry.lock.row()) {
-                Slot::Vacant(slot) => _ = slot.insert(entry),
-                Slot::Occupied(slot) => complete(&mut slot.into_mut().lock, entry.lock),
+        for item in findings.items {
+            match self.items.entry(item.lock.row()) {
+                Slot::Vacant(slot) => _ = slot.insert(item),
+                Slot::Occupied(slot) => complete(&mut slot.into_mut().lock, item.lock),
             }
         }
-        self.entries
+        self.items
             .retain(|row, _| self.last.is_none_or(|last| *row <= last));
-        while self.entries.len() > limit {
-            self.entries.pop_last();
-            self.last = self.entries.last_key_value().map(|(row, _)| *row);
+        while self.items.len() > limit {
+            self.items.pop_last();
+            self.last = self.items.last_key_value().map(|(row, _)| *row);
         }
     }
 }

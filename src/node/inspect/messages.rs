@@ -11,8 +11,8 @@ use crate::types::{HolderId, Key};
 
 /// The bytes that a message has for its spans.
 pub(super) const SPAN_BYTES: usize = 64 << 10;
-/// The bytes that a reply has for its entries.
-pub(super) const ENTRY_BYTES: usize = 160 << 10;
+/// The bytes that a reply has for its items.
+pub(super) const ITEM_BYTES: usize = 160 << 10;
 /// The most hints of a reply.
 pub(super) const MOST_HINTS: usize = 256;
 /// The most blockers of a waiter.
@@ -117,7 +117,7 @@ pub(super) struct Hint {
 
 /// A lock in a reply. Only a waiter has blockers, and only if they were asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct Item {
     pub(super) lock: Lock,
     pub(super) blockers: Vec<Row>,
     pub(super) has_more_blockers: bool,
@@ -126,7 +126,7 @@ pub(super) struct Entry {
 /// Each question fills one of the lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Findings {
-    pub(super) entries: Vec<Entry>,
+    pub(super) items: Vec<Item>,
     /// Rows behind this one were left out.
     pub(super) last: Option<Row>,
     pub(super) hot: Vec<HotKey>,

@@ -3,7 +3,7 @@
 use super::found::{Cursor, LONGEST_NAME, Row};
 use crate::types::{HolderId, OwnerId};
 
-/// The most entries of a page.
+/// The most items of a page.
 pub(super) const MOST_ROWS: usize = 1000;
 
 /// Which locks to list. By default, the first 100 of all. A lock has to meet all conditions.
@@ -67,9 +67,9 @@ impl Query {
         self
     }
 
-    /// Sets the most entries of a page, from 1 to 1,000. Any other number counts as the nearest.
-    pub fn limit(mut self, entries: usize) -> Self {
-        self.limit = entries.clamp(1, MOST_ROWS);
+    /// Sets the most items of a page, from 1 to 1,000. Any other number counts as the nearest.
+    pub fn limit(mut self, items: usize) -> Self {
+        self.limit = items.clamp(1, MOST_ROWS);
         self
     }
 

@@ -17,11 +17,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::format::{size_of_entry, size_of_key};
+use super::format::{size_of_item, size_of_key};
 use super::found::{HotKey, KeyName, LONGEST_NAME, Lock, Row};
 use super::merged::sort_by_heat;
 use super::messages::{
-    Census, ENTRY_BYTES, Entry, Findings, Listing, MOST_BLOCKERS, Rows, Slice, Task,
+    Census, Findings, ITEM_BYTES, Item, Listing, MOST_BLOCKERS, Rows, Slice, Task,
 };
 use super::query::Query;
 use super::spans::Spans;
@@ -247,8 +247,8 @@ fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Find
         let Some(lock) = lock.filter(is_wanted) else {
             continue;
         };
-        if findings.entries.len() == query.limit || bytes >= ENTRY_BYTES {
-            findings.last = findings.entries.last().map(|entry| entry.lock.row());
+        if findings.items.len() == query.limit || bytes >= ITEM_BYTES {
+            findings.last = findings.items.last().map(|item| item.lock.row());
             break;
         }
         let mut blockers = vec![];
@@ -264,13 +264,13 @@ fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Find
         }
         let has_more_blockers = blockers.len() > MOST_BLOCKERS;
         blockers.truncate(MOST_BLOCKERS);
-        let entry = Entry {
+        let item = Item {
             lock,
             blockers,
             has_more_blockers,
         };
-        bytes += size_of_entry(&entry);
-        findings.entries.push(entry);
+        bytes += size_of_item(&item);
+        findings.items.push(item);
     }
     findings
 }
@@ -296,7 +296,7 @@ pub(super) fn hot_keys(node: &Node, spans: &Spans, limit: usize) -> Vec<HotKey> 
     let mut hot = vec![];
     let mut bytes = 0;
     for queue in queues {
-        if hot.len() == limit || bytes >= ENTRY_BYTES {
+        if hot.len() == limit || bytes >= ITEM_BYTES {
             break;
         }
         // The first ones are the most likely to have left.

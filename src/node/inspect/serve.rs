@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::found::{Deadlock, KeyName, LONGEST_NAME};
 use super::messages::{
-    Body, ENTRY_BYTES, Findings, Hint, Located, MOST_HINTS, MOST_WAITS, Question, Reply, Request,
+    Body, Findings, Hint, ITEM_BYTES, Located, MOST_HINTS, MOST_WAITS, Question, Reply, Request,
     SPAN_BYTES, Task,
 };
 use super::spans::Spans;
@@ -123,7 +123,7 @@ fn keep_fitting<T>(items: &mut Vec<T>, size: impl Fn(&T) -> usize) {
     let mut bytes = 0;
     items.retain(|item| {
         bytes += size(item);
-        bytes <= ENTRY_BYTES
+        bytes <= ITEM_BYTES
     });
 }
 

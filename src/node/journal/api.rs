@@ -45,7 +45,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 ///   `snapshot_of`, or one of two deltas that were in flight together, only one of the same shard.
 /// - Propose each delta until it has committed, and resign when you are deposed.
 /// - If a late delta of the former leader closes a shard, lead it again at a higher epoch. Raft
-///   rules that out if a leader proposes only in its own term, and no span returns meanwhile.
+///   rules that out if a leader proposes only in its own Raft term, and no span returns meanwhile.
 /// - Open the shards only by `lead`. After [`Node::open`] or `import` a shard has no journal, and a
 ///   transaction's `prepare` does not wait for it.
 /// - With an authority lease, call `extend_term` before `lead`, or `extend_shard_term` after it.
@@ -62,8 +62,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// # Cost
 ///
 /// A grant also writes its key to a list of its thread. A lock that comes and goes between two cuts
-/// is in no delta. Another plain lease takes 52 bytes in one delta, and 17 in a later one. A
-/// heartbeat takes one row for its holder. Each replica keeps a copy of each lock in memory.
+/// is in no delta. Another lease without options takes 52 bytes in one delta, and 17 in a later
+/// one. A heartbeat takes one row for its holder. Each replica keeps a copy of each lock in memory.
 ///
 /// # Examples
 ///
@@ -403,9 +403,9 @@ impl Journal {
     /// all of them, and it never goes back. Ask for an earlier one only for a new log with a
     /// replica of that release.
     ///
-    /// In format 1, epochs that differ by a multiple of 4,093 give the entries of a reentrant lease
-    /// the same numbers, and so may a leader with over 32,768 entries of one lease that never
-    /// commit. The guard of a lost entry could then end a later one. Format 2 has no such limit.
+    /// In format 1, epochs that differ by a multiple of 4,093 give the holds of a reentrant lease
+    /// the same numbers, and so may a leader with over 32,768 holds of one lease that never
+    /// commit. The guard of a lost hold could then end a later one. Format 2 has no such limit.
     ///
     /// # Errors
     ///

@@ -341,7 +341,10 @@ impl JournalHandler<'_> {
             && let Some(span) = round.records.pop()
         {
             if state.led.get(&span).is_some() {
-                debug_assert!(reading.is_plain(), "nothing is left of the shard before");
+                debug_assert!(
+                    reading.has_only_operations(),
+                    "nothing is left of the shard before"
+                );
                 output.size += size_of_head(&span);
                 self.finish(state, span, &mut reading, output);
             } else {
@@ -393,7 +396,7 @@ impl JournalHandler<'_> {
             ..image.version
         };
         let mut changes = None;
-        if !reading.is_plain() {
+        if !reading.has_only_operations() {
             image.file_recent();
             changes = self
                 .compare(&span, image, std::mem::take(reading), output.format)
@@ -564,7 +567,7 @@ impl JournalHandler<'_> {
             name: name.or_else(|| Some(engine.table.shown_name(key)?.as_bytes().into())),
             transferred: transferred.into_iter().map(|(_, token)| token).collect(),
             numberings: numberings
-                .map(|((_, token), entries)| (token, entries))
+                .map(|((_, token), holds)| (token, holds))
                 .collect(),
         };
         row.transferred.sort_unstable();

@@ -309,7 +309,7 @@ impl Section {
 
     /// Whether it has nothing but operations.
     #[inline]
-    pub(crate) fn is_plain(&self) -> bool {
+    pub(crate) fn has_only_operations(&self) -> bool {
         self.changes.is_none()
     }
 }

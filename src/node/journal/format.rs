@@ -1,7 +1,7 @@
 //! The bytes of deltas and snapshots: formats 1 and 2. `format/third.rs` has format 3.
 //!
 //! `node/bytes.rs` has the frame, whose magic is `tenureJD`, and the forms. `node/export.rs` has
-//! those of a span, an entry, a lock of a space, a phase and the numbers of entries. Times are
+//! those of a span, a hold, a lock of a space, a phase and the numbers of holds. Times are
 //! readings of the leader's clock.
 //!
 //! - fingerprint of the cluster: `u128`
@@ -13,9 +13,9 @@
 //!   - start: 0: the previous version; 1 and a list of bases; 2: nothing; 3: the span has left the
 //!     log
 //!   - a base: span, version, what is added to its times `i128`
-//!   - a row: 0 and a key that is free; 1, an entry and an option of its key's name; or 2, key,
-//!     list of entries, option of the end of its lock-delay or minimum hold, option of its name,
-//!     list of token `u64` and numbers of entries
+//!   - a row: 0 and a key that is free; 1, a hold and an option of its key's name; or 2, key,
+//!     list of holds, option of the end of its lock-delay or minimum hold, option of its name,
+//!     list of token `u64` and numbers of holds
 //!   - a lock in a space: 0 and a lock that is over; or 1 and the lock
 //!   - a holder: id, TTL, time until which it is remembered, header, list of locks that it has no
 //!     more, list of its new locks with their steps and a list of their earlier tokens `u64`, list
@@ -320,7 +320,7 @@ impl Writer {
             }
             Row::Plain(only) => {
                 self.put([1]);
-                self.entry(&only.entry(*key), false);
+                self.saved_hold(&only.saved_hold(*key), false);
                 return self.option(row.name(), Self::string);
             }
             Row::Shared(_) => &row.to_full(*key),
@@ -332,8 +332,8 @@ impl Writer {
 
     fn full_row(&mut self, key: Key, row: &FullRow) {
         self.key(key);
-        self.list(&row.leases, |out, entry| {
-            out.entry(entry, row.transferred.binary_search(&entry.token).is_ok());
+        self.list(&row.leases, |out, hold| {
+            out.saved_hold(hold, row.transferred.binary_search(&hold.token).is_ok());
         });
         self.option(row.kept, Self::timestamp);
         self.option(row.name.as_deref(), Self::string);
@@ -596,9 +596,9 @@ impl Reader<'_> {
         match self.take()? {
             [0] => Some((self.key()?, Row::Free)),
             [1] => {
-                let (only, was_transferred) = self.entry()?;
+                let (only, was_transferred) = self.saved_hold()?;
                 let name = self.option(Self::string)?.map(Into::into);
-                (!was_transferred).then(|| (only.key, Row::of_entry(&only, name)))
+                (!was_transferred).then(|| (only.key, Row::of_hold(&only, name)))
             }
             [2] => self.full_row().map(|(key, row)| (key, row.into())),
             _ => None,
@@ -607,14 +607,14 @@ impl Reader<'_> {
 
     fn full_row(&mut self) -> Option<(Key, FullRow)> {
         let key = self.key()?;
-        let entries = self.list(Self::entry)?;
-        let mut leases = Vec::with_capacity(entries.len());
+        let holds = self.list(Self::saved_hold)?;
+        let mut leases = Vec::with_capacity(holds.len());
         let mut transferred = vec![];
-        for (entry, was_transferred) in entries {
+        for (hold, was_transferred) in holds {
             if was_transferred {
-                transferred.push(entry.token);
+                transferred.push(hold.token);
             }
-            leases.push(entry);
+            leases.push(hold);
         }
         let mut row = FullRow {
             transferred,
@@ -624,8 +624,8 @@ impl Reader<'_> {
             numberings: self.list(|reader| Some((Token(reader.number()?), reader.numbering()?)))?,
         };
         row.transferred.dedup();
-        let is_valid = row.leases.is_sorted_by_key(|entry| entry.token)
-            && row.leases.iter().all(|entry| entry.key == key)
+        let is_valid = row.leases.is_sorted_by_key(|hold| hold.token)
+            && row.leases.iter().all(|hold| hold.key == key)
             && row.numberings.is_sorted_by(|one, next| one.0 < next.0);
         is_valid.then_some((key, row))
     }

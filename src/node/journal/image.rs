@@ -143,7 +143,7 @@ impl Record {
     }
 }
 
-/// The entries of one key.
+/// The holds of one key.
 pub(super) fn of_key<T>(
     locks: &BTreeMap<LockName, T>,
     key: Key,

@@ -9,7 +9,7 @@ use crate::queue::LockName;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Token};
 
-/// A sorted map. Most have one entry, which takes no allocation.
+/// A sorted map. Most have one item, which takes no allocation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Listings {
     only: Option<(LockName, Listing)>,
@@ -18,13 +18,13 @@ pub(super) struct Listings {
     all: Option<Box<BTreeMap<LockName, Listing>>>,
 }
 
-/// Entries of [`Listings`], in their order.
-pub(super) enum Entries<'l> {
+/// Items of [`Listings`], in their order.
+pub(super) enum Iter<'l> {
     Only(Option<&'l (LockName, Listing)>),
     All(btree_map::Range<'l, LockName, Listing>),
 }
 
-impl<'l> Iterator for Entries<'l> {
+impl<'l> Iterator for Iter<'l> {
     type Item = (&'l LockName, &'l Listing);
 
     #[inline]
@@ -45,24 +45,24 @@ impl Listings {
         self.len() == 0
     }
 
-    /// Its entries from that lock on.
+    /// Its items from that lock on.
     #[inline]
-    fn starting_at(&self, first: LockName) -> Entries<'_> {
+    fn starting_at(&self, first: LockName) -> Iter<'_> {
         match &self.all {
-            Some(all) => Entries::All(all.range(first..)),
-            None => Entries::Only(self.only.as_ref().filter(|only| only.0 >= first)),
+            Some(all) => Iter::All(all.range(first..)),
+            None => Iter::Only(self.only.as_ref().filter(|only| only.0 >= first)),
         }
     }
 
     #[inline]
-    pub(super) fn iter(&self) -> Entries<'_> {
+    pub(super) fn iter(&self) -> Iter<'_> {
         debug_assert!(
             self.only.is_none() || self.all.is_none(),
             "one field has all entries"
         );
         match &self.all {
-            Some(all) => Entries::All(all.range(..)),
-            None => Entries::Only(self.only.as_ref()),
+            Some(all) => Iter::All(all.range(..)),
+            None => Iter::Only(self.only.as_ref()),
         }
     }
 

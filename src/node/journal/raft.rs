@@ -5,19 +5,19 @@
 /// Only a [`Journal`](super::Journal) needs these. A [`LogReplica`](crate::node::LogReplica) makes
 /// its own: see [the manual](crate::manual::own_log).
 ///
-/// The Raft term alone is not enough, since a split needs a higher epoch within a term. Keep this
-/// value in the group's replicated state, and change it only when an entry is applied. A leader
-/// takes over after it has applied an entry of its own term. So it knows each split that any
-/// earlier leader has made, and its epoch is above all of theirs.
+/// The Raft term alone is not enough, since a split needs a higher epoch within a Raft term. Keep
+/// this value in the group's replicated state, and change it only when an entry is applied. A
+/// leader takes over after it has applied an entry of its own Raft term. So it knows each split
+/// that any earlier leader has made, and its epoch is above all of theirs.
 ///
 /// ```
 /// use tenure::node::RaftEpochs;
 ///
 /// let epochs = RaftEpochs::default();
-/// let split = epochs.reshaped(); // when the entry of a split is applied, in term 5
+/// let split = epochs.reshaped(); // when the entry of a split is applied, in Raft term 5
 /// assert!(epochs.at(5) < split.at(5) && split.at(5) < split.at(6));
 ///
-/// // The right half goes to a new group, whose terms begin at 1.
+/// // The right half goes to a new group, whose Raft terms begin at 1.
 /// let right = RaftEpochs::default().above(split.at(5));
 /// assert!(right.at(1) > split.at(5));
 /// ```

@@ -47,7 +47,7 @@ pub(super) struct Touched {
 impl Reading {
     /// Whether it has nothing to compare with the image.
     #[inline]
-    pub(super) fn is_plain(&self) -> bool {
+    pub(super) fn has_only_operations(&self) -> bool {
         self.rows.is_empty()
             && self.ranges.is_empty()
             && self.holders.is_empty()

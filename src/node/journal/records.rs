@@ -84,7 +84,7 @@ impl ShardCut<'_> {
 
     #[inline]
     pub(crate) fn has_read_nothing(&self) -> bool {
-        self.reading.is_plain()
+        self.reading.has_only_operations()
     }
 
     /// Called before the records are compared with those of the image.

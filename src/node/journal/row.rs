@@ -30,7 +30,7 @@ pub(crate) struct PlainRow {
     pub(super) name: Option<Arc<[u8]>>,
 }
 
-/// A lease with one entry and no options, without its key and token.
+/// A lease with one hold and no options, without its key and token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PlainLease {
     pub(super) owner: OwnerId,
@@ -41,7 +41,7 @@ pub(super) struct PlainLease {
 /// The form that fits any row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FullRow {
-    /// The entries of its leases, sorted by token.
+    /// The holds of its leases, sorted by token.
     pub(crate) leases: Vec<Saved>,
     /// The end of its lock-delay.
     pub(crate) kept: Option<Timestamp>,
@@ -53,25 +53,25 @@ pub(crate) struct FullRow {
 }
 
 impl PlainRow {
-    pub(crate) fn entry(&self, key: Key) -> Saved {
-        self.lease.entry(key, self.token)
+    pub(crate) fn saved_hold(&self, key: Key) -> Saved {
+        self.lease.saved_hold(key, self.token)
     }
 }
 
 impl PlainLease {
-    fn fits(entry: &Saved) -> bool {
-        entry.entries == 1 && entry.options.is_none()
+    fn fits(hold: &Saved) -> bool {
+        hold.entries == 1 && hold.options.is_none()
     }
 
-    fn of(entry: &Saved) -> Self {
+    fn of(hold: &Saved) -> Self {
         Self {
-            owner: entry.owner,
-            deadline: entry.remaining.after_origin(),
-            mode: entry.mode,
+            owner: hold.owner,
+            deadline: hold.remaining.after_origin(),
+            mode: hold.mode,
         }
     }
 
-    fn entry(&self, key: Key, token: Token) -> Saved {
+    fn saved_hold(&self, key: Key, token: Token) -> Saved {
         Saved {
             key,
             owner: self.owner,
@@ -89,13 +89,13 @@ impl From<FullRow> for Row {
         let is_simple = row.transferred.is_empty() && row.numberings.is_empty();
         match (&row.leases[..], row.kept) {
             ([], None) => Self::Free,
-            ([only], None) if is_simple => Self::of_entry(only, row.name),
+            ([only], None) if is_simple => Self::of_hold(only, row.name),
             (all, None)
                 if is_simple
                     && all.iter().all(PlainLease::fits)
                     && all.is_sorted_by(|one, next| one.token < next.token) =>
             {
-                let leases = all.iter().map(|entry| (entry.token, PlainLease::of(entry)));
+                let leases = all.iter().map(|hold| (hold.token, PlainLease::of(hold)));
                 Self::Shared(Box::new(SharedRow::new(leases, row.name)))
             }
             _ => Self::Full(Box::new(row)),
@@ -104,18 +104,18 @@ impl From<FullRow> for Row {
 }
 
 impl Row {
-    /// The row of a key that has nothing but this entry.
-    pub(crate) fn of_entry(entry: &Saved, name: Option<Arc<[u8]>>) -> Self {
-        if !PlainLease::fits(entry) {
+    /// The row of a key that has nothing but this hold.
+    pub(crate) fn of_hold(hold: &Saved, name: Option<Arc<[u8]>>) -> Self {
+        if !PlainLease::fits(hold) {
             return Self::Full(Box::new(FullRow {
-                leases: vec![*entry],
+                leases: vec![*hold],
                 name,
                 ..FullRow::default()
             }));
         }
         Self::Plain(PlainRow {
-            token: entry.token,
-            lease: PlainLease::of(entry),
+            token: hold.token,
+            lease: PlainLease::of(hold),
             name,
         })
     }
@@ -143,7 +143,7 @@ impl Row {
         match self {
             Self::Free => FullRow::default(),
             Self::Plain(row) => FullRow {
-                leases: vec![row.entry(key)],
+                leases: vec![row.saved_hold(key)],
                 name: row.name.clone(),
                 ..FullRow::default()
             },
@@ -151,7 +151,7 @@ impl Row {
                 leases: row
                     .leases
                     .iter()
-                    .map(|(&token, lease)| lease.entry(key, token))
+                    .map(|(&token, lease)| lease.saved_hold(key, token))
                     .collect(),
                 name: row.name.clone(),
                 ..FullRow::default()
@@ -197,25 +197,25 @@ impl Row {
             Self::Full(row) => row
                 .leases
                 .iter()
-                .map(|entry| entry.remaining.after_origin())
+                .map(|hold| hold.remaining.after_origin())
                 .max()
                 .unwrap_or(Timestamp::ZERO),
         }
     }
 
-    /// Visits the ends of its entries, lock-delays and minimum holds.
+    /// Visits the ends of its holds, lock-delays and minimum holds.
     pub(super) fn each_deadline(&self, visit: &mut dyn FnMut(Timestamp)) {
         match self {
             Self::Free => {}
             Self::Plain(row) => visit(row.lease.deadline),
             Self::Shared(row) => row.leases.values().for_each(|lease| visit(lease.deadline)),
             Self::Full(row) => {
-                for entry in &row.leases {
-                    let deadline = entry.remaining.after_origin();
+                for hold in &row.leases {
+                    let deadline = hold.remaining.after_origin();
                     visit(deadline);
-                    if let Some(terms) = &entry.options {
-                        visit(deadline.saturating_plus(terms.lock_delay));
-                        visit(terms.min_hold.after_origin());
+                    if let Some(options) = &hold.options {
+                        visit(deadline.saturating_plus(options.lock_delay));
+                        visit(options.min_hold.after_origin());
                     }
                 }
                 if let Some(kept) = row.kept {
@@ -242,11 +242,8 @@ impl Row {
             Self::Plain(row) => (row.token == token).then_some(row.lease.deadline),
             Self::Shared(row) => Some(row.leases.get(&token)?.deadline),
             Self::Full(row) => {
-                let entries = &row.leases[row.entries_of(token)];
-                entries
-                    .iter()
-                    .map(|entry| entry.remaining.after_origin())
-                    .max()
+                let holds = &row.leases[row.holds_of(token)];
+                holds.iter().map(|hold| hold.remaining.after_origin()).max()
             }
         }
     }
@@ -264,10 +261,10 @@ impl Row {
                 }
             }
             Self::Full(row) => {
-                let own = row.entries_of(token);
-                for entry in &mut row.leases[own] {
-                    let most = entry.options.and_then(|terms| terms.max_hold);
-                    entry.remaining = entry
+                let own = row.holds_of(token);
+                for hold in &mut row.leases[own] {
+                    let most = hold.options.and_then(|options| options.max_hold);
+                    hold.remaining = hold
                         .remaining
                         .max(until.since_origin().min(most.unwrap_or(Nanos::MAX)));
                 }
@@ -285,8 +282,8 @@ impl Row {
                 }
             }
             Self::Full(row) => {
-                for entry in &mut row.leases {
-                    convert_times(entry, |time| convert(time.after_origin()).since_origin());
+                for hold in &mut row.leases {
+                    convert_times(hold, |time| convert(time.after_origin()).since_origin());
                 }
                 row.kept = row.kept.map(convert);
             }
@@ -295,31 +292,31 @@ impl Row {
 
     /// About the number of its bytes in a delta.
     pub(super) fn size(&self) -> usize {
-        let entries = match self {
+        let holds = match self {
             Self::Full(row) => row.leases.len(),
             _ => self.count(),
         };
-        40 + self.name().map_or(0, <[u8]>::len) + 100 * entries
+        40 + self.name().map_or(0, <[u8]>::len) + 100 * holds
     }
 }
 
 impl FullRow {
-    /// The indices of the entries with that token.
-    fn entries_of(&self, token: Token) -> std::ops::Range<usize> {
-        let first = self.leases.partition_point(|entry| entry.token < token);
-        first..self.leases.partition_point(|entry| entry.token <= token)
+    /// The indices of the holds with that token.
+    fn holds_of(&self, token: Token) -> std::ops::Range<usize> {
+        let first = self.leases.partition_point(|hold| hold.token < token);
+        first..self.leases.partition_point(|hold| hold.token <= token)
     }
 }
 
-/// Changes each time of an entry.
-pub(super) fn convert_times(entry: &mut Saved, convert: impl Fn(Nanos) -> Nanos) {
-    entry.remaining = convert(entry.remaining);
-    if let Some(terms) = &mut entry.options {
-        if terms.min_hold > Nanos::ZERO {
-            terms.min_hold = convert(terms.min_hold);
+/// Changes each time of a hold.
+pub(super) fn convert_times(hold: &mut Saved, convert: impl Fn(Nanos) -> Nanos) {
+    hold.remaining = convert(hold.remaining);
+    if let Some(options) = &mut hold.options {
+        if options.min_hold > Nanos::ZERO {
+            options.min_hold = convert(options.min_hold);
         }
-        terms.max_hold = terms.max_hold.map(&convert);
-        if let Some(renewal) = &mut terms.renewal
+        options.max_hold = options.max_hold.map(&convert);
+        if let Some(renewal) = &mut options.renewal
             && renewal.due != Renewal::UNTAKEN
         {
             renewal.due = convert(renewal.due);

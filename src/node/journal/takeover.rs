@@ -200,31 +200,31 @@ impl Parts {
         let mut kept = row.kept.unwrap_or(Timestamp::ZERO);
         let before = self.leases.len();
         let mut has_changed = row.kept.is_some();
-        for entries in row.leases.chunk_by(Saved::is_of) {
-            let token = entries[0].token;
-            if entries
+        for holds in row.leases.chunk_by(Saved::is_of) {
+            let token = holds[0].token;
+            if holds
                 .iter()
-                .any(|entry| entry.remaining.after_origin() > self.now)
+                .any(|hold| hold.remaining.after_origin() > self.now)
             {
-                for entry in entries {
-                    self.leases.push(self.resume(*entry));
+                for hold in holds {
+                    self.leases.push(self.resume(*hold));
                 }
                 if row.transferred.binary_search(&token).is_ok() {
                     self.transferred.push((key, token));
                 }
                 if let Ok(at) = row.numberings.binary_search_by_key(&token, |(own, _)| *own) {
                     let numbering = row.numberings[at].1.clone();
-                    self.holders.entries.push(((key, token), numbering));
+                    self.holders.holds.push(((key, token), numbering));
                 }
                 continue;
             }
             // It has expired without a leader. Its lock-delay and its minimum hold follow.
             has_changed = true;
-            for entry in entries {
-                let terms = entry.options.unwrap_or_default();
-                let deadline = entry.remaining.after_origin();
-                kept = kept.max(deadline.saturating_plus(terms.lock_delay));
-                kept = kept.max(terms.min_hold.after_origin());
+            for hold in holds {
+                let options = hold.options.unwrap_or_default();
+                let deadline = hold.remaining.after_origin();
+                kept = kept.max(deadline.saturating_plus(options.lock_delay));
+                kept = kept.max(options.min_hold.after_origin());
             }
         }
         let mut is_in_use = self.leases.len() > before;
@@ -249,20 +249,20 @@ impl Parts {
         }
     }
 
-    /// An entry of a lease that lasts. One that has lapsed beside others gets the shortest time, so
+    /// A hold of a lease that lasts. One that has lapsed beside others gets the shortest time, so
     /// that they keep their numbers.
-    fn resume(&self, mut entry: Saved) -> Saved {
-        convert_times(&mut entry, |time| {
+    fn resume(&self, mut hold: Saved) -> Saved {
+        convert_times(&mut hold, |time| {
             self.left(time.after_origin()).unwrap_or(Nanos::ZERO)
         });
-        entry.remaining = entry.remaining.max(Nanos(1));
-        if let Some(terms) = &mut entry.options {
-            terms.max_hold = terms.max_hold.map(|most| most.max(entry.remaining));
+        hold.remaining = hold.remaining.max(Nanos(1));
+        if let Some(options) = &mut hold.options {
+            options.max_hold = options.max_hold.map(|most| most.max(hold.remaining));
         }
-        entry.options = entry
+        hold.options = hold
             .options
-            .filter(|terms| *terms != SavedOptions::default());
-        entry
+            .filter(|options| *options != SavedOptions::default());
+        hold
     }
 
     fn add_ranges_and_holders(&mut self, image: &Image, routes: Router<'_>) {

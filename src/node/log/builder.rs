@@ -54,8 +54,9 @@ impl LogBuilder {
         self
     }
 
-    /// Sets the time within which your log commits an entry, even on a bad day. Default: 1 s. It
-    /// counts as 1 ms at least and a day at most, on the node's clock. No value is unsafe.
+    /// Sets the *base timeout*: the time within which your log commits an entry, even on a bad day.
+    /// Default: 1 s. It counts as 1 ms at least and a day at most, on the node's clock. No value is
+    /// unsafe.
     ///
     /// | after so many times the base timeout | |
     /// |---|---|

@@ -207,7 +207,7 @@ impl Node {
     /// Pass the epoch that was decided for this move, so that the export of a move that was
     /// cancelled is refused.
     ///
-    /// Each lease keeps its token, owner, mode, entries, lock-delay, minimum hold and automatic
+    /// Each lease keeps its token, owner, mode, holds, lock-delay, minimum hold and automatic
     /// renewal. Its remaining time counts from now. Each [transaction](Self::transaction_by_id),
     /// and each [session](Self::session_by_id) with an id, joins its part on this node. Other
     /// holders continue by token, or by the guards that they have on the former node.

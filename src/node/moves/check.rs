@@ -138,12 +138,12 @@ impl Exported {
 
     fn numberings_fit(&self) -> bool {
         let leases = &self.content.leases;
-        self.holders.entries.iter().all(|(lease, numbering)| {
-            let first = leases.partition_point(|entry| entry.name() < *lease);
-            let entries = leases[first..]
+        self.holders.holds.iter().all(|(lease, numbering)| {
+            let first = leases.partition_point(|hold| hold.name() < *lease);
+            let holds = leases[first..]
                 .iter()
-                .take_while(|entry| entry.name() == *lease);
-            numbering.fits(lease.1, entries.count())
+                .take_while(|hold| hold.name() == *lease);
+            numbering.fits(lease.1, holds.count())
         })
     }
 

@@ -31,8 +31,8 @@ impl SessionCore {
                 }
             }
         } else {
-            for entries in content.by_lease() {
-                let lease = entries[0].name();
+            for holds in content.by_lease() {
+                let lease = holds[0].name();
                 if moved.contains(&lease) {
                     leases.push(lease);
                 }

@@ -20,7 +20,7 @@ impl TransactionHandler<'_> {
         hints: Option<&Publishers>,
     ) -> Vec<SavedTransaction> {
         let mut by_owner = BTreeMap::<OwnerId, Vec<LockName>>::new();
-        for lease in content.by_lease().map(|entries| &entries[0]) {
+        for lease in content.by_lease().map(|holds| &holds[0]) {
             by_owner.entry(lease.owner).or_default().push(lease.name());
         }
         let mut cores = BTreeMap::new();

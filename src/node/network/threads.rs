@@ -49,7 +49,7 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        // A plain drop panics inside a runtime.
+        // An ordinary drop panics inside a runtime.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::RoundTrip;
 
-/// A [`RoundTrip`] for a sender that may have few samples. After a stall of a minute, the plain
+/// A [`RoundTrip`] for a sender that may have few samples. After a stall of a minute, the ordinary
 /// estimate would delay the repair of the next loss by as much.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Latency {

@@ -6,7 +6,7 @@ use crate::engine::seam::coordination::{Detail, Place};
 use crate::error::AcquireError;
 use crate::node::holder_records::{Asked, Piece, Queueing, Target, sight};
 use crate::node::lock::PartLock;
-use crate::node::wire::leases::{Entry, LeaseState, LeaseTerms};
+use crate::node::wire::leases::{AskOptions, Hold, LeaseState};
 use crate::node::wire::waits::Turn;
 use crate::node::wire::{Ask, Found, Item, Verdict};
 use crate::queue::LockName;
@@ -18,7 +18,11 @@ use crate::types::{FencingToken, Key, Token};
 impl Serving<'_> {
     /// Asks for the locks of one holder. False if one has to ask a queue, in which it may wait.
     pub(super) fn lock(&mut self, pieces: &[Piece<'_>], ask: &Ask) -> bool {
-        if let Some(session) = ask.terms.as_ref().and_then(|terms| terms.session.as_ref()) {
+        if let Some(session) = ask
+            .options
+            .as_ref()
+            .and_then(|options| options.session.as_ref())
+        {
             for piece in pieces {
                 if let Err(error) = self.join_session(piece, session) {
                     self.add(piece, refused(error), true);
@@ -41,7 +45,7 @@ impl Serving<'_> {
         address.ask_free(
             pieces,
             |Piece { item, .. }| {
-                (terms(item, ask).is_none() && is_key_at_place(engine, item))
+                (options(item, ask).is_none() && is_key_at_place(engine, item))
                     .then(|| asked(engine, item, ask))
             },
             |piece, token, until| {
@@ -57,7 +61,7 @@ impl Serving<'_> {
                 let asked = asked(engine, piece.item, ask);
                 let key = asked.key;
                 let mut queueing = Queueing {
-                    terms: terms(piece.item, ask),
+                    options: options(piece.item, ask),
                     ..Queueing::default()
                 };
                 if let Some(turn) = &ask.turn
@@ -83,8 +87,8 @@ impl Serving<'_> {
         let item = piece.item;
         let mut is_final = ask.is_lease;
         let verdict = match (answer, border_in(item, &piece.shard)) {
-            (Ok(token), _) if ask.terms.as_deref().is_some_and(LeaseTerms::names_entry) => {
-                return self.grant_entry(piece, ask, token.to_token());
+            (Ok(token), _) if ask.options.as_deref().is_some_and(AskOptions::names_hold) => {
+                return self.grant_hold(piece, ask, token.to_token());
             }
             (Ok(token), _) => {
                 let is_durable = ask.is_lease && piece.shard.logged().is_some();
@@ -108,19 +112,22 @@ impl Serving<'_> {
 
     /// Adds the grant of a request that may have entered a lease, or is in a session.
     #[cold]
-    fn grant_entry(&mut self, piece: &Piece<'_>, ask: &Ask, token: Token) {
+    fn grant_hold(&mut self, piece: &Piece<'_>, ask: &Ask, token: Token) {
         let item = piece.item;
         let engine = self.engine;
         let reentry = self.address(item.id, item.ttl).reentry();
         let name = reentry.unwrap_or_else(|| engine.transactions().name(item.target.key, token));
-        let is_in_session = ask.terms.as_ref().is_some_and(|own| own.session.is_some());
+        let is_in_session = ask
+            .options
+            .as_ref()
+            .is_some_and(|own| own.session.is_some());
         self.judge_lease(piece, |this, horizon| {
             if reentry.is_some() {
                 let address = this.address(item.id, item.ttl);
-                address.shield_first_entry(piece, ask.entered())?;
+                address.shield_first_hold(piece, ask.entered())?;
             }
             let lease = piece.while_served(|| sight(engine, &name))?;
-            let entry = Entry {
+            let hold = Hold {
                 number: name.hold,
                 lease: LeaseState {
                     token,
@@ -128,10 +135,7 @@ impl Serving<'_> {
                 },
                 shard: is_in_session.then(|| piece.shard.span.clone()),
             };
-            Ok(this.safe_until(
-                Found::Entry(Box::new(entry)),
-                lease.own_deadline.min(horizon),
-            ))
+            Ok(this.safe_until(Found::Hold(Box::new(hold)), lease.own_deadline.min(horizon)))
         });
     }
 
@@ -150,9 +154,9 @@ impl Serving<'_> {
 }
 
 /// The options of a lease, if the request is its first one and has any.
-pub(super) fn terms(item: &Item, ask: &Ask) -> Option<LeaseTerms> {
-    let terms = ask.terms.as_deref().copied();
-    terms.filter(|_| item.token == Token::NONE)
+pub(super) fn options(item: &Item, ask: &Ask) -> Option<AskOptions> {
+    let options = ask.options.as_deref().copied();
+    options.filter(|_| item.token == Token::NONE)
 }
 
 /// Whether the item is a key, which this node routes to the place that the item names.

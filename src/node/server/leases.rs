@@ -97,23 +97,23 @@ impl Serving<'_> {
     }
 
     /// Gives the verdict on a check, a renewal or an end, unless that is for the holder's record.
-    /// The record of a lease can't stand for a renewal once that has further entries.
-    pub(super) fn judge_entry(&mut self, piece: &Piece<'_>) -> bool {
+    /// The record of a lease can't stand for a renewal once that has further holds.
+    pub(super) fn judge_hold(&mut self, piece: &Piece<'_>) -> bool {
         let engine = self.engine;
         let item = piece.item;
         let address = self.address(item.id, item.ttl);
         match *self.request.op {
             Op::Confirm(ttl)
-                if item.names_entry || engine.queues().was_entered(&piece.name(engine)) =>
+                if item.names_hold || engine.queues().was_entered(&piece.name(engine)) =>
             {
                 // Also while the term has lapsed: it may be back in time.
                 let _pin = self.pin(piece);
-                let confirmed = piece.confirm_entry(engine, ttl);
+                let confirmed = piece.confirm_hold(engine, ttl);
                 self.judge_lease(piece, |this, horizon| Ok(this.found(&confirmed?, horizon)));
             }
-            Op::Commit | Op::Abort if item.names_entry && !address.lists(piece) => {
+            Op::Commit | Op::Abort if item.names_hold && !address.lists(piece) => {
                 self.judge_lease(piece, |this, horizon| {
-                    Ok(this.changed(&address.leave_entry(piece, false)?, horizon))
+                    Ok(this.changed(&address.leave_hold(piece, false)?, horizon))
                 });
             }
             _ => return false,
@@ -128,8 +128,8 @@ impl Serving<'_> {
             LeaseOp::Holder => this.longest(piece, horizon),
             LeaseOp::Holders => this.holders(piece, horizon),
             LeaseOp::Upgrade { order, ttl, .. } => {
-                address.upgrade_entry(piece, (order, ttl), false)?;
-                Ok(this.found(&piece.confirm_entry(this.engine, None)?, horizon))
+                address.upgrade_hold(piece, (order, ttl), false)?;
+                Ok(this.found(&piece.confirm_hold(this.engine, None)?, horizon))
             }
             _ => Ok(this.changed(&address.change_lease(piece, op)?, horizon)),
         });
@@ -164,7 +164,7 @@ impl Serving<'_> {
         let address = self.address(piece.item.id, piece.item.ttl);
         let mut upgraded = Err(Failure::Later);
         if self.horizon(piece).is_some() {
-            upgraded = address.upgrade_entry(piece, (order, ttl), true);
+            upgraded = address.upgrade_hold(piece, (order, ttl), true);
         }
         let answer = match upgraded {
             Ok(Some(Entered::Waiting(waiter))) => {
@@ -179,7 +179,7 @@ impl Serving<'_> {
         };
         self.judge_lease(piece, |this, horizon| {
             answer?;
-            Ok(this.found(&piece.confirm_entry(engine, None)?, horizon))
+            Ok(this.found(&piece.confirm_hold(engine, None)?, horizon))
         });
     }
 }

@@ -126,7 +126,7 @@ impl<'r> Serving<'r> {
                 Op::Search(_) => break,
                 Op::Watch => return false,
                 Op::KeepPlace(since) => self.keep_place(own, *since),
-                _ if self.is_for_lease(own) && self.judge_entry(&own[0]) => {}
+                _ if self.is_for_lease(own) && self.judge_hold(&own[0]) => {}
                 _ => {
                     self.judge_pieces(own);
                     if self.server.placeholders.is_used() {
@@ -240,7 +240,7 @@ impl<'r> Serving<'r> {
             return false;
         };
         let is_first = item.step == 1 && !item.needs_step && item.token != Token::NONE;
-        item.names_entry || is_first && self.request.format == Format::Second
+        item.names_hold || is_first && self.request.format == Format::Second
     }
 
     /// The time from the arrival of the request to that tick.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use scopeguard::{ScopeGuard, guard};
 
 use super::Server;
-use super::grants::{asked, terms};
+use super::grants::{asked, options};
 use super::serve::{Pieces, Serving, done};
 use super::waits::Present;
 use crate::engine::Engine;
@@ -110,7 +110,7 @@ impl Serving<'_> {
     /// Finds the place of a request in its queue.
     fn queueing(&self, item: &Item, ask: &Ask, key: Key) -> Queueing {
         let mut queueing = Queueing {
-            terms: terms(item, ask),
+            options: options(item, ask),
             piece: self.server.placeholders.order_of(item),
             is_coordinated: true,
             ..Queueing::default()

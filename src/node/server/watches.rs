@@ -27,10 +27,10 @@ impl Serving<'_> {
         horizon: Tick,
     ) -> Result<Option<Done>, Failure> {
         let LeaseOp::AwaitChange(owner) = op else {
-            let is_lost = match piece.confirm_entry(self.engine, None) {
+            let is_lost = match piece.confirm_hold(self.engine, None) {
                 Err(Failure::Over) => true,
                 Err(failure) => return Err(failure),
-                // Its strongest entry has lapsed.
+                // Its strongest hold has lapsed.
                 Ok(_) => piece.item.step == BY_TOKEN && loss == Loss::Expired,
             };
             return Ok(is_lost.then(|| self.safe_until(Found::Loss(loss), Tick::ZERO)));

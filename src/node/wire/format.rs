@@ -6,7 +6,7 @@
 //! A request travels in an envelope (`wire/format_1.rs`). The head of that has the expected
 //! node, and the number of the first holder.
 //!
-//! - request: flags, \[label\], operation, \[further terms of a lease\], \[turn\], \[list of
+//! - request: flags, \[label\], operation, \[further options of a lease\], \[turn\], \[list of
 //!   rollbacks as two steps, list of aborted numbers\], list of items or of summaries
 //! - item: flags, \[holder\], key, place, \[detail\], step, \[mode\], \[token\]
 //! - summary: holder, last step, digest in eight bytes
@@ -109,8 +109,8 @@ pub(in crate::node) fn write_request(
 #[inline]
 fn write_content(out: &mut Writer, request: &Request<'_>, label: Option<&str>, mut holder: Holder) {
     let has_summaries = !request.summaries.is_empty();
-    let (turn, terms) = match request.op {
-        Op::Lock(ask) => (ask.turn.as_ref(), ask.terms.as_ref()),
+    let (turn, options) = match request.op {
+        Op::Lock(ask) => (ask.turn.as_ref(), ask.options.as_ref()),
         _ => (None, None),
     };
     out.put([pack([
@@ -120,15 +120,15 @@ fn write_content(out: &mut Writer, request: &Request<'_>, label: Option<&str>, m
         has_summaries,
         turn.is_some(),
         request.is_retry,
-        terms.is_some(),
+        options.is_some(),
         label.is_some(),
     ])]);
     if let Some(label) = label {
         out.whole_string(label.as_bytes());
     }
     out.operation(request.op);
-    if let Some(terms) = terms {
-        out.further_terms(terms);
+    if let Some(options) = options {
+        out.further_options(options);
     }
     if let Some(turn) = turn {
         out.turn(turn);
@@ -163,7 +163,7 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
         has_summaries,
         has_turn,
         is_retry,
-        has_terms,
+        has_options,
         has_label,
     ] = unpack(reader.take()?)?;
     let mut label = None;
@@ -172,9 +172,9 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
     }
     let mut op = reader.operation(routing)?;
     match &mut op {
-        _ if !has_terms => {}
+        _ if !has_options => {}
         Op::Lock(ask) if ask.is_lease => {
-            reader.further_terms(Arc::make_mut(ask.terms.get_or_insert_default()))?;
+            reader.further_options(Arc::make_mut(ask.options.get_or_insert_default()))?;
         }
         _ => return None,
     }
@@ -251,7 +251,7 @@ fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut Holder) {
         has_mode,
         has_token,
         item.needs_step,
-        item.names_entry,
+        item.names_hold,
     ])]);
     if has_holder {
         holder.write_next(out, item.id, item.ttl);
@@ -284,7 +284,7 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> 
         has_mode,
         has_token,
         needs_step,
-        names_entry,
+        names_hold,
     ] = unpack(reader.take()?)?;
     if has_holder {
         holder.read_next(reader)?;
@@ -321,7 +321,7 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> 
         },
         target: Target { key, place, detail },
         needs_step,
-        names_entry,
+        names_hold,
         is_by_token: false,
         seen: None,
     })

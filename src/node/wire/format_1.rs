@@ -240,7 +240,7 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing) -> Option<Item> {
         mode: reader.mode()?,
         token: reader.token_or_none()?,
         needs_step: reader.is_set()?,
-        names_entry: false,
+        names_hold: false,
         is_by_token: false,
         seen: None,
     })

@@ -1,10 +1,10 @@
 //! The calls for leases and sessions that format 2 has added, and their bytes.
 //!
-//! - further terms: option of `max_hold`, flag "reentrant", flag "replaces", option of the number
+//! - further options: option of `max_hold`, flag "reentrant", flag "replaces", option of the number
 //!   of the holder that it enters, option of (number of the session, time that it lasts)
 //! - call: its code in [`Writer::lease_op`], and its fields in their order
 //! - lease: token, owner, mode, time that it lasts
-//! - entry: number, lease, option of the span of its shard
+//! - hold: number, lease, option of the span of its shard
 
 use std::ops::Range;
 use std::time::Duration;
@@ -35,7 +35,7 @@ const LOSSES: [Loss; 6] = [
 
 /// All that a request for a lease says besides its item.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LeaseTerms {
+pub(crate) struct AskOptions {
     pub(crate) conditions: Conditions,
     pub(crate) session: Option<InSession>,
 }
@@ -51,9 +51,9 @@ pub(crate) struct InSession {
     pub(crate) until: Timestamp,
 }
 
-impl LeaseTerms {
-    /// Whether the grant is an [`Entry`].
-    pub(crate) fn names_entry(&self) -> bool {
+impl AskOptions {
+    /// Whether the grant is an [`Hold`].
+    pub(crate) fn names_hold(&self) -> bool {
         self.conditions.is_reentrant || self.session.is_some()
     }
 
@@ -69,7 +69,7 @@ impl LeaseTerms {
     }
 }
 
-/// A call for a lease, a key or a session. The step of its item is the number of an entry.
+/// A call for a lease, a key or a session. The step of its item is the number of a hold.
 ///
 /// An `order` numbers the changes of a guard's mode, so that no late copy undoes a later change.
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +91,7 @@ pub(crate) enum LeaseOp {
     Fail,
     /// Gives up a request whose reply is missing. Its grant leaves no trace.
     Withdraw,
-    /// A release by token. It has the digest of the further entries whose guards are on the
+    /// A release by token. It has the digest of the further holds whose guards are on the
     /// sender's node.
     Release(Digest),
     SetTtl(Nanos),
@@ -129,7 +129,7 @@ impl LeaseOp {
     }
 }
 
-/// A lease with all its entries.
+/// A lease with all its holds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseState {
     pub(crate) token: Token,
@@ -139,9 +139,9 @@ pub(crate) struct LeaseState {
     pub(crate) lasts: Nanos,
 }
 
-/// A grant whose guard has to name its entry.
+/// A grant whose guard has to name its hold.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct Hold {
     pub(crate) number: u64,
     pub(crate) lease: LeaseState,
     /// Set in a session, whose heartbeats name shards.
@@ -159,12 +159,12 @@ pub(crate) enum Refusal {
 
 impl Writer {
     /// Those that format 1 lacks.
-    pub(in crate::node) fn further_terms(&mut self, terms: &LeaseTerms) {
-        let conditions = &terms.conditions;
+    pub(in crate::node) fn further_options(&mut self, options: &AskOptions) {
+        let conditions = &options.conditions;
         self.option(conditions.max_hold, Self::time);
         self.put([conditions.is_reentrant.into(), conditions.replaces.into()]);
         self.option(conditions.enters, Self::number);
-        self.option(terms.session, |out, session| {
+        self.option(options.session, |out, session| {
             out.numbers([session.number, session.lasts.0]);
         });
     }
@@ -201,10 +201,10 @@ impl Writer {
         self.nanos(lease.lasts);
     }
 
-    pub(in crate::node) fn granted_entry(&mut self, entry: &Entry) {
-        self.number(entry.number);
-        self.lease_state(&entry.lease);
-        self.option(entry.shard.as_ref(), Self::any_span);
+    pub(in crate::node) fn granted_hold(&mut self, hold: &Hold) {
+        self.number(hold.number);
+        self.lease_state(&hold.lease);
+        self.option(hold.shard.as_ref(), Self::any_span);
     }
 
     pub(in crate::node) fn loss(&mut self, loss: Loss) {
@@ -214,12 +214,12 @@ impl Writer {
 }
 
 impl Reader<'_> {
-    pub(in crate::node) fn further_terms(&mut self, terms: &mut LeaseTerms) -> Option<()> {
-        terms.conditions.max_hold = self.option(Self::time)?;
-        terms.conditions.is_reentrant = self.is_set()?;
-        terms.conditions.replaces = self.is_set()?;
-        terms.conditions.enters = self.option(Self::number)?;
-        terms.session = self.option(|reader| {
+    pub(in crate::node) fn further_options(&mut self, options: &mut AskOptions) -> Option<()> {
+        options.conditions.max_hold = self.option(Self::time)?;
+        options.conditions.is_reentrant = self.is_set()?;
+        options.conditions.replaces = self.is_set()?;
+        options.conditions.enters = self.option(Self::number)?;
+        options.session = self.option(|reader| {
             Some(InSession {
                 number: reader.number()?,
                 lasts: reader.nanos()?,
@@ -274,8 +274,8 @@ impl Reader<'_> {
         self.at_most(MOST_LEASES, Self::lease_state).map(Into::into)
     }
 
-    pub(in crate::node) fn granted_entry(&mut self, routing: Routing) -> Option<Entry> {
-        Some(Entry {
+    pub(in crate::node) fn granted_hold(&mut self, routing: Routing) -> Option<Hold> {
+        Some(Hold {
             number: self.number()?,
             lease: self.lease_state()?,
             shard: self.option(|reader| reader.any_span(routing))?,

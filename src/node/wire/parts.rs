@@ -9,14 +9,14 @@
 //! - routes: list of spans, list of (span, leader `u64`)
 //! - result: 0; 1 a lock; 2 a border; 3 waits; 4 a lease, owner, mode; 5 an epoch; or from 16 on an
 //!   error with its fields, see [`Writer::refusal`]. In format 2 also: 6 a token in eight bytes; 7
-//!   a list of borders; 8 a graph; 9 an entry; 10 a list of leases; 11 a refusal; 12 a loss; 13 a
+//!   a list of borders; 8 a graph; 9 a hold; 10 a list of leases; 11 a refusal; 12 a loss; 13 a
 //!   digest in eight bytes
 //! - span: 0 and two slots as `u64`; 1 and one key; 2 and two keys
 //! - waits: list of: age, id, step
 
 use std::ops::Bound;
 
-use super::leases::LeaseTerms;
+use super::leases::AskOptions;
 use super::{Ask, Borders, Digest, Found, MOST_ITEMS, MOST_WAITS, Op, Routes, TokenOp, WaitId};
 use crate::engine::seam::coordination::{Bounds, Conditions, Detail};
 use crate::error::AcquireError;
@@ -25,7 +25,7 @@ use crate::routing::{Routing, Span};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Interval, OwnerId, Token};
 
-/// A list gets room for so many entries before they are read. Its stated length may be false.
+/// A list gets room for so many items before they are read. Its stated length may be false.
 const MOST_RESERVED: usize = 64;
 
 impl Writer {
@@ -65,7 +65,7 @@ impl Writer {
             Op::Lock(ask) => {
                 self.put([0, ask.waits.into()]);
                 self.option(ask.age, Self::number);
-                let conditions = || ask.terms.as_ref().map(|terms| terms.conditions);
+                let conditions = || ask.options.as_ref().map(|options| options.conditions);
                 let conditions = ask.is_lease.then(|| conditions().unwrap_or_default());
                 self.option(conditions, |out, conditions| {
                     out.token(conditions.at_least);
@@ -215,9 +215,9 @@ impl Writer {
                 self.put([8]);
                 self.graph(graph);
             }
-            Ok(Found::Entry(entry)) => {
+            Ok(Found::Hold(hold)) => {
                 self.put([9]);
-                self.granted_entry(entry);
+                self.granted_hold(hold);
             }
             Ok(Found::Leases(leases)) => {
                 self.put([10]);
@@ -295,7 +295,7 @@ impl Reader<'_> {
             waits,
             age,
             is_lease: conditions.is_some(),
-            terms: conditions.and_then(|conditions| LeaseTerms::of(conditions, None)),
+            options: conditions.and_then(|conditions| AskOptions::of(conditions, None)),
             turn: None,
         })
     }
@@ -446,7 +446,7 @@ impl Reader<'_> {
             )),
             [7] => Ok(Found::Borders(self.borders()?)),
             [8] => Ok(Found::Graph(Box::new(self.graph(routing)?))),
-            [9] => Ok(Found::Entry(Box::new(self.granted_entry(routing)?))),
+            [9] => Ok(Found::Hold(Box::new(self.granted_hold(routing)?))),
             [10] => Ok(Found::Leases(self.lease_states()?)),
             [11] => Ok(Found::Refused(self.lease_refusal()?)),
             [12] => Ok(Found::Loss(self.loss()?)),

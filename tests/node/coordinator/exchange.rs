@@ -53,9 +53,9 @@ async fn each_call(client: &Node, owner: u64) -> bool {
         _ = lease.downgrade_async().await;
         _ = lease.upgrade(TTL).await;
         let _watches = [lease.lost(), client.lost("lease", lease.token())];
-        let entry = client.acquire("lease", owner, TTL).reentrant();
-        if let Ok(entry) = entry.auto_renew(TTL).await {
-            _ = client.release_async("lease", entry.detach()).await;
+        let hold = client.acquire("lease", owner, TTL).reentrant();
+        if let Ok(hold) = hold.auto_renew(TTL).await {
+            _ = client.release_async("lease", hold.detach()).await;
         }
         _ = client.set_ttl_async("lease", lease.token(), TTL).await;
         _ = client.holders_async("lease").await;

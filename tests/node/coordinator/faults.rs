@@ -197,10 +197,10 @@ impl Run {
             let renewed = match self.below(4) {
                 0 => lease.renew_async(self.ttl).await.map(drop),
                 3 => {
-                    let entry = node.acquire(key, owner, self.ttl).shared().reentrant();
-                    if let Ok(entry) = entry.try_async().await {
+                    let hold = node.acquire(key, owner, self.ttl).shared().reentrant();
+                    if let Ok(hold) = hold.try_async().await {
                         self.pause().await;
-                        drop(entry);
+                        drop(hold);
                     }
                     Ok(())
                 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tenure::{AcquireError, LockManager, Loss, Mode, RenewError, RevokeError, ValidateError};
 
-use crate::coordinator::world::{PATIENCE, STEP, TTL, World, poll};
+use crate::coordinator::world::{CALL_TIMEOUT, STEP, TTL, World, poll};
 
 /// It is in shard 1.
 const KEY: &str = "k: a key with a name of forty bytes ....";
@@ -100,17 +100,17 @@ fn with_failover<T>(world: &Arc<World>, has_committed: bool, call: impl Future<O
         request.to = world.network().owners[1];
         world.deliver(&request);
     }
-    world.pass(PATIENCE);
+    world.pass(CALL_TIMEOUT);
     result
 }
 
 #[test]
-fn a_release_by_token_ends_one_entry_whatever_a_failover_has_kept() {
+fn a_release_by_token_ends_one_hold_whatever_a_failover_has_kept() {
     for has_committed in [false, true] {
         let world = World::new(true);
         let client = world.client();
         let enter = || world.run(client.acquire(KEY, 1, 10 * TTL).reentrant());
-        let [token, _] = [enter(), enter()].map(|entry| entry.unwrap().detach());
+        let [token, _] = [enter(), enter()].map(|hold| hold.unwrap().detach());
         world.pass(STEP);
         with_failover(&world, has_committed, client.release_async(KEY, token)).unwrap();
         world.run(client.validate_async(KEY, token)).unwrap();
@@ -150,9 +150,9 @@ fn a_loss_is_reported_when_it_happens() {
     assert_eq!(watches.map(|lost| lost.now()), [Some(Loss::Revoked); 2]);
 }
 
-/// The entry of another node may be left while this one can't hear of that (I1).
+/// The hold of another node may be left while this one can't hear of that (I1).
 #[test]
-fn a_watch_does_not_count_on_the_entry_of_another_node() {
+fn a_watch_does_not_count_on_the_hold_of_another_node() {
     let world = World::new(false);
     let enter = |node: usize, ttl| world.run(world.nodes[node].acquire(KEY, 1, ttl).reentrant());
     let _long = enter(0, 10 * TTL).unwrap();

@@ -113,7 +113,7 @@ fn the_options_of_a_lease_reach_its_shard_and_move_with_it() {
 }
 
 #[test]
-fn a_reentrant_lease_ends_with_its_last_entry() {
+fn a_reentrant_lease_ends_with_its_last_hold() {
     let world = World::instant();
     let enter = |mode| {
         world
@@ -300,7 +300,7 @@ fn a_failover_during_a_downgrade_leaves_the_lease_in_force() {
 }
 
 #[test]
-fn the_options_of_an_entry_are_its_own() {
+fn the_options_of_a_hold_are_its_own() {
     let world = World::instant();
     let enter = || world.client().acquire("k", 1, TTL).reentrant();
     let (outer, inner) = (
@@ -419,7 +419,7 @@ fn a_guard_does_not_count_on_the_mode_of_an_upgrade_that_it_has_given_up() {
 }
 
 #[test]
-fn a_guard_counts_on_the_mode_of_another_entry_only_if_its_node_has_that_guard() {
+fn a_guard_counts_on_the_mode_of_another_hold_only_if_its_node_has_that_guard() {
     let world = World::instant();
     let enter = |at: usize, mode| {
         let request = world.nodes[at].acquire("k", 1, TTL).mode(mode);

@@ -9,7 +9,7 @@ use tenure::node::{LogReplica, Node, NodeBuilder, Routing};
 use tenure::{AcquireError, LockManager, ManualClock, Remedy};
 
 use crate::coordinator::messages::force_format_1;
-use crate::coordinator::world::{PATIENCE, STEP, TTL, World, poll};
+use crate::coordinator::world::{CALL_TIMEOUT, STEP, TTL, World, poll};
 
 fn builder(clock: &ManualClock) -> NodeBuilder {
     let locks = LockManager::builder().clock(clock.clone()).driver(false);
@@ -21,7 +21,7 @@ fn pair(clock: &ManualClock, has_format_1: bool) -> (Arc<Node>, Node) {
     let server = Arc::new(builder(clock).max_pending_requests(2).build().unwrap());
     let client = builder(clock).coordinating().build().unwrap();
     let receiver = Arc::clone(&server);
-    client.forward_with(PATIENCE, move |call| {
+    client.forward_with(CALL_TIMEOUT, move |call| {
         let mut bytes = call.bytes().to_vec();
         if has_format_1 {
             force_format_1(&mut bytes);
@@ -117,7 +117,7 @@ fn a_burst_needs_no_clock_and_its_overdue_releases_are_bounded() {
     world.pass(2 * STEP);
     world.network().cut_off = None;
     world.network().requests[0] = 0;
-    world.pass(PATIENCE);
+    world.pass(CALL_TIMEOUT);
     assert_eq!(world.locks(), CALLS - 65_536);
     assert!(world.network().requests[0] < 100);
 }

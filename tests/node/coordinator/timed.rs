@@ -24,7 +24,7 @@ pub(crate) const ROUND_TRIP: Millis = 4;
 pub(crate) const QUIET: Millis = 1500;
 /// The second client. Its messages meet no fault.
 const RIVAL: usize = 4;
-const PATIENCE: Millis = 60_000;
+const CALL_TIMEOUT: Millis = 60_000;
 
 /// A key, or a position in the space "names".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,7 +124,7 @@ impl Timed {
             }
             let node = node.build().unwrap();
             let transport = transport.clone();
-            node.forward_with(Duration::from_millis(PATIENCE), move |call| {
+            node.forward_with(Duration::from_millis(CALL_TIMEOUT), move |call| {
                 _ = transport.send((at, call));
             });
             node
@@ -287,7 +287,8 @@ impl Timed {
     }
 
     pub(crate) fn run<T>(&self, future: impl Future<Output = T>) -> T {
-        self.run_for(2 * PATIENCE, pin!(future)).expect("it hangs")
+        self.run_for(2 * CALL_TIMEOUT, pin!(future))
+            .expect("it hangs")
     }
 
     pub(crate) fn pass(&self, time: Millis) {
@@ -296,7 +297,7 @@ impl Timed {
 
     /// Runs until no message and no entry is on its way.
     pub(crate) fn settle(&self) {
-        for _ in 0..PATIENCE {
+        for _ in 0..CALL_TIMEOUT {
             self.tick();
             self.send();
             if self.under_way.borrow().is_empty() && !self.is_stalled() {

@@ -35,7 +35,7 @@ fn a_deposed_leader_confirms_no_call_by_token() {
         old.validate("a", token).err(),
         Some(ValidateError::Unanswered)
     );
-    // A caller that follows the remedy must not end a further entry (I1).
+    // A caller that follows the remedy must not end a further hold (I1).
     let error = old.release("a", token).unwrap_err();
     assert_eq!(error, ReleaseError::InDoubt);
     assert_eq!(error.remedy(), Remedy::Over);

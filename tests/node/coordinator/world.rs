@@ -13,7 +13,7 @@ use tenure_test_support::timeout;
 use crate::coordinator::messages::force_format_1;
 
 pub(crate) const TTL: Duration = Duration::from_secs(3);
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const STEP: Duration = Duration::from_millis(10);
 pub(crate) const CLIENT: usize = 3;
 
@@ -123,16 +123,16 @@ impl World {
             clock,
             network,
         });
-        world.connect(PATIENCE);
+        world.connect(CALL_TIMEOUT);
         world.commit();
         world
     }
 
-    /// Gives each node its transport. For a blocking call, the patience is also a real time.
-    pub(crate) fn connect(self: &Arc<Self>, patience: Duration) {
+    /// Gives each node its transport. For a blocking call, the timeout is also a real time.
+    pub(crate) fn connect(self: &Arc<Self>, timeout: Duration) {
         for (from, node) in self.nodes.iter().enumerate() {
             let world = Arc::downgrade(self);
-            node.forward_with(patience, move |call| {
+            node.forward_with(timeout, move |call| {
                 let Some(world) = world.upgrade() else { return };
                 let shard = (0..3)
                     .find(|&shard| span(shard).contains(call.span()))

@@ -9,7 +9,7 @@ use tenure_test_support::setup::manual;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Shard 0 moves from `home` to `next`, and shard 1 stays.
 struct Link {
@@ -31,7 +31,7 @@ impl Link {
         let (home, next) = (build().unwrap(), build().unwrap());
         home.open(0, 1).unwrap();
         home.open(1, 1).unwrap();
-        home.forward_with(PATIENCE, move |call| _ = network.send(call));
+        home.forward_with(CALL_TIMEOUT, move |call| _ = network.send(call));
         Self {
             home,
             next,
@@ -195,15 +195,15 @@ fn a_task_learns_of_a_loss_on_the_next_node() {
 }
 
 #[test]
-fn a_task_stops_waiting_after_the_patience_and_its_call_goes_on() {
+fn a_task_stops_waiting_after_the_timeout_and_its_call_goes_on() {
     let link = Link::new();
     let mut transaction = link.home.shard(0).transaction(1, TTL);
     transaction.try_lock("row", Mode::Exclusive).unwrap();
     link.hand_over();
     let mut commit = Task::pending(transaction.commit_async());
-    link.pass(PATIENCE / 2);
+    link.pass(CALL_TIMEOUT / 2);
     assert_eq!(commit.poll(), None);
-    link.pass(PATIENCE / 2);
+    link.pass(CALL_TIMEOUT / 2);
     assert_eq!(commit.wakes(), 1);
     assert!(matches!(
         commit.poll(),
@@ -389,7 +389,7 @@ fn a_holder_is_told_to_try_again_while_the_next_node_has_no_term() {
         Task::pending(transaction.keep_alive_async()),
     );
     link.deliver(link.calls.try_iter());
-    link.pass(PATIENCE);
+    link.pass(CALL_TIMEOUT);
     let remedies = [
         heartbeats.0.poll().unwrap().unwrap_err().remedy(),
         heartbeats.1.poll().unwrap().unwrap_err().remedy(),

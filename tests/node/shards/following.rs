@@ -27,7 +27,7 @@ fn a_lease_is_renewed_weakened_and_released_after_two_moves() {
 }
 
 #[test]
-fn a_retried_release_leaves_one_entry_also_after_the_next_move() {
+fn a_retried_release_leaves_one_hold_also_after_the_next_move() {
     for (net, shard) in nets() {
         let [outer, inner] = [(); 2].map(|()| {
             net[0]
@@ -134,7 +134,7 @@ fn a_message_that_is_damaged_or_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn each_guard_of_a_reentrant_lease_finds_its_own_entry() {
+fn each_guard_of_a_reentrant_lease_finds_its_own_hold() {
     for (net, shard) in nets() {
         let enter = |mode, ttl| {
             net[0]

@@ -109,7 +109,7 @@ fn a_frozen_shard_names_no_holder_and_other_shards_still_do() {
 }
 
 #[test]
-fn an_entry_is_not_upgraded_by_another_one_and_batches_report_the_export() {
+fn a_hold_is_not_upgraded_by_another_one_and_batches_report_the_export() {
     let (node, _) = two_shards();
     let enter = |mode| {
         node.shard(0)

@@ -240,11 +240,11 @@ fn a_retried_downgrade_does_not_undo_an_upgrade_that_has_kept_the_token() {
 
 /// I1.
 #[test]
-fn the_close_of_a_session_leaves_an_entry_that_its_owner_has_added_on_the_next_node() {
-    for entries in 1..4 {
+fn the_close_of_a_session_leaves_a_hold_that_its_owner_has_added_on_the_next_node() {
+    for holds in 1..4 {
         let net = Net::new(HASHED, 0);
         let session = net[0].session(1, TTL).unwrap();
-        for _ in 0..entries {
+        for _ in 0..holds {
             session
                 .acquire("row")
                 .reentrant()

@@ -70,14 +70,14 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// # Re-entries, releases and transfers
 ///
 /// A token does not say which request a call means. So a `release` by token that is retried may
-/// end a further entry of a reentrant lease, and no call shows whether a `transfer` by token has
+/// end a further hold of a reentrant lease, and no call shows whether a `transfer` by token has
 /// survived a failover. Steps give these changes an identity. A remote caller uses a transaction of
 /// one lock in place of such a lease:
 ///
 /// | to | call |
 /// |---|---|
 /// | enter a lock again | `lock` at a new step |
-/// | leave that entry | `rollback` of its step; the lock ends with its last step |
+/// | leave that hold | `rollback` of its step; the lock ends with its last step |
 /// | pass the lock on | `take_over` by the next holder, with the token; then the former ends |
 ///
 /// # Cost

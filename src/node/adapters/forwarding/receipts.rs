@@ -1,7 +1,7 @@
-//! A retried call does no harm, since it names its entry. But a retried release would find the
-//! entry gone, and say that the lock was lost. So a node keeps a *receipt* for each release, for
-//! longer than a sender retries a call. It moves with the shard. A downgrade gets one too: an entry
-//! may have its old mode back under the same token, if another entry has kept that mode.
+//! A retried call does no harm, since it names its hold. But a retried release would find the
+//! hold gone, and say that the lock was lost. So a node keeps a *receipt* for each release, for
+//! longer than a sender retries a call. It moves with the shard. A downgrade gets one too: a hold
+//! may have its old mode back under the same token, if another hold has kept that mode.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

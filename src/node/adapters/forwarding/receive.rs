@@ -127,7 +127,7 @@ impl OutboxHandler<'_> {
         let op = call.op;
         let transactions = engine.transactions().for_call(call);
         let result = match call.member {
-            Member::Guard(entry) => return self.apply_to_lease(lock, entry, op),
+            Member::Guard(hold) => return self.apply_to_lease(lock, hold, op),
             Member::Session(id) => {
                 let verdict = self.apply_to_lease(lock, BY_TOKEN, op);
                 engine.sessions().follow(id, op);
@@ -160,13 +160,13 @@ impl OutboxHandler<'_> {
     fn apply_to_lease(
         self,
         (key, token): LockName,
-        entry: u64,
+        hold: u64,
         op: Op,
     ) -> Option<Result<Tick, Failure>> {
         let engine = self.engine;
         let leases = engine.leases();
         let name = Name {
-            hold: entry,
+            hold,
             ..engine.name(key, token)
         };
         let now = engine.time.now();
@@ -197,7 +197,7 @@ impl OutboxHandler<'_> {
                 }
                 self.deadline_of(&name, now)
             }
-            Op::Release { .. } if entry == BY_TOKEN && leases.release_counted(&name) => {
+            Op::Release { .. } if hold == BY_TOKEN && leases.release_counted(&name) => {
                 Ok(Tick::ENDLESS)
             }
             Op::Release { unclean } => leases
@@ -212,7 +212,7 @@ impl OutboxHandler<'_> {
             }
             _ => self.deadline_of(&name, now),
         };
-        // An export that has just begun refuses the release of an entry.
+        // An export that has just begun refuses the release of a hold.
         if until.is_err() && engine.shards().is_exported(key) {
             return None;
         }

@@ -1,6 +1,6 @@
 //! The calls of release 0.3.0 that stand in for those that its nodes don't know.
 //!
-//! A first entry needs none: its record is there. A further entry that has moved to such a node is
+//! A first hold needs none: its record is there. A further hold that has moved to such a node is
 //! renewed by its token, and is left to expire.
 
 use std::slice;
@@ -31,7 +31,7 @@ impl Coordinator {
                 continue;
             }
             let mut item = Item {
-                names_entry: false,
+                names_hold: false,
                 ..item.clone()
             };
             let old = match *op {
@@ -43,23 +43,23 @@ impl Coordinator {
                     *outcome = self.release_by_old_call(&item).await;
                     continue;
                 }
-                // The release of a further entry can only say whether that was in force.
+                // The release of a further hold can only say whether that was in force.
                 Op::Confirm(None) | Op::Commit => Op::ByToken(TokenOp::Validate),
                 _ => continue,
             };
             *outcome = self.ask_one(old, &item).await;
-            // The deadline may be that of another entry.
+            // The deadline may be that of another hold.
             if matches!(op, Op::Confirm(None)) && !item.is_by_token {
                 outcome.until = Timestamp::ZERO;
             }
         }
     }
 
-    /// An old node takes this entry for a guarded one, so its release by token ends the newest
-    /// entry instead. The later guards can't count on theirs: a shield goes with its first entry.
-    pub(in crate::node::client) fn note_unheard_detach(&self, entry: &Item) {
-        for holder in self.leases_of(entry.target.key, entry.id.owner()) {
-            if holder.guarded_reentry().is_some_and(|own| own > entry.step) {
+    /// An old node takes this hold for a guarded one, so its release by token ends the newest
+    /// hold instead. The later guards can't count on theirs: a shield goes with its first hold.
+    pub(in crate::node::client) fn note_unheard_detach(&self, hold: &Item) {
+        for holder in self.leases_of(hold.target.key, hold.id.owner()) {
+            if holder.guarded_reentry().is_some_and(|own| own > hold.step) {
                 holder.lose(Loss::Released);
             }
         }
@@ -68,7 +68,7 @@ impl Coordinator {
     /// Releases a lease by token, on an old node or with a tally.
     pub(in crate::node::client) async fn release_by_old_call(&self, item: &Item) -> Outcome {
         let item = Item {
-            names_entry: false,
+            names_hold: false,
             ..item.clone()
         };
         let release = |epoch| self.ask_one(Op::ByToken(TokenOp::Release(epoch)), &item);

@@ -1,18 +1,18 @@
 //! What a shard knows of a lease that was entered again, so that a release by token, on any node,
-//! ends only one entry.
+//! ends only one hold.
 //!
 //! The coordinator counts the guards, and the shard counts the releases by token.
 //!
 //! | the lease on its shard | event | then |
 //! |---|---|---|
-//! | has one entry | a release by token | it ends |
-//! | has one entry | [`entered`], durable before the second entry is made | it is entered |
+//! | has one hold | a release by token | it ends |
+//! | has one hold | [`entered`], durable before the second hold is made | it is entered |
 //! | is entered | a release by token | that is counted |
 //! | is entered | its last guard goes, and none was detached: a commit | it ends |
 //! | is entered | its last guard goes, and some were: [`detached`] | it has no guards |
-//! | has no guards | as many releases as detached entries, in any order | it ends |
+//! | has no guards | as many releases as detached holds, in any order | it ends |
 //!
-//! A lease without a guard is never entered again, so the number of its detached entries is final.
+//! A lease without a guard is never entered again, so the number of its detached holds is final.
 //!
 //! Each count is kept as a rollback of so many steps that no request uses. A rollback may be
 //! sent twice, only grows, and is in every format of exports and journals. Two nodes that have
@@ -20,12 +20,12 @@
 //!
 //! # The shield
 //!
-//! A node of release 0.3.0 does not learn that a further entry of the engine is detached. Its
-//! release by token would end the first entry instead, whose guard goes on (I1). So a node that
-//! grants such an entry gives the first holder a [`shield`]: a count that no releases reach. An old
-//! node then only counts them, and the entry is left to expire. To later nodes it is no count.
+//! A node of release 0.3.0 does not learn that a further hold of the engine is detached. Its
+//! release by token would end the first hold instead, whose guard goes on (I1). So a node that
+//! grants such a hold gives the first holder a [`shield`]: a count that no releases reach. An old
+//! node then only counts them, and the hold is left to expire. To later nodes it is no count.
 //! The shield is noted for the journal, *then* the verdict on the grant waits for its commit. It
-//! ends with the first entry.
+//! ends with the first hold.
 //!
 //! `tests/spin/clusters/entries.pml` checks the counts.
 
@@ -43,7 +43,7 @@ const RELEASED: u64 = DETACHED + WIDTH;
 /// The steps of a lease's requests. Their rollback ends it.
 pub(crate) const REQUESTS: Range<u64> = 0..ENTERED - 1;
 
-/// The rollback that says that a lease gets a second entry.
+/// The rollback that says that a lease gets a second hold.
 pub(super) fn entered() -> Range<u64> {
     ENTERED..ENTERED + 1
 }
@@ -74,7 +74,7 @@ pub(crate) fn is_count(steps: &Range<u64>) -> bool {
     matches!(steps.start, ENTERED | DETACHED | RELEASED) && *steps != shield()
 }
 
-/// Whether the lease has no entry left.
+/// Whether the lease has no hold left.
 pub(crate) fn is_over(undone: &Undone) -> bool {
     (1..=undone.length_from(RELEASED)).contains(&undone.length_from(DETACHED))
 }

@@ -99,7 +99,7 @@ impl Call<'_> {
                 }
             }
             if !done.borders.is_empty() {
-                self.gives_up = self.gives_up.max(now.saturating_plus(self.call_timeout));
+                self.gives_up = self.gives_up.max(now.saturating_plus(self.overall_timeout));
                 divided.extend(own.iter().map(|&index| (index, &done.borders)));
             }
         }
@@ -111,8 +111,8 @@ impl Call<'_> {
 
     /// Whether a node of release 0.3.0 has no call for the item, so that it ends with `OldNode`.
     fn is_unknown_to_old_node(&self, item: &Item) -> bool {
-        // Its record can stand for a first entry.
-        let has_record = !item.names_entry || item.step == FIRST_HOLD && !item.is_by_token;
+        // Its record can stand for a first hold.
+        let has_record = !item.names_hold || item.step == FIRST_HOLD && !item.is_by_token;
         match &self.op {
             Op::Lease(_) => true,
             Op::Lock(ask) if item.token == Token::NONE => ask.entered().is_some(),

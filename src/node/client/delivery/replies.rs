@@ -85,13 +85,13 @@ impl Call<'_> {
     /// Whether an old node has none of the shards of a request that would lose by its format.
     #[cold]
     fn may_find_new_node(&self, open: &Open, reply: &Reply) -> bool {
-        let has_terms = matches!(&self.op, Op::Lock(ask) if ask.terms.is_some());
+        let has_options = matches!(&self.op, Op::Lock(ask) if ask.options.is_some());
         let is_there = |&index: &usize| {
             let mut spans = reply.routes.iter().flat_map(|routes| &routes.serves);
             spans.any(|span| span.has(self.items[index].target.place.start()))
         };
         open.bounces < MOST_OLD_NODES
-            && (has_terms || self.needs_format_2(&open.batch))
+            && (has_options || self.needs_format_2(&open.batch))
             && !open.batch.members.iter().any(is_there)
     }
 
@@ -148,7 +148,7 @@ impl Call<'_> {
 
     fn note_under_way(&mut self, open: &mut Open, reply: &Reply, now: Timestamp) {
         if self.op.waits() {
-            self.gives_up = now.saturating_plus(self.call_timeout);
+            self.gives_up = now.saturating_plus(self.overall_timeout);
         }
         let pause = self.pause(now.nanos_since(open.sent) / 2, 0);
         open.due = open.due.min(now.saturating_plus(pause));

@@ -80,7 +80,7 @@ impl Call<'_> {
         let pause = first * (1 << doublings.min(10));
         pause
             .min(LONGEST_PAUSE)
-            .min(self.call_timeout / 8)
+            .min(self.overall_timeout / 8)
             .max(FIRST_PAUSE)
     }
 
@@ -131,7 +131,7 @@ impl Call<'_> {
         };
         let mut silence = self.pause(SHORTEST_TIMEOUT.min(ttl / 8), open.doublings);
         // One retry has to be in time, however slow the node was.
-        silence = silence.max(timeout.min(self.call_timeout / 2).min(ttl / 3));
+        silence = silence.max(timeout.min(self.overall_timeout / 2).min(ttl / 3));
         if open.stage == Stage::Unanswered {
             silence = self.with_jitter(silence, open.copies);
         }
@@ -139,8 +139,8 @@ impl Call<'_> {
         (self.coordinator.telemetry).sent(|| self.is_retry(open, has_failed), was_unanswered);
         open.note_copy(has_failed, now);
         if let Op::Lock(ask) = &mut self.op
-            && let Some(terms) = ask.terms.as_mut().filter(|own| own.session.is_some())
-            && let Some(session) = &mut Arc::make_mut(terms).session
+            && let Some(options) = ask.options.as_mut().filter(|own| own.session.is_some())
+            && let Some(session) = &mut Arc::make_mut(options).session
         {
             session.lasts = session.until.nanos_since(now);
         }
@@ -169,12 +169,12 @@ impl Call<'_> {
     /// Whether a request that waits for no lock should have its verdicts by now.
     fn is_overdue(&self, open: &Open, now: Timestamp) -> bool {
         let timeout = || self.coordinator.peers.lock().get(open.peer).timeout();
-        !self.op.waits() && now.nanos_since(open.sent) > timeout().min(self.call_timeout / 2)
+        !self.op.waits() && now.nanos_since(open.sent) > timeout().min(self.overall_timeout / 2)
     }
 
     fn class(&self, open: &Open, ttl: Nanos) -> Class {
         if open.is_told && open.stage != Stage::Queued {
-            let pause = SLOW_WAITER_PAUSE.min(self.call_timeout / 3);
+            let pause = SLOW_WAITER_PAUSE.min(self.overall_timeout / 3);
             return Class::Waiter(open.last_sent.saturating_plus(pause));
         }
         // Only its own name finds the job of a request.
@@ -191,7 +191,7 @@ impl Call<'_> {
         let is_alone = self.earlier.is_some() && !matches!(self.op, Op::Abort);
         match Shared::of(&self.op) {
             Some(op) if !is_alone && open.batch.form != Form::OldItems => {
-                Class::Shared(op, ttl.min(self.call_timeout) / 8)
+                Class::Shared(op, ttl.min(self.overall_timeout) / 8)
             }
             _ => Class::Other,
         }
@@ -236,7 +236,7 @@ impl Call<'_> {
             name: self.name(open),
             class: self.class(open, ttl),
             unanswered: is_retry.then_some(open.last_sent),
-            is_urgent: waited >= self.call_timeout / 3,
+            is_urgent: waited >= self.overall_timeout / 3,
             pause: self.pause(SHORTEST_TIMEOUT.min(ttl / 8), 0),
         };
         if let Class::NewWork(Some(_)) = copy.class {
@@ -264,7 +264,9 @@ impl Call<'_> {
             }
             Clearance::WaitForKey(since) => {
                 open.admission = Admission::Waiting;
-                self.gives_up = self.gives_up.max(since.saturating_plus(self.call_timeout));
+                self.gives_up = self
+                    .gives_up
+                    .max(since.saturating_plus(self.overall_timeout));
                 return ControlFlow::Break(true);
             }
             Clearance::Wait => return ControlFlow::Break(self.wait_for_slot(open, now)),
@@ -284,13 +286,13 @@ impl Call<'_> {
         if peer.is_silent(now) {
             return true;
         }
-        if is_new && let Some(time) = peer.refusal_time(self.call_timeout, now) {
+        if is_new && let Some(time) = peer.refusal_time(self.overall_timeout, now) {
             self.refusal = self.refusal.min(time);
         }
         // With less time left, its node would work in vain.
         let refusal = self
             .refusal
-            .min(self.gives_up.saturating_minus(self.call_timeout / 8));
+            .min(self.gives_up.saturating_minus(self.overall_timeout / 8));
         if now < refusal {
             open.due = open.due.min(refusal);
             return true;

@@ -1,7 +1,7 @@
 //! A *bundle* is one message that stands for a copy of each of many requests, its *parts*.
 //!
-//! To its receiver it is a plain request for several holders. It is sent once, and its reply is cut
-//! into one for each part. So each call keeps its own deadlines, and retries what was lost.
+//! To its receiver it is an ordinary request for several holders. It is sent once, and its reply is
+//! cut into one for each part. So each call keeps its own deadlines, and retries what was lost.
 
 use std::collections::BTreeMap;
 use std::mem;

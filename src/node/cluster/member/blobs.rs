@@ -89,9 +89,9 @@ impl Blobs {
     ) -> Result<BlobRange, StoreError> {
         let mut items = Items::default();
         for export in exports {
-            let plain = export.without_holders();
-            if plain != *export {
-                items.push(&plain.to_bytes());
+            let without_holders = export.without_holders();
+            if without_holders != *export {
+                items.push(&without_holders.to_bytes());
             }
             items.push(&export.to_bytes());
         }

@@ -1,4 +1,4 @@
-//! The fast paths of calls by id, for a *plain* transaction: it has never waited, has no range and
+//! The fast paths of calls by id, for a *simple* transaction: it has never waited, has no range and
 //! no rollback, and no other thread knows its locks. So only its own calls change its phase and its
 //! ends, and they hold its stripe. These paths read neither.
 //!
@@ -15,7 +15,7 @@ use crate::node::holder_records::book::{Book, Shard, hash_of_start};
 use crate::node::holder_records::call::Address;
 use crate::node::holder_records::record::{Lock, Record};
 use crate::node::holder_records::request::Asked;
-use crate::node::holder_records::{Holder, Plain, Stripe};
+use crate::node::holder_records::{Holder, Simple, Stripe};
 use crate::queue::{LockName, Phase};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Ordering};
@@ -52,9 +52,9 @@ impl<'n> Unmatched<'n> {
 
 impl Address<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn is_plain(&self, holder: &Holder, now: Timestamp) -> bool {
+    fn is_simple(&self, holder: &Holder, now: Timestamp) -> bool {
         let is_current = holder.generation == self.holders.generation.load(Ordering::SeqCst);
-        now < holder.plain.until && is_current && !self.engine.is_closed()
+        now < holder.simple.until && is_current && !self.engine.is_closed()
     }
 
     /// A new transaction, unless it may have ended or has to be published.
@@ -82,7 +82,7 @@ impl Address<'_> {
         state.kept_until = kept_until;
         state.age = age;
         drop(state);
-        holder.plain = Plain {
+        holder.simple = Simple {
             until: holder.needs_call_at(engine, kept_until),
             is_prepared: false,
             has_age: age.is_some(),
@@ -94,7 +94,7 @@ impl Address<'_> {
     /// The indices of the holder's shards that the call is for, if each part of it has a record and
     /// all have one term and one journal.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn plain_scope(&self, holder: &Holder, now: Timestamp) -> Option<std::ops::Range<usize>> {
+    fn simple_scope(&self, holder: &Holder, now: Timestamp) -> Option<std::ops::Range<usize>> {
         let time = &self.engine.time;
         let shards = &holder.shards;
         if !time.vouches_for_all(now) || time.has_shard_terms() || self.engine.observers.is_on() {
@@ -113,7 +113,7 @@ impl Address<'_> {
 
     /// Grants a new lock on a key, if the table can by itself.
     pub(in crate::node) fn ask_fast(&self, asked: &Asked) -> Option<FencingToken> {
-        if !asked.is_plain() {
+        if !asked.is_simple() {
             return None;
         }
         let engine = self.engine;
@@ -126,9 +126,9 @@ impl Address<'_> {
             Some(known) => known,
             None => self.begin_fast(&mut stripe, asked.age, now)?,
         };
-        if !self.is_plain(holder, now)
-            || holder.plain.is_prepared
-            || asked.age.is_some() && !holder.plain.has_age
+        if !self.is_simple(holder, now)
+            || holder.simple.is_prepared
+            || asked.age.is_some() && !holder.simple.has_age
         {
             return None;
         }
@@ -182,11 +182,11 @@ impl Address<'_> {
         let mut stripe = self.holders.stripe(self.id);
         let holder = stripe
             .get_mut(&self.id)
-            .filter(|holder| self.is_plain(holder, now))?;
-        let scope = self.plain_scope(holder, now)?;
+            .filter(|holder| self.is_simple(holder, now))?;
+        let scope = self.simple_scope(holder, now)?;
         let mut unmatched = Unmatched::new(prepared.unwrap_or_default())?;
         let wanted = time.renewal(now, holder.core.ttl).ok()?;
-        if prepared.is_some() && !std::mem::replace(&mut holder.plain.is_prepared, true) {
+        if prepared.is_some() && !std::mem::replace(&mut holder.simple.is_prepared, true) {
             holder.core.state.lock().phase = Phase::Prepared;
         }
         let until = wanted.ticks().1;
@@ -194,7 +194,7 @@ impl Address<'_> {
         let mut logged = SmallVec::<[_; 16]>::new();
         for shard in shards {
             let mut book = shard.lock();
-            let record = plain_record(&mut book, self.id)?;
+            let record = simple_record(&mut book, self.id)?;
             for lock in record.locks_mut() {
                 if lock.deadline < until || !lock.is_in_place(engine, now) {
                     (lock.deadline, lock.handle) =
@@ -251,7 +251,7 @@ impl Address<'_> {
         let mut released = [0; End::FEW_LOCKS];
         let mut count = 0;
         for shard in shards {
-            for lock in plain_record(&mut shard.lock(), self.id)?.locks() {
+            for lock in simple_record(&mut shard.lock(), self.id)?.locks() {
                 if !lock.is_in_place(self.engine, now) {
                     return None;
                 }
@@ -280,14 +280,15 @@ impl Address<'_> {
         let mut stripe = self.holders.stripe(self.id);
         let holder = stripe
             .get_mut(&self.id)
-            .filter(|holder| self.is_plain(holder, now))?;
-        let scope = self.plain_scope(holder, now)?;
+            .filter(|holder| self.is_simple(holder, now))?;
+        let scope = self.simple_scope(holder, now)?;
         let end = Arc::new(self.end_if_in_force(&holder.shards[scope.clone()], named, now)?);
         let until = Ends::generation(now, holder.core.ttl);
         self.holders.sweep_after(engine, until);
         ended.list_new(&end, scope.len() as u32);
         let mut done = scope.start;
-        while done < scope.end && end_plain_record(engine, &holder.shards[done], until, &end, now) {
+        while done < scope.end && end_simple_record(engine, &holder.shards[done], until, &end, now)
+        {
             done += 1;
         }
         for _ in done..scope.end {
@@ -300,7 +301,7 @@ impl Address<'_> {
             if has_journal {
                 shards = committed.collect();
             }
-            if !std::mem::replace(&mut holder.plain.is_prepared, true) {
+            if !std::mem::replace(&mut holder.simple.is_prepared, true) {
                 holder.core.state.lock().phase = Phase::Prepared;
             }
         } else {
@@ -319,7 +320,7 @@ impl Address<'_> {
 
 /// The transaction's record, if it has a lock and its shard is served.
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn plain_record(book: &mut Book, id: HolderId) -> Option<&mut Record> {
+fn simple_record(book: &mut Book, id: HolderId) -> Option<&mut Record> {
     let is_serving = book.is_serving();
     let record = book.records.get_mut(&id)?;
     (is_serving && !record.locks().is_empty()).then_some(record)
@@ -327,7 +328,7 @@ fn plain_record(book: &mut Book, id: HolderId) -> Option<&mut Record> {
 
 /// Releases the locks of a record, and lists its end. False if the shard is no longer served.
 #[inline]
-fn end_plain_record(
+fn end_simple_record(
     engine: &Engine,
     shard: &Shard,
     until: Timestamp,
@@ -346,7 +347,7 @@ fn end_plain_record(
 impl Asked {
     /// Whether it is a request for a key, without an option that needs the general path.
     #[inline]
-    fn is_plain(&self) -> bool {
+    fn is_simple(&self) -> bool {
         let has_option = self.max_hold.is_some() || self.names_token();
         let is_permit = matches!(self.mode, Mode::Permit { .. });
         !has_option && !is_permit && self.key.space_of_lock().is_none()

@@ -209,7 +209,8 @@ impl Shipper<'_, '_> {
         // Each of its locks is read in this round, with the deadline that it has then. A range may
         // have been read with its space before.
         let is_unread = |lock: &Lock| !lock.is_shipped && lock.rare.is_none();
-        let is_new = record.is_changed && record.is_plain() && record.locks().iter().all(is_unread);
+        let is_new =
+            record.is_changed && record.is_simple() && record.locks().iter().all(is_unread);
         let lock = record.get_mut(key);
         let Some(lock) = lock.filter(|lock| is_unread(lock)) else {
             return false;

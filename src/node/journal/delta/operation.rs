@@ -1,7 +1,7 @@
 //! The short forms of the changes of records. Each names one holder, and one lease at most. So it
 //! costs the same however many holders the key has, and however many locks the holder has.
 //!
-//! They are for *plain* leases, which have one entry and no options. Any other change is shipped as
+//! They are for *plain* leases, which have one hold and no options. Any other change is shipped as
 //! rows and holders (`delta.rs`).
 
 use std::ops::Range;

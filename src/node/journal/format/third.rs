@@ -188,7 +188,7 @@ impl<'d> Encoder<'_, 'd> {
             !has_positions || !matches!(section.start, Start::Previous),
         ) | flag(HAS_EPOCH, section.version.epoch != self.last.epoch)
             | flag(HAS_CUT_TIME, section.time.as_nanos() != self.last.cut_at)
-            | flag(HAS_CHANGES, !section.is_plain());
+            | flag(HAS_CHANGES, !section.has_only_operations());
         self.out.put([flags as u8]);
         if flags & HAS_SPAN == 0 {
             self.position(&section.span);

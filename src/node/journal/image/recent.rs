@@ -18,12 +18,12 @@ const FEW: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recent {
     /// In their order. The last one has not ended.
-    entries: Vec<Entry>,
+    items: Vec<Item>,
     names: Names,
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct Item {
     head: Head,
     grant: Grant,
     status: Status,
@@ -43,14 +43,14 @@ enum Status {
 impl Recent {
     /// The grants that are held, with their holders.
     pub(super) fn held(&self) -> impl Iterator<Item = (HolderId, &Grant)> {
-        let held = self.entries.iter().filter(|own| own.status == Status::Held);
+        let held = self.items.iter().filter(|own| own.status == Status::Held);
         held.map(|own| (own.head.id, &own.grant))
     }
 
     /// Those on one key.
     #[inline]
     pub(super) fn on(&self, key: Key) -> impl Iterator<Item = (HolderId, &Grant)> {
-        let all = self.entries.iter();
+        let all = self.items.iter();
         all.filter(move |own| own.grant.key == key && own.status == Status::Held)
             .map(|own| (own.head.id, &own.grant))
     }
@@ -63,11 +63,11 @@ impl Recent {
                 return false;
             }
         }
-        if self.entries.len() == self.entries.capacity() && !self.make_room() {
+        if self.items.len() == self.items.capacity() && !self.make_room() {
             return false;
         }
         let name = self.names.add(names.get(grant.name));
-        self.entries.push(Entry {
+        self.items.push(Item {
             head: head.clone(),
             grant: Grant { name, ..*grant },
             status: Status::Held,
@@ -77,15 +77,15 @@ impl Recent {
 
     #[cold]
     fn make_room(&mut self) -> bool {
-        let before = self.entries.len();
-        self.entries.retain(|own| own.status != Status::Ended);
-        let count = self.entries.len();
+        let before = self.items.len();
+        self.items.retain(|own| own.status != Status::Ended);
+        let count = self.items.len();
         if count < before {
-            let names = self.entries.iter_mut().map(|own| &mut own.grant.name);
+            let names = self.items.iter_mut().map(|own| &mut own.grant.name);
             self.names.keep_only(names);
         }
         if count < FEW {
-            self.entries.reserve_exact(count.max(4));
+            self.items.reserve_exact(count.max(4));
         }
         count < FEW
     }
@@ -95,7 +95,7 @@ impl Recent {
     #[inline]
     pub(super) fn renew(&mut self, head: &Head, until: Timestamp) -> Option<bool> {
         let mut is_found = false;
-        for own in &mut self.entries {
+        for own in &mut self.items {
             if own.head.id == head.id && own.status != Status::Ended {
                 if !head.covers(&own.head) {
                     return None;
@@ -110,7 +110,7 @@ impl Recent {
 
     /// Releases a grant, if it is here, and returns until when its holder is remembered.
     pub(super) fn release(&mut self, lock: LockName, is_remembered: bool) -> Option<Timestamp> {
-        let mut all = self.entries.iter_mut();
+        let mut all = self.items.iter_mut();
         let own = all.find(|own| own.grant.lock() == lock && own.status == Status::Held)?;
         own.status = if is_remembered {
             Status::Remembered
@@ -125,7 +125,7 @@ impl Recent {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn end(&mut self, id: HolderId, frees: impl Fn(LockName) -> bool) -> bool {
         let mut found = 0..0;
-        for (at, own) in self.entries.iter().enumerate() {
+        for (at, own) in self.items.iter().enumerate() {
             if own.head.id == id {
                 if own.status == Status::Held && !frees(own.grant.lock()) {
                     return false;
@@ -133,25 +133,21 @@ impl Recent {
                 found = if found.end == 0 { at } else { found.start }..at + 1;
             }
         }
-        for own in &mut self.entries[found] {
+        for own in &mut self.items[found] {
             if own.head.id == id {
                 own.status = Status::Ended;
             }
         }
-        while let Some(last) = self
-            .entries
-            .last()
-            .filter(|own| own.status == Status::Ended)
-        {
+        while let Some(last) = self.items.last().filter(|own| own.status == Status::Ended) {
             self.names.truncate(last.grant.name);
-            self.entries.pop();
+            self.items.pop();
         }
         true
     }
 
     /// Gives back its memory if it has no grant.
     pub(super) fn shrink(&mut self) {
-        if self.entries.is_empty() {
+        if self.items.is_empty() {
             *self = Self::default();
         }
     }
@@ -160,7 +156,7 @@ impl Recent {
 impl Image {
     #[inline]
     pub(super) fn is_filed(&self) -> bool {
-        self.recent.entries.is_empty()
+        self.recent.items.is_empty()
     }
 
     #[inline]
@@ -173,8 +169,8 @@ impl Image {
     /// In their order, so that the last head of each holder counts.
     #[inline(never)]
     fn file_recent_slow(&mut self) {
-        let Recent { entries, names } = std::mem::take(&mut self.recent);
-        for own in &entries {
+        let Recent { items, names } = std::mem::take(&mut self.recent);
+        for own in &items {
             match own.status {
                 Status::Held => self.file(&own.head, &own.grant, &names),
                 Status::Released | Status::Remembered => {

@@ -17,14 +17,14 @@ pub(crate) struct Patch {
 /// All that a row has of one lease.
 #[derive(PartialEq, Eq)]
 pub(super) struct Lease<'r> {
-    entries: &'r [Saved],
+    holds: &'r [Saved],
     was_transferred: bool,
     numbering: Option<&'r Numbering>,
 }
 
 impl Lease<'_> {
     pub(super) fn is_plain(&self) -> bool {
-        matches!(self.entries, [only] if PlainLease::fits(only))
+        matches!(self.holds, [only] if PlainLease::fits(only))
             && !self.was_transferred
             && self.numbering.is_none()
     }
@@ -34,7 +34,7 @@ impl FullRow {
     pub(super) fn lease(&self, token: Token) -> Lease<'_> {
         let numbered = self.numberings.binary_search_by_key(&token, |own| own.0);
         Lease {
-            entries: &self.leases[self.entries_of(token)],
+            holds: &self.leases[self.holds_of(token)],
             was_transferred: self.transferred.binary_search(&token).is_ok(),
             numbering: numbered.ok().map(|at| &self.numberings[at].1),
         }
@@ -42,7 +42,7 @@ impl FullRow {
 
     fn tokens(&self) -> impl Iterator<Item = Token> {
         let leases = self.leases.chunk_by(Saved::is_of);
-        leases.map(|entries| entries[0].token)
+        leases.map(|holds| holds[0].token)
     }
 
     /// A copy without the leases.
@@ -56,7 +56,7 @@ impl FullRow {
 
     /// Adds a lease whose token is above all others.
     fn push(&mut self, token: Token, lease: &Lease<'_>) {
-        self.leases.extend_from_slice(lease.entries);
+        self.leases.extend_from_slice(lease.holds);
         if lease.was_transferred {
             self.transferred.push(token);
         }
@@ -81,7 +81,7 @@ impl Patch {
                 changed.push(token, &lease);
             }
         }
-        let ended = old.tokens().filter(|&own| new.entries_of(own).is_empty());
+        let ended = old.tokens().filter(|&own| new.holds_of(own).is_empty());
         (changed.leases.len() < new.leases.len()).then(|| Self {
             key,
             ended: ended.collect(),
@@ -99,7 +99,7 @@ impl Patch {
         tokens.dedup();
         let mut new = self.changed.emptied();
         for token in tokens {
-            let is_changed = !self.changed.entries_of(token).is_empty();
+            let is_changed = !self.changed.holds_of(token).is_empty();
             let source = if is_changed { &self.changed } else { &old };
             new.push(token, &source.lease(token));
         }

@@ -56,7 +56,7 @@ impl Row {
         }
     }
 
-    /// Whether it has the lease with that token, with one entry and no options.
+    /// Whether it has the lease with that token, with one hold and no options.
     #[inline]
     pub(in crate::node::journal) fn has_plain(&self, token: Token) -> bool {
         match self {
@@ -79,8 +79,8 @@ impl Row {
             Self::Free | Self::Plain(_) => *self = Self::Plain(new),
             Self::Shared(row) => row.insert(new.token, new.lease),
             Self::Full(row) => {
-                let own = row.entries_of(new.token);
-                row.leases.splice(own, [new.entry(key)]);
+                let own = row.holds_of(new.token);
+                row.leases.splice(own, [new.saved_hold(key)]);
             }
         }
     }
@@ -104,7 +104,7 @@ impl Row {
             }
             // The row keeps its form, since the reason for that form stays.
             Self::Full(row) if row.lease(token).is_plain() => {
-                row.leases.drain(row.entries_of(token));
+                row.leases.drain(row.holds_of(token));
                 if row.leases.is_empty() {
                     *self = std::mem::take::<FullRow>(row).into();
                 }

@@ -1,6 +1,6 @@
 //! A forwarded call or its answer, as bytes.
 //!
-//! Format 1. `bytes.rs` has the frame, whose magic is `tenureFW`, and the forms.
+//! Format 1. `node/bytes.rs` has the frame, whose magic is `tenureFW`, and the forms.
 //!
 //! - fingerprint of the cluster: `u128`
 //! - the caller's node, and the number of the call there: two `u64`
@@ -8,7 +8,7 @@
 //!   - operation: 0 check; 1 renew, TTL; 2 weaken, mode; 3 release; 4 the same after a panic; 5
 //!     close; 6 the same after a panic; 7 prepare; 8 commit; 9 abort, option of owner `u64`; 10
 //!     roll back, two `u64`; 11 detach; 12 wait until durable
-//!   - holder: 0 a guard, its entry `u64` (all bits set for the whole lease); 1 an owner; 2 a
+//!   - holder: 0 a guard, its hold `u64` (all bits set for the whole lease); 1 an owner; 2 a
 //!     session, id; 3 a transaction, id, TTL, option of age `u64`
 //! - or an answer: 1 held, remaining `u64`; 2 over; 3 aborted, option of owner `u64`. Then an
 //!   option of the next position, and an option of a stamp (two `u64`)
@@ -117,9 +117,9 @@ impl Writer {
 
     fn member(&mut self, member: Member) {
         match member {
-            Member::Guard(entry) => {
+            Member::Guard(hold) => {
                 self.put([0]);
-                self.number(entry);
+                self.number(hold);
             }
             Member::Owner => self.put([1]),
             Member::Session(id) => {

@@ -451,7 +451,7 @@ impl World {
             }
             Operation::RevokeIfDeposed { node, position } if node == self.leader(position) => {}
             Operation::RevokeIfDeposed { node, position } => {
-                _ = self.nodes[node].revoke(KEYS[position])
+                _ = self.nodes[node].revoke(KEYS[position]);
             }
             Operation::Prepare(ref positions) => positions
                 .clone()

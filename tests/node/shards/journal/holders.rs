@@ -133,7 +133,7 @@ fn the_prepare_of_a_guard_asks_the_next_leader() {
         let mut prepare = Task::pending(transaction.prepare_async());
         group.take_over(1, 2);
         let remedy = prepare.poll().unwrap().map_err(|error| error.remedy());
-        // This transport has no patience.
+        // This transport has no timeout.
         assert_eq!(
             remedy,
             Err(if has_committed {
@@ -240,7 +240,7 @@ fn a_guard_learns_from_the_next_leader_whether_its_renewal_is_durable() {
         group.commit(0);
         waits.map(|wait| wait.wait().map_err(|error| error.remedy()))
     };
-    // This transport has no patience.
+    // This transport has no timeout.
     assert_eq!(ask(), [Err(Remedy::Retry); 2]);
     group.commit(1);
     assert_eq!(ask(), deadlines.map(Ok));

@@ -170,7 +170,7 @@ fn a_durable_commit_is_not_undone_and_another_one_says_so() {
 
 /// I1.
 #[test]
-fn a_retried_release_of_a_further_entry_leaves_the_first() {
+fn a_retried_release_of_a_further_hold_leaves_the_first() {
     for group in groups() {
         let token = lock(&group[0], 1, 1).unwrap();
         assert_eq!(
@@ -193,7 +193,7 @@ fn a_retried_release_of_a_further_entry_leaves_the_first() {
 
 /// I1.
 #[test]
-fn the_release_of_an_entry_that_a_failover_has_lost_leaves_the_first() {
+fn the_release_of_a_hold_that_a_failover_has_lost_leaves_the_first() {
     for group in groups() {
         let token = lock(&group[0], 1, 1).unwrap();
         group.commit(0);
@@ -458,7 +458,7 @@ fn a_log_keeps_its_format_until_it_is_raised() {
 }
 
 #[test]
-fn a_token_is_lost_if_only_an_entry_that_a_failover_has_lost_was_to_keep_it() {
+fn a_token_is_lost_if_only_a_hold_that_a_failover_has_lost_was_to_keep_it() {
     for is_retried in [false, true] {
         for group in groups() {
             let token = lock(&group[0], 1, 1).unwrap();

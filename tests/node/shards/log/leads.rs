@@ -91,7 +91,7 @@ fn the_leads_of_a_log_without_shards_do_not_slow_its_standby() {
 }
 
 #[test]
-fn replicas_whose_takeovers_outlast_the_patience_come_to_rest() {
+fn replicas_whose_takeovers_outlast_the_timeout_come_to_rest() {
     let mut logs = Logs::new();
     let mut leader = 0;
     let mut led_for = Duration::ZERO;

@@ -66,12 +66,12 @@ impl World {
         self.update_slots();
         self.spec.assert_all_answered();
         self.spec.check_shortages();
-        let has_entries = self
+        let has_holds = self
             .spec
             .locks
             .iter()
-            .any(|lock| lock.has_moved && lock.entries.len() > 1);
-        self.note_if(has_entries, "moved lease with several entries");
+            .any(|lock| lock.has_moved && lock.holds.len() > 1);
+        self.note_if(has_holds, "moved lease with several entries");
         if self.subject == Subject::Moves
             && self
                 .spec
@@ -172,7 +172,7 @@ impl World {
                 self.spec
                     .pieces(id)
                     .filter(|lock| lock.doubt.renewal > 0)
-                    .for_each(|lock| lock.entries[0].extend(now + 1));
+                    .for_each(|lock| lock.holds[0].extend(now + 1));
             }
         }
     }
@@ -195,7 +195,7 @@ impl World {
                 .map(|holder| ticks(holder.remaining))
                 .filter(|&left| left <= lock.doubt.renewal);
             if let Some(left) = left {
-                self.spec.locks[at].entries[0].extend(self.spec.now + left);
+                self.spec.locks[at].holds[0].extend(self.spec.now + left);
             }
         }
     }
@@ -220,18 +220,18 @@ impl World {
         {
             let holder = seen.find(units[lock.unit].node, lock);
             lock.is_missing = holder.is_none();
-            let (Some(holder), [entry]) = (holder, &mut lock.entries[..]) else {
+            let (Some(holder), [hold]) = (holder, &mut lock.holds[..]) else {
                 continue;
             };
             if ticks(holder.remaining) <= lock.doubt.renewal {
-                entry.deadline = entry.deadline.max(now + ticks(holder.remaining));
+                hold.deadline = hold.deadline.max(now + ticks(holder.remaining));
             }
             if let Some(mode) = lock
                 .doubt
                 .may_become
                 .take_if(|&mut mode| mode == holder.mode)
             {
-                entry.mode = mode;
+                hold.mode = mode;
             }
         }
         // A lock that was given up and is still there can have its transaction wounded. It stays to
@@ -366,7 +366,7 @@ impl World {
         lock
     }
 
-    /// Compares the entries, the delays, and all that old nodes still have. That reads their whole
+    /// Compares the holds, the delays, and all that old nodes still have. That reads their whole
     /// tables.
     pub(crate) fn compare_snapshots(&mut self) {
         let now = self.spec.now;
@@ -377,7 +377,7 @@ impl World {
                 for holder in key.holders {
                     let lock = self.expected_lock(node, target, holder.token);
                     assert!(
-                        lock.is_none_or(|lock| lock.entries.len() == holder.entries as usize),
+                        lock.is_none_or(|lock| lock.holds.len() == holder.entries as usize),
                         "{holder:?} is not {lock:?}"
                     );
                 }

@@ -427,7 +427,7 @@ impl World {
                         && (holder.mode == lock.mode()
                             || Some(holder.mode) == lock.doubt.may_become
                             // Some may have lapsed since.
-                            || lock.entries.len() > 1)
+                            || lock.holds.len() > 1)
                         && *deadline <= latest + slack
                 };
                 *deadline <= moment.at + slack || moment.locks.iter().any(is_it)

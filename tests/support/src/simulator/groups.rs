@@ -476,7 +476,7 @@ impl World {
                 !is_faulty && lock.deadline() > now
                     || lock.deadline() == now + 1 && self.cluster.term_end(lock.unit) == u64::MAX
             }) {
-                lock.entries[0].extend(now + 2);
+                lock.holds[0].extend(now + 2);
             }
         }
     }

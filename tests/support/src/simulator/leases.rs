@@ -22,7 +22,7 @@ pub(crate) struct Slot {
     node: usize,
     is_in_session: bool,
     pub(crate) lock: u64,
-    entry: u64,
+    hold: u64,
     token: Option<FencingToken>,
     /// An upgrade that waits borrows it.
     guard: Option<Rc<RefCell<Lease<'static>>>>,
@@ -68,11 +68,11 @@ fn with_options(mut acquire: Acquire<'static>, request: &Request) -> Acquire<'st
 }
 
 impl World {
-    /// The lock of a slot, if its entry is in force.
+    /// The lock of a slot, if its hold is in force.
     fn lock_of(&self, slot: &Slot) -> Option<&Lock> {
         self.spec
             .lock(slot.lock)
-            .filter(|lock| lock.entries.iter().any(|entry| entry.id == slot.entry))
+            .filter(|lock| lock.holds.iter().any(|hold| hold.id == slot.hold))
     }
 
     pub(crate) fn is_live(&self, lock: Option<&Lock>) -> Option<bool> {
@@ -167,7 +167,7 @@ impl World {
             node,
             is_in_session: session.is_some(),
             lock: request.id,
-            entry: request.id,
+            hold: request.id,
             token: None,
             guard: None,
             unpolled: None,
@@ -245,13 +245,13 @@ impl World {
             self.lock_of(&slot).is_some_and(|lock| lock.has_moved),
             "unpolled grant cancelled after a move",
         );
-        self.release_entry(&slot, self.reach_of(&slot).must_confirm);
+        self.release_hold(&slot, self.reach_of(&slot).must_confirm);
         Some(())
     }
 
-    fn release_entry(&mut self, slot: &Slot, is_confirmed: bool) {
+    fn release_hold(&mut self, slot: &Slot, is_confirmed: bool) {
         if is_confirmed {
-            self.spec.leave(slot.lock, slot.entry);
+            self.spec.leave(slot.lock, slot.hold);
         } else if self.lock_of(slot).is_some() {
             let forwards = self.spec.setting.forwards;
             self.spec
@@ -260,11 +260,11 @@ impl World {
         }
     }
 
-    /// Notes a renewal of a lock, or of one entry, by a call of `node`.
+    /// Notes a renewal of a lock, or of one hold, by a call of `node`.
     pub(crate) fn renew(
         &mut self,
         node: Option<usize>,
-        (id, entry): (u64, Option<u64>),
+        (id, hold): (u64, Option<u64>),
         ttl: u64,
         answer: Answer,
     ) {
@@ -279,11 +279,11 @@ impl World {
             let counts =
                 node == Some(units[lock.unit].node) && !lock.has_moved && lock.deadline() > now;
             if answer == Answer::Done || answer == Answer::Unconfirmed && counts {
-                let entries = lock
-                    .entries
+                let holds = lock
+                    .holds
                     .iter_mut()
-                    .filter(|other| entry.is_none_or(|entry| entry == other.id));
-                entries.for_each(|entry| entry.extend(now + ttl));
+                    .filter(|other| hold.is_none_or(|hold| hold == other.id));
+                holds.for_each(|hold| hold.extend(now + ttl));
                 lock.known_until = lock.known_until.max(now + ttl);
             }
             // A forwarded renewal may arrive again.
@@ -307,14 +307,14 @@ impl World {
         );
         let (is_live, ids, node) = (
             self.is_live(lock.as_ref()),
-            (slot.lock, slot.entry),
+            (slot.lock, slot.hold),
             slot.node,
         );
         let is_local = self.is_on(Target::Key(slot.key), node);
         let has = |test: fn(&Lock) -> bool| lock.as_ref().is_some_and(test);
-        // The specification has no doubts about single entries.
-        let has_entries = has(|lock| lock.entries.len() > 1);
-        (reach.must_confirm || !has_entries).then_some(())?;
+        // The specification has no doubts about single holds.
+        let has_holds = has(|lock| lock.holds.len() > 1);
+        (reach.must_confirm || !has_holds).then_some(())?;
         match call {
             GuardCall::Release | GuardCall::Drop => {
                 drop(guard);
@@ -328,7 +328,7 @@ impl World {
                     drop(guard);
                 }
                 self.note_frozen("release in a compared freeze", |lock| lock.id == ids.0);
-                self.release_entry(&slot, is_confirmed);
+                self.release_hold(&slot, is_confirmed);
                 self.note_if(
                     is_confirmed && !is_local && lock.is_some(),
                     "guard releases a moved lease",
@@ -337,7 +337,7 @@ impl World {
             }
             GuardCall::Renew(length) => {
                 let may_recur =
-                    has_entries && has(|lock| lock.has_moved) && self.subject == Subject::Faults;
+                    has_holds && has(|lock| lock.has_moved) && self.subject == Subject::Faults;
                 (!slot.is_in_session && !may_recur).then_some(())?;
                 let result = guard.borrow().renew(ttl(length));
                 let answer = Answer::of(result);
@@ -347,7 +347,7 @@ impl World {
                     self.renew(Some(node), (ids.0, Some(ids.1)), length, answer);
                 }
                 if let (Ok(deadline), Some(lock), true) =
-                    (result, self.spec.lock(ids.0), is_local && !has_entries)
+                    (result, self.spec.lock(ids.0), is_local && !has_holds)
                 {
                     self.check_deadline(lock, self.cluster.tick_of(node, deadline));
                 }
@@ -364,12 +364,12 @@ impl World {
             GuardCall::Downgrade => {
                 let answer = Answer::of(guard.borrow_mut().downgrade());
                 self.judge(answer, is_live, reach);
-                let entries = self.spec.pieces(ids.0).flat_map(|lock| &mut lock.entries);
-                entries
-                    .filter(|entry| entry.id == ids.1 && covers(entry.mode, Mode::Shared))
-                    .for_each(|entry| entry.mode = Mode::Shared);
+                let holds = self.spec.pieces(ids.0).flat_map(|lock| &mut lock.holds);
+                holds
+                    .filter(|hold| hold.id == ids.1 && covers(hold.mode, Mode::Shared))
+                    .for_each(|hold| hold.mode = Mode::Shared);
             }
-            GuardCall::Watch if !has_entries && !has(|lock| lock.has_moved) => {
+            GuardCall::Watch if !has_holds && !has(|lock| lock.has_moved) => {
                 self.leases[at].as_mut()?.watch = Some(Task::new(guard.borrow().lost()));
             }
             GuardCall::Watch => return None,
@@ -386,7 +386,7 @@ impl World {
         let (guard, target, upgrades) = (
             Rc::clone(slot.guard.as_ref()?),
             Target::Key(slot.key),
-            Some((slot.lock, slot.entry)),
+            Some((slot.lock, slot.hold)),
         );
         let held = lock.as_ref().map_or(guard.borrow().mode(), Lock::mode);
         let is_upgrading = self
@@ -436,11 +436,11 @@ impl World {
         );
         let is_plain = lock.as_ref().is_none_or(|lock| {
             lock.group.is_none()
-                && lock.entries.len() == 1
+                && lock.holds.len() == 1
                 && !lock.is_automatic
                 && !lock.is_in_doubt()
         });
-        // Of a lease that another entry has upgraded, only the new token moves.
+        // Of a lease that another hold has upgraded, only the new token moves.
         lock.as_ref()
             .is_none_or(|lock| lock.token == token.get())
             .then_some(())?;
@@ -452,7 +452,7 @@ impl World {
         let is_served = self.spec.is_served(target);
         let answer = match call {
             TokenCall::Validate => Answer::of(locks.validate(name, token)),
-            TokenCall::Release if lock.as_ref().is_none_or(|lock| lock.entries.len() == 1) => {
+            TokenCall::Release if lock.as_ref().is_none_or(|lock| lock.holds.len() == 1) => {
                 Answer::of(locks.release(name, token))
             }
             TokenCall::Renew(length) if is_plain || is_served && lock.as_ref()?.group.is_none() => {
@@ -500,12 +500,12 @@ impl World {
             TokenCall::Renew(length) => self
                 .spec
                 .pieces(id)
-                .flat_map(|lock| &mut lock.entries)
-                .for_each(|entry| entry.extend(now + length)),
+                .flat_map(|lock| &mut lock.holds)
+                .for_each(|hold| hold.extend(now + length)),
             TokenCall::SetTtl(length) => self
                 .spec
                 .pieces(id)
-                .for_each(|lock| lock.entries[0].deadline = now + length),
+                .for_each(|lock| lock.holds[0].deadline = now + length),
             TokenCall::Transfer(owner) => self.spec.pieces(id).for_each(|lock| lock.owner = owner),
             TokenCall::Release | TokenCall::Validate => {}
         }
@@ -603,7 +603,7 @@ impl World {
         self.note_if(!resolved.is_empty(), "lost() resolves");
     }
 
-    /// Notes which locks the slots have entered. Gives up the guard of an entry that has expired
+    /// Notes which locks the slots have entered. Gives up the guard of a hold that has expired
     /// before its lease.
     pub(crate) fn update_slots(&mut self) {
         for slot in self.leases.iter_mut().flatten() {
@@ -611,7 +611,7 @@ impl World {
                 .spec
                 .locks
                 .iter()
-                .find(|lock| lock.entries.iter().any(|entry| entry.id == slot.entry));
+                .find(|lock| lock.holds.iter().any(|hold| hold.id == slot.hold));
             slot.lock = entered.map_or(slot.lock, |lock| lock.id);
         }
         for at in 0..LEASES {

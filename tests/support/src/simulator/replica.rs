@@ -202,25 +202,24 @@ impl World {
         let (at, id, token) = self.slots[slot]?;
         let (key, now) = (key_of(at), self.spec.now);
         let lock = self.spec.lock(id).filter(|lock| lock.token == token.get());
-        // A command by token means the entry that came last.
-        let last =
-            lock.and_then(|lock| Some((*lock.entries.last()?, lock.entries.len(), lock.owner)));
+        // A command by token means the hold that came last.
+        let last = lock.and_then(|lock| Some((*lock.holds.last()?, lock.holds.len(), lock.owner)));
         let outcome = match (call, last) {
             (GuardCall::Release | GuardCall::Drop, _) => {
-                last.inspect(|(entry, ..)| self.spec.leave(id, entry.id));
+                last.inspect(|(hold, ..)| self.spec.leave(id, hold.id));
                 self.apply(&Command::release(key, token))
             }
             (GuardCall::Renew(length), _) => {
-                let entries = self
+                let holds = self
                     .spec
                     .pieces(id)
                     .filter(|_| last.is_some())
-                    .flat_map(|lock| &mut lock.entries);
-                entries.for_each(|entry| entry.extend(now + length));
+                    .flat_map(|lock| &mut lock.holds);
+                holds.for_each(|hold| hold.extend(now + length));
                 self.apply(&Command::renew(key, token, ttl(length)))
             }
-            (GuardCall::Upgrade(_, length), Some((entry, 1, owner)))
-                if entry.mode == Mode::Shared =>
+            (GuardCall::Upgrade(_, length), Some((hold, 1, owner)))
+                if hold.mode == Mode::Shared =>
             {
                 let request = self.spec.new_request(
                     Caller::Lease(slot),
@@ -236,7 +235,7 @@ impl World {
                 let new = self.judge(
                     Request {
                         owner,
-                        upgrades: Some((id, entry.id)),
+                        upgrades: Some((id, hold.id)),
                         ..request
                     },
                     &outcome,
@@ -244,8 +243,8 @@ impl World {
                 self.slots[slot] = Some((at, id, new.unwrap_or(token)));
                 outcome
             }
-            (GuardCall::Downgrade, Some((entry, ..))) if entry.mode == Mode::Exclusive => {
-                self.spec.pieces(id).next()?.entries.last_mut()?.mode = Mode::Shared;
+            (GuardCall::Downgrade, Some((hold, ..))) if hold.mode == Mode::Exclusive => {
+                self.spec.pieces(id).next()?.holds.last_mut()?.mode = Mode::Shared;
                 self.apply(&Command::Downgrade { key, token })
             }
             _ => return None,

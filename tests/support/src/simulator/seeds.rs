@@ -19,7 +19,7 @@ use super::{Notes, Subject};
 use crate::effort::sample;
 
 /// A case that takes longer is in a deadlock. It is not shrunk.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CASE_TIMEOUT: Duration = Duration::from_secs(60);
 const HANGS: &str = "the run does not end";
 /// So many different faults are shrunk. Of the others, only the seeds and the faults are listed.
 const REPORTS: u64 = 3;
@@ -165,7 +165,7 @@ fn check(case: &impl Case) -> Result<Notes, String> {
         }))
     });
     receiver
-        .recv_timeout(PATIENCE)
+        .recv_timeout(CASE_TIMEOUT)
         .unwrap_or_else(|_| Err(HANGS.to_owned()))
 }
 

@@ -180,7 +180,7 @@ impl World {
         );
         self.spec
             .locks_of(group)
-            .for_each(|lock| lock.entries[0].extend(now + length));
+            .for_each(|lock| lock.holds[0].extend(now + length));
         Some(())
     }
 

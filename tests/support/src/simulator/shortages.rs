@@ -70,7 +70,7 @@ impl Spec {
             .requests
             .iter()
             .filter(|request| self.transaction(request.group).is_some());
-        let patience = transactions
+        let timeout = transactions
             .map(|request| request.ttl / 3 + 2)
             .max()
             .unwrap_or(0);
@@ -85,7 +85,7 @@ impl Spec {
             let is_in_line = self.lacks_only_a_slot(request);
             let is_futile = is_in_line && !self.waits_for_slot(request)
                 || is_seen(request) && self.stuck(Waits::Certain, is_seen).contains(&request.id);
-            let due = is_futile.then(|| request.due.unwrap_or(self.now + patience));
+            let due = is_futile.then(|| request.due.unwrap_or(self.now + timeout));
             assert!(
                 due.is_none_or(|due| self.now <= due),
                 "a request waits in vain for a slot or a permit: {request:?}"

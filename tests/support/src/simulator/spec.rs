@@ -15,7 +15,7 @@ use crate::lock_modes::both;
 
 /// What one acquisition asks of the lock that it has entered.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct Hold {
     pub(crate) id: u64,
     pub(crate) mode: Mode,
     pub(crate) deadline: u64,
@@ -49,8 +49,8 @@ pub(crate) struct Lock {
     pub(crate) owner: u64,
     pub(crate) group: Option<u64>,
     pub(crate) token: u64,
-    pub(crate) entries: Vec<Entry>,
-    /// Entries that have gone delay the next grant until then.
+    pub(crate) holds: Vec<Hold>,
+    /// Holds that have gone delay the next grant until then.
     pub(crate) delayed_until: u64,
     /// A node renews it, so the deadline that it reports is below the real end.
     pub(crate) is_automatic: bool,
@@ -156,7 +156,7 @@ pub(crate) struct Spec {
     pub(crate) highest: [u64; KEYS + POSITIONS],
 }
 
-impl Entry {
+impl Hold {
     /// Until when it delays the next grant, if it ends cleanly or uncleanly at that tick.
     fn delays_until(&self, unclean: Option<u64>) -> u64 {
         let unclean = unclean.filter(|_| self.lock_delay > 0);
@@ -184,17 +184,17 @@ impl Unit {
 
 impl Lock {
     pub(crate) fn deadline(&self) -> u64 {
-        self.entries
+        self.holds
             .iter()
-            .map(|entry| entry.deadline)
+            .map(|hold| hold.deadline)
             .max()
             .unwrap_or(0)
     }
 
     pub(crate) fn mode(&self) -> Mode {
-        self.entries
+        self.holds
             .iter()
-            .map(|entry| entry.mode)
+            .map(|hold| hold.mode)
             .reduce(both)
             .unwrap_or_default()
     }
@@ -303,8 +303,8 @@ impl Spec {
         }
     }
 
-    /// The entry of an acquisition that is granted now.
-    pub(crate) fn entry(&self, request: &Request) -> Entry {
+    /// The hold of an acquisition that is granted now.
+    pub(crate) fn hold(&self, request: &Request) -> Hold {
         let Options {
             lock_delay,
             min_hold,
@@ -320,7 +320,7 @@ impl Spec {
             None => after(max_hold).unwrap_or(self.now + request.ttl),
         };
         let held_until = after(min_hold).unwrap_or(0);
-        Entry {
+        Hold {
             id: request.id,
             mode: request.mode,
             deadline,
@@ -337,14 +337,11 @@ impl Spec {
             self.vacated |= lock.cover;
             self.ended += usize::from(!self.requests.is_empty());
             if let Target::Key(key) = lock.target {
-                let until = |end: &dyn Fn(&Entry) -> Option<u64>| {
-                    let entries = lock
-                        .entries
-                        .iter()
-                        .map(|entry| entry.delays_until(end(entry)));
-                    entries.fold(lock.delayed_until, u64::max)
+                let until = |end: &dyn Fn(&Hold) -> Option<u64>| {
+                    let holds = lock.holds.iter().map(|hold| hold.delays_until(end(hold)));
+                    holds.fold(lock.delayed_until, u64::max)
                 };
-                let earliest = until(&|entry| unclean.map(|end| end.min(entry.deadline)));
+                let earliest = until(&|hold| unclean.map(|end| end.min(hold.deadline)));
                 let latest = if lock.is_in_doubt() {
                     until(&|_| Some(self.now + 1))
                 } else {
@@ -364,14 +361,14 @@ impl Spec {
         }
     }
 
-    /// Releases one entry of a lock, and the lock with its last one.
-    pub(crate) fn leave(&mut self, id: u64, entry: u64) {
+    /// Releases one hold of a lock, and the lock with its last one.
+    pub(crate) fn leave(&mut self, id: u64, hold: u64) {
         for lock in self.pieces(id) {
-            for left in lock.entries.extract_if(.., |other| other.id == entry) {
+            for left in lock.holds.extract_if(.., |other| other.id == hold) {
                 lock.delayed_until = lock.delayed_until.max(left.held_until);
             }
         }
-        self.end(None, |lock| lock.entries.is_empty());
+        self.end(None, |lock| lock.holds.is_empty());
     }
 
     pub(crate) fn revoke(&mut self, key: usize) {
@@ -392,7 +389,7 @@ impl Spec {
             .iter_mut()
             .filter(|lock| is_running(lock) && lock.deadline() > now)
         {
-            for over in lock.entries.extract_if(.., |entry| entry.deadline <= now) {
+            for over in lock.holds.extract_if(.., |hold| hold.deadline <= now) {
                 lock.delayed_until = lock
                     .delayed_until
                     .max(over.delays_until(Some(over.deadline)));
@@ -414,8 +411,8 @@ impl Spec {
     pub(crate) fn export(&mut self, unit: usize) {
         let locks = self.locks.iter_mut().filter(|lock| lock.unit == unit);
         locks
-            .flat_map(|lock| &mut lock.entries)
-            .for_each(|entry| entry.exported = entry.deadline);
+            .flat_map(|lock| &mut lock.holds)
+            .for_each(|hold| hold.exported = hold.deadline);
     }
 
     /// Adds the time since the export to all that the unit has.
@@ -431,17 +428,17 @@ impl Spec {
         for lock in self.locks.iter_mut().filter(|lock| lock.unit == unit) {
             (lock.has_moved, lock.delayed_until) = (true, shift(lock.delayed_until));
             if transit > 0 && !lock.target.is_key() {
-                lock.known_until = lock.known_until.min(lock.entries[0].exported);
+                lock.known_until = lock.known_until.min(lock.holds[0].exported);
             }
             // The renewal of a transaction that is on the new node already ends when it was to end.
             let is_transaction = |group| self.groups[&group].kind == Kind::Transaction;
             let stays = lock.is_automatic && lock.group.is_some_and(is_transaction);
             let shift = |tick| if stays { tick } else { shift(tick) };
-            for entry in &mut lock.entries {
-                (entry.deadline, entry.cap, entry.held_until) = (
-                    shift(entry.exported),
-                    shift(entry.cap),
-                    shift(entry.held_until),
+            for hold in &mut lock.holds {
+                (hold.deadline, hold.cap, hold.held_until) = (
+                    shift(hold.exported),
+                    shift(hold.cap),
+                    shift(hold.held_until),
                 );
             }
         }

@@ -246,7 +246,7 @@ impl World {
         let mut request = Request {
             owner: group.owner,
             group: Some(id),
-            upgrades: own.as_ref().map(|lock| (lock.id, lock.entries[0].id)),
+            upgrades: own.as_ref().map(|lock| (lock.id, lock.holds[0].id)),
             // A wait that was given up would get its old place back, but only on its old node.
             may_wait: waits && self.spec.is_served(target) && !is_given_up,
             passes: Some(own.is_some()),
@@ -673,15 +673,15 @@ impl World {
                 mode(lock.id),
                 certain.contains(&lock.target) && lock.doubt.may_become.is_none(),
             ) {
-                (Some(mode), true) => lock.entries[0].mode = mode,
+                (Some(mode), true) => lock.holds[0].mode = mode,
                 (Some(mode), false) => {
                     lock.doubt.may_become = Some(mode).filter(|&mode| mode != lock.mode());
                 }
-                (None, true) => lock.entries.clear(),
+                (None, true) => lock.holds.clear(),
                 (None, false) => (lock.doubt.may_end, lock.doubt.must_end) = (true, forwards),
             }
         }
-        self.spec.end(None, |lock| lock.entries.is_empty());
+        self.spec.end(None, |lock| lock.holds.is_empty());
         self.spec.group(id).members.retain_mut(|member| {
             mode(member.id)
                 .inspect(|&mode| member.mode = mode)

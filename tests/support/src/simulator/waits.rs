@@ -16,7 +16,7 @@ use crate::lock_modes::{both, covers, may_be_beside};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request {
-    /// Becomes the id of its entry, and of its lock if that is new. Ids rise in the order of
+    /// Becomes the id of its hold, and of its lock if that is new. Ids rise in the order of
     /// arrival.
     pub(crate) id: u64,
     pub(crate) caller: Caller,
@@ -26,7 +26,7 @@ pub(crate) struct Request {
     pub(crate) mode: Mode,
     pub(crate) ttl: u64,
     pub(crate) options: Options,
-    /// The lock and the entry that it upgrades.
+    /// The lock and the hold that it upgrades.
     pub(crate) upgrades: Option<(u64, u64)>,
     pub(crate) may_wait: bool,
     /// Whether it goes ahead of earlier waiters. `None` if the subject may choose.
@@ -161,14 +161,14 @@ impl Spec {
             .filter(|lock| covers(lock.mode(), request.mode))
     }
 
-    /// Adds an entry to the lock with that token.
+    /// Adds a hold to the lock with that token.
     fn enter(&mut self, request: &Request, token: u64) -> Option<()> {
-        let (id, entry) = (
+        let (id, hold) = (
             self.enterable(request).find(|lock| lock.token == token)?.id,
-            self.entry(request),
+            self.hold(request),
         );
         for lock in self.pieces(id) {
-            lock.entries.push(entry);
+            lock.holds.push(hold);
             lock.is_automatic |= request.options.max_hold > 0;
         }
         Some(())
@@ -498,15 +498,15 @@ impl Spec {
         for point in request.target.points() {
             (token > std::mem::replace(&mut self.highest[point], token)).then_some(())?;
         }
-        let (entry, target) = (self.entry(request), request.target);
+        let (hold, target) = (self.hold(request), request.target);
         let id = request.upgrades.map_or(request.id, |(id, _)| id);
         if let Some((_, upgraded)) = request.upgrades {
             self.lock(id)?;
             for lock in self.pieces(id) {
                 let mode = both(lock.mode(), request.mode);
-                let own = lock.entries.iter_mut().find(|entry| entry.id == upgraded)?;
+                let own = lock.holds.iter_mut().find(|hold| hold.id == upgraded)?;
                 own.mode = mode;
-                own.extend(entry.deadline);
+                own.extend(hold.deadline);
                 (lock.token, lock.is_missing) = (token, false);
             }
         } else {
@@ -529,7 +529,7 @@ impl Spec {
                     owner: request.owner,
                     group: request.group,
                     token,
-                    entries: vec![entry],
+                    holds: vec![hold],
                     delayed_until: 0,
                     is_automatic,
                     has_moved: false,
@@ -566,9 +566,9 @@ impl Spec {
 
     /// Whether the lease that a request upgrades is over, or the group that it is for.
     fn has_lapsed(&self, request: &Request) -> bool {
-        let is_gone = |(id, entry)| {
+        let is_gone = |(id, hold)| {
             self.lock(id)
-                .is_none_or(|lock| lock.entries.iter().all(|other| other.id != entry))
+                .is_none_or(|lock| lock.holds.iter().all(|other| other.id != hold))
         };
         request.upgrades.is_some_and(is_gone)
             || request.group.is_some_and(|group| self.is_over(group))

@@ -158,7 +158,7 @@ impl World {
             }
             Operation::Leap(slot) => return self.leap(slot),
             Operation::Shard(unit, change) if self.subject.has_moves() => {
-                self.change(unit, change)?
+                self.change(unit, change)?;
             }
             Operation::Link(Link::LosesRequests | Link::LosesAnswers) if !is_faulty => return None,
             Operation::Link(link) => self.cluster.network().link = link,

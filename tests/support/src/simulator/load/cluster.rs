@@ -66,7 +66,7 @@ impl Cluster {
         let (transport, calls) = channel();
         for (client, node) in clients.iter().enumerate() {
             let transport = transport.clone();
-            node.forward_with(Duration::from_millis(setting.patience), move |call| {
+            node.forward_with(Duration::from_millis(setting.timeout), move |call| {
                 _ = transport.send((client, call));
             });
         }

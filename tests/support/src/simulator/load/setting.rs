@@ -25,7 +25,7 @@ pub struct Setting {
     /// So many messages can wait for a busy server, and so many entries for the disk.
     pub queue: usize,
     /// The timeout of `forward_with`.
-    pub patience: Millis,
+    pub timeout: Millis,
     /// The servers use `receive` in place of `receive_with`.
     pub polls: bool,
     /// A call that names no leader goes to the right server. Otherwise it goes to each in turn.
@@ -50,7 +50,7 @@ impl Setting {
             entry_time: 0,
             commit_time: 2,
             queue: 1024,
-            patience: 5 * SECOND,
+            timeout: 5 * SECOND,
             polls: false,
             has_directory: true,
             victim: None,

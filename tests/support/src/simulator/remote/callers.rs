@@ -11,7 +11,7 @@ use tenure::{FencingToken, Mode, Remedy};
 use super::client::{Client, join_all, race};
 use super::wire::{Answer, Call, Holder, Kind, Lock, POSITIONS, Target, Tick};
 
-/// The patience of a call that has to succeed in the end.
+/// The timeout of a call that has to succeed in the end.
 const FOREVER: Tick = Tick::MAX;
 
 /// A holder's lock on one target.
@@ -47,8 +47,8 @@ impl<'c> Attempt<'c> {
         }
     }
 
-    async fn call(&self, call: Call, patience: Tick) -> Option<Answer> {
-        self.client.call(self.holder, call, patience).await
+    async fn call(&self, call: Call, timeout: Tick) -> Option<Answer> {
+        self.client.call(self.holder, call, timeout).await
     }
 
     /// Runs the work beside heartbeats. `None` if one of them says that the holder is over.
@@ -79,9 +79,9 @@ impl<'c> Attempt<'c> {
     }
 
     /// False if the holder is over.
-    async fn heartbeat(&self, target: Target, patience: Tick) -> bool {
+    async fn heartbeat(&self, target: Target, timeout: Tick) -> bool {
         let token = self.token_of(target);
-        let answer = self.call(Call::Heartbeat(target, token), patience).await;
+        let answer = self.call(Call::Heartbeat(target, token), timeout).await;
         // It may have released or upgraded the lock meanwhile.
         let is_same = token == self.token_of(target);
         match (answer, self.held.borrow_mut().get_mut(&target)) {
@@ -95,14 +95,14 @@ impl<'c> Attempt<'c> {
     }
 
     /// Returns whether the lock was granted. `None` if the holder is over.
-    async fn lock(&self, lock: Lock, patience: Tick) -> Option<bool> {
+    async fn lock(&self, lock: Lock, timeout: Tick) -> Option<bool> {
         self.asked
             .borrow_mut()
             .extend(self.client.setting.positions_of(lock.target));
         if let Some(held) = self.held.borrow_mut().get_mut(&lock.target) {
             held.may_have_new_token = true;
         }
-        match self.call(Call::Lock(lock), patience).await {
+        match self.call(Call::Lock(lock), timeout).await {
             Some(Answer::Granted(token, until)) => {
                 let mut held = self.held.borrow_mut();
                 let held = held.entry(lock.target).or_default();
@@ -150,9 +150,9 @@ impl<'c> Attempt<'c> {
 
     /// Takes a transaction's lock, and reads its accounts. It rolls back a request that has failed,
     /// and some others.
-    async fn lock_and_read(&self, lock: Lock, patience: Tick, keeps: bool) -> Option<()> {
+    async fn lock_and_read(&self, lock: Lock, timeout: Tick, keeps: bool) -> Option<()> {
         let before = self.held.borrow().get(&lock.target).cloned();
-        if self.lock(lock, patience).await? && keeps {
+        if self.lock(lock, timeout).await? && keeps {
             let checker = self.client.shared.checker.borrow();
             for account in lock.target.accounts() {
                 self.balances
@@ -227,7 +227,7 @@ impl<'c> Attempt<'c> {
         };
         let positions = self.asked.take();
         // Without a span, no node can answer for a position that no request has reached.
-        let patience = if setting.names_spans {
+        let timeout = if setting.names_spans {
             FOREVER
         } else {
             setting.ttl
@@ -235,7 +235,7 @@ impl<'c> Attempt<'c> {
         join_all(
             positions
                 .into_iter()
-                .map(|position| self.call(call_at(position), patience)),
+                .map(|position| self.call(call_at(position), timeout)),
         )
         .await;
     }
@@ -283,9 +283,9 @@ impl Client {
                         .get(&lock.target)
                         .is_some_and(|held| held.is_exclusive)
                     {
-                        let patience = self.pick(&[10, self.setting.ttl / 2, self.setting.ttl]);
+                        let timeout = self.pick(&[10, self.setting.ttl / 2, self.setting.ttl]);
                         attempt
-                            .lock_and_read(lock, patience, self.chance(90))
+                            .lock_and_read(lock, timeout, self.chance(90))
                             .await?;
                     }
                     self.think().await;

@@ -122,8 +122,8 @@ impl Client {
     }
 
     /// Returns the first answer that says neither to ask another node nor to try again. `None` if
-    /// there is none within `patience` ticks.
-    pub(super) async fn call(&self, holder: Holder, call: Call, patience: Tick) -> Option<Answer> {
+    /// there is none within `timeout` ticks.
+    pub(super) async fn call(&self, holder: Holder, call: Call, timeout: Tick) -> Option<Answer> {
         let shared = &*self.shared;
         let positions = call.positions(self.setting);
         let asked = shared.now();
@@ -142,7 +142,7 @@ impl Client {
         if may_straggle && !shared.is_calm.get() && self.chance(30) {
             self.send_straggler(request.clone());
         }
-        while shared.now() - asked < patience {
+        while shared.now() - asked < timeout {
             let to = self.route(&positions);
             let lifetime = self.pick(&[12, 20, self.setting.ttl / 2]);
             request.expires = shared.now() + lifetime;

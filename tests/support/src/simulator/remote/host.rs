@@ -22,7 +22,7 @@ use crate::setup::on;
 use crate::task::{Task, poll_with};
 
 /// A guard waits so many ticks for a forwarded call.
-const PATIENCE: Tick = 20;
+const CALL_TIMEOUT: Tick = 20;
 
 struct Handler {
     number: u64,
@@ -65,14 +65,14 @@ impl Host {
         let node = node.build().unwrap();
         let (transport, forwarded) = mpsc::channel();
         if setting.forwards || setting.coordinates(at) {
-            node.forward_with(duration(PATIENCE), move |call| _ = transport.send(call));
+            node.forward_with(duration(CALL_TIMEOUT), move |call| _ = transport.send(call));
         }
         let member = |group: usize| {
             let share =
                 group * POSITIONS / setting.groups..(group + 1) * POSITIONS / setting.groups;
             let replica = LogReplica::builder(&node, group as u64)
                 .shards([setting.span(&share)])
-                .patience(duration(setting.patience))
+                .patience(duration(setting.timeout))
                 .delta_format(setting.format);
             Member::new(at, replica.build().unwrap())
         };

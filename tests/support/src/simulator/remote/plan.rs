@@ -56,7 +56,7 @@ pub struct Setting {
     /// Of the journals. Half of those callers are in a cluster that has yet to raise it.
     pub format: u32,
     /// Of the replicas.
-    pub patience: Tick,
+    pub timeout: Tick,
     /// See `liar.rs` for these two.
     pub hides_depositions: bool,
     pub mistakes: u8,
@@ -159,7 +159,7 @@ impl Decoder<'_> {
             misroutes: self.pick(&[0, 2, 10]),
             names_spans: seed % 3 > 0,
             format: [1, 3, 3, 3, 3, 2][(seed % 6) as usize],
-            patience: self.pick(&[4, 12, 20]),
+            timeout: self.pick(&[4, 12, 20]),
             hides_depositions: self.pick(&[false, false, true]),
             mistakes: self.pick(&[0, 3, 15]),
         }

@@ -92,7 +92,7 @@ impl Guards {
     }
 
     /// Enters a lease again and leaves it, by the guard or by token. No copy of those calls may end
-    /// the first entry, on which the caller counts.
+    /// the first hold, on which the caller counts.
     pub(super) async fn reentries(&self, owner: u64) -> Option<()> {
         let client = &self.client;
         let node = &self.server.node;
@@ -137,15 +137,15 @@ impl Guards {
         Some(())
     }
 
-    /// Leaves a further entry of a lease that is promised until then.
-    async fn leave(&self, row: usize, entry: Lease<'_>, until: Tick) {
-        let owner = entry.owner().0;
+    /// Leaves a further hold of a lease that is promised until then.
+    async fn leave(&self, row: usize, hold: Lease<'_>, until: Tick) {
+        let owner = hold.owner().0;
         let node = &self.server.node;
         let left = if self.client.chance(50) {
-            entry.release_async().await
+            hold.release_async().await
         } else {
             self.note("coordinated release by token");
-            node.release_async(&self.rows[row], entry.detach()).await
+            node.release_async(&self.rows[row], hold.detach()).await
         };
         match left {
             Ok(()) | Err(ReleaseError::InDoubt) => {}

@@ -1,4 +1,4 @@
-//! Reentrant leases. A release by token ends one entry, whichever node it is made on (I1).
+//! Reentrant leases. A release by token ends one hold, whichever node it is made on (I1).
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
@@ -17,7 +17,7 @@ fn release(world: &Arc<World>, node: usize, token: FencingToken) -> Result<(), R
 }
 
 #[test]
-fn a_lease_ends_with_its_last_entry_in_any_order_of_calls_and_moves() {
+fn a_lease_ends_with_its_last_hold_in_any_order_of_calls_and_moves() {
     for seed in 0..sample(200) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let world = World::new(rng.bool());
@@ -63,7 +63,7 @@ fn a_lease_ends_with_its_last_entry_in_any_order_of_calls_and_moves() {
 }
 
 #[test]
-fn a_detached_entry_keeps_its_mode_and_its_renewal() {
+fn a_detached_hold_keeps_its_mode_and_its_renewal() {
     let world = World::instant();
     let enter = || world.client().acquire(KEY, 1, TTL).reentrant();
     let writer = enter().auto_renew(10 * TTL).wait().unwrap();
@@ -91,8 +91,8 @@ fn a_release_by_token_ends_the_only_guard_of_a_lease() {
 }
 
 #[test]
-fn a_release_that_is_retried_after_a_failover_ends_no_further_entry() {
-    // Node 1 does not coordinate, so its entries are in the table.
+fn a_release_that_is_retried_after_a_failover_ends_no_further_hold() {
+    // Node 1 does not coordinate, so its holds are in the table.
     for home in [1, CLIENT] {
         let world = World::new(true);
         let enter = || world.run(world.nodes[home].acquire(KEY, 1, TTL).reentrant());
@@ -124,7 +124,7 @@ fn a_release_that_is_retried_after_a_failover_ends_no_further_entry() {
 }
 
 #[test]
-fn a_lease_is_transferred_with_all_its_entries() {
+fn a_lease_is_transferred_with_all_its_holds() {
     let world = World::instant();
     let enter = || {
         world
@@ -144,7 +144,7 @@ fn a_lease_is_transferred_with_all_its_entries() {
 }
 
 #[test]
-fn a_detached_entry_keeps_its_token_when_another_one_upgrades() {
+fn a_detached_hold_keeps_its_token_when_another_one_upgrades() {
     let world = World::instant();
     let enter = || {
         world
@@ -196,7 +196,7 @@ fn two_first_requests_of_an_owner_get_one_lease() {
 }
 
 #[test]
-fn a_panic_under_one_entry_delays_the_next_grant() {
+fn a_panic_under_one_hold_delays_the_next_grant() {
     let world = World::instant();
     let enter = || {
         world

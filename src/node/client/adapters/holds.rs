@@ -13,7 +13,7 @@ use crate::engine::seam::coordination::{Conditions, Ending, LeaseRequest, Target
 use crate::error::{AcquireError, Cycle, TransactionError};
 use crate::node::client::delivery::UNKNOWN_TO_OLD_NODE;
 use crate::node::client::holder::{Holder, State};
-use crate::node::client::lease_state::Entries;
+use crate::node::client::lease_state::Holds;
 use crate::node::client::leases::Guard;
 use crate::node::client::tasks::race;
 use crate::node::client::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
@@ -23,23 +23,23 @@ use crate::sync::Arc;
 use crate::table::FIRST_HOLD;
 use crate::types::{FencingToken, Loss, Mode, Timestamp};
 
-/// The automatic renewal that the entries of a lease have asked for.
+/// The automatic renewal that the holds of a lease have asked for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct RenewalPlan {
     end: Option<Timestamp>,
-    /// Each entry has a `max_hold`, so the lease counts as lost at the end.
+    /// Each hold has a `max_hold`, so the lease counts as lost at the end.
     is_limit: bool,
 }
 
 impl State {
-    fn entries(&mut self) -> &mut Entries {
-        debug_assert!(self.entries.is_some(), "the lease is adapted");
-        self.entries.get_or_insert_default()
+    fn holds(&mut self) -> &mut Holds {
+        debug_assert!(self.holds.is_some(), "the lease is adapted");
+        self.holds.get_or_insert_default()
     }
 
     /// Whether a release by token ends no guard of the lease.
     pub(in crate::node::client) fn has_tally(&self) -> bool {
-        self.entries.as_ref().is_some_and(|own| own.tally.is_some())
+        self.holds.as_ref().is_some_and(|own| own.tally.is_some())
     }
 }
 
@@ -51,11 +51,11 @@ impl Coordinator {
         request: &LeaseRequest,
     ) -> Result<Arc<Guard>, AcquireError> {
         if let Some(own) = self.newest_lease(target.key, request.owner) {
-            let mut entry = request.clone();
-            entry.conditions.enters = own.first_holder();
+            let mut hold = request.clone();
+            hold.conditions.enters = own.first_holder();
             drop(own);
-            if entry.conditions.enters.is_some() {
-                match self.acquire_new(target.clone(), &entry).await {
+            if hold.conditions.enters.is_some() {
+                match self.acquire_new(target.clone(), &hold).await {
                     Err(UNKNOWN_TO_OLD_NODE) => {}
                     answer => return answer,
                 }
@@ -80,10 +80,10 @@ impl Coordinator {
         }
     }
 
-    /// The owner's newest guard for the key, if its shard can't count its entries.
+    /// The owner's newest guard for the key, if its shard can't count its holds.
     fn adapted_lease(&self, target: &Target, request: &LeaseRequest) -> Option<(u64, Arc<Holder>)> {
         let holder = self.adapt_lease(target, request, false)?;
-        let last = *holder.state.lock().entries().modes.last_key_value()?.0;
+        let last = *holder.state.lock().holds().modes.last_key_value()?.0;
         Some((last, holder))
     }
 
@@ -98,7 +98,7 @@ impl Coordinator {
         let holders = self.leases_of(target.key, request.owner);
         holders.into_iter().rfind(|holder| {
             let mut state = holder.state.lock();
-            if state.entries.is_some() {
+            if state.holds.is_some() {
                 return true;
             }
             let is_old = is_old || state.is_of_old_node();
@@ -178,15 +178,15 @@ impl Coordinator {
         let number = self.guard_number();
         let mut state = holder.state.lock();
         // An upgrade that is under way may yet be rolled back.
-        let settled = if state.entries().is_upgrading {
+        let settled = if state.holds().is_upgrading {
             state.locks.first()?
         } else {
             state.locks.last()?
         };
-        if !settled.mode.covers(request.mode) || state.entries().modes.is_empty() {
+        if !settled.mode.covers(request.mode) || state.holds().modes.is_empty() {
             return None;
         }
-        state.entries().modes.insert(number, request.mode);
+        state.holds().modes.insert(number, request.mode);
         state.held_until = NEVER;
         drop(state);
         let guard = self.list_guard(Arc::clone(holder), number);
@@ -198,22 +198,22 @@ impl Coordinator {
 }
 
 impl Holder {
-    /// The number of the holder with its lease's first entry, as far as this node knows that.
+    /// The number of the holder with its lease's first hold, as far as this node knows that.
     /// `None` if no shard can enter the lease: it is adapted, or only this node knows its session.
     fn first_holder(&self) -> Option<u64> {
-        let entered = self.conditions().enters.filter(|_| !self.has_first_entry());
+        let entered = self.conditions().enters.filter(|_| !self.has_first_hold());
         let state = self.state.lock();
-        let is_apart = state.entries.is_some() || self.session().is_some() && !state.is_in_part;
+        let is_apart = state.holds.is_some() || self.session().is_some() && !state.is_in_part;
         (!is_apart).then(|| entered.unwrap_or(state.id.number()))
     }
 
-    fn has_first_entry(&self) -> bool {
+    fn has_first_hold(&self) -> bool {
         let state = self.state.lock();
         let mut items = state.locks.iter().map(|(item, _)| item);
-        items.any(|own| !own.names_entry || own.step == FIRST_HOLD)
+        items.any(|own| !own.names_hold || own.step == FIRST_HOLD)
     }
 
-    /// Whether a lease has the options that a further entry asks for. Only its grant sets them.
+    /// Whether a lease has the options that a further hold asks for. Only its grant sets them.
     fn meets(&self, wanted: &Conditions) -> bool {
         let own = self.conditions();
         own.lock_delay >= wanted.lock_delay && own.min_hold >= wanted.min_hold
@@ -233,16 +233,16 @@ impl Holder {
     async fn announce_reentry(&self) -> Result<(), TransactionError> {
         let is_known = {
             let mut state = self.state.lock();
-            if state.entries().modes.is_empty() {
+            if state.holds().modes.is_empty() {
                 return Err(TransactionError::Ended);
             }
-            state.entries().tally.get_or_insert_default().is_known
+            state.holds().tally.get_or_insert_default().is_known
         };
         if !is_known {
             let sent = self.send_count(tally::entered());
             self.coordinator.await_ending(sent).await?;
             let mut state = self.state.lock();
-            state.entries().tally.get_or_insert_default().is_known = true;
+            state.holds().tally.get_or_insert_default().is_known = true;
         }
         Ok(())
     }
@@ -260,28 +260,28 @@ impl Holder {
 }
 
 impl Guard {
-    /// Makes the lease an adapted one, unless the guard has a further entry of the engine.
+    /// Makes the lease an adapted one, unless the guard has a further hold of the engine.
     pub(in crate::node::client) fn adapt(&self) -> bool {
         let mut state = self.holder.state.lock();
-        if state.entries.is_some() {
+        if state.holds.is_some() {
             return true;
         }
         let Some((item, held)) = state.locks.only() else {
             return false;
         };
-        if item.names_entry && item.step != FIRST_HOLD {
+        if item.names_hold && item.step != FIRST_HOLD {
             return false;
         }
-        item.names_entry = false;
+        item.names_hold = false;
         item.step = held.grant;
-        let mut entries = Box::<Entries>::default();
-        entries.modes.insert(self.number, held.mode);
+        let mut holds = Box::<Holds>::default();
+        holds.modes.insert(self.number, held.mode);
         let renewed_until = std::mem::take(&mut state.chores.renewed_until);
         let is_renewed = renewed_until > Timestamp::ZERO;
-        entries
+        holds
             .renewals
             .extend(is_renewed.then_some((self.number, renewed_until)));
-        state.entries = Some(entries);
+        state.holds = Some(holds);
         state.whole = None;
         state.is_in_part = false;
         drop(state);
@@ -294,15 +294,15 @@ impl Guard {
     pub(in crate::node::client) fn renew_adapted(&self, max_hold: Duration) {
         let end = self.holder.coordinator.now().saturating_add(max_hold);
         let mut state = self.holder.state.lock();
-        state.entries().renewals.insert(self.number, end);
+        state.holds().renewals.insert(self.number, end);
         drop(state);
         self.plan_renewal();
     }
 
-    /// Renews the lease for as long as one of its entries has asked for.
+    /// Renews the lease for as long as one of its holds has asked for.
     fn plan_renewal(&self) {
         let mut planned = None;
-        // Another entry may come or go meanwhile.
+        // Another hold may come or go meanwhile.
         while planned != Some(self.wanted_renewal()) {
             let RenewalPlan { end, is_limit } = *planned.insert(self.wanted_renewal());
             let left = end
@@ -314,12 +314,12 @@ impl Guard {
 
     fn wanted_renewal(&self) -> RenewalPlan {
         let mut state = self.holder.state.lock();
-        let entries = state.entries();
-        let tally = entries.tally.unwrap_or_default();
-        let of_guards = entries.renewals.values().max().copied();
+        let holds = state.holds();
+        let tally = holds.tally.unwrap_or_default();
+        let of_guards = holds.renewals.values().max().copied();
         RenewalPlan {
             end: of_guards.max(tally.renewed_until),
-            is_limit: entries.renewals.len() == entries.modes.len() && tally.detached == 0,
+            is_limit: holds.renewals.len() == holds.modes.len() && tally.detached == 0,
         }
     }
 
@@ -327,11 +327,11 @@ impl Guard {
     pub(in crate::node::client) fn detach_adapted(&self) {
         self.holder.detach();
         let mut state = self.holder.state.lock();
-        let entries = state.entries();
-        let mode = entries.modes.remove(&self.number);
-        let renewed_until = entries.renewals.remove(&self.number);
-        let is_last = entries.modes.is_empty();
-        let Some(tally) = &mut entries.tally else {
+        let holds = state.holds();
+        let mode = holds.modes.remove(&self.number);
+        let renewed_until = holds.renewals.remove(&self.number);
+        let is_last = holds.modes.is_empty();
+        let Some(tally) = &mut holds.tally else {
             return;
         };
         tally.detached += 1;
@@ -350,12 +350,12 @@ impl Guard {
         unclean: bool,
     ) -> Result<Ending, TransactionError> {
         if unclean {
-            // The entry stays, so that the lease expires, and its lock-delay follows.
+            // The hold stays, so that the lease expires, and its lock-delay follows.
             let mut state = self.holder.state.lock();
-            state.entries().renewals.remove(&self.number);
-            let is_only_entry = state.entries().modes.len() == 1 && !state.is_detached;
+            state.holds().renewals.remove(&self.number);
+            let is_only_hold = state.holds().modes.len() == 1 && !state.is_detached;
             drop(state);
-            if !is_only_entry {
+            if !is_only_hold {
                 self.detach_adapted();
                 self.plan_renewal();
                 return Err(TransactionError::Ended);
@@ -363,11 +363,11 @@ impl Guard {
             self.holder.lose(Loss::Released);
         }
         let mut state = self.holder.state.lock();
-        let entries = state.entries();
-        entries.modes.remove(&self.number);
-        let was_renewed = entries.renewals.remove(&self.number).is_some();
-        let is_last = entries.modes.is_empty();
-        let detached = entries.tally.map_or(0, |tally| tally.detached);
+        let holds = state.holds();
+        holds.modes.remove(&self.number);
+        let was_renewed = holds.renewals.remove(&self.number).is_some();
+        let is_last = holds.modes.is_empty();
+        let detached = holds.tally.map_or(0, |tally| tally.detached);
         drop(state);
         if is_last && detached == 0 {
             return self.holder.end();
@@ -393,13 +393,7 @@ impl Guard {
     }
 
     pub(in crate::node::client) fn downgrade_adapted(&self) -> Result<Ending, TransactionError> {
-        if let Some(mode) = self
-            .holder
-            .state
-            .lock()
-            .entries()
-            .modes
-            .get_mut(&self.number)
+        if let Some(mode) = self.holder.state.lock().holds().modes.get_mut(&self.number)
             && mode.covers(Mode::Shared)
         {
             *mode = Mode::Shared;
@@ -407,16 +401,16 @@ impl Guard {
         self.weaken_adapted()
     }
 
-    /// Gives the lease the mode that its entries need, under one new step. The answer says whether
+    /// Gives the lease the mode that its holds need, under one new step. The answer says whether
     /// it is in force.
     fn weaken_adapted(&self) -> Result<Ending, TransactionError> {
         let holder = &self.holder;
         holder.check()?;
         let mut state = holder.state.lock();
-        let entries = state.entries();
-        let detached = entries.tally.and_then(|tally| tally.mode);
-        let modes = entries.modes.values().copied().chain(detached);
-        let needed = modes.reduce(Mode::join).filter(|_| !entries.is_upgrading);
+        let holds = state.holds();
+        let detached = holds.tally.and_then(|tally| tally.mode);
+        let modes = holds.modes.values().copied().chain(detached);
+        let needed = modes.reduce(Mode::join).filter(|_| !holds.is_upgrading);
         let mut weaker = None;
         if let Some(mode) = needed
             && state
@@ -453,16 +447,16 @@ impl Guard {
         may_wait: bool,
     ) -> Result<FencingToken, AcquireError> {
         let holder = &self.holder;
-        // Another entry has the holder's one request.
-        if std::mem::replace(&mut holder.state.lock().entries().is_upgrading, true) {
+        // Another hold has the holder's one request.
+        if std::mem::replace(&mut holder.state.lock().holds().is_upgrading, true) {
             return Err(AcquireError::QueueFull { limit: 1 });
         }
-        let _turn = guard((), |()| holder.state.lock().entries().is_upgrading = false);
+        let _turn = guard((), |()| holder.state.lock().holds().is_upgrading = false);
         let first = holder.next_step();
         // The shard may have granted an upgrade that is given up. The guard keeps its token then,
         // and only a lease with a tally is found by an earlier one.
         let in_doubt = guard((), |()| {
-            holder.state.lock().entries().tally.get_or_insert_default();
+            holder.state.lock().holds().tally.get_or_insert_default();
             holder.send_count(tally::entered());
         });
         let longest_wait = may_wait.then_some(holder.coordinator.max_wait);
@@ -481,7 +475,7 @@ impl Guard {
             .await?;
         ScopeGuard::into_inner(unfinished);
         ScopeGuard::into_inner(in_doubt);
-        if let Some(own) = holder.state.lock().entries().modes.get_mut(&self.number) {
+        if let Some(own) = holder.state.lock().holds().modes.get_mut(&self.number) {
             *own = own.join(mode);
         }
         tokens.first().copied().ok_or(AcquireError::Unanswered)

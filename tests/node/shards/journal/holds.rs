@@ -11,7 +11,7 @@ fn enter(node: &Node, ttl: Duration) -> Lease<'_> {
 
 /// I1. The next leader is another node, or the same one.
 #[test]
-fn the_guard_of_an_entry_that_has_not_committed_changes_no_other() {
+fn the_guard_of_a_hold_that_has_not_committed_changes_no_other() {
     type Call = fn(Lease<'_>);
     let calls: [Call; 5] = [
         |inner| drop(inner),
@@ -43,7 +43,7 @@ fn the_guard_of_an_entry_that_has_not_committed_changes_no_other() {
 
 /// I1.
 #[test]
-fn the_guard_of_an_entry_that_has_not_committed_upgrades_nothing() {
+fn the_guard_of_a_hold_that_has_not_committed_upgrades_nothing() {
     for next in [0, 1] {
         let group = Group::new(HASHED, ALL);
         let share = || {
@@ -64,7 +64,7 @@ fn the_guard_of_an_entry_that_has_not_committed_upgrades_nothing() {
 
 /// I1.
 #[test]
-fn a_wait_for_an_entry_that_has_not_survived_fails() {
+fn a_wait_for_a_hold_that_has_not_survived_fails() {
     for next in [0, 1] {
         let group = Group::new(HASHED, ALL);
         let _outer = enter(&group[0], TTL);
@@ -78,19 +78,19 @@ fn a_wait_for_an_entry_that_has_not_survived_fails() {
     }
 }
 
-/// I1. Neither of the deposed leaders has committed its entry.
+/// I1. Neither of the deposed leaders has committed its hold.
 #[test]
-fn no_leader_gives_an_entry_the_number_of_one_that_was_lost() {
+fn no_leader_gives_a_hold_the_number_of_one_that_was_lost() {
     for was_entered_before in [false, true] {
         let group = Group::new(HASHED, ALL);
         let _outer = enter(&group[0], TTL);
         drop(was_entered_before.then(|| enter(&group[0], TTL)));
         group.commit(0);
         let lost = [0, 1].map(|leader| {
-            let entry = enter(&group[leader], TTL);
+            let hold = enter(&group[leader], TTL);
             group.journals[leader].resign();
             group.take_over(leader + 1, leader as u64 + 2);
-            entry
+            hold
         });
         let long = enter(&group[2], 100 * TTL);
         drop(lost);
@@ -146,12 +146,12 @@ fn a_lease_is_entered_again_under_any_number_of_leaders() {
 
 /// I1.
 #[test]
-fn no_count_of_entries_or_epochs_gives_a_lost_entry_the_number_of_a_new_one() {
-    for (entries, epoch) in [(70_000, 2), (1, 4_094), (1, 1_000_000)] {
+fn no_count_of_holds_or_epochs_gives_a_lost_hold_the_number_of_a_new_one() {
+    for (holds, epoch) in [(70_000, 2), (1, 4_094), (1, 1_000_000)] {
         let group = Group::new(HASHED, ALL);
         let _outer = enter(&group[0], TTL);
         group.commit(0);
-        let lost: Vec<_> = (0..entries).map(|_| enter(&group[0], TTL)).collect();
+        let lost: Vec<_> = (0..holds).map(|_| enter(&group[0], TTL)).collect();
         group.journals[0].resign();
         group.take_over(0, epoch);
         let long = enter(&group[0], 100 * TTL);
