@@ -167,13 +167,13 @@ async fn operate(bank: Arc<Bank>, [a, b, c]: [Cluster; 3]) -> Result<(), Failure
             moved.expect("all members are up");
         }
     };
-    let moved = bank.transfer(begin(100, TTL), accounts, moves).await?;
+    let migrated = bank.transfer(begin(100, TTL), accounts, moves).await?;
     bank.report("moved with their locks", &a).await;
 
     let crash = async {
         drop(c);
-        let served = bank.client.acquire(account(ACCOUNTS), 0, TTL).await;
-        drop(served.expect("another member takes the shard over"));
+        let lease = bank.client.acquire(account(ACCOUNTS), 0, TTL).await;
+        drop(lease.expect("another member takes the shard over"));
     };
     let survived = bank.transfer(begin(101, TTL), accounts, crash).await?;
     bank.report("a member has died", &a).await;
@@ -185,8 +185,10 @@ async fn operate(bank: Arc<Bank>, [a, b, c]: [Cluster; 3]) -> Result<(), Failure
     };
     let late = bank.transfer(begin(102, TERM), accounts, pause).await?;
 
-    println!("written during a move: {moved}; a failover: {survived}; after a long pause: {late}");
-    if !moved || !survived || late {
+    println!(
+        "written during a move: {migrated}; a failover: {survived}; after a long pause: {late}"
+    );
+    if !migrated || !survived || late {
         return Err("a lock was lost, or the database has accepted a stale token".into());
     }
     Ok(())
