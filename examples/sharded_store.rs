@@ -161,13 +161,13 @@ async fn operate(bank: Arc<Bank>, [a, b, c]: [Cluster; 3]) -> Result<(), Failure
     let accounts = [2_000, 2_001];
     let begin = |owner: u64, ttl| bank.client.transaction(owner, ttl);
 
-    let moves = async {
+    let handovers = async {
         for (span, member) in [(&low, &a), (&middle, &b), (&high, &b), (&high, &c)] {
             let moved = a.move_shard(span, member.address()).await;
             moved.expect("all members are up");
         }
     };
-    let migrated = bank.transfer(begin(100, TTL), accounts, moves).await?;
+    let migrated = bank.transfer(begin(100, TTL), accounts, handovers).await?;
     bank.report("moved with their locks", &a).await;
 
     let crash = async {
