@@ -39,8 +39,12 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// List the locks that are held or waited for
+    ///
+    /// One output is sorted by name, but the next one (--after) does not continue that order.
     Locks(Choice),
     /// List the waiters, each with the locks and waiters in its way
+    ///
+    /// A row without a blocker stands for blockers that have just ended, or for more than 16.
     Waits(Choice),
     /// List the keys with the most waiters
     Hot {
@@ -51,6 +55,9 @@ enum Command {
     /// List the last deadlocks, from the newest
     Deadlocks,
     /// End a transaction, session or lease on all shards
+    ///
+    /// Without --force, it ends nothing if the transaction is prepared (exit code 1), or if some
+    /// shards do not answer (exit code 3). The column PREPARED has "-" if that is unknown.
     End {
         /// Its id, from the column HOLDER of a list
         id: HolderId,

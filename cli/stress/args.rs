@@ -52,6 +52,9 @@ const MAX_LEASES: u32 = 1 << 24;
 /// transactions span the nodes and follow their locks, under wait-die (even seeds) or wound-wait
 /// (odd seeds).
 ///
+/// A run with --shards lasts until it has had a move, a split, a merge and a crash. A run of
+/// transactions fails if none commits.
+///
 /// Throughput and latency figures need a release build (cargo run --release).
 ///
 /// Exit code 0 if nothing was violated, 1 if anything was, 2 for bad arguments.

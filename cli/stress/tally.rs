@@ -28,7 +28,7 @@ macro_rules! counters {
 }
 
 counters! {
-    /// An event of a run. docs/stress.md explains those that a report has.
+    /// An event of a run. `report.rs` explains those that a report has.
     Count {
         Grants: "grants", "leases granted";
         Refusals: "refusals", "refused, key held";

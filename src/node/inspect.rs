@@ -126,6 +126,10 @@ pub(super) fn receive(
 /// No call fails. Each result names the shards that have not answered within the timeout. A list is
 /// no snapshot: the nodes read their locks one after the other, while grants go on.
 ///
+/// A list waits for no commit. So it works while a log is stuck, until the node's term or its
+/// leadership of that log ends. A leader that does not know of its successor may answer with locks
+/// that are out of date.
+///
 /// # Examples
 ///
 /// ```
@@ -177,6 +181,9 @@ impl Inspector {
     /// Names shards at which to look for nodes. Without a [`Cluster`](super::cluster::Cluster) or a
     /// log, a call has to guess where the shards of a silent node end, and may miss a node between
     /// them.
+    ///
+    /// Within 5 s, those guesses try each of 1,024 slots. Among more slots, or under
+    /// [`Routing::Ranges`], a small shard between silent ones may be reported as unanswered too.
     pub fn with_shards(mut self, shards: impl IntoIterator<Item = Span>) -> Self {
         let shards = self.of_cluster(shards);
         self.0.shards.extend(shards);
@@ -302,6 +309,11 @@ impl Inspector {
     /// shard then refuses its requests for five minutes at least. A shard with a journal confirms
     /// only when that is durable. The holder learns of it at its next call, or at once if it waits
     /// for a lock or for `lost`. It is safe to retry the call, or to make it for an unknown id.
+    ///
+    /// A lock-delay still applies, and the refusals last for the holder's TTL if that is longer. A
+    /// transaction's calls fail with `Aborted`, and a session's with `SessionOver` or `Over`. A
+    /// session's `lost` resolves only at its next heartbeat. A restart of a transaction has a new
+    /// id, and goes on.
     ///
     /// **A prepared transaction is ended too**, and may be writing at that moment. Only the fencing
     /// tokens protect your resource from it: the next holder of each key gets a higher one. Its

@@ -19,6 +19,8 @@
 //! 3. *A gauge changes by differences*, unless it is an age. So postponed reports may arrive in any
 //!    order, and a node that is dropped late takes nothing from a successor with the same label.
 //! 4. *A node at rest sets no alarm*, unless it is a member of a cluster.
+//!
+//! A grant, a renewal and a release report nothing. Each delta takes one more reading of the clock.
 
 mod calls;
 #[cfg(feature = "network")]

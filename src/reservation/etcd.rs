@@ -40,7 +40,8 @@ const SECOND: Duration = Duration::from_secs(1);
 ///
 /// # Requirements
 ///
-/// - **Servers of version 3.4.31, 3.5.13 or later.** Before, a former leader of the cluster that
+/// - **A user** needs to read and write the keys under the prefix.
+/// - **No server before 3.4.31, or from 3.5.0 to 3.5.12.** In those, a former leader that
 ///   was stalled could have a lease revoked although it was renewed: then another candidate wins
 ///   the shard while the last one still grants, until its next keep-alive. Older servers are
 ///   accepted all the same, since some distributions ship them (Debian 12 has 3.4.23).

@@ -1,5 +1,11 @@
 //! The JSON: one object, with one entry on each line. Owners and tokens are strings, since many
 //! parsers round numbers above 2^53.
+//!
+//! A list has `complete`, the spans that are `unanswered`, the number of `unnamed` locks, and the
+//! cursor `next`. An end has `complete`, the spans that are `unconfirmed`, and `was_prepared`. That
+//! is null if some spans have not confirmed, or if nothing was found.
+//!
+//! A key that is not UTF-8 also comes as `key_hex`. One that is truncated has `key_is_cut`.
 
 use std::io::{self, Write};
 use std::time::Duration;

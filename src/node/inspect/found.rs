@@ -18,15 +18,34 @@ pub(super) const LONGEST_NAME: usize = 1024;
 /// Prints the name, or else the [`Key`]. Control characters and bytes that are not UTF-8 are
 /// escaped, so that no name can pass for a further line. A name that is cut off is followed by
 /// `...` and the key in hexadecimal, so that two keys never look the same.
+///
+/// # Which names are known
+///
+/// - Numbers, and names of up to 15 bytes.
+/// - Under [`Routing::Ranges`](crate::node::Routing::Ranges), the first 1,024 bytes of any name.
+/// - The first 160 bytes of a name that a coordinator has locked on a node that [keeps
+///   names](crate::node::NodeBuilder::key_names).
+/// - Those of all keys that are locked on a node with
+///   [`introspection`](crate::Builder::introspection).
+///
+/// Journals and exports don't carry the names that a node keeps. So after a move or a failover, a
+/// lock that was held before shows a hash. Its next renewal, check or `prepare` brings the name
+/// back, for one more round trip. A session's heartbeat names no keys, so its leases keep the hash.
+/// A waiter gets its name back at once, and so names the key of its blockers.
+///
+/// For deadlocks, a node remembers the names of the last 1,024 keys or more for which holders of
+/// other locks have waited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyName {
     /// The key, as a node stores it.
     pub key: Key,
-    /// The bytes of its name, which may be cut off: see [names](crate::manual::inspection#names).
+    /// The bytes of its name, which may be cut off: see [above](Self#which-names-are-known).
     /// `None` for a number, a range, and a key of which only the hash is known.
     pub name: Option<Vec<u8>>,
     /// Whether the name, or a bound of the range, is only the start of the real one.
+    ///
+    /// It may also be set for a name of exactly 160 or 1,024 bytes.
     pub is_cut: bool,
     /// The bounds, if it is a position or a range of a [`Space`](crate::Space).
     pub range: Option<SpaceRange>,
@@ -101,16 +120,25 @@ pub struct Lock {
     /// How long it lasts if it is not renewed. `None` for a waiter.
     pub remaining: Option<Duration>,
     /// For how long it has been held or waited for on its node, if that is known.
+    ///
+    /// It is known for waiters and for a coordinator's locks. Other leases need
+    /// [`introspection`](crate::Builder::introspection). After a move or a failover, a waiter's age
+    /// begins again, and a lock that was held before has none.
     pub age: Option<Duration>,
     /// The id of its transaction or session, or of a coordinator's lease: pass it to
     /// [`end`](super::Inspector::end). A lock without one can be
     /// [revoked](crate::LockManager::revoke).
+    ///
+    /// A lease that was transferred has none. On a node that does not coordinate, sessions have
+    /// one. So do transactions that wait, renew automatically, or were asked for their `id`.
     pub holder: Option<HolderId>,
     /// Whether that id is of a session.
     pub in_session: bool,
     /// Whether its transaction is prepared on this node, and so may be writing.
     pub is_prepared: bool,
     /// The [label](crate::node::NodeBuilder::label) of the node that has asked for it, if known.
+    ///
+    /// After a move or a failover, it is unknown until the lock's next renewal.
     pub client: Option<String>,
     /// The label of the node that serves it.
     pub node: String,
@@ -191,7 +219,7 @@ pub struct Page<T> {
     /// missing. Adjacent shards come as one span.
     pub unanswered: Vec<Span>,
     /// The number of locks that could not be compared with the [prefix](super::Query::prefix),
-    /// since their [names](crate::manual::inspection#names) are unknown. Any of them may be
+    /// since their [names](KeyName#which-names-are-known) are unknown. Any of them may be
     /// missing.
     ///
     /// The first page has the number for the whole list, and later ones have 0. For a query by

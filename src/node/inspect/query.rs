@@ -41,9 +41,9 @@ impl Query {
         }
     }
 
-    /// Lists only the keys whose [names](crate::manual::inspection#names) start with these bytes,
-    /// of which the first 1,024 count. A number, a range or a hash counts as it prints. A name that
-    /// is [cut off](super::KeyName::is_cut) also matches each prefix that starts with it.
+    /// Lists only the keys whose [names](super::KeyName#which-names-are-known) start with these
+    /// bytes, of which the first 1,024 count. A number, a range or a hash counts as it prints. A
+    /// name that is [cut off](super::KeyName::is_cut) also matches each prefix that starts with it.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> Self {
         self.prefix = prefix.as_ref().iter().copied().take(LONGEST_NAME).collect();
         self

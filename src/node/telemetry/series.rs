@@ -1,6 +1,12 @@
 //! The name, kind, label and description of each metric. Each also has the label `node`.
 //!
 //! The lock server has metrics of its own, so each name here begins with a part of a node.
+//!
+//! No label has a key, a shard or a log, so all nodes have the same series. Nodes with one label
+//! add up, but for their lag. A node that is dropped takes its share out of each gauge.
+//!
+//! The commit times, the lag and the pending requests are sampled once a second, by the driver or
+//! by `advance`. So the lag may be up to a second too low. A follower reports no lag.
 
 #[cfg(feature = "metrics")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,14 +60,18 @@ macro_rules! metrics {
 
 metrics! {
     Gauge "tenure_node_shards" "The shards on the node." {
+        // An open shard grants only while the node has its term.
         OpenShards(state = "open"),
         FrozenShards(state = "frozen"),
     }
     Counter "tenure_node_moves_total" "Shards that a cluster or a log has moved." {
         Sent(kind = "sent"),
         Received(kind = "received"),
+        // The move was called off after its target had accepted it.
         Cancelled(kind = "cancelled"),
+        // A shard of a dead member.
         TakenOver(kind = "taken_over"),
+        // This member has closed the shard, since its own registration in the store had ended.
         Lost(kind = "lost"),
     }
     Histogram "tenure_node_commit_seconds" "From the cut of a delta until it is applied." {
@@ -74,7 +84,9 @@ metrics! {
         PendingRequests
     }
     Counter "tenure_node_refusals_total" "Requests that came beyond the limit of pending ones." {
+        // A request for a further lock.
         Refused(kind = "refused"),
+        // Any other request, which its sender retries later. Each copy counts.
         Deferred(kind = "deferred"),
     }
     Counter "tenure_node_deadlocks_total" "Deadlocks whose victim has waited on the node." {
@@ -83,6 +95,7 @@ metrics! {
 
     Gauge "tenure_log_replicas" "The node's replicas of logs." {
         Leaders(role = "leader"),
+        // It waits for the commit of its claim.
         Candidates(role = "candidate"),
         Standbys(role = "standby"),
         Followers(role = "follower"),
@@ -91,17 +104,23 @@ metrics! {
         Leads
     }
     Counter "tenure_log_leads_ended_total" "Leads of the node that have ended." {
+        // By a call of `deposed`, or a drop.
         Deposed(cause = "deposed"),
+        // By another claim, or a snapshot.
         Displaced(cause = "displaced"),
+        // Nothing has committed in time.
         TimedOut(cause = "timed_out"),
     }
     Counter "tenure_log_repeats_total" "Proposals that were handed out again." {
         Retries
     }
 
+    // All are 0 after `leave` or a drop.
     Gauge "tenure_member_status" "1 for the status of the member, and 0 for the others." {
         Joined(status = "joined"),
+        // It has no term, as when it can't reach the store.
         Rejoining(status = "rejoining"),
+        // It has stopped for good. The event `member failed` has the reason.
         Failed(status = "failed"),
     }
     Counter "tenure_member_lapses_total" "Lapses of the member's term." {
@@ -110,6 +129,7 @@ metrics! {
     Gauge "tenure_member_cluster_size" "The members in the routes of this member." {
         Members
     }
+    // Their owner is dead, or has yet to open them. A dead member counts as living for a term.
     Gauge "tenure_member_unserved_shards" "The shards in those routes that no member serves." {
         UnservedShards
     }
@@ -121,22 +141,33 @@ metrics! {
     }
 
     Counter "tenure_client_retries_total" "Requests that the coordinator has sent again." {
+        // After silence. The copies that keep a waiter's place don't count.
         RetriesUnanswered(cause = "unanswered"),
+        // A node did not serve the key.
         RetriesTurnedAway(cause = "turned_away"),
     }
     Counter "tenure_client_failures_total" "Requests of the coordinator that have failed." {
+        // These two count once for each node of a call, also in the background. A release counts
+        // only when its retries end.
         Unanswered(error = "unanswered"),
         NotForwarding(error = "not_forwarding"),
         Overloaded(error = "overloaded"),
+        // The end of `max_wait`.
         WaitTimedOut(error = "timed_out"),
         Victims(error = "deadlock"),
     }
+    // Each counts once, when its guard's coordinator learns of it. The guards of nodes that don't
+    // coordinate count nothing.
     Counter "tenure_client_lost_locks_total" "Leases and transactions that have lost a lock." {
         Expired(cause = "expired"),
+        // Also a lock that a failover has lost, and an operator's `end`.
         Revoked(cause = "revoked"),
+        // Also the wounds of wound-wait.
         Aborted(cause = "aborted"),
+        // Also an operator's `end` of a session.
         SessionOver(cause = "session_over"),
         MaxHold(cause = "max_hold"),
+        // Only the release or the commit has noticed the loss.
         FoundAtRelease(cause = "found_at_release"),
     }
 
@@ -146,18 +177,25 @@ metrics! {
         Outbound(direction = "outbound"),
     }
     Counter "tenure_network_refusals_total" "Connections that the listener has closed." {
+        // A wrong secret, certificate or protocol.
         Stranger(reason = "stranger"),
+        // A timeout.
         SlowPeer(reason = "slow"),
+        // A frame that is too long.
         Oversized(reason = "oversized"),
+        // The listener is at `max_connections`.
         Full(reason = "full"),
     }
+    // The attempts of `connect` before its answer don't count.
     Counter "tenure_network_reconnects_total" "Outbound connections that have ended or failed." {
         Reconnects
     }
+    // Their coordinators retry them.
     Counter "tenure_network_dropped_messages_total" "Calls and answers that were dropped." {
         NotConnected(reason = "not_connected"),
         QueueFull(reason = "queue_full"),
         TooLong(reason = "too_long"),
+        // It may be of a later release.
         Unreadable(reason = "unreadable"),
     }
 }

@@ -14,6 +14,9 @@ use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 /// `subjectAltName`. Only the given authorities are trusted. For a server with a public
 /// certificate, give the system's bundle, such as `/etc/ssl/certs/ca-certificates.crt`.
 ///
+/// A connection never falls back to plain text. Leave `sslmode=verify-full` and `sslrootcert` out
+/// of a connection string of `PostgreSQL`.
+///
 /// ```no_run
 /// use std::fs::read;
 /// use tenure::reservation::Tls;

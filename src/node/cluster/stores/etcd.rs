@@ -30,11 +30,14 @@ use crate::reservation::remote::etcd::{Connection, Servers};
 /// swap of a registry. The store never compacts by itself, since that would cut the history of all
 /// other users of the etcd. Keep `--max-request-bytes` at 1.5 MiB, its default, or above.
 ///
+/// A takeover reads a dead member's journal in many small requests, since etcd can't limit an
+/// answer by its size. So it takes longer with a distant etcd.
+///
 /// # Requirements
 ///
-/// - **Servers of version 3.4.31, 3.5.13 or later.** Older ones may end a lease although it was
+/// - **No server before 3.4.31, or from 3.5.0 to 3.5.12.** Those may end a lease although it was
 ///   renewed. Then two members may grant for the rest of a term, and only the tokens protect a
-///   resource.
+///   resource. The store does not check the version.
 /// - **A user** needs to read and write the keys above.
 /// - **Terms** are rounded up to whole seconds, and to etcd's minimum: 2 s with its default timing.
 ///   A restart of etcd, or a new leader, gives all sessions a full term again.

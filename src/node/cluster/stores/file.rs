@@ -36,6 +36,10 @@ const WAIT_POLL: Duration = Duration::from_millis(25);
 /// A process that is paused in the middle of a change holds the lock. The others continue serving
 /// their shards, but no shard changes its owner until that process continues or ends.
 ///
+/// To back it up, copy the directory. To restore it, stop all members, and put the copy in place of
+/// the directory, not into it. Then call
+/// [`recover`](crate::node::cluster::ClusterBuilder::recover).
+///
 /// ```
 /// use tenure::node::cluster::{Cluster, File};
 /// use tenure::node::{Node, Routing};

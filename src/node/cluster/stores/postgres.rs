@@ -28,7 +28,14 @@ use crate::reservation::remote::postgres::Servers;
 ///
 /// A journal takes a third connection. Each record is a row, so autovacuum has to run.
 ///
-/// Behind a pooler there are no notifications, and a member looks for new entries every 50 ms.
+/// Behind a pooler there are no notifications, and a member looks for new entries every 50 ms. It
+/// prepares no statement there, so an append to its journal takes longer.
+///
+/// Each request is one message of the simple protocol, so a client that goes silent leaves no row
+/// locked. That protocol has no parameters: values take twice their length on the wire, and appear
+/// in the statements that the server logs.
+///
+/// While a synchronous standby is down, each write that has timed out keeps a backend busy.
 ///
 /// # Requirements
 ///
@@ -36,9 +43,11 @@ use crate::reservation::remote::postgres::Servers;
 ///   `remote_apply`, and a read returns new entries only when the synchronous standbys have them.
 ///   Fail over only to those: another standby may have forgotten the last epochs.
 /// - **The server's clock doesn't jump forward.** That ends sessions early. Then two members may
-///   grant for the rest of a term, and only the tokens protect a resource.
+///   grant for the rest of a term, and only the tokens protect a resource. A failover to a server
+///   whose clock is ahead by more than the cluster's margin does the same.
 ///
-/// A restart of the server gives all sessions a full term again.
+/// A restart of the server gives all sessions a full term again. The promotion of a standby does
+/// not.
 ///
 /// ```
 /// use tenure::node::cluster::Postgres;
@@ -70,6 +79,8 @@ impl Postgres {
     ///
     /// Name the primary and its standbys, in any order. Each connection goes to the first that can
     /// be written to, whatever `target_session_attrs` says.
+    ///
+    /// The `application_name` is `tenure`, unless the configuration has another.
     ///
     /// # Errors
     ///

@@ -13,6 +13,10 @@ use tokio_postgres::{Error, GenericClient};
 ///
 /// The server holds the transaction's locks while it waits for the client, by default for over two
 /// hours. A timeout would also end a transaction that is only slow.
+///
+/// The probes reach only the next hop, so a proxy or a pooler needs its own TCP keepalive. They
+/// also wait until the server's last answer is acknowledged, which the server's `tcp_user_timeout`
+/// bounds.
 pub(crate) const PROBED: &str = "\
 (CASE WHEN current_setting('tcp_keepalives_idle')::int > 5 THEN
     set_config('tcp_keepalives_idle', '5', true) || set_config('tcp_keepalives_interval', '1', true)
