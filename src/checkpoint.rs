@@ -25,6 +25,29 @@ use crate::types::{FencingToken, HashSeed, Key, Nanos, Timestamp};
 /// [`Replica`](crate::replica::Replica), which adds its log index.
 /// [`Builder::restore`](crate::Builder::restore) builds a manager that continues from it.
 ///
+/// This is a [low-level interface](crate::manual::low_level), for the planned restart of one
+/// manager. For locks that survive a crash, use a [cluster](crate::manual::cluster).
+///
+/// # Across a restart
+///
+/// - Stop granting and renewing before you take it. A change during the call may or may not be in
+///   it.
+/// - It knows no token that was granted after it, so a manager that is restored after a crash could
+///   grant those again. To prevent that, add a [reservation](crate::reservation), or call
+///   [`raise_floor`](Self::raise_floor) with the highest token that a resource has seen.
+/// - A lease with little time left may expire before its holder has reconnected.
+///   [`Builder::restore_with_grace`](crate::Builder::restore_with_grace) gives holders more time.
+///
+/// Guards, sessions and transactions end with the old process. Their leases are restored, and the
+/// holders continue by token:
+///
+/// - A lease of a session stands alone, for the time that the session had left.
+/// - A lock of a transaction stands alone, until a new transaction of its owner
+///   [resumes](crate::Transaction::resume) it.
+/// - A lease with automatic renewal has to be renewed by its holder.
+///
+/// # Storage
+///
 /// With the feature `serde`, a checkpoint can be written and read in any format; `to_bytes` and
 /// `from_bytes` use a compact one with a checksum. Every checkpoint is validated when it is read.
 /// So an existing checkpoint can be restored, if the options of the new manager allow it.
@@ -35,6 +58,8 @@ use crate::types::{FencingToken, HashSeed, Key, Nanos, Timestamp};
 /// Checkpoints are stored in format 1, in format 2 if a lease has several holds, in format 3 if
 /// one has an intention mode, in format 4 if a [`Space`](crate::Space) has a lock, or in format 5
 /// if the [`KeyHash`](crate::KeyHash) is not the default. All later versions read them.
+///
+/// # Examples
 ///
 /// ```
 /// use std::time::Duration;

@@ -111,6 +111,11 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// A manager on such a clock [replays](crate::manual::testing#replay): its default
     /// [`hash_seed`](crate::Builder::hash_seed) is a constant, and so no secret.
     ///
+    /// That holds in any process and with any number of processors. It includes the jitter of
+    /// `Retry`, the moves of shards, and the failovers of a `LogReplica`. Set another seed to vary
+    /// the tokens. The ids of nodes and journals still differ, since they tell a restarted node
+    /// from its predecessor.
+    ///
     /// ```
     /// use tenure::{Clock, ManualClock, SystemClock};
     ///

@@ -26,6 +26,62 @@
 //! A function with a name that ends in `_fast` covers the simple case, which leaves nothing for
 //! step 4. If the case is not simple, the caller goes on with the slower function that the `_fast`
 //! one names.
+//!
+//! # Which operations take a mutex
+//!
+//! The grant, renewal and release of a lease without options are one compare-and-swap each. That
+//! includes a permit, if its key has at most 63. But one word can't describe waiters or options.
+//! For these a key gets a *queue* (`queue.rs`), and operations on that key then take one of 64
+//! mutexes. A key has a queue in these cases:
+//!
+//! - A caller waits for the key, or for the end of its lease.
+//! - Its lease was handed to a waiter.
+//! - It has 17 leases or more, or its readers keep overlapping in a `Locks`. The queue may then
+//!   stay until the last of them is released.
+//! - Its intention locks often overlap. The queue then stays for 250 ms at a time.
+//! - Its lease has options. For a session, `acquire_all`, a lock-delay or automatic renewal, the
+//!   queue is made only when another caller asks for the key, or the first renewal is due.
+//!
+//! Other operations take these locks too:
+//!
+//! | operation | also takes |
+//! |---|---|
+//! | grant and release in a session | the session's mutex |
+//! | `acquire_all`, `downgrade` | one of 16 mutexes, chosen by the thread |
+//! | grant and release in a lane (`queue/lanes.rs`) | the lane's mutex, instead of the queue's |
+//! | `transfer`, `replace` | the queue's mutex |
+//! | `set_ttl` in a long or contended bucket | the queue's mutex |
+//! | any, if changes are reported (`observe.rs`) | the queue's mutex |
+//! | grants and ends under `max_keys` | a mutex to borrow capacity, and before a refusal |
+//! | `len`, `stats`, a thread's first operation and its exit | the mutex of the counters |
+//! | `advance` | the right to turn the wheel, for which no other thread waits |
+//! | a transaction's lock, with a handle or automatic renewal | the transaction's mutex |
+//! | a lock with an age, under `deadlock_prevention` | that mutex, and the queue's |
+//! | a position or range | the space's mutex |
+//! | the first lock of a space in a shard | one of 16 mutexes |
+//!
+//! A revocation or a release by token also takes a mutex if a large transaction watches its owner's
+//! counter (`lease/interventions.rs`).
+//!
+//! On a node there are these further ones:
+//!
+//! | operation | also takes |
+//! |---|---|
+//! | a lock of a transaction with an age | the transaction's mutex |
+//! | a call by id | one of 64 mutexes, the shards' read lock, and a mutex of each shard in it |
+//! | renewal of the node's term | a mutex |
+//! | renewal of a shard's term, and a guard's calls under it | the shards' read lock |
+//! | a resize while a shard is frozen, closed or counted, without `index_shards` | a mutex |
+//! | grants with `index_shards` | one of 32 mutexes, chosen by the key |
+//! | grants and ends near `max_leases_per_shard` | the shard's mutex |
+//! | with a journal: every 256th grant, and other changes | a mutex, shared only with a cut |
+//! | with a journal: ranges, locks by id, heartbeats, `durable` | the journal's mutex |
+//!
+//! Under `Routing::Ranges`, the first grant after a change of shards takes the shards' read lock. A
+//! grant takes one of the 64 mutexes of names (`table/pins.rs`) if it waits, if its name has over
+//! 240 bytes, or under `max_leases_per_shard`. That limit then always takes the shard's mutex too.
+//! The expiry or revocation of a name of over 15 bytes takes both the read lock and a mutex of
+//! names.
 
 mod after_op;
 pub(crate) mod authority;

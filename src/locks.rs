@@ -34,10 +34,16 @@ use crate::types::HashSeed;
 ///
 /// Each method takes any borrowed form of `K`, as a `HashMap` does. The key is not stored and never
 /// compared: *two keys are the same lock if their `hash` methods write the same data*, in whatever
-/// pieces. A `hash` that skips a field makes keys that differ in that field share a lock. So do the
-/// paths `/a` and `a`, since the hash of a `Path` skips its root; see
-/// [the manual](crate::manual::plain_locks#keys-and-collisions). A [`LockMap`] compares its
-/// keys, and so keeps all of these apart.
+/// pieces. A `hash` that skips a field makes keys that differ in that field share a lock. If it
+/// writes parts without their lengths, so do the parts `a`, `bc` and the parts `ab`, `c`.
+///
+/// The hash of a `Path` skips its root and its separators. So `/a` and `a` are one lock. A
+/// `Locks<Path>` or `Locks<PathBuf>` puts the separators back, but can't do that for a path inside
+/// a tuple or a struct. There, `a/bcdefg/h` and `abcde/f/gh` share a lock.
+///
+/// A task that locks two colliding keys in separate calls waits for ever. In one
+/// [`write_all`](Self::write_all) they count as one key. A [`LockMap`] compares its keys, and so
+/// keeps all of these apart.
 ///
 /// Up to 15 bytes of that data identify the lock exactly. More are reduced to 127 bits by `SipHash`
 /// with a secret, random seed, so a client that chooses keys can't make different data collide.
@@ -48,6 +54,20 @@ use crate::types::HashSeed;
 ///
 /// About 16 million locks can be held at once. Beyond that the `try_` methods return `None`, and
 /// the others keep trying, in no order, until enough other locks are released.
+///
+/// One release may not be enough then, since each thread keeps up to 224 free cells for itself.
+///
+/// A held lock takes a cell of 64 bytes, and a key with waiters one more. The table keeps the cells
+/// of its largest load. Other threads that have used a dropped table keep their part of it and its
+/// buckets, until they use a new table or end.
+///
+/// Unlike Tokio's `RwLock`, it can't limit the number of readers; leases have
+/// [permits](crate::Acquire::permit). For a `static`, write `LazyLock::new(Locks::new)`.
+///
+/// # Locking all keys
+///
+/// No call locks the whole table, but a key such as `"*"` can stand for it. Each task reads that
+/// key beside its own, in one [`lock_all`](Self::lock_all). A writer of it then excludes them all.
 ///
 /// # Examples
 ///

@@ -101,8 +101,10 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, ToKey, Tok
 /// word, whatever the number of keys. A renewal costs one too. These are lock-free, with a guard or
 /// by token.
 ///
-/// The following are not lock-free; the [manual](crate::manual::guarantees#locks-and-progress)
-/// lists all:
+/// *Lock-free* means that a thread that is suspended within an operation holds up no other thread.
+/// That matters for tail latency, not for correctness. It also holds in a transaction, and for the
+/// keep-alive of a session, upgrades without a conflict, look-ups, revocations and resizes of the
+/// table. The following are not lock-free, and the head of `src/engine.rs` lists all:
 ///
 /// - A thread's first operation on a manager, and the exit of the thread. They register the
 ///   thread's counters under a mutex.
@@ -111,12 +113,15 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, ToKey, Tok
 ///   it.
 /// - Every operation on a key that has a queue, such as one with waiters. It takes one of 64 locks,
 ///   and so do [`transfer`](Self::transfer) and [`replace`](Self::replace).
+/// - The grants and releases of a session or an `acquire_all`, and locks on ranges.
+/// - Every operation while the manager has a [subscriber](Self::events), and some under
+///   [`max_keys`](Builder::max_keys).
 ///
 /// These costs are those of a *lease without options*. It has one hold, belongs to no session, and
 /// has no lock-delay, minimum hold or automatic renewal.
 ///
-/// [Memory](crate::manual::guarantees#memory) follows the number of leases that are held at once. A
-/// free key takes no memory. Cells are reused, and not given back to the operating system.
+/// Memory follows the number of leases that are held at once, and a free key takes none. Cells are
+/// reused, and not given back to the operating system. [`Stats`](Stats#memory) lists the parts.
 ///
 /// # After a `fork`
 ///

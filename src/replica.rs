@@ -8,6 +8,12 @@
 //!
 //! A replica has no consensus protocol, no clock and no thread of its own.
 //!
+//! This is a [low-level interface](crate::manual::low_level). **Most systems should use a
+//! [`LogReplica`](crate::manual::own_log) instead.** A `Replica` costs a log entry for each
+//! command, and has no waiters, transactions, ranges or shards. It holds at most 1,048,576 leases.
+//! Use it if each replica has to know each answer: because your state machine checks a lock as it
+//! applies a write, or because any replica may propose a command.
+//!
 //! Stored commands and outcomes are in format 1, which all later versions read.
 //!
 //! # With Raft, or another replicated log
@@ -74,16 +80,24 @@
 //!
 //! A snapshot is a [`Checkpoint`], which contains the last log index. Install it with
 //! [`Replica::from_checkpoint`]. It also contains the options and the [`HashSeed`], on which all
-//! replicas have to agree. [`Replica::settings_check`] verifies that through the log.
+//! replicas have to agree.
+//!
+//! ## The same settings
+//!
+//! Replicas with different settings make different keys of one name, and so name different holders.
+//! **Let each new leader propose [`Replica::settings_check`] first**, once it has applied all
+//! earlier entries. A replica that differs fails there with [`ReplicaError::Mismatch`], and applies
+//! nothing more. No other command shows the difference.
 //!
 //! ## Lost responses and retries
 //!
 //! The [`Outcome`] of a command is the response to its client. If the response is lost, the client
 //! has to find out what happened:
 //!
-//! - *An exclusive lease was acquired.* The client retries under the same owner. It is
-//!   [`Refused`](Outcome::Refused) as [`Held`](Refusal::Held) by itself, with the token that it
-//!   missed.
+//! - *An exclusive lease was acquired.* A retry is [`Refused`](Outcome::Refused) as
+//!   [`Held`](Refusal::Held) by the client's own owner. **The client must not work under that
+//!   token**: the lease may be an earlier one of that owner, whose release is still on its way. If
+//!   the client uses each owner for one request only, it can release that token, and ask again.
 //! - *A shared lease or a permit was acquired.* A second attempt grants another one.
 //! - *A reentrant lease was entered or left.* A second attempt enters or leaves it once more.
 //! - *A lease was upgraded.* A second attempt returns [`NotHeld`](Outcome::NotHeld), since the
@@ -95,14 +109,14 @@
 //! ## Reads
 //!
 //! [`holder`](Replica::holder) returns the state after the last command that this replica has
-//! applied. For a linearizable read, have the log confirm the read (a read index), or let the
-//! resource check the token.
+//! applied, which is stale on a follower or a deposed leader. For a linearizable read, have the log
+//! confirm the read (a read index), or let the resource check the token.
 //!
 //! # Cost
 //!
-//! A command takes the lock of its key's queue, and some 0.3 µs in all, whatever the number of
-//! leases. On a key with many holders it takes time logarithmic in their number, and a
-//! revocation takes linear time. A replica needs as much memory as a manager.
+//! A command takes the lock of its key's queue, and its time does not depend on the number of
+//! leases. On a key with many holders it takes time logarithmic in their number, and a revocation
+//! takes linear time. A replica needs as much memory as a manager.
 
 mod applying;
 mod command;
@@ -130,7 +144,7 @@ use crate::types::{HashSeed, Key, Timestamp, ToKey, Token};
 
 /// A lock manager as a deterministic state machine; see the [module](self).
 ///
-/// To replicate locks through a log, prefer a [`Journal`](crate::node::Journal), unless each
+/// To replicate locks through a log, prefer a [`LogReplica`](crate::node::LogReplica), unless each
 /// replica has to compute each answer.
 ///
 /// ```

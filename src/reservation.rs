@@ -14,6 +14,47 @@
 //!
 //! A thread of the manager calls the backend. No operation on a lease ever waits for it.
 //!
+//! Here a *shard* is all the keys of one manager. A [`Node`](crate::Node) needs no reservation,
+//! since it has epochs. The manual has [an example](crate::manual::fencing#tokens-after-a-restart),
+//! and [`Builder::block_size`](crate::Builder::block_size) says when blocks are reserved.
+//!
+//! # Backends
+//!
+//! | backend | keeps the highest token in | authority |
+//! |---|---|---|
+//! | [`Memory`] | a counter that the managers of one process share | none |
+//! | [`File`] | a file that is replaced atomically and synced | the file's lock |
+//! | `Etcd` | a key | a term |
+//! | `Postgres` | a row | a term |
+//!
+//! The last two need the features `etcd` and `postgres`. For another one, implement
+//! [`Reservation`].
+//!
+//! No client can detect that a backend was restored from a backup, or has failed over to a lagging
+//! standby. Raise its highest token by hand before you use it: with [`FileOptions::above`], or in
+//! the key or column itself.
+//!
+//! # Authority over a shard
+//!
+//! With `Etcd` and `Postgres`, one manager at a time has the authority. For many shards in one
+//! process, use a [cluster](crate::manual::cluster) instead.
+//!
+//! - While another manager has the authority, calls fail with `AuthorityLost`, and this manager
+//!   campaigns. Waiters stay in their queues.
+//! - If the heartbeats fail, the manager stops granting a
+//!   [margin](crate::Builder::authority_margin) before the end of the term. Unlike on a node, its
+//!   leases end there.
+//! - If the process is killed, the next manager waits for the rest of the term.
+//! - [`resign`](crate::LockManager::resign) hands the shard over as soon as no lease is held.
+//!
+//! So a successor never overlaps with a live lease, even if the first process is paused. But it
+//! does not know the lock-delays and minimum holds of the first manager, unless it is restored from
+//! a [`Checkpoint`](crate::Checkpoint).
+//!
+//! [`standing`](crate::LockManager::standing) returns the status of the reservation, and
+//! [`wait_for_authority`](crate::LockManager::wait_for_authority) blocks until the manager may
+//! grant.
+//!
 //! # A machine that sleeps
 //!
 //! A term continues while the machine of its holder is suspended, but `Instant` pauses then on
@@ -74,11 +115,44 @@ use crate::types::FencingToken;
 ///
 /// - No two blocks overlap, and each block is above all blocks before it, whichever managers they
 ///   are handed to. This holds through crashes, kills and lost answers: a block is durable before
-///   it is handed out.
+///   it is handed out. A store that may lose its last writes at a failover, such as Redis, can't
+///   promise that.
 /// - While the authority of a manager lasts, as `keep_alive` has said, no other manager is handed
 ///   blocks.
 /// - A backend never begins anew: content that it doesn't understand is an error, not a reason to
 ///   start at 1.
+///
+/// # Examples
+///
+/// Only [`reserve`](Self::reserve) is required. The other methods are for backends with a term.
+/// Test your backend with the module `conformance`, which needs the feature of that name.
+///
+/// ```
+/// use std::num::NonZeroU64;
+/// use tenure::LockManager;
+/// use tenure::reservation::{Block, Reservation, ReservationError};
+///
+/// struct Counter {
+///     highest: u64,
+/// }
+///
+/// impl Reservation for Counter {
+///     fn has_term(&self) -> bool {
+///         false
+///     }
+///
+///     fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, ReservationError> {
+///         let block = Block::after(self.highest, tokens)?;
+///         self.highest = block.last().get(); // a real backend stores this before it returns
+///         Ok(block)
+///     }
+/// }
+///
+/// let locks = LockManager::builder().reservation(Counter { highest: 500 }).build()?;
+/// let lease = locks.try_acquire("a", 1, std::time::Duration::from_secs(10))?;
+/// assert!(lease.token().get() > 500);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub trait Reservation: Send + 'static {
     /// Whether [`keep_alive`](Self::keep_alive) may ever return a term. True unless overridden.
     ///

@@ -47,6 +47,9 @@
 //! **The fence is as durable as the resource.** A failover to a replica that lags behind forgets
 //! it, like the data. Redis forgets it at every restart unless you turn its log on: see [`redis`].
 //!
+//! **After a write that failed, write or sync again before you rely on its token.** The token may
+//! be visible without being durable, and a crash would then take it back.
+//!
 //! # Resources that break the rules
 //!
 //! Some servers are set up so that none of this holds. The functions here notice, and name the

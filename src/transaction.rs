@@ -94,7 +94,7 @@ impl LockManager {
     /// [kept alive](Transaction::keep_alive).
     ///
     /// A transaction has an identity of its own: two of one owner exclude each other and wait for
-    /// each other like any two. Still, give each its own owner id if you can. Errors, snapshots and
+    /// each other like any two. Still, give each its own owner id. Errors, snapshots and
     /// [`waits_for`](Self::waits_for) name only the owner, and a search for a cycle visits all
     /// transactions of a holder's owner.
     ///
@@ -104,6 +104,11 @@ impl LockManager {
     /// through a wait for a permit is found within a third of the TTL.
     /// [`deadlock_detection`](crate::Builder::deadlock_detection) also finds cycles with
     /// acquisitions outside of transactions, but needs an owner id for each transaction.
+    ///
+    /// A shared owner can also cause a false `Deadlock` on a node, once a move has brought locks
+    /// whose guard stays on another node. Their owner may continue the same work by a second
+    /// transaction here. So the node counts that owner's transactions as one, when a wait has
+    /// lasted for a third of its TTL.
     ///
     /// # Examples
     ///

@@ -49,9 +49,9 @@ const COARSEST: Duration = Duration::from_secs(1);
 /// A clock that a background thread, `tenure-clock`, reads for all others, so that a reading costs
 /// one load.
 ///
-/// A reading costs about 1 ns, and one of [`SystemClock`] 20 to 50 ns. In exchange, the clock is
-/// behind by up to [`resolution`](Clock::resolution). [`precise_now`](Clock::precise_now) reads the
-/// real clock, and all later readings in all threads go on from there.
+/// A reading is much cheaper than one of [`SystemClock`]. In exchange, the clock is behind by up to
+/// [`resolution`](Clock::resolution). [`precise_now`](Clock::precise_now) reads the real clock, and
+/// all later readings in all threads go on from there.
 ///
 /// Clones share the thread. It sleeps while the clock is not read, and ends after the last clone is
 /// dropped.

@@ -9,8 +9,8 @@ use crate::Timestamp;
 
 /// The operating system's monotonic clock, read at every call.
 ///
-/// It is exact. A reading costs some 20 to 50 ns ([`Instant::now`]), which is more than the rest of
-/// an acquisition. Changes of the date do not affect it.
+/// It is exact. A reading calls [`Instant::now`], which costs more than the rest of an acquisition.
+/// Changes of the date do not affect it.
 ///
 /// Whether the clock counts the time for which the machine is suspended depends on the system:
 /// Linux and macOS do not count it. So a node, or a manager whose authority has a term, uses

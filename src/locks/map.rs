@@ -49,9 +49,12 @@ impl<K: Borrow<Q>, Q: Hash + Eq + ToOwned<Owned: Into<K>> + ?Sized> KeyRef<K> fo
 /// Clones share the keys and values. The map, its futures and its guards are `Send` and `Sync` if
 /// `K` and `V` are both. A write guard moves the value out and back, so put a large one in a `Box`.
 ///
-/// The `eq` and `clone` of a key, and the `clone` of a waker, run under a mutex, and must not call
-/// the map. Other code of yours may, such as the `drop` of a key or a value. A panic in any of them
-/// leaves the map intact.
+/// Each call and each release takes one of 64 mutexes for a moment. The `eq` and `clone` of a key,
+/// and the `clone` of a waker, run under that mutex, and must not call the map. Other code of yours
+/// may, such as the `drop` of a key or a value. A panic in any of them leaves the map intact.
+///
+/// Coming from the crate `lockable`: its `value` is `as_ref` here, `remove` is `take`, and `insert`
+/// is `replace`. The `insert` of an `Option` drops the old value.
 ///
 /// # Examples
 ///

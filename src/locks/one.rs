@@ -147,6 +147,9 @@ impl fmt::Debug for Lock<'_> {
 ///
 /// A `Guard<'static>` is *owned*: it keeps its table alive. A panic releases the lock like any
 /// drop, and poisons nothing.
+///
+/// If the compiler calls a closure that takes an owned guard "not general enough", wrap the guard
+/// in a struct of your own, without a lifetime. That also holds for the guards of a `LockMap`.
 #[must_use = "dropping the guard releases the lock"]
 pub struct Guard<'t> {
     /// `None` once another guard has the lock.

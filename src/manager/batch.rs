@@ -29,7 +29,6 @@ impl LockManager {
     ///
     /// The gain is in memory latency: the loads of 32 keys are under way together, where single
     /// calls wait for each in turn. So it pays in a table that does not fit the processor's caches.
-    /// With a million leases held, batches of 16 take 0.5 to 0.9 of the time of single calls.
     ///
     /// The returned vector costs one allocation, which
     /// [`try_acquire_many_into`](Self::try_acquire_many_into) avoids.

@@ -336,12 +336,24 @@ impl Builder {
     ///
     /// The manager then works under `start_paused` and `turmoil`, and starts no thread. Only a
     /// [`reservation`](Self::reservation) keeps its thread, unless the clock is paused. If it is
-    /// paused at the build, each run grants the same tokens. The manual has
-    /// [the details and limits](crate::manual::testing).
+    /// paused at the build, each run grants the same tokens. The manual has [advice for
+    /// tests](crate::manual::testing).
     ///
     /// Each operation reads the clock, as with a [`SystemClock`](crate::SystemClock). Of this call
     /// and [`clock`](Self::clock), the later one counts. Without a runtime, `build` fails with
     /// [`BuildError::NoRuntime`].
+    ///
+    /// - Tokio reports a runtime without timers only by a panic, which `build` turns into that
+    ///   error. With `panic = "abort"`, that mistake ends the program.
+    /// - The manager's clock starts at zero. A guard on another thread, runtime or `turmoil` host
+    ///   reads the clock of the manager's runtime. A task of another runtime starts a thread for
+    ///   each reading of a paused clock, and sees a pause only if it began before `build`.
+    /// - If the runtime shuts down first, the manager goes on [without a driver](Self::driver). A
+    ///   paused clock then stands still.
+    /// - The manager has a timer up to its last deadline, also that of a released lease. A paused
+    ///   runtime that waits for real I/O jumps to that timer.
+    /// - On a paused clock, a task calls the reservation, which blocks. Use `Memory` or `File`
+    ///   there.
     ///
     /// ```
     /// use std::time::Duration;

@@ -28,8 +28,7 @@ impl LockManager {
     /// lease of its own, since the session's handle is gone after a restart. It lasts as long as
     /// the session would have lasted without another keep-alive.
     ///
-    /// Takes time and memory in the number of leases and buckets: some 0.9 s for a million leases,
-    /// and 65 µs for none.
+    /// Takes time and memory in the number of leases and buckets.
     ///
     /// ```
     /// use std::time::Duration;
@@ -68,8 +67,6 @@ impl Builder {
     /// With a [reservation](Self::reservation), new tokens also come from its blocks, and no lease
     /// lasts longer than the authority. If another manager has the authority, no lease is restored,
     /// since that manager grants the keys.
-    ///
-    /// Takes some 1.5 s for a million leases.
     ///
     /// # Errors
     ///

@@ -210,8 +210,7 @@ impl LockManager {
     /// thread reclaims the leases, or a call of [`advance`](Self::advance) does.
     ///
     /// With a subscriber, no operation of the manager takes the fast path: a grant and its release
-    /// take locks. The [manual](crate::manual::performance#queues-sessions-and-events) has their
-    /// time.
+    /// take locks.
     ///
     /// ```
     /// use std::time::Duration;

@@ -78,10 +78,10 @@ impl LockManager {
 /// # Cost
 ///
 /// A keep-alive costs one compare-and-swap and a reading of the clock, whatever the number of
-/// leases. A lease of a session takes some 120 bytes, and its grant and its release take the lock
-/// of the session for a moment. It takes some 900 bytes, and the lock of its key, once another
-/// caller has asked for the key, or if it has options. While a key is shared by leases in sessions,
-/// each operation on it takes time in the number of its holders.
+/// leases. The grant and the release of a lease take the lock of the session for a moment. A lease
+/// needs a queue, with more memory and the lock of its key, once another caller has asked for the
+/// key, or if it has options. While a key is shared by leases in sessions, each operation on it
+/// takes time in the number of its holders.
 ///
 /// Ending a session takes time in the number of its leases, on the thread that ends it or that
 /// advances the manager. For every other operation, the leases are over at once.

@@ -8,17 +8,24 @@ use super::LockManager;
 ///
 /// # Memory
 ///
-/// - *Buckets* take 8 bytes each, and there are 1.5 to 16 for each cell in use. Their number
-///   follows the leases that are held. A resize allocates new buckets, and frees the old ones once
-///   no thread refers to them. A thread refers to the buckets that it used last until it uses the
-///   manager again, [trims](LockManager::trim) or ends.
+/// - *Buckets* take 8 bytes each, and there are 1.5 to 16 for each cell in use. A table of up to
+///   256 KiB may have more. Their number follows the leases that are held, but a table of up to 1
+///   MiB that keeps shrinking and growing keeps its buckets for a while. A resize allocates new
+///   buckets, and frees the old ones once no thread refers to them. A thread refers to the buckets
+///   that it used last until it uses the manager again, [trims](LockManager::trim) or ends.
 /// - *Cells* take 64 bytes each. Their number follows the *largest* number of leases that were ever
 ///   held at once: one cell for each lease without options and each session, and one or two for
-///   each key that has a queue. Cells are reused, but not freed before the manager is dropped:
-///   after ten million leases at once, 610 MiB stay.
+///   each key that has a queue. Cells are reused, but not freed before the manager is dropped.
 /// - *Queues* belong to keys that are waited for, or held by a lease with options. They are
 ///   freed when they are empty, and so are sessions and names. The maps that contain them shrink
 ///   when the buckets do.
+/// - *Names* are kept with `introspection`, and under `Routing::Ranges` if they have over 15 bytes.
+///   A name takes 64 bytes for its first 48, and 64 for each further 64. That memory is reused like
+///   cells.
+/// - *Transactions* take 48 more bytes for each lock. Each thread keeps the list of its last
+///   transaction, up to 6 KiB.
+/// - *A node* takes 8 bytes for each slot, and a record for each lock of a coordinator. It also
+///   [remembers holders that have ended](crate::manual::guarantees#memory).
 ///
 /// Cells are never freed so that all threads can read them without synchronization: without epochs,
 /// hazard pointers or reference counts. To free a cell, every thread would have to announce its
@@ -30,8 +37,8 @@ use super::LockManager;
 /// token.
 ///
 /// The memory that the system reports for the program also depends on the allocator. glibc keeps
-/// freed blocks of up to 32 MiB: 46 to 60 MiB after those ten million leases, and next to nothing
-/// with `GLIBC_TUNABLES=glibc.malloc.mmap_threshold=131072`.
+/// freed blocks of up to 32 MiB, unless the program runs with
+/// `GLIBC_TUNABLES=glibc.malloc.mmap_threshold=131072`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
@@ -103,10 +110,9 @@ impl LockManager {
     /// Frees memory that this thread keeps: up to 224 free cells, and the buckets that it used
     /// last.
     ///
-    /// Those buckets may belong to a table that was larger. After ten million leases, two idle
-    /// threads kept 128 MiB of them. Call this on threads that have used the manager and will not
-    /// do so for a while, such as the threads of a pool before they sleep (`on_thread_park` of
-    /// tokio's runtimes).
+    /// Those buckets may belong to a table that was larger. Call this on threads that have used the
+    /// manager and will not do so for a while, such as the threads of a pool before they sleep
+    /// (`on_thread_park` of tokio's runtimes).
     ///
     /// Also shrinks maps of the manager that are nearly empty. They shrink by themselves when the
     /// table has shrunk and the manager [advances](LockManager::advance). Takes a few locks and

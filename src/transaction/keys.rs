@@ -137,6 +137,10 @@ impl<'m> Transaction<'m> {
 /// has. If its next wait is for the same key, it gets its old position back. So a wait in slices
 /// loses no turn, except one that comes between two slices.
 ///
+/// On a manager, each timeout lets the requests go ahead that only this one was holding back. So a
+/// range, a `lock_all` or a writer among readers needs a timeout in which its present holders can
+/// finish. For a shorter one, keep the future, and put the timeout around `&mut` of it.
+///
 /// A stronger mode that was granted at that moment stays, with its new [token](Transaction::token).
 #[must_use = "a lock does nothing until it is awaited or waited for"]
 pub struct TransactionLock<'t, 'm>(LockRequest<'t>, PhantomData<&'t mut Transaction<'m>>);

@@ -33,7 +33,8 @@ use crate::types::{FencingToken, HashSeed, Interval, Key, Mode, ToKey};
 ///
 /// - **One order of arrival.** No lock passes an earlier one that waits and that it excludes, be
 ///   they positions or ranges. Only a transaction that such a waiter waits for goes ahead, as an
-///   upgrade does.
+///   upgrade does. Suppose that A holds 5, B waits for `0..10`, and A asks for 6. Behind B it would
+///   deadlock, so it goes first.
 /// - **One order of tokens.** Each lock has a greater token than all earlier ones that overlap it.
 ///   Write to a position with the newest token of the transaction that covers it.
 /// - **Like other leases**, its locks are in [snapshots](LockManager::snapshot), events,
@@ -43,16 +44,24 @@ use crate::types::{FencingToken, HashSeed, Interval, Key, Mode, ToKey};
 ///
 /// # On a node
 ///
-/// With slots, a space is in the shard of its name, and moves with it. Under
-/// [`Routing::Ranges`](crate::node::Routing::Ranges), each position is in the shard of its bytes.
-/// A range may lie in several shards of the node that have the same epoch, as the halves of a split
-/// do. Each part moves with its shard, under the same key and token.
+/// With slots, a space is in the shard of its name, and moves with it. Under `Routing::Caller`, get
+/// it by `node.shard(slot).space(name)`. Under [`Routing::Ranges`](crate::node::Routing::Ranges),
+/// each position is in the shard of its bytes. A range may lie in several shards of the node that
+/// have the same epoch, as the halves of a split do. Each part moves with its shard, under the same
+/// key and token.
+///
+/// A lock has one token, and a token contains one epoch. So if the epochs differ, the request fails
+/// with [`AcrossShards`](AcquireError::AcrossShards). For shards that meet at `"m"`, lock
+/// `"a".."m"` and `"m".."z"` in place of `"a".."z"`, also for an upgrade. A coordinating node
+/// divides ranges by itself. If you choose the epochs, `raise_epoch` can give the shards the same
+/// one.
 ///
 /// # Cost
 ///
 /// A space has one mutex. A lock takes time in the logarithm of the number of the space's locks and
 /// waiters, and in the number of those that exclude it, or would if they were of another
-/// transaction.
+/// transaction. If many different ranges wait for a transaction, its further locks may visit each
+/// pair of them.
 #[derive(Clone)]
 pub struct Space {
     core: Arc<SpaceCore>,

@@ -4,12 +4,12 @@ use std::fmt;
 
 use super::numbers::order_by_number;
 
-/// The owner of a lease: a number that the caller chooses (a session, a connection, a node).
+/// The owner of a lease: a number that the caller chooses (a task, a job, a connection).
 ///
 /// The manager gives it back in [`AcquireError::Held`](crate::AcquireError), so that a request that
 /// is retried after a lost answer can be recognised. Any value is allowed. Reentrant leases and
 /// deadlock detection, also that of `acquire_all`, take all leases of an owner for those of one
-/// holder.
+/// holder. So give each task, job or transaction its own.
 ///
 /// ```
 /// use tenure::OwnerId;

@@ -86,6 +86,9 @@ impl<T: FromSql + ToSql> Once<T> {
     /// The operation's changes in that transaction are made once, also if the process crashes or
     /// the lease expires. For its effects elsewhere, pass the token of the lease along.
     ///
+    /// A power failure can undo an outcome together with its changes: if `PRAGMA synchronous`
+    /// allows that, or if its writer died before the sync.
+    ///
     /// Callers of this manager wait without a transaction. Blocks the thread.
     ///
     /// Some errors, such as those of `ON CONFLICT ROLLBACK`, end the whole transaction. If the

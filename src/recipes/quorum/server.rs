@@ -20,6 +20,9 @@ use crate::sync::process::Process;
 /// won't do: it has no tokens. A request that meets a broken connection is sent once more, so take
 /// a connection that reconnects.
 ///
+/// Each node has to be a server of its own. The nodes of one group or cluster are a single server
+/// to a quorum.
+///
 /// Threads outside Tokio can [wait](super::Asking::wait) for it, or await it with another executor.
 /// The runtime in which a connection was opened has to keep running meanwhile: a `current_thread`
 /// runtime does not, outside its `block_on`.

@@ -8,8 +8,8 @@ use super::{HashSeed, Key};
 ///   Negative ones are keys of their own. This costs nothing.
 /// - **Byte strings**, `str`, `String`, `[u8]` and `Vec<u8>`, are their bytes: `"a"` and `b"a"[..]`
 ///   are one key, and never that of an integer. Up to 15 bytes they are exact; longer ones are
-///   hashed under the manager's seed. The [manual](crate::manual::performance#everyday-calls) has
-///   the cost.
+///   hashed under the manager's seed. Under `Routing::Caller` that limit is 11 bytes, since the key
+///   also has the number of its slot.
 /// - **`u128` and `[u8; 16]`** are raw identities, for names that are 128 bits already, such as
 ///   UUIDs. An array is read as big-endian, as `Uuid::as_u128` does. `i128` is an integer when it
 ///   fits `i64` or `u64`, and a raw identity otherwise.
