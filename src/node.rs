@@ -1,7 +1,13 @@
 //! A node with shards: one lock manager for thousands of them, which move, split and merge with
 //! their locks.
 //!
-//! The manual has [a page on shards](crate::manual::shards).
+//! | you have | use | manual |
+//! |---|---|---|
+//! | etcd or PostgreSQL | a [`Cluster`](cluster::Cluster) | [cluster](crate::manual::cluster) |
+//! | a replicated log | a [`LogReplica`] for each log | [your own log](crate::manual::own_log) |
+//!
+//! The manual also explains [shards](crate::manual::shards), and lists the [low-level
+//! interfaces](crate::manual::low_level).
 
 // The modules, by subject. `seam` is the only way from the engine to any of them.
 //
@@ -121,22 +127,22 @@ use crate::types::{Epoch, FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
 ///
 /// # Examples
 ///
+/// A [`cluster`] or a [`LogReplica`] opens and moves the shards of a node. You can also [do that by
+/// hand](Export#a-move-by-hand).
+///
 /// ```
 /// use std::time::Duration;
+/// use tenure::node::cluster::{Cluster, Memory};
 /// use tenure::node::{Node, Routing};
 ///
-/// let ttl = Duration::from_secs(30);
-/// let routing = Routing::Caller { slots: 10_000 };
-/// let (a, b) = (Node::new("bank", routing)?, Node::new("bank", routing)?);
-/// a.open(7, 1)?;
-/// let token = a.shard(7).try_acquire("alice", 1, ttl)?.detach();
+/// let node = Node::builder("bank", Routing::Caller { slots: 10_000 });
+/// let member = Cluster::builder(node, Memory::new(), "a").join().wait()?;
+/// member.served().wait()?;
 ///
-/// a.freeze(7)?;
-/// b.import(&a.export(7, 2)?, 2)?;
-/// a.close(7)?;
-///
-/// b.shard(7).release("alice", token)?;
-/// assert!(b.shard(7).try_acquire("alice", 2, ttl)?.token() > token);
+/// let (node, ttl) = (member.node(), Duration::from_secs(30));
+/// let _lease = node.shard(7).try_acquire("alice", 1, ttl)?;
+/// assert!(node.shard(7).try_acquire("alice", 2, ttl).is_err());
+/// assert!(node.shard(8).try_acquire("alice", 2, ttl).is_ok()); // another slot, so another key
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone)]

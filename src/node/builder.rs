@@ -133,6 +133,13 @@ impl NodeBuilder {
     /// and stored data stay as they are. It also revives a shard that has run out of epochs. The
     /// nodes may differ in this option, but only those that have it can serve a spare epoch.
     ///
+    /// A member of a cluster without this option stops if it is given a spare epoch. So after the
+    /// last regular epoch, restart all nodes.
+    ///
+    /// The check warns again when half of the spare epochs are used. After the last one, tokens
+    /// have no bits left. Then start a new cluster once all locks have ended, and reset the tokens
+    /// that your resources have stored.
+    ///
     /// A spare epoch has 2^38 to 2^39 tokens, as with 24 [`epoch_bits`](Self::epoch_bits).
     ///
     /// ```
@@ -203,11 +210,12 @@ impl NodeBuilder {
     /// serves it. Default: they fail with `NotServed` for the keys of other nodes.
     ///
     /// A node without shards is then a client. The other nodes need no option. Carry the messages
-    /// with [`Node::forward_with`]; a [cluster](super::cluster) does that by itself.
+    /// with [`Node::forward_with`]; a [cluster](super::cluster) and [the
+    /// network](crate::manual::network) do that by themselves.
     ///
     /// Each call that needs a shard then waits for its answer, so a task uses the forms that end in
     /// `_async`. Keys of this node take the same path without the network, and are not lock-free.
-    /// The manual has [the behaviour and the costs](crate::manual::remote_locks).
+    /// The manual says [what a caller is told](crate::manual::remote_locks).
     ///
     /// ```
     /// use std::time::Duration;
@@ -219,6 +227,100 @@ impl NodeBuilder {
     /// assert!(matches!(refused, Err(AcquireError::NotForwarding)));
     /// # Ok::<(), tenure::BuildError>(())
     /// ```
+    ///
+    /// # Losses and ends
+    ///
+    /// - Without a journal, no deadline is beyond the [term](Node#terms) of the key's node. The
+    ///   coordinator checks a lock with a longer TTL twice in each term, and its `deadline` moves
+    ///   on.
+    /// - A deposed leader reports no loss, true or false. `lost` then waits until that node learns
+    ///   of its successor, or until the next renewal.
+    /// - After a drop, the coordinator tries to free the locks for two TTLs, up to five minutes.
+    /// - The waiters of a crashed coordinator leave their queues within six seconds.
+    /// - A session expires unless, within each TTL, the shards of all its leases answer one
+    ///   heartbeat.
+    /// - A shard remembers the end of a holder for one TTL. A request that the network delays for
+    ///   longer may be granted, and block its key for one more TTL.
+    ///
+    /// # Calls by key and token
+    ///
+    /// Each takes effect once, however often the coordinator retries it: the shard keeps its result
+    /// for twice the call's timeout. With a journal the answer is durable, also that of `holder`.
+    ///
+    /// There is one exception, on the node whose [`LogReplica`](super::LogReplica) or `Journal`
+    /// leads the key. There the blocking forms of `holder`, `holders`, `revoke`, `replace`,
+    /// `set_ttl`, `transfer` and `lift_delay` wait for no commit, since their thread may be that of
+    /// the log. That `replace` returns a [forwarded guard](super::Forwarded#forwarded-guards). Use
+    /// the `_async` forms there.
+    ///
+    /// # Waits and deadlocks
+    ///
+    /// - After a move or a failover, the next node waits 20 to 270 ms for the waiters of a key, and
+    ///   puts them before newcomers. A waiter that returns later may find that the key has gone to
+    ///   another one.
+    /// - A transaction that asks again within 5 ms of each timeout keeps its place in the queue.
+    /// - A range across shards waits in all of them, and holds none of its pieces meanwhile. It
+    ///   counts as a waiter in each. A queue of hundreds of such ranges is costly.
+    /// - The victim of a deadlock follows the `deadlock_victim` of the coordinator that has closed
+    ///   the cycle, or that of the key's node if the coordinator has the default. It is no
+    ///   `acquire_all`, unless the key's node has `deadlock_detection`.
+    /// - Ages start from the time of day. A wrong clock can change a victim or a turn, and nothing
+    ///   else.
+    /// - A cycle that has just ended may still get a victim, and overlapping cycles may each get
+    ///   one.
+    /// - Detection may take a few seconds after a move or a failover, behind ranges across shards,
+    ///   or if a transaction without a coordinator closes the cycle. On a node with over 1,000
+    ///   waiting holders, it takes a round trip for each wait. A cycle through a transaction by id
+    ///   with locks on several nodes ends only by [`max_wait`](Self::max_wait).
+    /// - Under wound-wait, a transaction that is not waiting learns of a wound at its next
+    ///   heartbeat, `prepare` or call to that node. Until then it keeps its other locks, and may
+    ///   wound younger ones. Neither wound-wait nor wait-die applies to a wait behind a range that
+    ///   waits across shards.
+    ///
+    /// # Differences from a single manager
+    ///
+    /// These are the details of the [list in the
+    /// manual](crate::manual::remote_locks#differences-from-a-single-manager).
+    ///
+    /// 1. The last replies decide a guard's `deadline`, a session's `len`, a further request for a
+    ///    key that a transaction has, and the `InSession` of `renew`. `mode` leaves out the holds
+    ///    without a guard on this node. A grant may be revoked before it is polled, and has its
+    ///    `lock_delay` even if it is never taken. After a cancelled upgrade, the shard may list a
+    ///    newer token. After a renewal that was answered too late, the shard keeps the lease for
+    ///    that TTL.
+    /// 2. A request misses a loss in another shard. A failed `lock_all`, `prepare` or renewal may
+    ///    have changed some locks. A try under a waiting range may say `Delayed`. `at_least` raises
+    ///    no counter, and an unknown token may be `Expired`. A pool's members are not in the order
+    ///    of joining. Under `Ranges`, a long key needs its name.
+    /// 3. A cycle through a lease, a permit or a limit of capacity lasts until `max_wait`, even
+    ///    with `deadlock_detection`. A wait keeps its place between two timeouts only in a loop.
+    /// 4. Another node's `set_ttl` does not stop `auto_renew`.
+    /// 5. A release by token may wait until a guard on another node is dropped or detached.
+    /// 6. `transfer` ends the first guard and the automatic renewal.
+    /// 7. `lost` by token may resolve at any time after an upgrade.
+    /// 8. Checkpoints, calls by id, calls by token for a range, and the outcomes that a `Once`
+    ///    keeps in memory are also about one node.
+    ///
+    /// # Cost
+    ///
+    /// | call | requests |
+    /// |---|---|
+    /// | `lock_all` of free keys, `prepare`, `commit`, a heartbeat, a drop | one to each node |
+    /// | a key that the transaction has in that mode | none |
+    /// | one lock, a renewal, a release, `is_live`, a call by key or token | one |
+    /// | a refusal, `unlock`, the upgrade of a lease | two |
+    /// | the automatic renewals that are due at about the same time | one to each node |
+    /// | a range across nodes | two, and then one to each node |
+    /// | a wait, or a pending `lost` | about one a second |
+    /// | a wait of a transaction with other locks | also one a second to each of their nodes |
+    ///
+    /// A request has up to 2,048 locks or 256 KiB. A heartbeat, `prepare` or commit sends a digest
+    /// in place of the locks. It names them in a second request only if the digest differs, as
+    /// after a move. With a journal, each call but a transaction's grant waits for one commit. The
+    /// `lost` of a set with over 16 leases checks them once a second.
+    ///
+    /// A shard remembers each ended lease for a TTL. So leave the option off on a node that only
+    /// serves.
     pub fn coordinating(mut self) -> Self {
         self.coordinates = true;
         self

@@ -5,6 +5,9 @@
 //! moves, splits or merges keeps its leases, and their guards continue working: the members carry
 //! their calls, over [a network](crate::manual::network) or through the store.
 //!
+//! The manual [sets up a cluster](crate::manual::cluster). Its [store](Store) is `Etcd`,
+//! `Postgres`, [`File`], [`Memory`], or one of your own.
+//!
 //! | you need | use |
 //! |---|---|
 //! | locks that survive the crash of their member | [`ClusterBuilder::with_journal`] |
@@ -34,6 +37,62 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! # Failures
+//!
+//! | event | shards | locks without a journal |
+//! |---|---|---|
+//! | a term lapses, but its session lives | not served until the next keep-alive | kept |
+//! | the store is down, and sessions end | taken back, unless another member was first | kept |
+//! | a member dies, or alone is partitioned | taken over after its term | lost |
+//! | the store is unreachable for three terms | closed, and the member joins again | lost |
+//! | the last member leaves, or all stop | served by the next member, after a term | lost |
+//! | the export of a moving shard is lost | opened after a term | lost |
+//!
+//! With a journal, durable locks are kept in each case.
+//!
+//! - After an outage of the store, takeovers wait for a term. Otherwise the first member to
+//!   reconnect would take the shards of all others, although these still run.
+//! - A restarted member gets no shard while the store lists its former session. So a crash loop
+//!   attracts no shards.
+//! - A member that can renew its session and write its journal keeps its shards, even if its other
+//!   calls of the store fail. Moves and takeovers that need it then wait. Watch
+//!   [`Cluster::last_error`], and drop such a member.
+//!
+//! # Joins and leaves
+//!
+//! A member hands its shards over in batches, and freezes the next batch when the last one is
+//! served, or after a term. A batch has up to a thirtieth of the member's locks, or 4,096 if that
+//! is more. A larger shard moves alone, so split it for shorter pauses. A shard is frozen only
+//! after its target has accepted it.
+//!
+//! A member that does not coordinate [forwards](super::Forwarded#forwarded-guards) the calls of its
+//! guards after a move, and their releases also once its term has lapsed. A call fails after two
+//! terms. In a waker that runs on the member's own thread, a blocking call fails at once, though a
+//! release or commit is still delivered.
+//!
+//! # Calls through the store
+//!
+//! Members without a listener pass their calls and answers as values in the store, and poll for
+//! each other's. So does a member whose peer has no listener, or can't be reached. A client is then
+//! a [`routes_only`](ClusterBuilder::routes_only) member:
+//!
+//! ```
+//! use std::time::Duration;
+//! use tenure::node::cluster::{Cluster, Memory};
+//! use tenure::node::{Node, Routing};
+//!
+//! let store = Memory::new();
+//! let node = || Node::builder("bank", Routing::Hashed { slots: 1024 }).coordinating();
+//! let _server = Cluster::builder(node(), store.connect(), "a").join().wait()?;
+//! let client = Cluster::builder(node(), store.connect(), "b").routes_only().join().wait()?;
+//! client.node().try_acquire("alice", 1, Duration::from_secs(30))?.release()?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! That is slow: each call takes several requests to the store, and a member makes one at a time.
+//! Polls slow down in a pause, so a call may wait for up to a second. Each member also reads each
+//! entry of the log, which lists all members. So use the network for more than a few dozen clients.
+//!
 //! # Costs
 //!
 //! At rest a member sends four keep-alives a term, and reads four times a second, or eight times a
@@ -44,9 +103,6 @@
 //! one, a member has a third thread, and one append at a time for the changes of all its shards. It
 //! asks four times a term how far the journals of all members are. At rest it appends only the
 //! time, once a second at most, and nothing if it has no lock.
-//!
-//! Without a listener, a call to another member takes two blobs and three entries of the log. Calls
-//! at the same time share them.
 
 // builder    the options of a member, and the start of its threads
 // member/    those threads; its head has the path of a failover

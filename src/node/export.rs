@@ -64,6 +64,50 @@ const NUMERIC: u8 = 64;
 /// Send its [bytes](Self::to_bytes) over your network, or put them in your log. They have a version
 /// and a checksum, and all later versions read them. A lease without options takes 50 bytes. They
 /// do not contain the hash seed.
+///
+/// # A move by hand
+///
+/// A [cluster](crate::node::cluster) and a [`LogReplica`](crate::node::LogReplica) move shards by
+/// themselves. If a placement service of your own decides instead, make these four calls. Their
+/// order ensures that two nodes never change the same lock.
+///
+/// 1. [`freeze`](crate::Node::freeze) stops new grants in the shard. Its holders continue.
+/// 2. [`export`](crate::Node::export) copies its locks, for its next
+///    [epoch](crate::Node#changing-shards). From now on the old node confirms none of them.
+/// 3. [`import`](crate::Node::import) opens the shard on the new node, with these locks.
+/// 4. [`close`](crate::Node::close) removes it from the old node.
+///
+/// [`thaw`](crate::Node::thaw) cancels the move. Call it only once it is decided that no node
+/// imports the export.
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::node::{Export, Node, Routing};
+///
+/// let (routing, ttl) = (Routing::Hashed { slots: 16 }, Duration::from_secs(30));
+/// let (a, b) = (Node::new("bank", routing)?, Node::new("bank", routing)?);
+/// a.open(0..16, 1)?;
+/// let token = a.try_acquire("alice", 1, ttl)?.detach();
+///
+/// a.freeze(0..16)?;
+/// let bytes = a.export(0..16, 2)?.to_bytes();
+/// // Your consensus decides that b has the shard at epoch 2. To cancel: `a.thaw(0..16, 3)`.
+/// b.import(&Export::from_bytes(&bytes)?, 2)?;
+/// a.close(0..16)?;
+///
+/// b.renew("alice", token, ttl)?; // the holder continues by its token
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// | on the old node | frozen | exported | after the move |
+/// |---|---|---|---|
+/// | a new request, or a call by token | `NotServed` | `NotServed` | `NotServed` |
+/// | a waiter | waits | waits | `NotServed` |
+/// | a guard | is served | is [forwarded](crate::node::Forwarded) | is forwarded |
+/// | automatic renewal | continues | continues | continues on the new node |
+/// | `lost` | is pending | resolves to `Moved` | |
+///
+/// Of a range lock, the part in the shard moves, under the same token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Export {
     pub(super) fingerprint: u128,

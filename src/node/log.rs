@@ -13,7 +13,7 @@
 //!
 //! # Roles
 //!
-//! The log decides who leads. The embedder's word only makes a replica propose a *claim*. A
+//! The log decides the lead. The embedder's word only makes a replica propose a *claim*. A
 //! leader's entries are *commands*: the journal's deltas, and the changes of shards.
 //!
 //! | role | event | becomes |
@@ -86,12 +86,81 @@ use super::{Node, ShardError, Span};
 /// and closes the log's shards on the node, makes their epochs, and retries lost proposals. It has
 /// no thread, and does no I/O.
 ///
-/// On any log that delivers its entries in one order, no mistake about who leads gives a
-/// [durable](Node::durable) lock a second holder. The manual has
-/// [a complete example, and your duties](crate::manual::own_log).
+/// On any log that delivers its entries in one order, no mistake about leadership gives a
+/// [durable](Node::durable) lock a second holder. The manual has [a complete example, and your
+/// duties](crate::manual::own_log).
 ///
 /// Cheap to clone. Dropping the last clone and the last [`NextProposal`] closes the shards that it
 /// leads.
+///
+/// # Changes that have not committed
+///
+/// A [coordinator](super::NodeBuilder::coordinating) waits for commits by itself. On another node,
+/// wait for [`durable`](Node::durable), `prepare` or [`flush`](Node::flush). A failover undoes each
+/// change that has not committed, although its call has returned `Ok`:
+///
+/// | not yet committed | on the next leader |
+/// |---|---|
+/// | a grant | The key is free. The holder's next call says `Expired` or `Lost`. |
+/// | a renewal, upgrade, transfer or `resume` | It has its former deadline, mode and holder. |
+/// | a release | The lock is back until its deadline, or with `auto_renew` its `max_hold`. |
+/// | an expiry | The lock may be back for a moment, if that replica applied its entries late. |
+///
+/// Waiters are not in the log. A coordinator asks the next leader by itself, and other waiters fail
+/// with `NotServed`.
+///
+/// A deposed leader may grant until it learns of its successor, though never durably. Under
+/// wound-wait it may also abort a transaction that has not prepared. A [term](Node#terms) keeps it
+/// from granting at all.
+///
+/// # Logs without elections
+///
+/// Call [`elected`](Self::elected) once on each node. The last claim wins, and the other replicas
+/// *stand by*. One of them takes over when the leader is silent for twice the
+/// [`patience`](LogBuilder::patience). A node that restarts and calls `elected` takes the lead, so
+/// a crash then costs two failovers.
+///
+/// # A table as the log
+///
+/// Number the rows without gaps, in the order of their commits. A sequence such as `bigserial` does
+/// neither. Count in a row of its own instead, whose lock orders the writers. Insert that row
+/// first, with `last = 0`:
+///
+/// ```sql
+/// WITH next AS (UPDATE logs SET last = last + 1 WHERE id = $1 RETURNING last)
+/// INSERT INTO entries (log, index, bytes) SELECT $1, last, $2 FROM next
+/// ```
+///
+/// Each replica polls for the rows above [`applied`](Self::applied), and applies them in order. Any
+/// replica may compact the table:
+///
+/// 1. Read `applied`, and then take a `snapshot`. So it contains at least the entries up to that
+///    index.
+/// 2. In one transaction, store it with the index, and delete the rows up to there. Keep the
+///    snapshot with the highest index.
+///
+/// A replica below the stored index calls `install` first. Read the snapshot and the rows in one
+/// statement, or a compaction could delete rows in between.
+///
+/// # Idle logs
+///
+/// A log without locks and standbys gets no entries at rest. A standby can tell an idle leader from
+/// a dead one only by proposing a small *probe*, which the leader answers. The logs of a node share
+/// these probes if their leaders have the same name.
+///
+/// So if one replica of an idle log stops while its node leads other logs, a standby notices that
+/// late. It probes when a call reaches its node, or when it is asked for the
+/// [`leader`](Self::leader). Without a caller, it probes within 120 times the `patience`.
+///
+/// # Slow logs
+///
+/// Each replica measures its commits, and derives a timeout from them, as TCP does. On a slow log,
+/// that prolongs the times of [`LogBuilder::patience`]. A standby then takes over after two such
+/// timeouts, a hand-over is taken back after three, and waits fail after four.
+///
+/// The logs of a node share a budget for retries. If one disk stalls while other logs of the node
+/// commit, that budget does not limit them. So bound the queue in front of your log, and drop the
+/// proposals that don't fit.
 ///
 /// # Cost
 ///
@@ -161,7 +230,7 @@ impl LogReplica {
     /// If a later claim displaces it, it stands by, and takes over again when that leader is
     /// silent. So for a log without elections, call this once on each node. A log at rest then gets
     /// a small entry from each of them, once in the [base timeout](LogBuilder::patience). Logs
-    /// whose leaders have the same name [share these](crate::manual::own_log#idle-logs).
+    /// whose leaders have the same name [share these](Self#idle-logs).
     pub fn elected(&self, name: u64) {
         self.0.elect(name);
     }
@@ -348,8 +417,8 @@ impl LogReplica {
 
     /// Returns the name that the last leader has passed to [`elected`](Self::elected).
     ///
-    /// A replica that stands by takes this for a caller, and checks that the leader of an
-    /// [idle log](crate::manual::own_log#idle-logs) lives.
+    /// A replica that stands by takes this for a caller, and checks that the leader of an [idle
+    /// log](Self#idle-logs) lives.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         let setup = &self.0.setup;
@@ -380,8 +449,8 @@ impl LogReplica {
     }
 
     /// Says why the replica can't do its work. Call it from a health check, or when callers get
-    /// `NotServed` or `Stalled` for long. A [slow log](crate::manual::own_log#slow-logs) is in
-    /// order here: [`check_within`](Self::check_within) reports that too.
+    /// `NotServed` or `Stalled` for long. A [slow log](Self#slow-logs) is in order here:
+    /// [`check_within`](Self::check_within) reports that too.
     ///
     /// # Errors
     ///

@@ -92,6 +92,25 @@ use super::{Node, NodeBuilder};
 ///
 /// Each listener and each client has a Tokio runtime of its own. So your program needs none, and a
 /// task of yours that blocks delays no renewal.
+///
+/// # Limits
+///
+/// | what | limit | beyond it |
+/// |---|---|---|
+/// | connections of a listener | [`max_connections`](Self::max_connections) | refused with `Full` |
+/// | handshakes under way | an eighth of the file limit, up to 512 | an old one is closed |
+/// | a handshake, a frame, a write, or silence | 5 s | closed |
+/// | the first frame | 4 KiB | closed |
+/// | a later frame | 8 MiB | closed |
+/// | messages that wait for one connection | 32 MiB | dropped, and retried later |
+/// | the same for all, in each direction | 128 MiB, and 64 KiB for each | the same |
+///
+/// A call has up to 260 KiB, unless it needs a longer name or position. One of over 8 MiB is never
+/// sent, and fails with `Unanswered`. Each admitted peer can also make a listener keep one frame in
+/// memory.
+///
+/// An idle peer sends a heartbeat each second. A lost connection is tried again after 10 ms, and
+/// then up to once a second. A host name is looked up again each time.
 #[derive(Clone, Debug)]
 #[must_use = "options do nothing until `listen` or `connect`"]
 pub struct Network(Options);
@@ -174,6 +193,10 @@ impl Network {
     ///
     /// The client learns the other nodes from there, follows their shards, and connects again
     /// whenever it has to. It keeps these addresses for the case that all others have changed.
+    ///
+    /// A client stays with the first cluster that it has reached. It continues after a
+    /// [recovery](super::cluster::ClusterBuilder::recover) from a backup. After one on an empty
+    /// store, connect anew.
     ///
     /// # Errors
     ///

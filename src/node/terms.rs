@@ -34,6 +34,37 @@ impl Node {
     ///
     /// An earlier time than the present one changes nothing, and neither does any call on a node
     /// without a term, or on [the node of a cluster](super::cluster::Cluster::node).
+    ///
+    /// A term *lapses* if it ends before this call. The node then keeps its locks, but confirms
+    /// none:
+    ///
+    /// - Renewals and heartbeats fail, but still keep their locks from expiring. So keep sending
+    ///   them.
+    /// - [`holder`](Self::holder) fails with `NotServed`. Queries without an error, such as `iter`,
+    ///   name the last holders, with no time left.
+    /// - A transaction with a lock in a lapsed shard gets no further lock. If its turn comes
+    ///   meanwhile, it has to ask again.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::AcquireError;
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Hashed { slots: 16 }).with_term().build()?;
+    /// node.open(0..16, 1)?;
+    /// let ttl = Duration::from_secs(60);
+    /// assert!(matches!(node.try_acquire("alice", 1, ttl), Err(AcquireError::AuthorityLost)));
+    ///
+    /// let asked_at = node.precise_now(); // so a slow reply can't lengthen the term
+    /// // Your consensus renews the node's lease for 10 s. One second is the margin.
+    /// node.extend_term(asked_at.saturating_add(Duration::from_secs(9)));
+    ///
+    /// let lease = node.try_acquire("alice", 1, ttl)?;
+    /// assert!(lease.remaining() < Duration::from_secs(10)); // it lasts 60 s if terms follow
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn extend_term(&self, until: Timestamp) {
         if self.has_term() && !self.is_managed {
             self.locks.engine().authority().extend_term(until);

@@ -16,6 +16,59 @@ use crate::sync::Arc;
 use crate::types::Timestamp;
 
 /// A call of a guard, for the node that has its lock; see [`Node::forward_with`].
+///
+/// # Your own transport
+///
+/// [The network](crate::manual::network) carries these calls over TCP. To use your own RPC system,
+/// send each to its [`leader`](Self::leader), or to the node that serves its [`span`](Self::span).
+/// Pass it to [`Node::receive_with`] there, and bring the answer back. Let the queue in front of
+/// that call hold at least 200 ms of work: [flow control](crate::manual::overload) reacts to delay,
+/// and not to loss.
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::node::{Node, Routing};
+///
+/// let routing = Routing::Hashed { slots: 16 };
+/// let server = Node::new("bank", routing)?;
+/// server.open(0..16, 1)?;
+///
+/// let client = Node::builder("bank", routing).coordinating().build()?;
+/// client.forward_with(Duration::from_secs(5), move |call| {
+///     let bytes = call.bytes().to_vec(); // your transport carries these, and the answer
+///     _ = server.receive_with(&bytes, move |answer| _ = call.answer(&answer));
+/// });
+/// client.try_acquire("alice", 1, Duration::from_secs(30))?.release()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// # Forwarded guards
+///
+/// A node that does not [coordinate](super::NodeBuilder::coordinating) grants only its own keys.
+/// But a shard may move while your code holds a guard for one of them. The node then sends the
+/// guard's calls to the shard's new node. These calls block for their answer, and so does
+/// `deadline`. [`Node::forward_with`] has an example.
+///
+/// - No node answers while the shard is on its way. A heartbeat may then fail with `NotServed`,
+///   `Moving` or `Moved`. That is no loss: keep sending heartbeats, and they keep the locks through
+///   a move of any length.
+/// - A release, unlock or downgrade that times out still takes effect later.
+/// - New locks and upgrades are not forwarded. They fail with `NotServed`.
+/// - A session continues when one of its leases is lost on another node. Ask the lease, or use a
+///   transaction.
+/// - Automatic renewal continues on the new node up to its `max_hold`, even if the guard's node has
+///   crashed.
+/// - Under [`Ranges`](super::Routing::Ranges), the old node forgets a long name a minute after the
+///   last deadline that it knows. So if a moved lease is renewed only by its token, its guard says
+///   `NotServed` later.
+///
+/// Each moved lock takes one call, and all of them share a round trip. `prepare` takes two round
+/// trips. A further lock of the transaction takes one, to check the moved locks.
+///
+/// Without forwarding, the calls of such a guard fail with `NotServed` or `Moved`. To continue on
+/// the new node, `detach` a lease and use its token, or call
+/// [`Transaction::take_moved`](crate::Transaction::take_moved) or
+/// [`Session::take_moved`](crate::Session::take_moved).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
     address: Address,
@@ -238,7 +291,9 @@ impl Node {
     /// sender. Or takes such an answer, and returns `None`. It waits for nothing.
     ///
     /// If the call has to wait for a lock or a journal, the answer says so, and its sender asks
-    /// again. [`receive_with`](Self::receive_with) saves these retries and their delay.
+    /// again. [`receive_with`](Self::receive_with) saves these retries and their delay. Polling
+    /// lengthens a wait by up to a half, or by about a second, and these delays add up along the
+    /// queue of a hot key. With a journal, each request also polls for its own answer.
     ///
     /// A node that does not serve the call's span confirms nothing, and answers that the sender
     /// should try again. The bytes carry no signature: take them only from your own nodes.
@@ -273,7 +328,7 @@ impl Node {
     /// wait for a network. Go on receiving meanwhile: a later message may be the one that frees the
     /// lock.
     ///
-    /// The manual has [an example](crate::manual::remote_locks).
+    /// [`Forwarded`](Forwarded#your-own-transport) has an example.
     ///
     /// # Errors
     ///

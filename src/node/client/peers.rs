@@ -16,6 +16,19 @@
 //! 2. *Only new work is refused, before its first copy, and never for a silence.*
 //! 3. *Peers share no window and no budget.* So a dead node slows no call to another one.
 //! 4. *While a peer holds a copy back, the alarm is set* for the time at which that may change.
+//!
+//! # Limits
+//!
+//! - A burst to a node that has kept up so far is sent whole. Leases may expire behind it.
+//! - Each coordinator learns only from its own replies. So the queue of a node, and the time until
+//!   it recovers, grow with its number of clients. With more clients than twice the messages that
+//!   it takes in a second, grants may stop until the overload ends.
+//! - A path that suddenly takes over 600 ms looks like a queue for some round trips.
+//! - Waiters share no messages. Shared waits, those of transactions with locks, and those sent
+//!   before the node was slow have no limit for each key. A node needs the capacity for their
+//!   retries.
+//!
+//! The tests in `tests/load` check the behaviour under overload, in simulated time.
 
 mod bundles;
 mod keys;

@@ -145,6 +145,23 @@ impl ClusterBuilder {
     /// its token, and has no second holder before its deadline or release, whichever members fail.
     /// All locks that change during one call of the store share the next one.
     ///
+    /// - An outage of the store ends no lock before its deadline, and no wait. A member that does
+    ///   not coordinate can still renew its own locks. A coordinator counts only durable renewals,
+    ///   since it can't tell an outage from a partition. So its guard is over at its deadline, and
+    ///   the key comes free within a further TTL.
+    /// - If a release by token says `AuthorityLost`, retry it on the shard's next owner.
+    /// - A member whose journal can't write for a term gives up its shards, if there is another
+    ///   member. It is [rejoining](super::Status::Rejoining) until it can write again. If no member
+    ///   can write, as at etcd's quota, no shard may be served until then.
+    /// - A shard whose journal is damaged or gone is not served, and [`Cluster::last_error`] says
+    ///   so. To continue without the locks, [recover](Self::recover) the store.
+    ///
+    /// In the store, a journal is one snapshot of the member's locks, followed by their later
+    /// changes. When the changes have grown to twice the size of the snapshot, or to 1 MiB if that
+    /// is more, the member replaces both by a new snapshot. So a snapshot of 10 MiB needs up to
+    /// 30 MiB. While shards move, the member lets the changes grow three times as large, so that no
+    /// frozen shard waits for a snapshot.
+    ///
     /// The store has to [keep journals](Store::keeps_journals). Members of versions without this
     /// option are refused with [`ClusterError::Format`].
     ///
@@ -275,6 +292,23 @@ impl ClusterBuilder {
     ///   merge or takeover uses two at most, and an earlier recovery what it has skipped and two
     ///   more. So tokens are above all earlier ones. The skip counts from the highest epoch in the
     ///   backup, or from a higher one that members have left in the store when they stopped.
+    ///
+    /// # What members notice
+    ///
+    /// Each member compares the store with what it has read and written, four times a term. If
+    /// something is missing, it closes its shards, and stops with [`ClusterError::RolledBack`]. It
+    /// also notes that in the store, which stops the other members until the recovery. A gap in the
+    /// middle of a journal is noticed at its takeover.
+    ///
+    /// In these cases a key can get a second holder, unless you stop all members before a restore
+    /// and recover after it:
+    ///
+    /// - No running member has seen what is lost. All have stopped, or only the last records of a
+    ///   dead member are lost. Such a store looks like one that was only down. So does a
+    ///   [`File`](super::File) whose last record is damaged.
+    /// - A member starts right after the loss, and grants until the others have noticed it. On an
+    ///   empty store, it creates another cluster.
+    /// - A restore ends the sessions early, as a dump in a running PostgreSQL does.
     ///
     /// # Errors
     ///

@@ -32,6 +32,11 @@ use crate::types::Epoch;
 /// `served`, `rebalance`, `leave`, and any move, split or merge that is asked for while the shards
 /// are being rebalanced.
 ///
+/// A slow hook may also hold up the member's next batch of moves, for a term at most. A leaving
+/// member stays until the next owners have completed their `Serve` hooks, so they can fetch its
+/// data. It also waits for a shard of its own that can't open: drop the member then. The last
+/// member gets no hook, so flush your data before it leaves.
+///
 /// ```
 /// use tenure::node::cluster::{Cluster, HookKind, Hooks, Memory};
 /// use tenure::node::{Node, Routing};

@@ -66,8 +66,8 @@ impl LogBuilder {
     /// | 3 | a [hand-over](LogReplica::hand_over) is taken back |
     /// | 10 | waits fail, and a leader without a commit closes its shards |
     ///
-    /// The replica measures its commits. On a [slow log](crate::manual::own_log#slow-logs), it
-    /// waits longer before it retries, takes over or gives up.
+    /// The replica measures its commits. On a [slow log](LogReplica#slow-logs), it waits longer
+    /// before it retries, takes over or gives up.
     pub fn patience(mut self, timeout: Duration) -> Self {
         self.base_timeout = timeout.clamp(Duration::from_millis(1), Duration::from_secs(86_400));
         self

@@ -20,6 +20,13 @@ pub enum LogError {
         found: u64,
     },
     /// The replicas have not applied the same entries.
+    ///
+    /// An earlier entry was applied before it had committed, or with other bytes. The error does
+    /// not say which replica is wrong: if that one leads, the sound ones report it.
+    ///
+    /// Start the faulty replica again, from the log or from the snapshot of a sound one. If it has
+    /// led, the others refuse its entries. Have all replicas apply those indexes without bytes. The
+    /// locks that it granted as that leader are lost.
     #[non_exhaustive]
     Diverged {
         /// The index of the entry that shows it.

@@ -12,6 +12,12 @@ use crate::types::Epoch;
 /// be given the same one. A shard's tokens are then above those of all its earlier epochs, on
 /// whichever node.
 ///
+/// - **Never use an epoch twice for the same key.** A node refuses an epoch that is not above its
+///   last one, but it forgets that at a restart, and knows nothing of other nodes. Shards at epochs
+///   3 and 8 merge at 9 or higher. Different shards may have unrelated epochs.
+/// - **[Raise the epoch](Self::raise_epoch) before its tokens run out.** Otherwise grants fail with
+///   `EpochExhausted`.
+///
 /// A node remembers the epochs of its closed shards, until the process ends. One call at a time
 /// changes shards; the others wait for it. Operations on leases never do.
 ///
@@ -24,6 +30,25 @@ use crate::types::Epoch;
 /// [`Managed`](ShardError::Managed): ask the cluster for the change. For the shards of a
 /// [`LogReplica`](crate::node::LogReplica) they fail with
 /// [`ManagedByLog`](ShardError::ManagedByLog), and so does any `open` or `import` on its node.
+///
+/// [`Export`] shows a move. After a crash, open the shard on another node:
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::node::{Node, Routing};
+///
+/// let (routing, ttl) = (Routing::Hashed { slots: 16 }, Duration::from_secs(30));
+/// let (old, new) = (Node::new("bank", routing)?, Node::new("bank", routing)?);
+/// old.open(0..16, 1)?;
+/// new.open(0..16, 2)?; // `old` is only partitioned, and does not hear of this
+///
+/// let lease = new.try_acquire("alice", 1, ttl)?;
+/// let stale = old.try_acquire("alice", 2, ttl)?;
+/// assert!(stale.token() < lease.token()); // so a resource refuses it
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// To rule out the second holder too, give the nodes [terms](Self#terms).
 impl Node {
     /// Opens a shard without leases, at `epoch`. Takes time in its slots, and in the logarithm of
     /// the shards.

@@ -23,6 +23,11 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// A [coordinating](crate::node::NodeBuilder::coordinating) node makes these calls for its guards,
 /// and has all the duties below. Prefer that: see [the manual](crate::manual::remote_locks).
 ///
+/// Make these calls yourself only if your transactions are run by a program that can't have a node,
+/// such as one in another language. Your RPC handlers then pass on the [`HolderId`] and the *step*
+/// of each request. A step numbers a request within its transaction, so that a rollback can name
+/// it.
+///
 /// It is only a name: the node keeps the transaction, and dropping this value changes nothing. So
 /// make one for each request of the coordinator. The transaction moves with its locks: their age,
 /// prepared state, steps and renewal move too.
@@ -62,6 +67,9 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// reply. A node without a record answers as for a part without locks, even if another node has
 /// some. It says `NotServed` if it serves no key, or if a shard has left it in which the
 /// transaction was wounded or has lost a lock.
+///
+/// An end without `within` and without a record is never durable. The node's own logs still get it,
+/// so that they refuse its late requests.
 ///
 /// A deposed leader can't know whether the reply of a grant has arrived. If the failover has lost
 /// that grant, a call without `within` may say `Lost` until the request was retried or rolled back
@@ -259,7 +267,8 @@ impl<'n> TransactionPart<'n> {
     ///
     /// A journal's new leader can't know whether a lost request counts on a lock that it has taken
     /// over. So once `prepare` has confirmed such a lock, it keeps the mode of the takeover until
-    /// the transaction ends. If a rollback has weakened such a key before, `prepare` says `Lost`.
+    /// the transaction ends. If a rollback has weakened such a key before, `prepare` says `Lost`,
+    /// unless it names the shared token from before an upgrade.
     ///
     /// # Errors
     ///
