@@ -68,8 +68,8 @@ use crate::types::{FencingToken, HolderId, Mode, ToKey};
 /// some. It says `NotServed` if it serves no key, or if a shard has left it in which the
 /// transaction was wounded or has lost a lock.
 ///
-/// An end without `within` and without a record is never durable. The node's own logs still get it,
-/// so that they refuse its late requests.
+/// An end without `within` and without a record is never durable. The node's own logs still get a
+/// rollback or an abort, so that they refuse its late requests.
 ///
 /// A deposed leader can't know whether the reply of a grant has arrived. If the failover has lost
 /// that grant, a call without `within` may say `Lost` until the request was retried or rolled back
