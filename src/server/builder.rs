@@ -51,13 +51,18 @@ impl ServerBuilder {
     /// Requires TLS, with the certificate chain and the private key of these PEM files.
     ///
     /// The files are read every second. New connections get a new pair once it has stayed the same
-    /// for two readings. A pair that can't be used is logged, and the former one stays.
+    /// for two readings. A pair that can't be used is logged, and the former one stays. A
+    /// certificate outside of its dates is used with a warning, and its host names are not checked.
     pub fn tls(mut self, certificates: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.config.tls = Some((certificates.into(), key.into()));
         self
     }
 
     /// Serves Prometheus metrics at `/metrics` of this address, without a password and without TLS.
+    ///
+    /// The address also serves `/livez` and `/readyz`. A node stays ready at the limit of memory or
+    /// disk, since holders have to renew. A follower is ready if its leader commits, and it lacks
+    /// no entry older than 2 s.
     pub fn metrics(mut self, address: impl Into<SocketAddr>) -> Self {
         self.config.metrics = Some(address.into());
         self
@@ -95,7 +100,8 @@ impl ServerBuilder {
     /// `FLUSHDB`, `FLUSHALL`, `CLIENT KILL`, and those that change a group's members or leader.
     ///
     /// It does not make applications authenticate: [`password`](Self::password) and
-    /// [`users`](Self::users) do.
+    /// [`users`](Self::users) do. It must differ from their passwords, and no user may be named
+    /// `operator`.
     pub fn operator_password(mut self, password: impl Into<String>) -> Self {
         self.config.credentials.operator = Some(password.into());
         self
@@ -124,7 +130,7 @@ impl ServerBuilder {
     }
 
     /// The limit of connected clients; 10,000 by default. It is lowered to what the limit of open
-    /// files allows.
+    /// files allows, of which the server keeps 128 for itself.
     pub fn max_clients(mut self, count: usize) -> Self {
         self.config.max_clients = count as u64;
         self
@@ -134,6 +140,9 @@ impl ServerBuilder {
     ///
     /// Zero, the default, means half of the memory that the process may use, if the system reports
     /// that.
+    ///
+    /// A script that changes or removes a holder may exceed the limit by a sixteenth, since many
+    /// libraries add a key when they release a lock. That key must not be its first write.
     pub fn max_memory(mut self, bytes: usize) -> Self {
         self.config.max_memory = bytes.min(MAX_SIZE);
         self
@@ -142,7 +151,16 @@ impl ServerBuilder {
     /// The limit of the memory for the requests, transactions, replies and messages of all clients,
     /// in bytes. Beyond it, the client that takes most is disconnected.
     ///
-    /// Zero, the default, means that it follows [`max_memory`](Self::max_memory).
+    /// It comes on top of [`max_memory`](Self::max_memory). Zero, the default, means a quarter of
+    /// that, but at least three of the [largest requests](crate::server#limits).
+    ///
+    /// While requests and replies in flight take over half of it, a client with 16 KiB of unsent
+    /// replies is paused. A paused client is disconnected if it reads nothing for 5 s. Its locks
+    /// stay.
+    ///
+    /// The sum can briefly exceed the limit by a quarter and one reply. Connections of less than
+    /// 1 KiB and the kernel's buffers are not counted: [`max_clients`](Self::max_clients) limits
+    /// those.
     pub fn client_memory(mut self, bytes: usize) -> Self {
         self.config.client_memory = bytes.min(MAX_SIZE);
         self
@@ -165,13 +183,17 @@ impl ServerBuilder {
     /// A script gets this time for each 500 of its arguments, or of the elements in the longest
     /// reply of its commands. It gets 25 times as much at most, and 5 times in a cluster.
     ///
-    /// No other command runs meanwhile, so keep it well below the shortest TTL.
+    /// No other command runs meanwhile, so keep it well below the shortest TTL. A single
+    /// instruction or command is not interrupted, so huge strings or colliding table keys can
+    /// overrun the limit.
     pub fn script_time_limit(mut self, limit: Duration) -> Self {
         self.config.script_time = limit.min(MAX_DURATION);
         self
     }
 
     /// The memory at which a script is stopped, in bytes; 64 MiB by default.
+    ///
+    /// With its reply, a script can take twice as much.
     pub fn script_memory(mut self, bytes: usize) -> Self {
         self.config.script_memory = bytes.min(MAX_SIZE);
         self
@@ -186,6 +208,8 @@ impl ServerBuilder {
 
     /// The suffix by which `GET` reads a lock's fencing token; `:token` by default. An empty one
     /// turns that off.
+    ///
+    /// A real key of that name comes first. `WATCH` of such a name watches the lock.
     pub fn token_suffix(mut self, suffix: impl Into<String>) -> Self {
         self.config.token_suffix = suffix.into();
         self
@@ -195,6 +219,9 @@ impl ServerBuilder {
     ///
     /// Then no token repeats after a restore that the server can't notice, such as that of a whole
     /// disk. Tokens have 14 digits or more.
+    ///
+    /// The clock has to be right, and the server must grant less than a million tokens a second on
+    /// average. The option does nothing for tokens that were raised beyond the clock.
     pub fn clock_tokens(mut self, is_on: bool) -> Self {
         self.config.clock_tokens = is_on;
         self

@@ -109,10 +109,10 @@ impl Server {
 
     /// Shuts the server down gracefully, and waits until that is complete.
     ///
-    /// A node first hands its leadership or its shards over. A group's node then lets its clients
-    /// go, for 9 seconds at most. Clients have up to 5 seconds to read their last replies, and
-    /// waiting clients are disconnected. When this returns, the addresses and the data directory
-    /// are free for another server.
+    /// A node first hands its leadership or its shards over. A group's node then takes up to 9
+    /// seconds to disconnect its clients. Clients have up to 5 seconds to read their last replies,
+    /// and waiting clients are disconnected. When this returns, the addresses and the data
+    /// directory are free for another server.
     ///
     /// A cluster's node that had clients may take 6 seconds, so that they notice that it has left.
     ///

@@ -38,6 +38,42 @@ impl Storage {
     ///
     /// One server at a time can use it. A path that does not exist is refused if it is empty or
     /// looks unexpanded, such as `~/locks` or `$DATA`.
+    ///
+    /// No lock ends early, whatever the wall clock does. Downtime counts against a TTL only on
+    /// Linux, and only if the machine has not restarted. A renewal counts from its arrival, not
+    /// from its sync.
+    ///
+    /// # Disk space
+    ///
+    /// The file `log/reserve` holds 4 MiB and 1.5 times the size of the locks. If that does not
+    /// fit, new locks get `MISCONF`, while renewals and releases use the reserve. If it is used up,
+    /// all commands fail until there is space.
+    ///
+    /// # Copies
+    ///
+    /// A server that starts from copied files warns, and its tokens jump to the microseconds
+    /// since 2026. Tokens that are beyond the clock jump by more than 10^12.
+    /// [The manual](crate::manual::server_operations#backups) says how to restore a copy.
+    ///
+    /// - A move to another disk looks like a restore. If the original has not run since, deleting
+    ///   `log/origin` before the start avoids the jump.
+    /// - `chown`, `chmod`, `touch` and hard links make no copy.
+    /// - A snapshot of a whole disk is not recognised. Nor is a copy from the last seconds before a
+    ///   power loss, if it is written over the original files.
+    /// - On a file system without times of creation, the tokens also jump after a crash.
+    /// - A running server keeps renaming `log/witness-…`, so a backup tool may report it as
+    ///   missing.
+    ///
+    /// # After a repair
+    ///
+    /// A lock that a repair has read may have passed to another client since. So its name is
+    /// *blocked* for the lock's remaining time. `INFO` counts such names in `tenure_unconfirmed`,
+    /// and has `tenure_quiet:1` while no lock at all is granted.
+    ///
+    /// Reads and renewals find no lock at a blocked name, and a command that would create it gets
+    /// `LOADING` or waits. `DEL`, or `TENURE.UNLOCK` with the holder's value, unblocks it. To
+    /// shorten the wait for all names, stop the clients that may hold a lock for longer, and repair
+    /// again.
     #[must_use]
     pub fn directory(path: impl Into<PathBuf>) -> Self {
         Self(Choice::Directory(path.into()))
@@ -45,6 +81,31 @@ impl Storage {
 
     /// The server is a node of a [replicated group](crate::manual::server_groups), with that
     /// [directory](Self::directory). Locks are served while a majority of the nodes runs.
+    ///
+    /// All nodes need the same `token_suffix`, `databases` and `max_argument`, and all or none must
+    /// require passwords. A node that differs is refused. Give them the same `max_memory` too,
+    /// since the size of a request follows it.
+    ///
+    /// # A change of the leader
+    ///
+    /// A client stays connected if its node reaches the next leader in time, and each command runs
+    /// at most once. Waiting clients keep their timeouts, but lose their turn. A client is
+    /// disconnected, and its last commands may have run, in these cases:
+    ///
+    /// - Its node has no leader for twice the leader timeout, or has fallen behind a compaction.
+    /// - More than 128 KiB of its replies were lost with the leader.
+    ///
+    /// # Copies
+    ///
+    /// A node whose directory is a copy has no vote until it has heard enough peers with original
+    /// directories: two in a group of three, and three in a group of five. If no node is known to
+    /// be outdated, hearing all peers is enough. So a whole group can move, if it is copied while
+    /// all nodes are stopped. Its tokens then jump. An outdated node is logged, and counted in
+    /// `tenure_failures_total{task="restore"}`.
+    ///
+    /// A peer learns of a node's progress within two heartbeats, and may forget the last half
+    /// minute in a power loss. A group of one waits 2 s at its start, and stops serving if a larger
+    /// group that it belonged to calls it.
     #[must_use]
     pub fn group(directory: impl Into<PathBuf>, options: GroupOptions) -> Self {
         Self(Choice::Group(directory.into(), options))
@@ -59,6 +120,13 @@ impl Storage {
 
     /// The server is a node of a [cluster](crate::manual::server_clusters), whose store has the
     /// locks. Needs the feature `cluster`.
+    ///
+    /// A lock that expires within the node's authority lease stays in memory. Any other is written
+    /// to the store before the reply. While the store is down, those fail at once, and all others
+    /// after a term.
+    ///
+    /// A command waits up to 2 s for a shard that moves, and then gets `TRYAGAIN` or `CLUSTERDOWN`.
+    /// If the last node restarts, no name is served for a term.
     #[cfg(feature = "cluster")]
     #[must_use]
     pub fn cluster(options: ClusterOptions) -> Self {

@@ -80,9 +80,12 @@ impl GroupOptions {
     /// The `HOST:PORT` of each node of a new group, this one included, at which both clients and
     /// the other nodes reach it.
     ///
-    /// The group is founded once all of them run with empty directories. After that the list has no
-    /// effect. A node without it waits to be added to a group. A single address makes a group of
-    /// the directory of a single server.
+    /// The group is founded once all of them run with empty directories. After that, the list only
+    /// serves to find nodes whose addresses have changed. A node without it waits to be added to a
+    /// group. A single address makes a group of the directory of a single server. To found a
+    /// group of one in an empty directory, send `TENURE.GROUP FOUND`.
+    ///
+    /// Host names are resolved at each connection, and keep their last addresses while DNS is down.
     pub fn peers(mut self, addresses: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.peers.extend(addresses.into_iter().map(Into::into));
         self
@@ -91,7 +94,8 @@ impl GroupOptions {
     /// The time without a heartbeat after which a follower stands for election; 900 ms by default.
     ///
     /// A ninth of it is the interval of heartbeats. Like the other timeouts, it grows on slow disks
-    /// and links. Give all nodes the same.
+    /// and links. Give all nodes the same, and keep it above two round trips. Each timeout may be
+    /// from 100 ms to 10 minutes.
     pub fn election_timeout(mut self, timeout: Duration) -> Self {
         self.timeouts.election = timeout;
         self
@@ -99,6 +103,9 @@ impl GroupOptions {
 
     /// The time for which a command waits for a leader, before it gets `CLUSTERDOWN`; 3 s by
     /// default.
+    ///
+    /// After about this time, the node also disconnects its clients. Keep it above three election
+    /// timeouts.
     pub fn leader_timeout(mut self, timeout: Duration) -> Self {
         self.timeouts.leader = timeout;
         self
