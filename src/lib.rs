@@ -85,6 +85,7 @@ pub use self::types::{
 /// Private parts for the fuzz targets.
 #[cfg(fuzzing)]
 pub mod fuzzing {
+    pub use crate::node::cluster::fuzz_map as cluster_map;
     #[cfg(feature = "network")]
     pub use crate::node::network::fuzz_control as network;
     pub use crate::wheel::fuzz_wheel as wheel;

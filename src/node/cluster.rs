@@ -138,6 +138,8 @@ pub use self::hooks::{Hook, HookKind, Hooks};
 use self::member::lookup::Lookup;
 use self::member::request::{Goal, Halves, Move, Request};
 use self::member::shared::{Shared, State, Watcher};
+#[cfg(fuzzing)]
+pub use self::map::fuzzing::fuzz_map;
 pub use self::pending::Pending;
 use self::pending::{Reply, channel};
 pub use self::routes::{Member, Route, Routes};

@@ -38,6 +38,8 @@
 //! shard is frozen only after its target has answered the offer.
 
 pub(super) mod format;
+#[cfg(fuzzing)]
+pub(super) mod fuzzing;
 pub(super) mod log;
 pub(super) mod record;
 pub(super) mod records;
