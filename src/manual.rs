@@ -19,10 +19,12 @@ page!(guide, "../docs/users/guide.md");
 page!(plain_locks, "../docs/users/plain-locks.md");
 page!(fencing, "../docs/users/fencing.md");
 page!(transactions, "../docs/users/transactions.md");
-#[cfg(any(feature = "network", not(doctest)))]
+#[cfg(any(all(feature = "etcd", feature = "network"), not(doctest)))]
 page!(cluster, "../docs/users/cluster.md");
+#[cfg(any(feature = "network", not(doctest)))]
 page!(own_log, "../docs/users/own-log.md");
 page!(shards, "../docs/users/shards.md");
+#[cfg(any(feature = "network", not(doctest)))]
 page!(remote_locks, "../docs/users/remote-locks.md");
 #[cfg(any(feature = "network", not(doctest)))]
 page!(network, "../docs/users/network.md");
@@ -35,6 +37,7 @@ page!(low_level, "../docs/users/low-level.md");
 page!(glossary, "../docs/users/glossary.md");
 page!(faq, "../docs/users/faq.md");
 
+#[cfg(any(feature = "etcd-tls", not(doctest)))]
 page!(stores, "../docs/operators/stores.md");
 page!(monitoring, "../docs/operators/monitoring.md");
 page!(inspection, "../docs/operators/inspection.md");

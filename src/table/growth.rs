@@ -52,7 +52,8 @@ const WIDE: usize = if MODELLED { 2 * NARROW } else { 1024 };
 ///
 /// Two leases in one bucket cost as much as five pairs. So a sparse array is worth its memory while
 /// it leaves most of a core's cache to the program: it has 8 buckets for each cell up to 256 KiB,
-/// 3 up to 4 MiB, and 1.5 beyond.
+/// 3 up to 4 MiB, and 1.5 beyond. Twice as many there would make grants somewhat faster, but add a
+/// fifth to the memory of a lease.
 pub(crate) fn buckets_for(cells: usize) -> usize {
     let thrice = cells.saturating_mul(3);
     match cells {

@@ -170,8 +170,8 @@ fn thirty_two_busy_clients_keep_their_renewed_leases_and_all_get_their_turn() {
     assert!(figures.per_pair(|call| call == Call::Append) < 5.0);
 }
 
-/// The figures of docs/users/cluster.md. `CLIENTS`, `TTL` in seconds, and `SINGLY` choose other
-/// loads.
+/// Prints the cost of calls through the store. `CLIENTS`, `TTL` in seconds, and `SINGLY` choose
+/// other loads.
 #[test]
 #[ignore = "it takes over a minute: `.ci/long figures` runs it"]
 fn cost() {

@@ -1,5 +1,5 @@
 //! A running cluster goes from release 0.2.0 to this version, one member at a time, as
-//! `docs/users/own-log.md` says. `.ci/package programs` builds this with both libraries.
+//! `docs/operators/upgrades.md` says. `.ci/package programs` builds this with both libraries.
 
 use std::error::Error;
 use std::path::Path;

@@ -13,6 +13,22 @@
 /// assert_eq!(locks.checkpoint().hash_seed().key_hash(), KeyHash::Xxh3);
 /// # Ok::<(), tenure::BuildError>(())
 /// ```
+///
+/// # Collisions
+///
+/// A client that knows the [seed](super::HashSeed) can search offline for names that share a lock.
+/// These are the costs of brute force. `SipHash` promises no more once its key is known.
+///
+/// | name | bits | hashes to find any pair | to match a given name |
+/// |---|---:|---:|---:|
+/// | 16 bytes or more | 127 | 2^64 | 2^127 |
+/// | a tuple | 120 | 2^60 | 2^120 |
+/// | under `Routing::Caller`, in one slot: 12 bytes or more, or a tuple | 95 | 2^48 | 2^95 |
+/// | a space | 56 | 2^28 | 2^56 |
+///
+/// Two spaces whose names collide are one space on a node, even in different slots. All its locks
+/// are in the shard of the name that was used first. Under `Routing::Ranges`, the second of two
+/// names that collide is refused as `Unroutable` while the first has a shared lease or waiters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(
     feature = "serde",

@@ -19,6 +19,11 @@ use super::{Key, KeyHash};
 /// [`Builder::hash_seed`](crate::Builder::hash_seed) or the clock is
 /// [simulated](crate::Clock::is_simulated). `Debug` doesn't print it.
 ///
+/// The bucket is a `foldhash` of the key, which is not cryptographic. A client that knows the seed
+/// of the buckets can compute keys that share one, and operations on these take linear time. A
+/// `Replica` keeps a random seed of buckets on any clock. `Builder::restore` takes the seed of
+/// keys from the checkpoint, and a random one for the buckets.
+///
 /// ```
 /// use tenure::{HashSeed, ToKey};
 ///

@@ -98,7 +98,6 @@ fn a_hundred_idle_logs_write_about_as_much_as_three_would_alone() {
     assert!(entries_a_second(100) <= 10);
 }
 
-/// The figure of docs/users/own-log.md.
 #[test]
 #[ignore = "it takes a minute: `.ci/long figures` runs it"]
 fn a_thousand_idle_logs_write_few_entries() {
