@@ -81,8 +81,7 @@
 //! - **P. Names** (`names.rs`): each cell of a named key has a label with the name, which is
 //!   written and read like the cell.
 //!
-//! `docs/contributors/architecture.md` defines all of them in full. The protocol is model-checked:
-//! `tests/spin`.
+//! `table/rules.rs` defines all of them in full. The protocol is model-checked: `tests/spin`.
 //!
 //! # Orderings
 //!
@@ -130,6 +129,7 @@ mod raise;
 mod release;
 mod renew;
 mod restore;
+mod rules;
 mod session;
 mod shard_index;
 mod share;

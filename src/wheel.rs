@@ -1,5 +1,7 @@
 //! A pure timing wheel: `u64` ticks in, cells to visit out; no clock and no thread.
 //!
+//! It is a hierarchical wheel (Varghese and Lauck, 1987).
+//!
 //! ```text
 //! Wheel ──▶ Shard (a cell belongs to one, by its number)
 //!            ├─ position: the tick that the wheel has been turned to
