@@ -1,4 +1,13 @@
-//! Contention and a stall on real server processes. docs/users/performance.md has the method.
+//! Contention and a stall on real server processes, which it starts on free loopback ports. The
+//! modules of [`tenure_harness::processes`] have the method. The stall needs the Unix program
+//! `kill`.
+//!
+//! ```console
+//! $ cargo build --release -p tenure-harness --features plot --bin processes
+//! $ target/release/processes --plot contention.svg               # all tables, and the plot
+//! $ target/release/processes transfers clients=64 --seconds 10   # one point, with longer turns
+//! $ target/release/processes stall
+//! ```
 
 use std::path::PathBuf;
 use std::time::Duration;

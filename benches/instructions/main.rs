@@ -12,6 +12,14 @@
 //! valgrind --fair-sched=yes --tool=callgrind --toggle-collect='*instructions::measured*' \
 //!     target/release/instructions pair 100000
 //! ```
+//!
+//! | operations | rows of the benchmark `node` |
+//! |---|---|
+//! | `call_…`, `shard_…` | `everyday` |
+//! | `hashed_…`, `caller_…`, `ranges_…` | `real node` |
+//! | those with `by_id` or `logged` | `transaction by id` |
+//! | `within_…` | the same, with one `prepare` and one commit for each shard |
+//! | `path_…` | `whole path` |
 
 mod waits;
 mod whole_path;

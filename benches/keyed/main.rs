@@ -1,6 +1,33 @@
 //! Compares the plain lock, leases and the map with other keyed locks, in Tokio tasks.
-//!
 //! docs/contributors/benchmarks.md says how to run it.
+//!
+//! A call locks its keys and releases them. Each time is the wall time of a turn over the calls of
+//! all tasks, as the median of the rounds. Time spent waiting for a processor is not subtracted.
+//! Before a row is measured, each contender is checked for exclusion and for leftover entries.
+//!
+//! | column | contender |
+//! |---|---|
+//! | `DashMap` | a `DashMap` of Tokio's `RwLock`s, which removes an entry with its last guard |
+//! | `lockable` | `lockable::LockPool` |
+//! | `latches` | hashed slots with a mutex and a FIFO queue each |
+//! | `leases` | `acquire` and `acquire_all` of a `LockManager` |
+//! | `Locks` | the plain lock |
+//! | `ratio` | the time of `DashMap` over that of `Locks` |
+//!
+//! | rows | tasks | keys | the holder |
+//! |---|---|---|---|
+//! | `no contention` | one for each thread | 1,024 for each task | releases at once |
+//! | `hot key` | 8 or 64 | one | yields once |
+//! | `Zipf` | 16 | 1,024, with the exponent 0.99 | yields once |
+//!
+//! So the contended rows include the scheduler. Keys are `u64` and locks are exclusive, unless the
+//! row says otherwise. `lockable` and the latches have no shared mode, so their readers exclude
+//! each other. Each library keeps its default hash function, and the latches use that of `std`.
+//!
+//! The tables `values that stay` and `values that go` have the same rows for `LockMap`,
+//! `lockable::LockableHashMap`, and a `DashMap` of `Arc<RwLock<Option<u64>>>`. In the first, a
+//! writer adds to its value, and the `DashMap` never removes an entry. In the second, writers
+//! insert and remove the value in turn. The ratio is against the faster of the two others.
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss)]

@@ -1,7 +1,16 @@
 //! Three members with a journal and a client, each a process, beside a lock in their store itself.
-//! It starts the etcd and the `PostgreSQL` that it finds first in `PATH`.
+//! docs/contributors/benchmarks.md says how to run it.
 //!
-//! docs/users/network.md says how to run it.
+//! It starts the etcd and the PostgreSQL that it finds first in `PATH`: one server of each, on
+//! loopback. Both sync each write to the disk. The nodes have a secret, and the default options.
+//!
+//! In the tables `pairs`, each task locks a new key of 40 bytes and releases it. It waits until
+//! each of the two is durable. The contender is the cheapest such lock in the store, without
+//! waiters, modes or transactions. It has one connection to etcd, or 64 to PostgreSQL. Figures are
+//! medians of 7 interleaved rounds of 2 s, after one that warms up. A ratio is the figure of
+//! `tenure` over that of the store.
+//!
+//! The tables `renewals` count failed calls and lost leases of 32 and 320 clients.
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss)]

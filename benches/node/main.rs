@@ -1,8 +1,42 @@
-//! The headline figures: calls on a node as a database has it. Then everyday calls, hand-overs,
-//! cost by size and TPC-C; the time of a pair by the number of shards, the move of a shard, locks
-//! that last through terms and moves, and a cluster on etcd.
+//! Measures nodes and managers. docs/contributors/benchmarks.md says how to run it.
 //!
-//! docs/contributors/benchmarks.md says how to run it.
+//! The *baseline* is a mutex and a hash table for each shard: [`tenure_harness::baseline`]. Beside
+//! a manager it has 64 mutexes. A *ratio* is the baseline's time over that of `tenure`, so above 1
+//! `tenure` is faster. A *multiple* is a cost, so lower is better. A figure may have a target
+//! beside it.
+//!
+//! | table | measures | against |
+//! |---|---|---|
+//! | `real node` | five calls, on a node as a database has it | the baseline |
+//! | `everyday` | each common call, on a manager and on 256 shards | the baseline |
+//! | `transaction by id` | 10 locks, prepared and committed | the baseline with a map of holders |
+//! | `whole path` | a client's transaction on three servers with logs | a hand-written service |
+//! | `heartbeat by id` | a session with 1,000 leases | |
+//! | `sustained run by id` | pauses, memory and bytes in the log | |
+//! | `transactions by size` | 2 to 100 exclusive locks on random keys | the baseline |
+//! | `hand-over between tasks` | from a release until the next holder runs | Tokio's `Semaphore` |
+//! | `one more among 100,000` | a range, position, waiter or upgrade | the same among 1,000 |
+//! | `one transaction` | 4,000 ranges | |
+//! | `TPC-C locks` | new-order and payment | striped mutexes, `lock-db`, RocksDB |
+//! | `pair` | a new key on a random one of up to 10,000 shards | the baseline |
+//! | `reservations` | a pair with each source of tokens | a manager without one |
+//! | `idle node` | threads, and the memory of a shard | |
+//! | `move of` | a move, and pairs on other shards meanwhile | |
+//! | `lasting locks` | terms, freezes, moves, joins and `index_shards` | a node without them |
+//! | `journal` | pairs, a takeover, and the memory of a shard | a node without one |
+//! | `etcd:` | a cluster at rest, and a failover | |
+//!
+//! The head of each module has its method. Words on the command line pick single rows where
+//! `--list` shows them, and otherwise whole tables.
+//!
+//! The tables `etcd:` need Linux, `etcd` and `protoc`. The reservations in etcd and PostgreSQL need
+//! `--features etcd,postgres`, and the servers that `TENURE_TEST_ETCD` and `TENURE_TEST_POSTGRES`
+//! name. RocksDB needs Debian's `librocksdb-dev` and `libclang-dev`, and its feature:
+//!
+//! ```console
+//! $ export ROCKSDB_LIB_DIR=/usr/lib/x86_64-linux-gnu ROCKSDB_INCLUDE_DIR=/usr/include
+//! $ cargo bench -p tenure-benches --features rocksdb --bench node -- TPC
+//! ```
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss)]

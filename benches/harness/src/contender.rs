@@ -78,6 +78,27 @@ pub trait Contender<K: ?Sized = [u8]>: Send + Sync + 'static {
     ///
     /// Transactions can deadlock. To abort one, release its locks and return `Some(false)`: the
     /// harness tries it again. No transaction locks a key twice.
+    ///
+    /// 64 terminals call this at once. They are tasks of Tokio, so a table that blocks its thread
+    /// has to set [`BLOCKS`](Self::BLOCKS). Otherwise its figures are far too low.
+    ///
+    /// This is the method of `tenure` itself:
+    ///
+    /// ```ignore
+    /// async fn attempt(&self, id: u64, attempt: &mut Attempt<'_>) -> Option<bool> {
+    ///     let mut transaction = self.transaction(id, TTL);
+    ///     for step in attempt.steps() {
+    ///         match transaction.lock(step.key(), step.mode()).await {
+    ///             Ok(_) => attempt.work(step).await,
+    ///             Err(AcquireError::Deadlock { .. }) => return Some(false),
+    ///             Err(error) => panic!("{error}"),
+    ///         }
+    ///     }
+    ///     attempt.commit();
+    ///     transaction.commit().expect("no lock was lost");
+    ///     Some(true)
+    /// }
+    /// ```
     fn attempt(
         &self,
         _id: u64,

@@ -1,4 +1,22 @@
 //! The headline: five calls under each routing, on a node as a database has it, beside a contender.
+//!
+//! The node has 256 shards and an authority lease. Keys have 40 bytes, and 10,000 other leases are
+//! held. There is a table for one thread and one for two, each with these rows under each routing:
+//!
+//! | row | one operation |
+//! |---|---|
+//! | `pair` | acquire a new key, and release it |
+//! | `transaction` | an intention lock on a table, 10 new rows, and the commit |
+//! | `refusal` | ask for a key that is held |
+//! | `renewal by token` | renew a lease that is held |
+//! | `pair, a million held` | a pair while a million leases are held |
+//!
+//! `tenure` hashes keys with `KeyHash::Xxh3`, except in the two rows named `SipHash`, which have
+//! its default. The geometric mean is printed when none of the 15 other rows is missing.
+//!
+//! A time is that of one operation of one thread. The ratio is the contender's time over that of
+//! `tenure`. It is the median of the ratios within a round, so it need not equal the quotient of
+//! the two times.
 
 pub mod rows;
 

@@ -5,6 +5,10 @@
 //! transaction that is aborted yields, and begins again as a new one. Its latency lasts from its
 //! first attempt to its commit. After each run, the counters of the rows show whether the locks
 //! excluded each other.
+//!
+//! The tasks run on two workers, with 4 warehouses and with 64. `tenure` hashes keys with
+//! `KeyHash::Xxh3`. `aborts/1k` has the aborts for 1,000 commits. The ratio is the throughput of
+//! `tenure` over that of a user's table, or else over that of the fastest other one.
 
 #[cfg(feature = "lock-db")]
 mod lock_db;

@@ -6,6 +6,17 @@
 //!
 //! A *round* polls the tasks, delivers all requests, commits all proposals, and moves the clock by
 //! 1 ms. So an entry of the log falls between any two calls of a transaction.
+//!
+//! A figure is for one transaction, and includes the work of all four nodes. They run in one
+//! process, without a network or a disk. The figures leave out the clean-up of ended holders after
+//! their TTL. Each further [`Shape`] changes one thing: for example, it adds a heartbeat.
+//!
+//! The [baseline](crate::baseline::replicated) is a hand-written service with the same requests and
+//! logs. It also runs on the lock table of `tenure`, which separates the cost of the table from
+//! that of the protocol.
+//!
+//! With two threads, each runs its own client and serves that client's requests on the same three
+//! servers. Times are per thread, so an unchanged time means twice the throughput.
 
 mod service;
 mod shape;

@@ -17,10 +17,18 @@ fn the_page_has_the_code_that_is_compiled() {
         .split("```rust,ignore\n")
         .skip(1);
     let blocks: Vec<_> = blocks.filter_map(|rest| rest.split("```").next()).collect();
-    let [program, attempt] = blocks[..] else {
+    let [program] = blocks[..] else {
         panic!("the page has {} blocks of Rust", blocks.len());
     };
     assert_eq!(program, include_str!("../my_table.rs"));
+}
+
+#[test]
+fn the_reference_has_the_attempt_that_is_compiled() {
+    let reference = include_str!("../src/contender.rs").replace("    /// ", "    ");
+    let (_, rest) = reference.split_once("```ignore\n").expect("an example");
+    let (attempt, _) = rest.split_once("    ```").expect("its end");
+    assert!(attempt.contains("async fn attempt"));
     assert!(include_str!("../src/subjects.rs").contains(attempt));
 }
 

@@ -1,5 +1,8 @@
 //! The rows that take a process of their own for each run: memory that was freed earlier would hide
 //! a growth, and the locks of one run would slow down the next.
+//!
+//! `a member joins` counts the locks that a join loses, beside four spinning threads for each
+//! processor. `--runs` sets the number of runs.
 
 use std::process::{self, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,6 +2,19 @@
 //!
 //! A client is a task that begins a transaction when its last one has committed. Each turn has new
 //! processes, so that no turn inherits the waiters of another.
+//!
+//! A transaction locks its keys one by one, restarts after a `Deadlock`, prepares and commits. A
+//! *transfer* locks two of 30 accounts in a random order, and then sleeps for 1 ms, which Tokio's
+//! timer rounds up. The locks of TPC-C are those of [`crate::tpcc`], with 4 warehouses.
+//!
+//! Figures are medians of three interleaved rounds. Each turn first warms up for a fifth of its
+//! length. A latency includes the restarts. An unfinished transaction counts with its time so far,
+//! so no p99 can exceed the length of the turn with its warm-up.
+//!
+//! | column | meaning |
+//! |---|---|
+//! | `lowest`, `highest` | the commits a second of the worst round, and of the best |
+//! | `over one` | the rate over that of one server in the same round |
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;

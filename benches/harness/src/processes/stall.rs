@@ -2,6 +2,13 @@
 //!
 //! The load is an open loop: callers arrive at a fixed rate, however many still wait. Each takes a
 //! lease on a new key, and releases it. A grant counts only if it comes within the timeout.
+//!
+//! The *capacity* is the rate of 16 such callers in a closed loop. The server queues 1,024
+//! messages, and drops further ones. Each row is from one run.
+//!
+//! `at the end/s` has the grants in the last second that was measured. `90 % after, s` counts whole
+//! seconds, from `SIGCONT` to the first of three in a row that each have 90 % of the former rate.
+//! It is `inf`, or `null` in JSON, if that takes over 20 s.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
