@@ -19,6 +19,9 @@ const SLOTS: usize = 16_384;
 const PAGE: &[u8] = b"1000";
 
 /// List the locks of a lock server, with their holders, tokens, time left and waiters
+///
+/// The exit code is 1 if a server or a shard can't be read after 10 s of retries, or after 1 s if
+/// no server replies.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// List only the names that match, such as 'report:*'. It may have *, ? and [a-z]

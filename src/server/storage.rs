@@ -64,6 +64,10 @@ impl Storage {
     /// - A running server keeps renaming `log/witness-…`, so a backup tool may report it as
     ///   missing.
     ///
+    /// # After a restart
+    ///
+    /// A lock may last up to a second longer, and by any downtime that the server can't measure.
+    ///
     /// # After a repair
     ///
     /// A lock that a repair has read may have passed to another client since. So its name is
@@ -94,6 +98,8 @@ impl Storage {
     ///
     /// - Its node has no leader for twice the leader timeout, or has fallen behind a compaction.
     /// - More than 128 KiB of its replies were lost with the leader.
+    ///
+    /// A lock lasts longer by the outage, the time of a running script, and up to a second.
     ///
     /// # Copies
     ///
@@ -126,7 +132,8 @@ impl Storage {
     /// after a term.
     ///
     /// A command waits up to 2 s for a shard that moves, and then gets `TRYAGAIN` or `CLUSTERDOWN`.
-    /// If the last node restarts, no name is served for a term.
+    /// If the last node restarts, no name is served for a term. After a failover, a lock lasts
+    /// longer by the outage, and by up to a second or an eighth of its remaining time.
     #[cfg(feature = "cluster")]
     #[must_use]
     pub fn cluster(options: ClusterOptions) -> Self {

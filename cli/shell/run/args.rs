@@ -19,7 +19,14 @@ use crate::shell::client;
 /// expires.
 ///
 /// The exit code is the command's, or 75 if the lock is busy, 76 if it was lost, and 69 if the
-/// server is unreachable or refuses.
+/// server is unreachable or refuses. As in a shell, it is 126 if the command is not executable, 127
+/// if it is not found, and 128 + n if signal n has killed it.
+///
+/// `TENURE_LOCK` has the name of the lock. `TENURE_HOLDERS` has its value, and those of enclosing
+/// runs. A nested run on the same lock fails, since it could wait for its own caller.
+///
+/// If no server can grant the lock, it retries: for 10 s until a server has replied, and then
+/// without a limit. --wait and --no-wait limit both.
 #[derive(Debug, clap::Args)]
 #[command(args = tips::arguments())]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
