@@ -381,7 +381,7 @@ impl Transaction<'_> {
         let engine = self.engine.get();
         let transactions = engine.transactions();
         let current_tick = engine.time.tick_of(engine.time.now());
-        if self.state.check_forfeits().is_err() {
+        if self.state.check_not_taken_over().is_err() {
             return Some(engine.time.start_of(current_tick));
         }
         let (remote, here): (Vec<_>, Vec<_>) = self

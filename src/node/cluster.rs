@@ -135,11 +135,11 @@ use std::time::Duration;
 pub use self::builder::ClusterBuilder;
 pub use self::error::ClusterError;
 pub use self::hooks::{Hook, HookKind, Hooks};
+#[cfg(fuzzing)]
+pub use self::map::fuzzing::fuzz_map;
 use self::member::lookup::Lookup;
 use self::member::request::{Goal, Halves, Move, Request};
 use self::member::shared::{Shared, State, Watcher};
-#[cfg(fuzzing)]
-pub use self::map::fuzzing::fuzz_map;
 pub use self::pending::Pending;
 use self::pending::{Reply, channel};
 pub use self::routes::{Member, Route, Routes};

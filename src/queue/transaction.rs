@@ -97,7 +97,7 @@ pub(crate) struct Published {
     pub(crate) has_resumed: bool,
     /// The locks that such a guard still lists, and that are no longer its own
     /// (`transaction/handler/resumed.rs`).
-    pub(crate) forfeited: BTreeSet<LockName>,
+    pub(crate) taken_over: BTreeSet<LockName>,
     /// The key of a lock that may have another token by now.
     pub(crate) upgrading: Option<Key>,
     /// One of these is or was a permit.

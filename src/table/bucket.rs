@@ -1,8 +1,9 @@
 //! The bucket word: `[version : 32 | head : 32]`, with the [`Head`]
 //! `[fingerprint : 4 | flag : 3 | first cell : 25]`.
 //!
-//! A bucket without cells has 0 for the first one. A bucket of a cache line, with room for one lease,
-//! would save a cache miss. But it takes more memory, and the protocol uses up most of that gain.
+//! A bucket without cells has 0 for the first one. A bucket of a cache line, with room for one
+//! lease, would save a cache miss. But it takes more memory, and the protocol uses up most of that
+//! gain.
 //!
 //! | flag | meaning | next flag |
 //! |---|---|---|

@@ -263,7 +263,7 @@ impl TransactionHandler<'_> {
         }
         let mut locks: Vec<_> = std::mem::take(&mut state.locks).into_iter().collect();
         if state.has_resumed {
-            state.forfeited.extend(locks.iter().copied());
+            state.taken_over.extend(locks.iter().copied());
         }
         let waiter = state.waiter.upgrade();
         let is_by_id = state.is_by_id;

@@ -339,12 +339,12 @@ impl State {
             published.phase = Phase::Prepared;
         }
         let id = core.id_in(&published);
-        // A forfeit that is no abort's is the lock of another transaction.
+        // Without an abort, a lock that was taken over is that of another transaction.
         let is_aborted = matches!(published.phase, Phase::Aborted(_));
         let mut locks: Vec<(LockName, Steps)> = Vec::with_capacity(steps.len());
         for (lock, steps) in self.locks.with_holes().iter().zip(steps) {
             if lock.token != Token::NONE
-                && (is_aborted || !published.forfeited.contains(&lock.name()))
+                && (is_aborted || !published.taken_over.contains(&lock.name()))
             {
                 locks.push((lock.name(), steps));
             }

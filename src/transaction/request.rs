@@ -539,7 +539,7 @@ impl<'t> LockRequest<'t> {
         let request = self.request(own, may_wait);
         let _call = own.and_then(|_| self.state.hold_imports(engine));
         if own.is_some() {
-            self.state.check_forfeits()?;
+            self.state.check_not_taken_over()?;
             self.state.announce_upgrade(own);
         }
         let entered = self.enter(request, may_wait);

@@ -119,10 +119,10 @@ impl Transaction<'_> {
 }
 
 impl Lock {
-    /// The result of its release after a forfeit. If it has left, the node that has it decides: the
-    /// abort that has taken it may not have committed.
+    /// The result of its release after it was taken over. If it has left, the node that has it
+    /// decides: the abort that has taken it may not have committed.
     #[cold]
-    pub(super) fn forfeited(&self, engine: &Engine) -> TransactionError {
+    pub(super) fn taken_over(&self, engine: &Engine) -> TransactionError {
         let key = self.key;
         let token = FencingToken::granted(self.token);
         if engine.forwarding().is_on() && engine.transactions().is_exported(self.name()) {
@@ -145,7 +145,7 @@ impl State {
         }
     }
 
-    /// Until the result is dropped, no import brings a lock that it is not known to have forfeited
+    /// Until the result is dropped, no import takes a lock over without this guard knowing it
     /// (`transaction/handler/resumed.rs`).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn hold_imports<'e>(&self, engine: &'e Engine) -> Option<impl Sized + use<'e>> {
@@ -154,16 +154,16 @@ impl State {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn has_forfeited(&self, lock: &Lock) -> bool {
+    pub(super) fn is_taken_over(&self, lock: &Lock) -> bool {
         lock.is_resumed()
             && self
                 .resumer()
-                .is_some_and(|core| core.state.lock().forfeited.contains(&lock.name()))
+                .is_some_and(|core| core.state.lock().taken_over.contains(&lock.name()))
     }
 
-    pub(super) fn check_forfeits(&self) -> Result<(), TransactionError> {
+    pub(super) fn check_not_taken_over(&self) -> Result<(), TransactionError> {
         match self.resumer() {
-            Some(core) => core.state.lock().check_forfeits(),
+            Some(core) => core.state.lock().check_not_taken_over(),
             None => Ok(()),
         }
     }

@@ -146,7 +146,7 @@ impl Transaction<'_> {
                 continue;
             };
             let lock = *state.locks.at(index);
-            if state.has_forfeited(&lock) {
+            if state.is_taken_over(&lock) {
                 continue;
             }
             let name = lock.name();

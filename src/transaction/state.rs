@@ -292,13 +292,13 @@ impl State {
             .map_err(|lost| self.explain(engine, lost))
     }
 
-    /// Fails if the transaction was aborted or has forfeited a lock, or the manager is closed.
+    /// Fails if the transaction was aborted or a lock was taken over, or the manager is closed.
     #[inline(never)]
     pub(super) fn check_running(&self, engine: &Engine) -> Result<(), TransactionError> {
         match self.core.as_ref().map(|core| core.state.lock().phase) {
             _ if engine.is_closed() => Err(TransactionError::Closed),
             Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
-            _ => self.check_forfeits(),
+            _ => self.check_not_taken_over(),
         }
     }
 
@@ -323,8 +323,8 @@ impl State {
         }
         let counter = engine.interventions.counter(owner);
         let version = counter.version();
-        // After the counter: an import changes it after it has noted a forfeit.
-        self.check_forfeits()?;
+        // After the counter: an import changes it after it has noted a lock as taken over.
+        self.check_not_taken_over()?;
         let watch = self.rare.as_mut().and_then(|rare| rare.watch.as_mut());
         let is_idle = counter.is_still(version);
         let of_watch = watch.as_ref().map_or(0, |watch| watch.counter().version());
@@ -477,8 +477,8 @@ impl State {
         lock: &Lock,
         now: &mut Timestamp,
     ) -> Result<(), TransactionError> {
-        if self.has_forfeited(lock) {
-            return Err(lock.forfeited(engine));
+        if self.is_taken_over(lock) {
+            return Err(lock.taken_over(engine));
         }
         let _intervention = self
             .may_be_resumed(engine)
@@ -571,7 +571,7 @@ impl State {
         if let Some(core) = &self.core
             && lock.is_resumed()
         {
-            core.state.lock().forfeited.insert(lock.name());
+            core.state.lock().taken_over.insert(lock.name());
         } else {
             self.publish_again(index);
         }

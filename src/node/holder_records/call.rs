@@ -357,7 +357,7 @@ impl<'c> Call<'c> {
     /// Whether the node knows something that no record says.
     pub(super) fn has_own_facts(&self) -> bool {
         let state = self.holder.core.state.lock();
-        self.holder.is_empty_part || !state.undone.is_empty() || !state.forfeited.is_empty()
+        self.holder.is_empty_part || !state.undone.is_empty() || !state.taken_over.is_empty()
     }
 
     /// Fails if the coordinator has aborted the transaction, or a wound before it was prepared.
@@ -409,7 +409,7 @@ impl<'c> Call<'c> {
             state.phase = Phase::Prepared;
         }
         let phase = state.phase;
-        let kept = state.check_forfeits();
+        let kept = state.check_not_taken_over();
         drop(state);
         if let Phase::Aborted(by) = phase {
             self.take_abort(by);

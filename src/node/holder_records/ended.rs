@@ -1,6 +1,9 @@
 //! The index of the transactions that have ended. It has each [`End`] that a shard of this node
 //! lists, and the *shardless* ends: those that are in no shard here, and hold whichever node leads.
 //! These are those that the coordinator has asked for, and the wounds in shards without a journal.
+//!
+//! An end is kept for a TTL. The retry of a commit by id that names its span and its locks begins
+//! that time anew.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::Ordering::Relaxed;

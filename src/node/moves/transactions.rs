@@ -134,10 +134,10 @@ impl Published {
         }
         if matches!(self.phase, Phase::Aborted(_)) {
             // Its abort may not have committed. Then the guard releases them again.
-            self.forfeited
+            self.taken_over
                 .retain(|lock| recorded.get(lock) != Some(&number));
         }
-        self.forfeited.extend(locks);
+        self.taken_over.extend(locks);
     }
 }
 

@@ -102,7 +102,7 @@ impl TransactionHandler<'_> {
             self.renew_all(locks, ttl, |lock, error| is_real_failure(core, lock, error));
         let state = core.state.lock();
         let phase = state.phase;
-        let kept = state.check_forfeits();
+        let kept = state.check_not_taken_over();
         drop(state);
         match phase {
             Phase::Aborted(by) => return Err(TransactionError::Aborted { by }),
@@ -186,7 +186,7 @@ impl TransactionHandler<'_> {
         let mut state = core.state.lock();
         state.phase = Phase::Active;
         state.has_resumed = false;
-        state.forfeited.clear();
+        state.taken_over.clear();
         // Its parts on other nodes stay as they have ended.
         let origin = self.engine.origin;
         state.number = (state.number ^ origin).wrapping_add(1 << ID_BITS) ^ origin;

@@ -2,19 +2,19 @@
 //!
 //! A record by id goes with its shard, and so lists only what is true. But a guard may have resumed
 //! the lock under a lead that has ended before that was committed. So the record that arrives with
-//! the shard decides. If it is of another transaction, the guard has *forfeited* the lock, and
+//! the shard decides. If it is of another transaction, the lock was *taken over*, and the guard
 //! fails with `Lost`.
 //!
 //! A record says nothing about the pieces of a range that are here already. A transaction that has
 //! resumed one of these keeps it, and gets those that arrive.
 //!
-//! An abort empties the list of a guard, so that guard forfeits all its locks at once. A forwarded
+//! An abort empties the list of a guard, so all its locks count as taken over. A forwarded
 //! call changes no lock that only another transaction lists.
 //!
-//! A guard looks for a forfeit and changes a resumed lock inside one
-//! [call](crate::engine::seam::ShardHandler::calling). An import notes the forfeits, *then* waits
-//! for the calls under way, and only then adds the leases. So the guard finds its forfeit, or finds
-//! that the lock is elsewhere.
+//! A guard checks that a resumed lock is still its own, and changes it, inside one
+//! [call](crate::engine::seam::ShardHandler::calling). An import notes the locks that were taken
+//! over, *then* waits for the calls under way, and only then adds the leases. So the guard finds
+//! that note, or finds that the lock is elsewhere.
 
 use super::TransactionHandler;
 use super::locks::lost;
@@ -24,14 +24,14 @@ use crate::queue::{LockName, Phase, Published, TransactionCore};
 impl Published {
     /// Lets other threads see locks of a guard.
     pub(crate) fn publish(&mut self, lock @ (key, token): LockName) {
-        if !self.forfeited.contains(&lock) {
+        if !self.taken_over.contains(&lock) {
             self.locks.insert(key, token);
         }
     }
 
-    /// Fails if a lock was forfeited. An abort is the better explanation.
-    pub(crate) fn check_forfeits(&self) -> Result<(), TransactionError> {
-        match (self.forfeited.first(), self.phase) {
+    /// Fails if a lock was taken over. An abort is the better explanation.
+    pub(crate) fn check_not_taken_over(&self) -> Result<(), TransactionError> {
+        match (self.taken_over.first(), self.phase) {
             (None, _) => Ok(()),
             (Some(_), Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
             (Some(&(key, token)), _) => Err(lost(key, token)),

@@ -332,7 +332,7 @@ impl Call<'_> {
             let error = self.blame_upgrades(error, &mut []);
             return Err(self.explain(error));
         }
-        self.holder.core.state.lock().check_forfeits()?;
+        self.holder.core.state.lock().check_not_taken_over()?;
         if !validation.has_record && answers.is_none() {
             self.check_has_no_locks(scope)?;
             if scope.span.is_some() || !self.has_own_facts() {
