@@ -1,9 +1,9 @@
 //! An `scc::HashMap`, which locks a bucket at a time. Entries go when their lease is released.
 //!
-//! Measured once: with entries that stay, a pair cost about the same in a table of a thousand keys,
-//! and twelve times as much in one of a million, all of which it then has to reach. In its favour:
-//! it never shrinks below a few thousand entries. A map without such a least capacity shrinks and
-//! grows again with every few pairs while few leases are held, which is five times as slow.
+//! With entries that stay, a pair costs about the same in a table of a thousand keys, and far more
+//! in one of a million, all of which it then has to reach. In its favour: it never shrinks below a
+//! few thousand entries. A map without such a least capacity shrinks and grows again with every few
+//! pairs while few leases are held, which is much slower.
 
 use std::time::Duration;
 
