@@ -634,7 +634,7 @@ impl fmt::Display for AcquireError {
             ),
             Self::Delayed { remaining } => write!(
                 f,
-                "the key is kept free for another {remaining:?} after its last lease: try again \
+                "the key is blocked for another {remaining:?} after its last lease: try again \
                  then, or wait with `acquire`"
             ),
             Self::Deadlock { cycle } => write!(f, "{cycle}: release your leases, and start again"),
@@ -872,7 +872,7 @@ impl fmt::Display for LiftError {
                 "the node of the key has not answered, and may have lifted the delay: try again",
             ),
             Self::NotDelayed => f.write_str(
-                "the key is not kept free after a lease, so there is nothing to lift: acquire it, \
+                "the key is not blocked after a lease, so there is nothing to lift: acquire it, \
                  or revoke the lease that holds it",
             ),
             &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),

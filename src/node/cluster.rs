@@ -45,7 +45,7 @@
 //! | the store is down, and sessions end | taken back, unless another member was first | kept |
 //! | a member dies, or alone is partitioned | taken over after its term | lost |
 //! | the store is unreachable for three terms | closed, and the member joins again | lost |
-//! | the last member leaves, or all stop | served by the next member, after a term | lost |
+//! | the last member leaves with locks, or all stop | served again after a term | lost |
 //! | the export of a moving shard is lost | opened after a term | lost |
 //!
 //! With a journal, durable locks are kept in each case.
@@ -444,8 +444,9 @@ impl Cluster {
     /// waits until the drops, rollbacks and releases that it has begun so far are answered, for a
     /// further term at most. Its threads carry later ones until the last handle is dropped.
     ///
-    /// The last member closes its shards, and a new member can serve them after a term. Their
-    /// leases end, unless the cluster has a [journal](ClusterBuilder::with_journal).
+    /// The last member closes its shards. If they have no lock and no lock-delay, a new member
+    /// serves them at once. Otherwise it waits for a term, and their leases end unless the cluster
+    /// has a [journal](ClusterBuilder::with_journal).
     ///
     /// # Errors
     ///

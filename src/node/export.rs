@@ -149,6 +149,11 @@ impl Export {
         self.shard.content.leases.is_empty() && self.shard.content.ranges.is_empty()
     }
 
+    /// Whether a key is in a lock-delay or a minimum hold.
+    pub(super) fn has_delays(&self) -> bool {
+        !self.shard.content.kept.is_empty()
+    }
+
     /// Returns the same leases without their transactions, sessions and display names. For a node
     /// that answers [`Format`](ShardError::Format) with `known` 2, during an upgrade. Their holders
     /// then continue by token.

@@ -159,7 +159,7 @@ impl fmt::Display for Refusal {
             ),
             Self::Delayed { remaining } => write!(
                 f,
-                "the key is kept free for another {remaining:?} after its last lease: try again \
+                "the key is blocked for another {remaining:?} after its last lease: try again \
                  then"
             ),
             Self::CapacityExceeded { capacity } => write!(

@@ -1,11 +1,11 @@
-//! A member that leaves first frees the locks that it has given up. In real time.
+//! A member that leaves frees the locks that it has given up, and its empty shards. In real time.
 
 use std::thread;
 use std::time::Duration;
 
 use tenure::Mode;
 use tenure::node::cluster::{Cluster, ClusterBuilder, Memory, Store};
-use tenure::node::{Node, Routing};
+use tenure::node::{Node, NodeBuilder, Routing};
 use tenure_test_support::stores::{LONG, SLOTS, done};
 
 use crate::relay::{Call, Outcome, Relay};
@@ -13,9 +13,12 @@ use crate::wait_until;
 
 const KEYS: std::ops::Range<u64> = 0..20;
 
+fn coordinating_node() -> NodeBuilder {
+    Node::builder("test", Routing::Hashed { slots: SLOTS }).coordinating()
+}
+
 pub(crate) fn coordinator(store: impl Store, address: &str) -> ClusterBuilder {
-    let node = Node::builder("test", Routing::Hashed { slots: SLOTS }).coordinating();
-    let builder = Cluster::builder(node, store, address);
+    let builder = Cluster::builder(coordinating_node(), store, address);
     builder.term(LONG).shards(12).with_journal()
 }
 
@@ -109,4 +112,48 @@ fn leave_ends_although_a_release_is_never_answered() {
     drop(lease);
     done(client.leave());
     assert_ne!(server.node().holder("key"), Ok(None));
+}
+
+/// Returns whether the only member's session outlasts its `leave`, with a journal and without.
+fn keeps_its_session(work: impl Fn(&Node)) -> [bool; 2] {
+    [true, false].map(|has_journal| {
+        let store = Memory::new();
+        let mut builder = Cluster::builder(coordinating_node(), store.connect(), "a").term(LONG);
+        if has_journal {
+            builder = builder.with_journal();
+        }
+        let member = done(builder.join());
+        done(member.served());
+        work(member.node());
+        done(member.leave());
+        !store.read(0).unwrap().sessions.is_empty()
+    })
+}
+
+#[test]
+fn the_next_member_serves_at_once_after_the_last_one_has_left_without_a_lock() {
+    let store = Memory::new();
+    let mut tokens = Vec::new();
+    for _ in 0..3 {
+        // Its term is longer than `done` waits.
+        let member = done(coordinator(store.connect(), "a").join());
+        done(member.served());
+        let lease = member.node().acquire("key", 1, LONG).wait().unwrap();
+        tokens.push(lease.token());
+        lease.release().unwrap();
+        done(member.leave());
+    }
+    assert!(tokens.is_sorted_by(|a, b| a < b), "I2: {tokens:?}");
+    assert_eq!(keeps_its_session(|_| {}), [false; 2]);
+}
+
+#[test]
+fn the_last_member_lets_its_session_run_out_if_a_key_is_held_or_delayed() {
+    let lease = keeps_its_session(|node| _ = node.try_acquire("key", 1, LONG).unwrap().detach());
+    assert_eq!(lease, [true; 2], "I1");
+    let delay = keeps_its_session(|node| {
+        let request = node.acquire("key", 1, LONG).min_hold(LONG);
+        request.wait().unwrap().release().unwrap();
+    });
+    assert_eq!(delay, [true; 2]);
 }

@@ -257,6 +257,8 @@ check fails M_member_thaws_before_it_reads_its_entry -DEARLY_THAW
 check fails M_member_opens_without_export_or_wait -DNO_WAIT
 check fails M_member_renews_an_ended_session -DRENEW_ENDED
 check fails M_member_appends_without_a_compare -DNO_COMPARE
+check fails M_member_leaves_without_a_freeze -DNO_FREEZE
+check fails M_member_leaves_by_its_count -DONLY_COUNTS
 
 wait
 [ "$runs" -gt 0 ] || { echo 'FAIL nothing was run'; exit 1; }

@@ -29,7 +29,7 @@
 #define ENTRIES 7
 #endif
 
-mtype = { Served, Opening, Changing, Offered, Departing, Arriving, Closed, Open, Frozen };
+mtype = { Served, Opening, Changing, Offered, Departing, Arriving, Closed, Open, Frozen, Staying, Counted, Empty, Locked };
 
 /* The shard in the map, after the entry `index`. `parcel`: the export has the lease. */
 typedef Record { byte index; byte owner; byte epoch; mtype phase; byte target; bit parcel }
@@ -53,7 +53,7 @@ byte promiser;
 byte highest = 1;
 
 #define SERVES(member) (state[member] == Open && has_term[member])
-#define IS_MINE(wanted) (seen.owner == me && seen.phase == wanted)
+#define IS_MINE(wanted) (leaving == Staying && seen.owner == me && seen.phase == wanted)
 #define HAS_IT (state[me] != Closed && epoch[me] == seen.epoch)
 #define APPEND(o, epochs, p, t, l) SET(sent[me], seen.index + 1, o, seen.epoch + epochs, p, t, l)
 
@@ -87,6 +87,7 @@ proctype member(byte me) {
     Record seen;
     byte other;
     bit owner_is_gone, target_is_gone;
+    mtype leaving = Staying;
 end:
     do
     :: d_step {              /* a read */
@@ -130,6 +131,21 @@ end:
         owner_is_gone && seen.owner != me && seen.epoch < EPOCHS && (seen.phase != Arriving || IS_OVER) ->
         APPEND(me, 1, Opening, 0, 0)
     }
+
+    /* The last member leaves (`Worker::end_session`): it freezes, looks for a lock, and closes its session. */
+    :: d_step { state[me] != Closed && leaving == Staying && !has_lease[me] -> leaving = Counted }
+    :: d_step {
+        leaving == Counted ->
+#ifndef NO_FREEZE            /* mutation: the shard grants while it is read */
+        if :: state[me] == Open -> state[me] = Frozen :: else fi;
+#endif
+#ifdef ONLY_COUNTS           /* mutation: the count before the freeze decides */
+        leaving = Empty
+#else
+        leaving = (has_lease[me] -> Locked : Empty)
+#endif
+    }
+    :: d_step { leaving == Empty && has_session[me] -> state[me] = Closed; has_session[me] = 0 }
 
     /* The store and the clocks. */
     :: d_step {

@@ -203,6 +203,29 @@ impl LocalShards {
         Ok(flushes.is_empty())
     }
 
+    /// Returns whether the shards have no lock and no lock-delay, and can get none any more. They
+    /// may be frozen afterwards in either case, so the caller has to close them.
+    pub(super) fn freeze_if_empty(&self) -> bool {
+        let node = &self.shared.node;
+        // This count may miss a grant. It only spares the export of many locks.
+        if !node.is_empty() {
+            return false;
+        }
+        let mut open = Vec::new();
+        for span in self.held.keys() {
+            if !self.frozen.contains_key(span) {
+                open.push(span.clone());
+            }
+        }
+        if node.freeze_all(&open).is_err() {
+            return false;
+        }
+        self.held.iter().all(|(span, &epoch)| {
+            let export = node.export(span, (epoch + 1).0);
+            export.is_ok_and(|export| export.is_empty() && !export.has_delays())
+        })
+    }
+
     /// Makes the node follow the map. `have_leases_ended` returns whether no holder relies on the
     /// leases in a blob range any more.
     pub(super) fn follow(

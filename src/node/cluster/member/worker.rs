@@ -29,7 +29,8 @@
 //!    the export. That term may outlast the target's. So the target renews its session before it
 //!    imports, and rule 3 then covers these deadlines. A shard that is `Arriving` opens without its
 //!    leases only a whole term after this member first saw its blob range.
-//! 5. A member closes its session early only if it has handed over all shards, or after its term.
+//! 5. A member closes its session early only after its term, or if its shards have no lock. It has
+//!    then handed them over, or it has frozen them *before* it found them empty.
 //! 6. A member that reclaims a shard for its next session is that shard's owner still, so rule 2
 //!    covers it.
 //!
@@ -834,12 +835,13 @@ impl Worker {
     }
 
     fn end_session(&mut self) {
-        self.registration = None;
+        // With a lock left, the session has to run out: its holder relies on the term.
+        let has_no_lock = self.registration.take().is_some_and(|own| {
+            self.log.map.shards.count_of(own.id) == 0 || own.local_shards.freeze_if_empty()
+        });
         let term = self.shared.update(|state| state.term.take());
-        // With a shard left, the session has to run out: holders rely on their leases until the
-        // term ends.
         if let Some(Term { session, .. }) = term
-            && self.log.map.shards.count_of(session) == 0
+            && has_no_lock
             && let Err(error) = self.store.close_session(session)
         {
             self.shared.report(error);
