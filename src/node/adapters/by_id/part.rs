@@ -333,6 +333,9 @@ impl<'n> TransactionPart<'n> {
     /// are as for [`prepare`](Self::prepare). Without any, it also reports a loss that a `prepare`
     /// has found on this node, unless a rollback has followed.
     ///
+    /// If it finds a loss, or has one range over many shards, it takes time in the square of its
+    /// shards.
+    ///
     /// # Errors
     ///
     /// Those of that method. After [`AuthorityLost`](TransactionError::AuthorityLost),
