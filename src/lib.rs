@@ -88,6 +88,7 @@ pub mod fuzzing {
     pub use crate::node::cluster::fuzz_map as cluster_map;
     #[cfg(feature = "network")]
     pub use crate::node::network::fuzz_control as network;
+    pub use crate::node::rolled_back_locks;
     pub use crate::wheel::fuzz_wheel as wheel;
 }
 

@@ -1,6 +1,6 @@
 //! Any bytes, as the export of a shard: an export that parses is written back unchanged, and is
-//! imported or refused with a reason. A refused export changes nothing. An imported one has its
-//! leases, can move again, and leaves other shards alone.
+//! imported or refused with a reason. A refused export changes nothing. An imported one has the
+//! leases that it has not rolled back, can move again, and leaves other shards alone.
 //!
 //! The first byte of an input chooses the node. The rest is an export, which gets that node's
 //! fingerprint and a checksum. An export of a release keeps its own kind of node.
@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
 use siphasher::sip::SipHasher24;
+use tenure::fuzzing::rolled_back_locks;
 use tenure::node::{Export, Routing, ShardError, Span};
 use tenure::{AcquireError, Holder, Key, KeyHash, ManualClock, Mode, Node, Timestamp};
 
@@ -111,7 +112,8 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, setup: Setup, optio
         node.validate(lease.key, lease.token).expect("it is live");
     }
     let leases: Vec<_> = node.iter().filter(|lease| *lease != other).collect();
-    assert_eq!(leases.len(), export.len());
+    let missing = export.len().checked_sub(leases.len());
+    assert!(missing.is_some_and(|missing| missing <= rolled_back_locks(export)));
     let highest = leases.iter().map(|lease| lease.token).max();
     let (ranges, _transactions) = spaces::resume_each(node);
     for (number, lease) in leases.iter().enumerate() {

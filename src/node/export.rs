@@ -247,6 +247,19 @@ impl Export {
 }
 
 /// Omits the leases, of which there may be millions.
+/// The number of locks of which the export has rolled a step back. An import may release them.
+#[cfg(fuzzing)]
+pub fn rolled_back_locks(export: &Export) -> usize {
+    let mut count = 0;
+    for saved in &export.shard.holders.transactions {
+        let is_undone = |step| saved.undone.iter().any(|steps| steps.contains(step));
+        for (_, steps) in &saved.locks {
+            count += usize::from(steps.iter().any(|(step, _)| is_undone(step)));
+        }
+    }
+    count
+}
+
 impl fmt::Debug for Export {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Export")
