@@ -1,5 +1,6 @@
 //! Format 3 ships single leases where format 1 ships whole keys. The next leader can't tell.
 
+use tenure_test_support::effort::sample;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::remote::{NONE, part};
@@ -63,7 +64,7 @@ fn work(group: &Group, seed: u64, steps: u64) -> Vec<Vec<u8>> {
 
 #[test]
 fn the_next_leader_has_the_same_sharers_in_each_format() {
-    for seed in 0..40 {
+    for seed in 0..sample(40) {
         for group in [1, 2, 3].map(group) {
             work(&group, seed, 20 + 10 * seed);
             let holders = |at: usize| -> Vec<_> {

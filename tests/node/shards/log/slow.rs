@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use tenure::node::Durable;
+use tenure_test_support::effort::variants;
 
 use super::*;
 
@@ -127,7 +128,7 @@ impl Disk {
 
 #[test]
 fn busy_logs_get_nearly_all_writes_of_their_disk() {
-    for (nodes, logs, start) in [(1, 45, 0), (3, 45, 20), (1, 450, 20)] {
+    for &(nodes, logs, start) in variants(&[(1, 45, 0), (3, 45, 20), (1, 450, 20)], 1) {
         let mut disk = Disk::new(nodes, logs);
         disk.run(start * SECOND);
         let locks = disk.run(60 * SECOND);
@@ -157,7 +158,7 @@ fn a_stall_queues_few_retries_and_the_rate_returns_within_ten_seconds() {
 fn hundreds_of_logs_recover_within_a_few_commits() {
     let mut disk = Disk::new(1, 450);
     disk.run(30 * SECOND);
-    for (stall, recovery) in [(2, 10), (60, 10), (180, 30)] {
+    for &(stall, recovery) in variants(&[(2, 10), (60, 10), (180, 30)], 0) {
         disk.is_stalled = true;
         disk.run(stall * SECOND);
         disk.is_stalled = false;
