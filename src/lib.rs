@@ -86,9 +86,9 @@ pub use self::types::{
 #[cfg(fuzzing)]
 pub mod fuzzing {
     pub use crate::node::cluster::fuzz_map as cluster_map;
+    pub use crate::node::ended_locks;
     #[cfg(feature = "network")]
     pub use crate::node::network::fuzz_control as network;
-    pub use crate::node::rolled_back_locks;
     pub use crate::wheel::fuzz_wheel as wheel;
 }
 

@@ -85,7 +85,7 @@ pub(crate) use self::adapters::by_id::{confirmation, lock, part};
 pub use self::builder::NodeBuilder;
 pub use self::export::Export;
 #[cfg(fuzzing)]
-pub use self::export::rolled_back_locks;
+pub use self::export::ended_locks;
 use self::handler::NodeHandler;
 pub use self::journal::{Journal, JournalShard, NextDelta, RaftEpochs};
 pub use self::log::{Change, LogBuilder, LogError, LogReplica, NextProposal, Proposal};

@@ -1,6 +1,6 @@
 //! Any bytes, as the export of a shard: an export that parses is written back unchanged, and is
 //! imported or refused with a reason. A refused export changes nothing. An imported one has the
-//! leases that it has not rolled back, can move again, and leaves other shards alone.
+//! leases that its records have not ended, can move again, and leaves other shards alone.
 //!
 //! The first byte of an input chooses the node. The rest is an export, which gets that node's
 //! fingerprint and a checksum. An export of a release keeps its own kind of node.
@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
 use siphasher::sip::SipHasher24;
-use tenure::fuzzing::rolled_back_locks;
+#[cfg(fuzzing)]
+use tenure::fuzzing::ended_locks;
 use tenure::node::{Export, Routing, ShardError, Span};
 use tenure::{AcquireError, Holder, Key, KeyHash, ManualClock, Mode, Node, Timestamp};
 
@@ -49,6 +50,11 @@ fuzz_target!(|input: &[u8]| {
     let export = Export::from_bytes(seal(&mut bytes)).expect("any fingerprint can be read");
     import(&node, &clock, &export, setup, options);
 });
+
+#[cfg(not(fuzzing))]
+fn ended_locks(_: &Export) -> usize {
+    panic!("this target calls internals that only `cargo fuzz` builds");
+}
 
 fn seal(bytes: &mut [u8]) -> &[u8] {
     let (content, checksum) = bytes.split_at_mut(bytes.len() - CHECKSUM_BYTES);
@@ -113,7 +119,7 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, setup: Setup, optio
     }
     let leases: Vec<_> = node.iter().filter(|lease| *lease != other).collect();
     let missing = export.len().checked_sub(leases.len());
-    assert!(missing.is_some_and(|missing| missing <= rolled_back_locks(export)));
+    assert!(missing.is_some_and(|missing| missing <= ended_locks(export)));
     let highest = leases.iter().map(|lease| lease.token).max();
     let (ranges, _transactions) = spaces::resume_each(node);
     for (number, lease) in leases.iter().enumerate() {

@@ -247,10 +247,16 @@ impl Export {
 }
 
 /// Omits the leases, of which there may be millions.
-/// The number of locks of which the export has rolled a step back. An import may release them.
+/// The number of locks that an import may release: their session is closed, or their transaction
+/// has rolled one of their steps back.
 #[cfg(fuzzing)]
-pub fn rolled_back_locks(export: &Export) -> usize {
+pub fn ended_locks(export: &Export) -> usize {
     let mut count = 0;
+    for saved in &export.shard.holders.sessions {
+        if saved.remaining.is_zero() {
+            count += saved.leases.len();
+        }
+    }
     for saved in &export.shard.holders.transactions {
         let is_undone = |step| saved.undone.iter().any(|steps| steps.contains(step));
         for (_, steps) in &saved.locks {
