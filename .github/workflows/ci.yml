@@ -47,7 +47,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The checks of compatibility build the released commits.
+          # With another compiler than that of its record, `.ci/policy api` reads the sources of 0.4.0.
           fetch-depth: 0
       - uses: actions/setup-go@v5
         with:

@@ -39,3 +39,23 @@ fn its_holders_move_on_in_the_bytes_of_this_version() {
         });
     }
 }
+
+/// These two were written before and after holders of each kind made forwarded calls. The later one
+/// has the receipts of their releases.
+#[test]
+fn exports_around_forwarded_calls_have_their_locks() {
+    for setup in setups() {
+        for (ending, expected) in [
+            ("export", &[1, 2, 3, 4, 5, 6, 7, 7, 8, 8, 9, 10, 11][..]),
+            ("later.export", &[2, 11, 12]),
+        ] {
+            let name = setup.file(&format!("-forwarded.{ending}"));
+            let export = Export::from_bytes(&bytes(&name)).unwrap();
+            let node = setup.node(&ManualClock::new());
+            node.import(&export, export.epoch()).unwrap();
+            let mut owners: Vec<_> = node.iter().map(|lock| lock.owner.0).collect();
+            owners.sort_unstable();
+            assert_eq!(owners, expected, "{name}");
+        }
+    }
+}

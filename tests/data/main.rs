@@ -9,16 +9,13 @@ mod checkpoint;
 mod checkpoint_formats;
 mod cluster_stores;
 mod cluster_streams;
-mod coordinator;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod exports;
-mod forwarded;
 mod holder_exports;
 mod holders;
 mod journals;
 mod logs;
-mod messages;
 #[cfg(feature = "object-store")]
 mod object;
 mod once;

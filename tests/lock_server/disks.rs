@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use super::group::Group;
-use super::upgrade::{V0_1, released};
 use super::{
     Client, Nil, Number, PROGRAM, Reply, Server, is_error, metric, own_address, text, wait_until,
 };
@@ -68,8 +67,8 @@ impl Volume {
         command
     }
 
-    fn start(&self, program: &str) -> Server {
-        Server::start_by(self.command(program), &self.path, &[])
+    fn start(&self) -> Server {
+        Server::start_by(self.command(PROGRAM), &self.path, &[])
     }
 
     /// A file of the volume, as this process reaches it.
@@ -146,7 +145,7 @@ fn await_space(mut ask: impl FnMut(&str) -> Reply) {
 #[test]
 fn the_space_of_flushed_locks_is_reclaimed() {
     let volume = Volume::new(48);
-    let server = volume.start(PROGRAM);
+    let server = volume.start();
     let mut client = server.client();
     for step in [250, 10] {
         assert!(lock_until_full(&mut client, step) > 2500);
@@ -159,7 +158,7 @@ fn the_space_of_flushed_locks_is_reclaimed() {
 #[test]
 fn the_file_shrinks_on_a_disk_with_plenty_of_space_too() {
     let volume = Volume::new(400);
-    let server = volume.start(PROGRAM);
+    let server = volume.start();
     let mut client = server.client();
     client.pipeline((0..10_000).map(|number| format!("SET {} a", name(number))));
     assert!(volume.used() > 40 * MIB);
@@ -170,7 +169,7 @@ fn the_file_shrinks_on_a_disk_with_plenty_of_space_too() {
 #[test]
 fn on_a_full_disk_locks_are_renewed_without_end_and_released_one_by_one() {
     let volume = Volume::new(48);
-    let server = volume.start(PROGRAM);
+    let server = volume.start();
     let mut client = server.client();
     let count = lock_until_full(&mut client, 100);
     let for_each = |client: &mut Client, command: &str, numbers: std::ops::Range<usize>| {
@@ -186,7 +185,7 @@ fn on_a_full_disk_locks_are_renewed_without_end_and_released_one_by_one() {
         for_each(&mut client, "TENURE.RENEW @ a PX 3600000", 0..count);
     }
     server.kill();
-    let server = volume.start(PROGRAM);
+    let server = volume.start();
     let mut client = server.client();
     for_each(&mut client, "TENURE.UNLOCK @ a", 0..count / 2);
     await_space(|command| client.ask(command));
@@ -201,7 +200,7 @@ fn on_a_full_disk_locks_are_renewed_without_end_and_released_one_by_one() {
 #[test]
 fn a_program_that_takes_all_free_space_at_once_does_not_drain_the_reserve() {
     let volume = Volume::new(16);
-    let server = volume.start(PROGRAM);
+    let server = volume.start();
     let mut client = server.client();
     let command = |verb: &str, number| format!("TENURE.{verb} {number:040} a PX 600000");
     client.pipeline((0..200).map(|number| command("LOCK", number)));
@@ -237,34 +236,13 @@ fn commands_that_a_disk_without_any_space_refuses_are_counted() {
 #[test]
 fn the_space_of_expired_locks_is_reclaimed_without_any_command() {
     let volume = Volume::new(48);
-    let server = volume.start(PROGRAM);
+    let server = volume.start();
     let mut client = server.client();
     let count = lock_until_full(&mut client, 100);
     client.pipeline((0..count).map(|number| format!("PEXPIRE {} {}", name(number), 1000 + number)));
     wait_until(|| volume.used() < 16 * MIB);
     await_space(|command| client.ask(command));
     assert!(lock_until_full(&mut client, 100) > count / 10 * 8);
-}
-
-#[test]
-fn the_space_of_a_volume_that_0_1_has_filled_is_reclaimed() {
-    for is_flushed in [true, false] {
-        let volume = Volume::new(48);
-        let old = volume.start(&released(V0_1));
-        let count = lock_until_full(&mut old.client(), 10);
-        if is_flushed {
-            old.client().assert_ok("FLUSHALL");
-        }
-        old.kill();
-        let server = volume.start(PROGRAM);
-        let mut client = server.client();
-        if !is_flushed {
-            client.assert_reply(&format!("TENURE.RENEW {} a PX 600000", name(count - 1)), 1);
-            client.assert_ok("FLUSHALL");
-        }
-        await_space(|command| client.ask(command));
-        wait_until(|| volume.used() < 16 * MIB);
-    }
 }
 
 fn group_on(sizes: [u64; 3]) -> (Group, Vec<Volume>) {

@@ -29,6 +29,7 @@ mod recovery;
 mod released_cluster;
 mod released_data;
 mod restored;
+mod samples;
 mod scripts;
 #[cfg(feature = "cluster")]
 mod secured_stores;
@@ -39,7 +40,6 @@ mod signals;
 #[cfg(feature = "cluster")]
 mod stores;
 mod transactions;
-mod upgrade;
 
 use std::fmt::Display;
 use std::io::{BufRead, BufReader, Read, Write};

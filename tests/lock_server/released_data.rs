@@ -14,8 +14,10 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-use super::upgrade::{V0_1, V0_3};
 use super::{Array, Client, Nil, Number, Server, eventually, text};
+
+const V0_1: &str = "475c954";
+const V0_3: &str = "d0c58f8f";
 
 /// The TTL of the stored locks, in milliseconds: twenty years.
 const TTL: i64 = 630_720_000_000;

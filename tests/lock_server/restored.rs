@@ -10,7 +10,6 @@ use rustix::process::Signal;
 
 use super::group::Group;
 use super::options::flags;
-use super::upgrade::{V0_1, V0_2, released};
 use super::{Nil, Number, PROGRAM, Server, assert_error_has, http_get, wait_until};
 
 const RESTORES: &str = "tenure_failures_total{task=\"restore\"}";
@@ -304,35 +303,28 @@ fn a_restored_node_does_not_follow_a_leader_that_it_has_helped_to_depose() {
 
 #[test]
 fn a_follower_that_is_found_behind_is_logged_counted_and_refilled() {
-    for is_released in [false, true] {
-        let mut group = Group::founded();
-        let [_, restored, _] = group.roles();
-        if is_released {
-            group.take(restored).end();
-            group.programs[restored] = vec![released(V0_1)];
-            group.start(restored, &[]);
-        }
-        group.wait_until_ready(restored);
-        let backup = back_up(&group, restored);
-        if group.leader() == restored {
-            group.elect((restored + 1) % 3);
-        }
-        let leader = group.leader();
-        (0..50).for_each(|number| _ = group.ask(leader, &format!("SET lock{number} a")));
-        settle(&group, &[restored]);
-        let before = http_get(&group.metrics[leader], "/metrics");
-        group.take(restored).kill();
-        restore(&group, restored, &backup, Backup::Snapshot);
-        group.start(restored, &[]);
-        wait_until(|| group.metric(restored, "tenure_locks") > 49.0);
-        let warning = format!("{} has lost changes", group.addresses[restored]);
-        assert!(group.log(leader).contains(&warning));
-        assert!(before.contains(&format!("{RESTORES} 0")));
-        assert!(group.metric(leader, RESTORES) > 0.0);
-        group.wait_until_ready(restored);
-        group.take(leader).kill();
-        group.assert_reply(restored, "DBSIZE", 50);
+    let mut group = Group::founded();
+    let [_, restored, _] = group.roles();
+    group.wait_until_ready(restored);
+    let backup = back_up(&group, restored);
+    if group.leader() == restored {
+        group.elect((restored + 1) % 3);
     }
+    let leader = group.leader();
+    (0..50).for_each(|number| _ = group.ask(leader, &format!("SET lock{number} a")));
+    settle(&group, &[restored]);
+    let before = http_get(&group.metrics[leader], "/metrics");
+    group.take(restored).kill();
+    restore(&group, restored, &backup, Backup::Snapshot);
+    group.start(restored, &[]);
+    wait_until(|| group.metric(restored, "tenure_locks") > 49.0);
+    let warning = format!("{} has lost changes", group.addresses[restored]);
+    assert!(group.log(leader).contains(&warning));
+    assert!(before.contains(&format!("{RESTORES} 0")));
+    assert!(group.metric(leader, RESTORES) > 0.0);
+    group.wait_until_ready(restored);
+    group.take(leader).kill();
+    group.assert_reply(restored, "DBSIZE", 50);
 }
 
 #[test]
@@ -533,21 +525,21 @@ fn with_clock_tokens_a_single_server_repeats_no_token_whatever_it_has_lost() {
 fn a_single_server_repeats_no_token_however_often_it_is_restored() {
     let only_the_log = Backup::Shell(r#"cp "$1"/log/entries.* "$1"/log/synced log"#);
     let archive = Backup::Shell(r#"tar -cf - -C "$1" . | tar -xf -"#);
-    let cases: [(_, _, fn(Server)); 9] = [
-        (PROGRAM.to_owned(), CHANGED_BYTES, Server::kill),
-        (PROGRAM.to_owned(), CHANGED_BYTES_AND_NAMES, Server::kill),
-        (PROGRAM.to_owned(), only_the_log, Server::kill),
-        (PROGRAM.to_owned(), only_the_log, Server::end),
-        (PROGRAM.to_owned(), archive, Server::kill),
-        (released(V0_2), Backup::Files, Server::kill),
-        (PROGRAM.to_owned(), Backup::Files, Server::end),
-        (PROGRAM.to_owned(), Backup::InPlace, Server::kill),
-        (PROGRAM.to_owned(), Backup::InPlace, Server::end),
+    let cases: [(_, fn(Server)); 9] = [
+        (CHANGED_BYTES, Server::kill),
+        (CHANGED_BYTES_AND_NAMES, Server::kill),
+        (only_the_log, Server::kill),
+        (only_the_log, Server::end),
+        (archive, Server::kill),
+        (Backup::Files, Server::kill),
+        (Backup::Files, Server::end),
+        (Backup::InPlace, Server::kill),
+        (Backup::InPlace, Server::end),
     ];
-    for (program, kind, stop) in cases {
+    for (kind, stop) in cases {
         let directory = tempfile::tempdir().expect("a directory");
         let [data, backup] = ["data", "backup"].map(|name| directory.path().join(name));
-        let mut server = Server::start_by(Command::new(&program), &data, &[]);
+        let mut server = Server::start(&data, &[]);
         server.client().assert_ok("SET kept me");
         // File times have the resolution of the kernel's tick.
         sleep(Duration::from_millis(50));
@@ -555,7 +547,7 @@ fn a_single_server_repeats_no_token_however_often_it_is_restored() {
         let mut last = 0;
         for _ in 0..3 {
             let token = server.client().token("TENURE.LOCK job a PX 3600000");
-            assert!(token > last, "{program}, {kind:?}: {token} after {last}");
+            assert!(token > last, "{kind:?}: {token} after {last}");
             last = token;
             stop(server);
             restore_directory(&data, &backup, kind);

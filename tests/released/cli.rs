@@ -1,5 +1,4 @@
-//! The command line takes all that it took in any release, and its JSON has the same keys. Real
-//! time.
+//! The command line takes all that it took in 0.4.0, and its JSON has the same keys. Real time.
 
 use std::process::{Command, Output};
 

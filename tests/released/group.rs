@@ -1,4 +1,4 @@
-//! The nodes of a group take the flags, variables and file that they took in 475c954. Real time.
+//! The nodes of a group take the flags, variables and file that they took in 0.4.0. Real time.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};

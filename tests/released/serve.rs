@@ -1,4 +1,4 @@
-//! `tenure serve` takes the flags and variables that it took in each release. Real time.
+//! `tenure serve` takes the flags and variables that it took in 0.4.0. Real time.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -171,7 +171,6 @@ fn the_report_on_a_server_has_the_keys_that_programs_read() {
     );
 }
 
-/// The programs for the library are built without the feature `server`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_embedded_server_takes_its_tokens_from_the_clock_too() {
     use tenure::server::{Server, Storage};

@@ -1,4 +1,4 @@
-//! `tenure run` and `tenure locks` take the flags and variables that they took in 475c954, and keep
+//! `tenure run` and `tenure locks` take the flags and variables that they took in 0.4.0, and keep
 //! their exit codes and their output. Real time.
 
 use std::fs;

@@ -4,9 +4,6 @@
 
 include!("8bd0bbba.rs");
 
-mod scenes;
-
-use scenes::{Event, SCENES, Servers, Stage, Surroundings};
 use tenure::node::{Change, LogReplica};
 use tenure::replica::Replica;
 
@@ -20,7 +17,6 @@ fn main() -> Written {
         journal_of_format_2(&setup)?;
         forwarded(&setup)?;
         logs(&setup)?;
-        conversations(&setup)?;
     }
     half_committed()?;
     large_move()?;
@@ -457,58 +453,6 @@ fn large_move() -> Written {
             .success()
     );
     Ok(fs::remove_file("large.logs")?)
-}
-
-// A coordinator's messages
-
-#[derive(Clone)]
-struct Recorder {
-    servers: Arc<Servers>,
-    events: Arc<Mutex<Vec<Event>>>,
-}
-
-impl Surroundings for Recorder {
-    fn send(&self, node: usize, call: tenure::node::Forwarded) {
-        let (bytes, events) = (call.bytes().to_vec(), self.events.clone());
-        events
-            .lock()
-            .unwrap()
-            .push(Event::Request(node, hexadecimal(&bytes)));
-        self.servers.receive(node, &bytes, move |reply| {
-            events
-                .lock()
-                .unwrap()
-                .push(Event::Reply(node, hexadecimal(&reply)));
-            call.answer(&reply).unwrap();
-        });
-    }
-
-    fn happen(&self, mut event: Event) {
-        match &mut event {
-            Event::Step(locks) => *locks = self.servers.locks(),
-            Event::Restart(stored) => *stored = self.servers.store(),
-            _ => {}
-        }
-        self.events.lock().unwrap().push(event.clone());
-        self.servers.undergo(&event);
-    }
-}
-
-fn conversations(setup: &Setup) -> Written {
-    let events = Arc::new(Mutex::new(Vec::new()));
-    for scene in &SCENES {
-        events
-            .lock()
-            .unwrap()
-            .push(Event::Scene(scene.name.to_owned()));
-        let (servers, events) = (Arc::new(Servers::new(setup, scene)), events.clone());
-        Stage::play(setup, scene, Recorder { servers, events });
-    }
-    let events = events.lock().unwrap();
-    store_rows(
-        &format!("{}-coordinator.json", setup.name),
-        events.iter().map(|it| json!(it)),
-    )
 }
 
 // The stores of `node::cluster`

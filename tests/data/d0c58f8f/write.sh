@@ -11,7 +11,6 @@ cd "${1:?name a work tree of d0c58f8f}"
 
 mkdir -p examples/write
 cp "$here/write.rs" examples/write/main.rs
-cp "$here/scenes.rs" examples/write
 sed '\|^//!|d; /^fn main/,/^}/d' "$here/../8bd0bbba/write.rs" >examples/write/8bd0bbba.rs
 
 # Only the lock server, on other ports. New are the tokens from the clock, and the record of a script's message.
