@@ -1,5 +1,5 @@
-//! The entries of format 2, the streams and the marks that members of a `node::cluster` of 8bd0bbba
-//! and d0c58f8f left in each store when they crashed. Real time.
+//! The entries of format 2, the streams and the marks that members of a `node::cluster` of
+//! 8bd0bbba, d0c58f8f and 62ec134f left in each store when they crashed. Real time.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use tenure::LockManager;
 use tenure::node::cluster::{Cluster, ClusterError, File, Route, Store};
 use tenure::node::{Node, Routing};
 
-use crate::holders::{Holders, SECOND, Setup, Told, V0_2, V0_3, setups_of};
+use crate::holders::{Holders, SECOND, Setup, Told, V0_2, V0_3, V0_4, setups_of};
 use crate::{copy_directory, json, path, token};
 
 /// That of the old members.
@@ -104,7 +104,14 @@ fn takes_over<S: Store>(release: &'static str, file: &str, store: impl Fn(&str) 
             let store = store(setup.name);
             scope.spawn(move || takes_over_the_locks(file, &setup, store));
         }
-        if release == V0_3 {
+        if release == V0_4 {
+            // Its members have crashed when one had sent a shard, and the other had not adopted it.
+            let [.., mut setup] = setups_of(release);
+            setup.name = "moving";
+            let store = store(setup.name);
+            scope.spawn(move || takes_over_the_locks(file, &setup, store));
+        }
+        if release != V0_2 {
             scope.spawn(|| goes_on_after_a_recovery(false, || store("recovered")));
             scope.spawn(|| goes_on_after_a_recovery(true, || store("marked")));
         }
@@ -120,16 +127,17 @@ fn assert_value_is_kept(registry: tenure::node::cluster::Registry) {
 }
 
 /// At once, since each waits for a term.
-fn for_both_releases(test: fn(&'static str)) {
+fn for_each_release(test: fn(&'static str)) {
     thread::scope(|scope| {
         scope.spawn(|| test(V0_2));
-        test(V0_3);
+        scope.spawn(|| test(V0_3));
+        test(V0_4);
     });
 }
 
 #[test]
 fn a_member_takes_over_the_locks_in_a_directory() {
-    for_both_releases(|release| {
+    for_each_release(|release| {
         let directory = tempfile::tempdir().unwrap();
         copy_directory(&path(release).join("store-file"), directory.path());
         takes_over(release, "store-file", |cluster| {
@@ -141,7 +149,7 @@ fn a_member_takes_over_the_locks_in_a_directory() {
 #[cfg(feature = "etcd")]
 #[test]
 fn a_member_takes_over_the_locks_in_etcd() {
-    for_both_releases(|release| {
+    for_each_release(|release| {
         // A separate server: the keys have to keep their names.
         let server = tenure_test_support::servers::Etcd::start();
         server.load(&json(&format!("{release}/store-etcd.json")).to_string());
@@ -157,7 +165,7 @@ fn a_member_takes_over_the_locks_in_etcd() {
 fn a_member_takes_over_the_locks_in_postgresql() {
     use crate::postgres::{connect, with_the_dump};
 
-    for_both_releases(|release| {
+    for_each_release(|release| {
         with_the_dump(
             &format!("{release}/store-postgres.sql"),
             |runtime, config| {

@@ -1,5 +1,5 @@
 //! Exports of formats 1 and 2 under each routing, and a checkpoint of format 4, as 475c954 wrote
-//! them. And a checkpoint of format 5, as 8bd0bbba wrote it.
+//! them. And a checkpoint of format 5, as 8bd0bbba and 62ec134f wrote it.
 //!
 //! All have the same leases, granted for 60 s and stored 10 s later. All but format 1 also have
 //! the locks of a space.
@@ -218,6 +218,7 @@ fn both_forms_of_a_checkpoint_of_format_4_are_restored_with_all_locks() {
 #[test]
 fn both_forms_of_a_checkpoint_of_format_5_are_restored_with_all_locks() {
     restores("8bd0bbba/manager-5");
+    restores("62ec134f/manager-5");
 }
 
 fn restores(name: &str) {

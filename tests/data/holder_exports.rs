@@ -1,10 +1,10 @@
-//! Exports of format 3 under each routing, as 8bd0bbba and d0c58f8f wrote them.
+//! Exports of format 3 under each routing, as 8bd0bbba, d0c58f8f and 62ec134f wrote them.
 
 use tenure::ManualClock;
 use tenure::node::Export;
 
 use crate::bytes;
-use crate::holders::{Setup, Told, V0_2, assert_opened_whole, setups};
+use crate::holders::{Setup, Told, V0_2, V0_3, assert_opened_whole, setups, setups_of};
 
 fn read(setup: &Setup) -> (Export, Told) {
     let export = Export::from_bytes(&bytes(&setup.file(".export"))).unwrap();
@@ -44,7 +44,7 @@ fn its_holders_move_on_in_the_bytes_of_this_version() {
 /// has the receipts of their releases.
 #[test]
 fn exports_around_forwarded_calls_have_their_locks() {
-    for setup in setups() {
+    for setup in [V0_2, V0_3].into_iter().flat_map(setups_of) {
         for (ending, expected) in [
             ("export", &[1, 2, 3, 4, 5, 6, 7, 7, 8, 8, 9, 10, 11][..]),
             ("later.export", &[2, 11, 12]),

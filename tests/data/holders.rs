@@ -1,7 +1,8 @@
-//! The holders in the exports, logs and streams of 8bd0bbba and d0c58f8f, and what each of them has
-//! to find on its next node. `Scene` in `8bd0bbba/write.rs` has what they did before.
+//! The holders in the exports, logs and streams since 8bd0bbba, and what each of them has to find
+//! on its next node. `Scene` in `8bd0bbba/write.rs` has what they did before.
 
 mod since_0_3;
+mod since_0_4;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use crate::{json, token};
 
 pub(crate) const V0_2: &str = "8bd0bbba";
 pub(crate) const V0_3: &str = "d0c58f8f";
+pub(crate) const V0_4: &str = "62ec134f";
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 const LONG_NAME: &str = "a name of more than fifteen bytes";
@@ -34,9 +36,9 @@ pub(crate) struct Setup {
     pub(crate) halves: [Span; 2],
 }
 
-/// Those of both releases.
+/// Those of all three releases.
 pub(crate) fn setups() -> impl Iterator<Item = Setup> {
-    [V0_2, V0_3].into_iter().flat_map(setups_of)
+    [V0_2, V0_3, V0_4].into_iter().flat_map(setups_of)
 }
 
 pub(crate) fn setups_of(release: &'static str) -> [Setup; 4] {
@@ -114,8 +116,8 @@ impl Told {
         }
     }
 
-    fn is_of_0_3(&self) -> bool {
-        self.name.starts_with(V0_3)
+    fn is_of(&self, release: &str) -> bool {
+        self.name.starts_with(release)
     }
 
     fn token(&self, label: &str) -> FencingToken {
@@ -173,8 +175,11 @@ impl Holders<'_> {
         self.assert_guards_have_left_their_locks();
         self.assert_sessions_go_on();
         self.assert_ended_holders_stay_ended();
-        if self.told.is_of_0_3() {
+        if !self.told.is_of(V0_2) {
             self.assert_those_of_0_3_go_on();
+        }
+        if self.told.is_of(V0_4) {
+            self.assert_those_of_0_4_go_on();
         }
     }
 
@@ -427,8 +432,11 @@ impl Holders<'_> {
             ("renewed", 110),
             ("automatic", 110),
         ];
-        if self.told.is_of_0_3() {
+        if !self.told.is_of(V0_2) {
             names.extend(since_0_3::ENDS);
+        }
+        if self.told.is_of(V0_4) {
+            names.extend(since_0_4::ENDS);
         }
         for second in 1..=120 {
             clock.advance(SECOND);

@@ -1,4 +1,5 @@
-//! Deltas and snapshots under each routing: of format 1 by 8bd0bbba, and of format 2 by d0c58f8f.
+//! Deltas and snapshots under each routing: of format 1 by 8bd0bbba, of format 2 by d0c58f8f, and
+//! of format 3 by 62ec134f.
 //!
 //! Each log has a split, a change of the leader to a node with another clock, and a merge at the
 //! epoch 4.
@@ -6,7 +7,7 @@
 use tenure::node::{Journal, LogReplica, Node, ShardError};
 use tenure::{Key, ManualClock, Mode};
 
-use crate::holders::{SECOND, Setup, Told, V0_3, assert_opened_whole, id, setups, setups_of};
+use crate::holders::{SECOND, Setup, Told, V0_3, V0_4, assert_opened_whole, id, setups, setups_of};
 use crate::{bytes, json, token, unframed};
 
 fn file(setup: &Setup, kind: &str) -> Vec<u8> {
@@ -133,21 +134,22 @@ fn a_span_that_has_left_the_log_stays_away() {
 /// The range "k".."p" was divided at "m", and its transaction has committed on the left side.
 #[test]
 fn a_commit_that_has_freed_one_piece_of_a_range_goes_on_with_the_other() {
-    let [.., setup] = setups_of(V0_3);
-    let old = token(json("d0c58f8f/half-committed.token.json").as_u64().unwrap());
+    finishes_the_commit(V0_3);
+    finishes_the_commit(V0_4);
+}
+
+fn finishes_the_commit(release: &'static str) {
+    let [.., setup] = setups_of(release);
+    let file = |ending| format!("{release}/half-committed.{ending}");
+    let old = token(json(&file("token.json")).as_u64().unwrap());
     for is_compacted in [false, true] {
         for (half, position, is_held) in [(0, "k", false), (1, "o", true)] {
             let (node, half) = (setup.node(&ManualClock::new()), &setup.halves[half]);
             let journal = Journal::new(&node);
             if is_compacted {
-                journal
-                    .install(&bytes("d0c58f8f/half-committed.snapshot"))
-                    .unwrap();
+                journal.install(&bytes(&file("snapshot"))).unwrap();
             } else {
-                apply_all(
-                    &journal,
-                    &unframed(&bytes("d0c58f8f/half-committed.deltas")),
-                );
+                apply_all(&journal, &unframed(&bytes(&file("deltas"))));
             }
             journal.lead(half, 3).unwrap();
             let space = node.space("index");

@@ -1,5 +1,5 @@
-//! The entries and snapshots of `LogReplica`s in format 101 under each routing, as d0c58f8f wrote
-//! them.
+//! The entries and snapshots of `LogReplica`s in format 101 under each routing, as d0c58f8f and
+//! 62ec134f wrote them. Their deltas have the formats 2 and 3.
 //!
 //! Log 1 has entries of each kind, also a repeated one and one of a deposed leader. In the end, one
 //! half of its keys moves to log 2. This version takes over at each step of that move.
@@ -10,7 +10,7 @@ use std::process::Command;
 use tenure::node::{LogReplica, Node, Routing, Span};
 use tenure::{FencingToken, ManualClock};
 
-use crate::holders::{SECOND, Setup, Told, V0_3, assert_opened_whole, setups_of};
+use crate::holders::{SECOND, Setup, Told, V0_3, V0_4, assert_opened_whole, setups_of};
 use crate::{bytes, copies, json, unframed};
 
 struct Entry {
@@ -155,7 +155,7 @@ impl Replicas {
 
 #[test]
 fn new_leaders_finish_a_move_from_each_of_its_steps_with_all_holders() {
-    for (turn, setup) in setups_of(V0_3).into_iter().enumerate() {
+    for (turn, setup) in [V0_3, V0_4].into_iter().flat_map(setups_of).enumerate() {
         let history = History::read(&bytes(&setup.file(".logs")));
         let told = Told::read(&setup.file("-logs"));
         for stop in history.stops(turn) {
@@ -174,7 +174,12 @@ fn new_leaders_finish_a_move_from_each_of_its_steps_with_all_holders() {
 
 #[test]
 fn a_shard_of_several_pieces_arrives_whole_from_each_step_of_its_move() {
-    let directory = copies(&["d0c58f8f/large.tar.gz"]);
+    finishes_the_large_move(V0_3);
+    finishes_the_large_move(V0_4);
+}
+
+fn finishes_the_large_move(release: &'static str) {
+    let directory = copies(&[&format!("{release}/large.tar.gz")]);
     let unpacked = Command::new("tar")
         .args(["-xzmf", "large.tar.gz"])
         .current_dir(&directory)
@@ -182,8 +187,8 @@ fn a_shard_of_several_pieces_arrives_whole_from_each_step_of_its_move() {
     assert!(unpacked.expect("tar is installed").success());
     let history = History::read(&fs::read(directory.path().join("large.logs")).unwrap());
     let tokens: Vec<FencingToken> =
-        serde_json::from_value(json("d0c58f8f/large.tokens.json")).unwrap();
-    let [.., setup] = setups_of(V0_3);
+        serde_json::from_value(json(&format!("{release}/large.tokens.json"))).unwrap();
+    let [.., setup] = setups_of(release);
     for stop in (0..4)
         .flat_map(|turn| history.stops(turn))
         .filter(|stop| stop.compacted > 0)

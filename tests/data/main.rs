@@ -1,8 +1,9 @@
 //! This version opens the stored data of each release, and continues from there.
 //!
-//! The files are in `format-1` (commit 80aec5f), `e1a60a7`, `475c954`, `8bd0bbba` and `d0c58f8f`,
-//! each beside the program that wrote them with that release. They are never rewritten: the files
-//! of users don't change either. A later version may store other bytes, so no test compares them.
+//! The files are in `format-1` (commit 80aec5f), and in a directory for each later commit that was
+//! released. They lie beside the program that wrote them with that release, and are never
+//! rewritten: the files of users don't change either. A later version may store other bytes, so no
+//! test compares them.
 //! `tests/lock_server` opens the files of the lock server.
 
 mod checkpoint;
@@ -15,6 +16,7 @@ mod exports;
 mod holder_exports;
 mod holders;
 mod journals;
+mod keys;
 mod logs;
 #[cfg(feature = "object-store")]
 mod object;

@@ -1,8 +1,8 @@
-//! A single server, a group and a cluster go on from what servers of 475c954 and d0c58f8f left
-//! after `kill -9`. Real time.
+//! A single server, a group and a cluster go on from what servers of 475c954, d0c58f8f and 62ec134f
+//! left after `kill -9`. Real time.
 //!
 //! `tests/data/475c954/write.rs` wrote it: locks of each kind, then a compaction or a graceful
-//! hand-over, then changes of each kind. `tests/data/d0c58f8f/write.sh` ran the same program.
+//! hand-over, then changes of each kind. The `write.sh` of each later release ran the same program.
 
 use std::fs;
 use std::net::TcpListener;
@@ -18,6 +18,7 @@ use super::{Array, Client, Nil, Number, Server, eventually, text};
 
 const V0_1: &str = "475c954";
 const V0_3: &str = "d0c58f8f";
+const V0_4: &str = "62ec134f";
 
 /// The TTL of the stored locks, in milliseconds: twenty years.
 const TTL: i64 = 630_720_000_000;
@@ -28,10 +29,11 @@ fn fixture(name: &str) -> PathBuf {
 }
 
 /// At once, since most of the time is spent waiting.
-fn for_both_releases(test: fn(&str)) {
+fn for_each_release(test: fn(&str)) {
     thread::scope(|scope| {
         scope.spawn(|| test(V0_1));
-        test(V0_3);
+        scope.spawn(|| test(V0_3));
+        test(V0_4);
     });
 }
 
@@ -160,7 +162,7 @@ fn assert_script_and_other_database(client: &mut Client) {
 
 #[test]
 fn a_server_has_the_locks_and_tokens_of_a_released_one_that_was_killed() {
-    for_both_releases(open_server);
+    for_each_release(open_server);
 }
 
 fn open_server(release: &str) {
@@ -179,7 +181,11 @@ fn open_server(release: &str) {
 /// Returns the addresses that the group's log has. They are below the ports that other tests and
 /// outgoing connections take. The listener keeps other runs of this test from them.
 fn reserve_peers(release: &str) -> (TcpListener, [String; 3]) {
-    let port = if release == V0_1 { 14750 } else { 14770 };
+    let port = match release {
+        V0_1 => 14750,
+        V0_3 => 14770,
+        _ => 14790,
+    };
     let peers = [1, 2, 3].map(|node| format!("127.0.0.1:{}", port + node));
     let began = Instant::now();
     loop {
@@ -201,7 +207,7 @@ fn served_by(node: &Server) -> Client {
 
 #[test]
 fn a_group_has_the_locks_and_tokens_of_a_released_one_that_was_killed() {
-    for_both_releases(open_group);
+    for_each_release(open_group);
 }
 
 fn open_group(release: &str) {
@@ -251,7 +257,7 @@ fn a_node_serves_the_locks(name: &str, store: &str) {
 #[cfg(feature = "cluster")]
 #[test]
 fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_etcd() {
-    for_both_releases(open_etcd);
+    for_each_release(open_etcd);
 }
 
 #[cfg(feature = "cluster")]
@@ -269,7 +275,7 @@ fn open_etcd(release: &str) {
 #[cfg(feature = "cluster")]
 #[test]
 fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_postgres() {
-    for_both_releases(open_postgres);
+    for_each_release(open_postgres);
 }
 
 #[cfg(feature = "cluster")]

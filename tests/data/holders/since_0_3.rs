@@ -1,5 +1,5 @@
-//! The holders that only the data of d0c58f8f has. `add_holders` in `d0c58f8f/write.rs` has what
-//! they did before.
+//! The holders that the data has since d0c58f8f. `add_holders` in `d0c58f8f/write.rs` has what they
+//! did before.
 
 use tenure::{AcquireError, Mode, OwnerId, TransactionError};
 
@@ -60,7 +60,7 @@ impl Holders<'_> {
     }
 
     /// The letters around "k".."p" that a space has locked.
-    fn held_letters(&self, space: &str) -> String {
+    pub(super) fn held_letters(&self, space: &str) -> String {
         let space = self.shard.space(space);
         let is_held = |letter: &char| {
             let mut rival = self.shard.transaction(99, self.ttl);
