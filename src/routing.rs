@@ -52,6 +52,7 @@ use self::quota::LockedCounts;
 pub(crate) use self::router::{KeyNames, Router};
 pub use self::span::Span;
 pub(crate) use self::span_map::SpanMap;
+use crate::clock::limits::Drift;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering, zeroed_words};
 use crate::types::{Epoch, Key, MAX_SLOTS, Tick, Token};
@@ -150,6 +151,8 @@ pub(crate) struct Routes {
     /// The low bits of a token, which count within a regular epoch.
     pub(crate) counter_bits: u32,
     pub(crate) has_spare_epochs: bool,
+    /// Between this node and any other that may have or get a shard.
+    pub(crate) drift: Drift,
     /// A copy of each record's gate, for each of its slots. At most one of the two has any, so that
     /// the check of an index also checks the routing.
     hashed_gates: Box<[AtomicU64]>,
@@ -187,6 +190,7 @@ impl Routes {
             routing,
             counter_bits: i64::BITS - 1 - epoch_bits,
             has_spare_epochs: false,
+            drift: Drift::NONE,
             hashed_gates: zeroed_words(hashed)?,
             caller_gates: zeroed_words(by_caller)?,
             slow_gates: Box::default(),

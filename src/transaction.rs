@@ -367,8 +367,13 @@ impl Transaction<'_> {
         Ok(first.map(|tick| engine.time.start_of(tick)))
     }
 
-    /// Returns the time at which the first lock ends, unless the transaction is
-    /// [kept alive](Self::keep_alive). `None` if it has none.
+    /// Returns the time until which all its locks are safe, unless the transaction is
+    /// [kept alive](Self::keep_alive) for longer. `None` if it has none.
+    ///
+    /// With a [journal](crate::node::Journal) it promises only what is durable. So it is not in the
+    /// future between a grant and the next [`prepare`](Self::prepare). On a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node, a heartbeat makes the locks
+    /// durable too.
     ///
     /// Under an authority lease (a *term*) it is never beyond the end of the term. If a lock is no
     /// longer there, that time is not in the future.
@@ -398,6 +403,10 @@ impl Transaction<'_> {
             let deadline = transactions.deadline(key, token).unwrap_or(current_tick);
             let term_end = engine.authority().term_end(key, token);
             first = Some(earlier(first, deadline.min(term_end)));
+        }
+        if engine.journaling().is_some() {
+            let durable = engine.time.tick_of(self.state.durable_until());
+            first = first.map(|first| first.min(durable.max(current_tick)));
         }
         first.map(|tick| engine.time.start_of(tick))
     }

@@ -182,14 +182,14 @@ pub(super) fn session_error(error: TransactionError) -> SessionError {
 }
 
 /// Asks the shards of a guard, and returns its deadline if its leases are in force. Without an
-/// answer, the deadline that is known decides.
-pub(super) fn live_until(
+/// answer, the deadline that is known decides. It does not wait beyond that.
+pub(super) async fn live_until(
     engine: &Engine,
     guard: &Arc<dyn RemoteGuard>,
     wait: Wait,
 ) -> Option<Timestamp> {
     // The guard has noted the result.
-    let _ = blocking(answer(engine, wait, Arc::clone(guard).call(Op::Check)));
+    let _ = answer(engine, wait, Arc::clone(guard).call(Op::Check)).await;
     guard.live_until()
 }
 

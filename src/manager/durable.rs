@@ -19,6 +19,9 @@ use crate::types::{FencingToken, Tick, Timestamp};
 
 /// Resolves when locks are durable, with the time until which they are safe whichever node fails.
 ///
+/// That time allows for the [drift](crate::node::NodeBuilder::clock_drift) of the next leader's
+/// clock.
+///
 /// Made by [`Lease::durable`](crate::Lease::durable) and [`Node::durable`](crate::Node::durable),
 /// among others. It covers what was done before that call: after a renewal, wait again. A guard
 /// whose lease has moved asks the next node, if this one [forwards](crate::Node::forward_with).
@@ -30,6 +33,8 @@ use crate::types::{FencingToken, Tick, Timestamp};
 pub struct Durable {
     engine: Arc<Engine>,
     commit: Result<Arc<Commit>, DurableError>,
+    /// When the wait began.
+    begun: Timestamp,
     /// The answer, once the commit has shown that this node leads.
     failure: Option<DurableError>,
     remote: Option<RemoteCalls>,
@@ -165,6 +170,7 @@ impl Durable {
         Self {
             engine: engine.share(),
             commit,
+            begun: engine.time.now(),
             failure: None,
             remote: None,
             coordinated: None,
@@ -206,7 +212,7 @@ impl Durable {
         if let (Some(error), Ok(_) | Err(CommitFailure::NoJournal)) = (self.failure, &committed) {
             return Poll::Ready(Err(error));
         }
-        let mut until = committed?;
+        let mut until = on_any_clock(&self.engine, self.begun, committed?);
         if let Some(remote) = &self.remote {
             until = until.min(remote.judge(&self.engine, ready!(elsewhere(&remote.answers)))?);
         }
@@ -246,6 +252,15 @@ impl Durable {
             |commit| commit.poll(context),
             |answers| answers.poll(context),
         )
+    }
+}
+
+/// The earliest end of locks that are durable `until` then by this node's clock. The next leader
+/// counts their time on its own clock, from a commit after `begun`.
+pub(crate) fn on_any_clock(engine: &Engine, begun: Timestamp, until: Timestamp) -> Timestamp {
+    match engine.shards().routes() {
+        Some(routes) if begun < until => routes.drift.end(begun, until.nanos_since(begun)),
+        _ => until,
     }
 }
 

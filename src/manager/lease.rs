@@ -206,15 +206,24 @@ impl<'m> Lease<'m> {
         }
         let time = &self.engine.get().time;
         let now = time.now();
-        self.live_until(now, Wait::Block)
-            .map_or(Duration::ZERO, |deadline| time.until(deadline, now))
+        let Some(deadline) = self.live_until(now, Wait::Block) else {
+            return Duration::ZERO;
+        };
+        // The check may have waited for another node.
+        let now = if time.is_distributed() {
+            time.now()
+        } else {
+            now
+        };
+        time.until(deadline, now)
     }
 
     /// Returns `true` if the lease is in force: not expired, not released and not revoked.
     ///
     /// It is `false` while the manager's term has lapsed, and after the export of its shard unless
     /// the next node confirms it. Then it may become `true` again. On a coordinating node it
-    /// asks the shard, and `false` is final.
+    /// asks the shard, and waits for the answer until the [`deadline`](Self::deadline) at most.
+    /// There, `false` is final.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.is_confirmed(Wait::Block)
@@ -477,7 +486,8 @@ impl<'m> Lease<'m> {
     ///
     /// It also resolves when this manager can no longer confirm the lease, which may then continue:
     /// to `Expired` when its term lapses, and to [`Moved`](crate::Loss::Moved) when its shard is
-    /// exported.
+    /// exported. On a coordinating node it resolves at the guard's [`deadline`](Self::deadline) at
+    /// the latest, and at once if that has passed.
     ///
     /// The manager does not wait for the task that awaits the future, even if that task is slow or
     /// panics. The first call for a lease takes a lock. After it, so do the end of the lease and

@@ -43,6 +43,21 @@ impl Lost {
         }
     }
 
+    /// For a loss that is known already.
+    pub(crate) fn after(loss: Loss) -> Self {
+        let signal = Signal::new();
+        signal.set(loss);
+        Self::new(signal)
+    }
+
+    /// For a new watch of a token. The engine calls any lease revoked that it does not find.
+    pub(crate) fn by_token(self) -> Self {
+        match self.now() {
+            Some(Loss::Revoked) => Self::after(Loss::Over),
+            _ => self,
+        }
+    }
+
     /// Sets the engine that the signal belongs to.
     pub(crate) fn of(self, engine: &Engine) -> Self {
         Self {

@@ -193,10 +193,7 @@ impl<'m> Session<'m> {
     pub fn deadline(&self) -> Timestamp {
         let engine = self.engine.get();
         if let Some(coordinator) = self.coordinator() {
-            return coordinator
-                .deadlines_in(&self.core)
-                .into_iter()
-                .fold(engine.time.start_of(self.core.deadline()), Ord::min);
+            return coordinator.deadline_of(&self.core);
         }
 
         let deadline = self
@@ -207,7 +204,9 @@ impl<'m> Session<'m> {
     }
 
     /// Returns `true` if the session is in force. It is `false` while the term of one of its leases
-    /// has lapsed, and for a session by id where a heartbeat would not find it.
+    /// has lapsed, and for a session by id where a heartbeat would not find it. On a coordinating
+    /// node it is `false` after the [`deadline`](Self::deadline), and takes time in the number of
+    /// leases.
     #[must_use]
     pub fn is_live(&self) -> bool {
         let time = &self.engine.get().time;
@@ -215,13 +214,14 @@ impl<'m> Session<'m> {
             && !self.core.is_over(time.tick_of(time.now()))
             && self.confirm(Tick::ZERO).is_ok()
             && self.check_known().is_ok()
+            && (self.coordinator()).is_none_or(|own| time.now() < own.deadline_of(&self.core))
     }
 
     /// Returns the number of leases that the session holds on this manager.
     #[must_use]
     pub fn len(&self) -> usize {
         if let Some(coordinator) = self.coordinator() {
-            return coordinator.deadlines_in(&self.core).len();
+            return coordinator.leases_in(&self.core);
         }
 
         let engine = self.engine.get();
@@ -342,6 +342,9 @@ impl<'m> Session<'m> {
     }
 
     /// Returns a future that resolves when the session is over, to the way in which it ended.
+    ///
+    /// It also resolves when a term of its leases has lapsed, and on a coordinating node at its
+    /// [`deadline`](Self::deadline).
     pub fn lost(&self) -> Lost {
         let signal = Signal::new();
         let mut book = self.core.book.lock();
@@ -367,6 +370,8 @@ impl<'m> Session<'m> {
             signal.set(Loss::Moved);
         } else if self.confirm(Tick::ZERO).is_err() {
             signal.set(Loss::SessionOver);
+        } else if let Some(coordinator) = self.coordinator() {
+            coordinator.watch_session(&self.core, &signal);
         }
         Lost::new(signal).of(self.engine.get())
     }

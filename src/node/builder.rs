@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::label::{LONGEST_LABEL, default_label};
 use super::server::Server;
 use super::{Node, Routing, seam};
+use crate::clock::limits::Drift;
 use crate::error::BuildError;
 use crate::manager::Builder;
 use crate::routing::{EPOCH_BITS, Routes};
@@ -40,6 +41,7 @@ pub struct NodeBuilder {
     coordinates: bool,
     key_names: Option<bool>,
     tokio_time: bool,
+    clock_drift: f64,
     max_wait: Duration,
     max_pending_requests: usize,
 }
@@ -60,6 +62,7 @@ impl NodeBuilder {
             coordinates: false,
             key_names: None,
             tokio_time: false,
+            clock_drift: 0.01,
             max_wait: Duration::from_secs(60),
             max_pending_requests: 1 << 18,
         }
@@ -233,8 +236,10 @@ impl NodeBuilder {
     /// - Without a journal, no deadline is beyond the [term](Node#terms) of the key's node. The
     ///   coordinator checks a lock with a longer TTL twice in each term, and its `deadline` moves
     ///   on.
+    /// - A guard is over once its own deadline has passed. It learns of another node's renewal by
+    ///   token only from a pending `lost`, or from a call before that deadline.
     /// - A deposed leader reports no loss, true or false. `lost` then waits until that node learns
-    ///   of its successor, or until the next renewal.
+    ///   of its successor, until the next renewal, or until the deadline.
     /// - After a drop, the coordinator tries to free the locks for two TTLs, up to five minutes.
     /// - The waiters of a crashed coordinator leave their queues within six seconds.
     /// - A session expires unless, within each TTL, the shards of all its leases answer one
@@ -340,6 +345,33 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets by how much the rates of the nodes' clocks may differ, as a fraction from 0 to 0.5.
+    /// Default: 0.01, which is 1 %.
+    ///
+    /// A lock may expire on another clock than that of its holder. So the node takes this part off
+    /// each time that it promises for another node: the deadlines of a
+    /// [coordinator](Self::coordinating), those of guards whose locks have moved, and the result of
+    /// [`durable`](crate::Lease::durable). With the default, a holder counts on 29.7 s of a TTL of
+    /// 30 s. The key stays locked for the whole TTL.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::node::{Node, Routing};
+    /// use tenure::{LockManager, ManualClock};
+    ///
+    /// let builder = Node::builder("bank", Routing::Hashed { slots: 1 }).clock_drift(0.05);
+    /// let locks = LockManager::builder().clock(ManualClock::new());
+    /// let node = builder.locks(locks).coordinating().build()?;
+    /// node.open(0..1, 1)?;
+    /// let lease = node.try_acquire("alice", 1, Duration::from_secs(100))?;
+    /// assert_eq!(lease.deadline(), node.now().saturating_add(Duration::from_secs(95)));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn clock_drift(mut self, fraction: f64) -> Self {
+        self.clock_drift = fraction;
+        self
+    }
+
     /// Sets for how long a request of a [coordinating](Self::coordinating) node waits for its
     /// locks, on the node's clock. Default: a minute. `Duration::MAX` sets no limit.
     ///
@@ -414,6 +446,9 @@ impl NodeBuilder {
         }
         let mut routes = routes.ok_or(BuildError::OutOfMemory)?;
         routes.has_spare_epochs = self.has_spare_epochs;
+        routes.drift = Drift::new(self.clock_drift).ok_or(BuildError::Node {
+            reason: "choose a `clock_drift` from 0 to 0.5, such as 0.01 for 1 %",
+        })?;
         let terms = (self.has_term, self.has_shard_terms);
         self.locks.coordinates = self.coordinates;
         self.locks.tells_names = self.coordinates && self.key_names != Some(false);

@@ -47,6 +47,7 @@
 //! 2. *Each call names its tokens and steps, or has their digest.* A failover may lose a grant
 //!    that was not durable, and a late request may then be granted anew. Only the token shows that.
 //! 3. *A deadline counts from before its request was first sent.* So no delay makes it too late.
+//!    It is short by the [`Drift`], so no fast clock on the side of the shard does either.
 //! 4. *Only the coordinator renews.* So the locks of one that has crashed end within their TTL.
 //! 5. *Only a caller releases, and never a timer.* A shard may have told a later deadline to a
 //!    caller that has the token. It ends a session and a `max_hold` by itself.
@@ -100,6 +101,7 @@ pub(crate) use self::stamps::Stamps;
 pub(crate) use self::tasks::Running;
 use self::tasks::Tasks;
 use self::timers::Timers;
+use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
 use crate::node::telemetry::Telemetry;
@@ -142,6 +144,7 @@ pub(crate) struct Coordinator {
     /// Distinguishes this node from all others, also from an earlier one at the same address.
     pub(crate) origin: u64,
     tick: Duration,
+    drift: Drift,
     /// The longest wait for a lock.
     max_wait: Duration,
     /// The rule of its own node.
@@ -172,7 +175,7 @@ impl Coordinator {
     pub(crate) fn new(
         host: Box<dyn Host>,
         origin: u64,
-        tick: Duration,
+        (tick, drift): (Duration, Drift),
         max_wait: Duration,
         victim: Victim,
         stamps: Arc<Stamps>,
@@ -182,6 +185,7 @@ impl Coordinator {
             host,
             origin,
             tick,
+            drift,
             max_wait,
             victim,
             stamps,

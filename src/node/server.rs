@@ -118,7 +118,7 @@ impl Server {
         let coordinator = Arc::new(Coordinator::new(
             host,
             origin,
-            engine.time.tick(),
+            (engine.time.tick(), engine.node().routes.drift),
             max_wait,
             victim,
             stamps,

@@ -388,6 +388,8 @@ pub(crate) struct Done {
     pub(crate) lasts: Nanos,
     /// The shard has a journal, and the result has committed there.
     pub(crate) is_durable: bool,
+    /// The shard has a journal, and the result has not waited for that. A failover may undo it.
+    pub(crate) is_provisional: bool,
     /// The verdict reaches only to the first of these. The call goes on for the further pieces.
     pub(crate) borders: Borders,
 }

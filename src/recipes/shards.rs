@@ -41,12 +41,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use super::keys::{Pinned, RecipeKey, are_owned, holders_of};
-use crate::manager::by_key::Named;
 use crate::manager::remote::{Wait, blocking};
 use crate::types::Token;
 use crate::{
-    Acquire, AcquireError, FencingToken, Holder, Key, LockManager, Loss, Lost, Mode, OwnerId,
-    Session, SessionError, Timestamp, ToKey, ValidateError,
+    Acquire, AcquireError, FencingToken, Holder, Key, Lease, LockManager, Loss, Lost, Mode,
+    OwnerId, Session, SessionError, Timestamp, ToKey, ValidateError,
 };
 
 /// The number of slots in a block; see [`ShardPool::slots`].
@@ -237,7 +236,7 @@ impl ShardPool {
             };
             // A try for a slot that was just seen held would cost a round trip.
             if is_one_manager || slots.iter().all(|slot| slot.number != number) {
-                match try_to_keep(slot, wait).await {
+                match try_with(slot, wait).await {
                     Ok(slot) => break slot,
                     Err(AcquireError::Held { .. }) => {}
                     Err(AcquireError::EpochExhausted { .. }) if above.take().is_some() => continue,
@@ -250,10 +249,18 @@ impl ShardPool {
                 try_to_keep(further.shared(), wait).await?;
             }
         };
+        let token = slot.token();
+        let guard = if slot.is_coordinated() {
+            Some(slot)
+        } else {
+            let _ = slot.detach();
+            None
+        };
         Ok(Member {
             session: session.lock_delay(self.lock_delay),
+            guard,
             pool: self.clone(),
-            slot: (slot, number),
+            slot: (token, number),
             held: BTreeMap::new(),
             gained: 0,
         })
@@ -310,11 +317,14 @@ impl ShardPool {
 
 /// Tries to acquire a lease that its session then holds, and returns its token.
 async fn try_to_keep(acquire: Acquire<'_>, wait: Wait) -> Result<FencingToken, AcquireError> {
-    let lease = match wait {
+    Ok(try_with(acquire, wait).await?.detach())
+}
+
+async fn try_with(acquire: Acquire<'_>, wait: Wait) -> Result<Lease<'_>, AcquireError> {
+    match wait {
         Wait::Yield => acquire.try_async().await,
         _ => acquire.try_now_slow(),
-    };
-    Ok(lease?.detach())
+    }
 }
 
 /// The number of permits of a slot, if its member orders members by weight.
@@ -368,6 +378,9 @@ struct Held {
 #[derive(Debug)]
 pub struct Member {
     session: Session<'static>,
+    /// That of its slot, on a coordinating node. Each heartbeat moves its deadline. It is dropped
+    /// after the session, which ends its lease.
+    guard: Option<Lease<'static>>,
     pool: ShardPool,
     /// The member's position in the order of joining.
     slot: (FencingToken, u64),
@@ -399,14 +412,16 @@ impl Member {
         (!held.surplus).then_some(held.token)
     }
 
-    /// Returns `true` if the membership is in force.
+    /// Returns `true` if the membership is in force; see [`Lease::is_live`].
     #[must_use]
     pub fn is_live(&self) -> bool {
         blocking(self.is_live_with(Wait::Block))
     }
 
-    /// Without an answer about its slot, the session decides.
     async fn is_live_with(&self, wait: Wait) -> bool {
+        if let Some(guard) = &self.guard {
+            return guard.is_live_with(wait).await;
+        }
         let (key, token) = self.slot_lease();
         let slot = [(key, token.to_token())];
         self.session.is_live()
@@ -424,22 +439,20 @@ impl Member {
 
     /// Returns a future that resolves when the membership is over, to the way in which it ended.
     pub fn lost(&self) -> Lost {
+        if let Some(guard) = &self.guard {
+            return guard.lost();
+        }
         let (key, token) = self.slot_lease();
         let locks = &self.pool.locks;
-        let engine = self.pool.locks.engine();
+        let engine = locks.engine();
         let name = engine.name(key, token.to_token());
-        let named = Named { key, bytes: None };
-        let slot = match engine.coordinator() {
-            Some(coordinator) => match named.target(engine, coordinator) {
-                Some(target) => Lost::new(coordinator.watch(target, name.token, true)).of(engine),
-                None => return self.session.lost(),
-            },
-            None => locks.lost(key, token).or_transferred(engine, &name),
-        };
-        if self.session.is_live() && slot.now() != Some(Loss::Unwatched) {
-            slot
-        } else {
-            self.session.lost()
+        let slot = locks.lost(key, token).or_transferred(engine, &name);
+        match slot.now() {
+            _ if !self.session.is_live() => self.session.lost(),
+            Some(Loss::Unwatched) => self.session.lost(),
+            // It has ended before its session.
+            Some(Loss::Over) => Lost::after(Loss::Revoked),
+            _ => slot,
         }
     }
 
@@ -508,7 +521,12 @@ impl Member {
 
     async fn rebalance_with(&mut self, wait: Wait) -> Result<Changes, AcquireError> {
         let let_go = self.let_go_with(wait).await;
-        if !self.session.is_live() {
+        // The membership outlasts a shard whose node is lost.
+        let is_live = match &self.guard {
+            Some(guard) => self.pool.locks.now() < guard.deadline(),
+            None => self.session.is_live(),
+        };
+        if !is_live {
             return Err(AcquireError::SessionOver);
         }
         let_go?;

@@ -157,6 +157,7 @@ impl State {
             // It stays prepared if an error follows. A transaction that some node would not wound
             // must wait nowhere, or it could close a cycle.
             self.prepare()?;
+            let begun = engine.time.now();
             // First: a shard that closes later fails the wait, and one that has closed before is
             // found below.
             let commit = self.wait_for_journals(engine);
@@ -171,7 +172,10 @@ impl State {
                 return Ok(());
             };
             match durable::outcome(engine, &commit, wait).await {
-                Ok(_) => return Ok(()),
+                Ok(until) => {
+                    self.rare().durable_until = durable::on_any_clock(engine, begun, until);
+                    return Ok(());
+                }
                 // The next leader knows whether the locks have survived.
                 Err(CommitFailure::NotServed(..)) if engine.forwarding().is_on() => {}
                 Err(why) => return Err(self.explain(engine, why.of_transaction())),

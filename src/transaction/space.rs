@@ -254,6 +254,7 @@ impl InSpace {
 impl Transaction<'_> {
     /// Returns the token for a write to a position of a space: the newest of the transaction's
     /// locks there. Pass a number as its `to_be_bytes()`. Takes time in the number of its locks.
+    /// A lock that is over has no token.
     ///
     /// On a [coordinating](crate::node::NodeBuilder::coordinating) node, a range across shards may
     /// have another token in each. Its request returns the lowest, and this method the right one.

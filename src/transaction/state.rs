@@ -67,6 +67,8 @@ pub(super) struct Rare {
     pub(super) age: Age,
     is_shared: bool,
     pub(super) is_prepared: bool,
+    /// The last `prepare` has made its locks durable until then.
+    pub(super) durable_until: Timestamp,
     pub(super) has_resumed: bool,
     watch: Option<KeyWatch>,
     /// Those to which it can still return, from the first.
@@ -169,6 +171,10 @@ impl State {
 
     pub(super) fn is_prepared(&self) -> bool {
         self.rare.as_ref().is_some_and(|rare| rare.is_prepared)
+    }
+
+    pub(super) fn durable_until(&self) -> Timestamp {
+        (self.rare.as_ref()).map_or(Timestamp::ZERO, |rare| rare.durable_until)
     }
 
     /// Ends the time in which it takes locks and can be wounded, unless it was aborted.

@@ -9,6 +9,7 @@ mod holds;
 mod keys;
 mod leases;
 mod limits;
+mod losses;
 mod messages;
 mod order;
 mod programs;

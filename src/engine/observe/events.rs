@@ -62,7 +62,7 @@ pub(in crate::engine) fn kind_of(loss: Loss) -> EventKind {
         Loss::Revoked => EventKind::Revoked,
         Loss::Moved => EventKind::Moved,
         Loss::Expired | Loss::MaxHold | Loss::SessionOver => EventKind::Expired,
-        Loss::Released | Loss::Closed | Loss::Unwatched => EventKind::Released,
+        Loss::Released | Loss::Closed | Loss::Unwatched | Loss::Over => EventKind::Released,
     }
 }
 

@@ -64,11 +64,17 @@ pub(crate) trait Coordination: Send + Sync {
     /// Checks a lease that has no guard here, in the background.
     fn confirm(&self, target: Target, token: Token) -> Confirmation;
 
-    /// The signal for the end of a lease that has no guard here, or also for its transfer.
-    fn watch(&self, target: Target, token: Token, ends_by_transfer: bool) -> Arc<Signal>;
+    /// The signal for the end of a lease that has no guard here.
+    fn watch(&self, target: Target, token: Token, _: bool) -> Arc<Signal>;
 
-    /// The deadline of each lease of a session.
-    fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp>;
+    /// Sets the signal when the [deadline](Self::deadline_of) of the session has passed.
+    fn watch_session(&self, session: &Arc<SessionCore>, signal: &Arc<Signal>);
+
+    /// The time until which a session and its leases are known to be safe.
+    fn deadline_of(&self, session: &SessionCore) -> Timestamp;
+
+    /// The number of the leases of a session.
+    fn leases_in(&self, session: &SessionCore) -> usize;
 
     /// The id under which the nodes know the leases of a session. It never changes.
     fn id_of_session(&self, session: &SessionCore) -> HolderId;
@@ -89,7 +95,7 @@ pub(crate) trait RemoteGuard: Send + Sync {
     fn live_until(&self) -> Option<Timestamp>;
 
     /// Begins one of the calls that a guard makes for a lease that has moved. All but a check go on
-    /// if the result is dropped.
+    /// if the result is dropped. A check gives up at the known deadline.
     fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed>;
 
     /// Checks its leases in the background.

@@ -63,7 +63,25 @@ impl Lease<'_> {
     /// Checks the lease on its next node, for a caller that does not yield.
     #[inline(never)]
     fn check_elsewhere(&self, member: Member, wait: Wait) -> Option<Tick> {
-        blocking(self.ask(Op::Check, member, wait)).ok()
+        let engine = self.engine.get();
+        let sent = remote::send(engine, &[self.lock_name()], Op::Check, member);
+        // Later than that, only its next node knows a deadline.
+        let left = engine.time.until(self.known_deadline(), engine.time.now());
+        if sent.answers.outcome().is_none()
+            && (Duration::from_nanos(1)..engine.forwarding().timeout()).contains(&left)
+        {
+            (engine.forwarding()).give_up_after(left, &sent.answers, self.lock_name());
+        }
+        blocking(RemoteCall::Forwarded(sent).result(engine, wait)).ok()
+    }
+
+    /// Like [`is_live`](Self::is_live), but it may yield for the answer of a coordinator.
+    pub(crate) async fn is_live_with(&self, wait: Wait) -> bool {
+        let engine = self.engine.get();
+        match self.coordinated() {
+            Some(guard) => (coordinated::live_until(engine, &guard, wait).await).is_some(),
+            None => self.is_live(),
+        }
     }
 
     /// The tick until which the lease is safe, if it is in force. `here` finds its deadline on this
@@ -77,11 +95,14 @@ impl Lease<'_> {
     ) -> Option<Tick> {
         let engine = self.engine.get();
         if let Some(guard) = self.coordinated() {
-            return coordinated::live_until(engine, &guard, wait).map(|until| self.tick_of(until));
+            let until = blocking(coordinated::live_until(engine, &guard, wait));
+            return until.map(|until| self.tick_of(until));
         }
         match engine.shards().for_holder(self.key(), here) {
             Some(deadline) => engine.authority().confirm(self.lock_name(), deadline?),
-            None => self.check_elsewhere(member, wait),
+            // The answer may have taken longer than the time that it names.
+            None => (self.check_elsewhere(member, wait))
+                .filter(|&until| engine.time.current_tick() < until),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::engine::seam::Op;
 use crate::error::{RenewError, SessionError};
 use crate::manager::durable::Durable;
 use crate::manager::lease::bad_ttl;
-use crate::manager::remote::{RemoteCall, Wait};
+use crate::manager::remote::{RemoteCall, Wait, blocking};
 use crate::manager::{Lost, Session, coordinated};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Tick, Timestamp};
@@ -25,7 +25,8 @@ impl CoordinatedSet<'_> {
     }
 
     pub(super) fn is_live(&self) -> bool {
-        coordinated::live_until(self.engine.get(), &self.holder, Wait::Block).is_some()
+        let check = coordinated::live_until(self.engine.get(), &self.holder, Wait::Block);
+        blocking(check).is_some()
     }
 
     /// Renews all leases. The `token` is for the error.

@@ -524,8 +524,9 @@ impl OutboxHandler<'_> {
                 return self.set_alarm();
             }
         };
+        let drift = self.engine.node().routes.drift;
         let until = left.map(|left| {
-            time.tick_of(pending.asked.saturating_plus(left))
+            time.tick_of(drift.end(pending.asked, left))
                 .min(time.last_tick())
         });
         if let (Op::Check, Ok(until)) = (pending.call.op, until)

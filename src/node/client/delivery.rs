@@ -169,10 +169,12 @@ impl Coordinator {
         let blank = |_| Outcome {
             result: Ok(Found::Nothing),
             sent: now,
+            lasts: Nanos::MAX,
             until: NEVER,
             at_most: NEVER,
             call: number,
             is_durable: true,
+            is_provisional: false,
             node: None,
         };
         let form = if op.takes_summaries() {

@@ -107,7 +107,7 @@ pub(super) struct State {
     pub(super) waker: Option<Waker>,
     pub(super) signals: Vec<Weak<Signal>>,
     pub(super) is_watched: bool,
-    /// They end with the holder.
+    /// They end with the holder. The `renewal` of a watch by token keeps that watch going.
     pub(super) renewal: Option<Running>,
     pub(super) watch: Option<Running>,
 }
@@ -422,12 +422,15 @@ impl Holder {
             .collect()
     }
 
-    /// The newest token that covers a position of a space.
+    /// The newest token that covers a position of a space, among the locks that are known to last.
     pub(crate) fn token_at(&self, space: Key, position: &Interval) -> Option<FencingToken> {
+        self.check().ok()?;
+        let now = self.coordinator.now();
         let state = self.state.lock();
         let mut newest = None;
         for (item, held) in state.locks.iter() {
             if let Detail::InSpace(bounds) = &item.target.detail
+                && now < held.until
                 && bounds.space == space
                 && position.starts_in(&bounds.interval)
             {
@@ -446,6 +449,19 @@ impl Holder {
         let state = self.state.lock();
         let has_deadline = state.until < NEVER || state.failure.is_some();
         has_deadline.then(|| state.until.min(state.held_until).min(limit))
+    }
+
+    /// The same, but not in the future while a failover may lose one of the locks.
+    pub(crate) fn durable_deadline(&self) -> Option<Timestamp> {
+        let deadline = self.deadline()?;
+        let now = self.coordinator.now();
+        let state = self.state.lock();
+        let is_provisional = state.locks.iter().any(|(_, held)| held.is_provisional);
+        Some(if is_provisional {
+            deadline.min(now)
+        } else {
+            deadline
+        })
     }
 
     /// Fails if a lock is known to be over.
@@ -619,6 +635,7 @@ impl Holder {
     ) -> Result<Confirmed, TransactionError> {
         debug_assert_eq!(items.len(), outcomes.len(), "each item has an outcome");
         let now = self.coordinator.now();
+        let drift = self.coordinator.drift;
         let mut state = self.state.lock();
         let number = self.coordinator.next_number();
         let mut failure = None;
@@ -681,7 +698,7 @@ impl Holder {
             },
         ] = outcomes
         {
-            state.note_whole(outcome);
+            state.note_whole(outcome, drift);
         } else if let (Err(_), Some(whole)) = (answered, &mut state.whole) {
             *whole = Timestamp::ZERO;
         }
@@ -694,7 +711,7 @@ impl Holder {
             .min_by_key(|own| own.until);
         let is_short = ttl
             .zip(first)
-            .is_some_and(|(ttl, first)| state.chores.note(first, nanos(ttl)));
+            .is_some_and(|(ttl, first)| state.chores.note(first, nanos(ttl), drift));
         drop(state);
         if is_short {
             self.schedule();

@@ -156,7 +156,7 @@ impl Coordinator {
                 token: item.token,
                 owner,
                 mode,
-                lasts: outcome.until.nanos_since(outcome.sent),
+                lasts: outcome.lasts,
             })],
             Ok(Found::Refused(Refusal::InSession)) => return Err(KeyFailure::InSession),
             Ok(Found::Refused(Refusal::Counted)) => return Err(KeyFailure::Counted),
@@ -173,13 +173,13 @@ impl Coordinator {
         };
         Ok(KeyReply {
             until: outcome.until,
-            lasts: outcome.until.saturating_duration_since(outcome.sent),
+            lasts: outcome.lasts.to_duration(),
             leases,
         })
     }
 
     fn describe(&self, key: Key, lease: &LeaseState, sent: Timestamp) -> Holder {
-        let deadline = sent.saturating_plus(lease.lasts);
+        let deadline = self.drift.end(sent, lease.lasts);
         Holder {
             key,
             owner: lease.owner,
@@ -191,7 +191,7 @@ impl Coordinator {
     }
 
     /// The holders of this node's leases on the key that have that token, or any.
-    fn guards_of(&self, key: Key, token: Option<Token>) -> Vec<Arc<GuardHolder>> {
+    pub(super) fn guards_of(&self, key: Key, token: Option<Token>) -> Vec<Arc<GuardHolder>> {
         let mut guards = self.leases_on(key);
         guards.retain(|own| {
             let known = own.token(key).map(FencingToken::to_token);
@@ -241,7 +241,8 @@ impl Coordinator {
 
     /// Checks this node's leases on the key that have that token, or any.
     pub(super) async fn refresh_guards(&self, key: Key, token: Option<Token>) {
-        let guards = self.guards_of(key, token);
+        let mut guards = self.guards_of(key, token);
+        guards.extend(token.and_then(|token| self.watcher_of((key, token))));
         self.confirm_as(&guards, Loss::Revoked).await;
     }
 

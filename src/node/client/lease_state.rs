@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::delivery::Outcome;
+use crate::clock::limits::Drift;
 use crate::types::{Mode, Nanos, Timestamp};
 
 /// When a holder is due, and a number that orders those of one time.
@@ -26,7 +27,8 @@ impl Chores {
 
     /// Notes an answer to a request for that TTL. True if a term has cut it short.
     #[inline]
-    pub(super) fn note(&mut self, outcome: &Outcome, ttl: Nanos) -> bool {
+    pub(super) fn note(&mut self, outcome: &Outcome, ttl: Nanos, drift: Drift) -> bool {
+        let ttl = ttl.saturating_sub(drift.of(ttl));
         let is_short = !outcome.is_durable && outcome.until.nanos_since(outcome.sent) < ttl / 8 * 7;
         if is_short {
             self.expected_until = self.expected_until.max(outcome.sent.saturating_plus(ttl));

@@ -18,12 +18,13 @@ use super::delivery::{Outcome, UNKNOWN_TO_OLD_NODE};
 use super::holder::{Holder, Kind, State};
 use super::upkeep::Watch;
 use super::{Coordinator, NEVER};
+use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::{Ending, FIRST_GUARD, LeaseRequest, Target};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::{AskOptions, LeaseOp};
 use crate::node::wire::{Found, Item, Op};
-use crate::queue::Acquired;
+use crate::queue::{Acquired, LockName};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::table::{FIRST_HOLD, Handle};
@@ -37,6 +38,8 @@ pub(super) struct Leases {
     guards: foldhash::HashMap<u64, Arc<Guard>>,
     /// By the number of their first guards. One that is detached stays while it is renewed here.
     holders: BTreeMap<(Key, OwnerId, u64), Weak<Holder>>,
+    /// The holders that watch a lease by its token (`watches.rs`).
+    pub(super) watchers: BTreeMap<LockName, Weak<Holder>>,
 }
 
 pub(crate) struct Guard {
@@ -197,9 +200,12 @@ impl Coordinator {
 impl Drop for Holder {
     #[inline]
     fn drop(&mut self) {
-        if let Some((target, number)) = &self.state.lock().listing {
+        let state = self.state.lock();
+        if let Some((target, number)) = &state.listing {
             let listing = (target.key, self.owner, *number);
             self.coordinator.leases.lock().holders.remove(&listing);
+        } else if let Some(lease) = state.lease_by_token() {
+            self.coordinator.forget_watcher(lease, self);
         }
     }
 }
@@ -232,14 +238,14 @@ impl State {
 
     /// Takes what a reply says about the lease as a whole.
     #[cold]
-    pub(super) fn note_whole(&mut self, outcome: &Outcome) {
+    pub(super) fn note_whole(&mut self, outcome: &Outcome, drift: Drift) {
         let lease = match &outcome.result {
             Ok(Found::Leases(leases)) if self.holds.is_none() => leases.first(),
             Ok(Found::Hold(hold)) => Some(&hold.lease),
             _ => None,
         };
         let Some(lease) = lease else { return };
-        self.whole = Some(outcome.sent.saturating_plus(lease.lasts));
+        self.whole = Some(drift.end(outcome.sent, lease.lasts));
         if self.listing.is_some() {
             self.name_hold(None);
         }

@@ -288,6 +288,7 @@ impl<'h> Locking<'h> {
             newest: FencingToken::MIN.to_token(),
             until: NEVER,
             noted: 0,
+            is_provisional: false,
             presence: Presence::Empty,
         };
         state.locks.hold(item.step, held);
@@ -449,6 +450,8 @@ impl<'h> Locking<'h> {
 
     /// Takes these grants, unless the holder has ended meanwhile.
     fn hold(&self, items: &[Item], outcomes: &[Outcome]) -> Result<(), AcquireError> {
+        let drift = self.holder.coordinator.drift;
+        let session_deadline = self.holder.session_deadline();
         let mut state = self.holder.state.lock();
         state.check()?;
         let mut is_short = false;
@@ -463,7 +466,9 @@ impl<'h> Locking<'h> {
                 Ok(Found::OldNode) => return Err(UNKNOWN_TO_OLD_NODE),
                 _ => return Err(AcquireError::Unanswered),
             };
-            is_short |= state.chores.note(outcome, nanos(item.ttl));
+            // A session may be near its end.
+            let ttl = nanos(item.ttl).min(session_deadline.nanos_since(outcome.sent));
+            is_short |= state.chores.note(outcome, ttl, drift);
             let seen = outcome.node.map(|node| Seen { node, token });
             if item.token != Token::NONE {
                 state.locks.note_upgrade(item.target.key, seen);
@@ -477,6 +482,7 @@ impl<'h> Locking<'h> {
                 newest: token,
                 until: outcome.until,
                 noted: outcome.call,
+                is_provisional: outcome.is_provisional,
                 presence: Presence::OnShard,
             };
             if let Some(lock) = state.locks.hold(item.step, held) {
@@ -494,14 +500,13 @@ impl<'h> Locking<'h> {
             shard = hold.shard.as_ref();
             state.is_in_part = shard.is_some();
             state.name_hold(Some(hold.number));
-            state.note_whole(outcome);
+            state.note_whole(outcome, drift);
         }
         drop(state);
         if let Some(shard) = shard {
             self.holder.note_shard(shard);
         }
-        // A session may be near its end.
-        if is_short && shard.is_none() {
+        if is_short {
             self.holder.schedule();
         }
         Ok(())

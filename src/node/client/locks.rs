@@ -39,6 +39,8 @@ pub(super) struct Held {
     pub(super) until: Timestamp,
     /// Calls with a higher number have begun after `until` was set.
     pub(super) noted: u64,
+    /// A failover may still lose it.
+    pub(super) is_provisional: bool,
     pub(super) presence: Presence,
 }
 
@@ -74,6 +76,7 @@ impl Held {
     /// Takes a later deadline, or an earlier one if the lock was shortened on its shard.
     #[inline]
     pub(super) fn note(&mut self, item: &mut Item, outcome: &Outcome, number: u64) {
+        self.is_provisional &= outcome.is_provisional;
         let is_shortened = outcome.call > self.noted && outcome.at_most < self.until;
         if is_shortened || outcome.until > self.until {
             self.until = outcome.until;

@@ -15,7 +15,6 @@ use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::STEPS_OF_SETS;
 use crate::queue::{Acquired, SessionCore, Signal};
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, FIRST_HOLD};
 use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Timestamp, Token};
 
 impl Coordination for Arc<Coordinator> {
@@ -76,21 +75,23 @@ impl Coordination for Arc<Coordinator> {
     }
 
     fn confirm(&self, target: Target, token: Token) -> Confirmation {
-        self.holder_by_token(target, token, BY_TOKEN)
-            .spawn_confirm(None)
+        self.holder_by_token(target, token).spawn_confirm(None)
     }
 
-    fn watch(&self, target: Target, token: Token, ends_by_transfer: bool) -> Arc<Signal> {
-        let hold = if ends_by_transfer {
-            FIRST_HOLD
-        } else {
-            BY_TOKEN
-        };
-        Holder::signal(&self.holder_by_token(target, token, hold))
+    fn watch(&self, target: Target, token: Token, _: bool) -> Arc<Signal> {
+        self.watch_by_token(target, token)
     }
 
-    fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp> {
-        Coordinator::deadlines_in(self, session)
+    fn watch_session(&self, session: &Arc<SessionCore>, signal: &Arc<Signal>) {
+        Coordinator::watch_session(self, session, signal);
+    }
+
+    fn deadline_of(&self, session: &SessionCore) -> Timestamp {
+        Coordinator::deadline_of(self, session)
+    }
+
+    fn leases_in(&self, session: &SessionCore) -> usize {
+        self.deadlines_in(session).len()
     }
 
     fn id_of_session(&self, session: &SessionCore) -> HolderId {
@@ -144,7 +145,7 @@ impl RemoteGuard for Holder {
                 self.abandon();
                 self.await_change(Err(TransactionError::Ended))
             }
-            _ => Box::pin(async move { Holder::confirm(&self, None).await }),
+            _ => Box::pin(async move { self.check_until(self.deadline_of_whole()).await }),
         }
     }
 
@@ -226,7 +227,7 @@ impl RemoteTransaction for Holder {
     }
 
     fn deadline(&self) -> Option<Timestamp> {
-        Holder::deadline(self)
+        self.durable_deadline()
     }
 
     fn set_age(&self, age: u64) {

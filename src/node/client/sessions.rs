@@ -23,6 +23,7 @@ use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
     Answer, Confirmation, Confirmed, Detail, Place, SessionOp, Target,
 };
+use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::{InSession, LeaseOp};
 use crate::node::wire::{Digest, Found, Item, Op};
@@ -91,9 +92,8 @@ impl Holder {
     }
 
     pub(super) fn session_deadline(&self) -> Timestamp {
-        self.session().map_or(NEVER, |session| {
-            self.coordinator.start_of(session.deadline())
-        })
+        self.session()
+            .map_or(NEVER, |session| self.coordinator.safe_end(session))
     }
 
     pub(super) fn is_session_over(&self) -> bool {
@@ -175,6 +175,18 @@ impl Coordinator {
         Timestamp::from_nanos(tick.0.saturating_mul(self.tick.as_nanos() as u64))
     }
 
+    /// No part of the session expires before this, whatever the rate of its node's clock is.
+    fn safe_end(&self, session: &SessionCore) -> Timestamp {
+        let end = self.start_of(session.deadline());
+        end.saturating_minus(self.drift.of(nanos(session.ttl)))
+    }
+
+    /// The time until which the session and its leases are known to be safe.
+    pub(super) fn deadline_of(&self, session: &SessionCore) -> Timestamp {
+        let of_leases = self.deadlines_in(session).into_iter();
+        of_leases.fold(self.safe_end(session), Ord::min)
+    }
+
     fn is_over(&self, session: &SessionCore) -> bool {
         session.is_over(self.present_tick())
     }
@@ -231,7 +243,8 @@ impl Coordinator {
     }
 
     /// The known deadline of each lease of a session that is not lost. One with a `max_hold` may
-    /// end before its session, so it sets no limit to that.
+    /// end before its session, so it sets no limit to that. Nor does one that its caller has not
+    /// got yet.
     pub(super) fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp> {
         let sessions = self.sessions.lock();
         let members = sessions.get(&session.id).into_iter();
@@ -242,7 +255,8 @@ impl Coordinator {
         for holder in holders {
             let state = holder.state.lock();
             if let (Ok(()), Some(grant)) = (state.check(), state.locks.last()) {
-                let until = holder.conditions().max_hold.map_or(state.until, |_| NEVER);
+                let is_limit = holder.conditions().max_hold.is_none() && state.listing.is_some();
+                let until = if is_limit { state.until } else { NEVER };
                 leases.insert((grant.key, state.newest_token()), until);
             }
         }
@@ -393,9 +407,8 @@ impl Coordinator {
         if self.is_over(session) {
             return Err(TransactionError::Ended);
         }
-        let of_leases = self.deadlines_in(session).into_iter();
         Ok(Confirmed {
-            until: Some(of_leases.fold(self.start_of(session.deadline()), Ord::min)),
+            until: Some(self.deadline_of(session)),
             is_durable: answered?,
         })
     }

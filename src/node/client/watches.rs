@@ -1,34 +1,43 @@
 //! The report of a loss. A request waits on the node of each lease for its end
 //! (`server/watches.rs`), and a timer waits for the known deadline.
+//!
+//! 1. *Nothing waits for an answer beyond the known deadline.* So a loss is reported then, however
+//!    late or often the caller asks.
+//! 2. *A watch by token outlasts its signals for a while.* A caller that polls drops each signal
+//!    before any answer can come. Its next call finds the same watch.
+//! 3. *A watch by token sees no renewals*, unless they pass through this node. So it checks the
+//!    lease each time that a third of the known time has passed. If that time runs out without an
+//!    answer near its end, the lease is `Unwatched`: its holder may have renewed it.
 
 use std::future::poll_fn;
+use std::ptr;
 use std::task::Poll;
 use std::time::Duration;
 
-use super::holder::{Holder, Kind};
+use super::holder::{Holder, Kind, State};
 use super::locks::{Held, Presence};
 use super::tasks::race;
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, NEVER};
-use crate::engine::seam::coordination::Target;
+use crate::engine::seam::coordination::{Confirmed, Target};
+use crate::error::TransactionError;
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::{Found, Op};
-use crate::queue::{Signal, add_watch};
+use crate::queue::{LockName, SessionCore, Signal, add_watch};
 use crate::sync::Arc;
+use crate::sync::wake::wake_all;
+use crate::table::BY_TOKEN;
 use crate::types::{Loss, Timestamp, Token};
 
 /// A set with more leases is checked once a second instead.
 const MOST_WATCHED: usize = 16;
+/// A watch by token goes on for so long after the last call that has asked for it.
+const LINGER: Duration = Duration::from_secs(30);
 
 impl Coordinator {
-    /// A holder for a hold whose guard is not here. It only checks and watches that.
-    pub(super) fn holder_by_token(
-        self: &Arc<Self>,
-        target: Target,
-        token: Token,
-        hold_number: u64,
-    ) -> Arc<Holder> {
-        let mut item = self.item_of(target, token, hold_number);
+    /// A holder for a lease whose guard is not here. It only checks and watches that.
+    pub(super) fn holder_by_token(self: &Arc<Self>, target: Target, token: Token) -> Arc<Holder> {
+        let mut item = self.item_of(target, token, BY_TOKEN);
         let kind = Kind::Lease {
             options: None,
             session: None,
@@ -41,16 +50,90 @@ impl Coordinator {
             newest: token,
             until: NEVER,
             noted: 0,
+            is_provisional: false,
             presence: Presence::OnShard,
         };
         let mut state = holder.state.lock();
         item.id = state.id;
         state.locks.ask(std::slice::from_ref(&item));
-        if let Some(own) = state.locks.hold(hold_number, held) {
+        if let Some(own) = state.locks.hold(BY_TOKEN, held) {
             own.token = token;
         }
         drop(state);
         holder
+    }
+
+    pub(super) fn watcher_of(&self, lease: LockName) -> Option<Arc<Holder>> {
+        self.leases.lock().watchers.get(&lease)?.upgrade()
+    }
+
+    /// Takes a holder off the list, unless a later one has replaced it.
+    pub(super) fn forget_watcher(&self, lease: LockName, holder: &Holder) {
+        let watchers = &mut self.leases.lock().watchers;
+        if (watchers.get(&lease)).is_some_and(|listed| ptr::eq(listed.as_ptr(), holder)) {
+            watchers.remove(&lease);
+        }
+    }
+
+    /// A signal for the end of the lease with that token.
+    pub(super) fn watch_by_token(self: &Arc<Self>, target: Target, token: Token) -> Arc<Signal> {
+        let lease = (target.key, token);
+        let holder = self.watcher_of(lease).unwrap_or_else(|| {
+            let holder = self.holder_by_token(target, token);
+            holder.state.lock().early_loss = Loss::Over;
+            let weak = Arc::downgrade(&holder);
+            self.leases.lock().watchers.insert(lease, weak);
+            holder
+        });
+        let signal = holder.signal();
+        if signal.get() == Some(Loss::Unwatched) {
+            // The next call may get an answer.
+            self.forget_watcher(lease, &holder);
+            return signal;
+        }
+        let end = self.now().saturating_add(LINGER);
+        let watcher = Arc::clone(&holder);
+        let linger = self.run(async move {
+            let _signal = watcher.signal();
+            watcher.coordinator.sleep_until(end).await;
+        });
+        holder.keep(linger, |state| &mut state.renewal);
+        signal
+    }
+
+    /// Sets the signal when the known deadline of the session has passed.
+    pub(super) fn watch_session(
+        self: &Arc<Self>,
+        session: &Arc<SessionCore>,
+        signal: &Arc<Signal>,
+    ) {
+        let this = Arc::clone(self);
+        let session = Arc::clone(session);
+        let signal = Arc::downgrade(signal);
+        self.start(Box::pin(async move {
+            while signal.upgrade().is_some_and(|own| own.get().is_none()) {
+                let now = this.now();
+                let until = this.deadline_of(&session);
+                if until <= now {
+                    let mut wakers = vec![];
+                    Signal::set_if_watched(&signal, Loss::SessionOver, &mut wakers);
+                    return wake_all(wakers);
+                }
+                // A new lease may bring an earlier deadline.
+                let next = until.min(now.saturating_add(LONGEST_PAUSE));
+                if !this.sleep_until(next).await {
+                    return;
+                }
+            }
+        }));
+    }
+}
+
+impl State {
+    /// The lease of a holder that has only its token.
+    pub(super) fn lease_by_token(&self) -> Option<LockName> {
+        let (item, _) = self.locks.iter().next()?;
+        item.is_by_token.then_some((item.target.key, item.token))
     }
 }
 
@@ -92,10 +175,42 @@ impl Holder {
         let until = until.unwrap_or(NEVER);
         let now = self.coordinator.now();
         if until <= now {
-            let loss = self.state.lock().expiry(until, self.slack());
+            let loss = if self.session_deadline() <= now {
+                Loss::SessionOver
+            } else {
+                self.state.lock().expiry(until, self.slack())
+            };
             self.lose(loss);
         }
         (until > now).then_some(until)
+    }
+
+    /// Checks the locks, and gives up at that time (rule 1). An answer that is there at once counts
+    /// even later.
+    pub(super) async fn check_until(
+        &self,
+        until: Option<Timestamp>,
+    ) -> Result<Confirmed, TransactionError> {
+        let coordinator = &self.coordinator;
+        let left = (until.unwrap_or(NEVER)).saturating_duration_since(coordinator.now());
+        let answer = coordinator.within(left, self.confirm(None)).await;
+        answer.unwrap_or(Err(TransactionError::Unanswered))
+    }
+
+    fn is_by_token(&self) -> bool {
+        self.state.lock().lease_by_token().is_some()
+    }
+
+    /// For a holder by token: the deadline that the guards of its lease on this node know.
+    fn deadline_of_guards(&self) -> Option<Timestamp> {
+        let (key, token) = self.state.lock().lease_by_token()?;
+        let guards = self.coordinator.guards_of(key, Some(token));
+        guards.iter().filter_map(|guard| guard.deadline()).max()
+    }
+
+    /// The deadline that a watch waits for.
+    fn watched_until(&self) -> Option<Timestamp> {
+        self.safe_until().max(self.deadline_of_guards())
     }
 
     /// A signal that is set when a lock is over, or is no longer known to be safe.
@@ -119,18 +234,22 @@ impl Holder {
             });
             let watch = self.coordinator.run(async move { holder.watch().await });
             self.keep(watch, |state| &mut state.watch);
+        } else if !self.is_by_token() {
+            // After a pause of the process, the timer of the watch may not have gone off yet.
+            self.lose_unless(self.safe_until());
         }
         signal
     }
 
     /// Runs for as long as a signal is kept.
     async fn watch(&self) {
-        let known = self.safe_until();
-        // The known deadline may be out of date, and one by token has none.
-        if known.is_none_or(|until| until <= self.coordinator.now()) {
-            let is_answered = self.confirm(None).await.is_ok();
-            if known.is_none() && !is_answered && self.len() > 0 {
-                return self.lose(Loss::Unwatched);
+        if self.is_by_token() && self.deadline().is_none() {
+            match self.check_until(self.deadline_of_guards()).await {
+                Ok(_) => self.state.lock().early_loss = Loss::Revoked,
+                Err(_) if self.watched_until().is_none() => return self.lose(Loss::Unwatched),
+                Err(TransactionError::Unanswered) => {}
+                // The holder has noted the loss.
+                Err(_) => return,
             }
         }
         let count = self.state.lock().locks.iter().count();
@@ -193,17 +312,29 @@ impl Holder {
     async fn await_deadline(&self, polls: bool) {
         let coordinator = &self.coordinator;
         let near = (self.ttl / 4).min(LONGEST_PAUSE);
+        let left_at = |now| (self.watched_until().unwrap_or(NEVER)).saturating_duration_since(now);
+        let is_by_token = self.is_by_token();
+        let check_after = |now: Timestamp| now.saturating_add(left_at(now) / 3);
+        let mut next_check = check_after(coordinator.now());
+        // The last answer has found the locks near their end.
+        let mut is_ending = false;
         while self.keeps_signal() {
-            let until = self.safe_until().unwrap_or(NEVER);
             let now = coordinator.now();
-            let left = until.saturating_duration_since(now);
+            let left = left_at(now);
             let is_near = left <= near;
-            if is_near || polls {
-                // The holder notes the result.
-                coordinator.within(left, self.confirm(None)).await;
+            let is_due = is_near || polls || is_by_token && next_check <= now;
+            // The holder notes the result.
+            if is_due && self.check_until(self.watched_until()).await.is_ok() {
+                is_ending = left_at(now) <= near;
+                next_check = check_after(now);
             }
-            if left.is_zero() && self.lose_unless(self.safe_until()).is_none() {
-                return;
+            if left_at(now).is_zero() {
+                if is_by_token && !is_ending && self.deadline_of_guards().is_none() {
+                    return self.lose(Loss::Unwatched);
+                }
+                if self.lose_unless(self.watched_until()).is_none() {
+                    return;
+                }
             }
             let pause = if is_near {
                 (left / 2).max(SHORTEST_PAUSE).min(left)

@@ -42,6 +42,7 @@ pub(super) fn done(result: Result<Found, AcquireError>) -> Verdict {
         result: result.map_err(Box::new),
         lasts: Nanos::ZERO,
         is_durable: false,
+        is_provisional: false,
         borders: Borders::default(),
     })
 }
@@ -257,6 +258,7 @@ impl<'r> Serving<'r> {
             result: Ok(found),
             lasts: self.time_until(until),
             is_durable: false,
+            is_provisional: false,
             borders: Borders::default(),
         }
     }
@@ -339,12 +341,13 @@ impl<'r> Serving<'r> {
     /// Adds the verdict on a piece to that of its item. If it `is_final`, it waits for the journal.
     #[inline]
     pub(super) fn add(&mut self, piece: &Piece<'_>, mut verdict: Verdict, is_final: bool) {
-        let is_logged =
-            is_final && piece.shard.logged().is_some() && matches!(verdict, Verdict::Done(_));
+        let has_journal = piece.shard.logged().is_some();
+        let is_logged = is_final && has_journal && matches!(verdict, Verdict::Done(_));
         let known = &mut self.draft.reply.verdicts[piece.index];
         let is_further = !matches!(known, Verdict::Elsewhere);
         if let Verdict::Done(done) = &mut verdict {
             done.is_durable = is_logged;
+            done.is_provisional = has_journal && !is_final;
         }
         if !is_further {
             *known = verdict;
@@ -419,6 +422,7 @@ fn extend(known: &mut Verdict, next: Verdict, border: &[u8]) -> bool {
         Verdict::Done(next) if done.result.is_err() || next.result.is_ok() => {
             done.lasts = done.lasts.min(next.lasts);
             done.is_durable &= next.is_durable;
+            done.is_provisional |= next.is_provisional;
             if let (Ok(Found::Digest(own)), Ok(Found::Digest(next))) =
                 (&mut done.result, next.result)
             {

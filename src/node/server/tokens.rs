@@ -50,6 +50,7 @@ impl Serving<'_> {
                 })),
                 lasts: left,
                 is_durable: false,
+                is_provisional: false,
                 borders: Borders::default(),
             }),
         }

@@ -104,7 +104,9 @@ impl Telemetry {
             (_, Loss::Revoked) => Series::Revoked,
             (_, Loss::SessionOver) => Series::SessionOver,
             (_, Loss::MaxHold) => Series::MaxHold,
-            (_, Loss::Released | Loss::Closed | Loss::Unwatched | Loss::Moved) => return None,
+            (_, Loss::Released | Loss::Closed | Loss::Unwatched | Loss::Moved | Loss::Over) => {
+                return None;
+            }
         };
         let (key, token) = match (lock()?, error) {
             (_, TransactionError::Lost { key, token }) => (key, token),

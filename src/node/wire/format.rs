@@ -373,7 +373,13 @@ fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Nanos) {
     };
     let has_time = std::mem::replace(lasts, done.lasts) != done.lasts;
     let has_borders = !done.borders.is_empty();
-    out.put([pack([done.is_durable, true, has_time, has_borders])]);
+    out.put([pack([
+        done.is_durable,
+        true,
+        has_time,
+        has_borders,
+        done.is_provisional,
+    ])]);
     out.result(&done.result);
     if has_time {
         out.nanos(done.lasts);
@@ -385,7 +391,7 @@ fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Nanos) {
 
 #[inline]
 fn read_verdict(reader: &mut Reader<'_>, routing: Routing, lasts: &mut Nanos) -> Option<Verdict> {
-    let [is_durable, is_done, has_time, has_borders] = match reader.take()? {
+    let [is_durable, is_done, has_time, has_borders, is_provisional] = match reader.take()? {
         [0] => return Some(Verdict::Elsewhere),
         [1] => return Some(Verdict::Later),
         flags => unpack(flags)?,
@@ -406,6 +412,7 @@ fn read_verdict(reader: &mut Reader<'_>, routing: Routing, lasts: &mut Nanos) ->
         result,
         lasts: *lasts,
         is_durable,
+        is_provisional,
         borders,
     }))
 }

@@ -254,6 +254,7 @@ fn read_verdict(reader: &mut Reader<'_>, routing: Routing) -> Option<Verdict> {
             result: reader.result(routing)?,
             lasts: reader.nanos()?,
             is_durable: reader.is_set()?,
+            is_provisional: false,
             borders: reader
                 .option(Reader::whole_string)?
                 .into_iter()

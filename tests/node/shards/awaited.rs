@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, Receiver};
 
 use tenure::node::Forwarded;
 use tenure::{Builder, Lease, Prevention, Remedy, SessionError, TransactionError};
-use tenure_test_support::setup::manual;
+use tenure_test_support::setup::{manual, promised};
 
 use super::*;
 
@@ -336,7 +336,7 @@ fn a_heartbeat_that_a_release_has_overtaken_promises_no_more_than_the_ttl() {
     let other = link.home.shard(1).key("other");
     transaction.try_lock(other, Mode::Exclusive).unwrap();
     link.deliver(late);
-    assert_eq!(heartbeat.poll(), Some(Ok(transaction.deadline())));
+    assert_eq!(heartbeat.poll(), Some(Ok(Some(promised(&link.home, TTL)))));
 }
 
 fn with_long_terms() -> Link {

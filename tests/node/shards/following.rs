@@ -1,6 +1,7 @@
 //! Guards that follow their locks to other nodes.
 
 use tenure::{Remedy, TransactionError};
+use tenure_test_support::setup::less_drift;
 
 use super::*;
 
@@ -15,7 +16,7 @@ fn a_lease_is_renewed_weakened_and_released_after_two_moves() {
         net.pass(200, || _ = lease.renew(TTL).unwrap());
         assert_eq!(
             (lease.is_live(), lease.remaining(), net.lens()),
-            (true, TTL, [0, 0, 1])
+            (true, less_drift(TTL), [0, 0, 1])
         );
         lease.downgrade().unwrap();
         assert_eq!(

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tenure::node::{Export, Routing, Span};
-use tenure::{Builder, FencingToken, Key, Lease, LockManager, ManualClock, Node, ToKey};
+use tenure::{Builder, FencingToken, Key, Lease, LockManager, ManualClock, Node, Timestamp, ToKey};
 
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const HOUR: Duration = Duration::from_secs(3600);
@@ -30,10 +30,12 @@ pub fn manual_with(builder: Builder) -> (LockManager, ManualClock) {
 }
 
 /// The manager of a coordinating node. It has three shards, so that one `advance` serves all.
+/// No other node has a clock.
 fn coordinating(locks: Builder) -> LockManager {
     let node = Node::builder("tests", Routing::Hashed { slots: 3 }).locks(locks);
     let node = node
         .coordinating()
+        .clock_drift(0.0)
         .build()
         .expect("a node has these options");
     for slot in 0..3 {
@@ -78,6 +80,16 @@ pub fn move_shard(from: &Node, to: &Node, span: impl Into<Span>, epoch: u64) {
     assert_eq!(read, export);
     to.import(&read, epoch).unwrap();
     from.close(span).unwrap();
+}
+
+/// The part of a time on another node's clock that a node promises by default.
+pub fn less_drift(time: Duration) -> Duration {
+    time / 100 * 99
+}
+
+/// The deadline that this node promises now for that time on another node's clock.
+pub fn promised(node: &Node, time: Duration) -> Timestamp {
+    node.now().saturating_add(less_drift(time))
 }
 
 /// So many milliseconds, which are so many ticks.

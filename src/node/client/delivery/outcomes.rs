@@ -7,7 +7,7 @@ use crate::node::client::packing::Batch;
 use crate::node::wire::{Format, Found, Item, Op, Reply, Verdict};
 use crate::routing::ShardState;
 use crate::table::FIRST_HOLD;
-use crate::types::{Timestamp, Token};
+use crate::types::{Nanos, Timestamp, Token};
 
 /// The answer to a request for a lease that a node of release 0.3.0 can't carry out.
 pub(crate) const UNKNOWN_TO_OLD_NODE: AcquireError = AcquireError::NotServed {
@@ -21,9 +21,13 @@ pub(crate) struct Outcome {
     pub(crate) result: Result<Found, Box<AcquireError>>,
     /// When the request was first sent that has got the result. The times in that count from here.
     pub(crate) sent: Timestamp,
+    /// The time that the shard has named, by its own clock.
+    pub(crate) lasts: Nanos,
     /// The lock is safe until then.
     pub(crate) until: Timestamp,
     pub(crate) is_durable: bool,
+    /// Its shard has a journal, and has not waited for that.
+    pub(crate) is_provisional: bool,
     /// Its shard has promised no more than this, however long the messages took.
     pub(crate) at_most: Timestamp,
     /// The number of the call.
@@ -37,10 +41,12 @@ impl Outcome {
         Self {
             result: Err(Box::new(error)),
             sent: Timestamp::ZERO,
+            lasts: Nanos::ZERO,
             until: Timestamp::ZERO,
             at_most: Timestamp::ZERO,
             call: 0,
             is_durable: false,
+            is_provisional: false,
             node: None,
         }
     }
@@ -83,16 +89,18 @@ impl Call<'_> {
                 rest.extend_from_slice(own);
                 continue;
             };
-            let until = open.sent.saturating_plus(done.lasts);
+            let until = self.coordinator.drift.end(open.sent, done.lasts);
             let at_most = now.saturating_plus(done.lasts);
             let has_result = !matches!(done.result, Ok(Found::Nothing));
             for &index in own {
                 let of_outcome = self.outcome_of(index);
                 let outcome = &mut self.outcomes[of_outcome];
                 outcome.sent = open.sent;
+                outcome.lasts = outcome.lasts.min(done.lasts);
                 outcome.until = outcome.until.min(until);
                 outcome.at_most = outcome.at_most.min(at_most);
                 outcome.is_durable &= done.is_durable;
+                outcome.is_provisional |= done.is_provisional;
                 outcome.node = node.filter(|_| index == of_outcome && done.borders.is_empty());
                 if has_result {
                     outcome.add(&done.result);

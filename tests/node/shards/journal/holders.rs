@@ -1,6 +1,7 @@
 //! Transactions and sessions in a journal.
 
 use tenure::{SessionError, TransactionPart};
+use tenure_test_support::setup::promised;
 
 use super::*;
 
@@ -205,10 +206,11 @@ fn a_session_lasts_as_long_as_it_was_told_and_stays_closed() {
     let token = session.try_acquire("a").unwrap().detach();
     group.commit(0);
     group.net.pass(20, || ());
-    let (id, deadline) = (session.id(), session.keep_alive().unwrap());
+    let id = session.id();
+    session.keep_alive().unwrap();
     let durable = session.durable();
     group.commit(0);
-    assert_eq!(durable.wait(), Ok(deadline));
+    assert_eq!(durable.wait(), Ok(promised(&group[0], TTL)));
 
     group.take_over(1, 2);
     group.net.pass(29, || ());
@@ -268,7 +270,7 @@ fn a_set_is_in_the_journal_once_it_has_all_its_keys() {
     assert_eq!(group.counts(), [2; 3]);
     let durable = set.durable();
     group.commit(0);
-    assert_eq!(durable.wait(), Ok(set.deadline()));
+    assert_eq!(durable.wait(), Ok(promised(&group[0], TTL)));
 }
 
 #[test]

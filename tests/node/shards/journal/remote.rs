@@ -2,6 +2,7 @@
 //! harmless.
 
 use tenure::{Confirmation, Session, SessionError, TransactionPart};
+use tenure_test_support::setup::promised;
 
 use super::*;
 
@@ -521,7 +522,8 @@ fn the_heartbeat_of_a_session_without_a_lease_becomes_durable() {
     for group in groups() {
         drop(session(&group[0]).try_acquire(LONG_NAME).unwrap());
         group.net.pass(20, || _ = group.commit(0));
-        let deadline = session(&group[0]).keep_alive().unwrap();
+        session(&group[0]).keep_alive().unwrap();
+        let deadline = promised(&group[0], TTL);
         let durable = session(&group[0]).durable();
         assert_eq!(durable.now(), None);
         group.commit(0);

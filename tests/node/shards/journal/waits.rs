@@ -1,6 +1,6 @@
 //! Callers that wait for a commit, and tasks that wait for a delta.
 
-use tenure_test_support::setup::hold;
+use tenure_test_support::setup::{hold, promised};
 
 use super::*;
 
@@ -10,7 +10,8 @@ fn a_wait_ends_when_its_own_delta_is_applied_and_no_earlier() {
     let leader = &group.journals[0];
     let lease = group[0].try_acquire("a", 1, TTL).unwrap();
     let first = leader.cut().unwrap();
-    let deadline = lease.renew(2 * TTL).unwrap();
+    lease.renew(2 * TTL).unwrap();
+    let deadline = promised(&group[0], 2 * TTL);
     let mut wait = Task::pending(lease.durable());
     group.apply(&first);
     let second = leader.cut().unwrap();

@@ -110,7 +110,9 @@ fn start(setting: Setting, is_node: bool, at: usize) -> (LockManager, Option<Nod
             .fold(locks, Builder::max_keys);
         return (locks.build().unwrap(), None, clock);
     }
-    let mut node = Node::builder("simulation", setting.routing).locks(locks);
+    // All clocks go at one rate, and the specification has exact deadlines.
+    let builder = Node::builder("simulation", setting.routing).clock_drift(0.0);
+    let mut node = builder.locks(locks);
     node = match setting.terms {
         Terms::None => node,
         Terms::OfNodes => node.with_term(),
