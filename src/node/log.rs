@@ -10,6 +10,7 @@
 //! | `meter.rs` | how long its proposals take to commit |
 //! | `serving.rs`, `requests.rs`, `shipments.rs` | the leader's shards, and their changes |
 //! | `directory.rs`, `liveness.rs` | the logs of one node; the probes that their standbys share |
+//! | `founders.rs` | the refusal of two logs that begin with the same keys |
 //!
 //! # Roles
 //!
@@ -21,6 +22,7 @@
 //! | follower | `elected` | a candidate, with a new nonce |
 //! | candidate | applies a claim with its nonce, which has an effect | the leader: shards open |
 //! | leader | applies another claim with an effect, or a snapshot | a candidate that stands by |
+//! | leader | its node hears of a rival log | a candidate that stands by |
 //! | leader | its command does not commit in time | a candidate |
 //! | any | `deposed` | a follower |
 //!
@@ -47,6 +49,7 @@ mod directory;
 mod entry;
 mod error;
 mod format;
+mod founders;
 mod lead;
 mod liveness;
 mod meter;
@@ -71,6 +74,8 @@ pub use self::builder::LogBuilder;
 pub use self::change::Change;
 pub(super) use self::directory::Directory;
 pub use self::error::LogError;
+#[cfg(feature = "network")]
+pub(super) use self::founders::{Founder, Founders};
 pub use self::next::NextProposal;
 pub use self::proposal::Proposal;
 pub(super) use self::proposal::SharedThrottle;

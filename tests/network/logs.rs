@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tenure::Mode;
-use tenure::node::network::Listener;
-use tenure::node::{LogReplica, Node};
+use tenure::node::network::{Listener, NetworkError};
+use tenure::node::{LogError, LogReplica, Node};
 use tenure_test_support::timeout::eventually;
 
 use crate::proxy::Proxy;
-use crate::{ANY_PORT, LONG, NO_PEERS, SLOTS, connect, node, plain};
+use crate::{ANY_PORT, LONG, NO_PEERS, SLOTS, assert_works, connect, node, plain};
 
 fn listen_all(nodes: &[Node]) -> Vec<Listener> {
     let listen = |node| plain().listen(node, ANY_PORT, NO_PEERS).unwrap();
@@ -23,6 +23,37 @@ fn listen_all(nodes: &[Node]) -> Vec<Listener> {
             .unwrap();
     }
     listeners
+}
+
+/// A log with one replica, which is elected and begins with all keys. Its thread ends with it.
+fn lone_log(node: &Node, id: u64) -> Arc<LogReplica> {
+    let replica = Arc::new(LogReplica::new(node, id, 0..SLOTS).unwrap());
+    replica.elected(id);
+    let weak = Arc::downgrade(&replica);
+    thread::spawn(move || {
+        while let Some(replica) = weak.upgrade() {
+            if let Some(proposal) = replica.next_proposal().now() {
+                let index = replica.applied() + 1;
+                replica.apply(index, proposal.bytes()).unwrap();
+            }
+            thread::sleep(Duration::from_millis(1));
+        }
+    });
+    replica
+}
+
+/// Two logs that serve all keys, each on its own node.
+fn rivals(ids: [u64; 2]) -> ([Node; 2], [Arc<LogReplica>; 2]) {
+    let nodes = [(); 2].map(|()| node().build().unwrap());
+    let logs = [0, 1].map(|at| lone_log(&nodes[at], ids[at]));
+    for log in &logs {
+        log.ready().wait().unwrap();
+    }
+    (nodes, logs)
+}
+
+fn is_refused(log: &LogReplica) -> bool {
+    matches!(log.check(), Err(LogError::RivalLog { .. }))
 }
 
 /// A log in memory. A replica that `is_cut_off` neither proposes nor applies.
@@ -156,4 +187,74 @@ fn a_client_learns_of_new_peers_and_forgets_those_that_have_gone() {
             .unwrap();
     }
     eventually("two peers", || client.peers().len() == 2);
+}
+
+/// With one id, they are a log and a replica that has started on an empty one.
+#[test]
+fn two_logs_that_began_with_the_same_keys_stop_granting_once_they_are_connected() {
+    for ids in [[1, 2], [1, 1]] {
+        let (nodes, logs) = rivals(ids);
+        let listeners = listen_all(&nodes);
+        for (node, log) in nodes.iter().zip(&logs) {
+            eventually("the refusal", || is_refused(log));
+            assert!(node.try_acquire("alice", 1, LONG).is_err(), "I1");
+            assert!(log.ready().wait().is_err());
+        }
+
+        // A partition would look the same.
+        let [kept, wrong] = <[Listener; 2]>::try_from(listeners).unwrap();
+        drop(wrong);
+        eventually("the rival to be unreachable", || {
+            let error = kept.peers().remove(0).error;
+            matches!(error, Some(NetworkError::Unreachable { .. }))
+        });
+        assert!(is_refused(&logs[0]));
+
+        kept.set_peers(NO_PEERS).unwrap();
+        eventually("the log to serve again", || {
+            nodes[0].try_acquire("alice", 1, LONG).is_ok()
+        });
+        logs[0].check().unwrap();
+    }
+}
+
+#[test]
+fn a_new_log_does_not_begin_with_the_keys_of_a_connected_one_which_goes_on() {
+    let nodes = [(); 2].map(|()| node().build().unwrap());
+    let first = lone_log(&nodes[0], 1);
+    first.ready().wait().unwrap();
+    let listeners = listen_all(&nodes);
+    eventually("the connection", || listeners[1].peers()[0].is_connected);
+
+    let second = lone_log(&nodes[1], 2);
+    assert!(second.ready().wait().is_err());
+    assert!(is_refused(&second));
+    thread::sleep(Duration::from_millis(200));
+    assert_eq!(second.applied(), 0);
+    first.check().unwrap();
+    assert_works(&connect(&plain(), listeners[1].address()));
+}
+
+#[test]
+fn a_client_is_refused_if_its_addresses_are_of_two_logs_with_the_same_keys() {
+    let (nodes, _logs) = rivals([1, 2]);
+    let listen = |node| plain().listen(node, ANY_PORT, NO_PEERS).unwrap();
+    let listeners = nodes.each_ref().map(listen);
+    // The second handshake may come too late on a busy machine.
+    eventually("the refusal", || {
+        let connected = plain().connect(node(), listeners.iter().map(Listener::address));
+        matches!(connected.wait(), Err(NetworkError::RivalLog { .. }))
+    });
+}
+
+#[test]
+fn a_client_never_changes_to_another_log_with_the_same_keys() {
+    let (nodes, _logs) = rivals([1, 1]);
+    let first = plain().listen(&nodes[0], ANY_PORT, NO_PEERS).unwrap();
+    let address = first.address().to_owned();
+    let client = connect(&plain().patience(Duration::from_secs(3)), &address);
+    drop(first);
+    let _stray = plain().listen(&nodes[1], address, NO_PEERS).unwrap();
+    assert!(client.try_acquire("alice", 1, LONG).is_err());
+    assert!(nodes[1].is_empty());
 }

@@ -47,8 +47,9 @@ impl LogBuilder {
     /// Pass the same ones on each replica and at each start, whatever has become of them. A claim
     /// adds only the keys that the log has never had.
     ///
-    /// **No other log may begin with any of these keys.** A node can check that only for the logs
-    /// of which it has replicas.
+    /// No other log may begin with any of these keys. A node refuses that among its own replicas
+    /// with [`OtherLog`](LogError::OtherLog), and among those of its peers on the
+    /// [network](crate::manual::network) with [`RivalLog`](LogError::RivalLog).
     pub fn shards(mut self, spans: impl IntoIterator<Item = impl Into<Span>>) -> Self {
         self.spans = spans.into_iter().map(Into::into).collect();
         self
@@ -160,6 +161,10 @@ impl LogBuilder {
         };
         let mut replica = Replica::default();
         replica.state.applied = self.after_index;
-        Ok(LogReplica(Shared::new(setup, replica)))
+        let shared = Shared::new(setup, replica);
+        shared.setup.node.logs.attach(&shared);
+        // Only now, so that no announcement of a peer is missed in between.
+        shared.with(Replica::check_rivals);
+        Ok(LogReplica(shared))
     }
 }

@@ -1,13 +1,19 @@
-//! The logs that have a replica on one node: their spans and their leaders.
+//! The logs that have a replica on one node: their spans and their leaders, and the founders that
+//! the node's peers have announced.
 //!
 //! The replicas lag by different amounts. So of two logs that list a span, that with the higher
 //! epoch counts.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
 use super::error::LogError;
+use super::founders::{Founder, Founders};
 use super::liveness::Liveness;
 use super::proposal::Timer;
+#[cfg(feature = "network")]
+use super::replica::Replica;
+use super::shared::Shared;
 use super::state::State;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Mutex;
@@ -25,6 +31,14 @@ struct Logs {
     given: SpanMap<u64>,
     owners: SpanMap<Owner>,
     liveness: Liveness,
+    /// By the id of the log.
+    replicas: BTreeMap<u64, Weak<Shared>>,
+    /// The identities of those that have applied a claim.
+    identities: BTreeMap<u64, u64>,
+    /// Counts the changes of `given` and `identities`.
+    generation: u64,
+    /// By the address of the peer.
+    announced: BTreeMap<String, Founders>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,10 +60,17 @@ impl Directory {
             }
         }
         logs.leaders.insert(log, None);
+        logs.generation += 1;
         for span in spans {
             logs.given.insert(span.clone(), log);
         }
         Ok(())
+    }
+
+    /// Lets the replica hear of rivals.
+    pub(super) fn attach(&self, replica: &Arc<Shared>) {
+        let weak = Arc::downgrade(replica);
+        self.0.lock().replicas.insert(replica.setup.id, weak);
     }
 
     /// The log's spans stay known: it may live on with other replicas.
@@ -58,6 +79,9 @@ impl Directory {
         let removed = logs.leaders.remove(&log);
         debug_assert!(removed.is_some(), "a replica is removed once");
         logs.liveness.forget(log);
+        logs.replicas.remove(&log);
+        logs.identities.remove(&log);
+        logs.generation += 1;
         for span in given {
             logs.given.remove(span);
         }
@@ -68,6 +92,9 @@ impl Directory {
         let mut logs = self.0.lock();
         let before = logs.leaders.insert(log, state.leader);
         debug_assert!(before.is_some(), "the log has a replica here");
+        if state.leads > 0 && logs.identities.insert(log, state.identity) != Some(state.identity) {
+            logs.generation += 1;
+        }
         for &(ref span, epoch) in state.shards.overlapping(span) {
             logs.put(span, Owner { log, epoch });
         }
@@ -91,6 +118,17 @@ impl Directory {
             }
         }
         Ok(())
+    }
+
+    /// The error of a log that begins with these spans, if a peer has announced a rival.
+    pub(super) fn rival_of(&self, log: u64, spans: &[Span]) -> Option<LogError> {
+        let logs = self.0.lock();
+        let own = logs.founder(log);
+        logs.announced.iter().find_map(|(address, others)| {
+            let (span, log) = spans.iter().find_map(|span| own.rival_in(span, others))?;
+            let address = address.clone();
+            Some(LogError::RivalLog { span, log, address })
+        })
     }
 
     pub(in crate::node) fn is_empty(&self) -> bool {
@@ -153,7 +191,56 @@ impl Directory {
     }
 }
 
+/// What the network tells the peers, and hears from them.
+#[cfg(feature = "network")]
+impl Directory {
+    /// It changes whenever the [founders](Self::founders) do.
+    pub(in crate::node) fn generation(&self) -> u64 {
+        self.0.lock().generation
+    }
+
+    /// The spans that the node's replicas begin with, in their order.
+    pub(in crate::node) fn founders(&self) -> Vec<(Span, Founder)> {
+        let logs = self.0.lock();
+        let given = logs.given.iter();
+        given
+            .map(|(span, log)| (span.clone(), logs.founder(*log)))
+            .collect()
+    }
+
+    /// Replaces what the peer has announced, and tells the replicas whose rivals may have changed.
+    pub(in crate::node) fn hear(&self, address: &str, founders: &Founders) {
+        let mut logs = self.0.lock();
+        let before = logs.announced.remove(address).unwrap_or_default();
+        if founders.len() > 0 {
+            let copy = Founders::of_sorted(founders.iter().cloned().collect());
+            (logs.announced).insert(address.to_owned(), copy.unwrap_or_default());
+        }
+        if before.iter().eq(founders.iter()) {
+            return;
+        }
+        let mut concerned = BTreeMap::new();
+        for (span, other) in before.iter().chain(founders.iter()) {
+            for (_, log) in logs.given.overlapping(span) {
+                // Only these: a replica that is applying an entry holds up the network's thread.
+                if logs.founder(*log).yields_to(*other) {
+                    concerned.insert(*log, logs.replicas.get(log).cloned());
+                }
+            }
+        }
+        drop(logs);
+        for replica in concerned.values().flatten().filter_map(Weak::upgrade) {
+            replica.change(Replica::check_rivals);
+        }
+    }
+}
+
 impl Logs {
+    fn founder(&self, log: u64) -> Founder {
+        let identity = self.identities.get(&log).copied();
+        Founder { log, identity }
+    }
+
     fn put(&mut self, span: &Span, owner: Owner) {
         if let Some(known) = self.owners.get_mut(span) {
             *known = std::cmp::max_by_key(owner, *known, |owner| owner.epoch);

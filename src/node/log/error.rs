@@ -56,6 +56,21 @@ pub enum LogError {
         /// The id of that log.
         log: u64,
     },
+    /// The node at that address has another log that begins with these keys, so this log grants
+    /// nothing. If the two have one id, one of them has started empty.
+    ///
+    /// Stop that node, and remove it from the listeners' peers, or start it with the right log.
+    /// This log then serves again. If both have granted, first wait for the longest TTL: their
+    /// holders know nothing of each other.
+    #[non_exhaustive]
+    RivalLog {
+        /// A span that the other log begins with.
+        span: Span,
+        /// The id of that log.
+        log: u64,
+        /// The address of its node.
+        address: String,
+    },
     /// The log has no shard that fits the call.
     #[non_exhaustive]
     NoSuchShard {
@@ -167,6 +182,11 @@ impl fmt::Display for LogError {
             Self::OtherLog { span, log } => write!(
                 f,
                 "log {log} has {span}: give each key to one log at first, and bring it to another one by `move_to`"
+            ),
+            Self::RivalLog { span, log, address } => write!(
+                f,
+                "{address} has another log, with the id {log}, that begins with {span} too: stop the wrong log and \
+                 remove its nodes from the peers. Give each key to one log at first, and move it by `move_to`"
             ),
             Self::NoSuchShard { span } => write!(
                 f,

@@ -33,6 +33,8 @@ pub(super) struct Replica {
     refused: Option<LogError>,
     /// An index that has come with two different entries. Only a snapshot mends that.
     diverged: Option<u64>,
+    /// Another log begins with the same keys, so this one must not lead (`founders.rs`).
+    rival: Option<LogError>,
     /// A log whose proposal has come here, and that has not been heard since.
     misrouted: Option<u64>,
     /// This node's clock when it applied the last command, less the leader's when it made that.
@@ -81,6 +83,16 @@ impl Replica {
         self.step_down(setup, Role::Follower, &self.not_leader());
     }
 
+    /// Ends the lead if the log has a rival. Called when a peer's founders or the log's identity
+    /// may have changed.
+    pub(super) fn check_rivals(&mut self, setup: &Setup) {
+        self.rival = setup.node.logs.rival_of(setup.id, &setup.spans);
+        if let Some(error) = self.rival.clone() {
+            self.requests.fail(&error);
+            self.stand_by(setup, &error);
+        }
+    }
+
     /// Closes its shards, and fails its requests.
     fn step_down(&mut self, setup: &Setup, next: Role, why: &LogError) {
         debug_assert!(
@@ -101,6 +113,9 @@ impl Replica {
     }
 
     pub(super) fn request(&mut self, request: Request, reply: Reply) {
+        if let Some(error) = &self.rival {
+            return reply.send(Err(error.clone()));
+        }
         match &self.role {
             Role::Follower => reply.send(Err(self.not_leader())),
             Role::Candidate(candidate) if candidate.stands_by() => {
@@ -113,6 +128,9 @@ impl Replica {
     pub(super) fn proposal(&mut self, setup: &Setup, timer: &mut Timer) -> Option<Proposal> {
         self.unasked = 0;
         self.check_history().ok()?;
+        if self.rival.is_some() {
+            return None;
+        }
         if let Role::Leader(lead) = &self.role
             && lead.has_timed_out()
         {
@@ -189,6 +207,7 @@ impl Replica {
 
     fn check_obstacles(&self) -> Result<(), LogError> {
         self.check_history()?;
+        self.rival.clone().map_or(Ok(()), Err)?;
         if let Role::Leader(lead) = &self.role
             && let Some(obstacle) = lead.serving.obstacle()
         {

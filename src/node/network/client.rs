@@ -80,11 +80,14 @@ impl Client {
         dialer.give(addresses.clone());
         dialer.settle(SETTLING).await;
         // This client can't know which of two clusters is meant. A learned address is only stale.
-        let peers = dialer.peers().into_iter();
-        let given = peers.filter(|peer| addresses.iter().any(|own| **own == peer.address));
-        let mut errors = given.filter_map(|peer| peer.error);
-        if let Some(error) = errors.find(|error| matches!(error, NetworkError::OtherStore { .. })) {
-            return Err(error);
+        // A rival log at a learned one has stopped the log of the node that lists it.
+        for peer in dialer.peers() {
+            let is_given = addresses.iter().any(|own| **own == peer.address);
+            match peer.error {
+                Some(error @ NetworkError::OtherStore { .. }) if is_given => return Err(error),
+                Some(error @ NetworkError::RivalLog { .. }) => return Err(error),
+                _ => {}
+            }
         }
         dialer.carry_calls(&node, &threads, call_timeout);
         Ok(Self {

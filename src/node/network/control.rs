@@ -10,7 +10,8 @@
 //! - 2, welcome: origin, call timeout, name as a string, routing (0 hashed, 1 by the caller, 2
 //!   ranges), slots, epoch bits, key hash (0 `SipHash`, 1 XXH3), seed `u128`, fingerprint `u128`,
 //!   option of cluster id
-//! - 3, news: 1 if the listener is closing, list of addresses, list of span and epoch
+//! - 3, news: 1 if the listener is closing, list of addresses, list of span and epoch, list of
+//!   span, id of the log that begins with it, and option of its identity
 //!
 //! A later version may add bytes at the end, and further kinds after the handshake. Both are
 //! skipped.
@@ -22,6 +23,7 @@ use super::address::{self, MOST_ADDRESSES};
 use super::lineage::Lineage;
 use super::queue::LONGEST_FRAME;
 use crate::node::bytes::{Frame, Reader, Writer};
+use crate::node::log::{Founder, Founders};
 use crate::node::{Node, NodeBuilder, Routing, Span};
 use crate::routing::SpanMap;
 use crate::{HashSeed, KeyHash, LockManager};
@@ -36,6 +38,8 @@ const FRAME: Frame = Frame {
 pub(super) const LONGEST_HELLO: usize = 4 << 10;
 /// The most bytes of spans in one piece of news. Calls for the others find their node by trial.
 const MOST_CLAIMED: usize = LONGEST_FRAME / 2;
+/// The same for the spans that logs begin with.
+const MOST_FOUNDED: usize = LONGEST_FRAME / 8;
 
 #[derive(Debug)]
 pub(super) enum Control {
@@ -72,6 +76,8 @@ pub(super) struct News {
     pub(super) addresses: Vec<Arc<str>>,
     /// The node's shards, with their epochs.
     pub(super) claims: SpanMap<u64>,
+    /// The spans that the node's logs begin with.
+    pub(super) founders: Founders,
 }
 
 impl Welcome {
@@ -149,30 +155,44 @@ impl Welcome {
 
 /// The shards that are open or frozen on the node. A frozen one has no better node yet.
 pub(super) fn claims_of(node: &Node) -> SpanMap<u64> {
-    let routes = node.handler().routes;
-    let mut claims: Vec<(Span, u64)> = vec![];
+    let map = node.handler().routes.map();
+    let served = map
+        .iter()
+        .filter(|record| record.gate.state() != crate::ShardState::Closed);
+    let claims = served.map(|record| (&record.span, record.gate.epoch().0));
+    condense(claims, MOST_CLAIMED)
+}
+
+pub(super) fn founders_of(node: &Node) -> Founders {
+    let founders = node.logs.founders();
+    let founders = founders.iter().map(|(span, founder)| (span, *founder));
+    condense(founders, MOST_FOUNDED)
+}
+
+/// Joins the neighbors with one value, and leaves out the spans beyond that many bytes.
+fn condense<'s, T: PartialEq>(
+    sorted: impl Iterator<Item = (&'s Span, T)>,
+    most_bytes: usize,
+) -> SpanMap<T> {
+    let mut entries: Vec<(Span, T)> = vec![];
     let mut bytes = 0;
-    for record in routes.map().iter() {
-        if record.gate.state() == crate::ShardState::Closed {
-            continue;
-        }
-        let (span, epoch) = (&record.span, record.gate.epoch().0);
-        if let Some(last) = claims.last_mut().filter(|last| last.1 == epoch)
+    for (span, value) in sorted {
+        if let Some(last) = entries.last_mut().filter(|last| last.1 == value)
             && let Some(joined) = last.0.join(span)
         {
             bytes = bytes - last.0.end().len() + span.end().len();
             last.0 = joined;
         } else {
-            // With the lengths and the epoch.
-            bytes += span.start().len() + span.end().len() + 20;
-            claims.push((span.clone(), epoch));
+            // With the lengths and the value.
+            bytes += span.start().len() + span.end().len() + 12 + size_of::<T>();
+            entries.push((span.clone(), value));
         }
-        if bytes > MOST_CLAIMED {
-            claims.pop();
+        if bytes > most_bytes {
+            entries.pop();
             break;
         }
     }
-    SpanMap::of_sorted(claims).unwrap_or_default()
+    SpanMap::of_sorted(entries).unwrap_or_default()
 }
 
 impl News {
@@ -186,6 +206,12 @@ impl News {
             out.span(span);
             out.number(*epoch);
         }
+        out.number(self.founders.len() as u64);
+        for (span, founder) in self.founders.iter() {
+            out.span(span);
+            out.number(founder.log);
+            out.option(founder.identity, Writer::number);
+        }
         out.finish()
     }
 
@@ -198,10 +224,16 @@ impl News {
             let span = reader.span().filter(|span| !span.is_empty())?;
             Some((span, reader.number()?))
         };
+        let founder = |reader: &mut Reader<'_>| {
+            let (span, log) = claim(reader)?;
+            let identity = reader.option(Reader::number)?;
+            Some((span, Founder { log, identity }))
+        };
         Some(Self {
             is_closing,
             addresses: addresses.into_iter().map(Into::into).collect(),
             claims: SpanMap::of_sorted(reader.list(claim)?)?,
+            founders: SpanMap::of_sorted(reader.list(founder)?)?,
         })
     }
 }

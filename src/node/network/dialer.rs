@@ -7,7 +7,7 @@
 //! | connecting, down | the handshake succeeds | up |
 //! | connecting, down | the listener is this very node | own, for good |
 //! | connecting, down | the handshake fails | down |
-//! | up | the listener is closing, is silent, or has gone | down |
+//! | up | the listener is closing, is silent, has gone, or has a rival log | down |
 //! | down | some node is up, and none lists the address | forgotten, unless it was given |
 //!
 //! All changes are made under the lock of `links`, which then publishes a new [`Table`]. A call
@@ -29,12 +29,13 @@ use tokio_util::sync::CancellationToken;
 use super::control::News;
 use super::error::NetworkError;
 use super::events::Events;
-use super::lineage::Lineage;
+use super::lineage::{KnownLogs, Lineage};
 use super::link::{self, Incoming, Link};
 use super::queue::{self, Budget, Dropped};
 use super::security::Security;
 use super::table::{Table, Target};
 use super::threads::Threads;
+use crate::node::log::{Directory, Founders};
 use crate::node::pacing::{backoff, jitter};
 use crate::node::transport::Sender;
 use crate::node::{Forwarded, Node};
@@ -62,6 +63,7 @@ pub(super) struct Dialer {
     origin: u64,
     fingerprint: u128,
     answers: Sender,
+    logs: Arc<Directory>,
     /// The node, while it listens.
     own_node: ArcSwapOption<Node>,
     events: Events,
@@ -81,6 +83,7 @@ struct Links {
     states: BTreeMap<Arc<str>, State>,
     given: Vec<Arc<str>>,
     lineage: Lineage,
+    known_logs: KnownLogs,
     /// The address of the listener that this node has had.
     former: Option<Arc<str>>,
     /// The address and the news of this node's listener.
@@ -132,6 +135,7 @@ impl Dialer {
             origin: node.locks.engine().origin,
             fingerprint: node.fingerprint(),
             answers: Sender::of(node),
+            logs: Arc::clone(&node.logs),
             own_node: ArcSwapOption::empty(),
             events: Events::of(node),
             budget: Budget::default(),
@@ -225,6 +229,7 @@ impl Dialer {
 
     pub(super) fn set_own_news(self: &Arc<Self>, news: Arc<News>) {
         self.update(|links| {
+            links.known_logs.follow_own(&news.founders);
             if let Some(own) = &mut links.own {
                 own.1 = news;
             }
@@ -351,11 +356,24 @@ impl Dialer {
 
     fn admit(&self, address: &str, link: Link) -> Result<Link, NetworkError> {
         let link = check(self.fingerprint, address, link)?;
-        if self.links.lock().lineage.follow(link.welcome.lineage) {
-            return Ok(link);
+        if !self.links.lock().lineage.follow(link.welcome.lineage) {
+            let address = address.to_owned();
+            return Err(NetworkError::OtherStore { address });
         }
-        let address = address.to_owned();
-        Err(NetworkError::OtherStore { address })
+        if link.welcome.origin != self.origin {
+            self.hear_of_logs(address, &link.news)?;
+        }
+        Ok(link)
+    }
+
+    /// Tells the node's replicas of a listener's logs. Fails if no call may go there.
+    fn hear_of_logs(&self, address: &str, news: &News) -> Result<(), NetworkError> {
+        self.logs.hear(address, &news.founders);
+        let followed = self.links.lock().known_logs.follow(&news.founders);
+        followed.map_err(|log| NetworkError::RivalLog {
+            address: address.to_owned(),
+            log,
+        })
     }
 
     /// Whether an operator should hear of a failure, which follows so many others. A listener that
@@ -371,14 +389,21 @@ impl Dialer {
 
     /// Returns whether the address is still needed.
     fn note_failure(self: &Arc<Self>, address: &Arc<str>, error: NetworkError) -> bool {
-        self.update(|links| {
+        let is_rival = matches!(error, NetworkError::RivalLog { .. });
+        let (is_wanted, is_needed) = self.update(|links| {
             links.states.insert(Arc::clone(address), State::Down(error));
-            let is_needed = links.up().next().is_none() || links.wanted().contains(address);
+            let is_wanted = links.wanted().contains(address);
+            let is_needed = is_wanted || links.up().next().is_none();
             if !is_needed {
                 links.states.remove(address);
             }
-            is_needed
-        })
+            (is_wanted, is_needed)
+        });
+        // A rival that is still dialed counts for as long as it answers.
+        if !is_needed || !(is_wanted || is_rival) {
+            self.logs.hear(address, &Founders::default());
+        }
+        is_needed
     }
 
     /// Returns why the connection has ended.
@@ -397,22 +422,27 @@ impl Dialer {
             Incoming::News(news) => self.take_news(address, news),
         });
         match ended.await {
-            Ok(()) if !matches!(self.links.lock().states.get(address), Some(State::Up(..))) => {
-                link::closing(address)
-            }
-            Ok(()) => NetworkError::unreachable(address, io::ErrorKind::UnexpectedEof),
+            Ok(()) => match self.links.lock().states.get(address) {
+                Some(State::Up(..)) => {
+                    NetworkError::unreachable(address, io::ErrorKind::UnexpectedEof)
+                }
+                Some(State::Down(error)) => error.clone(),
+                _ => link::closing(address),
+            },
             Err(cause) => NetworkError::unreachable(address, cause),
         }
     }
 
     fn take_news(self: &Arc<Self>, address: &str, news: News) {
-        let has_new_addresses = self.update(|links| match links.states.get_mut(address) {
+        let refusal = self.hear_of_logs(address, &news).err();
+        let end = refusal.or_else(|| news.is_closing.then(|| link::closing(address)));
+        let has_new_addresses = self.update(|links| match (links.states.get_mut(address), end) {
             // The queue loses its senders, so this side of the connection is closed.
-            Some(state) if news.is_closing => {
-                *state = State::Down(link::closing(address));
+            (Some(state), Some(error)) => {
+                *state = State::Down(error);
                 false
             }
-            Some(State::Up(_, known)) => {
+            (Some(State::Up(_, known)), None) => {
                 let differs = known.addresses != news.addresses;
                 *known = Arc::new(news);
                 differs

@@ -76,6 +76,15 @@ pub enum NetworkError {
         /// Its address.
         address: String,
     },
+    /// The listener has a log that began with the same keys as a log that this node has met before.
+    /// The two know nothing of each other's locks.
+    #[non_exhaustive]
+    RivalLog {
+        /// Its address.
+        address: String,
+        /// The id of its log.
+        log: u64,
+    },
     /// The listener has shut down, or its member has left.
     Closed {
         /// Its address.
@@ -100,6 +109,7 @@ impl NetworkError {
             Self::Refused { .. }
                 | Self::OtherCluster { .. }
                 | Self::OtherStore { .. }
+                | Self::RivalLog { .. }
                 | Self::Protocol { .. }
         )
     }
@@ -156,6 +166,11 @@ impl fmt::Display for NetworkError {
                 f,
                 "{address} and another node have one cluster name but different stores: stop the \
                  member whose store is wrong, or connect anew if the cluster was set up anew"
+            ),
+            Self::RivalLog { address, log } => write!(
+                f,
+                "log {log} at {address} and another log began with the same keys: stop the wrong \
+                 one, or connect anew if the log was set up anew"
             ),
             Self::Closed { address } => write!(f, "{address} has shut down"),
             Self::Protocol { address } => write!(

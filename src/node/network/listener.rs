@@ -38,7 +38,7 @@ use super::threads::Threads;
 use crate::node::{Forwarded, Node};
 
 const MOST_THREADS: usize = 4;
-/// Between two looks at the node's shards. A look reads one word.
+/// Between two looks at the node's shards and logs. A look reads two words.
 const NEWS_POLL: Duration = Duration::from_millis(10);
 /// The most bytes a second that news takes, over all connections.
 const NEWS_RATE: f64 = 16e6;
@@ -275,11 +275,12 @@ impl Shared {
         }
     }
 
-    /// Announces the node's shards when they have changed.
+    /// Announces the node's shards and logs when they have changed.
     async fn follow_shards(&self) {
         let mut announced = None;
         loop {
-            let generation = self.service.node.handler().routes.generation();
+            let node = &self.service.node;
+            let generation = (node.handler().routes.generation(), node.logs.generation());
             let mut pause = NEWS_POLL;
             if announced.replace(generation) != Some(generation) {
                 let bytes = self.publish(|_| ()) * (1 + self.service.news.receiver_count());
@@ -299,6 +300,8 @@ impl Shared {
             is_closing: notice.is_closing,
             addresses: notice.addresses.clone(),
             claims: control::claims_of(&self.service.node),
+            // After the claims: a log has its identity before it opens a shard.
+            founders: control::founders_of(&self.service.node),
         };
         let frame = Bytes::from(news.write());
         let length = frame.len();

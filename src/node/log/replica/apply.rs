@@ -69,7 +69,7 @@ impl Replica {
     }
 
     /// Ends the lead, since another replica has it, or may have.
-    fn stand_by(&mut self, setup: &Setup, why: &LogError) {
+    pub(super) fn stand_by(&mut self, setup: &Setup, why: &LogError) {
         let now = setup.node.now();
         match &mut self.role {
             Role::Follower => {}
@@ -159,7 +159,10 @@ impl Replica {
         self.state.begin_lead(claim);
         self.state.extend_chain(checksum);
         setup.publish(&self.state, &setup.whole());
+        self.check_rivals(setup);
         match &self.role {
+            // It stands by already.
+            _ if self.rival.is_some() => {}
             Role::Candidate(candidate) if candidate.nonce == claim.nonce => {
                 self.role = Role::Leader(Box::new(Lead::begin(setup, &self.state, claim.name)));
             }
@@ -401,6 +404,7 @@ impl Replica {
         self.diverged = None;
         self.clock_offset = None;
         setup.publish(&self.state, &setup.whole());
+        self.check_rivals(setup);
         self.stand_by(setup, &self.not_leader());
         Ok(())
     }

@@ -16,10 +16,15 @@ fn nodes() -> [Node; 2] {
 }
 
 fn news_of(node: &Node) -> News {
+    let founder = Founder {
+        log: 7,
+        identity: Some(u64::MAX),
+    };
     News {
         is_closing: false,
         addresses: vec!["db-1:7000".into(), "[::1]:7000".into()],
         claims: claims_of(node),
+        founders: SpanMap::of_sorted(vec![(node.routing.whole(), founder)]).unwrap(),
     }
 }
 
