@@ -644,3 +644,13 @@ fn a_member_is_found_by_another_name_of_its_address() {
     group.wait_until_ready(2);
     wait_until(|| ask(format!("TRANSFER localhost:{port}")) == text("OK"));
 }
+
+#[test]
+fn tokens_rise_when_all_nodes_start_on_empty_directories() {
+    let first_token = || match Group::founded().ask(0, "TENURE.LOCK job a PX 600000") {
+        Number(token) => token,
+        other => panic!("{other:?}"),
+    };
+    let (before, after) = (first_token(), first_token());
+    assert!(after > before, "I2: {after} after {before}");
+}

@@ -169,6 +169,9 @@ async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
         group.is_skipping.store(must_skip, Ordering::Relaxed);
         if must_skip {
             tracing::warn!("{RESTORED}");
+        }
+        // A new group can't know whether its nodes have lost the disks of an earlier one.
+        if must_skip || keyspace.table().header.last_token == 0 {
             keyspace.skip_lost_tokens();
         }
         let writer = keyspace.writer;
