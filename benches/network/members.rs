@@ -22,16 +22,23 @@ fn network() -> Network {
     Network::new(Security::secret("the secret of a benchmark").expect("it is long enough"))
 }
 
+fn etcd(store: &str, name: &str) -> Etcd {
+    Etcd::new([store], name).expect("a name")
+}
+
+fn postgres(store: &str, name: &str) -> Postgres {
+    Postgres::new(store.parse().expect("settings"), name).expect("a name")
+}
+
 /// Joins, prints its address, and leaves when its input ends.
 pub(crate) fn run_if_child() {
     let Ok(member) = env::var(MEMBER) else { return };
     let (name, store) = member.split_once(' ').expect("two parts");
     let own = "127.0.0.1:0";
     let builder = if store.starts_with("http") {
-        Cluster::builder(node(name), Etcd::new([store], name).expect("a name"), own)
+        Cluster::builder(node(name), etcd(store, name), own)
     } else {
-        let store = Postgres::new(store.parse().expect("settings"), name);
-        Cluster::builder(node(name), store.expect("a name"), own)
+        Cluster::builder(node(name), postgres(store, name), own)
     };
     let joining = builder.with_journal().listen(&network()).join();
     let member = joining.wait().expect("the member joins");
@@ -58,6 +65,13 @@ impl Members {
             network: network(),
             processes: vec![],
         };
+        let Self { name, store, .. } = &members;
+        let founding = if store.starts_with("http") {
+            Cluster::found(etcd(store, name), name)
+        } else {
+            Cluster::found(postgres(store, name), name)
+        };
+        founding.wait().expect("the cluster is new");
         for _ in 0..3 {
             members.add();
         }

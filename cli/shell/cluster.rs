@@ -1,6 +1,8 @@
-//! `tenure cluster`: lists and ends the locks of nodes that listen on the library's network.
+//! `tenure cluster`: founds a cluster, and lists and ends the locks of nodes that listen on the
+//! library's network.
 
 mod connection;
+mod found;
 mod json;
 mod tables;
 mod words;
@@ -20,7 +22,7 @@ const PARTIAL: i32 = 3;
 /// So many of them are named on the standard error.
 const NAMED_SPANS: usize = 8;
 
-/// List the locks of a cluster of the library's nodes, or end a transaction there
+/// Found a cluster, list the locks of the library's nodes, or end a transaction there
 ///
 /// The exit code is 3 if some shards have not answered.
 #[derive(Debug, clap::Args)]
@@ -38,6 +40,18 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Found a new cluster of the library's nodes or of lock servers, once, before the first starts
+    ///
+    /// It talks only to the store, so the options under "Connection" have no effect. It fails, and
+    /// changes nothing, if the store has the cluster already.
+    Found(Box<found::Args>),
+    #[command(flatten)]
+    Inspect(Inspection),
+}
+
+/// The commands that ask running nodes.
+#[derive(Debug, Subcommand)]
+enum Inspection {
     /// List the locks that are held or waited for
     ///
     /// One output is sorted by name, but the next one (--after) does not continue that order.
@@ -123,26 +137,36 @@ impl Choice {
 
 /// Runs the command, and returns its exit code.
 pub(super) fn run(args: &Args) -> io::Result<i32> {
+    match &args.command {
+        Command::Found(cluster) => found::run(cluster).map(|()| {
+            note("the cluster is founded: start its members");
+            0
+        }),
+        Command::Inspect(inspection) => inspect(args, inspection),
+    }
+}
+
+fn inspect(args: &Args, inspection: &Inspection) -> io::Result<i32> {
     let client = args.connection.connect()?;
     let inspector = client.node().inspect().timeout(args.connection.timeout);
-    let unanswered = match &args.command {
-        Command::Locks(choice) => {
+    let unanswered = match inspection {
+        Inspection::Locks(choice) => {
             let page = choice.read(&inspector, Inspector::locks, |lock| &lock.key);
             args.show(page, tables::locks, ("locks", json::lock))?
         }
-        Command::Waits(choice) => {
+        Inspection::Waits(choice) => {
             let page = choice.read(&inspector, Inspector::waits, |wait| &wait.waiter.key);
             args.show(page, tables::waits, ("waits", json::wait))?
         }
-        Command::Hot { limit } => {
+        Inspection::Hot { limit } => {
             let page = inspector.hot_keys((*limit).into()).wait();
             args.show(page, tables::hot_keys, ("keys", json::hot_key))?
         }
-        Command::Deadlocks => {
+        Inspection::Deadlocks => {
             let page = inspector.deadlocks().wait();
             args.show(page, tables::deadlocks, ("deadlocks", json::deadlock))?
         }
-        Command::End { id, force } => args.end(&inspector, *id, *force)?,
+        Inspection::End { id, force } => args.end(&inspector, *id, *force)?,
     };
     Ok(if unanswered.is_empty() { 0 } else { PARTIAL })
 }

@@ -38,6 +38,19 @@ fn node(name: &str) -> NodeBuilder {
     Node::builder(name, Routing::Hashed { slots: 1024 })
 }
 
+/// Once, before the first member starts. An operator would run `tenure cluster found`.
+fn found(name: &str, kind: &str, place: &str) -> Result<()> {
+    let founding = match kind {
+        "file" => Cluster::found(cluster::File::new(place), name),
+        #[cfg(feature = "etcd")]
+        "etcd" => Cluster::found(cluster::Etcd::new([place], name)?, name),
+        #[cfg(feature = "postgres")]
+        "postgres" => Cluster::found(cluster::Postgres::new(place.parse()?, name)?, name),
+        _ => return Err(USAGE.into()),
+    };
+    Ok(founding.wait()?)
+}
+
 /// Only members need the store. The system chooses their ports.
 fn member(name: &str, kind: &str, place: &str) -> Result<ClusterBuilder> {
     let (node, own) = (node(name), "127.0.0.1:0");
@@ -63,11 +76,12 @@ fn serve(name: &str, kind: &str, place: &str) -> Result<()> {
     Ok(member.leave().wait()?)
 }
 
-/// Starts the members, and is their client.
+/// Founds a cluster with a new name, starts its members, and is their client.
 fn run(kind: &str, place: &str) -> Result<()> {
     let random = || RandomState::new().hash_one(process::id());
     let name = format!("example-{:016x}", random());
     let secret = format!("{:016x}{:016x}", random(), random());
+    found(&name, kind, place)?;
     let mut members = vec![];
     for _ in 0..3 {
         members.push(Process::start(&name, &secret, [kind, place])?);

@@ -10,6 +10,7 @@
 //!
 //! | you need | use |
 //! |---|---|
+//! | a new cluster, on any store but `Memory` | [`Cluster::found`] |
 //! | locks that survive the crash of their member | [`ClusterBuilder::with_journal`] |
 //! | your own data to move with its shard | [`Hooks`] |
 //! | a shard that stays on one member | [`Cluster::pin`] |
@@ -106,6 +107,7 @@
 
 // builder    the options of a member, and the start of its threads
 // member/    those threads; its head has the path of a failover
+// founding   the step before the first member
 // recovery   the steps after a store has lost data
 // journal/   the streams in which members store their locks
 // routes     the public view of the map
@@ -118,6 +120,7 @@
 
 mod builder;
 mod error;
+mod founding;
 mod hooks;
 mod journal;
 mod map;
@@ -137,6 +140,7 @@ pub use self::error::ClusterError;
 pub use self::hooks::{Hook, HookKind, Hooks};
 #[cfg(fuzzing)]
 pub use self::map::fuzzing::fuzz_map;
+use self::map::log::Charter;
 use self::member::lookup::Lookup;
 use self::member::request::{Goal, Halves, Move, Request};
 use self::member::shared::{Shared, State, Watcher};
@@ -199,6 +203,42 @@ pub enum Status {
 }
 
 impl Cluster {
+    /// Founds a cluster in an empty store, so that members whose nodes have that name can
+    /// [join](ClusterBuilder::join). The command `tenure cluster found` does the same.
+    ///
+    /// Call it once, as you would create a database. A member that founded at each start would make
+    /// a second cluster on a wrong store, with the same locks and tokens. For a store that has lost
+    /// its cluster, call [`recover`](ClusterBuilder::recover) instead.
+    ///
+    /// It appends one entry to the store's log. The first member sets all other options.
+    ///
+    /// # Errors
+    ///
+    /// - [`ClusterError::AlreadyFounded`] if the store has a cluster. Nothing has changed then.
+    /// - [`ClusterError::RolledBack`] if members have noticed that the store has lost data.
+    /// - [`ClusterError::Store`] if the store refuses, or stays unavailable for 5 s after its first
+    ///   failure.
+    /// - [`ClusterError::Damaged`], [`ClusterError::Format`] or [`ClusterError::Thread`].
+    ///
+    /// ```
+    /// use tenure::node::cluster::{Cluster, ClusterError, File};
+    ///
+    /// # let directory = tempfile::tempdir()?;
+    /// let found = || Cluster::found(File::new(directory.path()), "bank").wait();
+    /// found()?;
+    /// assert!(matches!(found(), Err(ClusterError::AlreadyFounded)));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn found(store: impl Store, name: &str) -> Pending<()> {
+        let charter = Charter::new(name, member::term::draw_session(false).get());
+        let (reply, pending) = channel();
+        let body = Box::new(move || founding::run(&store, charter, &reply));
+        match builder::spawn("tenure-founding", body) {
+            Ok(()) => pending,
+            Err(error) => Pending::ready(Err(error)),
+        }
+    }
+
     /// Begins to configure a member. The node is built with a term when the member joins.
     ///
     /// The address is any text by which callers find this member, such as `10.0.0.7:7000`. The

@@ -6,8 +6,8 @@ use std::time::Duration;
 use std::{env, fs};
 
 use tempfile::TempDir;
-use tenure::node::cluster::{ClusterError, File, SessionId, Store, StoreError};
-use tenure_test_support::stores::{Fixture, done, member, take};
+use tenure::node::cluster::{Cluster, ClusterError, File, SessionId, Store, StoreError};
+use tenure_test_support::stores::{Fixture, done, found, member, take};
 
 use crate::{refusal, wait_until};
 
@@ -28,6 +28,7 @@ fn the_shards_of_a_killed_process_are_taken_over_and_its_files_are_removed() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
+    found(File::new(directory.path()));
     let mut child = Command::new(env::current_exe().unwrap())
         .args(["the_shards_of_a_killed_process", "--nocapture"])
         .env(DIRECTORY, directory.path())
@@ -71,9 +72,16 @@ fn a_log_that_was_removed_cut_or_replaced_is_refused() {
     for damage in damages {
         let directory = tempfile::tempdir().unwrap();
         let join = || member(File::new(directory.path()), "a").join();
+        found(File::new(directory.path()));
         done(done(join()).leave());
         damage(&directory.path().join("log"));
-        let ClusterError::Store(error) = refusal(join()) else {
+        let error = match refusal(join()) {
+            ClusterError::NotFounded { .. } => {
+                refusal(Cluster::found(File::new(directory.path()), "test"))
+            }
+            error => error,
+        };
+        let ClusterError::Store(error) = error else {
             panic!("another error")
         };
         assert!(matches!(*error, StoreError::Refused(_)), "{error}");

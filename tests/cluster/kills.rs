@@ -13,7 +13,7 @@ use std::{env, thread};
 use tenure::AcquireError;
 use tenure::node::cluster::{Cluster, File};
 use tenure_test_support::stores::journals::journaled;
-use tenure_test_support::stores::{TIMEOUT, done, eventually};
+use tenure_test_support::stores::{TIMEOUT, done, eventually, found};
 
 const MEMBER: &str = "TENURE_TEST_MEMBER";
 const TEST: &str =
@@ -112,6 +112,7 @@ fn no_durable_lock_is_lost_revived_or_granted_twice_when_processes_are_killed() 
     }
     let kills = env::var("TENURE_KILLS").map_or(4, |kills| kills.parse().unwrap());
     let (directory, (sender, promises)) = (tempfile::tempdir().unwrap(), mpsc::channel());
+    found(File::new(directory.path()));
     let mut keys = BTreeMap::new();
     let mut note = |(member, is_held, key, token): Promise| {
         assert_eq!(

@@ -15,6 +15,7 @@ mod failures;
 mod file;
 mod file_streams;
 mod forwarding;
+mod founding;
 mod hooks;
 mod journals;
 mod kills;

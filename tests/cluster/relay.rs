@@ -215,6 +215,10 @@ impl Store for Relay {
         })
     }
 
+    fn needs_founding(&self) -> bool {
+        false
+    }
+
     fn wait(&self, after: u64, timeout: Duration) -> bool {
         let store = self.0.lock().unwrap().store.clone();
         store.wait(after, timeout)

@@ -9,7 +9,7 @@ use tenure_test_support::stores::journals::{assert_kept, journaled, take_durably
 use tenure_test_support::stores::restores::{
     Backups, assert_cannot_join, assert_stops_rolled_back,
 };
-use tenure_test_support::stores::{Fixture, LONG, assert_held, done, loads, member, take};
+use tenure_test_support::stores::{Fixture, LONG, assert_held, done, found, loads, member, take};
 
 /// A cluster's name on a server.
 struct On<S> {
@@ -93,6 +93,7 @@ mod postgres {
 
 /// Returns the member that is left.
 fn leases_outlast_a_restart(fixture: &impl Fixture, server: &dyn Control) -> Cluster {
+    found(fixture.store());
     let [a, b] = ["a", "b"].map(|address| done(member(fixture.store(), address).shards(8).join()));
     assert_eq!(loads(&b), [4, 4]);
     let tokens = take(&[&a, &b], 50);
@@ -130,6 +131,7 @@ fn durable_locks_outlast_the_server_and_their_member<F: Fixture>(
         let builder = journaled(fixture.store(), address);
         done(builder.term(F::SHORT_TERM).join())
     };
+    found(fixture.store());
     let a = join("a");
     let tokens = take_durably(&[&a], 50);
     server.kill();

@@ -11,7 +11,7 @@ use tenure::resources::postgres as resource;
 use tenure::{FencingToken, LockManager};
 use tenure_test_support::servers::{Bypass, Replicated};
 use tenure_test_support::stores::{
-    LONG, SLOTS, TIMEOUT, assert_held, done, eventually, member, take,
+    LONG, SLOTS, TIMEOUT, assert_held, done, eventually, found, member, take,
 };
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, Error, NoTls};
@@ -118,6 +118,7 @@ fn a_read_returns_no_entry_that_the_standby_lacks() {
 /// (I2).
 fn a_member_keeps_its_epochs(bypass: Bypass) {
     let servers = Replicated::start();
+    found(store(&servers));
     let member = done(member(store(&servers), "a").shards(1).term(TERM).join());
     done(member.served());
     let (tokens, version) = (take(&[&member], 4), member.routes().version());

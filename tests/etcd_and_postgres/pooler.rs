@@ -10,7 +10,7 @@ use tenure::resources::postgres as resource;
 use tenure::{FencingToken, LockManager};
 use tenure_test_support::servers::{self, PgBouncer};
 use tenure_test_support::stores::journals::{assert_kept, journaled, take_durably};
-use tenure_test_support::stores::{LONG, TIMEOUT, done, eventually, loads};
+use tenure_test_support::stores::{LONG, TIMEOUT, done, eventually, found, loads};
 use tokio_postgres::types::{FromSqlOwned, IsNull, ToSql, Type};
 use tokio_postgres::{Error, SimpleQueryMessage};
 
@@ -173,6 +173,7 @@ fn clusters_and_reservations_work_behind_a_pooler() {
     let pooler = PgBouncer::start(&server, 3);
     let config = pooler.config();
     fill_pool(&config, 3);
+    found(store(&config));
     let [a, b] = ["a", "b"].map(|address| done(journaled(store(&config), address).join()));
     assert_eq!(loads(&b), [2, 2]);
     let taken = take_durably(&[&a, &b], 20);

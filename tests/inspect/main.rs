@@ -5,6 +5,8 @@ mod clusters;
 mod command;
 mod ends;
 mod exchange;
+#[cfg(all(unix, feature = "serve"))]
+mod founding;
 mod lists;
 mod messages;
 mod silence;

@@ -1,6 +1,8 @@
 //! Nodes of a cluster that coordinate through a real store: locks go with their shards, and survive
 //! their nodes.
 
+use std::process::{Command, Output};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -9,11 +11,41 @@ use tenure_test_support::servers::{Etcd, Postgres, unique};
 use super::options::{Launch, command_line};
 use super::scripts::{FILL, eval};
 use super::transactions::transact;
-use super::{Array, Client, Error, Nil, Number, Reply, Server, assert_error_has, text, wait_until};
+use super::{
+    Array, Client, Error, Nil, Number, PROGRAM, Reply, Server, assert_error_has, text, wait_until,
+};
 
 /// A node of that cluster. `more` has further flags, separated by spaces.
 pub(super) fn node(name: &str, store: &str, more: &str) -> Launch {
     command_line(more).flags(&["--cluster", name, "--store", store])
+}
+
+/// Runs `tenure cluster found`. `more` has further flags, separated by spaces.
+pub(super) fn try_to_found(name: &str, store: &str, more: &str) -> Output {
+    let mut command = Command::new(PROGRAM);
+    command.args(["cluster", "found", name, "--store", store]);
+    let output = command.args(more.split_whitespace()).output();
+    output.expect("the program is there")
+}
+
+#[track_caller]
+pub(super) fn found(name: &str, store: &str, more: &str) {
+    let output = try_to_found(name, store, more);
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Founds a cluster with a new name, and returns that.
+pub(super) fn founded(prefix: &str, store: &str) -> String {
+    let name = unique(prefix);
+    found(&name, store, "");
+    name
+}
+
+/// The shared etcd, and the name of a new cluster there.
+fn on_etcd() -> (Arc<Etcd>, String) {
+    let etcd = Etcd::shared();
+    let name = founded("cluster", &etcd.endpoint());
+    (etcd, name)
 }
 
 /// The reply of a node that serves all shards, or will do so soon.
@@ -59,7 +91,7 @@ pub(super) fn check(server: &Server, tokens: &[Reply]) {
 }
 
 fn locks_survive_moves_and_crashes(store: &str) {
-    let name = unique("a/cluster");
+    let name = founded("a/cluster", store);
     let start = || node(&name, store, "--shards 4 --term 3").start();
     let first = start();
     let tokens = take(&first);
@@ -134,7 +166,7 @@ fn locks_survive_moves_and_crashes_in_etcd() {
 
 #[test]
 fn a_lock_that_ends_within_the_term_moves_with_its_shard() {
-    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let (etcd, name) = on_etcd();
     let start = || node(&name, &etcd.endpoint(), "--shards 1 --term 120").start();
     let first = start();
     ask(&mut first.client(), "SET stored a");
@@ -147,7 +179,7 @@ fn a_lock_that_ends_within_the_term_moves_with_its_shard() {
 /// Redisson has to see the cluster without the node, before a restart gives it other slots.
 #[test]
 fn a_node_with_an_unnamed_client_outlasts_a_scan_of_redisson_after_it_has_left() {
-    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let (etcd, name) = on_etcd();
     let start = || node(&name, &etcd.endpoint(), "--shards 2").start();
     let first = start();
     let mut client = first.client();
@@ -166,7 +198,7 @@ fn a_node_with_an_unnamed_client_outlasts_a_scan_of_redisson_after_it_has_left()
 
 #[test]
 fn a_command_waits_for_a_shard_that_moves() {
-    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let (etcd, name) = on_etcd();
     let start = || node(&name, &etcd.endpoint(), "--shards 1").start();
     let first = start();
     ask(&mut first.client(), "SET job a");
@@ -187,7 +219,7 @@ fn a_command_waits_for_a_shard_that_moves() {
 
 #[test]
 fn a_transaction_has_one_slot_and_its_watch_ends_when_the_shard_moves() {
-    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let (etcd, name) = on_etcd();
     let store = etcd.endpoint().replace("http://", "etcd://");
     let start = || node(&name, &store, "--shards 2").start();
     let first = start();
@@ -220,7 +252,7 @@ fn a_transaction_has_one_slot_and_its_watch_ends_when_the_shard_moves() {
 /// I1: the suffix decides which shard has a lock whose name ends in it.
 #[test]
 fn a_node_with_other_settings_is_refused() {
-    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let (etcd, name) = on_etcd();
     let node = |more| node(&name, &etcd.endpoint(), more);
     let _first = node("--password secret").start();
     node("--password secret --token-suffix :fence").exits(1, r#"has the token suffix ":token""#);
@@ -230,7 +262,7 @@ fn a_node_with_other_settings_is_refused() {
 
 #[test]
 fn a_redirect_to_an_ipv6_address_has_no_brackets() {
-    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let (etcd, name) = on_etcd();
     let node = |more| node(&name, &etcd.endpoint(), more).start();
     let first = node("--shards 1 --announce [::1]:7001");
     ask(&mut first.client(), "GET foo");
@@ -246,7 +278,7 @@ fn a_redirect_to_an_ipv6_address_has_no_brackets() {
 /// Load can only make the node later.
 #[test]
 fn a_node_that_leaves_stays_away_for_a_scan_of_any_library() {
-    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let (etcd, name) = on_etcd();
     let store = etcd.endpoint();
     let [leaving, _successor] = [(); 2].map(|()| node(&name, &store, "--shards 2").start());
     let mut client = leaving.client();

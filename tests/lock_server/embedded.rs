@@ -401,6 +401,7 @@ fn a_node_hands_its_locks_to_another_one_in_the_same_process() {
     let (runtime, etcd) = (runtime(), Etcd::shared());
     let cluster =
         tenure::server::ClusterOptions::new(unique("embedded"), etcd.endpoint()).shards(2);
+    cluster.clone().found().expect("it is new");
     let start = || {
         runtime
             .block_on(builder(Storage::cluster(cluster.clone())).start())

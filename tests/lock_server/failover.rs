@@ -3,7 +3,7 @@
 
 use tenure_test_support::servers::{Bypass, Postgres, Replicated};
 
-use super::cluster::{ask, postgres_url};
+use super::cluster::{ask, found, postgres_url};
 use super::options::{Launch, flags};
 use super::{Nil, text, wait_until};
 
@@ -17,6 +17,7 @@ fn node(store: &str, term: &str) -> Launch {
 /// I1.
 fn a_lock_outlasts_a_failover(bypass: Bypass) {
     let servers = Replicated::start();
+    found("test", &servers.url(), "");
     let first = node(&servers.url(), TERM).start();
     let mut client = first.client();
     ask(&mut client, "SET earlier a");
@@ -56,6 +57,7 @@ fn a_node_does_not_rely_on_settings_that_the_standby_lacks() {
         "CREATE TABLE tenure_cluster (name text PRIMARY KEY, value bytea NOT NULL)",
         tenure::node::cluster::Postgres::CREATE_TABLES,
     ]);
+    found("test", &servers.url(), "");
     servers.commit_without_standby(
         "INSERT INTO tenure_cluster VALUES
             ('test/token-suffix', ':token'), ('test/shards', '1 shards, format 2'), ('test/access', 'without')",
@@ -74,6 +76,7 @@ fn a_node_does_not_rely_on_settings_that_the_standby_lacks() {
 #[test]
 fn the_loss_of_a_head_that_was_only_read_does_not_stop_a_node() {
     let server = Postgres::start();
+    found("test", &postgres_url(&server), "");
     let first = node(&postgres_url(&server), "2").start();
     assert_eq!(ask(&mut first.client(), "SET job a NX"), text("OK"));
     first.kill();

@@ -377,11 +377,9 @@ fn a_tilde_is_the_home_directory_unless_a_directory_has_that_name() {
 #[cfg(feature = "cluster")]
 #[test]
 fn a_host_is_announced_with_the_port_of_the_listener() {
-    use tenure_test_support::servers::{Etcd, unique};
-
-    let etcd = Etcd::shared();
+    let etcd = tenure_test_support::servers::Etcd::shared();
     let mut launch = super::cluster::node(
-        &unique("announce"),
+        &super::cluster::founded("announce", &etcd.endpoint()),
         &etcd.endpoint().replace("http:", "etcd:"),
         "--shards=1 --announce=localhost",
     );
@@ -396,10 +394,9 @@ fn a_host_is_announced_with_the_port_of_the_listener() {
 #[cfg(feature = "cluster")]
 #[test]
 fn the_store_can_be_a_connection_string() {
-    use tenure_test_support::servers::{Postgres, unique};
-
-    let postgres = Postgres::shared();
-    let mut launch = super::cluster::node(&unique("string"), &postgres.config(), "--shards=1");
+    let postgres = tenure_test_support::servers::Postgres::shared();
+    let name = super::cluster::founded("string", &postgres.config());
+    let mut launch = super::cluster::node(&name, &postgres.config(), "--shards=1");
     let server = launch.start();
     super::wait_until(|| server.client().ask("SET lock mine PX 1000") == text("OK"));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tenure_test_support::secured::{self, Certificates, PASSWORD};
 
-use super::cluster::{self, check, postgres_url, take};
+use super::cluster::{self, check, found, postgres_url, take};
 use super::options::{Launch, command_line, flags};
 
 /// The flags with which a node trusts that authority, and shows its client certificate.
@@ -56,6 +56,9 @@ fn a_node_uses_an_etcd_with_tls_and_a_password() {
     let server = secured::etcd(&certificates);
     let (closed, tls) = (secured::closed(), tls_flags(&certificates));
     let store = format!("etcds://127.0.0.1:{},{}", closed.1, server.tls_endpoint());
+    let login = format!("{tls} --store-user app --store-password {PASSWORD}");
+    found("tenure-test", &store, &login);
+    found("tenure-files", &store, &login);
     keeps_its_locks_through_a_crash(|| {
         node(&store, &format!("{tls} --store-user app")).variable("TENURE_STORE_PASSWORD", PASSWORD)
     });
@@ -79,6 +82,7 @@ fn a_node_uses_a_postgres_with_tls_and_never_falls_back_to_plain_text() {
     );
     node(&store, &tls).exits(1, "may create tables");
     server.psql(&["GRANT CREATE ON SCHEMA public TO app"]);
+    found("tenure-test", &store, &tls);
     keeps_its_locks_through_a_crash(|| node(&store, &tls));
     is_refused_without_its_credentials(&store, &certificates, "password authentication failed");
 

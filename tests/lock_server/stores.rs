@@ -9,7 +9,7 @@ use std::time::Duration;
 use tenure_test_support::servers::{Control, Etcd, Postgres};
 use tokio::runtime::Runtime;
 
-use super::cluster::{self, ask, check, postgres_url, take};
+use super::cluster::{self, ask, check, found, postgres_url, take, try_to_found};
 use super::options::Launch;
 use super::{Nil, Number, Server, eventually, http_get, is_error, own_address, text, wait_until};
 
@@ -29,6 +29,7 @@ fn revision(etcd: &Etcd) -> i64 {
 fn a_node_starts_if_the_first_etcd_is_down_and_writes_nothing_for_idle_or_short_locks() {
     let etcd = Etcd::start();
     let store = format!("etcd://{},{}", own_address(), &etcd.endpoint()[7..]);
+    found("test", &store, "");
     let server = cluster::node("test", &store, "").start();
     let mut client = server.client();
     wait_until(|| client.field("CLUSTER INFO", "cluster_state") == "ok");
@@ -47,6 +48,7 @@ fn a_node_starts_if_the_first_etcd_is_down_and_writes_nothing_for_idle_or_short_
 #[test]
 fn locks_outlast_an_outage_of_the_store_and_a_shutdown_during_one_is_reported() {
     let etcd = Etcd::start();
+    found("test", &etcd.endpoint(), "");
     let mut launch = node(&etcd.endpoint());
     let mut server = launch.start();
     let tokens = take(&server);
@@ -77,6 +79,7 @@ fn locks_outlast_an_outage_of_the_store_and_a_shutdown_during_one_is_reported() 
 #[test]
 fn a_node_grants_nothing_once_its_store_has_come_back_empty() {
     let (etcd, metrics) = (Etcd::start(), own_address());
+    found("test", &etcd.endpoint(), "");
     let server = node(&etcd.endpoint())
         .flags(&["--metrics", &metrics])
         .start();
@@ -92,6 +95,7 @@ fn a_node_grants_nothing_once_its_store_has_come_back_empty() {
     assert!(http_get(&metrics, "/readyz").contains("503"));
     server.kill();
     etcd.restart_empty();
+    found("test", &etcd.endpoint(), "");
     let server = node(&etcd.endpoint())
         .flags(&["--tokens-above", &before.to_string()])
         .start();
@@ -104,6 +108,7 @@ fn a_node_grants_nothing_once_its_store_has_come_back_empty() {
 #[test]
 fn a_node_starts_behind_a_standby_and_without_create_and_needs_three_connections() {
     let primary = Postgres::start();
+    found("test", &postgres_url(&primary), "");
     node(&postgres_url(&primary)).start().end();
     primary.psql(&["CREATE ROLE locks LOGIN; GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO locks"]);
     primary.psql(&["REVOKE CREATE ON SCHEMA public FROM PUBLIC"]);
@@ -127,6 +132,7 @@ fn serving(store: &str, shards: &str) -> (Launch, Server) {
 
 /// 384 clients take locks that have to be written. None is refused, and the next node has them all.
 fn many_shards_commit_at_once(store: &str, shards: &str) {
+    found("test", store, "");
     let (launch, server) = serving(store, shards);
     let lock = |client: usize, round: usize| format!("SET lock-{client}-{round} a NX PX 3600000");
     let mut clients: Vec<_> = (0..384).map(|_| server.client()).collect();
@@ -216,4 +222,38 @@ fn a_node_does_not_join_while_one_of_format_1_is_running() {
             thread::sleep(Duration::from_millis(100));
         }
     });
+}
+
+#[test]
+fn a_node_on_an_empty_store_or_with_another_name_is_refused_and_writes_nothing() {
+    let etcd = Etcd::start();
+    let store = etcd.endpoint();
+    let empty = revision(&etcd);
+    node(&store).exits(1, "tenure cluster found");
+    assert_eq!(revision(&etcd), empty);
+
+    found("test", &store, "");
+    let founded = revision(&etcd);
+    cluster::node("Test", &store, "").exits(1, r#"the store has no cluster "Test""#);
+    let again = try_to_found("test", &store, "");
+    assert_eq!(again.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&again.stderr).contains("has a cluster already"));
+    assert_eq!(revision(&etcd), founded);
+    take(&node(&store).start());
+}
+
+/// I2: the locks and tokens are in one table, and the members in others.
+#[test]
+fn a_node_is_refused_if_a_part_of_its_store_is_gone() {
+    for (table, refusal) in [
+        ("tenure_cluster", "has lost data"),
+        ("tenure_clusters", "has no cluster"),
+    ] {
+        let server = Postgres::start();
+        let store = postgres_url(&server);
+        found("test", &store, "");
+        node(&store).start().end();
+        server.psql(&[&format!("TRUNCATE {table} CASCADE")]);
+        node(&store).exits(1, refusal);
+    }
 }

@@ -44,6 +44,15 @@ fn network() -> Network {
     Network::new(Security::secret(SECRET).unwrap())
 }
 
+fn etcd_at(port: &str, name: &str) -> Etcd {
+    Etcd::new([format!("http://127.0.0.1:{port}")], name).unwrap()
+}
+
+fn postgres_at(port: &str, name: &str) -> Postgres {
+    let config = format!("host=127.0.0.1 port={port} user=postgres").parse();
+    Postgres::new(config.unwrap(), name).unwrap()
+}
+
 fn run_if_member() {
     let Ok(member) = env::var(MEMBER) else { return };
     let [name, address, port, kind] = member.split(' ').collect::<Vec<_>>()[..] else {
@@ -53,16 +62,9 @@ fn run_if_member() {
         _ = io::stdin().read_line(&mut String::new());
         process::exit(0)
     });
-    let builder = if kind == "etcd" {
-        let store = Etcd::new([format!("http://127.0.0.1:{port}")], name);
-        Cluster::builder(node(), store.unwrap(), address)
-    } else {
-        let config = format!("host=127.0.0.1 port={port} user=postgres").parse();
-        Cluster::builder(
-            node(),
-            Postgres::new(config.unwrap(), name).unwrap(),
-            address,
-        )
+    let builder = match kind {
+        "etcd" => Cluster::builder(node(), etcd_at(port, name), address),
+        _ => Cluster::builder(node(), postgres_at(port, name), address),
     };
     let network = network().bind(ANY_PORT.parse().unwrap());
     let member = done(builder.term(TERM).with_journal().listen(&network).join());
@@ -213,6 +215,11 @@ impl History {
 
 fn assert_safe_under_faults(kind: &str, store: &str) {
     let name = unique("chaos");
+    let port = store.rsplit(':').next().unwrap();
+    done(match kind {
+        "etcd" => Cluster::found(etcd_at(port, &name), "bank"),
+        _ => Cluster::found(postgres_at(port, &name), "bank"),
+    });
     let mut members = [(); 3].map(|()| Member::start(&name, kind, store.parse().unwrap()));
     let addresses = members
         .each_ref()

@@ -75,6 +75,10 @@ impl Store for Counted {
         self.0.wait(after, timeout)
     }
 
+    fn needs_founding(&self) -> bool {
+        self.0.needs_founding()
+    }
+
     fn keeps_journals(&self) -> bool {
         true
     }

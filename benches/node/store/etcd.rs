@@ -44,7 +44,7 @@ fn at_rest(plan: &Plan, endpoint: &str) {
     // etcd has a connection to itself.
     let own = connections(endpoint);
     let [few, many] = [10, 10_000].map(|shards| {
-        let cluster = servers::unique("rest");
+        let cluster = found(endpoint, "rest");
         let members =
             ["a", "b", "c"].map(|address| Process::start(endpoint, &cluster, shards, address));
         let revision = || metric(endpoint, "etcd_debugging_mvcc_current_revision");
@@ -95,7 +95,7 @@ fn at_rest(plan: &Plan, endpoint: &str) {
 fn failover(plan: &Plan, endpoint: &str) {
     let (rounds, shards) = plan.size((5, 9_000), (1, 30));
     let round = |round: u32| {
-        let cluster = servers::unique("failover");
+        let cluster = found(endpoint, "failover");
         let victim = Process::start(endpoint, &cluster, shards, VICTIM);
         let survivors = ["a", "b"].map(|address| join(endpoint, &cluster, shards, address));
         survivors[1].rebalance().wait().expect("an even spread");
@@ -134,6 +134,15 @@ fn failover(plan: &Plan, endpoint: &str) {
         &[times[0], times[times.len() / 2], times[times.len() - 1]],
         Target::AtMost(TERM.as_secs_f64() + 2.0),
     );
+}
+
+/// Founds a cluster, and returns its name.
+fn found(endpoint: &str, prefix: &str) -> String {
+    let cluster = servers::unique(prefix);
+    let store = Etcd::new([endpoint], &cluster).expect("a name");
+    let founding = Cluster::found(store, &cluster);
+    founding.wait().expect("the cluster is new");
+    cluster
 }
 
 fn join(endpoint: &str, cluster: &str, shards: u32, address: &str) -> Cluster {

@@ -64,7 +64,7 @@ fn read(origin: &str, path: &Path) -> io::Result<String> {
 }
 
 /// The error may quote what a peer has sent.
-fn failure(error: impl Display) -> io::Error {
+pub(super) fn failure(error: impl Display) -> io::Error {
     io::Error::other(escape::message(&error.to_string()))
 }
 

@@ -246,7 +246,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Builds the node, and joins the cluster. The first member creates it.
+    /// Builds the node, and joins the cluster, which has to be [founded](Cluster::found) unless its
+    /// store is [`Memory`](super::Memory). The first member sets the options and the shards.
     ///
     /// The answer comes when the store lists the member. Its shards follow: see
     /// [`Cluster::served`].
@@ -257,6 +258,7 @@ impl ClusterBuilder {
     ///   [`ClusterError::Thread`] before the store is asked. So does `ClusterError::Network`, if it
     ///   can't listen.
     /// - [`ClusterError::Store`] if the store refuses the member, or is unavailable for too long.
+    /// - [`ClusterError::NotFounded`] at once if the store has no cluster. Nothing is written then.
     /// - [`ClusterError::OtherFingerprint`], [`ClusterError::OtherTerm`] or
     ///   [`ClusterError::OtherJournal`] if the member does not fit the cluster.
     /// - `ClusterError::Network` also if the members that listen refuse its secret or certificate.
@@ -283,7 +285,8 @@ impl ClusterBuilder {
     ///
     /// It waits until no member has a session, and then for a term and `longest_ttl`. Until the
     /// answer, members fail to join with [`ClusterError::RolledBack`]. After it they find the
-    /// shards and pins of the backup, without locks. An empty store gets this builder's shards.
+    /// shards and pins of the backup, without locks. An empty store gets this builder's shards, and
+    /// needs no founding.
     ///
     /// - `longest_ttl` is the longest TTL that any holder may have asked for, plus its lock-delay.
     ///   So no lock that the backup lacks gets a second holder.
@@ -306,14 +309,13 @@ impl ClusterBuilder {
     /// - No running member has seen what is lost. All have stopped, or only the last records of a
     ///   dead member are lost. Such a store looks like one that was only down. So does a
     ///   [`File`](super::File) whose last record is damaged.
-    /// - A member starts right after the loss, and grants until the others have noticed it. On an
-    ///   empty store, it creates another cluster.
+    /// - A member starts right after the restore, and grants until the others have noticed it.
     /// - A restore ends the sessions early, as a dump in a running PostgreSQL does.
     ///
     /// # Errors
     ///
-    /// Those of [`join`](Self::join), but for `RolledBack`. [`ClusterError::BadOption`] also if no
-    /// epoch would be left. A wrong option changes nothing.
+    /// Those of [`join`](Self::join), but for `NotFounded` and `RolledBack`.
+    /// [`ClusterError::BadOption`] also if no epoch would be left. A wrong option changes nothing.
     ///
     /// # Cancel safety
     ///
@@ -541,7 +543,7 @@ fn require(holds: bool, reason: &'static str) -> Result<(), ClusterError> {
 }
 
 /// The body is boxed, so that the code that starts a thread is compiled once.
-fn spawn(name: &str, body: Box<dyn FnOnce() + Send>) -> Result<(), ClusterError> {
+pub(super) fn spawn(name: &str, body: Box<dyn FnOnce() + Send>) -> Result<(), ClusterError> {
     let spawned = thread::Builder::new().name(name.to_owned()).spawn(|| {
         // The thread runs wakers. If one waited for a forwarded call, it would delay the answer or
         // the keep-alive.

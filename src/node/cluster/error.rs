@@ -26,6 +26,15 @@ pub enum ClusterError {
     Thread(Arc<io::Error>),
     /// The store refused the member, or was unavailable for the whole time to join.
     Store(Arc<StoreError>),
+    /// The store has no cluster: its address or the cluster's name is wrong, it has lost its data,
+    /// or the cluster is yet to be [founded](super::Cluster::found).
+    #[non_exhaustive]
+    NotFounded {
+        /// The name of the member's node.
+        name: String,
+    },
+    /// The store has a cluster already, and the founding has changed nothing.
+    AlreadyFounded,
     /// The store has a cluster with another name, routing, number of epoch bits, or hash seed.
     OtherFingerprint,
     /// The cluster has another term. All members need the same one.
@@ -121,6 +130,15 @@ impl fmt::Display for ClusterError {
             Self::Build(error) => write!(f, "could not build the node: {error}"),
             Self::Thread(error) => write!(f, "could not start a thread: {error}"),
             Self::Store(error) => error.fmt(f),
+            Self::NotFounded { name } => write!(
+                f,
+                "the store has no cluster {name:?}: check the store's address and the cluster's name. Found a new \
+                 cluster once, by `Cluster::found` or `tenure cluster found`. If the store has lost it, call \
+                 `ClusterBuilder::recover`"
+            ),
+            Self::AlreadyFounded => f.write_str(
+                "the store has a cluster already: join it, and found a cluster only once, not at each start",
+            ),
             Self::OtherFingerprint => f.write_str(
                 "the store has a cluster with another name, routing, `epoch_bits`, `key_hash` or hash seed: build the node like \
                  the others, or use another store",
@@ -132,7 +150,7 @@ impl fmt::Display for ClusterError {
                 f.write_str("the cluster has a journal: join `with_journal`")
             }
             Self::OtherJournal { has_journal: false } => f.write_str(
-                "the cluster has no journal: join without `with_journal`, or start a new cluster on an empty store",
+                "the cluster has no journal: join without `with_journal`, or found a new cluster on an empty store",
             ),
             Self::NoJournals => f.write_str(
                 "the store keeps no journals: implement the streams of `Store`, or join without `with_journal`",

@@ -5,13 +5,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
-use std::{fmt, mem};
+use std::{fmt, mem, thread};
 
 use parking_lot::Mutex;
 
-use super::ClusterError;
+use super::{ClusterError, StoreError};
 use crate::engine::block_on::block_on;
 use crate::sync::wake::wake_all;
+
+/// The pause between two steps of [`Reply::poll_store`].
+const POLL: Duration = Duration::from_millis(50);
 
 /// The answer to a call of a [`Cluster`](super::Cluster). Await it on any runtime, or
 /// [`wait`](Self::wait) for it.
@@ -19,7 +22,7 @@ use crate::sync::wake::wake_all;
 /// # Cancel safety
 ///
 /// The member's own thread does the work, and begins at the call. A change continues when this is
-/// dropped. Only a [`join`](super::ClusterBuilder::join) or a
+/// dropped. Only a [founding](super::Cluster::found), a [`join`](super::ClusterBuilder::join) or a
 /// [recovery](super::ClusterBuilder::recover) is given up.
 #[must_use = "the call has not finished: await this, or call `wait`"]
 pub struct Pending<T>(Arc<Mutex<Slot<T>>>);
@@ -104,6 +107,32 @@ impl<T> Reply<T> {
     /// Whether the caller has dropped its side.
     pub(super) fn is_abandoned(&self) -> bool {
         Arc::strong_count(&self.0) == 1
+    }
+}
+
+impl Reply<()> {
+    /// Repeats the step until it returns `true`, and answers. It gives up when the store refuses,
+    /// has failed for `timeout`, or the caller has gone.
+    pub(super) fn poll_store(
+        &self,
+        timeout: Duration,
+        mut step: impl FnMut() -> Result<bool, ClusterError>,
+    ) {
+        let mut failing_since = None;
+        while !self.is_abandoned() {
+            match step() {
+                Ok(true) => return self.send(Ok(())),
+                Ok(false) => failing_since = None,
+                Err(ClusterError::Store(error)) if !matches!(*error, StoreError::Refused(_)) => {
+                    let since = failing_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() >= timeout {
+                        return self.send(Err(ClusterError::Store(error)));
+                    }
+                }
+                Err(error) => return self.send(Err(error)),
+            }
+            thread::sleep(POLL);
+        }
     }
 }
 

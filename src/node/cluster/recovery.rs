@@ -14,18 +14,15 @@
 //! meanwhile. So the steps begin again, unless the log already has the new cluster.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::map::log::{Barrier, Log};
 use super::map::record::{NO_OWNER, Phase, Record};
 use super::map::{Map, Settings};
 use super::pending::Reply;
-use super::{ClusterError, Store, StoreError};
+use super::{ClusterError, Store};
 use crate::node::Span;
 use crate::types::Epoch;
-
-const POLL: Duration = Duration::from_millis(50);
 
 pub(super) struct Recovery {
     pub(super) store: Arc<dyn Store>,
@@ -54,21 +51,7 @@ impl Recovery {
     /// The body of the thread.
     pub(super) fn run(&self, reply: &Reply<()>) {
         let mut progress = Progress::default();
-        let mut failing_since = None;
-        while !reply.is_abandoned() {
-            match self.advance(&mut progress) {
-                Ok(true) => return reply.send(Ok(())),
-                Ok(false) => failing_since = None,
-                Err(ClusterError::Store(error)) if !matches!(*error, StoreError::Refused(_)) => {
-                    let since = failing_since.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= self.timeout {
-                        return reply.send(Err(ClusterError::Store(error)));
-                    }
-                }
-                Err(error) => return reply.send(Err(error)),
-            }
-            thread::sleep(POLL);
-        }
+        reply.poll_store(self.timeout, || self.advance(&mut progress));
     }
 
     /// Returns whether the log has the new cluster.

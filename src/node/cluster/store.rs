@@ -152,6 +152,15 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
+    /// Whether a member joins only after [`Cluster::found`](super::Cluster::found). The default is
+    /// `true`.
+    ///
+    /// Return `false` only if the store ends with the process, so that an empty one can't be the
+    /// wrong one. This call must not block.
+    fn needs_founding(&self) -> bool {
+        true
+    }
+
     /// Whether the store has streams, and so implements [`append_record`](Self::append_record),
     /// [`records`](Self::records), [`streams`](Self::streams) and
     /// [`remove_stream`](Self::remove_stream). The default is `false`.

@@ -1,4 +1,4 @@
-//! Joins a cluster, serves the shards that this node is given, and leaves.
+//! Founds or joins a cluster, serves the shards that this node is given, and leaves.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::committer::Committer;
 use super::journal::{Journal, JournalError};
 use super::member::{Member, ROLLED_BACK};
-use super::options::ClusterConfig;
+use super::options::{ClusterConfig, ClusterOptions};
 use super::store::AnyStore;
 use super::{shard, upgrade};
-use crate::node::cluster::{Cluster, ClusterError, Registry, StoreError};
+use crate::node::cluster::{Changes, Cluster, ClusterError, Registry, StoreError};
 use crate::node::{Node, Routing, ShardState};
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
@@ -47,6 +47,37 @@ fn open_store(options: &ClusterConfig) -> Result<AnyStore, ServerError> {
     store.map_err(|error| refused("cluster", error))
 }
 
+async fn read_head(options: &ClusterConfig) -> Result<Changes, ServerError> {
+    let store = open_store(options)?;
+    let read = spawn_blocking(move || store.read_head()).await;
+    read.map_err(ServerError::task)?.map_err(store_error)
+}
+
+fn cluster_error(error: ClusterError) -> ServerError {
+    match error {
+        ClusterError::OtherTerm { .. } => refused("term", error),
+        // The library's advice names a call that the server does not have.
+        ClusterError::RolledBack { .. } => refused("store", ROLLED_BACK),
+        _ => refused("store", error),
+    }
+}
+
+impl ClusterOptions {
+    /// Founds the cluster in its store, as `tenure cluster found` does. No node starts before that.
+    ///
+    /// Call it once, not at each start. It blocks, and uses only the name and the store's options.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Cluster`] if the store has the cluster already, or can't be reached. An option
+    /// may also be invalid.
+    pub fn found(self) -> Result<(), ServerError> {
+        let options = self.check()?;
+        let founding = open_store(&options)?.found(&options.name);
+        founding.wait().map_err(cluster_error)
+    }
+}
+
 /// Joins as a node that has bound `listen`. The future serves its shards until the server stops.
 pub(crate) async fn join(
     options: ClusterConfig,
@@ -64,6 +95,7 @@ pub(crate) async fn join(
     let address = options.announced(listen)?;
     let registry = Arc::new(open_store(&options)?.into_registry());
     reach(&registry, &options).await.map_err(store_error)?;
+    check_founded(&registry, &options).await?;
     let count = layout(&registry, &options, &config.token_suffix).await?;
     let cluster = join_store(&registry, &options, config, (&address, count)).await?;
     let serving = (0..count).map(|_| false.into()).collect();
@@ -93,6 +125,34 @@ async fn reach(registry: &Registry, options: &ClusterConfig) -> Result<(), Store
         sleep(Duration::from_millis(100)).await;
     }
     Ok(())
+}
+
+/// Refuses a store without the cluster, before this node writes any setting there.
+async fn check_founded(registry: &Registry, options: &ClusterConfig) -> Result<(), ServerError> {
+    let name = &options.name;
+    // In this order: the first node stores the number of shards before it appends an entry.
+    let entries = read_head(options).await?.last;
+    let shards = registry.get(&format!("{name}/shards")).await;
+    match (entries, shards.map_err(store_error)?) {
+        // Nodes of format 1 kept no log. Their settings show that the cluster exists.
+        (0, Some(shards)) if !shards.ends_with(FORMAT.as_bytes()) => {
+            match open_store(options)?.found(name).await {
+                Ok(()) | Err(ClusterError::AlreadyFounded) => Ok(()),
+                Err(error) => Err(cluster_error(error)),
+            }
+        }
+        (0, _) => {
+            let cause = format!(
+                "the store has no cluster {name:?}: check the store's address and the cluster's name. Found a new \
+                 cluster once, by `tenure cluster found` or `ClusterOptions::found`. If the store has lost it, first \
+                 wait for the longest TTL, and then start the nodes with tokens-above"
+            );
+            Err(refused("store", cause))
+        }
+        // The founding is one entry. So nodes have joined, and their records are gone.
+        (2.., None) => Err(refused("store", ROLLED_BACK)),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the value that the first node has set. It is written again, since the store may not have
@@ -183,11 +243,8 @@ async fn join_store(
     };
     let access = setting(registry, &key, own).await?;
     if access != own {
-        let store = open_store(options)?;
-        let has_members = spawn_blocking(move || store.has_members()).await;
-        if has_members
-            .map_err(ServerError::task)?
-            .map_err(store_error)?
+        let sessions = read_head(options).await?.sessions;
+        if !sessions.is_empty()
             || !registry
                 .swap(&key, Some(access.as_bytes()), own.as_bytes(), None)
                 .await
@@ -206,12 +263,7 @@ async fn join_store(
         .term(options.term)
         .join()
         .await;
-    joined.map_err(|error| match error {
-        ClusterError::OtherTerm { .. } => refused("term", error),
-        // The library's advice names a call that the server does not have.
-        ClusterError::RolledBack { .. } => refused("store", ROLLED_BACK),
-        _ => refused("store", error),
-    })
+    joined.map_err(cluster_error)
 }
 
 async fn run(member: Arc<Member>, lifecycle: Lifecycle) -> Result<(), ServerError> {

@@ -13,7 +13,7 @@ use crate::server::router::{self, Route};
 use crate::server::topology::{self, Topology, host_and_port};
 
 pub(super) const ROLLED_BACK: &str = "the cluster's store has lost data, so locks and tokens would be granted twice: stop all \
-    nodes, wait for the longest TTL, and start them on an empty store with tokens-above";
+    nodes, wait for the longest TTL, found the cluster on an empty store, and start them with tokens-above";
 
 pub(crate) struct Member {
     pub(super) config: ClusterConfig,
@@ -24,8 +24,7 @@ pub(crate) struct Member {
     pub(super) serving: Box<[AtomicBool]>,
     /// Notified when the routes change.
     pub(super) changes: watch::Sender<()>,
-    /// Why this node serves nothing any more. It goes on running, so that no supervisor restarts it
-    /// on an empty store.
+    /// Why this node serves nothing any more. It goes on running, to tell its clients.
     pub(super) refusal: OnceLock<String>,
     pub(super) has_left: AtomicBool,
 }

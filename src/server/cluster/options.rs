@@ -9,7 +9,8 @@ use super::store::{StoreConfig, StoreOptions};
 use crate::server::error::ServerError;
 use crate::server::syntax::{Address, Host, check_cluster_name, check_token_bound, parse_announce};
 
-/// The cluster that a server joins: see [`Storage::cluster`](crate::server::Storage::cluster).
+/// The cluster that a server joins: see [`Storage::cluster`](crate::server::Storage::cluster). It
+/// has to be [founded](Self::found).
 ///
 /// ```
 /// use tenure::server::{ClusterOptions, Server, Storage};

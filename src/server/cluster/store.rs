@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use crate::LockManager;
 use crate::node::NodeBuilder;
-use crate::node::cluster::{Cluster, ClusterBuilder, Etcd, Postgres, Registry, Store, StoreError};
+use crate::node::cluster::{
+    Changes, Cluster, ClusterBuilder, Etcd, Pending, Postgres, Registry, Store, StoreError,
+};
 use crate::reservation::{self, ConnectError, Tls, TlsError};
 use crate::server::error::{ErrorKind, ServerError};
 use crate::server::syntax::store_url::StoreUrl;
@@ -183,13 +185,19 @@ impl AnyStore {
         }
     }
 
-    /// Whether any node has a session. Blocks.
-    pub(super) fn has_members(&self) -> Result<bool, StoreError> {
-        let changes = match self {
+    /// The sessions and the last index of the library's log, without its entries. Blocks.
+    pub(super) fn read_head(&self) -> Result<Changes, StoreError> {
+        match self {
             Self::Etcd(store) => store.read(i64::MAX as u64),
             Self::Postgres(store) => store.read(i64::MAX as u64),
-        };
-        Ok(!changes?.sessions.is_empty())
+        }
+    }
+
+    pub(super) fn found(self, name: &str) -> Pending<()> {
+        match self {
+            Self::Etcd(store) => Cluster::found(store, name),
+            Self::Postgres(store) => Cluster::found(store, name),
+        }
     }
 
     pub(super) fn into_member(self, node: NodeBuilder, address: &str) -> ClusterBuilder {

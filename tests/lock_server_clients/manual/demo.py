@@ -95,6 +95,7 @@ class ClusterDemo(Demo):
     def found(self):
         self.logs[ETCD] = log = open(WORK / f"{self.name}-etcd.log", "w")
         self.processes[ETCD] = subprocess.Popen(["etcd"], cwd=self.data.name, stdout=log, stderr=log)
+        subprocess.run([WORK / "tenure", "cluster", "found", "demo", "--store", f"etcd://127.0.0.1:{ETCD}"], check=True)
         super().found()
 
     def options(self, _):

@@ -60,6 +60,9 @@ func Plan(network *Network, directory string, mode Mode, disk Disk) *Deployment 
 	case Postgres:
 		d.Store = network.startPostgres(directory)
 	}
+	if mode.IsSharded() {
+		Run(os.Getenv("TENURE_BIN"), "cluster", "found", "test", "--store", d.storeURL())
+	}
 	for range map[Mode]int{Server: 1, Redis: 1, Group: 3, Group5: 5, Cluster: 3, Postgres: 3}[mode] {
 		d.newNode()
 	}
@@ -107,6 +110,13 @@ func (d *Deployment) setNodes(nodes []*Node) {
 	d.addresses.Store(&addresses)
 }
 
+func (d *Deployment) storeURL() string {
+	if d.Mode == Postgres {
+		return "postgres://postgres@" + d.Store.Address + "/postgres"
+	}
+	return "etcd://" + d.Store.Address
+}
+
 func (d *Deployment) launch(node *Node) {
 	serve := []string{os.Getenv("TENURE_BIN"), "serve", "--listen", node.Address, "--metrics", fmt.Sprint(node.IP, ":", metricsPort)}
 	switch d.Mode {
@@ -115,10 +125,8 @@ func (d *Deployment) launch(node *Node) {
 	case Group, Group5:
 		node.words = append(serve, "--data", node.data(), "--group", "test", "--peers", d.peers)
 		node.variables = append(node.variables, "TENURE_GROUP_SECRET=the secret of a test group")
-	case Cluster:
-		node.words = append(serve, "--cluster", "test", "--store", "etcd://"+d.Store.Address)
-	case Postgres:
-		node.words = append(serve, "--cluster", "test", "--store", "postgres://postgres@"+d.Store.Address+"/postgres")
+	case Cluster, Postgres:
+		node.words = append(serve, "--cluster", "test", "--store", d.storeURL())
 	case Redis:
 		node.words = []string{
 			"redis-server", "--bind", node.IP, "--port", fmt.Sprint(port), "--protected-mode", "no", "--dir", node.disk(),

@@ -2,6 +2,7 @@
 //! [`Fixture`], and calls `store_tests!` in a module of its own.
 
 pub mod contract;
+pub mod founding;
 pub mod guards;
 pub mod journals;
 pub mod ledger;
@@ -90,19 +91,24 @@ macro_rules! store_tests {
             a_stream_gains_no_record_once_its_session_has_expired
             a_stream_is_read_without_gaps_while_it_grows
         );
-        $crate::store_tests!($fixture, scenarios:
+        $crate::store_tests!($fixture, founding:
+            a_member_joins_only_a_founded_cluster_and_leaves_nothing_behind_if_refused
+            of_several_foundings_one_succeeds_and_a_later_one_changes_nothing
+            a_recovery_of_an_empty_store_needs_no_founding
+        );
+        $crate::store_tests!($fixture, founded scenarios:
             leases_keep_their_tokens_while_members_join_and_leave
             leases_keep_their_tokens_over_moves_splits_and_merges
             tokens_rise_when_the_shards_of_a_dead_member_are_taken_over
             a_member_that_does_not_fit_is_refused
             a_caller_waits_until_a_living_member_serves_its_key
         );
-        $crate::store_tests!($fixture, terms:
+        $crate::store_tests!($fixture, founded terms:
             a_lock_of_30_s_outlives_several_terms
             a_member_goes_on_with_its_locks_and_waiters_after_a_late_renewal
             shards_that_merge_or_arrive_during_a_lapse_keep_their_leases
         );
-        $crate::store_tests!($fixture, journals:
+        $crate::store_tests!($fixture, founded journals:
             every_kind_of_lock_survives_a_crash
             no_durable_lock_is_lost_or_revived_while_members_crash_under_load
             locks_outlast_all_members_and_their_streams_are_removed
@@ -112,7 +118,7 @@ macro_rules! store_tests {
             locks_and_guards_follow_moves_splits_and_merges_of_journaled_shards
             a_stream_is_compacted_and_gets_only_time_marks_at_rest
         );
-        $crate::store_tests!($fixture, guards:
+        $crate::store_tests!($fixture, founded guards:
             a_commit_after_a_rebalance_frees_all_keys
             a_guard_renews_releases_and_drops_its_lease_after_a_rebalance
             a_heartbeat_prolongs_the_leases_of_a_session_that_have_moved
@@ -120,6 +126,15 @@ macro_rules! store_tests {
             a_member_of_an_earlier_version_can_read_the_log_and_gets_all_locks
         );
     };
+    ($fixture:ty, founded $module:ident: $($test:ident)*) => {$(
+        #[test]
+        fn $test() {
+            if let Some(fixture) = <$fixture as $crate::stores::Fixture>::new() {
+                $crate::stores::found($crate::stores::Fixture::store(&fixture));
+                $crate::stores::$module::$test(&fixture);
+            }
+        }
+    )*};
     ($fixture:ty, $module:ident: $($test:ident)*) => {$(
         #[test]
         fn $test() {
@@ -134,11 +149,17 @@ macro_rules! store_tests {
 #[macro_export]
 macro_rules! restore_tests {
     ($fixture:ty) => {
-        $crate::store_tests!($fixture, restores:
+        $crate::store_tests!($fixture, founded restores:
             members_at_rest_notice_lost_records_and_serve_again_after_a_recovery
             a_recovery_outlasts_the_locks_and_epochs_that_the_backup_lacks
         );
     };
+}
+
+/// Founds the cluster of [`member`].
+#[track_caller]
+pub fn found(store: impl Store) {
+    done(Cluster::found(store, "test"));
 }
 
 pub fn member(store: impl Store, address: &str) -> ClusterBuilder {

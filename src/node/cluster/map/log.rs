@@ -4,9 +4,9 @@
 //! |---|---|
 //! | 8 | `tenureCL` |
 //! | 1 | the format: 1 or 2 |
-//! | 1 | flags: 1 the change begins here, 2 it ends here, 4 a snapshot; or 8 alone: a barrier |
+//! | 1 | flags: 1 a change begins, 2 it ends, 4 a snapshot; or alone, 8 a barrier, 16 a charter |
 //! | 8 | the checksum of the entry before, or 0 |
-//! | any | a change (`format.rs`), or a piece of it; in a barrier, an epoch and its `author` |
+//! | any | a change (`format.rs`), or a piece of it; the two numbers of a barrier or a charter |
 //! | 8 | SipHash-2-4 of the index and of all before, under the key 0 |
 //!
 //! Numbers are little-endian. A change that is too long for one entry takes several in a row. It
@@ -20,8 +20,13 @@
 //!
 //! A member that notices lost data appends a *barrier* with the highest epoch that it knows. It
 //! needs no link. Each member stops at it, also one of an earlier version, to which it is damage.
-//! The snapshot of a recovery removes it (`recovery.rs`). If the log has nothing but barriers, so
-//! does the snapshot of a new cluster whose first epoch is higher.
+//! The snapshot of a recovery removes it (`recovery.rs`). In a store that needs no founding and has
+//! nothing but barriers, so does the snapshot of a new cluster whose first epoch is higher.
+//!
+//! # The charter
+//!
+//! A *charter* lets a member append the first snapshot, which removes it (`founding.rs`). It needs
+//! no link either. A member that has read a snapshot and then finds a charter is on another store.
 
 use std::hash::Hasher;
 use std::ops::RangeInclusive;
@@ -40,6 +45,7 @@ const BEGINS: u8 = 1;
 const ENDS: u8 = 2;
 const SNAPSHOT: u8 = 4;
 const BARRIER: u8 = 8;
+const CHARTER: u8 = 16;
 const PIECE: usize = MAX_VALUE - 26;
 
 /// A snapshot is due after so many entries, or after more bytes than `MIN_TAIL` and than the last
@@ -62,6 +68,8 @@ pub(crate) struct Log {
     checksum: u64,
     /// The highest epoch in the barriers that were read before the cluster was created, or 0.
     barrier_epoch: Epoch,
+    /// The charter that was read before the cluster was created.
+    pub(crate) charter: Option<Charter>,
     /// The pieces of a change that has not ended yet.
     unfinished: Option<Vec<u8>>,
     snapshot_bytes: usize,
@@ -91,25 +99,62 @@ impl Barrier {
     }
 
     fn of(entry: &Entry<'_>) -> Option<Self> {
-        if entry.flags != BARRIER {
-            return None;
-        }
-        let (&[epoch, author], []) = entry.piece.as_chunks() else {
-            return None;
-        };
+        let [epoch, author] = entry.numbers(BARRIER)?;
         Some(Self {
-            highest_epoch: Epoch(u64::from_le_bytes(epoch)),
-            author: u64::from_le_bytes(author),
+            highest_epoch: Epoch(epoch),
+            author,
         })
     }
 
     pub(crate) fn append(self, store: &dyn Store, last: u64) -> Result<(), StoreError> {
-        let index = last.saturating_add(1);
-        let piece = [self.highest_epoch.0, self.author];
-        let piece = piece.map(u64::to_le_bytes);
-        let (entry, _) = write_entry(index, 1, BARRIER, 0, piece.as_flattened());
-        store.append(index, &entry, 0)
+        append_numbers(store, last, BARRIER, [self.highest_epoch.0, self.author])
     }
+}
+
+/// An entry that says that an operator has founded the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Charter {
+    name_hash: u64,
+    /// Lets a founding find its own charter.
+    author: u64,
+}
+
+impl Charter {
+    pub(crate) fn new(name: &str, author: u64) -> Self {
+        let name_hash = checksum(0, name.as_bytes());
+        Self { name_hash, author }
+    }
+
+    fn of(entry: &Entry<'_>) -> Option<Self> {
+        let [name_hash, author] = entry.numbers(CHARTER)?;
+        Some(Self { name_hash, author })
+    }
+
+    pub(crate) fn append(self, store: &dyn Store, last: u64) -> Result<(), StoreError> {
+        append_numbers(store, last, CHARTER, [self.name_hash, self.author])
+    }
+}
+
+impl Entry<'_> {
+    /// The content of a barrier or a charter, if the entry is of that kind.
+    fn numbers(&self, kind: u8) -> Option<[u64; 2]> {
+        let (&[first, second], []) = self.piece.as_chunks() else {
+            return None;
+        };
+        (self.flags == kind).then(|| [first, second].map(u64::from_le_bytes))
+    }
+}
+
+fn append_numbers(
+    store: &dyn Store,
+    last: u64,
+    kind: u8,
+    numbers: [u64; 2],
+) -> Result<(), StoreError> {
+    let index = last.saturating_add(1);
+    let piece = numbers.map(u64::to_le_bytes);
+    let (entry, _) = write_entry(index, 1, kind, 0, piece.as_flattened());
+    store.append(index, &entry, 0)
 }
 
 impl Log {
@@ -160,6 +205,30 @@ impl Log {
         }
     }
 
+    /// Fails if a barrier was read.
+    pub(crate) fn check_no_barrier(&self) -> Result<(), ClusterError> {
+        if self.barrier_epoch == Epoch::NONE {
+            Ok(())
+        } else {
+            Err(self.rolled_back())
+        }
+    }
+
+    /// Fails if the cluster has yet to be created, and has no charter with that name.
+    pub(crate) fn check_founded(&self, name: &str) -> Result<(), ClusterError> {
+        if self.is_created() {
+            return Ok(());
+        }
+        self.check_no_barrier()?;
+        match self.charter {
+            Some(charter) if charter == Charter::new(name, charter.author) => Ok(()),
+            Some(_) => Err(ClusterError::OtherFingerprint),
+            None => Err(ClusterError::NotFounded {
+                name: name.to_owned(),
+            }),
+        }
+    }
+
     pub(crate) fn is_created(&self) -> bool {
         !self.map.shards.is_empty()
     }
@@ -177,7 +246,8 @@ impl Log {
         }
         for (index, bytes) in &changes.entries {
             let entry = parse(*index, bytes)?;
-            if Barrier::of(&entry).is_none() {
+            let charter = Charter::of(&entry);
+            if charter.is_none() && Barrier::of(&entry).is_none() {
                 self.apply(*index, &entry)?;
                 continue;
             }
@@ -187,6 +257,7 @@ impl Log {
             if self.is_created() {
                 return Err(self.rolled_back());
             }
+            self.charter = charter.or(self.charter);
             self.last = *index;
             self.checksum = entry.checksum;
         }
@@ -323,7 +394,7 @@ fn parse_known_format(index: u64, bytes: &[u8]) -> Option<Entry<'_>> {
     let (&[_, flags], rest) = summed.strip_prefix(MAGIC)?.split_first_chunk()?;
     let (previous, piece) = rest.split_first_chunk()?;
     let sum = u64::from_le_bytes(*sum);
-    if sum != checksum(index, summed) || flags > BARRIER {
+    if sum != checksum(index, summed) || (flags > BARRIER && flags != CHARTER) {
         return None;
     }
     Some(Entry {

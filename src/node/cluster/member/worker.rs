@@ -91,7 +91,7 @@ pub(crate) struct Joining {
     pub(crate) cluster: Cluster,
     pub(crate) reply: Reply<Cluster>,
     pub(crate) deadline: Option<Instant>,
-    /// For a cluster that does not exist yet.
+    /// For a cluster that has had no member yet.
     pub(crate) spans: Vec<Span>,
     pub(crate) first_epoch: Epoch,
 }
@@ -319,6 +319,10 @@ impl Worker {
         let before = self.log.last;
         self.log.follow(&changes)?;
         if let Some(joining) = &self.joining {
+            // Before the session is opened, so that a refused member writes nothing.
+            if self.store.needs_founding() {
+                self.log.check_founded(self.shared.node.name())?;
+            }
             self.log.check_first_epoch(joining.first_epoch)?;
         }
         if let Some(gone) = gone {

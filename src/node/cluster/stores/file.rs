@@ -22,11 +22,10 @@ const WAIT_POLL: Duration = Duration::from_millis(25);
 
 /// A [`Store`] in a directory, for members in several processes of one machine.
 ///
-/// The directory is created at the first call. It has to be on a local file system, and holds:
+/// The founding creates the directory. It has to be on a local file system, and holds:
 ///
 /// - `log`: the entries. Each change replaces the file atomically and durably, under the lock of
-///   `log.lock`. This is format 1, which all later versions open. **Never remove these two**:
-///   tokens would begin anew.
+///   `log.lock`. This is format 1, which all later versions open. Without `log`, no member joins.
 /// - `sessions`: a directory for each member, with one empty file that each keep-alive renames.
 /// - `blobs`: the exports of shards that are moving, and the calls of guards whose locks have
 ///   moved.
@@ -45,6 +44,8 @@ const WAIT_POLL: Duration = Duration::from_millis(25);
 /// use tenure::node::{Node, Routing};
 ///
 /// # let directory = tempfile::tempdir()?;
+/// Cluster::found(File::new(directory.path()), "jobs").wait()?; // once, not at each start
+///
 /// let node = Node::builder("jobs", Routing::Hashed { slots: 256 });
 /// let member = Cluster::builder(node, File::new(directory.path()), "worker-1").join().wait()?;
 /// member.served().wait()?;

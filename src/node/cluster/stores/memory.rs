@@ -11,7 +11,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::node::cluster::{Changes, SessionId, Store, StoreError};
 
-/// A [`Store`] for members in one process: for tests and examples. Nothing outlives the process.
+/// A [`Store`] for members in one process: for tests and examples. Nothing outlives the process,
+/// so the first member needs no [founding](crate::node::cluster::Cluster::found).
 ///
 /// A value is one connection to the store, and its clones are the same connection. Give each member
 /// its own from [`connect`](Self::connect), and keep a clone to [cut it off](Self::cut_off).
@@ -197,6 +198,10 @@ impl Store for Memory {
             .appended
             .wait_while_for(&mut data, has_no_new_entry, timeout);
         !has_no_new_entry(&mut data)
+    }
+
+    fn needs_founding(&self) -> bool {
+        false
     }
 
     fn keeps_journals(&self) -> bool {

@@ -85,6 +85,10 @@ impl<S: Store> Store for Lenient<S> {
         self.store.remove_blobs(session, below)
     }
 
+    fn needs_founding(&self) -> bool {
+        self.store.needs_founding()
+    }
+
     fn wait(&self, after: u64, timeout: Duration) -> bool {
         self.store.wait(after, timeout)
     }

@@ -77,6 +77,10 @@ impl<S: Store> Store for Switched<S> {
         store.wait(after, timeout)
     }
 
+    fn needs_founding(&self) -> bool {
+        self.0.needs_founding()
+    }
+
     fn keeps_journals(&self) -> bool {
         self.0.keeps_journals()
     }
