@@ -64,7 +64,16 @@ impl Etcd {
         Self(Server::start(Kind::Etcd))
     }
 
-    /// The same, with arguments of one's own.
+    /// Starts Debian 12's etcd 3.4.23, which may end a renewed lease early.
+    pub fn start_old() -> Self {
+        let setup = Setup {
+            program: Some("/usr/bin/etcd"),
+            ..Setup::default()
+        };
+        Self(Server::Own(Own::start(Kind::Etcd, setup)))
+    }
+
+    /// The same as [`start`](Self::start), with arguments of one's own.
     pub fn start_with(arguments: &[&str]) -> Self {
         let setup = Setup {
             arguments: arguments.iter().map(ToString::to_string).collect(),
@@ -107,10 +116,7 @@ impl Etcd {
     pub fn restore(&self) {
         let own = self.0.own();
         let (directory, peer) = (own.directory.path(), own.ports[1]);
-        // From 3.6 on, `etcdctl` can't do it. Before 3.5 there is no `etcdutl`.
-        let has_etcdutl = Command::new("etcdutl").arg("version").output().is_ok();
-        let tool = if has_etcdutl { "etcdutl" } else { "etcdctl" };
-        let mut restore = Kind::Etcd.command(tool, directory);
+        let mut restore = Kind::Etcd.command("etcdutl", directory);
         restore
             .args(["snapshot", "restore", "backup"])
             .args(["--name=test", "--data-dir=restored"])
@@ -468,6 +474,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// What is particular about a server.
 #[derive(Debug, Default)]
 struct Setup {
+    /// In place of the `etcd` in `PATH`.
+    program: Option<&'static str>,
     /// More of them, for its program.
     arguments: Vec<String>,
     /// The port of the server that it is a standby of.
@@ -510,15 +518,6 @@ impl Kind {
         }
     }
 
-    fn package(self) -> &'static str {
-        match self {
-            Self::Etcd => "etcd-server etcd-client",
-            Self::Postgres => "postgresql",
-            Self::PgBouncer => "pgbouncer",
-            Self::Redis => "redis-server",
-        }
-    }
-
     fn address(self, port: u16) -> String {
         match self {
             Self::Etcd => format!("http://127.0.0.1:{port}"),
@@ -550,10 +549,7 @@ impl Kind {
             .map(|directory| directory.join(name))
             .find(|program| program.is_file())
             .unwrap_or_else(|| {
-                panic!(
-                    "{name} was not found, and this test needs it: install it with `apt-get install {}`",
-                    self.package()
-                )
+                panic!("{name} was not found, and this test needs it: run `bash .ci/servers install`")
             })
     }
 
@@ -609,7 +605,7 @@ impl Kind {
         match self {
             Self::Etcd => {
                 let [client, peer, _] = ports.map(|port| format!("http://127.0.0.1:{port}"));
-                let mut command = self.command("etcd", directory);
+                let mut command = self.command(setup.program.unwrap_or("etcd"), directory);
                 let mut listeners = client.clone();
                 if let Some(certificates) = &setup.certificates {
                     listeners = format!("{client},https://127.0.0.1:{}", ports[2]);
@@ -642,11 +638,13 @@ impl Kind {
                 let port = format!("port={}", ports[0]);
                 // The writes of a killed server are with the system already: fsync only guards
                 // against the machine's own end, which no test brings about.
+                if !setup.arguments.iter().any(|own| own.contains("fsync")) {
+                    command.args(["-c", "fsync=off", "-c", "tenure.allow_fsync_off=on"]);
+                }
                 for setting in [
                     port.as_str(),
                     "listen_addresses=127.0.0.1",
                     "unix_socket_directories=",
-                    "fsync=off",
                     "max_connections=200",
                     "shared_buffers=16MB",
                 ] {
