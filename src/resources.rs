@@ -45,7 +45,7 @@
 //! seconds.
 //!
 //! **The fence is as durable as the resource.** A failover to a replica that lags behind forgets
-//! it, like the data. Redis forgets it at every restart unless you turn its log on: see [`redis`].
+//! it, like the data.
 //!
 //! **After a write that failed, write or sync again before you rely on its token.** The token may
 //! be visible without being durable, and a crash would then take it back.
@@ -59,13 +59,11 @@
 //!   writes without an error.
 //! - [`ConditionIgnored`](ResourceError::ConditionIgnored): an object store ignores the condition
 //!   of a put.
-//! - [`NotDurable`](ResourceError::NotDurable): Redis forgets tokens. Only `redis::require_durable`
-//!   checks that.
+//! - [`NotDurable`](ResourceError::NotDurable): Redis or PostgreSQL is set up to forget tokens.
 
 use std::error::Error;
 use std::fmt;
 
-use self::redis::NotDurable;
 use crate::fence::StaleToken;
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 use crate::types::FencingToken;
@@ -121,8 +119,48 @@ pub enum ResourceError<E> {
     /// second. The lease is over. Acquire it again, and check the stored value before you do the
     /// work again.
     OutcomeUnknown(StaleToken),
-    /// The Redis server may forget tokens. Only `redis::require_durable` answers so.
+    /// The server may forget tokens. Nothing was read or written.
     NotDurable(NotDurable),
+}
+
+/// Why a server may forget tokens, and accept a stale one afterwards.
+///
+/// Its text names the remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NotDurable {
+    /// Redis has `appendonly no`, which is its default: a restart forgets every write since the
+    /// last snapshot, or all.
+    AppendOnlyOff,
+    /// Redis has a `maxmemory`, and `maxmemory-policy` lets it evict keys that have no expiry.
+    EvictsKeys,
+    /// PostgreSQL has `fsync = off`: see [servers without it](postgres#servers-without-fsync).
+    FsyncOff,
+    /// PostgreSQL has synchronous standbys, and `postgres::drive` does not run the connection.
+    NotDriven,
+}
+
+impl fmt::Display for NotDurable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::AppendOnlyOff => {
+                "this Redis server does not log its writes, so a restart forgets fencing tokens and stale writers \
+                 are let in; set `appendonly yes` (`CONFIG SET appendonly yes`, then `CONFIG REWRITE`)"
+            }
+            Self::EvictsKeys => {
+                "this Redis server evicts any key when its memory is full, so it forgets fencing tokens and stale \
+                 writers are let in; set `maxmemory-policy noeviction`, or one of the `volatile-` policies"
+            }
+            Self::FsyncOff => {
+                "this PostgreSQL server does not sync its writes, so a crash of its machine forgets fencing tokens \
+                 and outcomes; set `fsync = on`"
+            }
+            Self::NotDriven => {
+                "this connection would miss the warning that a commit has not reached the synchronous standby; \
+                 spawn `tenure::resources::postgres::drive(connection, drop)` in place of `connection`"
+            }
+        })
+    }
 }
 
 impl<E> ResourceError<E> {

@@ -1,7 +1,6 @@
 //! Authority over a shard and its tokens from etcd.
 
 mod store_client;
-mod version;
 
 use std::fmt;
 use std::time::Duration;
@@ -9,7 +8,8 @@ use std::time::Duration;
 use etcd_client::ConnectOptions;
 
 use self::store_client::{State, StoreClient};
-use super::remote::etcd::{Connection, Servers};
+use super::remote::etcd::{Connection, Servers, version};
+use super::remote::retry::Retry;
 use super::remote::{Candidate, backend, block_on, check_name, open};
 use super::{ConnectError, Reservation, ReservationError};
 
@@ -38,15 +38,14 @@ const SECOND: Duration = Duration::from_secs(1);
 /// for their connections. While it waits for another holder, a candidate has one watch open, and
 /// asks once a term.
 ///
+/// Each block is a revision. A holder compacts etcd's old history before the quota is near, as the
+/// [store of a cluster](crate::node::cluster::Etcd#history) does.
+///
 /// # Requirements
 ///
 /// - **A user** needs to read and write the keys under the prefix.
-/// - **No server before 3.4.31, or from 3.5.0 to 3.5.12.** In those, a former leader that
-///   was stalled could have a lease revoked although it was renewed: then another candidate wins
-///   the shard while the last one still grants, until its next keep-alive. Older servers are
-///   accepted all the same, since some distributions ship them (Debian 12 has 3.4.23).
-///   [`EtcdOptions::refuse_old_servers`] refuses them, and [`Etcd::check_servers`] reports them.
-///   With the feature `tracing`, there is a warning for each when the shard is opened.
+/// - **etcd 3.4.31, 3.5.13 or later.** [`connect`](EtcdOptions::connect) refuses earlier versions,
+///   which may end a lease although it was renewed.
 /// - **etcd answers by majority.** A cluster that is restored from a backup, or started with
 ///   `--force-new-cluster`, may have forgotten the last blocks. A manager that has seen a higher
 ///   high-water mark answers [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise
@@ -89,7 +88,10 @@ impl Etcd {
     /// `http://10.0.0.1:2379`.
     ///
     /// Give every server of the cluster: any of them will do, and another is asked if one is
-    /// silent. A shard is a name of 1 to 512 bytes without control characters.
+    /// silent. An address may have any form that
+    /// [`cluster::Etcd::new`](crate::node::cluster::Etcd::new) takes.
+    ///
+    /// A shard is a name of 1 to 512 bytes without control characters.
     pub fn options<E: Into<String>>(
         endpoints: impl IntoIterator<Item = E>,
         shard: impl Into<String>,
@@ -98,7 +100,7 @@ impl Etcd {
             servers: Servers::new(endpoints),
             candidate: Candidate::new(shard),
             prefix: "tenure".to_owned(),
-            refuse_old_servers: false,
+            refuse_old_servers: true,
         }
     }
 
@@ -122,7 +124,8 @@ impl Etcd {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn check_servers(&self) -> Result<(), ConnectError> {
-        let asked = self.ask_versions();
+        let servers = self.client.connection.servers.clone();
+        let asked = version::ask(servers, self.client.candidate.timeout());
         let answers = block_on(|| async { Ok(asked.await) })?;
         // One old server is enough to fail, and else one good answer to succeed.
         let weight = |answer: &Result<(), ConnectError>| match answer {
@@ -131,28 +134,6 @@ impl Etcd {
             Err(_) => 2,
         };
         answers.into_iter().min_by_key(weight).unwrap_or(Ok(()))
-    }
-
-    /// Warns of old servers. They are asked in the background, so that opening a shard takes no
-    /// longer for it.
-    #[cfg(feature = "tracing")]
-    fn warn_of_old_servers(&self) {
-        let asked = self.ask_versions();
-        super::remote::spawn(async {
-            for answer in asked.await {
-                if let Err(error @ ConnectError::OldServer { .. }) = answer {
-                    tracing::warn!(target: "tenure", %error, "reservation");
-                }
-            }
-        });
-    }
-
-    fn ask_versions(&self) -> impl Future<Output = Vec<Result<(), ConnectError>>> + Send + use<> {
-        let client = &self.client;
-        version::ask(
-            client.connection.servers.clone(),
-            client.candidate.timeout(),
-        )
     }
 }
 
@@ -210,14 +191,17 @@ impl EtcdOptions {
     }
 
     /// Whether servers are refused that may end a lease early although it was renewed: those before
-    /// 3.4.31, and from 3.5.0 to 3.5.12. Unless set, they are accepted.
+    /// 3.4.31, and from 3.5.0 to 3.5.12. Unless set, they are refused.
+    ///
+    /// With such a server, two managers may grant at once for the rest of a term. Their tokens
+    /// still differ. Pass `false` only for a build that has the fix under an older number.
     ///
     /// All that were named are asked when the shard is opened. One that doesn't answer then is
     /// skipped, and none is asked again later: call [`Etcd::check_servers`] for that.
     ///
     /// ```
     /// let options = tenure::reservation::Etcd::options(["http://127.0.0.1:2379"], "orders");
-    /// let options = options.refuse_old_servers(true);
+    /// let options = options.refuse_old_servers(false);
     /// ```
     pub fn refuse_old_servers(mut self, refuse: bool) -> Self {
         self.refuse_old_servers = refuse;
@@ -226,7 +210,7 @@ impl EtcdOptions {
 
     /// Connects, and reads the shard's keys. Campaigns for nothing yet, and changes nothing.
     ///
-    /// Blocks for up to the timeout of a call, and for twice as long if old servers are refused.
+    /// Blocks for up to the timeout of a call, once for the keys and once for the versions.
     ///
     /// # Errors
     ///
@@ -236,24 +220,22 @@ impl EtcdOptions {
     /// no reservation; [`OldServer`](ConnectError::OldServer) if such are refused and there is one.
     pub fn connect(self) -> Result<Etcd, ConnectError> {
         let refuse_old_servers = self.refuse_old_servers;
-        let client = Box::new(open(self.client()?)?);
-        let etcd = Etcd { client };
+        let mut client = Box::new(open(self.client()?)?);
         if refuse_old_servers {
-            etcd.check_servers()?;
-        } else {
-            #[cfg(feature = "tracing")]
-            etcd.warn_of_old_servers();
+            let ask = async |client: &mut StoreClient| client.connection.old_server().await;
+            if let Some(error) = block_on(|| client.retry(ask))? {
+                return Err(error);
+            }
         }
-        Ok(etcd)
+        Ok(Etcd { client })
     }
 
     fn client(self) -> Result<StoreClient, ConnectError> {
         let candidate = self.candidate;
         candidate.check(SHORTEST_TERM, SECOND)?;
         check_name("prefix", &self.prefix)?;
-        self.servers.check()?;
         Ok(StoreClient {
-            connection: Connection::new(self.servers, candidate.timeout()),
+            connection: Connection::new(self.servers.checked()?, candidate.timeout()),
             leader: format!("{}/{}/leader", self.prefix, candidate.shard),
             mark: format!("{}/{}/mark", self.prefix, candidate.shard),
             candidate,

@@ -44,11 +44,12 @@ const TABLE: &str = "tenure_reservations";
 ///
 /// - **An answered commit is kept.** Each statement sets `synchronous_commit` to `on`, unless it is
 ///   `remote_apply`. A commit whose wait for a synchronous standby is cancelled counts as
-///   unanswered. With `fsync` or `full_page_writes` off, a crash of the machine may forget the last
-///   blocks. So may a failover to a standby that was not synchronous, and a backup that is
-///   restored: *then tokens are handed out twice.* A manager that has seen a higher high-water mark
-///   answers [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise the high-water
-///   mark by hand before the shard is used again.
+///   unanswered. A server with `fsync` off is
+///   [refused](crate::resources::postgres#servers-without-fsync). A failover to a standby that was
+///   not synchronous may forget the last blocks, and so may a backup that is restored: *then tokens
+///   are handed out twice.* A manager that has seen a higher high-water mark answers
+///   [`Corrupt`](ReservationError::Corrupt); any other can't notice. Raise the high-water mark by
+///   hand before the shard is used again.
 /// - **The server's clock doesn't jump.** If it is set forward, a holder's time is over early, and
 ///   for the rest of it two managers may grant: still no token twice, and the later holder's are
 ///   higher, so resources that check reject the earlier one. If it is set back, a dead holder keeps
@@ -211,7 +212,7 @@ impl PostgresOptions {
             allows_standby: true,
         };
         Ok(StoreClient {
-            connection: Connection::new(self.servers, purpose, self.candidate.timeout()),
+            connection: Connection::new(self.servers.checked()?, purpose, self.candidate.timeout()),
             statements,
             candidate: self.candidate,
             state: State::default(),

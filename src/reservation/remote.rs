@@ -40,8 +40,6 @@ use tokio::time::Instant;
 
 use self::retry::{Fault, Retry};
 pub(super) use self::runtime::block_on;
-#[cfg(all(feature = "etcd", feature = "tracing"))]
-pub(super) use self::runtime::spawn;
 #[cfg(any(feature = "etcd-tls", feature = "postgres-tls"))]
 pub use self::tls::{Tls, TlsError};
 use super::{Block, ReservationError};

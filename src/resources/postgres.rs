@@ -37,9 +37,17 @@
 //! `synchronous_commit` is. That holds for the whole transaction that they run in. A statement of
 //! your own does so with the condition `DURABLE`.
 //!
-//! If that wait is cancelled, PostgreSQL reports success, and warns only the connection. Run the
-//! connection with `drive`, and the call fails instead. Otherwise a failover can undo a write that
-//! was `Ok`, with its fence.
+//! If that wait is cancelled, PostgreSQL reports success, and warns only the connection. With
+//! `drive`, the call fails instead. So if the server has synchronous standbys, the functions refuse
+//! a connection that `drive` does not run. That check costs a round trip.
+//!
+//! # Servers without `fsync`
+//!
+//! With `fsync = off`, a crash of the machine forgets fences. So the functions here refuse such a
+//! server, and so do `DURABLE`, `Once`, reservations and clusters.
+//!
+//! A hosted server may be durable in a way of its own, and a test needs no durability. For those,
+//! run `ALTER DATABASE … SET tenure.allow_fsync_off = on`.
 //!
 //! # Poolers and lost clients
 //!
@@ -73,13 +81,13 @@ use tokio_postgres::types::{FromSqlOwned, ToSql, Type};
 use tokio_postgres::{Error, GenericClient, Row};
 
 #[cfg(feature = "postgres")]
-use super::{ATTEMPTS, ResourceError, Unchanged, judge};
+use super::{ATTEMPTS, NotDurable, ResourceError, Unchanged, judge};
 #[cfg(feature = "postgres")]
-use crate::reservation::remote::postgres::borrowed::{column_types, probed};
-#[cfg(feature = "postgres")]
-use crate::reservation::remote::postgres::commit::confirmed;
+use crate::reservation::remote::postgres::borrowed::{Table, describe, probed};
 #[cfg(feature = "postgres")]
 pub use crate::reservation::remote::postgres::commit::{DURABLE, drive};
+#[cfg(feature = "postgres")]
+use crate::reservation::remote::postgres::commit::{confirmed, is_driven, is_fsync_off};
 #[cfg(feature = "postgres")]
 use crate::{FencingToken, StaleToken};
 
@@ -219,6 +227,7 @@ pub const FENCE_FORGOTTEN: &str = "TN003";
 ///
 /// # Errors
 ///
+/// [`NotDurable`](ResourceError::NotDurable) if the server or the connection may lose a commit;
 /// [`Stale`](ResourceError::Stale) if a higher token was seen;
 /// [`WriteIgnored`](ResourceError::WriteIgnored) if the database drops the write that raises the
 /// fence; [`Failed`](ResourceError::Failed) for every other error of the database.
@@ -270,6 +279,7 @@ pub async fn read<V: FromSqlOwned>(
 ///
 /// # Errors
 ///
+/// [`NotDurable`](ResourceError::NotDurable) if the server or the connection may lose a commit;
 /// [`Stale`](ResourceError::Stale) if a higher token was seen: nothing was written;
 /// [`WriteIgnored`](ResourceError::WriteIgnored) if row-level security or a trigger drops the
 /// write; [`Failed`](ResourceError::Failed) for every other error of the database.
@@ -320,6 +330,7 @@ pub async fn write<V: ToSql + Sync>(
 ///
 /// # Errors
 ///
+/// [`NotDurable`](ResourceError::NotDurable) if the server or the connection may lose a commit;
 /// [`Stale`](ResourceError::Stale) if a higher token was seen: nothing was written;
 /// [`WriteIgnored`](ResourceError::WriteIgnored) if row-level security or a trigger drops the
 /// write; [`Failed`](ResourceError::Failed) for every other error of the database.
@@ -401,13 +412,37 @@ type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 /// The types of the key and the value.
 #[cfg(feature = "postgres")]
 async fn types(client: &impl GenericClient) -> Result<(Type, Type), ResourceError<Error>> {
-    let types = column_types(client, "fenced_values", ["key"], "value").await;
-    let ([key], value) = types.map_err(ResourceError::Failed)?;
-    Ok((key, value))
+    let table = durable_table(client, "fenced_values", ["key"], "value").await;
+    let table = table
+        .map_err(ResourceError::Failed)?
+        .map_err(ResourceError::NotDurable)?;
+    let [key] = table.keys;
+    Ok((key, table.value))
+}
+
+/// Describes a table, unless its server or this connection may lose a commit that was answered.
+#[cfg(feature = "postgres")]
+pub(crate) async fn durable_table<const N: usize>(
+    client: &impl GenericClient,
+    name: &str,
+    keys: [&str; N],
+    value: &str,
+) -> Result<Result<Table<N>, NotDurable>, Error> {
+    let table = match describe(client, name, keys, value).await {
+        Err(error) if is_fsync_off(&error) => return Ok(Err(NotDurable::FsyncOff)),
+        table => table?,
+    };
+    if table.is_replicated && !is_driven(client).await? {
+        return Ok(Err(NotDurable::NotDriven));
+    }
+    Ok(Ok(table))
 }
 
 #[cfg(feature = "postgres")]
 fn refused(error: Error) -> ResourceError<Error> {
+    if is_fsync_off(&error) {
+        return ResourceError::NotDurable(NotDurable::FsyncOff);
+    }
     stale(&error).map_or(ResourceError::Failed(error), ResourceError::Stale)
 }
 

@@ -14,20 +14,20 @@
 //! by digit: numbers in Lua are floating point, and from 2<sup>53</sup> on two different tokens
 //! could be equal there.
 //!
-//! # Turn its log on
+//! # Servers that forget
 //!
-//! **Redis stores nothing by default.** With `appendonly no` a restart forgets values and tokens,
-//! and then a stale token is accepted. Set `appendonly yes` in its configuration, and call
-//! `require_durable` once for each server when the program starts: it refuses a server that
-//! forgets. `read` and `write` don't ask, so that programs may also keep values in Redis that need
-//! not survive a restart.
+//! With `appendonly no`, which is Redis's default, a restart forgets values and tokens. Eviction by
+//! an `allkeys-` policy does the same. So each script asks `INFO`, and refuses such a server with
+//! the error `APPENDONLYOFF` or `EVICTSKEYS`. If the user may not ask, the error is `NOINFO`;
+//! `read` and `write` then ask `CONFIG GET` instead, which costs up to five more round trips.
+//!
+//! A hosted server may be durable in a way of its own. For that one, call `read_assuming_durable`
+//! and `write_assuming_durable`, or give a script the last argument `assume-durable`.
 //!
 //! # Limits of Redis
 //!
 //! - *Expiry forgets the fence.* A holder that was paused for longer than the key's TTL is accepted
 //!   again. Set no TTL on these keys, or one that is longer than any pause: days.
-//! - *Eviction* does the same: `maxmemory-policy noeviction`, or one of the `volatile-` policies
-//!   and no TTL.
 //! - *Failover forgets writes.* Replication is asynchronous; a replica that takes over may have
 //!   seen neither the last writes nor the last tokens. `WAIT` makes that rarer, not impossible. So
 //!   does `appendfsync always` for a crash of the machine; with `everysec` it may forget a second
@@ -35,10 +35,10 @@
 
 #[cfg(feature = "redis")]
 use std::collections::HashMap;
-use std::fmt;
 #[cfg(feature = "redis")]
 use std::sync::LazyLock;
 
+pub use super::NotDurable;
 #[cfg(feature = "redis")]
 use super::ResourceError;
 #[cfg(feature = "redis")]
@@ -49,78 +49,72 @@ use redis::{
     ToSingleRedisArg,
 };
 
+/// The beginning of both scripts. The argument at that position turns the check of the server off.
+macro_rules! checks {
+    ($position:literal) => {
+        concat!(
+            "\
+local token = ARGV[1]
+if not string.match(token, '^[1-9]%d*$') then
+    return redis.error_reply('ERR a fencing token is a decimal number above 0')
+end
+if ARGV[",
+            $position,
+            "] ~= 'assume-durable' then
+    local log, memory = redis.pcall('INFO', 'persistence'), redis.pcall('INFO', 'memory')
+    if type(log) ~= 'string' or type(memory) ~= 'string' or not log:find('aof_enabled:', 1, true) then
+        return redis.error_reply('NOINFO this server may forget tokens: allow INFO to this user')
+    elseif not log:find('aof_enabled:1', 1, true) then
+        return redis.error_reply('APPENDONLYOFF a restart forgets tokens: set appendonly yes')
+    elseif memory:find('maxmemory_policy:allkeys', 1, true) and not memory:find('maxmemory:0', 1, true) then
+        return redis.error_reply('EVICTSKEYS eviction forgets tokens: set maxmemory-policy noeviction')
+    end
+end
+local fence = redis.call('HGET', KEYS[1], 'fence')
+if fence and (#fence > #token or (#fence == #token and fence > token)) then
+    return {fence}
+end
+"
+        )
+    };
+}
+
+#[cfg(feature = "redis")]
+const ASSUME_DURABLE: &str = "assume-durable";
+#[cfg(feature = "redis")]
+static READ_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(READ));
+#[cfg(feature = "redis")]
+static WRITE_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(WRITE));
+
 /// Reads a value and raises its fence, in one step: `KEYS[1]` the key, `ARGV[1]` the token in
 /// decimal.
 ///
 /// Answers with the fence and the value, nil if there is none. The fence is your own token; if it
 /// is another, yours is stale, and there is no value.
-pub const READ: &str = "\
-local token = ARGV[1]
-if not string.match(token, '^[1-9]%d*$') then
-    return redis.error_reply('ERR a fencing token is a decimal number above 0')
-end
-local fence = redis.call('HGET', KEYS[1], 'fence')
-if fence and (#fence > #token or (#fence == #token and fence > token)) then
-    return {fence}
-end
+pub const READ: &str = concat!(
+    checks!(2),
+    "\
 redis.call('HSET', KEYS[1], 'fence', token)
 return {token, redis.call('HGET', KEYS[1], 'value')}
-";
+"
+);
 
 /// Writes a value: `KEYS[1]` the key, `ARGV[1]` the token in decimal, `ARGV[2]` the value.
 ///
 /// Answers with the fence. It is your own token; if it is another, yours is stale, and nothing was
 /// written.
-pub const WRITE: &str = "\
-local token = ARGV[1]
-if not string.match(token, '^[1-9]%d*$') then
-    return redis.error_reply('ERR a fencing token is a decimal number above 0')
-end
-local fence = redis.call('HGET', KEYS[1], 'fence')
-if fence and (#fence > #token or (#fence == #token and fence > token)) then
-    return {fence}
-end
+pub const WRITE: &str = concat!(
+    checks!(3),
+    "\
 redis.call('HSET', KEYS[1], 'fence', token, 'value', ARGV[2])
 return {token}
-";
-
-/// Why a Redis server may forget tokens, and accept a stale one afterwards.
-///
-/// Its text names the setting to change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum NotDurable {
-    /// `appendonly no`, which is the default: a restart forgets every write since the last
-    /// snapshot, or all.
-    AppendOnlyOff,
-    /// `maxmemory` is set, and `maxmemory-policy` lets Redis evict keys that have no expiry.
-    EvictsKeys,
-}
-
-impl fmt::Display for NotDurable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::AppendOnlyOff => {
-                "this Redis server does not log its writes, so a restart forgets fencing tokens and stale writers \
-                 are let in; set `appendonly yes` (`CONFIG SET appendonly yes`, then `CONFIG REWRITE`)"
-            }
-            Self::EvictsKeys => {
-                "this Redis server evicts any key when its memory is full, so it forgets fencing tokens and stale \
-                 writers are let in; set `maxmemory-policy noeviction`, or one of the `volatile-` policies"
-            }
-        })
-    }
-}
+"
+);
 
 /// Makes sure that a server does not forget tokens when it restarts or when its memory is full.
 ///
-/// Call it once for each server, before the first [`read`] or [`write()`]; of a cluster, for each
-/// node. Costs one round trip. It asks `INFO`, and `CONFIG GET` for settings that `INFO` does not
-/// show to this user.
-///
-/// A program that can live with forgotten tokens does not call it, or continues after
-/// [`NotDurable`](ResourceError::NotDurable). So may a program with a server that is durable in a
-/// way of its own, as some hosted ones are.
+/// [`read`] and [`write()`] check that too. This call finds the fault when the program starts. It
+/// asks `INFO`, and `CONFIG GET` for settings that `INFO` does not show to this user.
 ///
 /// # Errors
 ///
@@ -174,6 +168,7 @@ pub fn require_durable(
 ///
 /// # Errors
 ///
+/// [`NotDurable`](ResourceError::NotDurable) if the server may forget tokens;
 /// [`Stale`](ResourceError::Stale) if a higher token was seen;
 /// [`Failed`](ResourceError::Failed) for every other error of Redis.
 ///
@@ -182,7 +177,6 @@ pub fn require_durable(
 /// use tenure::resources;
 ///
 /// let mut connection = redis::Client::open("redis://127.0.0.1/")?.get_connection()?;
-/// resources::redis::require_durable(&mut connection)?; // once, when the program starts
 /// let balance: Option<u64> = resources::redis::read(&mut connection, "account/7", lease.token())?;
 /// let more = balance.unwrap_or(0) + 25;
 /// resources::redis::write(&mut connection, "account/7", lease.token(), more)?;
@@ -195,8 +189,23 @@ pub fn read<V: FromRedisValue>(
     key: &str,
     token: FencingToken,
 ) -> Result<Option<V>, ResourceError<RedisError>> {
-    static SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(READ));
-    invoke(connection, SCRIPT.key(key).arg(token.get()), token)
+    invoke_checked(connection, READ_SCRIPT.key(key).arg(token.get()), token)
+}
+
+/// Like [`read`], on a server that is [durable in a way of its own](self#servers-that-forget).
+///
+/// # Errors
+///
+/// Those of [`read`], but for `NotDurable`.
+#[cfg(feature = "redis")]
+pub fn read_assuming_durable<V: FromRedisValue>(
+    connection: &mut impl ConnectionLike,
+    key: &str,
+    token: FencingToken,
+) -> Result<Option<V>, ResourceError<RedisError>> {
+    let mut invocation = READ_SCRIPT.key(key);
+    invocation.arg(token.get()).arg(ASSUME_DURABLE);
+    invoke(connection, &invocation, token)
 }
 
 /// Writes a value under a token, with [`WRITE`].
@@ -205,6 +214,7 @@ pub fn read<V: FromRedisValue>(
 ///
 /// # Errors
 ///
+/// [`NotDurable`](ResourceError::NotDurable) if the server may forget tokens;
 /// [`Stale`](ResourceError::Stale) if a higher token was seen: nothing was written;
 /// [`Failed`](ResourceError::Failed) for every other error of Redis.
 ///
@@ -216,10 +226,48 @@ pub fn write<V: ToSingleRedisArg>(
     token: FencingToken,
     value: V,
 ) -> Result<(), ResourceError<RedisError>> {
-    static SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(WRITE));
-    let mut invocation = SCRIPT.key(key);
+    let mut invocation = WRITE_SCRIPT.key(key);
     invocation.arg(token.get()).arg(value);
+    invoke_checked(connection, &mut invocation, token).map(|_: Option<()>| ())
+}
+
+/// Like [`write()`], on a server that is [durable in a way of its own](self#servers-that-forget).
+///
+/// # Errors
+///
+/// Those of [`write()`], but for `NotDurable`.
+#[cfg(feature = "redis")]
+pub fn write_assuming_durable<V: ToSingleRedisArg>(
+    connection: &mut impl ConnectionLike,
+    key: &str,
+    token: FencingToken,
+    value: V,
+) -> Result<(), ResourceError<RedisError>> {
+    let mut invocation = WRITE_SCRIPT.key(key);
+    invocation.arg(token.get()).arg(value).arg(ASSUME_DURABLE);
     invoke(connection, &invocation, token).map(|_: Option<()>| ())
+}
+
+#[cfg(feature = "redis")]
+fn invoke_checked<V: FromRedisValue>(
+    connection: &mut impl ConnectionLike,
+    invocation: &mut ScriptInvocation<'_>,
+    token: FencingToken,
+) -> Result<Option<V>, ResourceError<RedisError>> {
+    let error = match invoke(connection, invocation, token) {
+        Err(ResourceError::Failed(error)) => error,
+        answer => return answer,
+    };
+    match error.code() {
+        Some("APPENDONLYOFF") => Err(ResourceError::NotDurable(NotDurable::AppendOnlyOff)),
+        Some("EVICTSKEYS") => Err(ResourceError::NotDurable(NotDurable::EvictsKeys)),
+        // A script may not run `CONFIG`.
+        Some("NOINFO") => {
+            require_durable(connection)?;
+            invoke(connection, invocation.arg(ASSUME_DURABLE), token)
+        }
+        _ => Err(ResourceError::Failed(error)),
+    }
 }
 
 #[cfg(feature = "redis")]

@@ -332,38 +332,6 @@ fn options_that_cannot_work_are_refused_before_anything_is_asked() {
 }
 
 #[test]
-fn a_server_that_may_end_renewed_leases_is_reported_and_refused_only_on_request() {
-    let shard = shared();
-    let (runtime, mut client) = connect(&shard);
-    let status = runtime.block_on(client.status()).unwrap();
-    let opened = shard.options().connect().unwrap();
-    let refused = shard.options().refuse_old_servers(true).connect().map(drop);
-    assert_eq!(opened.check_servers(), refused);
-    // Debian's 3.4.23, say. Others than these two lines may be installed.
-    let numbers: Vec<u32> = status
-        .version()
-        .split('.')
-        .map(|part| part.parse().unwrap())
-        .collect();
-    let is_old = numbers < vec![3, 4, 31] || (numbers >= vec![3, 5, 0] && numbers < vec![3, 5, 13]);
-    match refused {
-        Err(error @ ConnectError::OldServer { .. }) if is_old => {
-            let text = error.to_string();
-            for part in [
-                status.version(),
-                &shard.server.endpoint(),
-                "upgrade",
-                "3.5.13",
-            ] {
-                assert!(text.contains(part), "{text}");
-            }
-        }
-        Ok(()) if !is_old => {}
-        other => panic!("etcd {}: {other:?}", status.version()),
-    }
-}
-
-#[test]
 fn of_several_servers_those_that_answer_are_asked_for_their_version() {
     let shard = shared();
     let closed = "http://127.0.0.1:9".to_owned();

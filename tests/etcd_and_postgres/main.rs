@@ -10,6 +10,8 @@ mod once;
 mod pages;
 mod pooler;
 mod postgres;
+mod quota;
+mod refusals;
 mod registry;
 mod rivals;
 #[cfg(all(feature = "etcd-tls", feature = "postgres-tls"))]

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use redis::{Client, Connection, TypedCommands, Value};
 use tenure::resources::ResourceError;
-use tenure::resources::redis::{NotDurable, READ, WRITE, read, require_durable, write};
+use tenure::resources::redis::{
+    NotDurable, READ, WRITE, read, read_assuming_durable, require_durable, write,
+    write_assuming_durable,
+};
 use tenure::{FencingToken, StaleToken};
 use tenure_test_support::servers::{Control, Redis, unique};
 
@@ -144,11 +147,31 @@ fn a_server_that_logs_its_writes_refuses_a_stale_token_after_a_restart() {
 }
 
 #[test]
-fn a_server_that_does_not_log_its_writes_forgets_tokens() {
+fn a_server_that_forgets_tokens_takes_no_read_and_no_write() {
     let server = Redis::start();
-    configure(&mut connect(&server), "appendonly", "no");
-    let late = late_write_after_a_restart(&server, "account/7");
-    assert_eq!(late, Ok(()));
+    let mut connection = connect(&server);
+    configure(&mut connection, "maxmemory-policy", "allkeys-lru");
+    write(&mut connection, "kept", token(34), "x").unwrap();
+    for (setting, value, why) in [
+        ("maxmemory", "100mb", NotDurable::EvictsKeys),
+        ("appendonly", "no", NotDurable::AppendOnlyOff),
+    ] {
+        configure(&mut connection, setting, value);
+        for refused in [
+            write(&mut connection, "account/7", token(34), "x"),
+            read::<String>(&mut connection, "account/7", token(34)).map(drop),
+        ] {
+            let is_refused =
+                matches!(refused, Err(ResourceError::NotDurable(found)) if found == why);
+            assert!(is_refused, "{refused:?}");
+        }
+        assert!(!connection.exists("account/7").unwrap());
+    }
+    write_assuming_durable(&mut connection, "kept", token(35), "y").unwrap();
+    let value = read_assuming_durable(&mut connection, "kept", token(35));
+    assert_eq!(value.unwrap(), Some("y".to_owned()));
+    let late = write_assuming_durable(&mut connection, "kept", token(34), "z");
+    assert_eq!(stale(late).unwrap_err().highest, token(35));
 }
 
 fn durable(connection: &mut Connection) -> Result<(), NotDurable> {
@@ -196,11 +219,13 @@ fn a_user_that_may_not_use_config_or_info_is_answered_by_the_other() {
         ] {
             let mut command = redis::cmd("ACL");
             command.arg("SETUSER").arg("plain").arg("reset").arg("on");
-            command.arg(">secret").arg("+@all").arg(forbidden);
+            command.arg(">secret").arg("+@all").arg("~*").arg(forbidden);
             command.exec(&mut connection).unwrap();
             let url = server.url().replace("redis://", "redis://plain:secret@");
             let client = Client::open(url).unwrap();
             let mut plain = client.get_connection().unwrap();
+            let written = write(&mut plain, "account/7", token(34), "x");
+            assert_eq!(written.is_ok(), can_ask && log == "yes", "{written:?}");
             match require_durable(&mut plain) {
                 Ok(()) => assert!(can_ask && log == "yes"),
                 Err(ResourceError::NotDurable(why)) => {

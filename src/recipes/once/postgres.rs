@@ -25,7 +25,7 @@ use super::{NEW_TURNS, Once, OnceError};
 #[cfg(feature = "postgres")]
 use crate::Lease;
 #[cfg(feature = "postgres")]
-use crate::reservation::remote::postgres::borrowed::{PROBED, column_types, probed};
+use crate::reservation::remote::postgres::borrowed::{PROBED, describe, probed};
 #[cfg(feature = "postgres")]
 use crate::reservation::remote::postgres::commit::{DURABLE, confirmed};
 
@@ -129,8 +129,9 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
         operation: impl AsyncFnOnce(&Transaction<'_>, &Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
         let failed = |error: Error| OnceError::Failed(E::from(error));
-        let types = column_types(client, "once_outcomes", ["name", "key"], "outcome").await;
-        let ([name_type, key_type], outcome_type) = types.map_err(failed)?;
+        let table = describe(client, "once_outcomes", ["name", "key"], "outcome").await;
+        let table = table.map_err(failed)?;
+        let ([name_type, key_type], outcome_type) = (table.keys, table.value);
         let name = &*self.name;
         let id: [(&(dyn ToSql + Sync), _); 2] = [(&name, name_type), (&key, key_type)];
         let find = confirmed(&format!("{} AND {PROBED}", self.find_statement()));

@@ -138,7 +138,7 @@ impl Remote for StoreClient {
                 ])
                 .and_then([TxnOp::put(self.mark.as_str(), last.to_string(), None)])
                 .or_else(self.both());
-            let answer = self.connection.client().await?.txn(raise).await?;
+            let answer = self.connection.writer(0).await?.txn(raise).await?;
             if answer.succeeded() {
                 self.state.highest = last;
                 self.state.mark = answer.header().map(|header| HighWaterMark {
@@ -246,7 +246,7 @@ impl StoreClient {
             .when([Compare::create_revision(key, CompareOp::Equal, 0)])
             .and_then([TxnOp::put(key, self.candidate.name.as_str(), Some(under))])
             .or_else([TxnOp::get(key, None)]);
-        let answer = match client.txn(create).await {
+        let answer = match self.connection.writer(0).await?.txn(create).await {
             Err(error) if is_not_found(&error) => {
                 self.state.lease = None;
                 return Err(Fault::Transient(

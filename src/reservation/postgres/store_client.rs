@@ -75,6 +75,7 @@ impl Retry for StoreClient {
 impl Remote for StoreClient {
     /// Creates the table unless there is one, and reads the row if there is one.
     async fn check(&mut self) -> Result<(), Fault> {
+        self.connection.require_fsync().await?;
         let table = self.connection.purpose.table.clone();
         self.connection
             .create_table(&table, &self.statements.create_table)

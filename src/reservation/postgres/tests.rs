@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn what_is_printed_names_the_shard_and_no_password() {
-    let config: tokio_postgres::Config = "user=me password=hunter2".parse().unwrap();
+    let config: tokio_postgres::Config = "host=db user=me password=hunter2".parse().unwrap();
     let options = Postgres::options(config, "orders/7");
     let options = options.table("app.tokens").name("node 3");
     let postgres = Postgres {

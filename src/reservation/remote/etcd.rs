@@ -4,6 +4,10 @@
 //! included. So it is given one, and the next one after each failure. Each new connection logs in
 //! anew.
 
+mod endpoints;
+mod history;
+pub(crate) mod version;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -12,6 +16,7 @@ use etcd_client::{
 };
 use tokio::time::Instant;
 
+pub(crate) use self::history::History;
 use super::rest::{TCP_KEEPALIVE, has_rested, replacement};
 use super::retry::{Fault, Reconnect, unavailable, with_causes};
 use crate::redact::redact;
@@ -47,15 +52,10 @@ impl Servers {
         }
     }
 
-    pub(crate) fn check(&self) -> Result<(), ConnectError> {
-        if self.endpoints.is_empty() {
-            return Err(ConnectError::Name {
-                what: "server",
-                name: String::new(),
-                reason: "give at least one address".to_owned(),
-            });
-        }
-        Ok(())
+    /// Gives each server one endpoint, in the client's form.
+    pub(crate) fn checked(mut self) -> Result<Self, ConnectError> {
+        self.endpoints = endpoints::parse(&self.endpoints)?;
+        Ok(self)
     }
 
     pub(crate) async fn connect(&self, endpoint: &str) -> Result<Client, Error> {
@@ -91,6 +91,7 @@ pub(crate) struct Connection {
     pub(crate) timeout: Duration,
     /// A watch of the owner, which ends with the connection.
     pub(crate) watch: Option<WatchStream>,
+    pub(crate) history: History,
     /// The index of the server that is asked.
     server: usize,
     client: Option<Client>,
@@ -100,12 +101,13 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects to nothing yet. The servers have passed [`Servers::check`].
+    /// Connects to nothing yet. The servers have passed [`Servers::checked`].
     pub(crate) fn new(servers: Servers, timeout: Duration) -> Self {
         Self {
             servers,
             timeout,
             watch: None,
+            history: History::default(),
             server: 0,
             client: None,
             last_used: Instant::now(),
@@ -146,10 +148,15 @@ impl Connection {
         Ok(self.client.insert(new).clone())
     }
 
-    /// Without the client's limit of 4 MiB for an answer, which a few values can exceed.
     pub(crate) async fn kv(&mut self) -> Result<KvClient, Fault> {
-        let client = self.client().await?.kv_client();
-        Ok(client.max_decoding_message_size(usize::MAX))
+        Ok(kv(&self.client().await?))
+    }
+
+    /// For a request that adds a revision, whose values have that many bytes.
+    pub(crate) async fn writer(&mut self, bytes: usize) -> Result<KvClient, Fault> {
+        let client = self.client().await?;
+        self.history.before_write(&client, bytes).await?;
+        Ok(kv(&client))
     }
 
     /// One keep-alive. The lease lives for as long as it says, from when the server got it. `None`
@@ -212,6 +219,11 @@ impl Reconnect for Connection {
         self.stream = None;
         self.server = (self.server + 1) % self.servers.endpoints.len();
     }
+}
+
+/// Without the client's limit of 4 MiB for an answer, which a few values can exceed.
+pub(crate) fn kv(client: &Client) -> KvClient {
+    client.kv_client().max_decoding_message_size(usize::MAX)
 }
 
 /// A server lists its members from memory. Version 3.5.28 does so only for root, but its refusal

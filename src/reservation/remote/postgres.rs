@@ -15,6 +15,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
+use self::commit::{DURABLE, is_fsync_off};
 use self::dial::Link;
 pub(crate) use self::dial::Servers;
 use self::literal::{Literal, Parameter};
@@ -54,6 +55,9 @@ impl Purpose {
     pub(crate) fn fault(&self, error: &Error) -> Fault {
         let Purpose { table, advice, .. } = self;
         match error.as_db_error() {
+            Some(_) if is_fsync_off(error) => Fault::Final(ReservationError::Storage {
+                reason: "PostgreSQL does not sync its writes: set `fsync = on`".to_owned(),
+            }),
             Some(cause) => classify(table, advice, cause.code(), cause.message()),
             None => Fault::Transient(with_causes(format!("PostgreSQL: {error}"), error)),
         }
@@ -170,6 +174,13 @@ impl Connection {
             }
         }
         last.map_or_else(|| Fault::Transient(reasons.join("; ")), Fault::Final)
+    }
+
+    /// Fails now if each write would.
+    pub(crate) async fn require_fsync(&mut self) -> Result<(), Fault> {
+        self.query(&format!("SELECT {DURABLE}"), &[])
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn has_table(&mut self, table: &str) -> Result<bool, Fault> {

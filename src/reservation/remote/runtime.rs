@@ -98,15 +98,6 @@ where
     })
 }
 
-/// Has the runtime carry the task out, while the caller continues.
-#[cfg(all(feature = "etcd", feature = "tracing"))]
-pub(in crate::reservation) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    // Without a thread for it, other calls fail and say so.
-    if let Ok(runtime) = runtime() {
-        runtime.1.spawn(task);
-    }
-}
-
 /// The runtime of this process. Never dropped, since a runtime must not be dropped inside another.
 ///
 /// A child that was forked has a copy without its thread, which nothing would ever wake: it gets

@@ -106,7 +106,7 @@ fn an_etcd_that_tells_its_version_only_to_root_is_not_old() {
     let server = secured::etcd(&certificates);
     let proxy = Proxy::to(&server);
     let options = reservation::Etcd::options([&proxy.endpoint], "orders").user("app", PASSWORD);
-    let shard = options.term(LONG).refuse_old_servers(true).connect();
+    let shard = options.term(LONG).connect();
     assert_eq!(shard.unwrap().check_servers(), Ok(()));
     assert!(proxy.counts.refusals.load(Ordering::SeqCst) >= 2);
 }

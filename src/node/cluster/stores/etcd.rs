@@ -20,24 +20,28 @@ use crate::reservation::remote::etcd::{Connection, Servers};
 /// # Costs
 ///
 /// A member has two connections, one lease and one watch, however many shards there are. At rest it
-/// only reads and renews its lease, which makes no revision. The leases of moving shards, and later
-/// the calls of their guards, pass through etcd and stay in its history. So let etcd compact it:
-/// `--auto-compaction-retention=1m`.
-///
-/// A journal takes a third connection. **Each record is a revision, and stays in the history after
-/// its removal.** So the database holds what the journals write in up to twice the retention time,
-/// and etcd takes no writes once it reaches its quota (2 GiB by default). The same holds for each
-/// swap of a registry. The store never compacts by itself, since that would cut the history of all
-/// other users of the etcd. Keep `--max-request-bytes` at 1.5 MiB, its default, or above.
+/// only reads and renews its lease, which makes no revision. A journal takes a third connection.
 ///
 /// A takeover reads a dead member's journal in many small requests, since etcd can't limit an
 /// answer by its size. So it takes longer with a distant etcd.
 ///
+/// # History
+///
+/// Each record of a journal is a revision, and stays in etcd's history after its removal. So do the
+/// leases of moving shards. Unless something else compacts that history, the store does so when
+/// half of etcd's quota is in use. It then leaves the latest revisions, which fill about a quarter
+/// of the quota, or less if live data needs the space. A compaction applies to all users of that
+/// etcd.
+///
+/// With authentication, etcd may let only root compact. A store without that right refuses its own
+/// writes while nine tenths of the quota are in use, so that other users can go on. Servers before
+/// 3.6 don't report their quota: the store assumes the default of 2 GiB, and refuses no write.
+///
 /// # Requirements
 ///
-/// - **No server before 3.4.31, or from 3.5.0 to 3.5.12.** Those may end a lease although it was
-///   renewed. Then two members may grant for the rest of a term, and only the tokens protect a
-///   resource. The store does not check the version.
+/// - **etcd 3.4.31, 3.5.13 or later.** Earlier versions may end a lease although it was renewed, so
+///   that two members grant. The store opens no session if a server reports such a version.
+/// - **`--max-request-bytes`** is 1.5 MiB, its default, or above.
 /// - **A user** needs to read and write the keys above.
 /// - **Terms** are rounded up to whole seconds, and to etcd's minimum: 2 s with its default timing.
 ///   A restart of etcd, or a new leader, gives all sessions a full term again.
@@ -62,17 +66,19 @@ impl Etcd {
     ///
     /// Give every server: after a failure or a timeout, the next one is asked.
     ///
+    /// An address is `http://HOST:PORT`, `https://HOST:PORT` or `HOST:PORT`. The lock server's forms
+    /// work too: `etcd://HOST:PORT,HOST:PORT`, and `etcds://` for TLS.
+    ///
     /// # Errors
     ///
-    /// [`ConnectError::Name`] if there is no address, or unless the cluster's name has 1 to 512
-    /// bytes without slashes and control characters.
+    /// [`ConnectError::Name`] if there is no address, or one of another form; or unless the
+    /// cluster's name has 1 to 512 bytes without slashes and control characters.
     pub fn new<E: Into<String>>(
         endpoints: impl IntoIterator<Item = E>,
         cluster: &str,
     ) -> Result<Self, ConnectError> {
         check_cluster(cluster)?;
-        let servers = Servers::new(endpoints);
-        servers.check()?;
+        let servers = Servers::new(endpoints).checked()?;
         Ok(Self::of(servers, cluster.to_owned(), TIMEOUT))
     }
 

@@ -41,7 +41,8 @@ use crate::reservation::remote::postgres::Servers;
 ///
 /// - **An answered commit is kept.** Each write sets `synchronous_commit` to `on`, unless it is
 ///   `remote_apply`, and a read returns new entries only when the synchronous standbys have them.
-///   Fail over only to those: another standby may have forgotten the last epochs.
+///   Fail over only to those: another standby may have forgotten the last epochs. A server
+///   with `fsync` off is [refused](crate::resources::postgres#servers-without-fsync).
 /// - **The server's clock doesn't jump forward.** That ends sessions early. Then two members may
 ///   grant for the rest of a term, and only the tokens protect a resource. A failover to a server
 ///   whose clock is ahead by more than the cluster's margin does the same.
@@ -84,11 +85,12 @@ impl Postgres {
     ///
     /// # Errors
     ///
-    /// [`ConnectError::Name`] unless the cluster's name has 1 to 512 bytes without slashes and
-    /// control characters.
+    /// [`ConnectError::Name`] if there is no host, or one that is no name or address; or unless the
+    /// cluster's name has 1 to 512 bytes without slashes and control characters.
     pub fn new(config: Config, cluster: &str) -> Result<Self, ConnectError> {
         check_cluster(cluster)?;
-        Ok(Self::of(Servers::new(config), cluster.to_owned(), TIMEOUT))
+        let servers = Servers::new(config).checked()?;
+        Ok(Self::of(servers, cluster.to_owned(), TIMEOUT))
     }
 
     /// Connects over TLS only, whatever the configuration's `sslmode` is.

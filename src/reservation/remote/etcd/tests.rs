@@ -45,6 +45,17 @@ fn what_the_server_says_is_told_apart_by_what_helps() {
 }
 
 #[test]
+fn endpoints_get_their_scheme_and_port() {
+    for (given, meant) in [
+        ("etcd://a,[::1]:2/", ["a:2379", "[::1]:2"]),
+        ("etcds://a, [::1]", ["https://a:2379", "https://[::1]:2379"]),
+        ("http://a,HTTPS://b", ["http://a:80", "https://b:443"]),
+    ] {
+        assert_eq!(Servers::new([given]).checked().unwrap().endpoints, meant);
+    }
+}
+
+#[test]
 fn one_server_after_the_other_is_asked_and_a_majority_of_them_in_time() {
     let limit = Duration::from_secs(3);
     let mut connection = Connection::new(Servers::new(["a", "b", "c", "d", "e"]), limit);

@@ -8,6 +8,8 @@
 use tokio_postgres::types::{Kind, Type};
 use tokio_postgres::{Error, GenericClient};
 
+use super::commit::DURABLE;
+
 /// An SQL condition that is always true. Until its transaction ends, the server closes the
 /// connection when TCP has had no sign of the client's machine for 10 s.
 ///
@@ -30,19 +32,29 @@ pub(crate) fn probed(statement: &str, parameter: &str) -> String {
     statement.replacen(parameter, &expression, 1)
 }
 
-/// The types of the parameters for a table's keys, and for one column of values.
-pub(crate) async fn column_types<const N: usize>(
+/// What a call has to know before its first statement.
+pub(crate) struct Table<const N: usize> {
+    /// The types of the parameters for its keys, and for one column of values.
+    pub(crate) keys: [Type; N],
+    pub(crate) value: Type,
+    /// Whether commits wait for a standby.
+    pub(crate) is_replicated: bool,
+}
+
+/// Fails as [`DURABLE`] does.
+pub(crate) async fn describe<const N: usize>(
     client: &impl GenericClient,
     table: &str,
     keys: [&str; N],
     value: &str,
-) -> Result<([Type; N], Type), Error> {
+) -> Result<Table<N>, Error> {
     // A field of `NULL` needs no privilege for its column.
     let field = |column: &str| format!("(NULL::{table}).{column}");
     let keys = keys.map(field).join(", ");
     let value = field(value);
     let query = format!(
-        "SELECT {keys}, {value}, ARRAY[{value}] FROM (SELECT) AS one LEFT JOIN {table} ON false"
+        "SELECT {keys}, {value}, ARRAY[{value}], current_setting('synchronous_standby_names') <> '', {DURABLE} \
+         FROM (SELECT) AS one LEFT JOIN {table} ON false"
     );
     let row = client.query_typed_one(&query, &[]).await?;
     let kind = |index: usize| row.columns()[index].type_().clone();
@@ -54,5 +66,9 @@ pub(crate) async fn column_types<const N: usize>(
         Kind::Array(element) if array != plain => element.clone(),
         _ => plain,
     };
-    Ok((std::array::from_fn(kind), value))
+    Ok(Table {
+        keys: std::array::from_fn(kind),
+        value,
+        is_replicated: row.try_get(N + 2)?,
+    })
 }

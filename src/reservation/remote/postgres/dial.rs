@@ -5,6 +5,7 @@
 //! when one fails or takes long, and the first that accepts wins.
 
 use std::future::Future;
+use std::net::Ipv6Addr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use tokio_postgres::{AsyncMessage, Client, Config, Connection, Error, NoTls, Soc
 
 use super::commit::drive;
 use crate::redact::redact;
+use crate::reservation::ConnectError;
 use crate::reservation::remote::rest::TCP_KEEPALIVE;
 
 const DEFAULT_PORT: u16 = 5432;
@@ -64,6 +66,36 @@ impl Servers {
             config,
             connector: connector(NoTls),
         }
+    }
+
+    /// Refuses a configuration whose hosts could only be looked up in vain.
+    pub(crate) fn checked(self) -> Result<Self, ConnectError> {
+        let unusable = |name: &str, reason: &str| ConnectError::Name {
+            what: "server",
+            name: redact(name),
+            reason: reason.to_owned(),
+        };
+        if self.config.get_hosts().is_empty() && self.config.get_hostaddrs().is_empty() {
+            return Err(unusable("", "give at least one host"));
+        }
+        for host in self.config.get_hosts() {
+            match host {
+                // The rest of the password would be sent to the name server.
+                Host::Tcp(name) if name.contains('@') => {
+                    return Err(unusable(
+                        name,
+                        "write an @ in the user or the password as %40",
+                    ));
+                }
+                Host::Tcp(name) if !is_host(name) => {
+                    let forms =
+                        "write `host=HOST port=PORT`, or postgres://USER@HOST:PORT/DATABASE";
+                    return Err(unusable(name, forms));
+                }
+                _ => {}
+            }
+        }
+        Ok(self)
     }
 
     pub(super) fn application_name(&self) -> &str {
@@ -151,6 +183,11 @@ impl Servers {
             }
         }
     }
+}
+
+fn is_host(name: &str) -> bool {
+    let without_zone = name.split_once('%').map_or(name, |(address, _)| address);
+    without_zone.parse::<Ipv6Addr>().is_ok() || !name.contains([':', '/', ',', ' ', '[', '='])
 }
 
 /// A wrong password is not tried twice.

@@ -2,12 +2,12 @@
 //! or one for each swap.
 
 use etcd_client::{
-    Compare, CompareOp, DeleteOptions, GetOptions, KvClient, Txn, TxnOp, TxnOpResponse,
+    Client, Compare, CompareOp, DeleteOptions, GetOptions, Txn, TxnOp, TxnOpResponse,
 };
 use tokio::task::JoinSet;
 
 use crate::node::cluster::stores::registry::{self, Attempt, Handle, Request, Swap, Values};
-use crate::reservation::remote::etcd::Connection;
+use crate::reservation::remote::etcd::{Connection, History, kv};
 use crate::reservation::remote::retry::{Fault, Reconnect};
 
 impl registry::Connection for Connection {
@@ -16,18 +16,33 @@ impl registry::Connection for Connection {
     }
 
     fn handle(&mut self) -> Attempt<'_, Box<dyn Handle>> {
-        Box::pin(async { Ok(Box::new(self.kv().await?) as Box<dyn Handle>) })
+        Box::pin(async {
+            let client = self.client().await?;
+            let history = self.history.clone();
+            Ok(Box::new(Sender { client, history }) as Box<dyn Handle>)
+        })
     }
 }
 
-impl Handle for KvClient {
+struct Sender {
+    client: Client,
+    history: History,
+}
+
+impl Handle for Sender {
     fn send(self: Box<Self>, request: Request<'_>) -> Attempt<'_, Values> {
         Box::pin(async move {
+            if let Request::Swap(swaps) = request {
+                for swap in swaps {
+                    let bytes = swap.new.len() + swap.other.map_or(0, |(_, value)| value.len());
+                    self.history.before_write(&self.client, bytes).await?;
+                }
+            }
             // etcd syncs concurrent transactions together.
             let mut values = Values::new();
             let mut calls = JoinSet::new();
             for transaction in transactions(request) {
-                let mut client = (*self).clone();
+                let mut client = kv(&self.client);
                 calls.spawn(async move { client.txn(transaction).await });
             }
             while let Some(ended) = calls.join_next().await {

@@ -27,7 +27,7 @@ use etcd_client::{
 use crate::node::cluster::store::{Changes, SessionId};
 use crate::node::cluster::stores::pool::{PooledConnection, foreign};
 use crate::reservation::remote::etcd::{Connection, Servers, is_not_found, missing_header};
-use crate::reservation::remote::retry::{Fault, Reconnect, Retry};
+use crate::reservation::remote::retry::{Fault, Reconnect, Retry, unavailable};
 
 pub(super) struct Requests {
     connection: Connection,
@@ -35,6 +35,7 @@ pub(super) struct Requests {
     root: String,
     /// The last index that the connection's watch has reported.
     watched: u64,
+    has_checked_versions: bool,
     streams: streams::Cache,
 }
 
@@ -64,11 +65,19 @@ impl Requests {
             connection: Connection::new(servers, timeout),
             root: format!("tenure-cluster/{cluster}/"),
             watched: 0,
+            has_checked_versions: false,
             streams: streams::Cache::default(),
         }
     }
 
     pub(super) async fn grant(&mut self, session: SessionId, term: Duration) -> Result<(), Fault> {
+        // A journal does not make an early end harmless: not every grant waits for it.
+        if !self.has_checked_versions {
+            if let Some(error) = self.connection.old_server().await? {
+                return Err(unavailable(error.to_string()).into());
+            }
+            self.has_checked_versions = true;
+        }
         let seconds = i64::try_from(term.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX);
         let named = LeaseGrantOptions::new().with_id(lease(session));
         match self
@@ -163,7 +172,8 @@ impl Requests {
             TxnOp::put(self.entry_key(index), entry, None),
             TxnOp::delete(self.key("log/"), Some(old)),
         ]);
-        Ok(self.connection.kv().await?.txn(append).await?.succeeded())
+        let mut writer = self.connection.writer(entry.len()).await?;
+        Ok(writer.txn(append).await?.succeeded())
     }
 
     /// Whether the session lives.
@@ -256,7 +266,7 @@ impl Requests {
         let under = PutOptions::new().with_lease(lease(session));
         match self
             .connection
-            .kv()
+            .writer(value.len())
             .await?
             .put(key, value, Some(under))
             .await

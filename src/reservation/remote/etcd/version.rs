@@ -7,28 +7,47 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::Error;
+use etcd_client::{Client, Error};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::redact::redact;
+use super::{Connection, Servers, is_denied};
 use crate::reservation::ConnectError;
-use crate::reservation::remote::etcd::{Servers, is_denied};
-use crate::reservation::remote::retry::unavailable;
+use crate::reservation::remote::retry::{Fault, Reconnect, unavailable};
 
 /// The first releases of the minor versions that were fixed; later minor versions always were.
 const FIRST_FIXED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
+/// The longest wait for the other servers, when one has answered.
+const WAIT_FOR_OTHERS: Duration = Duration::from_secs(1);
+
+impl Connection {
+    /// Returns the error for a server that may end a renewed lease early. Any server may become the
+    /// leader, so all are asked. Only the one of this connection has to answer.
+    pub(crate) async fn old_server(&mut self) -> Result<Option<ConnectError>, Fault> {
+        let own = version_if_old(self.client().await?).await?;
+        let mut others = self.servers.clone();
+        let server = others.endpoints.remove(self.server);
+        if let Some(version) = own {
+            return Ok(Some(ConnectError::OldServer { server, version }));
+        }
+        let answers = ask(others, WAIT_FOR_OTHERS.min(self.attempt_timeout() / 2)).await;
+        let mut errors = answers.into_iter().filter_map(Result::err);
+        Ok(errors.find(|error| matches!(error, ConnectError::OldServer { .. })))
+    }
+}
+
 /// Asks all servers concurrently. An error is a server that may end a renewed lease early, or one
 /// that does not answer in time.
-pub(super) async fn ask(servers: Servers, limit: Duration) -> Vec<Result<(), ConnectError>> {
+pub(crate) async fn ask(servers: Servers, limit: Duration) -> Vec<Result<(), ConnectError>> {
     let servers = Arc::new(servers);
     let mut asked = JoinSet::new();
-    for endpoint in servers.endpoints.clone() {
+    for server in servers.endpoints.clone() {
         let servers = Arc::clone(&servers);
-        let server = redact(&endpoint);
         asked.spawn(async move {
-            let reason = match timeout(limit, version_if_old(&servers, &endpoint)).await {
+            let version = async { version_if_old(servers.connect(&server).await?).await };
+            let answer = timeout(limit, version).await;
+            let reason = match answer {
                 Ok(Ok(None)) => return Ok(()),
                 Ok(Ok(Some(version))) => return Err(ConnectError::OldServer { server, version }),
                 Ok(Err(error)) => format!("{server}: {error}"),
@@ -44,8 +63,7 @@ pub(super) async fn ask(servers: Servers, limit: Duration) -> Vec<Result<(), Con
     answers
 }
 
-async fn version_if_old(servers: &Servers, endpoint: &str) -> Result<Option<String>, Error> {
-    let mut client = servers.connect(endpoint).await?;
+async fn version_if_old(mut client: Client) -> Result<Option<String>, Error> {
     match client.status().await {
         Ok(status) if keeps_renewed_leases(status.version()) => Ok(None),
         Ok(status) => Ok(Some(status.version().to_owned())),
