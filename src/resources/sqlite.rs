@@ -20,10 +20,7 @@
 //! The statements protect against paused holders, as long as all writers use them. The triggers
 //! ([`CREATE_TRIGGERS`]) also check writers that don't. They refuse every statement that does not
 //! set the fence, or sets it lower, and every `DELETE`, which would forget it. Then any statement
-//! will do that says `SET …, fence = <my token>`. Both can be used at once. Execute
-//! `PRAGMA recursive_triggers = ON` in every connection: without it the triggers can't see all rows
-//! that `INSERT OR REPLACE` deletes. ([`CREATE_TRIGGERS`] says more of that, and of a gap after
-//! `UPDATE OR IGNORE`.)
+//! will do that says `SET …, fence = <my token>`. Both can be used at once.
 //!
 //! A trigger of your own that runs `RAISE(IGNORE)` drops writes. The functions here then return
 //! [`WriteIgnored`](super::ResourceError::WriteIgnored).
@@ -100,16 +97,15 @@ const FIND_SAME: &str = "SELECT 1 FROM fenced_values WHERE key = ?1 AND fence = 
 ///
 /// A statement that changes a row's key takes its fence with it: don't.
 ///
-/// # `OR REPLACE` needs `PRAGMA recursive_triggers = ON`
+/// # Tables with a `UNIQUE` column
 ///
-/// `INSERT OR REPLACE`, `REPLACE` and `UPDATE OR REPLACE` delete every row that is in the way. If
-/// it is in the way by its key, its fence is compared, and a lower token is refused. If the table
-/// has another `UNIQUE` column, a row can be in the way by that one as well, and SQLite deletes it
-/// without asking its triggers. Its fence is forgotten, and a stale token is accepted afterwards.
+/// `OR REPLACE` and `ON CONFLICT REPLACE` delete every row that is in the way. If it is in the way
+/// by its key, its fence is compared, and a lower token is refused. If it is in the way by another
+/// column, SQLite asks the triggers only with `PRAGMA recursive_triggers = ON`. So if the table or
+/// one of its indexes says `UNIQUE`, the triggers refuse all writes of a connection without that
+/// setting.
 ///
-/// With `PRAGMA recursive_triggers = ON` SQLite asks them, and they refuse the statement. The
-/// setting belongs to the connection: execute it after each `open`. It makes them refuse all
-/// statements that replace a row, those with a valid token too: write
+/// With it, they refuse all statements that replace a row, those with a valid token too: write
 /// `INSERT … ON CONFLICT (key) DO UPDATE` instead, as [`WRITE`] does.
 ///
 /// # Upgrading
@@ -121,11 +117,25 @@ CREATE TABLE IF NOT EXISTS fenced_values_presented (
     key   TEXT    NOT NULL PRIMARY KEY,
     fence INTEGER NOT NULL
 ) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS fenced_values_probe (depth INTEGER NOT NULL);
+DROP TRIGGER IF EXISTS fenced_values_recursive;
+CREATE TRIGGER fenced_values_recursive AFTER INSERT ON fenced_values_probe BEGIN
+    -- The table ends up empty only if this trigger fires itself.
+    INSERT INTO fenced_values_probe SELECT 2 WHERE NEW.depth = 1;
+    DELETE FROM fenced_values_probe WHERE NEW.depth = 2;
+    SELECT RAISE(ABORT, 'tenure: a table with a UNIQUE column needs PRAGMA recursive_triggers = ON')
+        FROM fenced_values_probe;
+END;
+DROP VIEW IF EXISTS fenced_values_unique;
+CREATE VIEW fenced_values_unique AS SELECT 1 FROM sqlite_master
+    WHERE tbl_name = 'fenced_values' COLLATE NOCASE AND type IN ('table', 'index')
+        AND instr(upper(sql), 'UNIQUE') LIMIT 1;
 DROP TRIGGER IF EXISTS fenced_values_insert;
 CREATE TRIGGER fenced_values_insert BEFORE INSERT ON fenced_values BEGIN
     SELECT RAISE(ABORT, 'tenure: no fencing token') WHERE NEW.fence IS NULL OR NEW.fence <= 0;
     SELECT RAISE(ABORT, 'tenure: stale fencing token') FROM fenced_values
         WHERE key = NEW.key AND fence > NEW.fence;
+    INSERT INTO fenced_values_probe SELECT 1 FROM fenced_values_unique;
 END;
 DROP TRIGGER IF EXISTS fenced_values_presents;
 CREATE TRIGGER fenced_values_presents BEFORE UPDATE OF fence ON fenced_values BEGIN
@@ -133,6 +143,7 @@ CREATE TRIGGER fenced_values_presents BEFORE UPDATE OF fence ON fenced_values BE
     SELECT RAISE(ABORT, 'tenure: stale fencing token') WHERE NEW.fence < OLD.fence;
     SELECT RAISE(ABORT, 'tenure: stale fencing token') FROM fenced_values
         WHERE key = NEW.key AND fence > NEW.fence;
+    INSERT INTO fenced_values_probe SELECT 1 FROM fenced_values_unique;
     DELETE FROM fenced_values_presented WHERE key = OLD.key;
     INSERT INTO fenced_values_presented VALUES (OLD.key, NEW.fence);
 END;

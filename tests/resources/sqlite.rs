@@ -321,20 +321,20 @@ fn accounts_with_owners(recursive: bool) -> Connection {
         CREATE TABLE accounts (
             key TEXT NOT NULL PRIMARY KEY, value, fence INTEGER NOT NULL, owner TEXT UNIQUE)";
     database.execute_batch(table).unwrap();
+    let rows = "INSERT INTO accounts VALUES ('a', 1, 34, 'alice'), ('b', 1, 5, 'bob')";
+    database.execute_batch(rows).unwrap();
     let triggers = CREATE_TRIGGERS.replace("fenced_values", "accounts");
     database.execute_batch(&triggers).unwrap();
     if recursive {
         let pragma = "PRAGMA recursive_triggers = ON";
         database.execute_batch(pragma).unwrap();
     }
-    let rows = "INSERT INTO accounts VALUES ('a', 1, 34, 'alice'), ('b', 1, 5, 'bob')";
-    database.execute_batch(rows).unwrap();
     database
 }
 
 /// `OR REPLACE` deletes a row that conflicts in a column which the triggers do not check.
 #[test]
-fn a_row_that_is_replaced_by_another_column_keeps_its_fence_with_recursive_triggers() {
+fn a_row_that_is_replaced_by_another_column_keeps_its_fence() {
     for replaces in [
         "INSERT OR REPLACE INTO accounts VALUES ('c', 2, 6, 'alice')",
         "REPLACE INTO accounts VALUES ('c', 2, 6, 'alice')",
@@ -347,11 +347,27 @@ fn a_row_that_is_replaced_by_another_column_keeps_its_fence_with_recursive_trigg
             ON CONFLICT (key) DO UPDATE SET value = excluded.value, fence = excluded.fence";
         assert!(is_stale(&database.execute(late, []).unwrap_err()));
 
-        // Why the documentation asks for the setting: without it, the same two are accepted.
         let database = accounts_with_owners(false);
-        assert_eq!(database.execute(replaces, []), Ok(1), "{replaces}");
-        assert_eq!(database.execute(late, []), Ok(1), "{replaces}");
+        let error = database.execute(replaces, []).unwrap_err();
+        assert!(error.to_string().contains("recursive_triggers"), "{error}");
+        assert!(is_stale(&database.execute(late, []).unwrap_err()));
+        database
+            .execute_batch("PRAGMA recursive_triggers = ON")
+            .unwrap();
+        let valid = "UPDATE accounts SET value = 4, fence = 34 WHERE key = 'a'";
+        assert_eq!(database.execute(valid, []), Ok(1));
     }
+}
+
+#[test]
+fn a_unique_index_that_is_added_later_lets_no_row_be_replaced() {
+    let database = begin(true)().database;
+    write(&database, KEY, token(34), &1).unwrap();
+    let index = "create unique index one_each on fenced_values (value)";
+    database.execute_batch(index).unwrap();
+    let replaces = "REPLACE INTO fenced_values VALUES ('another', 1, 1)";
+    let error = database.execute(replaces, []).unwrap_err();
+    assert!(error.to_string().contains("recursive_triggers"), "{error}");
 }
 
 /// The conflicting row has the key that is written. The triggers detect that, with or without the
