@@ -549,7 +549,9 @@ impl Kind {
             .map(|directory| directory.join(name))
             .find(|program| program.is_file())
             .unwrap_or_else(|| {
-                panic!("{name} was not found, and this test needs it: run `bash .ci/servers install`")
+                panic!(
+                    "{name} was not found, and this test needs it: run `bash .ci/servers install`"
+                )
             })
     }
 
