@@ -99,7 +99,7 @@ impl History {
         let is_denied = compacted.as_ref().is_err_and(is_denied);
         #[cfg(feature = "tracing")]
         if is_denied {
-            tracing::warn!(target: "tenure", error = NEARLY_FULL, "compaction");
+            tracing::warn!(target: "tenure", error = NEARLY_FULL, "compaction refused");
         }
         let mut state = self.0.lock();
         state.is_compaction_denied = is_denied;
