@@ -11,6 +11,8 @@ mod demo;
 #[cfg(not(any(feature = "cli", feature = "serve")))]
 mod demo_only;
 #[cfg(any(feature = "cli", feature = "serve"))]
+mod duration;
+#[cfg(any(feature = "cli", feature = "serve"))]
 mod secrets;
 #[cfg(feature = "serve")]
 mod serve;

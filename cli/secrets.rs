@@ -69,10 +69,9 @@ fn follows_a_secret_flag(unknown: &str, arguments: &[OsString]) -> bool {
     })
 }
 
-/// The text of a file with secrets, without a byte order mark. No error has its name, which may be
-/// the secret by mistake.
+/// The content of a file with secrets. No error has its name, which may be the secret by mistake.
 #[cfg(feature = "serve")]
-pub(crate) fn read(path: &std::path::Path) -> std::io::Result<String> {
+pub(crate) fn read_bytes(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
     use std::io::{Error, Read};
 
     /// A device such as `/dev/urandom` has no end.
@@ -84,14 +83,18 @@ pub(crate) fn read(path: &std::path::Path) -> std::io::Result<String> {
         MAX_BYTES => Err(Error::other(
             "the file is too large: name that of the secret",
         )),
-        // UTF-16 without a byte order mark passes for UTF-8 with zeros.
-        _ => match str::from_utf8(&bytes) {
-            Ok(text) if !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-            _ => Err(Error::other(
-                "the file is not text in UTF-8: save it in that encoding",
-            )),
-        },
+        _ => Ok(bytes),
     }
+}
+
+/// As [`read_bytes`], for secrets that have to be text.
+#[cfg(feature = "serve")]
+pub(crate) fn read(path: &std::path::Path) -> std::io::Result<String> {
+    let text = String::from_utf8(read_bytes(path)?).ok();
+    // UTF-16 without a byte order mark passes for UTF-8 with zeros.
+    text.filter(|text| !text.contains('\0')).ok_or_else(|| {
+        std::io::Error::other("the file is not text in UTF-8: save it in that encoding")
+    })
 }
 
 /// Parses a URL or a connection string of PostgreSQL.

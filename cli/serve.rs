@@ -9,18 +9,22 @@ use tenure::server::{self, ServerError};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
-pub(crate) use self::options::{Flags, parse_duration};
+pub(crate) use self::options::Flags;
 use self::options::{Log, Options};
+pub(crate) use crate::duration::parse as parse_duration;
 
 /// The options whose values only the server checks. Its errors about them are invalid arguments
 /// too.
-const CHECKED_BY_SERVER: [&str; 6] = [
+const CHECKED_BY_SERVER: [&str; 9] = [
     "client-memory",
     "commit-timeout",
     "election-timeout",
+    "group-secret",
     "leader-timeout",
     "operator-password",
+    "password",
     "password-optional",
+    "user",
 ];
 
 /// Serves until a signal asks for a graceful shutdown, or only checks or repairs; then `Ok(true)`.
@@ -31,7 +35,9 @@ const CHECKED_BY_SERVER: [&str; 6] = [
 /// A file of options or secrets can't be read, an address can't be listened on, or the directory
 /// can't be read or written.
 pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
-    let options = match options::read(flags, std::env::vars_os()) {
+    let read = options::read(flags, std::env::vars_os());
+    let located = read.and_then(|mut options| options::locate_data(&mut options).map(|()| options));
+    let options = match located {
         Ok(options) => options,
         Err(error @ options::Error::Invalid { .. }) => exit_as_invalid(&error.to_string()),
         Err(error) => return Err(io::Error::other(error)),
@@ -43,9 +49,10 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
     }
     let explain = |error: ServerError| {
         let text = options.explain(&error);
-        if error
-            .option()
-            .is_some_and(|option| CHECKED_BY_SERVER.contains(&option))
+        if error.kind() == server::ErrorKind::InvalidOption
+            && error
+                .option()
+                .is_some_and(|option| CHECKED_BY_SERVER.contains(&option))
         {
             exit_as_invalid(&text);
         }

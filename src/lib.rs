@@ -39,6 +39,9 @@ pub mod replica;
 pub mod reservation;
 pub mod resources;
 mod routing;
+#[cfg(any(feature = "network", feature = "server"))]
+#[doc(hidden)]
+pub mod secret;
 #[cfg(feature = "server")]
 pub mod server;
 mod snapshot;

@@ -67,6 +67,8 @@
 //!
 //! They differ from Redis in these ways:
 //!
+//! - `INFO` has `tenure_id`, which is the same at all nodes of one group or cluster. It is `single`
+//!   at a single server, and empty at a node that is in no group yet.
 //! - `ZRANK`, `ZCOUNT`, and an index into the middle of a list or sorted set take linear time.
 //! - `HSCAN`, `SSCAN` and `ZSCAN` give one page. `SCAN` begins again after a restart or failover.
 //! - `COMMAND` has no documentation, ACL categories or key specifications. `CLIENT LIST` shows 0
@@ -90,6 +92,8 @@
 //! - A script that raises an error keeps its changes, as in Redis. One that reaches a limit, or
 //!   gets `OOM`, `MISCONF` or `LOADING`, is undone. `pcall` does not catch that. There is no `BUSY`
 //!   state.
+//! - The scripts that take permits of Redisson's `RSemaphore` are refused, unless
+//!   [`redisson_semaphores`](ServerBuilder::redisson_semaphores) is on.
 //! - Scripts of more than 20 ms take turns, so that a renewal usually waits for only one of them.
 //! - Scripts of `SCRIPT LOAD` survive restarts and failovers, up to the batch size in all. Others,
 //!   and all in a cluster, are only cached.

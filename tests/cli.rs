@@ -610,13 +610,13 @@ mod all_commands {
     }
 
     #[test]
-    fn durations_have_all_units_and_the_error_of_a_bad_one_lists_them() {
+    fn durations_have_all_units_and_the_error_of_a_bad_one_shows_some() {
         // Hours are read, and then too long for a run that waits for its last lease.
         for (option, value, printed) in [
             ("--ttl", "1h", "at most 60s"),
             ("--pause", "1d", "at most 3600s"),
-            ("--ttl", "1 week", "ns, us, ms, s, m, h or d"),
-            ("--pause", "soon", "ns, us, ms, s, m, h or d"),
+            ("--ttl", "1 fortnight", "500ms, 30s, 5m or 1h"),
+            ("--pause", "soon", "500ms, 30s, 5m or 1h"),
         ] {
             let output = tenure(&["stress", option, value]);
             let stderr = text(&output.stderr);
@@ -625,7 +625,7 @@ mod all_commands {
             let stderr = stderr.split_whitespace().collect::<Vec<_>>().join(" ");
             assert!(stderr.contains(printed), "{option} {value}: {stderr}");
         }
-        let output = tenure(&["stress", "--seconds", "1", "--pause", "0.0001h"]);
+        let output = tenure(&["stress", "--seconds", "1", "--pause", "0.01m"]);
         assert!(output.status.success(), "{}", text(&output.stderr));
     }
 

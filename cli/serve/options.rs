@@ -16,6 +16,7 @@
 //! group.rs         the values of a group's node
 //! credentials.rs   users and passwords
 //! secret_files.rs  secrets from files
+//! location.rs      where a relative data directory was last used
 //! storage.rs       mistakes by which a server would forget its tokens and locks
 //! ```
 
@@ -28,6 +29,7 @@ mod file;
 mod flags;
 mod group;
 mod layer;
+mod location;
 mod secret_files;
 mod storage;
 #[cfg(test)]
@@ -41,8 +43,8 @@ pub(super) use self::declaration::Options;
 pub(super) use self::error::Error;
 pub(crate) use self::flags::Flags;
 use self::layer::Layer;
+pub(super) use self::location::locate_data;
 pub(super) use self::values::Log;
-pub(crate) use self::values::parse_duration;
 
 /// Merges the flags, the variables, the file that one of them names, and the defaults.
 pub(super) fn read(
@@ -58,7 +60,7 @@ pub(super) fn read(
     secret_files::choose(&declared, &mut layers)?;
     let mut options: Options = layer::merge(&declared, &layers)?;
     if let Some(path) = &options.config {
-        layers.insert(1, file::layer(&declared, path, &mut warnings)?);
+        layers.insert(1, file::layer(&declared, path)?);
         secret_files::choose(&declared, &mut layers)?;
         options = layer::merge(&declared, &layers)?;
     }

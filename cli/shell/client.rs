@@ -3,6 +3,7 @@
 
 mod connection;
 mod failure;
+mod identity;
 mod nodes;
 mod options;
 mod tls;
@@ -10,10 +11,12 @@ mod tls;
 use std::io;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 pub(super) use redis_protocol::resp2::types::OwnedFrame as Frame;
 
 use self::connection::{Connection, Connector};
 pub(super) use self::failure::Failure;
+use self::identity::Identity;
 pub(super) use self::nodes::Node;
 pub(super) use self::options::{Endpoint, Options};
 
@@ -34,6 +37,8 @@ pub(super) struct Client {
     connector: Connector,
     /// The addresses that the user has given, then those that servers have named.
     endpoints: Vec<Endpoint>,
+    /// `None` if the user has given one address.
+    identity: Option<Identity>,
     /// The index of the endpoint for the next request.
     current: usize,
     /// `None` during a request, so that a cancelled request closes its connection.
@@ -46,14 +51,30 @@ pub(super) struct Client {
 impl Client {
     /// Reads the files that the options name. It does not connect yet.
     pub(super) fn new(options: &Options) -> io::Result<Self> {
+        let endpoints = options.endpoints();
+        let has_several = endpoints.windows(2).any(|pair| pair[0] != pair[1]);
         Ok(Self {
             connector: Connector::new(options)?,
-            endpoints: options.endpoints(),
+            endpoints,
+            identity: has_several.then(Identity::default),
             current: 0,
             connection: None,
             has_connected: false,
             failures: 0,
         })
+    }
+
+    /// Fails if the addresses lead to independent servers. Call it before the first request.
+    ///
+    /// A node that does not reply in time is checked when a request goes to it.
+    pub(super) async fn check_servers(&self) -> Result<(), Failure> {
+        if self.identity.is_none() {
+            return Ok(());
+        }
+        let open = |endpoint| tokio::time::timeout(CONNECT_PERIOD, self.open(endpoint));
+        let opened = join_all(self.endpoints.iter().map(open)).await;
+        let mut failures = opened.into_iter().flatten().filter_map(Result::err);
+        failures.find(Failure::is_independent).map_or(Ok(()), Err)
     }
 
     /// Whether a server has ever replied.
@@ -145,10 +166,18 @@ impl Client {
         Err(Failure::transient("too many redirects"))
     }
 
+    async fn open(&self, endpoint: &Endpoint) -> Result<Connection, Failure> {
+        let mut connection = self.connector.open(endpoint).await?;
+        self.connector.log_in(&mut connection).await?;
+        if let Some(identity) = &self.identity {
+            identity.check(&mut connection).await?;
+        }
+        Ok(connection)
+    }
+
     /// Also learns the other nodes, so that one address is enough to follow a failover.
     async fn connect(&mut self) -> Result<Connection, Failure> {
-        let mut connection = self.connector.open(&self.endpoints[self.current]).await?;
-        self.connector.log_in(&mut connection).await?;
+        let mut connection = self.open(&self.endpoints[self.current]).await?;
         let reply = connection.call(nodes::REQUEST).await?;
         self.has_connected = true;
         for node in nodes::parse(&reply) {

@@ -57,6 +57,8 @@ pub(super) fn run(args: &Args) -> io::Result<()> {
 
 /// Starts again after a failure, since a cursor is of no use on another node.
 async fn list_with_retries(client: &mut Client, pattern: Option<&[u8]>) -> io::Result<Vec<Entry>> {
+    let checked = client.check_servers().await;
+    checked.map_err(|failure| io::Error::other(failure.text))?;
     let start = Instant::now();
     let mut first_failure = None;
     let mut has_noted_failure = false;

@@ -114,7 +114,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(super) seed: Option<u64>,
 
-    /// Lease TTL, up to 60s: a number and ns, us, ms, s, m, h or d (a bare number is milliseconds)
+    /// Lease TTL, up to 60s, such as 20ms
     #[arg(long, default_value = "20ms", value_parser = parse_ttl)]
     pub(super) ttl: Duration,
 
@@ -272,7 +272,7 @@ impl Args {
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
-    let ttl = parse_duration(text)?;
+    let ttl = crate::duration::parse(text)?;
     if ttl < TICK {
         return Err(format!(
             "a lease lasts at least one tick of the manager's wheel, {TICK:?}"
@@ -285,62 +285,16 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_pause(text: &str) -> Result<Duration, String> {
-    let pause = parse_duration(text)?;
+    let pause = crate::duration::parse(text)?;
     if pause > MAX_PAUSE {
         return Err(format!("at most {MAX_PAUSE:?}"));
     }
     Ok(pause)
 }
 
-/// Reads `300us`, `20ms`, `1.5s`, `2m`, `1h`, `1d`; a bare number is milliseconds.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    const UNITS: [(&str, f64); 7] = [
-        ("ns", 1e-9),
-        ("us", 1e-6),
-        ("ms", 1e-3),
-        ("s", 1.0),
-        ("m", 60.0),
-        ("h", 3600.0),
-        ("d", 86_400.0),
-    ];
-    let text = text.trim();
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match &text[digits.len()..] {
-        "" => "ms",
-        unit => unit,
-    };
-    UNITS
-        .iter()
-        .find(|(name, _)| *name == unit)
-        .and_then(|(_, seconds)| Some(digits.trim().parse::<f64>().ok()? * seconds))
-        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
-        .ok_or_else(|| {
-            "not a duration: write a number and its unit (ns, us, ms, s, m, h or d), such as 20ms, 1.5s or 2m"
-                .to_owned()
-        })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_are_read_with_their_unit() {
-        assert_eq!(parse_duration("20ms"), Ok(Duration::from_millis(20)));
-        assert_eq!(parse_duration("20"), Ok(Duration::from_millis(20)));
-        assert_eq!(parse_duration("1.5 s"), Ok(Duration::from_millis(1500)));
-        assert_eq!(parse_duration("300us"), Ok(Duration::from_micros(300)));
-        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
-        assert_eq!(parse_duration("1.5h"), Ok(Duration::from_secs(5400)));
-        assert_eq!(parse_duration("1d"), Ok(Duration::from_secs(86_400)));
-    }
-
-    #[test]
-    fn a_text_that_is_no_duration_is_refused() {
-        for text in ["", "ms", "-1ms", "1w", "1e400s", "nan", "inf", "1ms2"] {
-            assert!(parse_duration(text).is_err(), "{text:?} was accepted");
-        }
-    }
 
     #[test]
     fn a_ttl_below_the_tick_or_above_the_limit_is_refused() {

@@ -10,6 +10,7 @@ use super::error::{ErrorKind, ServerError};
 use super::handle::Server;
 use super::storage::Storage;
 use super::syntax::{MAX_DURATION, MAX_SIZE};
+use crate::secret::trim_text;
 
 impl Server {
     /// Begins to configure a server that keeps its tokens and locks in `storage`.
@@ -31,10 +32,16 @@ pub struct ServerBuilder {
     config: Config,
 }
 
+fn trimmed(password: impl Into<String>) -> String {
+    trim_text(&password.into()).to_owned()
+}
+
 impl ServerBuilder {
     /// The address at which clients connect; `127.0.0.1:7379` by default.
     ///
-    /// With port 0 the system chooses a port, and [`Server::local_addr`] has it.
+    /// With port 0 the system chooses a port, and [`Server::local_addr`] has it. An address beyond
+    /// loopback needs a [`password`](Self::password), [`users`](Self::users) or
+    /// [`open_to_anyone`](Self::open_to_anyone).
     pub fn listen(mut self, address: impl Into<SocketAddr>) -> Self {
         self.config.listen = address.into();
         self
@@ -70,10 +77,14 @@ impl ServerBuilder {
 
     /// Requires authentication, and sets the password of clients that name no user.
     ///
-    /// A password is refused if it is empty, has a line break, or is a placeholder such as
-    /// `${PASSWORD}`. Clients can send 16 KiB of it at most.
+    /// Pass a file's content as it is: a byte order mark and white space at the ends are ignored,
+    /// also in what clients send. Clients can send 16 KiB at most.
+    ///
+    /// A password is refused if it is empty, has several lines, or is a placeholder such as
+    /// `${PASSWORD}`. Beyond loopback, it is also refused if it has fewer than five characters, is a
+    /// sample of this manual, or is a pattern such as all zeros.
     pub fn password(mut self, password: impl Into<String>) -> Self {
-        self.config.credentials.password = Some(password.into());
+        self.config.credentials.password = Some(trimmed(password));
         self
     }
 
@@ -87,7 +98,7 @@ impl ServerBuilder {
     ) -> Self {
         let users = users
             .into_iter()
-            .map(|(name, password)| (name.into(), password.into()));
+            .map(|(name, password)| (name.into(), trimmed(password)));
         self.config
             .credentials
             .users
@@ -103,7 +114,7 @@ impl ServerBuilder {
     /// [`users`](Self::users) do. It must differ from their passwords, and no user may be named
     /// `operator`.
     pub fn operator_password(mut self, password: impl Into<String>) -> Self {
-        self.config.credentials.operator = Some(password.into());
+        self.config.credentials.operator = Some(trimmed(password));
         self
     }
 
@@ -114,6 +125,24 @@ impl ServerBuilder {
     /// change.
     pub fn password_optional(mut self, is_optional: bool) -> Self {
         self.config.credentials.are_optional = is_optional;
+        self
+    }
+
+    /// Allows an address beyond loopback without a password. **Any program that reaches it can take
+    /// and delete all locks.** It is for a network that checks its peers itself, like a service
+    /// mesh.
+    pub fn open_to_anyone(mut self, is_open: bool) -> Self {
+        self.config.is_open_to_anyone = is_open;
+        self
+    }
+
+    /// Grants the permits of Redisson's `RSemaphore`, which are refused by default.
+    ///
+    /// Its release names no holder, so no server can tell a retry from another release, and a retry
+    /// adds a permit. Turn this on only if no client retries: each has Redisson 3.45.1 or later, or
+    /// `setRetryAttempts(0)`. Give it to all nodes. `RPermitExpirableSemaphore` needs no option.
+    pub fn redisson_semaphores(mut self, are_granted: bool) -> Self {
+        self.config.redisson_semaphores = are_granted;
         self
     }
 
@@ -215,13 +244,15 @@ impl ServerBuilder {
         self
     }
 
-    /// Raises the tokens to the microseconds since 2026 at each start and failover; off by default.
+    /// Raises the tokens to the microseconds since 2026 at each start and failover; on by default.
     ///
-    /// Then no token repeats after a restore that the server can't notice, such as that of a whole
-    /// disk. Tokens have 14 digits or more.
+    /// So no token repeats after a restart in memory, the loss of a directory, or a restore that
+    /// the server can't notice. Tokens have 14 digits or more. They stay below 2^53 until the year
+    /// 2311, so a double holds them exactly.
     ///
-    /// The clock has to be right, and the server must grant less than a million tokens a second on
-    /// average. The option does nothing for tokens that were raised beyond the clock.
+    /// That needs a right clock, and less than a million grants a second on average. It does
+    /// nothing for tokens that were raised beyond the clock. Turn it off only for a resource that
+    /// can't store 64 bits: tokens then count from 1, and begin again if the data is lost.
     pub fn clock_tokens(mut self, is_on: bool) -> Self {
         self.config.clock_tokens = is_on;
         self
@@ -246,7 +277,7 @@ impl ServerBuilder {
     /// the contents of the data directory, or on a cluster's store.
     pub fn check(&self) -> Result<(), ServerError> {
         self.config.check()?;
-        check(&self.config, &self.storage.clone().check()?)
+        check(&self.config, &self.storage.clone().check(&self.config)?)
     }
 
     /// Binds the addresses, opens the storage, and serves clients in tasks of the current Tokio
@@ -269,7 +300,7 @@ impl ServerBuilder {
     /// down gracefully.
     pub async fn start(self) -> Result<Server, ServerError> {
         self.config.check()?;
-        let backend = self.storage.check()?;
+        let backend = self.storage.check(&self.config)?;
         let runtime = tokio::runtime::Handle::try_current().map_err(|_| {
             ServerError::new(
                 ErrorKind::Runtime,

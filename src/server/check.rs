@@ -28,7 +28,7 @@ pub(super) fn check(config: &Config, backend: &Backend) -> Result<(), ServerErro
     match backend {
         Backend::Memory => Ok(()),
         Backend::Directory(path) => check_data(path),
-        Backend::Group(group) => check_data(group.directory()).and_then(|()| group.check_secrets()),
+        Backend::Group(group) => check_data(group.directory()),
         #[cfg(feature = "cluster")]
         Backend::Cluster(cluster) => cluster.announced(config.listen).map(drop),
     }

@@ -17,6 +17,8 @@ pub(super) struct Config {
     /// The files of the certificates and of the private key.
     pub(super) tls: Option<(PathBuf, PathBuf)>,
     pub(super) credentials: Credentials,
+    pub(super) is_open_to_anyone: bool,
+    pub(super) redisson_semaphores: bool,
     /// It has no effect, but zero is still refused.
     pub(super) snapshot_every: Duration,
     /// Zero until [`fit`](Self::fit) has chosen the default.
@@ -44,6 +46,8 @@ impl Default for Config {
             unix_socket: None,
             tls: None,
             credentials: Credentials::default(),
+            is_open_to_anyone: false,
+            redisson_semaphores: false,
             snapshot_every: Duration::from_secs(10),
             max_memory: 0,
             client_memory: 0,
@@ -55,9 +59,13 @@ impl Default for Config {
             script_memory: 64 << 20,
             idle_timeout: Duration::ZERO,
             token_suffix: ":token".to_owned(),
-            clock_tokens: false,
+            clock_tokens: true,
         }
     }
+}
+
+fn is_public(address: &SocketAddr) -> bool {
+    !address.ip().to_canonical().is_loopback()
 }
 
 impl Config {
@@ -109,13 +117,29 @@ impl Config {
                 "the path of the Unix socket is empty: name a file",
             ));
         }
-        self.credentials.check()
+        self.credentials.check()?;
+        if !self.is_exposed() {
+            return Ok(());
+        }
+        if !self.credentials.are_set() && !self.is_open_to_anyone {
+            let cause = format!(
+                "any program that reaches {} could take and delete locks: set a password or users, \
+                 or else open-to-anyone",
+                self.listen
+            );
+            return Err(ServerError::invalid("password", cause));
+        }
+        self.credentials.check_strength()
     }
 
-    /// A warning if other machines reach a port that asks for no password.
+    /// Whether other machines can reach the port of clients and peers.
+    pub(super) fn is_exposed(&self) -> bool {
+        is_public(&self.listen)
+    }
+
+    /// A warning if other machines reach a port that asks for no password, as the options say.
     pub(super) fn exposure(&self) -> Option<String> {
-        let is_public = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
-        if !self.credentials.are_required() && is_public(&self.listen) {
+        if !self.credentials.are_required() && self.is_exposed() {
             let advice = if self.credentials.are_optional {
                 "turn password-optional off once all clients send one"
             } else {

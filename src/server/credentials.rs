@@ -7,6 +7,7 @@ use subtle::{Choice, ConstantTimeEq};
 
 use super::error::ServerError;
 use super::syntax::{check_password, check_user_name};
+use crate::secret::{is_guessable, trim};
 
 /// The user of clients that send a password alone.
 pub(super) const DEFAULT_USER: &str = "default";
@@ -56,6 +57,14 @@ impl Credentials {
             _ => return Ok(()),
         };
         Err(ServerError::invalid("user", cause))
+    }
+
+    /// Refuses a password that anyone can guess.
+    pub(super) fn check_strength(&self) -> Result<(), ServerError> {
+        let users = self.users.iter().flatten().map(|(_, password)| password);
+        refuse_guessable("password", &self.password)?;
+        refuse_guessable("user", users)?;
+        refuse_guessable("operator-password", &self.operator)
     }
 
     fn check_operator(&self) -> Result<(), String> {
@@ -119,11 +128,27 @@ impl Credentials {
         if !self.are_set() && user == DEFAULT_USER.as_bytes() {
             return true;
         }
+        // A client may have read the same file as the server, without trimming it.
+        let password = trim(password);
         let found = self.all().fold(Choice::from(0), |found, (name, secret)| {
             found | (name.as_bytes().ct_eq(user) & secret.as_bytes().ct_eq(password))
         });
         found.into()
     }
+}
+
+/// Refuses the secrets of an option if anyone can guess one of them.
+pub(super) fn refuse_guessable<'s>(
+    option: &'static str,
+    secrets: impl IntoIterator<Item = &'s String>,
+) -> Result<(), ServerError> {
+    let mut secrets = secrets.into_iter();
+    if secrets.any(|secret| is_guessable(secret.as_bytes())) {
+        let cause = "other machines can reach this server, and anyone can guess a secret that is \
+                     very short, a sample or a pattern: `openssl rand -hex 16` makes one";
+        return Err(ServerError::invalid(option, cause));
+    }
+    Ok(())
 }
 
 impl fmt::Debug for Credentials {

@@ -23,8 +23,8 @@ pub enum ErrorKind {
     Tls,
     /// Another server uses the data directory.
     InUse,
-    /// A file of the data directory is damaged or missing, and the directory needs
-    /// `tenure serve --repair`.
+    /// A file of the data directory is damaged or missing, or the files are copies. The directory
+    /// needs `tenure serve --repair`.
     Damaged,
     /// The data directory can't be read or written.
     Storage,

@@ -13,10 +13,28 @@ use super::table::{
     above_lost_tokens, millis_up,
 };
 
-/// The warning of a server that goes on from copied files. It can't tell a move from a restore.
-pub(super) const RESTORED: &str = "the data directory is a copy, or may be one after a crash, so the tokens jump ahead. If \
-                                   it is an old copy, clients may hold locks that it lacks: stop those clients, or stop \
-                                   the server and run tenure serve --repair. The manual has the steps under Backups";
+/// The warning of a server that can't rule out that its log has lost tokens.
+pub(super) const RESTORED: &str = "the tokens jump ahead, since a node's directory was a copy, or can't show after a crash \
+                                       that it is none";
+
+/// Refuses the copied files of a single server. It can't tell a move from a restore, and the copy
+/// does not know how long the locks last that it lacks. Blocks.
+pub(super) fn refuse_copy(directory: &Directory, database: &Database) -> Result<(), ServerError> {
+    if !Origin::inspect(&directory.log(), Some(database))?.is_copy() {
+        return Ok(());
+    }
+    let path = quoted(&directory.path.to_string_lossy());
+    let cause = format!(
+        "the data directory is a copy, and clients may hold locks that it lacks.\n\
+         If it is a backup, stop all clients that hold locks without a TTL, and run this as the user of the server:\n  \
+         tenure serve --data {path} --repair LONGEST_TTL\n\
+         {LONGEST_TTL}\n\
+         If it was moved, and the original has not run since, delete the file log/origin in it instead."
+    );
+    Err(ServerError::new(ErrorKind::Damaged, cause))
+}
+
+const LONGEST_TTL: &str = "LONGEST_TTL is the longest TTL that clients use, such as 30s or 1h. No lock is granted for that time.";
 
 /// Opens the log. `apply` gets the entries that recovery needs. Blocks.
 pub(super) fn open(
@@ -137,7 +155,7 @@ impl Damage {
         };
         lines.push(format!(
             "To repair it, run this as the user of the server:\n  tenure serve --data {} --repair LONGEST_TTL{flag}\n\
-             LONGEST_TTL is the longest TTL that clients use, such as 30s or 1h. No lock is granted for that time.",
+             {LONGEST_TTL}",
             quoted(&path.to_string_lossy())
         ));
         if self.has_lost_tokens {

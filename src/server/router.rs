@@ -12,6 +12,11 @@ pub(super) const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 
 /// The cluster, as the router needs it. The feature `cluster` has the implementation.
 pub(super) trait Cluster: Debug + Send + Sync {
+    /// A random text that all nodes share.
+    fn id(&self) -> &str {
+        "cluster"
+    }
+
     fn shards(&self) -> usize;
 
     /// The error for a client whose shard is not served here.
@@ -93,6 +98,15 @@ impl Router {
         match &self.placement {
             Placement::Group(group) => Some(group),
             Placement::Standalone | Placement::Cluster(_) => None,
+        }
+    }
+
+    /// Tells a client whether two nodes serve the same locks.
+    pub(super) fn id(&self) -> String {
+        match &self.placement {
+            Placement::Standalone => "single".to_owned(),
+            Placement::Group(group) => group.id().unwrap_or_default(),
+            Placement::Cluster(cluster) => cluster.id().to_owned(),
         }
     }
 

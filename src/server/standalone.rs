@@ -65,15 +65,16 @@ pub(super) async fn open(
             );
             return Err(ServerError::invalid("data", cause));
         }
+        recovery::refuse_copy(&directory, &database)?;
         table.header.time = table.header.time.max(database.time_now().unwrap_or(0));
         let next = index_after(database.last);
         let log = Log::start(directory, database, Some(table.rewrite_space()), stats)?;
-        let is_copy = log.origin.is_copy() || log.origin.must_skip_tokens();
+        let must_skip_tokens = log.origin.must_skip_tokens();
         let appender = Appender {
             log: Arc::new(log),
             next,
             rewrite,
-            is_copy,
+            must_skip_tokens,
         };
         Ok((table, appender))
     })
@@ -86,7 +87,7 @@ pub(super) async fn open(
     };
     let log = Arc::clone(&appender.log);
     let mut keyspace = shards.keyspace(table, Some(policy), Clock::system());
-    if appender.is_copy {
+    if appender.must_skip_tokens {
         tracing::warn!("{}", recovery::RESTORED);
         keyspace.skip_lost_tokens();
     }
@@ -148,8 +149,8 @@ struct Appender {
     next: u64,
     /// The entry before the present rewrite.
     rewrite: Option<Position>,
-    /// The directory stays a copy until the first batch has committed, which skips tokens.
-    is_copy: bool,
+    /// It lasts until the first batch has committed, which skips them.
+    must_skip_tokens: bool,
 }
 
 impl Sink for Appender {
@@ -179,14 +180,10 @@ impl Sink for Appender {
             }));
         }
         appended.await?;
-        if std::mem::take(&mut self.is_copy) {
+        if std::mem::take(&mut self.must_skip_tokens) {
             let origin = self.log.origin.clone();
-            let adopt = move || {
-                origin.adopt();
-                // After a failure, the next start skips tokens once more.
-                let _ = origin.set_must_skip_tokens(false);
-            };
-            spawn_blocking(adopt).await?;
+            // After a failure, the next start skips tokens once more.
+            let _ = spawn_blocking(move || origin.set_must_skip_tokens(false)).await?;
         }
         Ok(())
     }

@@ -12,14 +12,16 @@ use super::error::ServerError;
 use super::group::{self, GroupConfig, GroupOptions};
 use super::keyspace::Shards;
 use super::lifecycle::Lifecycle;
+use super::log::TOKENS;
 use super::router::Placement;
 use super::standalone;
 use super::syntax::{check_literal_path, check_plain_path};
 
 /// Where a server keeps its tokens and locks.
 ///
-/// There is no default. A server that starts with another storage than before grants its tokens and
-/// locks again.
+/// There is no default. A server that starts with another storage than before knows nothing of the
+/// locks that clients still hold. Its tokens are higher, since they begin at the
+/// [clock](super::ServerBuilder::clock_tokens).
 #[derive(Clone, Debug)]
 pub struct Storage(Choice);
 
@@ -37,7 +39,8 @@ impl Storage {
     /// any crash, with its token.
     ///
     /// One server at a time can use it. A path that does not exist is refused if it is empty or
-    /// looks unexpanded, such as `~/locks` or `$DATA`.
+    /// looks unexpanded, such as `~/locks` or `$DATA`. A new directory needs an absolute path: with
+    /// a relative one, a restart from another working directory would begin without the locks.
     ///
     /// No lock ends early, whatever the wall clock does. Downtime counts against a TTL only on
     /// Linux, and only if the machine has not restarted. A renewal counts from its arrival, not
@@ -51,16 +54,16 @@ impl Storage {
     ///
     /// # Copies
     ///
-    /// A server that starts from copied files warns, and its tokens jump to the microseconds
-    /// since 2026. Tokens that are beyond the clock jump by more than 10^12.
-    /// [The manual](crate::manual::server_operations#backups) says how to restore a copy.
+    /// Clients may hold locks that a copy lacks, for a time that the copy does not know. So a
+    /// server refuses copied files until they are repaired.
+    /// [The manual](crate::manual::server_operations#backups) has the steps.
     ///
-    /// - A move to another disk looks like a restore. If the original has not run since, deleting
-    ///   `log/origin` before the start avoids the jump.
+    /// - A move to another disk looks like a restore. If the original has not run since, delete
+    ///   `log/origin` before the start.
     /// - `chown`, `chmod`, `touch` and hard links make no copy.
     /// - A snapshot of a whole disk is not recognised. Nor is a copy from the last seconds before a
     ///   power loss, if it is written over the original files.
-    /// - On a file system without times of creation, the tokens also jump after a crash.
+    /// - On a file system without times of creation, fewer copies are recognised.
     /// - A running server keeps renaming `log/witness-…`, so a backup tool may report it as
     ///   missing.
     ///
@@ -104,9 +107,9 @@ impl Storage {
     /// # Copies
     ///
     /// A node whose directory is a copy has no vote until it has heard enough peers with original
-    /// directories: two in a group of three, and three in a group of five. If no node is known to
-    /// be outdated, hearing all peers is enough. So a whole group can move, if it is copied while
-    /// all nodes are stopped. Its tokens then jump. An outdated node is logged, and counted in
+    /// directories: two in a group of three, and three in a group of five. So a group of copies
+    /// grants nothing. To move a whole group, copy it while all nodes are stopped, and delete
+    /// `log/origin` in each copy. An outdated node is logged, and counted in
     /// `tenure_failures_total{task="restore"}`.
     ///
     /// A peer learns of a node's progress within two heartbeats, and may forget the last half
@@ -117,8 +120,8 @@ impl Storage {
         Self(Choice::Group(directory.into(), options))
     }
 
-    /// No persistence, for tests. After a restart all locks are free and **tokens start again**, so
-    /// they fence nothing.
+    /// No persistence, for tests. After a restart **all locks are free**, whatever their holders
+    /// believe. The tokens go on rising, so a resource that checks them refuses those holders.
     #[must_use]
     pub fn in_memory() -> Self {
         Self(Choice::Memory)
@@ -140,11 +143,17 @@ impl Storage {
         Self(Choice::Cluster(options))
     }
 
-    pub(super) fn check(self) -> Result<Backend, ServerError> {
+    pub(super) fn check(self, config: &Config) -> Result<Backend, ServerError> {
         Ok(match self.0 {
             Choice::Memory => Backend::Memory,
             Choice::Directory(path) => Backend::Directory(check_directory(path)?),
-            Choice::Group(path, options) => Backend::Group(options.check(check_directory(path)?)?),
+            Choice::Group(path, options) => {
+                let group = options.check(check_directory(path)?)?;
+                if config.is_exposed() {
+                    group.check_strength()?;
+                }
+                Backend::Group(group)
+            }
             #[cfg(feature = "cluster")]
             Choice::Cluster(options) => Backend::Cluster(options.check()?),
         })
@@ -158,6 +167,14 @@ fn check_directory(path: PathBuf) -> Result<PathBuf, ServerError> {
         checked.map_err(|cause| {
             ServerError::invalid("data", format!("the data directory is refused: {cause}"))
         })?;
+    }
+    if path.is_relative() && !path.join(TOKENS).exists() {
+        let cause = format!(
+            "this working directory has no data in {}. If the server has run before, give the \
+             absolute path of its directory. A new directory needs an absolute path too",
+            path.display()
+        );
+        return Err(ServerError::invalid("data", cause));
     }
     Ok(path)
 }

@@ -289,6 +289,22 @@ fn an_end_says_if_it_has_found_nothing() {
 }
 
 #[test]
+fn the_command_reads_the_same_secret_from_a_file_as_the_library() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for content in [
+        format!("\u{feff}{SECRET} \r\n").as_bytes(),
+        b" \x9f\x03\xc1\x77\xe0\x15\xb2\x48\xfa\x6d\x81\x2c\xd9\x5e\n",
+    ] {
+        std::fs::write(&file, content).unwrap();
+        let service = Service::new(Security::secret(content).unwrap());
+        let mut command = service.command("hot");
+        command.arg("--secret-file").arg(file.path());
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+}
+
+#[test]
 fn the_command_needs_the_secret_or_a_certificate() {
     let service = Service::with_secret();
     let directory = tempfile::tempdir().unwrap();

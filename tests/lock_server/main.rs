@@ -5,6 +5,7 @@ mod buffers;
 mod certificates;
 #[cfg(feature = "cluster")]
 mod cluster;
+mod defaults;
 mod deposed;
 mod disconnects;
 #[cfg(target_os = "linux")]

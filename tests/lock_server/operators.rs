@@ -121,7 +121,7 @@ fn a_client_that_is_killed_leaves_its_queue_and_its_channels_and_keeps_its_locks
 
 #[test]
 fn a_subscriber_has_no_idle_timeout_but_is_disconnected_if_it_does_not_read() {
-    let server = Server::temporary(&["--in-memory", "--idle-timeout", "1"]);
+    let server = Server::temporary(&["--in-memory", "--idle-timeout", "1s"]);
     let (mut subscriber, mut idle) = (server.client(), server.client());
     subscriber.ask("SUBSCRIBE news");
     idle.ask("PING");

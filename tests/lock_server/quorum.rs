@@ -196,7 +196,7 @@ fn a_dead_server_does_not_hide_that_another_client_has_had_the_lock() {
 
 #[test]
 fn connections_that_were_closed_as_idle_are_replaced() {
-    let three = Three::start(&["--idle-timeout", "2"]);
+    let three = Three::start(&["--idle-timeout", "2s"]);
     let quorum = quorum_at(three.urls([0, 1, 2]), &three.runtime);
     let idle = || {
         for server in &three.servers {

@@ -279,7 +279,7 @@ fn one_bad_bit_stops_the_start_with_its_offset_and_the_repair_keeps_the_other_lo
             why.contains("Stop all clients that hold locks without a TTL"),
             "{why}"
         );
-        run(data.path(), &["--repair", "1"]).expect("as advised");
+        run(data.path(), &["--repair", "1s"]).expect("as advised");
         let server = Server::start(data.path(), &[]);
         let mut client = server.client();
         assert!(await_service(&mut client) > token, "I2");
@@ -387,13 +387,13 @@ fn tokens_of_a_released_server_do_not_restart_when_their_files_are_removed() {
     for name in ["tokens", "tokens.lock"] {
         fs::remove_file(data.path().join(name)).expect("removed");
     }
-    for options in [&[][..], &["--repair", "1"]] {
+    for options in [&[][..], &["--repair", "1s"]] {
         let why = run(data.path(), options).expect_err("the tokens are lost");
         assert!(why.contains("--tokens-above"), "{why}");
     }
     run(
         data.path(),
-        &["--repair", "1", "--tokens-above", "5000000000"],
+        &["--repair", "1s", "--tokens-above", "5000000000"],
     )
     .expect("as advised");
     let token = ask_once(&data, "TENURE.TOKEN endless a");
@@ -419,7 +419,7 @@ fn a_migration_that_was_interrupted_is_finished_or_repeated() {
 fn a_directory_in_use_is_neither_served_twice_nor_repaired() {
     let data = tempfile::tempdir().expect("a directory");
     let _server = Server::start(data.path(), &[]);
-    for options in [&[][..], &["--repair", "1"]] {
+    for options in [&[][..], &["--repair", "1s"]] {
         let why = run(data.path(), options).expect_err("it is in use");
         assert!(why.contains("another server"), "{why}");
     }
@@ -483,7 +483,7 @@ fn a_released_server_that_was_killed_has_left_its_locks_and_its_wait() {
         .assert_reply("MGET endless released", Array(vec![text("a"), Nil]));
     assert_unconfirmed(&mut server.client(), "hour");
     server.end();
-    run(data.path(), &["--repair", "1"]).expect("it shortens the wait");
+    run(data.path(), &["--repair", "1s"]).expect("it shortens the wait");
     let server = Server::start(data.path(), &[]);
     await_service(&mut server.client());
     server.client().assert_reply("GET endless", "a");

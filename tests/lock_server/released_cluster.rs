@@ -19,7 +19,7 @@ use super::{Array, Nil, Number, Server, Text, text};
 fn serves_the_old_locks(store: &str, tokens: &str) {
     let directory = tempfile::tempdir().expect("a directory");
     let options =
-        format!("--cluster orders --store {store} --shards 4 --term 30 --announce 127.0.0.1:7001");
+        format!("--cluster orders --store {store} --shards 4 --term 30s --announce 127.0.0.1:7001");
     let server = Server::start(directory.path(), &options.split(' ').collect::<Vec<_>>());
     let mut client = server.client();
     let began = Instant::now();

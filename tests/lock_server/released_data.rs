@@ -51,6 +51,12 @@ fn unpack(name: &str) -> TempDir {
     directory
 }
 
+/// An unpacked directory is a copy, so the test says that it was moved, as the manual tells
+/// operators to. 0.1.0 wrote no such file.
+fn vouch_for(data: &Path) {
+    let _ = fs::remove_file(data.join("log/origin"));
+}
+
 /// The name, holder and token of each lock.
 struct Locks {
     held: Vec<(String, String, i64)>,
@@ -169,6 +175,7 @@ fn open_server(release: &str) {
     let name = format!("{release}/server");
     let (directory, locks) = (unpack(&name), Locks::of(&name));
     let data = directory.path().join("server");
+    vouch_for(&data);
     let first = Server::start(&data, &[]);
     locks.assert_held(&mut first.client());
     // The second start reads the files that the first one has written or migrated.
@@ -221,19 +228,17 @@ fn open_group(release: &str) {
             peers[node]
         );
         let data = directory.path().join(format!("group/{node}"));
+        vouch_for(&data);
         Server::start(&data, &options.split(' ').collect::<Vec<_>>())
     };
     // The last one was killed first, and lacks the last changes.
     let [leader, follower, lagging]: [usize; 3] = json(&format!("{name}.roles.json"));
 
     let (follower, lagging) = (start(follower), start(lagging));
-    // The nodes of later releases notice that their files are copies, and wait for all others.
-    if release == V0_1 {
-        // A majority without the old leader has all that was acknowledged.
-        locks.assert_held(&mut served_by(&lagging));
-        // The old leader still has a vote, and the node that lagged has caught up.
-        follower.kill();
-    }
+    // A majority without the old leader has all that was acknowledged.
+    locks.assert_held(&mut served_by(&lagging));
+    // The old leader still has a vote, and the node that lagged has caught up.
+    follower.kill();
     let leader = start(leader);
     let mut client = served_by(&leader);
     assert_script_and_other_database(&mut client);
@@ -243,7 +248,7 @@ fn open_group(release: &str) {
 #[cfg(feature = "cluster")]
 fn a_node_serves_the_locks(name: &str, store: &str) {
     let directory = tempfile::tempdir().expect("a directory");
-    let options = format!("--cluster orders --store {store} --shards 4 --term 10");
+    let options = format!("--cluster orders --store {store} --shards 4 --term 10s");
     let node = Server::start(directory.path(), &options.split(' ').collect::<Vec<_>>());
     let mut client = node.client();
     // These names are in all four shards. `CLUSTER INFO` would count the old node until its term

@@ -10,8 +10,10 @@ use rustix::process::Signal;
 
 use super::group::Group;
 use super::options::flags;
-use super::{Nil, Number, PROGRAM, Server, assert_error_has, http_get, wait_until};
+use super::{Nil, Number, Server, assert_error_has, http_get, wait_until};
 
+/// Tokens then jump only if the server suspects a restore.
+const COUNTED_TOKENS: &[&str] = &["--clock-tokens=false"];
 const RESTORES: &str = "tenure_failures_total{task=\"restore\"}";
 
 /// How a backup comes back.
@@ -103,6 +105,13 @@ fn restore_directory(data: &Path, backup: &Path, kind: Backup) {
     if kind == Backup::Snapshot {
         let _ = fs::remove_file(data.join("log/origin"));
     }
+}
+
+/// Restarts a node as an operator does who vouches for its copied files.
+fn vouch_for(group: &mut Group, node: usize, options: &[&str]) {
+    group.take(node).end();
+    fs::remove_file(group.data(node).join("log/origin")).expect("removed");
+    group.start(node, options);
 }
 
 /// Waits until the nodes have all entries, and heartbeats have reported that to the others.
@@ -347,7 +356,7 @@ fn a_restored_majority_does_not_go_on_from_the_log_of_the_third_node() {
 }
 
 #[test]
-fn a_group_moves_to_new_disks_as_a_whole_or_if_the_operator_vouches_for_the_copies() {
+fn a_group_moves_to_new_disks_if_the_operator_vouches_for_the_copies() {
     let mut group = Group::founded();
     let token = lock(&group, 0);
     for running in [3, 2] {
@@ -359,15 +368,9 @@ fn a_group_moves_to_new_disks_as_a_whole_or_if_the_operator_vouches_for_the_copi
             fs::remove_dir_all(backup).expect("removed");
             group.start(node, &[]);
         }
-        if running == 2 {
-            let reply = group.client(0).ask("GET job");
-            assert_error_has(&reply, "delete the file log/origin");
-            for node in 0..2 {
-                group.take(node).end();
-                fs::remove_file(group.data(node).join("log/origin")).expect("removed");
-                group.start(node, &[]);
-            }
-        }
+        let reply = group.client(0).ask("GET job");
+        assert_error_has(&reply, "delete the file log/origin");
+        (0..running).for_each(|node| vouch_for(&mut group, node, &[]));
         assert_held(&group, 0, token);
         for node in 0..running {
             group.wait_until_ready(node);
@@ -405,9 +408,9 @@ fn a_node_that_is_overwritten_with_a_copy_of_its_crashed_run_has_no_vote() {
     }
 }
 
-/// I2.
+/// I1.
 #[test]
-fn a_group_that_is_overwritten_with_copies_of_its_crashed_runs_repeats_no_token() {
+fn a_group_that_is_overwritten_with_copies_of_its_crashed_runs_grants_nothing() {
     let mut group = Group::founded();
     settle(&group, &[0, 1, 2]);
     (0..3).for_each(|node| group.server(node).signal(Signal::STOP));
@@ -415,33 +418,34 @@ fn a_group_that_is_overwritten_with_copies_of_its_crashed_runs_repeats_no_token(
     let backups = [0, 1, 2].map(|node| group.data(node).with_extension("backup"));
     (0..3).for_each(|node| copy(&group.data(node), &backups[node]));
     (0..3).for_each(|node| group.server(node).signal(Signal::CONT));
-    let last = lock(&group, 0);
+    lock(&group, 0);
     (0..3).for_each(|node| group.take(node).kill());
     for (node, backup) in backups.iter().enumerate() {
         restore(&group, node, backup, CHANGED_BYTES);
         group.start(node, &[]);
     }
-    let token = lock(&group, 0);
-    assert!(token > last, "{token} after {last}");
+    assert_no_service(&group, &[0, 1]);
 }
 
-/// I2. In the second case, the third node has been down since before the backup.
+/// I1 and I2. In the second case, the third node has been down since before the backup.
 #[test]
-fn a_group_repeats_no_token_however_often_it_is_restored() {
+fn a_restored_group_waits_for_its_operator_and_repeats_no_token() {
     for (copies, kind) in [(3, Backup::Files), (2, Backup::Files), (3, Backup::InPlace)] {
-        let mut group = Group::founded();
+        let mut group = Group::new().found_with(COUNTED_TOKENS);
         group.assert_ok(0, "SET kept me");
         settle(&group, &[0, 1, 2]);
         (0..3).for_each(|node| group.take(node).kill());
         let backups: Vec<_> = (0..copies).map(|node| back_up(&group, node)).collect();
-        (0..copies).for_each(|node| group.start(node, &[]));
+        (0..copies).for_each(|node| group.start(node, COUNTED_TOKENS));
         let mut last = lock(&group, 0);
         for _ in 1..copies {
             (0..copies).for_each(|node| group.take(node).kill());
             for (node, backup) in backups.iter().enumerate() {
                 restore(&group, node, backup, kind);
             }
-            (0..3).for_each(|node| group.start(node, &[]));
+            (0..3).for_each(|node| group.start(node, COUNTED_TOKENS));
+            assert_no_service(&group, &[2]);
+            (0..copies).for_each(|node| vouch_for(&mut group, node, COUNTED_TOKENS));
             let token = lock(&group, 2);
             assert!(
                 token > last,
@@ -454,7 +458,7 @@ fn a_group_repeats_no_token_however_often_it_is_restored() {
         (0..3).for_each(|node| group.wait_until_ready(node));
         wait_until(|| (0..3).all(|node| !group.data(node).join("log/skip").exists()));
         let last = group.client(0).token("TENURE.LOCK before a PX 100");
-        group.restart(group.leader(), &[]);
+        group.restart(group.leader(), COUNTED_TOKENS);
         group.assert_reply(0, "TENURE.LOCK after a PX 100", last + 1);
     }
 }
@@ -462,7 +466,7 @@ fn a_group_repeats_no_token_however_often_it_is_restored() {
 /// I2. The leader can't tell whether the others have elected one of their own before the restore.
 #[test]
 fn a_leader_that_goes_on_in_its_term_with_copies_skips_tokens() {
-    let mut group = Group::founded();
+    let mut group = Group::new().found_with(COUNTED_TOKENS);
     for _ in 0..4 {
         let [leader, followers @ ..] = group.roles();
         let last = group.client(leader).token("TENURE.LOCK before a PX 1");
@@ -475,7 +479,11 @@ fn a_leader_that_goes_on_in_its_term_with_copies_skips_tokens() {
         }
         wait_until(|| group.metric(leader, "tenure_shards") < 1.0);
         for node in followers {
-            group.start(node, &[]);
+            group.start(node, COUNTED_TOKENS);
+        }
+        wait_until(|| group.data(leader).join("log/skip").exists());
+        for node in followers {
+            vouch_for(&mut group, node, COUNTED_TOKENS);
         }
         let next = group.ask(leader, "TENURE.LOCK after a PX 1");
         assert!(
@@ -488,9 +496,8 @@ fn a_leader_that_goes_on_in_its_term_with_copies_skips_tokens() {
 
 /// I2.
 #[test]
-fn with_clock_tokens_a_group_repeats_no_token_after_a_restore_of_its_disks() {
-    let options = ["--clock-tokens"];
-    let mut group = Group::new().found_with(&options);
+fn a_group_repeats_no_token_after_a_restore_of_its_disks() {
+    let mut group = Group::founded();
     settle(&group, &[0, 1, 2]);
     (0..3).for_each(|node| group.take(node).kill());
     let backups = [0, 1, 2].map(|node| back_up(&group, node));
@@ -498,7 +505,7 @@ fn with_clock_tokens_a_group_repeats_no_token_after_a_restore_of_its_disks() {
     for _ in 0..3 {
         for (node, backup) in backups.iter().enumerate() {
             restore(&group, node, backup, Backup::Snapshot);
-            group.start(node, &options);
+            group.start(node, &[]);
         }
         let token = lock(&group, 0);
         assert!(token > last, "{token} after {last}");
@@ -509,20 +516,7 @@ fn with_clock_tokens_a_group_repeats_no_token_after_a_restore_of_its_disks() {
 
 /// I2.
 #[test]
-fn with_clock_tokens_a_single_server_repeats_no_token_whatever_it_has_lost() {
-    let mut last = 0;
-    for options in [&[][..], &["--clock-tokens"], &["--clock-tokens"]] {
-        let data = tempfile::tempdir().expect("a directory");
-        let server = Server::start(data.path(), options);
-        let token = server.client().token("TENURE.LOCK job a PX 3600000");
-        assert!(token > last, "{token} after {last}");
-        last = token;
-    }
-}
-
-/// I2.
-#[test]
-fn a_single_server_repeats_no_token_however_often_it_is_restored() {
+fn a_restored_single_server_waits_for_its_operator_and_repeats_no_token() {
     let only_the_log = Backup::Shell(r#"cp "$1"/log/entries.* "$1"/log/synced log"#);
     let archive = Backup::Shell(r#"tar -cf - -C "$1" . | tar -xf -"#);
     let cases: [(_, fn(Server)); 9] = [
@@ -551,6 +545,8 @@ fn a_single_server_repeats_no_token_however_often_it_is_restored() {
             last = token;
             stop(server);
             restore_directory(&data, &backup, kind);
+            flags(&["--data", data.to_str().expect("text")]).exits(1, "is a copy");
+            fs::remove_file(data.join("log/origin")).expect("removed");
             server = Server::start(&data, &[]);
             server.client().assert_reply("GET kept", "me");
         }
@@ -580,7 +576,7 @@ fn the_repair_of_a_copy_skips_tokens_and_confirms_none_of_its_locks() {
 fn neither_a_crash_nor_new_permissions_after_a_shutdown_pass_for_a_restore() {
     let data = tempfile::tempdir().expect("a directory");
     for token in 1..=4 {
-        let server = Server::start(data.path(), &[]);
+        let server = Server::start(data.path(), COUNTED_TOKENS);
         server
             .client()
             .assert_reply(&format!("TENURE.LOCK job{token} a PX 100"), token);
@@ -601,11 +597,11 @@ fn neither_a_crash_nor_new_permissions_after_a_shutdown_pass_for_a_restore() {
 fn no_change_of_the_status_of_files_after_a_crash_makes_tokens_jump() {
     let directory = tempfile::tempdir().expect("a directory");
     let [data, links] = ["data", "links"].map(|name| directory.path().join(name));
-    let mut server = Server::start(&data, &[]);
+    let mut server = Server::start(&data, COUNTED_TOKENS);
     for (change, token) in STATUS_CHANGES.into_iter().zip(1..) {
         server.kill();
         run_in(&data, change, &links);
-        server = Server::start(&data, &[]);
+        server = Server::start(&data, COUNTED_TOKENS);
         let lock = format!("TENURE.LOCK job{token} a PX 100");
         assert_eq!(server.client().token(&lock), token, "{change}");
     }
@@ -628,21 +624,12 @@ fn two_nodes_of_three_serve_after_a_crash_and_any_change_of_the_status_of_files(
 }
 
 #[test]
-fn a_single_server_warns_once_that_its_directory_is_a_copy() {
+fn a_directory_that_is_renamed_is_no_copy() {
     let directory = tempfile::tempdir().expect("a directory");
-    let path = |name| directory.path().join(name);
-    let warns = |name| {
-        let mut program = Command::new(PROGRAM);
-        program.stderr(fs::File::create(path("log")).expect("a file"));
-        Server::start_by(program, &path(name), &[]).end();
-        fs::read_to_string(path("log"))
-            .expect("text")
-            .contains("is a copy")
-    };
-    assert!(!warns("data"));
-    copy(&path("data"), &path("copy"));
-    fs::rename(path("data"), path("renamed")).expect("renamed");
-    assert_eq!(["renamed", "copy", "copy"].map(warns), [false, true, false]);
+    let [data, renamed] = ["data", "renamed"].map(|name| directory.path().join(name));
+    Server::start(&data, &[]).end();
+    fs::rename(data, &renamed).expect("renamed");
+    Server::start(&renamed, &[]).client().assert_ok("SET job a");
 }
 
 #[test]

@@ -177,9 +177,9 @@ fn invalid_arguments_are_refused_without_showing_a_password() {
         "run job true",
         "run job --ttl 0 -- true",
         "run job --ttl soon -- true",
-        "run job --ttl 10 --grace 6 -- true",
+        "run job --ttl 10s --grace 6s -- true",
         "run job --shared --permits 2 -- true",
-        "run job -n --wait 1 -- true",
+        "run job -n --wait 1s -- true",
         "locks --server redis://ann:hunter2,hunter2@localhost",
         "locks --password hunter2 hunter2 hunter2",
     ] {
@@ -207,7 +207,9 @@ fn a_busy_lock_and_a_missing_server_have_their_own_codes() {
     run_script(&server, "-n --db 1", "true", 0);
     let absent = own_address();
     expect(&mut script(&absent, "-n", "true"), UNAVAILABLE);
-    let both = format!("{absent},{}", server.address);
+    let group = Group::founded();
+    group.ask(0, "TENURE.LOCK job other PX 600000");
+    let both = format!("{absent},{}", group.addresses[0]);
     expect(&mut script(&both, "-n", "true"), BUSY);
 }
 
@@ -229,7 +231,7 @@ fn the_habits_of_flock_and_redis_get_a_tip() {
         assert!(error.contains(tip), "{words}: {error}");
     }
     let url = format!("redis://{at}/");
-    expect(&mut script(&url, "-w .5", "true"), 0);
+    expect(&mut script(&url, "-w .5s", "true"), 0);
     expect(&mut script(&url, "-w .", "true"), INVALID);
 }
 
@@ -492,7 +494,7 @@ fn a_grant_whose_reply_was_lost_is_used() {
         }
         lost
     });
-    let (token, _) = expect(&mut script(&address, "-w 20", "printf $TENURE_TOKEN"), 0);
+    let (token, _) = expect(&mut script(&address, "-w 20s", "printf $TENURE_TOKEN"), 0);
     assert_eq!(token, proxy.join().expect("no panic"));
     client.assert_reply("EXISTS job", 0);
 }

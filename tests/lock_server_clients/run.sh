@@ -50,6 +50,8 @@ fi
 work=$TENURE_CLIENTS_APART
 ip link set lo up 2>/dev/null || true
 data=$(mktemp -d)
+# The tested versions of Redisson do not retry the release of a semaphore.
+export TENURE_REDISSON_SEMAPHORES=true
 "$work/tenure" serve --listen 127.0.0.1:6379 --data "$data" >"$work/server.log" 2>&1 &
 server=$!
 trap 'kill $server 2>/dev/null || true; rm -rf "$data"' EXIT

@@ -13,6 +13,7 @@ use crate::proxy::Proxy;
 use crate::{ANY_PORT, LONG, NO_PEERS, SECRET, assert_works, connect, node, plain, server};
 
 const OTHER_SECRET: &str = "fedcba9876543210";
+const RANDOM_SECRET: &str = "5c1e0b97d4a3f8626e19";
 
 fn with_secrets(secrets: &[&str]) -> Network {
     Network::new(Security::secrets(secrets).unwrap())
@@ -144,11 +145,48 @@ fn a_listener_beyond_loopback_needs_security_or_to_be_asked_for_by_name() {
     // The node has no shard, and each listener is closed at once.
     for network in [
         Network::new(Security::open_to_anyone()),
-        with_secrets(&[SECRET]),
+        with_secrets(&[RANDOM_SECRET]),
     ] {
         let listener = network.listen(&server, all, NO_PEERS).unwrap();
         assert!(listener.local_address().ip().is_unspecified());
     }
+}
+
+#[test]
+fn a_secret_that_anyone_can_guess_is_refused_beyond_loopback() {
+    let server = node().build().unwrap();
+    for secret in [
+        "${NETWORK_SECRET}",
+        "0000000000000000\n",
+        "\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
+        "16 random bytes, or more",
+    ] {
+        let network = with_secrets(&[RANDOM_SECRET, secret]);
+        // No machine has this address, so it could not be bound.
+        let error = network.listen(&server, "192.0.2.1:0", NO_PEERS);
+        assert_says(&error.unwrap_err().to_string(), &["guess", "openssl rand"]);
+        network.listen(&server, ANY_PORT, NO_PEERS).unwrap();
+    }
+}
+
+#[test]
+fn a_secret_is_the_same_however_its_file_was_saved() {
+    let (_server, listener) = server(&with_secrets(&[SECRET]));
+    for saved in [format!("\u{feff}{SECRET}\r\n"), format!("{SECRET} \u{a0}")] {
+        let discovered = with_secrets(&[&saved]).discover([listener.address()]);
+        discovered.wait().unwrap();
+    }
+}
+
+#[test]
+fn random_bytes_are_a_secret_with_white_space_at_their_ends() {
+    let bytes = *b" \x9f\x03\xc1\x77\xe0\x15\xb2\x48\xfa\x6d\x81\x2c\xd9\x5e\n";
+    Security::secret(bytes).unwrap();
+    let longer = [&bytes[..], b"\x01\x02 "].concat();
+    let (_server, listener) = server(&Network::new(Security::secret(&longer).unwrap()));
+    let cut = Network::new(Security::secret(longer.trim_ascii()).unwrap());
+    let error = refusal(&cut, listener.address());
+    assert!(matches!(error, NetworkError::Refused { .. }), "{error}");
 }
 
 #[test]
@@ -169,7 +207,7 @@ fn a_member_with_another_secret_gets_no_shard() {
 #[test]
 fn a_member_does_not_publish_an_address_that_nobody_can_call() {
     let member = Cluster::builder(node(), Memory::new(), "0.0.0.0:0");
-    let joined = member.listen(&with_secrets(&[SECRET])).join().wait();
+    let joined = member.listen(&with_secrets(&[RANDOM_SECRET])).join().wait();
     assert_says(&joined.unwrap_err().to_string(), &["Network::bind"]);
 }
 

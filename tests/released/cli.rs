@@ -73,7 +73,7 @@ fn the_demo_takes_its_options() {
 fn stress_takes_its_options() {
     accepts(
         "stress --threads 2 --keys 8 --seconds 1 --seed 7 --ttl 20ms --pause 100ms --json
-        stress --threads 2 --seconds 1 --ttl 20 --pause 0.1s
+        stress --threads 2 --seconds 1 --ttl 20ms --pause 0.1s
         stress --threads 2 --seconds 1 --ttl 1.5s --pause 300000us
         stress --threads 2 --seconds 1 --resource memory
         stress --threads 2 --seconds 1 --resource sqlite

@@ -7,11 +7,11 @@ use std::process::{Child, Command, Stdio};
 
 /// Each flag that takes a value, its variable, and a value.
 const OPTIONS: [(&str, &str, &str); 22] = [
-    ("--config", "TENURE_CONFIG", "empty.toml"),
+    ("--config", "TENURE_CONFIG", "options.toml"),
     ("--listen", "TENURE_LISTEN", "127.0.0.1:0"),
     ("--unix-socket", "TENURE_UNIX_SOCKET", "socket"),
     ("--data", "TENURE_DATA", "locks"),
-    ("--snapshot-every", "TENURE_SNAPSHOT_EVERY", "60"),
+    ("--snapshot-every", "TENURE_SNAPSHOT_EVERY", "60s"),
     ("--tls-cert", "TENURE_TLS_CERT", "cert.pem"),
     ("--tls-key", "TENURE_TLS_KEY", "key.pem"),
     ("--metrics", "TENURE_METRICS", "127.0.0.1:0"),
@@ -46,6 +46,7 @@ pub(crate) fn serve(directory: &Path, flags: &str, variables: &[(&str, &str)]) -
     let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
     command.arg("serve").args(flags.split_whitespace());
     command
+        .env("HOME", directory)
         .envs(variables.iter().copied())
         .current_dir(directory);
     let mut server = Server(command.stdout(Stdio::piped()).spawn().unwrap());
@@ -78,7 +79,7 @@ pub(crate) fn make_certificate(directory: &Path) {
 fn serves_with_all_options(flags: &str, variables: &[(&str, &str)]) {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
-    fs::write(directory.join("empty.toml"), "").unwrap();
+    fs::write(directory.join("options.toml"), "threads = 1").unwrap();
     make_certificate(directory);
 
     let (_server, address) = serve(directory, flags, variables);
@@ -154,6 +155,7 @@ fn serve_repairs_a_directory_that_has_lost_its_tokens() {
     let directory = directory.path();
     let mut repair = Command::new(env!("CARGO_BIN_EXE_tenure"));
     repair.args("serve --data . --repair 1s --tokens-above 5000".split(' '));
+    repair.env("HOME", directory);
     assert!(repair.current_dir(directory).status().unwrap().success());
     let (_server, address) = serve(directory, "--listen 127.0.0.1:0 --data .", &[]);
     let lock = format!("-u redis://{address} TENURE.LOCK a b PX 100 WAIT 60000");

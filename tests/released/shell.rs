@@ -58,10 +58,10 @@ fn run_takes_its_flags_and_keeps_its_exit_codes_and_variables() {
     );
     for (flags, code) in [
         (
-            "free --ttl 60 --grace 5s --wait 1m --leave-background --quiet",
+            "free --ttl 60s --grace 5s --wait 1m --leave-background --quiet",
             7,
         ),
-        ("free -w 60 -q", 7),
+        ("free -w 60s -q", 7),
         ("read --shared --wait 1m", 7),
         ("read -s --wait 1m", 7),
         ("pool --permits 2 --wait 1m", 7),

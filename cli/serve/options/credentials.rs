@@ -28,7 +28,7 @@ impl FromStr for Password {
 
     fn from_str(text: &str) -> Result<Self, String> {
         syntax::check_password(text)?;
-        Ok(Self(text.to_owned()))
+        Ok(Self(tenure::secret::trim_text(text).to_owned()))
     }
 }
 

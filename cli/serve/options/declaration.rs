@@ -13,6 +13,7 @@ use super::credentials::{self, Password, User};
 use super::error::Error;
 use super::group::{self, Secret};
 use super::values::{self, Log};
+use crate::duration;
 
 /// Run a lock server that Redis clients can use
 ///
@@ -20,7 +21,7 @@ use super::values::{self, Log};
 /// names, such as `listen = "127.0.0.1:7379"`. A flag comes first, then the variable, then the
 /// file.
 ///
-/// A duration is a number of seconds, or has a unit: 30s, 5m, 1h.
+/// A duration needs its unit: 500ms, 30s, 5m, 1h.
 #[derive(Clone, Debug, clap::Args, serde::Deserialize)]
 #[command(args_override_self = true)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent flags")]
@@ -35,8 +36,8 @@ pub(crate) struct Options {
           num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     #[serde(deserialize_with = "values::boolean")]
     pub(crate) check: bool,
-    /// Where clients connect: HOST:PORT, or :PORT for all interfaces. Other machines can't, unless
-    /// this says so
+    /// Where clients connect: HOST:PORT, or :PORT for all interfaces. Beyond loopback, the server
+    /// needs a password, users or --open-to-anyone
     #[arg(
         long,
         value_name = "ADDRESS",
@@ -55,7 +56,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "MODE", env = "TENURE_UNIX_SOCKET_MODE")]
     #[serde(default, deserialize_with = "values::mode")]
     unix_socket_mode: Option<u32>,
-    /// The directory for tokens and locks
+    /// The directory for tokens and locks. A relative one is not created if it was last used from
+    /// another working directory
     #[arg(
         long,
         value_name = "DIRECTORY",
@@ -64,20 +66,20 @@ pub(crate) struct Options {
     )]
     #[serde(deserialize_with = "values::path")]
     pub(super) data: PathBuf,
-    /// Keep nothing: tokens and locks are gone when the server shuts down
+    /// Keep nothing, for tests: all locks are free after a restart. The tokens go on rising
     #[arg(long, value_name = "BOOLEAN", env = "TENURE_IN_MEMORY", action = clap::ArgAction::Set,
           num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     #[serde(deserialize_with = "values::boolean")]
     pub(super) in_memory: bool,
-    /// Raise the tokens to the time at each start and failover, so that none repeats after the
-    /// restore of a whole disk. They then have 14 digits or more
+    /// Raise the tokens to the time at each start and failover, so that none repeats after a loss
+    /// of data. Turn it off only for a resource that can't store 64 bits
     #[arg(long, value_name = "BOOLEAN", env = "TENURE_CLOCK_TOKENS", action = clap::ArgAction::Set,
-          num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+          num_args = 0..=1, default_value = "true", default_missing_value = "true")]
     #[serde(deserialize_with = "values::boolean")]
     clock_tokens: bool,
-    /// Repair a data directory whose files are damaged or missing, and exit. The next server grants
-    /// no lock for this time: give the longest TTL that clients use
-    #[arg(long, value_name = "LONGEST_TTL", value_parser = values::parse_duration)]
+    /// Repair a data directory whose files are damaged, missing or restored, and exit. The next
+    /// server grants no lock for this time: give the longest TTL that clients use
+    #[arg(long, value_name = "LONGEST_TTL", value_parser = duration::parse)]
     #[serde(default, deserialize_with = "values::duration")]
     pub(crate) repair: Option<Duration>,
     /// With --repair or --cluster, if the tokens are lost: a number above every token that was
@@ -113,16 +115,16 @@ pub(crate) struct Options {
     peers: Vec<String>,
     /// The time without a heartbeat after which a follower stands for election. It grows on slow
     /// disks and links [default: 900ms]
-    #[arg(long, value_name = "DURATION", env = "TENURE_ELECTION_TIMEOUT", value_parser = values::parse_duration)]
+    #[arg(long, value_name = "DURATION", env = "TENURE_ELECTION_TIMEOUT", value_parser = duration::parse)]
     #[serde(default, deserialize_with = "values::duration")]
     election_timeout: Option<Duration>,
     /// The time for which a command waits for the group to have a leader [default: 3s]
-    #[arg(long, value_name = "DURATION", env = "TENURE_LEADER_TIMEOUT", value_parser = values::parse_duration)]
+    #[arg(long, value_name = "DURATION", env = "TENURE_LEADER_TIMEOUT", value_parser = duration::parse)]
     #[serde(default, deserialize_with = "values::duration")]
     leader_timeout: Option<Duration>,
     /// The time for which the leader waits for a majority to store a change, before it stops
     /// serving [default: 5s]
-    #[arg(long, value_name = "DURATION", env = "TENURE_COMMIT_TIMEOUT", value_parser = values::parse_duration)]
+    #[arg(long, value_name = "DURATION", env = "TENURE_COMMIT_TIMEOUT", value_parser = duration::parse)]
     #[serde(default, deserialize_with = "values::duration")]
     commit_timeout: Option<Duration>,
     /// Share the locks with other servers, as a node of the cluster of that name
@@ -252,6 +254,12 @@ pub(crate) struct Options {
           num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     #[serde(deserialize_with = "values::boolean")]
     password_optional: bool,
+    /// Listen beyond loopback without a password: any program that reaches the port can take and
+    /// delete all locks
+    #[arg(long, value_name = "BOOLEAN", env = "TENURE_OPEN_TO_ANYONE", action = clap::ArgAction::Set,
+          num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    #[serde(deserialize_with = "values::boolean")]
+    open_to_anyone: bool,
     /// The password of the user `operator`. Other clients then can't flush locks, kill clients or
     /// change the group
     #[arg(long, value_name = "PASSWORD", env = "TENURE_OPERATOR_PASSWORD")]
@@ -321,7 +329,7 @@ pub(crate) struct Options {
         long,
         value_name = "DURATION",
         env = "TENURE_SCRIPT_TIME_LIMIT",
-        default_value = "200ms", value_parser = values::parse_duration
+        default_value = "200ms", value_parser = duration::parse
     )]
     #[serde(deserialize_with = "values::duration")]
     script_time_limit: Option<Duration>,
@@ -334,6 +342,12 @@ pub(crate) struct Options {
     )]
     #[serde(deserialize_with = "values::size")]
     script_memory: usize,
+    /// Grant the permits of Redisson's `RSemaphore`. A retried release adds one, so all clients need
+    /// Redisson 3.45.1 or later, or no retries
+    #[arg(long, value_name = "BOOLEAN", env = "TENURE_REDISSON_SEMAPHORES", action = clap::ArgAction::Set,
+          num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    #[serde(deserialize_with = "values::boolean")]
+    redisson_semaphores: bool,
     /// The time after which an idle client is disconnected; 0 for never
     #[arg(
         long,
@@ -462,6 +476,10 @@ impl Options {
         false
     }
 
+    pub(super) fn uses_data(&self) -> bool {
+        !self.in_memory && !self.is_node()
+    }
+
     pub(crate) fn data(&self) -> &Path {
         &self.data
     }
@@ -516,6 +534,8 @@ impl Options {
             .max_memory(self.max_memory.unwrap_or(0))
             .client_memory(self.client_memory.unwrap_or(0))
             .password_optional(self.password_optional)
+            .open_to_anyone(self.open_to_anyone)
+            .redisson_semaphores(self.redisson_semaphores)
             .max_waiting(self.max_waiting)
             .max_argument(self.max_argument)
             .script_time_limit(self.script_time_limit.unwrap_or_default())

@@ -11,11 +11,7 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 use super::error::Error;
 use super::layer::{Layer, advice, find, is_list, is_secret, refuse_action, value_name};
 
-pub(super) fn layer(
-    declared: &[Arg],
-    path: &Path,
-    warnings: &mut Vec<String>,
-) -> Result<Layer, Error> {
+pub(super) fn layer(declared: &[Arg], path: &Path) -> Result<Layer, Error> {
     let unreadable = |cause| Error::File {
         path: path.to_owned(),
         cause,
@@ -37,9 +33,10 @@ pub(super) fn layer(
         unreadable(format!("line {line}: not valid TOML: {}", error.message()))
     })?;
     if table.get_ref().is_empty() {
-        warnings.push(format!(
-            "--config {}: the file sets no option",
-            path.display()
+        // A template that has failed leaves such a file, without the passwords and the directory.
+        return Err(Error::invalid(
+            format!("--config {}", path.display()),
+            "the file sets no option: fill it, or leave --config out",
         ));
     }
     let mut layer = Layer::default();
@@ -70,9 +67,13 @@ pub(super) fn layer(
         }
         refuse_action(option, &origin)?;
         let texts = match value.get_ref() {
-            // It leaves an option unset. Where that leaves no user, the check of all credentials
-            // refuses it.
-            DeValue::Boolean(false) if !is_secret(option) || is_list(option) => Ok(vec![]),
+            // It leaves an option of another type unset. Where that leaves no user, the check of all
+            // credentials refuses it.
+            DeValue::Boolean(false)
+                if value_name(option) != "BOOLEAN" && (!is_secret(option) || is_list(option)) =>
+            {
+                Ok(vec![])
+            }
             DeValue::Array(values)
                 if !values.is_empty() || !is_secret(option) || is_list(option) =>
             {

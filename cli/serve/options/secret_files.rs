@@ -55,17 +55,14 @@ pub(super) fn layer(declared: &[Arg], options: &Options, layers: &[Layer]) -> Re
 
 /// The content of a file as flags would give it.
 fn texts(field: &str, text: &str) -> Result<Vec<String>, &'static str> {
-    let lines: Vec<_> = text
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .collect();
+    let lines: Vec<_> = tenure::secret::lines(text).collect();
     match (field, &lines[..]) {
         (_, []) => Err("the file is empty: fill it, or leave the option out"),
         ("users", _) if lines.iter().any(|line| reads_as_list(line)) => Err(
             "a line may be one user or several: write one on each line, and one with such a password in --config",
         ),
         ("users", _) | (_, [_]) => Ok(lines.into_iter().map(str::to_owned).collect()),
-        ("group_secret", _) => Ok(vec![lines.join(",")]),
+        ("group_secret", _) => Ok(vec![text.to_owned()]),
         _ => Err("the file has several lines: keep only that of the secret"),
     }
 }

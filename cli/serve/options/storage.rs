@@ -8,7 +8,7 @@ use super::error::Error;
 use super::layer::Layer;
 
 /// The file by which a used data directory is recognised.
-const TOKENS: &str = "tokens";
+pub(super) const TOKENS: &str = "tokens";
 
 /// Likely names for `TENURE_DATA` and for the variables of a cluster. Scripts may also use them to
 /// fill in flags.
@@ -39,7 +39,7 @@ pub(super) fn check(
             .rposition(|layer| layer.origin(field).is_some())
     };
     let names_data = rank("data") > Some(0);
-    let uses_data = !options.in_memory && !options.is_node();
+    let uses_data = options.uses_data();
     for (is_unset, names, meant) in [
         (uses_data && !names_data, &FOR_DATA[..], "TENURE_DATA"),
         (
@@ -64,7 +64,7 @@ pub(super) fn check(
         ("--in-memory", rank("in_memory") > rank("data"))
     };
     let cause = format!(
-        "{} has the tokens and locks of an earlier server. With {flag} they are ignored, and tokens may be lower",
+        "{} has the tokens and locks of an earlier server. With {flag} they are ignored",
         options.data.display()
     );
     if names_data && !is_overridden {

@@ -26,13 +26,13 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     #[cfg(unix)] ("unix-socket-mode", "660", "unix_socket_mode: Some(432)", "666"),
     ("data", "one", r#"data: "one""#, "two"),
     ("in-memory", "true", "in_memory: true", "false"),
-    ("snapshot-every", "7", "snapshot_every: 7", "8"),
+    ("snapshot-every", "7s", "snapshot_every: 7", "8s"),
     ("group", "007", r#"group: Some("007")"#, "two"),
     ("group-secret", "0070070070070070", "admits 007: true", "7007007007007007"),
     ("peers", "one:1,two", r#"peers: ["one:1", "two:7379"]"#, "three:3"),
-    ("election-timeout", "700ms", "election_timeout: Some(700ms)", "8"),
-    ("leader-timeout", "7", "leader_timeout: Some(7s)", "8"),
-    ("commit-timeout", "7", "commit_timeout: Some(7s)", "8"),
+    ("election-timeout", "700ms", "election_timeout: Some(700ms)", "8s"),
+    ("leader-timeout", "7s", "leader_timeout: Some(7s)", "8s"),
+    ("commit-timeout", "7s", "commit_timeout: Some(7s)", "8s"),
     #[cfg(feature = "cluster")] ("cluster", "007", r#"cluster: Some("007")"#, "two"),
     #[cfg(feature = "cluster")] ("store", "etcd://one:1", "store: Some(etcd://one:1)", "etcd://two:2"),
     #[cfg(feature = "cluster")] ("store-user", "007", r#"store_user: Some("007")"#, "two"),
@@ -42,7 +42,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     #[cfg(feature = "cluster")] ("store-key", "one", r#"store_key: Some("one")"#, "two"),
     #[cfg(feature = "cluster")] ("announce", "one:1", r#"announce: Some("one:1")"#, "two:2"),
     #[cfg(feature = "cluster")] ("shards", "7", "shards: 7", "8"),
-    #[cfg(feature = "cluster")] ("term", "7", "term: 7", "8"),
+    #[cfg(feature = "cluster")] ("term", "7s", "term: 7", "8s"),
     ("tls-cert", "one", r#"tls_cert: Some("one")"#, "two"),
     ("tls-key", "one", r#"tls_key: Some("one")"#, "two"),
     ("metrics", "127.0.0.2:1", "metrics: Some(127.0.0.2:1)", "127.0.0.3:2"),
@@ -60,8 +60,10 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("max-argument", "7", "max_argument: 7", "8"),
     ("script-time-limit", "7ms", "script_time_limit: Some(7ms)", "8ms"),
     ("script-memory", "7m", "script_memory: 7340032", "8m"),
-    ("idle-timeout", "7", "idle_timeout: 7", "8"),
-    ("clock-tokens", "true", "clock_tokens: true", "false"),
+    ("idle-timeout", "7s", "idle_timeout: 7", "8s"),
+    ("clock-tokens", "false", "clock_tokens: false", "true"),
+    ("open-to-anyone", "true", "open_to_anyone: true", "false"),
+    ("redisson-semaphores", "true", "redisson_semaphores: true", "false"),
     ("token-suffix", "/t", r#"token_suffix: "/t""#, "/u"),
 ];
 
@@ -297,8 +299,8 @@ fn ordinary_spellings_mean_the_same_in_all_three_ways() {
         ("listen", "redis://127.0.0.1:1/\r", "listen: 127.0.0.1:1"),
         ("metrics", "localhost", "metrics: Some(127.0.0.1:9379)"),
         ("idle-timeout", "30s", "idle_timeout: 30"),
-        ("idle-timeout", "30.0", "idle_timeout: 30"),
-        ("idle-timeout", "+30", "idle_timeout: 30"),
+        ("idle-timeout", "30.0s", "idle_timeout: 30"),
+        ("idle-timeout", "+30s", "idle_timeout: 30"),
         ("idle-timeout", "5M", "idle_timeout: 300"),
         ("idle-timeout", "2 minutes", "idle_timeout: 120"),
         ("idle-timeout", "1h30m", "idle_timeout: 5400"),
@@ -306,7 +308,7 @@ fn ordinary_spellings_mean_the_same_in_all_three_ways() {
         ("idle-timeout", "2000ms", "idle_timeout: 2"),
         (
             "idle-timeout",
-            "18446744073709551615",
+            "18446744073709551615s",
             "idle_timeout: 3153600000",
         ),
         ("max-argument", "2k", "max_argument: 2048"),
@@ -336,6 +338,7 @@ fn an_error_gives_the_option_its_value_and_the_cause() {
         ("listen", "rediss://localhost:1", "TLS"),
         ("idle-timeout", "500ms", "whole number of seconds"),
         ("idle-timeout", "-1", "30s"),
+        ("idle-timeout", "30", "30ms or 30s"),
         ("snapshot-every", "0", "1 or more"),
         ("max-argument", "0", "above 0"),
         ("max-argument", "65.536", "64k"),
@@ -369,20 +372,6 @@ fn an_error_gives_the_option_its_value_and_the_cause() {
             );
         }
     }
-}
-
-/// A template that has failed leaves such a file.
-#[test]
-fn an_empty_file_is_warned_of() {
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    let options = parse(&[(Way::Flag, "config", file.path().to_str().expect("text"))]);
-    assert!(
-        options
-            .expect("valid")
-            .warnings
-            .concat()
-            .contains("sets no option")
-    );
 }
 
 #[test]

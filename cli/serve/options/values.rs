@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::{Deserialize, Deserializer, de};
-use tenure::server::syntax::{self, Address, MAX_DURATION, MAX_SIZE};
+use tenure::server::syntax::{self, Address, MAX_SIZE};
+
+use crate::duration;
 
 /// How the server logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -64,34 +66,15 @@ fn range(min: u64, max: u64) -> String {
     }
 }
 
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    // In lower case, or `5M` would be five months.
-    let mut text = text.trim().trim_start_matches('+').to_lowercase();
-    if text
-        .chars()
-        .all(|character| character.is_ascii_digit() || character == '.')
-    {
-        text.push('s');
-    }
-    // `humantime` needs a digit before the point.
-    if text.starts_with('.') {
-        text.insert(0, '0');
-    }
-    let duration = humantime::parse_duration(&text);
-    let duration = duration
-        .map_err(|_| "write a duration, such as 30s, 5m or 1h; a bare number is seconds")?;
-    Ok(duration.min(MAX_DURATION))
-}
-
 pub(super) fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-    with(from, parse_duration).map(Some)
+    with(from, duration::parse).map(Some)
 }
 
 /// A duration in whole seconds.
 pub(super) fn seconds<'de, D: Deserializer<'de>, const MIN: u64, const MAX: u64>(
     from: D,
 ) -> Result<u64, D::Error> {
-    with(from, |text| match parse_duration(text)? {
+    with(from, |text| match duration::parse(text)? {
         whole if whole.subsec_nanos() == 0 && (MIN..=MAX).contains(&whole.as_secs()) => {
             Ok(whole.as_secs())
         }

@@ -14,6 +14,9 @@ const TRANSIENT: [&str; 6] = [
     "TRYAGAIN",
 ];
 
+const INDEPENDENT: &str = "--server lists independent servers, and each would grant the lock: give one \
+                           server, or the nodes of one group or cluster";
+
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) text: String,
@@ -35,6 +38,18 @@ impl Failure {
             text: "the reply is not that of a lock server".to_owned(),
             is_transient: false,
         }
+    }
+
+    /// The listed addresses do not serve the same locks.
+    pub(super) fn independent() -> Self {
+        Self {
+            text: INDEPENDENT.to_owned(),
+            is_transient: false,
+        }
+    }
+
+    pub(super) fn is_independent(&self) -> bool {
+        self.text == INDEPENDENT
     }
 
     pub(super) fn timeout() -> Self {

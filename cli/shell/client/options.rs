@@ -19,8 +19,8 @@ const PASSWORD_FILE: &str = "TENURE_PASSWORD_FILE";
 #[group(skip)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Options {
-    /// HOST:PORT, `rediss://HOST:PORT` for TLS, or the path of a Unix socket. Several must be nodes
-    /// of one group or cluster
+    /// HOST:PORT, `rediss://HOST:PORT` for TLS, or the path of a Unix socket. Several are refused
+    /// unless they are nodes of one group or cluster
     #[arg(
         long,
         value_name = "ADDRESS,…",
@@ -104,8 +104,7 @@ impl Options {
 fn first_line(origin: &str, path: &Path) -> io::Result<Option<String>> {
     let text =
         secrets::read(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))?;
-    let line = text.lines().next().filter(|line| !line.is_empty());
-    Ok(line.map(str::to_owned))
+    Ok(tenure::secret::lines(&text).next().map(str::to_owned))
 }
 
 /// The address of a node.

@@ -9,7 +9,7 @@ use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
 use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{
@@ -20,14 +20,14 @@ use tokio_rustls::rustls::{
 /// Trusts the certificates of the file, or else those of the system.
 pub(super) fn connector(ca_file: Option<&Path>) -> io::Result<TlsConnector> {
     let trusted = match ca_file {
-        Some(path) => CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect)
-            .map_err(|error| match error {
-                pem::Error::Io(error) => format!("--ca-file: {error}"),
+        Some(path) => {
+            let pem = crate::secrets::read_bytes(path)
+                .map_err(|error| io::Error::other(format!("--ca-file: {error}")))?;
+            CertificateDer::pem_slice_iter(tenure::secret::trim(&pem))
+                .collect::<Result<_, _>>()
                 // The parser's message would quote the file, which may be a private key.
-                _ => "--ca-file: the file is not valid PEM".to_owned(),
-            })
-            .map_err(io::Error::other)?,
+                .map_err(|_| io::Error::other("--ca-file: the file is not valid PEM"))?
+        }
         None => rustls_native_certs::load_native_certs().certs,
     };
     let mut roots = RootCertStore::empty();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 
-use crate::serve::parse_duration;
+use crate::duration;
 
 use super::schedule::{MIN_TTL, Schedule};
 use super::{report, tips};
@@ -27,6 +27,8 @@ use crate::shell::client;
 ///
 /// If no server can grant the lock, it retries: for 10 s until a server has replied, and then
 /// without a limit. --wait and --no-wait limit both.
+///
+/// A duration needs its unit: 500ms, 30s, 5m, 1h.
 #[derive(Debug, clap::Args)]
 #[command(args = tips::arguments())]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -40,16 +42,16 @@ pub(crate) struct Args {
     pub(super) command: Vec<OsString>,
 
     /// How long the lock lasts without a renewal. The command may run for longer
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::parse)]
     ttl: Duration,
 
     /// Keep the lock for at least this long after the grant. If the command ends earlier, the
     /// server keeps it for the rest
-    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::parse)]
     pub(super) min_hold: Duration,
 
     /// Wait at most this long for the lock [default: no limit]
-    #[arg(long, short, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, short, value_name = "DURATION", value_parser = duration::parse)]
     wait: Option<Duration>,
 
     /// Fail at once if the lock is busy
@@ -65,7 +67,7 @@ pub(crate) struct Args {
     pub(super) permits: Option<u32>,
 
     /// The time from SIGTERM to SIGKILL, up to half of the TTL [default: a quarter of the TTL]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     grace: Option<Duration>,
 
     /// Release the lock when the command exits, and let its background processes run on

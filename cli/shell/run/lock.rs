@@ -105,6 +105,8 @@ impl<'a> Lock<'a> {
     ///
     /// The lock may have been granted, as after [`Refusal::Failed`]. Release it.
     pub(super) async fn acquire(&mut self) -> Result<Lease, Refusal> {
+        let checked = self.client.check_servers().await;
+        checked.map_err(|failure| Refusal::Failed(failure.text))?;
         let start = now();
         let end = start + self.args.wait().unwrap_or(MAX_DURATION);
         let mut is_busy = false;

@@ -88,10 +88,7 @@ pub(super) fn bind(
     };
     let mut bound = Err(io::ErrorKind::AddrNotAvailable.into());
     for candidate in candidates {
-        if security.needs_loopback() && !candidate.ip().to_canonical().is_loopback() {
-            let address = candidate.to_string();
-            return Err(NetworkError::Exposed { address });
-        }
+        security.check_exposure(candidate)?;
         bound = bind_one(candidate);
         // With the port taken, callers could reach the other process by this name.
         if !matches!(&bound, Err(error) if error.kind() != io::ErrorKind::AddrInUse) {

@@ -1,5 +1,6 @@
 //! Which peers may connect: those with a secret, those with a certificate, or all.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -13,6 +14,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::error::NetworkError;
 use super::secret;
+use crate::secret::{is_guessable, trim};
 
 const SHORTEST_SECRET: usize = 16;
 /// It can't have the cluster's name, which a tool learns only after the handshake.
@@ -33,7 +35,11 @@ pub struct Security(Kind);
 enum Kind {
     Loopback,
     Open,
-    Secret(TlsAcceptor, TlsConnector),
+    Secret {
+        acceptor: TlsAcceptor,
+        connector: TlsConnector,
+        is_guessable: bool,
+    },
     Certificates(TlsAcceptor, TlsConnector),
 }
 
@@ -41,8 +47,11 @@ impl Security {
     /// TLS 1.3 between the owners of a secret, without certificates. It takes some 20 ms.
     ///
     /// Choose random bytes, as from `openssl rand -hex 32`, and another secret for each cluster.
-    /// A stranger at the listener can try guesses offline. White space at its ends is ignored,
-    /// such as the line break of a file.
+    /// A stranger at the listener can try guesses offline. So a listener beyond loopback refuses a
+    /// placeholder such as `${SECRET}`, a sample of this manual, and a pattern such as all zeros.
+    ///
+    /// Pass a file's content as it is. Text loses its byte order mark and the white space at its
+    /// ends. Other bytes are taken whole.
     ///
     /// # Errors
     ///
@@ -64,13 +73,17 @@ impl Security {
         secrets: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Self, NetworkError> {
         let given: Vec<_> = secrets.into_iter().collect();
-        let secrets: Vec<_> = given.iter().map(|one| one.as_ref().trim_ascii()).collect();
+        let secrets: Vec<_> = given.iter().map(|one| trim(one.as_ref())).collect();
         if secrets.is_empty() || secrets.iter().any(|one| one.len() < SHORTEST_SECRET) {
             let reason = "a secret needs 16 bytes or more: make one with `openssl rand -hex 32`";
             return Err(NetworkError::BadOption { reason });
         }
         let (acceptor, connector) = secret::configure(SALT, &secrets).map_err(refused)?;
-        Ok(Self(Kind::Secret(acceptor, connector)))
+        Ok(Self(Kind::Secret {
+            acceptor,
+            connector,
+            is_guessable: secrets.into_iter().any(is_guessable),
+        }))
     }
 
     /// Mutual TLS 1.3. The arguments are PEM texts: the authorities to trust, this process's
@@ -88,7 +101,11 @@ impl Security {
         certificate: impl AsRef<[u8]>,
         key: impl AsRef<[u8]>,
     ) -> Result<Self, NetworkError> {
-        Self::parse(authorities.as_ref(), certificate.as_ref(), key.as_ref())
+        Self::parse(
+            trim(authorities.as_ref()),
+            trim(certificate.as_ref()),
+            trim(key.as_ref()),
+        )
     }
 
     /// No check and no encryption, for tests and one machine. A listener accepts only a loopback
@@ -139,15 +156,28 @@ impl Security {
         Ok(Self(Kind::Certificates(server.into(), client.into())))
     }
 
-    pub(super) fn needs_loopback(&self) -> bool {
-        matches!(self.0, Kind::Loopback)
+    /// Refuses a listener's address at which strangers would get in.
+    pub(super) fn check_exposure(&self, address: SocketAddr) -> Result<(), NetworkError> {
+        match self.0 {
+            _ if address.ip().to_canonical().is_loopback() => Ok(()),
+            Kind::Loopback => Err(NetworkError::Exposed {
+                address: address.to_string(),
+            }),
+            Kind::Secret {
+                is_guessable: true, ..
+            } => Err(NetworkError::BadOption {
+                reason: "anyone can guess the secret, which is a placeholder, a sample or a \
+                         pattern: make one with `openssl rand -hex 32`",
+            }),
+            _ => Ok(()),
+        }
     }
 
     pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<Box<dyn Stream>> {
         socket.set_nodelay(true)?;
         Ok(match &self.0 {
             Kind::Loopback | Kind::Open => Box::new(socket),
-            Kind::Secret(acceptor, _) | Kind::Certificates(acceptor, _) => {
+            Kind::Secret { acceptor, .. } | Kind::Certificates(acceptor, _) => {
                 Box::new(acceptor.accept(socket).await?)
             }
         })
@@ -162,7 +192,7 @@ impl Security {
         socket.set_nodelay(true)?;
         let (connector, name) = match &self.0 {
             Kind::Loopback | Kind::Open => return Ok(Box::new(socket)),
-            Kind::Secret(_, connector) => (connector, socket.peer_addr()?.ip().into()),
+            Kind::Secret { connector, .. } => (connector, socket.peer_addr()?.ip().into()),
             Kind::Certificates(_, connector) => {
                 let name = ServerName::try_from(host.to_owned());
                 let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
@@ -177,7 +207,7 @@ impl Security {
     fn explain(&self, error: io::Error) -> io::Error {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
         match (&self.0, cause) {
-            (Kind::Secret(..), Some(rustls::Error::InvalidCertificate(_))) => {
+            (Kind::Secret { .. }, Some(rustls::Error::InvalidCertificate(_))) => {
                 io::Error::new(io::ErrorKind::InvalidData, "it has another secret")
             }
             _ => error,
@@ -207,7 +237,7 @@ impl fmt::Debug for Security {
         f.write_str(match self.0 {
             Kind::Loopback => "Security::none",
             Kind::Open => "Security::open_to_anyone",
-            Kind::Secret(..) => "Security::secret",
+            Kind::Secret { .. } => "Security::secret",
             Kind::Certificates(..) => "Security::tls",
         })
     }

@@ -123,6 +123,7 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
     sections.add("Server", &[
         ("redis_version", &REDIS_VERSION),
         ("tenure_version", &env!("CARGO_PKG_VERSION")),
+        ("tenure_id", &node.router.id()),
         ("redis_mode", &mode(node)),
         ("os", &std::env::consts::OS),
         ("arch_bits", &usize::BITS),

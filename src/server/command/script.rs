@@ -24,6 +24,17 @@ use crate::server::resp::Replies;
 const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const TOO_LARGE: &str = "OOM the script changes too much, and had no effect: split it";
 
+/// The SHA-1 of the scripts by which Redisson's `RSemaphore` takes some permits, and all of them.
+/// The versions that retry a release send the same bytes as those that don't. Its release is never
+/// refused, since that would lose a permit for good.
+const TAKE_PERMITS: [&Sha; 2] = [
+    b"c7dc9d189c1715465a31a06ddbc008585e0c20be",
+    b"c87766d572855e9461c4ecd453db5d1cbab6119e",
+];
+const UNPROTECTED: &str = "ERR RSemaphore is refused, since a retried release would add a permit: use \
+                           RPermitExpirableSemaphore, or set the server's option redisson-semaphores if all \
+                           clients have Redisson 3.45.1 or later";
+
 /// `EVAL text numkeys key… argument…`, and `EVAL_RO`.
 pub(super) fn eval(call: &mut Call<'_>) -> CommandResult {
     let count = key_count(call)?;
@@ -88,7 +99,9 @@ fn run(
     let flags = interpreter.flags(sha).unwrap_or_default();
     let (keys, args) = call.args[2..].split_at(count);
     let is_read_only = call.command.name.ends_with("_RO");
-    if flags.no_cluster && call.node.router.is_cluster() {
+    if TAKE_PERMITS.contains(&sha) && !call.node.config.redisson_semaphores {
+        return Err(UNPROTECTED.into());
+    } else if flags.no_cluster && call.node.router.is_cluster() {
         return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
     } else if is_read_only && flags.has_shebang && !flags.no_writes {
         return Err("ERR Can not execute a script with write flag using *_ro command.".into());

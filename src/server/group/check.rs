@@ -3,22 +3,16 @@
 use std::path::Path;
 
 use super::options::GroupConfig;
-use super::start::{PUBLIC_SECRET, SAMPLE_SECRET};
+use crate::server::credentials::refuse_guessable;
 use crate::server::error::ServerError;
-use crate::server::log::TOKENS;
 
 impl GroupConfig {
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Only a node that has already run with the sample secret may start with it. Such a node has a
-    /// used directory.
-    pub(crate) fn check_secrets(&self) -> Result<(), ServerError> {
-        let is_new = !self.directory.join(TOKENS).exists();
-        if is_new && self.secrets.iter().any(|secret| secret == SAMPLE_SECRET) {
-            return Err(ServerError::invalid("group-secret", PUBLIC_SECRET));
-        }
-        Ok(())
+    /// Refuses a secret that anyone can guess.
+    pub(crate) fn check_strength(&self) -> Result<(), ServerError> {
+        refuse_guessable("group-secret", &self.secrets)
     }
 }

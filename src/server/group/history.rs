@@ -43,9 +43,10 @@ const STORE_INTERVAL: Duration = Duration::from_millis(20);
 const BEHIND: &str = "this node has lost changes that it has acknowledged: its directory is an old copy. It has no vote \
                       until it has heard the other nodes, and has caught up: start them all. If a majority is lost or \
                       restored, clients may hold locks that no node has: stop all nodes and run tenure serve --repair";
-const COPIED: &str = "this node's directory is a copy, which may be old. It has no vote until it has heard the other nodes, \
-                      and has caught up: start them all. Or, if the original has not run since it was copied, delete the \
-                      file log/origin and restart this node";
+const COPIED: &str = "this node's directory is a copy, which may be old. It has no vote until it has heard enough nodes with \
+                      original directories, and has caught up: start them all. If a majority is restored, stop all nodes \
+                      and run tenure serve --repair. Or, if the original has not run since it was copied, delete the file \
+                      log/origin and restart this node";
 const DISPLACED: &str = "another group of this name has a member at this address, so this node serves no more: stop that \
                          group, or start this node with an empty directory and send TENURE.GROUP REPLACE to that group";
 
@@ -58,12 +59,6 @@ pub(super) struct Greeting {
     known: Known,
     /// `None` in the first moments after a start.
     account: Option<Account>,
-}
-
-impl Greeting {
-    pub(super) fn has_account(&self) -> bool {
-        self.account.is_some()
-    }
 }
 
 pub(super) struct History {
@@ -179,12 +174,10 @@ impl History {
     }
 
     /// Handles a node's greeting at the start of a connection. Earlier versions send none.
-    /// `is_reply` if that node has handled this one's greeting, with its account.
     pub(super) async fn on_greeting(
         &self,
         founder: Option<u64>,
         greeting: Option<Greeting>,
-        is_reply: bool,
     ) -> io::Result<()> {
         self.pin(founder).await?;
         let Some(peer) =
@@ -216,9 +209,6 @@ impl History {
                     known,
                 },
             );
-            if is_reply {
-                rejoin.note_greeted(peer.node);
-            }
         }
         Ok(())
     }

@@ -118,10 +118,7 @@ async fn admit(
         .map(|caller| (caller.greeting, caller.is_password_optional))
         .unzip();
     // Also a node that is refused proves that its group exists.
-    let met = group
-        .history
-        .on_greeting(hello.founder, greeting, false)
-        .await;
+    let met = group.history.on_greeting(hello.founder, greeting).await;
     met.map_err(|error| error.to_string())?;
     let is_of_group = group.history.founder() == hello.founder;
     if !is_of_group && matches!(hello.purpose, Purpose::Raft(_)) {

@@ -128,6 +128,11 @@ pub(crate) struct Group {
 }
 
 impl Group {
+    /// The founder's ID, which distinguishes two groups of one name.
+    pub(crate) fn id(&self) -> Option<String> {
+        Some(format!("{:016x}", self.history.founder()?))
+    }
+
     pub(super) fn metrics(&self) -> RaftMetrics<Types> {
         self.raft.metrics().borrow_watched().clone()
     }

@@ -12,11 +12,11 @@ use crate::server::syntax::{check_cluster_name, check_secrets, parse_peer};
 /// ```
 /// use tenure::server::{GroupOptions, Server, Storage};
 ///
-/// # let secret = "mR1c9p2Yx7TqLw0eZs4Vb8";
+/// # let (secret, password) = (String::new(), String::new());
 /// let peers = ["node-1:7379", "node-2:7379", "node-3:7379"];
 /// let group = GroupOptions::new("orders", secret).peers(peers);
 /// let storage = Storage::group("/var/lib/tenure", group);
-/// let builder = Server::builder(storage).listen(([0, 0, 0, 0], 7379));
+/// let builder = Server::builder(storage).listen(([0, 0, 0, 0], 7379)).password(password);
 /// ```
 #[derive(Clone)]
 #[must_use]
@@ -64,10 +64,10 @@ impl Timeouts {
 
 impl GroupOptions {
     /// The group of that name. Its nodes authenticate each other by the secret: 16 or more random
-    /// characters.
+    /// characters. Beyond loopback, a sample or a pattern such as all zeros is refused.
     ///
-    /// During a rotation, give two secrets with a comma between them. The node uses the first, and
-    /// accepts both.
+    /// During a rotation, give two secrets with a comma or a line break between them. The node
+    /// uses the first, and accepts both.
     pub fn new(name: impl Into<String>, secret: impl Into<String>) -> Self {
         Self {
             name: name.into(),

@@ -2,9 +2,9 @@
 //!
 //! Such a node may have lost entries that it has acknowledged, and votes that it has cast. Each of
 //! them counted in a majority, so the other nodes of that majority still have them. The node asks
-//! enough voters to intersect every majority in another node that is [sure](Standing::Sure). If no
-//! node is known to be behind, the answers of all voters are enough too: the whole group has moved.
-//! The highest Raft term and the longest log among the answers are the node's *floor*.
+//! enough voters to intersect every majority in another node that is [sure](Standing::Sure). The
+//! answers of copies do not count, since all of them may lack the same locks. The highest Raft term
+//! and the longest log among the answers are the node's *floor*.
 //!
 //! - Until enough voters have answered, it has no floor. It follows no leader, and does not vote,
 //!   not even for itself.
@@ -14,7 +14,7 @@
 //!
 //! `tests/spin/clusters/restore.pml` fails if one of these conditions is left out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -74,18 +74,12 @@ struct Floor {
 pub(super) struct Rejoin {
     /// The answers that have arrived since the rejoin began, by node.
     answers: BTreeMap<u64, Answer>,
-    /// The nodes that are known to have seen the standing of this one (`skip.rs`).
-    greeted: BTreeSet<u64>,
     floor: Option<Floor>,
 }
 
 impl Rejoin {
     pub(super) fn note(&mut self, node: u64, answer: Answer) {
         self.answers.insert(node, answer);
-    }
-
-    pub(super) fn note_greeted(&mut self, node: u64) {
-        self.greeted.insert(node);
     }
 
     fn accounts(&self) -> impl Iterator<Item = &Account> {
@@ -126,22 +120,9 @@ impl Rejoin {
     pub(super) fn find_floor(&mut self, node: u64, own: &Account) {
         let sets = &self.members(own).voters;
         let is_enough = sets.iter().all(|voters| {
-            let others = || {
-                voters
-                    .iter()
-                    .filter(|voter| **voter != node)
-                    .map(|voter| self.standing_of(*voter))
-            };
-            let sure = others()
-                .filter(|standing| *standing == Some(Standing::Sure))
-                .count();
-            let mut all = others().chain([Some(own.standing)]);
-            let is_none_behind =
-                all.all(|standing| standing.is_some_and(|standing| standing != Standing::Behind));
-            let are_all_greeted = voters
-                .iter()
-                .all(|voter| *voter == node || self.greeted.contains(voter));
-            2 * sure >= voters.len() || is_none_behind && are_all_greeted
+            let others = voters.iter().filter(|voter| **voter != node);
+            let sure = others.filter(|voter| self.standing_of(**voter) == Some(Standing::Sure));
+            2 * sure.count() >= voters.len()
         });
         // A copy that was made before the node joined has no members.
         if is_enough && (!sets.is_empty() || own.standing != Standing::Behind) {

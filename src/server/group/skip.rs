@@ -4,8 +4,7 @@
 //! should cause no skip.
 //!
 //! 1. A copy *owes* a skip, and so does each node that it greets. That is stored before the answer.
-//! 2. Unless enough other nodes are sure, a copy supports no leader until every voter has answered
-//!    its greeting (`rejoin.rs`).
+//! 2. A copy supports no leader until enough other nodes are sure (`rejoin.rs`).
 //! 3. A leader that owes a skip makes it when it begins to serve, also in a Raft term that it has
 //!    led.
 //! 4. A leader *vouches* for its tokens while it serves, once any skip has committed.

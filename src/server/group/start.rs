@@ -45,11 +45,6 @@ const CONCURRENT_DIALS: usize = 8;
 
 const PURGE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Manuals of earlier versions have it in their sample configuration.
-pub(super) const SAMPLE_SECRET: &str = "16 or more random characters";
-pub(super) const PUBLIC_SECRET: &str =
-    "the secret is the manual's sample, which is public: `openssl rand -hex 16` makes one";
-
 /// A follower votes for no candidate for the longest election timeout after a heartbeat. That ends
 /// before any node stands.
 fn raft_config(name: &str, timing: &Timing) -> openraft::Config {
@@ -208,15 +203,8 @@ async fn identify(
     mut last: Option<Position>,
 ) -> Result<(u64, Option<Position>), ServerError> {
     let directory = options.directory.display();
-    let is_public = options.secrets.iter().any(|secret| secret == SAMPLE_SECRET);
     match log.state().group {
-        Some(group) if group.name == options.name => {
-            // A group that already uses the sample secret must be able to start, to rotate it.
-            if is_public {
-                tracing::warn!("{PUBLIC_SECRET}. The manual says how to rotate it");
-            }
-            return Ok((group.node, last));
-        }
+        Some(group) if group.name == options.name => return Ok((group.node, last)),
         Some(group) => {
             let cause = format!(
                 "{directory} is of the group {:?}: give that name, or an empty directory",
@@ -224,7 +212,6 @@ async fn identify(
             );
             return Err(ServerError::invalid("group", cause));
         }
-        None if is_public => return Err(ServerError::invalid("group-secret", PUBLIC_SECRET)),
         None => {}
     }
     let node = random();

@@ -215,23 +215,19 @@ impl Dialer {
                 founder: self.history.founder(),
                 settings: self.settings.clone(),
             };
-            let has_greeted = if let Purpose::Forward(_) = purpose {
+            if let Purpose::Forward(_) = purpose {
                 send(&mut stream, &hello).await?;
-                false
             } else {
                 let introduction = self.introduction(pipes_of);
                 send(&mut stream, &(hello, &introduction)).await?;
-                introduction.greeting.has_account()
-            };
+            }
             let (answer, introduction): (Result<Description, String>, Option<Introduction>) =
                 receive(&mut stream).await.map_err(explain)?;
             let peer = answer.map_err(io::Error::other)?;
             let (greeting, version) = introduction
                 .map(|peer| (peer.greeting, peer.version))
                 .unzip();
-            self.history
-                .on_greeting(peer.founder, greeting, has_greeted)
-                .await?;
+            self.history.on_greeting(peer.founder, greeting).await?;
             Ok::<_, io::Error>((stream, peer, version))
         };
         let connected = within(Instant::now(), || self.timing.connect(), Box::pin(connect)).await;

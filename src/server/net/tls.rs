@@ -116,7 +116,10 @@ type Contents = [Result<Vec<u8>, String>; 2];
 impl Files {
     /// Blocks.
     fn read(&self) -> Contents {
-        let read = |path| fs::read(path).map_err(|error| error.to_string());
+        let read = |path| {
+            let content = fs::read(path).map_err(|error| error.to_string())?;
+            Ok(crate::secret::trim(&content).to_vec())
+        };
         self.0.each_ref().map(read)
     }
 

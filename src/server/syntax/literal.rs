@@ -1,10 +1,12 @@
 //! Refuses the text that a failed template, or a file of variables, leaves instead of a value.
 
+use crate::secret::{is_placeholder, lines, trim_text};
+
 pub fn check_password(text: &str) -> Result<(), String> {
-    check_literal(text).map_err(|cause| format!("the password {cause}"))
+    check_literal(trim_text(text)).map_err(|cause| format!("the password {cause}"))
 }
 
-/// The secrets of a group, which have commas between them.
+/// The secrets of a group, which have commas or line breaks between them.
 pub fn check_secrets(text: &str) -> Result<Vec<String>, String> {
     let check = |secret: &str| {
         check_literal(secret).map_err(|cause| format!("the secret {cause}"))?;
@@ -15,7 +17,8 @@ pub fn check_secrets(text: &str) -> Result<Vec<String>, String> {
         }
         Ok(secret.to_owned())
     };
-    text.split(',').map(str::trim).map(check).collect()
+    let list = lines(text).collect::<Vec<_>>().join(",");
+    list.split(',').map(trim_text).map(check).collect()
 }
 
 pub fn check_user_name(text: &str) -> Result<(), String> {
@@ -60,25 +63,9 @@ fn check_literal(text: &str) -> Result<(), &'static str> {
         Err("is empty: give one, or leave the option out")
     } else if text.contains(['\n', '\r']) {
         Err("contains a line break: remove it")
-    } else if is_placeholder(text.trim().trim_matches(['"', '\''])) {
+    } else if is_placeholder(text) {
         Err("is a placeholder that was not replaced: give the value itself")
     } else {
         Ok(())
     }
-}
-
-/// Whether the text is a variable that a shell, Windows or a template has not replaced.
-fn is_placeholder(text: &str) -> bool {
-    let between = |open, close| text.strip_prefix(open)?.strip_suffix(close);
-    let is_variable = |name: &str| {
-        name.len() > 1
-            && name
-                .bytes()
-                .all(|byte| byte.is_ascii_uppercase() || byte == b'_')
-    };
-    let names = [between("$", ""), between("%", "%")];
-    let expressions = [between("${", "}"), between("$(", ")"), between("{{", "}}")];
-    text == "<no value>"
-        || names.into_iter().flatten().any(is_variable)
-        || expressions.iter().any(Option::is_some)
 }

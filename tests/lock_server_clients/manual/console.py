@@ -52,9 +52,9 @@ def steps(text):
     return [(command, output.splitlines()) for command, output in re.findall(r"^\$ (.*)\n((?:[^$\n].*\n)*)", text, re.M)]
 
 
-def without_leader(lines):
-    """Any node may win the election."""
-    return [re.sub(r"^(leader:.*:)\d+$", r"\1", line) for line in lines]
+def without_chance(lines):
+    """Any node may win the election. Tokens begin at the clock, unless they were raised to a round number."""
+    return [re.sub(r"(?<=^\(integer\) )(?!\d0{10})\d{14,}$", "TOKEN", re.sub(r"^(leader:.*:)\d+$", r"\1", line)) for line in lines]
 
 
 class Shell:
@@ -77,7 +77,7 @@ class Shell:
                 stdout=terminal,
                 stderr=log,
                 cwd=self.directory.name,
-                env=os.environ | {"PATH": f"{programs}:{os.environ['PATH']}"},
+                env=os.environ | {"PATH": f"{programs}:{os.environ['PATH']}", "HOME": self.directory.name},
                 start_new_session=True,
             )
         os.close(terminal)
@@ -121,4 +121,4 @@ class Shell:
 
             eventually(has_run, command)
             assert not any(line.startswith("(error)") for line in printed), f"{command}: {printed}"
-            assert not expected or without_leader(printed) == without_leader(expected), f"{command}: {printed}"
+            assert not expected or without_chance(printed) == without_chance(expected), f"{command}: {printed}"

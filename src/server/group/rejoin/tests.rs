@@ -66,17 +66,16 @@ fn an_answer_does_not_count_if_another_node_has_seen_more_progress_of_its_sender
 fn the_answers_must_intersect_every_majority_of_the_latest_members_in_a_node_that_is_sure() {
     let (three, five): (&[u64], &[u64]) = (&[1, 2, 3], &[1, 2, 3, 4, 5]);
     let joint: &[&[u64]] = &[three, &[1, 4, 5]];
-    // The standings of the node itself, and of the nodes from 2 on. A node with a small letter has
-    // called, and may have missed the reply.
+    // The standings of the node itself, and of the nodes from 2 on.
     for (voters, standings, is_enough) in [
         (&[three][..], "BS-", false),
         (&[three], "BSS", true),
         (&[three], "BS-S", false),
-        (&[three], "CCC", true),
+        (&[three], "CCC", false),
         (&[three], "CC-", false),
-        (&[three], "CCS", true),
-        (&[three], "CCs", false),
-        (&[three], "Css", true),
+        (&[three], "CCS", false),
+        (&[&[1]], "C", false),
+        (&[three], "CSS", true),
         (&[three], "BSC", false),
         (&[three], "CSB", false),
         (&[five], "BSS--", false),
@@ -91,14 +90,11 @@ fn the_answers_must_intersect_every_majority_of_the_latest_members_in_a_node_tha
         let (mut rejoin, mut own) = (Rejoin::default(), account(&[&[1]], 1, 3));
         for (letter, node) in standings.chars().zip(1..) {
             let standing = match letter {
-                'S' | 's' => Standing::Sure,
+                'S' => Standing::Sure,
                 'C' => Standing::Copied,
                 'B' => Standing::Behind,
                 _ => continue,
             };
-            if letter.is_uppercase() {
-                rejoin.note_greeted(node);
-            }
             if node == 1 {
                 own.standing = standing;
             } else {
