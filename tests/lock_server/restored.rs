@@ -166,12 +166,13 @@ fn nodes_that_are_wiped_in_turn_found_no_second_group() {
     let data = group.data(0);
     let repair = ["--data", data.to_str().expect("text"), "--repair", "1ms"];
     flags(&repair).exits(1, "--tokens-above TOKEN");
+    let bound = token + 1_000_000_000_000;
     flags(&repair)
-        .flags(&["--tokens-above", "5000000000000"])
+        .flags(&["--tokens-above", &bound.to_string()])
         .exits(0, "a single server now");
     let single = Server::start(&data, &[]);
     let next = single.client().token("TENURE.LOCK job b PX 100 WAIT 30000");
-    assert!(next > token.max(5_000_000_000_000), "I2");
+    assert!(next > bound, "I2");
 }
 
 /// Only the leader and the restored node have had the lock. `between` runs after the backup, and

@@ -58,7 +58,13 @@ fn a_node_uses_an_etcd_with_tls_and_a_password() {
     let store = format!("etcds://127.0.0.1:{},{}", closed.1, server.tls_endpoint());
     let login = format!("{tls} --store-user app --store-password {PASSWORD}");
     found("tenure-test", &store, &login);
-    found("tenure-files", &store, &login);
+    let password = certificates.path().join("password");
+    std::fs::write(&password, format!("\u{feff}{PASSWORD}\r\n")).expect("a file");
+    let login = format!(
+        "--store-user app --store-password-file {}",
+        password.display()
+    );
+    found("tenure-files", &store, &format!("{tls} {login}"));
     keeps_its_locks_through_a_crash(|| {
         node(&store, &format!("{tls} --store-user app")).variable("TENURE_STORE_PASSWORD", PASSWORD)
     });

@@ -116,7 +116,7 @@ impl Store {
             .as_deref()
             .map(secrets::read)
             .transpose()?;
-        let from_file = from_file.as_deref().map(str::trim);
+        let from_file = from_file.as_deref().map(tenure::secret::trim_text);
         match (&self.user, self.password.as_deref().or(from_file)) {
             (Some(user), Some(password)) => cluster = cluster.store_user(user, password),
             (None, None) => {}
