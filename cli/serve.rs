@@ -11,7 +11,6 @@ use tracing_subscriber::prelude::*;
 
 pub(crate) use self::options::Flags;
 use self::options::{Log, Options};
-pub(crate) use crate::duration::parse as parse_duration;
 
 /// The options whose values only the server checks. Its errors about them are invalid arguments
 /// too.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::check::check;
 use super::config::Config;
+use super::credentials::trimmed;
 use super::error::{ErrorKind, ServerError};
 use super::handle::Server;
 use super::storage::Storage;
 use super::syntax::{MAX_DURATION, MAX_SIZE};
-use crate::secret::trim_text;
 
 impl Server {
     /// Begins to configure a server that keeps its tokens and locks in `storage`.
@@ -30,10 +30,6 @@ impl Server {
 pub struct ServerBuilder {
     storage: Storage,
     config: Config,
-}
-
-fn trimmed(password: impl Into<String>) -> String {
-    trim_text(&password.into()).to_owned()
 }
 
 impl ServerBuilder {

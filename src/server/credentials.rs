@@ -7,7 +7,7 @@ use subtle::{Choice, ConstantTimeEq};
 
 use super::error::ServerError;
 use super::syntax::{check_password, check_user_name};
-use crate::secret::{is_guessable, trim};
+use crate::secret::{is_guessable, trim, trim_text};
 
 /// The user of clients that send a password alone.
 pub(super) const DEFAULT_USER: &str = "default";
@@ -135,6 +135,11 @@ impl Credentials {
         });
         found.into()
     }
+}
+
+/// A secret that may be the whole content of a file.
+pub(super) fn trimmed(secret: impl Into<String>) -> String {
+    trim_text(&secret.into()).to_owned()
 }
 
 /// Refuses the secrets of an option if anyone can guess one of them.

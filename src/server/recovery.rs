@@ -14,7 +14,7 @@ use super::table::{
 };
 
 /// The warning of a server that can't rule out that its log has lost tokens.
-pub(super) const RESTORED: &str = "the tokens jump ahead, since a node's directory was a copy, or can't show after a crash \
+pub(super) const SKIPS_TOKENS: &str = "the tokens jump ahead, since a node's directory was a copy, or can't show after a crash \
                                        that it is none";
 
 /// Refuses the copied files of a single server. It can't tell a move from a restore, and the copy

@@ -13,9 +13,7 @@ pub(super) const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 /// The cluster, as the router needs it. The feature `cluster` has the implementation.
 pub(super) trait Cluster: Debug + Send + Sync {
     /// A random text that all nodes share.
-    fn id(&self) -> &str {
-        "cluster"
-    }
+    fn id(&self) -> &str;
 
     fn shards(&self) -> usize;
 

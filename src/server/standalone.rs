@@ -88,7 +88,7 @@ pub(super) async fn open(
     let log = Arc::clone(&appender.log);
     let mut keyspace = shards.keyspace(table, Some(policy), Clock::system());
     if appender.must_skip_tokens {
-        tracing::warn!("{}", recovery::RESTORED);
+        tracing::warn!("{}", recovery::SKIPS_TOKENS);
         keyspace.skip_lost_tokens();
     }
     shards.open(0, keyspace);

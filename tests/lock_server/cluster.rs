@@ -92,7 +92,7 @@ pub(super) fn check(server: &Server, tokens: &[Reply]) {
 
 fn locks_survive_moves_and_crashes(store: &str) {
     let name = founded("a/cluster", store);
-    let start = || node(&name, store, "--shards 4 --term 3").start();
+    let start = || node(&name, store, "--shards 4 --term 3s").start();
     let first = start();
     let tokens = take(&first);
     // A batch of more than a megabyte has several parts, and makes a rewrite due.
@@ -167,7 +167,7 @@ fn locks_survive_moves_and_crashes_in_etcd() {
 #[test]
 fn a_lock_that_ends_within_the_term_moves_with_its_shard() {
     let (etcd, name) = on_etcd();
-    let start = || node(&name, &etcd.endpoint(), "--shards 1 --term 120").start();
+    let start = || node(&name, &etcd.endpoint(), "--shards 1 --term 120s").start();
     let first = start();
     ask(&mut first.client(), "SET stored a");
     let token = first.client().ask("TENURE.LOCK short a PX 60000");
@@ -256,7 +256,7 @@ fn a_node_with_other_settings_is_refused() {
     let node = |more| node(&name, &etcd.endpoint(), more);
     let _first = node("--password secret").start();
     node("--password secret --token-suffix :fence").exits(1, r#"has the token suffix ":token""#);
-    node("--password secret --term 9").exits(1, "--term: the cluster has a term of 5s");
+    node("--password secret --term 9s").exits(1, "--term: the cluster has a term of 5s");
     node("").exits(1, "the other nodes run with passwords");
 }
 

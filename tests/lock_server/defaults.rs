@@ -131,30 +131,49 @@ fn a_group_that_is_restored_as_a_whole_grants_nothing() {
     assert!(group.status(0, "waiting").contains("--repair"));
 }
 
+fn assert_refused(list: &str) {
+    for (command, code) in [
+        ("run job --server {} -- true", 69),
+        ("locks --server {}", 1),
+    ] {
+        let (found, error) = tenure(&command.replace("{}", list));
+        assert_eq!(found, Some(code), "{command}: {error}");
+        assert!(error.contains("one group or cluster"), "{error}");
+    }
+}
+
+/// I1.
+#[cfg(feature = "cluster")]
+#[test]
+fn a_list_of_nodes_of_two_clusters_is_refused() {
+    use super::cluster::{founded, node};
+
+    let etcd = tenure_test_support::servers::Etcd::shared();
+    let store = etcd.endpoint();
+    let names = ["one", "other"].map(|prefix| founded(prefix, &store));
+    let [a, b, other] = [0, 0, 1].map(|name| node(&names[name], &store, "--shards 2").start());
+    assert_refused(&format!("{},{}", a.address, other.address));
+    let (code, error) = tenure(&format!(
+        "run job --server {},{} -- true",
+        a.address, b.address
+    ));
+    assert_eq!(code, Some(0), "{error}");
+}
+
 /// I1.
 #[test]
 fn a_list_of_independent_servers_is_refused() {
-    let assert_refused = |list: String| {
-        for (command, code) in [
-            ("run job --server {} -- true", 69),
-            ("locks --server {}", 1),
-        ] {
-            let (found, error) = tenure(&command.replace("{}", &list));
-            assert_eq!(found, Some(code), "{command}: {error}");
-            assert!(error.contains("one group or cluster"), "{error}");
-        }
-    };
     let [a, b] = [(); 2].map(|()| Server::in_memory());
-    assert_refused(format!("{},{}", a.address, b.address));
+    assert_refused(&format!("{},{}", a.address, b.address));
     let down = a.address;
     a.kill();
-    assert_refused(format!("{down},{}", b.address));
+    assert_refused(&format!("{down},{}", b.address));
 
     let [one, other] = [(); 2].map(|()| Group::founded());
     one.wait_until_ready(0);
     other.wait_until_ready(0);
-    assert_refused(format!("{},{}", one.addresses[0], other.addresses[0]));
-    assert_refused(format!("{},{}", one.addresses[0], b.address));
+    assert_refused(&format!("{},{}", one.addresses[0], other.addresses[0]));
+    assert_refused(&format!("{},{}", one.addresses[0], b.address));
     for list in [one.addresses[..3].join(","), format!("{0},{0}", b.address)] {
         let (code, error) = tenure(&format!("run job --server {list} -- true"));
         assert_eq!(code, Some(0), "{error}");

@@ -309,7 +309,7 @@ fn a_bad_option_is_a_typed_error_that_says_what_to_do() {
     };
     let invalid = |builder, option, advice| refuses(builder, InvalidOption, option, advice);
     invalid(good().password(""), "password", "give one");
-    invalid(good().password("hunter2\n"), "password", "remove it");
+    invalid(good().password("hunter2\nhunter2"), "password", "remove it");
     invalid(good().password("${PASSWORD}"), "password", "placeholder");
     invalid(good().users([("", ""); 0]), "user", "add one");
     let second_is_empty = good().users([("ann", "a"), (SECRET, "")]);

@@ -66,6 +66,7 @@ fn holders_waiters_and_keys_are_counted() {
     waiter.send("TENURE.LOCK job b PX 100 WAIT 60000");
     popper.send("BLPOP jobs 0");
     client.wait_for_waiters(2);
+    let token = client.ask("TENURE.TOKEN job a");
     let entry =
         |name, kind, holders| Array(vec![text(name), text(kind), Number(1), Array(holders)]);
     assert_eq!(
@@ -75,7 +76,7 @@ fn holders_waiters_and_keys_are_counted() {
             entry(
                 "job",
                 "exclusive",
-                vec![Array(vec![text("a"), Number(1), Number(-1)])]
+                vec![Array(vec![text("a"), token, Number(-1)])]
             )
         ]
     );

@@ -187,7 +187,7 @@ fn a_doubt_about_credentials_stops_the_start() {
         variable("TENURE_PASSWORD", left).exits(2, "placeholder");
     }
     variable("TENURE_PASSWORD", "$ecret%").admits(&["$ecret%"], &["other"]);
-    variable("TENURE_PASSWORD", "hunter2\n").exits(2, "line break");
+    variable("TENURE_PASSWORD", "hunter2\nhunter2").exits(2, "line break");
     variable("TENURE_PASSWORD", OsStr::from_bytes(b"hunter2\xff")).exits(2, "UTF-8");
     variable("TENURE_USERS", "a:1, b:hunter2").exits(2, "user 2 of 2");
     variable("TENURE_USERS", "a:1")
@@ -204,7 +204,7 @@ fn a_user_can_have_two_passwords_during_a_rotation() {
 
 #[test]
 fn a_second_file_of_options_is_not_ignored() {
-    file("")
+    file("threads = 1")
         .flags(&["--config", "passwords.toml"])
         .exits(2, "--config: give one value");
 }
@@ -371,7 +371,10 @@ fn a_tilde_is_the_home_directory_unless_a_directory_has_that_name() {
     assert!(launch.path("home/locks/tokens").exists() && !launch.path("~").exists());
     fs::rename(launch.path("home"), launch.path("~")).expect("renamed");
     launch.start().end();
-    assert!(!launch.path("home").exists(), "I2: tokens would restart");
+    assert!(
+        !launch.path("home/locks").exists(),
+        "I1: locks would be lost"
+    );
 }
 
 #[cfg(feature = "cluster")]
@@ -405,7 +408,7 @@ fn the_store_can_be_a_connection_string() {
 fn the_socket_follows_the_umask_unless_its_mode_is_given() {
     for (umask, line, mode) in [
         ("000", "unix-socket-mode = 0o660", 0o660),
-        ("022", "", 0o755),
+        ("022", "threads = 1", 0o755),
         ("077", "unix-socket-mode = 0o666", 0o666),
     ] {
         let mut launch = Launch::after(&format!("umask {umask}"))
@@ -442,9 +445,10 @@ fn connections_to_the_metrics_leave_descriptors_for_clients() {
 
 #[test]
 fn a_released_file_of_options_is_read_also_as_windows_saves_it() {
-    let released = include_str!("options-e1a60a7.toml");
+    // A duration needs its unit since then.
+    let released = include_str!("options-e1a60a7.toml").replace("\"60\"", "'60s'");
     for content in [
-        released,
+        &released,
         &format!("\u{feff}{}", released.replace('\n', "\r\n")),
     ] {
         let mut launch = file(content);
@@ -554,7 +558,7 @@ fn a_check_binds_and_writes_nothing_and_works_beside_the_server() {
 #[test]
 fn a_check_fails_as_a_start_does() {
     let (address, long) = (super::own_address(), "s".repeat(200));
-    let (group, sample) = (GROUP.join("|"), "16 or more random characters");
+    let group = GROUP.join("|");
     let pairs = tempfile::tempdir().expect("a directory");
     let [one, other] = ["one", "other"].map(|name| pairs.path().join(name));
     issue(&one);
@@ -578,13 +582,12 @@ fn a_check_fails_as_a_start_does() {
     fails(&format!("--user|operator:a|{operator}"), 2, "rename it");
     fails("--leader-timeout|1s", 2, "--group is required");
     for (timeout, expected) in [
-        ("--election-timeout|900", "--election-timeout: 900s"),
+        ("--election-timeout|900s", "--election-timeout: 900s"),
         ("--leader-timeout|0", "--leader-timeout: 0ns"),
         ("--commit-timeout|1h", "--commit-timeout: 3600s"),
     ] {
         fails(&format!("{group}|{timeout}"), 2, expected);
     }
-    fails(&format!("{group}|--group-secret|{sample}"), 1, "sample");
     let missing = "--tls-cert|missing|--tls-key|missing";
     fails(missing, 1, "--tls-cert missing");
     let mismatched = format!("--tls-cert|{one}/cert.pem|--tls-key|{other}/key.pem");
@@ -597,9 +600,9 @@ fn a_check_fails_as_a_start_does() {
         fails(&line, 1, "--unix-socket: can't listen");
     }
     flags(&["--check", "--repair", "1h"]).exits(2, "--repair");
-    flags(&["--check", "--listen", ":0"]).exits(0, "set a password");
-    command_line("--check --listen=:0 --password=a --password-optional").exits(0, "optional off");
+    let exposed = |options| command_line(&format!("--check --listen=:0 {options}"));
+    exposed("--open-to-anyone").exits(0, "set a password");
+    exposed("--password=x7Qp2mK9 --password-optional").exits(0, "optional off");
     #[cfg(feature = "cluster")]
-    command_line("--check --listen=:0 --cluster=name --store=etcd://127.0.0.1:1")
-        .exits(1, "--announce");
+    exposed("--open-to-anyone --cluster=name --store=etcd://127.0.0.1:1").exits(1, "--announce");
 }

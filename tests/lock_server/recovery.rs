@@ -202,6 +202,7 @@ fn a_log_is_compacted_while_clients_go_on_and_survives_a_kill_at_that_time() {
     let data = tempfile::tempdir().expect("a directory");
     let metrics = own_address();
     let value = "v".repeat(2000);
+    let mut first = None;
     for run_number in 0..3 {
         let server = Server::start(data.path(), &["--metrics", &metrics]);
         let mut client = server.client();
@@ -210,7 +211,9 @@ fn a_log_is_compacted_while_clients_go_on_and_survives_a_kill_at_that_time() {
             let tokens = client.pipeline(
                 (0..500).map(|number| format!("TENURE.LOCK lock{number} {value} PX 600000")),
             );
-            assert!(tokens.into_iter().eq((1..=500).map(Number)));
+            let first =
+                *first.get_or_insert_with(|| client.token(&format!("TENURE.TOKEN lock0 {value}")));
+            assert!(tokens.into_iter().eq((first..first + 500).map(Number)));
         }
         server.kill();
     }

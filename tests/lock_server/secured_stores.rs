@@ -16,7 +16,11 @@ pub(super) fn tls_flags(certificates: &Certificates) -> String {
 
 /// The user of etcd may use the keys that begin with `tenure`.
 fn node(store: &str, more: &str) -> Launch {
-    cluster::node("tenure-test", store, &format!("--shards 4 --term 2 {more}"))
+    cluster::node(
+        "tenure-test",
+        store,
+        &format!("--shards 4 --term 2s {more}"),
+    )
 }
 
 fn keeps_its_locks_through_a_crash(node: impl Fn() -> Launch) {

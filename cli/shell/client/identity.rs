@@ -6,8 +6,10 @@
 
 use std::cell::OnceCell;
 
+use redis_protocol::resp2::types::OwnedFrame as Frame;
+
 use super::connection::Connection;
-use super::{Failure, Frame};
+use super::failure::Failure;
 
 /// The ID of each single server.
 const SINGLE: &str = "single";

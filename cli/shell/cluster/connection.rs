@@ -7,9 +7,8 @@ use std::{env, io};
 
 use tenure::node::network::{Client, Network, Security};
 
-use crate::secrets;
-use crate::serve::parse_duration;
 use crate::shell::escape;
+use crate::{duration, secrets};
 
 /// No flag takes the secret itself, since other users of the machine can see flags.
 const SECRET: &str = "TENURE_NETWORK_SECRET";
@@ -52,15 +51,15 @@ pub(super) struct Options {
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, String> {
-    let timeout = parse_duration(text)?;
+    let timeout = duration::parse(text)?;
     if timeout.is_zero() {
         return Err("no shard can answer in no time: give more than 0".into());
     }
     Ok(timeout)
 }
 
-fn read(origin: &str, path: &Path) -> io::Result<String> {
-    secrets::read(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))
+fn read(origin: &str, path: &Path) -> io::Result<Vec<u8>> {
+    secrets::read_bytes(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))
 }
 
 /// The error may quote what a peer has sent.

@@ -20,7 +20,7 @@ use crate::node::cluster::{Changes, Cluster, ClusterError, Registry, StoreError}
 use crate::node::{Node, Routing, ShardState};
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
-use crate::server::keyspace::Shards;
+use crate::server::keyspace::{Shards, random};
 use crate::server::lifecycle::Lifecycle;
 use crate::server::stats::Task;
 use crate::server::topology::SLOTS;
@@ -97,10 +97,13 @@ pub(crate) async fn join(
     reach(&registry, &options).await.map_err(store_error)?;
     check_founded(&registry, &options).await?;
     let count = layout(&registry, &options, &config.token_suffix).await?;
+    let proposed = format!("{:016x}", random());
+    let id = setting(&registry, &format!("{}/server-id", options.name), &proposed).await?;
     let cluster = join_store(&registry, &options, config, (&address, count)).await?;
     let serving = (0..count).map(|_| false.into()).collect();
     let member = Arc::new(Member {
         config: options,
+        id,
         cluster,
         registry,
         shards,

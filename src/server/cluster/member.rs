@@ -17,6 +17,8 @@ pub(super) const ROLLED_BACK: &str = "the cluster's store has lost data, so lock
 
 pub(crate) struct Member {
     pub(super) config: ClusterConfig,
+    /// Distinguishes two clusters of one name.
+    pub(super) id: String,
     pub(super) cluster: Cluster,
     pub(super) registry: Arc<Registry>,
     pub(super) shards: Arc<Shards>,
@@ -54,6 +56,10 @@ impl Member {
 }
 
 impl router::Cluster for Member {
+    fn id(&self) -> &str {
+        &self.id
+    }
+
     fn shards(&self) -> usize {
         self.serving.len()
     }

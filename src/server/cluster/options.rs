@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::store::{StoreConfig, StoreOptions};
+use crate::server::credentials::trimmed;
 use crate::server::error::ServerError;
 use crate::server::syntax::{Address, Host, check_cluster_name, check_token_bound, parse_announce};
 
@@ -48,9 +49,9 @@ impl ClusterOptions {
     }
 
     /// Logs in to the store as that user. For PostgreSQL, it replaces the user and the password of
-    /// the URL.
+    /// the URL. A byte order mark and white space around either are ignored.
     pub fn store_user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.store.user = Some((name.into(), password.into()));
+        self.store.user = Some((trimmed(name), trimmed(password)));
         self
     }
 

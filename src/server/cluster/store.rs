@@ -78,8 +78,10 @@ fn tls(authorities: &Path, identity: Option<&(PathBuf, PathBuf)>) -> Result<Tls,
     let unusable = |option, path: &Path, cause: &str| {
         ServerError::new(ErrorKind::Tls, format!("{}: {cause}", path.display())).about(option)
     };
-    let read =
-        |option, path| fs::read(path).map_err(|error| unusable(option, path, &error.to_string()));
+    let read = |option, path| match fs::read(path) {
+        Ok(content) => Ok(crate::secret::trim(&content).to_vec()),
+        Err(error) => Err(unusable(option, path, &error.to_string())),
+    };
     let no_certificate = "the file has no certificate in PEM";
     let tls = Tls::new(read("store-ca", authorities)?);
     let tls = tls.map_err(|_| unusable("store-ca", authorities, no_certificate))?;

@@ -14,7 +14,7 @@ use super::node::{Group, Serving};
 use super::timing::within;
 use super::types::Batch;
 use crate::server::keyspace::{Clock, Keyspace, Policy, Sink, serve};
-use crate::server::recovery::RESTORED;
+use crate::server::recovery::SKIPS_TOKENS;
 use crate::server::standalone::SLACK;
 use crate::server::stats::Task;
 
@@ -168,10 +168,7 @@ async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
         let must_skip = group.history.skip.is_owed();
         group.is_skipping.store(must_skip, Ordering::Relaxed);
         if must_skip {
-            tracing::warn!("{RESTORED}");
-        }
-        // A new group can't know whether its nodes have lost the disks of an earlier one.
-        if must_skip || keyspace.table().header.last_token == 0 {
+            tracing::warn!("{SKIPS_TOKENS}");
             keyspace.skip_lost_tokens();
         }
         let writer = keyspace.writer;

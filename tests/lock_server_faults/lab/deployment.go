@@ -119,6 +119,8 @@ func (d *Deployment) storeURL() string {
 
 func (d *Deployment) launch(node *Node) {
 	serve := []string{os.Getenv("TENURE_BIN"), "serve", "--listen", node.Address, "--metrics", fmt.Sprint(node.IP, ":", metricsPort)}
+	// Only the lab's hosts are in its network.
+	serve = append(serve, "--open-to-anyone")
 	switch d.Mode {
 	case Server:
 		node.words = append(serve, "--data", node.data())
