@@ -198,7 +198,8 @@ const RELEASE: &str =
 /// I1. A permit from before the server's start can still be released.
 #[test]
 fn a_repeated_release_gives_redissons_semaphore_no_second_holder() {
-    let server = Server::temporary(&[]);
+    let mut launch = flags(&[]);
+    let server = launch.start();
     server.client().assert_ok("SET pool 0");
     for _ in 0..2 {
         assert_eq!(semaphore(&server, RELEASE), Nil);
@@ -209,6 +210,7 @@ fn a_repeated_release_gives_redissons_semaphore_no_second_holder() {
         "{holders:?}"
     );
     assert_error_has(&holders[0], "RPermitExpirableSemaphore");
+    assert!(launch.log().contains("redisson-semaphores"));
 }
 
 #[test]

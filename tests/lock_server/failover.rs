@@ -8,7 +8,7 @@ use super::options::{Launch, flags};
 use super::{Nil, text, wait_until};
 
 /// No keep-alive is due during a test, and a lock of an hour is still written.
-const TERM: &str = "600";
+const TERM: &str = "600s";
 
 fn node(store: &str, term: &str) -> Launch {
     flags(&["--cluster", "test", "--shards", "1"]).flags(&["--store", store, "--term", term])
@@ -77,7 +77,7 @@ fn a_node_does_not_rely_on_settings_that_the_standby_lacks() {
 fn the_loss_of_a_head_that_was_only_read_does_not_stop_a_node() {
     let server = Postgres::start();
     found("test", &postgres_url(&server), "");
-    let first = node(&postgres_url(&server), "2").start();
+    let first = node(&postgres_url(&server), "2s").start();
     assert_eq!(ask(&mut first.client(), "SET job a NX"), text("OK"));
     first.kill();
     // The head ends in the number of the next part.
@@ -90,7 +90,7 @@ fn the_loss_of_a_head_that_was_only_read_does_not_stop_a_node() {
     let refuse =
         "ALTER TABLE tenure_cluster ADD CONSTRAINT away CHECK (name NOT LIKE '%/head') NOT VALID";
     server.psql(&[&move_head(1), refuse]);
-    let mut launch = node(&postgres_url(&server), "2");
+    let mut launch = node(&postgres_url(&server), "2s");
     let second = launch.start();
     wait_until(|| launch.log().contains("can't be opened"));
     let allow = "ALTER TABLE tenure_cluster DROP CONSTRAINT away";

@@ -78,7 +78,8 @@ fn forty_thousand_readers_share_one_name() {
     let tokens = client.pipeline(
         (0..readers).map(|reader| format!("TENURE.LOCK table {reader} PX 600000 SHARED")),
     );
-    assert!(tokens.into_iter().eq((1..=readers).map(Number)));
+    let first = client.token("TENURE.TOKEN table 0");
+    assert!(tokens.into_iter().eq((first..first + readers).map(Number)));
     client.assert_reply("KEYS *", Array(vec![text("table")]));
     let released =
         client.pipeline((0..readers).map(|reader| format!("TENURE.UNLOCK table {reader}")));

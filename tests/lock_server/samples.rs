@@ -3,13 +3,14 @@
 use super::options::flags;
 
 #[test]
-fn the_sample_secret_founds_no_group() {
+fn the_sample_secret_is_refused_for_a_group_that_others_can_reach() {
     let sample = ["--group-secret", "16 or more random characters"];
     let directory = tempfile::tempdir().expect("a directory");
     let data = directory.path().join("data");
     flags(&["--group", "test", "--data", data.to_str().expect("text")])
         .flags(&sample)
-        .exits(1, "the manual's sample");
+        .flags(&["--check", "--listen", ":0", "--open-to-anyone"])
+        .exits(2, "a sample");
 }
 
 #[test]

@@ -100,7 +100,12 @@ fn run(
     let (keys, args) = call.args[2..].split_at(count);
     let is_read_only = call.command.name.ends_with("_RO");
     if TAKE_PERMITS.contains(&sha) && !call.node.config.redisson_semaphores {
-        return Err(UNPROTECTED.into());
+        // It is logged too, since Redisson 3.27 hides the text behind an exception of its own.
+        return Err(CommandError::at_limit(
+            call.node,
+            Limit::Script,
+            UNPROTECTED,
+        ));
     } else if flags.no_cluster && call.node.router.is_cluster() {
         return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
     } else if is_read_only && flags.has_shebang && !flags.no_writes {
