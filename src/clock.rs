@@ -2,8 +2,10 @@
 
 mod boot;
 mod coarse;
+mod date;
 pub(crate) mod limits;
 mod manual;
+mod stalls;
 mod system;
 #[cfg(feature = "tokio")]
 mod tokio;
@@ -15,6 +17,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) use boot::{Suspension, counting_suspend};
 pub use coarse::CoarseClock;
+pub(crate) use date::token_of_now;
 pub use manual::ManualClock;
 pub use system::SystemClock;
 
@@ -109,7 +112,8 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Returns `true` if the clock is that of a test or a simulation. Default: `false`.
     ///
     /// A manager on such a clock [replays](crate::manual::testing#replay): its default
-    /// [`hash_seed`](crate::Builder::hash_seed) is a constant, and so no secret.
+    /// [`hash_seed`](crate::Builder::hash_seed) is a constant, and so no secret. Its tokens begin
+    /// at 1, and not at the date.
     ///
     /// That holds in any process and with any number of processors. It includes the jitter of
     /// `Retry`, the moves of shards, and the failovers of a `LogReplica`. Set another seed to vary

@@ -178,6 +178,8 @@ pub(crate) struct Engine<L: Layout = Wide> {
     pub(crate) threads: Registry,
     /// How far a counter may be raised at once.
     max_raise: u64,
+    /// Its tokens have begun at the date. So have those of the other managers of a quorum.
+    begins_at_date: bool,
     /// The number of buckets when the maps were last checked for memory to free.
     trimmed: AtomicUsize,
     /// In a timeless engine, rises when the life of a cell is about to wrap. It orders nothing:
@@ -218,6 +220,7 @@ pub(crate) struct Options {
     pub(crate) tells_names: bool,
     pub(crate) keep_expired: bool,
     pub(crate) max_raise: u64,
+    pub(crate) begins_at_date: bool,
     pub(crate) origin: Origin,
     /// The seed of the table's own hash.
     pub(crate) table_seed: HashSeed,
@@ -243,6 +246,7 @@ impl Options {
             tells_names: false,
             keep_expired: false,
             max_raise: u64::MAX,
+            begins_at_date: false,
             origin: Origin::default(),
             table_seed: HashSeed::new(3),
             routes: None,
@@ -259,9 +263,10 @@ impl<L: Layout> Engine<L> {
         let table = if options.time.is_timeless() {
             Table::small(hasher)?
         } else {
-            Table::new(options.buckets, hasher)?.with_origin(options.origin)?
+            Table::new(options.buckets, hasher)?
         };
         let table = table
+            .with_origin(options.origin)?
             .with_routes(options.routes)
             .with_names(options.introspection)
             .telling_names(options.tells_names);
@@ -307,6 +312,7 @@ impl<L: Layout> Engine<L> {
             space_hooks: HookSlot::new(),
             threads: Registry::default(),
             max_raise: options.max_raise,
+            begins_at_date: options.begins_at_date,
             trimmed: AtomicUsize::new(0),
             rounds: 0.into(),
         }))

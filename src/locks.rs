@@ -18,8 +18,9 @@ pub use self::map::LockMap;
 pub use self::one::{Guard, Lock};
 pub use self::table::{Access, Usage};
 use self::table::{Shared, TableRef};
+use crate::clock::token_of_now;
 use crate::sync::Arc;
-use crate::types::HashSeed;
+use crate::types::{HashSeed, Token};
 
 /// A reader-writer lock for each key of type `K`.
 ///
@@ -37,9 +38,9 @@ use crate::types::HashSeed;
 /// pieces. A `hash` that skips a field makes keys that differ in that field share a lock. If it
 /// writes parts without their lengths, so do the parts `a`, `bc` and the parts `ab`, `c`.
 ///
-/// The hash of a `Path` skips its root and its separators. So `/a` and `a` are one lock. A
-/// `Locks<Path>` or `Locks<PathBuf>` puts the separators back, but can't do that for a path inside
-/// a tuple or a struct. There, `a/bcdefg/h` and `abcde/f/gh` share a lock.
+/// The hash of a `Path` skips its root and its separators. A table of `Path`, `PathBuf`, or a
+/// `Box`, `Rc` or `Arc` of a `Path` puts both back. It can't see the root through a reference or a
+/// `Cow`, and sees neither inside a tuple or a struct. There, `/a` and `a` share a lock.
 ///
 /// A task that locks two colliding keys in separate calls waits for ever. In one
 /// [`write_all`](Self::write_all) they count as one key. A [`LockMap`] compares its keys, and so
@@ -91,15 +92,19 @@ impl<K: ?Sized> Locks<K> {
     /// Creates a table in which no key is locked.
     #[must_use]
     pub fn new() -> Self {
-        Self::with_seed(HashSeed::random())
+        Self::above(HashSeed::random(), token_of_now())
     }
 
     /// Creates an empty table with a fixed seed, for simulations: the same calls then get the same
-    /// tokens, and wake their tasks in the same order.
+    /// tokens, from 1 on, and wake their tasks in the same order.
     #[must_use]
     pub fn with_seed(seed: HashSeed) -> Self {
+        Self::above(seed, Token::NONE)
+    }
+
+    fn above(seed: HashSeed, floor: Token) -> Self {
         Self {
-            shared: Arc::new(Shared::new(seed)),
+            shared: Arc::new(Shared::new(seed, floor)),
             keys: PhantomData,
         }
     }

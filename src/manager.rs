@@ -308,9 +308,9 @@ impl LockManager {
     /// The option [`Acquire::at_least`](crate::Acquire::at_least) does the same, and also works
     /// with waiting and the other options.
     ///
-    /// Use it where fencing reaches beyond this process. A replicated state machine passes its log
-    /// index, a restarted node the start of its reserved block, and a quorum of managers the
-    /// highest token that any of them has seen.
+    /// Use it where fencing reaches beyond this process. A quorum of managers passes the highest
+    /// token that any of them has seen. A replicated state machine passes its log index, and sets
+    /// the [`first_token`](Builder::first_token) to 1, so that the index decides and not the date.
     ///
     /// A token more than 2^32 above those in use makes the manager copy its table, and raises the
     /// tokens of all keys. Such a jump costs nothing if it is rare, but is expensive on each call.

@@ -1,11 +1,11 @@
 //! Sources of a manager's tokens, for tokens that outlive the process, and for shards that change
 //! hands.
 //!
-//! A manager counts its tokens in memory. So a new process would begin at 1 again, and two nodes
-//! would both hand out "the next one". A [`Reservation`] prevents both: it hands the manager a
-//! *block* of tokens, above every block that was ever handed out for that shard. Grants inside the
-//! block cost nothing extra. The next owner's block is above it, so a resource that has seen one of
-//! the next owner's tokens rejects the previous owner's.
+//! A manager counts its tokens in memory, from the date of its start on. So they can fall if the
+//! date is set back, or between two machines. A [`Reservation`] prevents both: it hands the
+//! manager a *block* of tokens, above every block that was ever handed out for that shard. Grants
+//! inside the block cost nothing extra. The next owner's block is above it, so a resource that has
+//! seen one of the next owner's tokens rejects the previous owner's.
 //!
 //! Some backends also give an *authority lease* on the shard. It lasts for a *term* and has to be
 //! kept alive, like an etcd lease. A lease on a key lasts for its TTL while the authority is kept
@@ -31,8 +31,8 @@
 //! [`Reservation`].
 //!
 //! No client can detect that a backend was restored from a backup, or has failed over to a lagging
-//! standby. Raise its highest token by hand before you use it: with [`FileOptions::above`], or in
-//! the key or column itself.
+//! standby. Only the date of a new manager then keeps its tokens above the earlier ones. To be
+//! independent of it, raise the highest token with [`FileOptions::above`], or in the key or column.
 //!
 //! # Authority over a shard
 //!
@@ -59,8 +59,8 @@
 //!
 //! A term continues while the machine of its holder is suspended, but `Instant` pauses then on
 //! Linux and macOS. So a manager with a term counts that time too, with any real-time
-//! [`Clock`](crate::Clock): it reads `CLOCK_BOOTTIME` on Linux and Android, and `CLOCK_MONOTONIC`
-//! on macOS, which continues there. When the machine wakes after the term, nothing is granted or
+//! [`Clock`](crate::Clock): it reads `CLOCK_BOOTTIME` on Linux and Android, and
+//! `CLOCK_MONOTONIC_RAW` on macOS. When the machine wakes after the term, nothing is granted or
 //! renewed, and no lease is live. The manager's timestamps are ahead of those of other clocks from
 //! then on: compare deadlines with [`LockManager::now`](crate::LockManager::now).
 //!

@@ -7,7 +7,7 @@
 //! | system | `Instant` reads | read here |
 //! |---|---|---|
 //! | Linux, Android | `CLOCK_MONOTONIC`, which stops | `CLOCK_BOOTTIME` |
-//! | macOS and the like | `CLOCK_UPTIME_RAW`, which stops | `CLOCK_MONOTONIC`, which goes on |
+//! | macOS and the like | `CLOCK_UPTIME_RAW`, which stops | `CLOCK_MONOTONIC_RAW`, which goes on |
 //! | Windows | `QueryPerformanceCounter`, which goes on | the same |
 //! | others | a clock that goes on, or the only one there is | the same |
 //!
@@ -186,17 +186,21 @@ impl Clock for Corrected {
     }
 }
 
-#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
+#[cfg(any(target_os = "linux", target_os = "android"))]
 fn since_boot() -> Option<Duration> {
     use rustix::time::{ClockId, clock_gettime};
 
-    #[cfg(target_vendor = "apple")]
-    const CLOCK: ClockId = ClockId::Monotonic;
-    #[cfg(not(target_vendor = "apple"))]
-    const CLOCK: ClockId = ClockId::Boottime;
-    let now = clock_gettime(CLOCK);
-    let seconds = u64::try_from(now.tv_sec).ok()?;
-    Some(Duration::new(seconds, u32::try_from(now.tv_nsec).ok()?))
+    clock_gettime(ClockId::Boottime).try_into().ok()
+}
+
+/// `CLOCK_MONOTONIC` is the date less the date of the boot there, and can step when the date is
+/// set. `rustix` lacks the raw clock on these systems.
+#[cfg(target_vendor = "apple")]
+fn since_boot() -> Option<Duration> {
+    use nix::time::{ClockId, clock_gettime};
+
+    let now = clock_gettime(ClockId::from_raw(nix::libc::CLOCK_MONOTONIC_RAW));
+    now.ok().map(Duration::from)
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]

@@ -19,6 +19,7 @@ use arc_swap::ArcSwapOption;
 use crossbeam_utils::CachePadded;
 
 use super::boot::BootClock;
+use super::stalls::Stalls;
 use super::word::TickWord;
 use super::{Clock, SystemClock};
 use crate::Timestamp;
@@ -68,13 +69,17 @@ const COARSEST: Duration = Duration::from_secs(1);
 /// at most the resolution while the ticker is scheduled in time. A manager adds the resolution to
 /// its deadlines, so no lease is shorter than its TTL.
 ///
-/// If the ticker is *not* scheduled in time, the clock falls further behind, and then catches up in
-/// one step. That happens on an overloaded machine, in a throttled container, or if the process or
-/// the machine was stopped. `e` then makes leases longer, which does no harm. `g` makes leases that
-/// were granted meanwhile shorter in real time, though not on the clock. A holder sees that as soon
-/// as it asks the manager. A holder that measures the time since the grant with a clock of its own,
-/// such as a remote client, does not. If that matters, and fencing tokens are not checked, use
-/// [`SystemClock`].
+/// If the ticker is *not* scheduled in time, the clock falls further behind. That happens on an
+/// overloaded machine, in a throttled container, or if the process was stopped. After up to 100 ms,
+/// the clock catches up in one step. A longer stall does not count if the clock was in heavy use:
+/// it goes on from where it was, and stays behind [`SystemClock`] by that time.
+///
+/// So **a lease lasts for its TTL in real time, from its call, less 100 ms at most**. A stall that
+/// does not count prolongs the leases that are held. [`SystemClock`] has neither effect.
+///
+/// The clock of a node, or of a manager with a term, counts each stall, because other machines do.
+/// A local lease that is granted there right after a stall can be shorter by that stall, and its
+/// guard says so. The request of a coordinator always reads the real clock.
 ///
 /// A thread can't sleep for less than a tick of the system's timers. If that tick is long, such as
 /// 15.6 ms on some versions of Windows, the resolution is as long, whatever was requested. The tick
@@ -89,9 +94,8 @@ const COARSEST: Duration = Duration::from_secs(1);
 /// use tenure::{Clock, CoarseClock, SystemClock};
 ///
 /// let clock = CoarseClock::shared();
-/// // It is never stale, however long it was not read:
-/// let before = SystemClock::new().now();
-/// assert!(clock.now() >= before.saturating_sub(clock.resolution()));
+/// assert!(clock.now() <= clock.precise_now());
+/// assert!(clock.precise_now() <= SystemClock::new().now());
 /// ```
 #[derive(Clone)]
 pub struct CoarseClock {
@@ -105,6 +109,7 @@ struct Shared {
     /// On a cache line of its own: all threads read it, and it changes once a tick.
     word: CachePadded<TickWord>,
     real: Real,
+    stalls: Stalls,
     timers: Timers,
     resolution: Duration,
     /// Readings in a row that found the ticker asleep. Approximate: a lost count only wakes the
@@ -115,11 +120,21 @@ struct Shared {
 
 /// The real clock.
 enum Real {
+    /// Long stalls are skipped.
     System(SystemClock),
-    /// Counts the time for which the machine is suspended.
+    /// Counts all stalls, and the time for which the machine is suspended.
     Boot(BootClock),
+    /// The same, where the system's clock goes on during a suspension.
+    Continuous(SystemClock),
     /// Always at its origin.
     Still,
+}
+
+impl Real {
+    /// The clock that counts all time, as other machines do.
+    fn counting_suspend() -> Self {
+        BootClock::new().map_or_else(|| Self::Continuous(SystemClock::new()), Self::Boot)
+    }
 }
 
 /// The timers by which the ticker sleeps.
@@ -236,13 +251,10 @@ impl CoarseClock {
     /// shared clock.
     pub(crate) fn shared_counting_suspend() -> Self {
         static SHARED: Slot = Slot::const_empty();
-        let Some(boot) = BootClock::new() else {
-            return Self::shared();
-        };
         Self::of_this_process(&SHARED, &|| {
             Self::ticking(
                 SHARED_RESOLUTION,
-                Real::Boot(boot.clone()),
+                Real::counting_suspend(),
                 Timers::of_the_system(),
             )
         })
@@ -287,11 +299,18 @@ impl CoarseClock {
 
     /// Returns the clock that follows `boot` while the machine is suspended. After the machine has
     /// woken up, its readings are behind until the next tick.
+    #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+    #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
     pub(crate) fn counting_suspend_by(&self, boot: BootClock) -> Self {
+        self.following(Real::Boot(boot))
+    }
+
+    /// Returns the clock with this resolution that counts all time. The first `real` one stays.
+    fn following(&self, real: Real) -> Self {
         let shared = &self.shared;
         self.ticker
             .counting_suspend
-            .get_or_init(|| Self::ticking(shared.resolution, Real::Boot(boot), shared.timers))
+            .get_or_init(|| Self::ticking(shared.resolution, real, shared.timers))
             .clone()
     }
 
@@ -316,7 +335,7 @@ impl CoarseClock {
     /// Returns a clock that shows its origin for ever, by one load.
     pub(crate) fn still() -> Self {
         let clock = Self::without_ticker(Real::Still);
-        clock.shared.word.tick(0);
+        clock.shared.word.tick(|_| 0);
         clock.shared.word.mark_used();
         clock
     }
@@ -353,11 +372,13 @@ impl CoarseClock {
         timers: Timers,
         spawn: impl FnOnce(Arc<Shared>) -> Option<Thread>,
     ) -> Self {
+        let resolution = timers.resolution(resolution.clamp(FINEST, COARSEST));
         let shared = Arc::new(Shared {
             word: CachePadded::new(TickWord::new()),
             real,
+            stalls: Stalls::new(resolution),
             timers,
-            resolution: timers.resolution(resolution.clamp(FINEST, COARSEST)),
+            resolution,
             sleeping_reads: AtomicU32::new(0),
             stop: AtomicBool::new(false),
         });
@@ -396,19 +417,23 @@ impl CoarseClock {
 }
 
 impl Shared {
-    fn real_nanos(&self) -> u64 {
+    /// Reads the real clock. Returns the function that gives the word its time for that reading.
+    fn read(&self) -> impl Fn(Option<u64>) -> u64 {
         let now = match &self.real {
-            Real::System(clock) => clock.now(),
+            Real::System(clock) | Real::Continuous(clock) => clock.now(),
             Real::Boot(clock) => clock.now(),
             Real::Still => Timestamp::ZERO,
         };
-        now.as_nanos()
+        move |trusted| match self.real {
+            Real::System(_) => self.stalls.time_at(now.as_nanos(), trusted),
+            _ => now.as_nanos(),
+        }
     }
 
     /// Reads the real clock and publishes it. Returns the time, and the time that was published
     /// before.
     fn publish(&self) -> (Timestamp, Timestamp) {
-        let (now, before) = self.word.publish(self.real_nanos());
+        let (now, before) = self.word.publish(self.read());
         (Timestamp::from_nanos(now), Timestamp::from_nanos(before))
     }
 
@@ -437,14 +462,14 @@ fn run(shared: &Shared) {
             thread::park();
         }
         shared.sleeping_reads.store(0, Ordering::Relaxed);
-        shared.word.tick(shared.real_nanos());
+        shared.word.tick(shared.read());
         let mut idle = 0;
         loop {
             (shared.timers.sleep)(period);
             if shared.is_stopped() {
                 return;
             }
-            let unused = shared.word.tick(shared.real_nanos());
+            let unused = shared.word.tick(shared.read());
             idle = if unused { idle + 1 } else { 0 };
             if idle >= IDLE_TICKS && shared.word.fall_asleep() {
                 break;
@@ -481,8 +506,8 @@ impl Clock for CoarseClock {
 
     fn counting_suspend(&self) -> Option<Arc<dyn Clock>> {
         let counts = match &self.shared.real {
-            Real::System(_) | Real::Still => self.counting_suspend_by(BootClock::new()?),
-            Real::Boot(_) => self.clone(),
+            Real::System(_) | Real::Still => self.following(Real::counting_suspend()),
+            Real::Boot(_) | Real::Continuous(_) => self.clone(),
         };
         Some(Arc::new(counts))
     }

@@ -17,7 +17,7 @@ use crate::Timestamp;
 /// another clock of the system; see [`reservation`](crate::reservation).
 ///
 /// All system clocks of a process share one origin: the first use of any clock of this crate. So
-/// their timestamps can be compared with each other, and with those of a [`CoarseClock`].
+/// their timestamps can be compared. A [`CoarseClock`] begins there too, but may leave out stalls.
 ///
 /// [`CoarseClock`]: crate::CoarseClock
 ///

@@ -26,13 +26,14 @@
 //! - Every thread may raise the time, and none lowers it. Every write is a compare-and-swap on the
 //!   whole word.
 //!
-//! # Why relaxed accesses are enough
+//! # Why relaxed readings are enough
 //!
 //! Every time that is returned was in the word when it was read or written there. That includes
 //! times from the real clock, which are published first. So all readings are values of *one* atomic
 //! variable that only rises. For one variable, coherence holds in every ordering: of two accesses
 //! of which one happens before the other, the second sees the same value or a later one. Hence
-//! readings are monotonic across threads. No other memory is published through the word.
+//! readings are monotonic across threads. Only changes of the word acquire and release: they
+//! publish the skipped time of `stalls.rs`.
 //!
 //! Waking up: the reader clears UNUSED, and then unparks the ticker. The ticker parks, and then
 //! checks UNUSED again. If the `unpark` comes first, it leaves a token, and `park` returns at once.
@@ -82,16 +83,16 @@ impl TickWord {
             .map(|before| before & TIME)
     }
 
-    /// Raises the time to `real`, and keeps the flags. Returns the new time and the time before.
-    pub(super) fn publish(&self, real: u64) -> (u64, u64) {
-        if let Some(before) =
-            self.update(|word| (word & TIME < real).then_some(pack(real, word & FLAGS)))
-        {
-            (clamp(real), before & TIME)
-        } else {
-            let later = self.0.load(Ordering::Relaxed) & TIME;
-            (later, later)
-        }
+    /// Raises the time to the result of `time`, and keeps the flags. Returns the new time and the
+    /// time before. `time` gets the word's time if the ticker is awake, and may be called again.
+    pub(super) fn publish(&self, time: impl Fn(Option<u64>) -> u64) -> (u64, u64) {
+        let mut published = (0, 0);
+        self.update(|word| {
+            let (new, before) = (raised(word, &time), word & TIME);
+            published = (new, before);
+            (new > before).then_some(pack(new, word & FLAGS))
+        });
+        published
     }
 
     /// Asks a sleeping ticker to wake up. Returns `true` to the one caller that has to unpark it.
@@ -107,8 +108,8 @@ impl TickWord {
 
     /// For the ticker: publishes the time, and marks the ticker as awake. Returns `true` if the
     /// clock was not read since the last tick.
-    pub(super) fn tick(&self, real: u64) -> bool {
-        self.update(|word| Some(pack(real.max(word & TIME), UNUSED)))
+    pub(super) fn tick(&self, time: impl Fn(Option<u64>) -> u64) -> bool {
+        self.update(|word| Some(pack(raised(word, &time), UNUSED)))
             .is_some_and(|before| before & UNUSED != 0)
     }
 
@@ -127,9 +128,15 @@ impl TickWord {
     /// Applies `change`, and returns the word before it, or `None` if `change` returned `None`.
     fn update(&self, change: impl FnMut(u64) -> Option<u64>) -> Option<u64> {
         self.0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, change)
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, change)
             .ok()
     }
+}
+
+/// The later one of the word's time and the result of `time`.
+fn raised(word: u64, time: impl Fn(Option<u64>) -> u64) -> u64 {
+    let trusted = (word & ASLEEP == 0).then_some(word & TIME);
+    clamp(time(trusted)).max(word & TIME)
 }
 
 /// Limits a time to what the word can hold: after 146 years the time stands still, and does not
@@ -160,7 +167,8 @@ mod model {
         if let Some(nanos) = word.trusted().or_else(|| word.mark_used()) {
             (nanos, false)
         } else {
-            let (nanos, _) = word.publish(truth.load(Ordering::Acquire));
+            let real = truth.load(Ordering::Acquire);
+            let (nanos, _) = word.publish(|_| real);
             (nanos, word.ask_to_wake())
         }
     }
@@ -206,7 +214,7 @@ mod loom_tests {
         const HOUR: u64 = 1_000;
         explore(|| {
             let shared = Arc::new((TickWord::new(), AtomicU64::new(1), AtomicU64::new(0)));
-            shared.0.tick(1);
+            shared.0.tick(|_| 1);
             let reader = {
                 let shared = shared.clone();
                 thread::spawn(move || {
@@ -222,11 +230,12 @@ mod loom_tests {
                     // The ticker reads the real clock, is paused, and ticks with that reading.
                     let real = truth.load(Ordering::Acquire);
                     pass(truth, 1);
-                    word.tick(real);
+                    word.tick(|_| real);
                 }
             } else {
                 pass(truth, 1);
-                word.tick(truth.load(Ordering::Acquire));
+                let real = truth.load(Ordering::Acquire);
+                word.tick(|_| real);
             }
             read_checked(word, truth, seen);
             reader.join().unwrap();
@@ -244,7 +253,7 @@ mod loom_tests {
                     while !shared.0.is_asked_to_wake() {
                         thread::park();
                     }
-                    shared.0.tick(2);
+                    shared.0.tick(|_| 2);
                 })
             };
             let asked = [(); 2].map(|()| {

@@ -16,8 +16,9 @@ use self::entries::Entries;
 use self::entry::Entry;
 pub use self::one::{Guard, Loaded, Lock, ReadGuard, ReadLock, WriteGuard, WriteLock};
 use super::table::{self, Access, TableRef, Usage};
+use crate::clock::token_of_now;
 use crate::sync::{Arc, Mutex, OnceLock};
-use crate::types::{HashSeed, Key};
+use crate::types::{HashSeed, Key, Token};
 
 const STRIPES: usize = 64;
 /// A stripe's own table uses the lowest and the highest bits of a hash.
@@ -76,6 +77,8 @@ pub struct LockMap<K, V> {
 struct Shared<K, V> {
     /// It hashes the keys, and has the turns of loaders.
     locks: table::Shared,
+    /// All tokens are above this one.
+    floor: Token,
     /// Allocated for the first key, as each stripe is. So a small map stays small.
     stripes: OnceLock<Box<Stripes<K, V>>>,
 }
@@ -104,14 +107,19 @@ impl<K, V> LockMap<K, V> {
     /// Creates an empty map.
     #[must_use]
     pub fn new() -> Self {
-        Self::with_seed(HashSeed::random())
+        Self::above(HashSeed::random(), token_of_now())
     }
 
     /// Creates an empty map with a fixed seed, for [simulations](super::Locks::with_seed).
     #[must_use]
     pub fn with_seed(seed: HashSeed) -> Self {
+        Self::above(seed, Token::NONE)
+    }
+
+    fn above(seed: HashSeed, floor: Token) -> Self {
         let shared = Arc::new(Shared {
-            locks: table::Shared::new(seed),
+            locks: table::Shared::new(seed, Token::NONE),
+            floor,
             stripes: OnceLock::new(),
         });
         Self { shared }
@@ -215,7 +223,7 @@ impl<K, V> LockMap<K, V> {
         let empty = || Box::new(std::array::from_fn(|_| OnceLock::new()));
         self.shared.stripes.get_or_init(empty)[index].get_or_init(|| {
             Arc::new(Stripe {
-                entries: Mutex::new(Entries::new(index)),
+                entries: Mutex::new(Entries::new(index, self.shared.floor)),
                 table: self.shared.locks.table.clone(),
             })
         })

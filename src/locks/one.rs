@@ -159,11 +159,11 @@ pub struct Guard<'t> {
 }
 
 impl Guard<'_> {
-    /// Returns the fencing token, which is above that of every earlier lock on this key in this
-    /// table.
+    /// Returns the fencing token, which is above that of every earlier lock on this key.
     ///
     /// It lets a resource reject a write that outlives its guard, such as that of a cancelled task.
-    /// The tokens of a new table start again at 1.
+    /// The tokens of a new table begin at the date, so they also [rise across a
+    /// restart](crate::manual::fencing#tokens-after-a-restart).
     #[must_use]
     pub fn token(&self) -> FencingToken {
         FencingToken::granted(self.held.token)

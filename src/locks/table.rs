@@ -42,9 +42,9 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(seed: HashSeed) -> Self {
+    pub(super) fn new(seed: HashSeed, floor: Token) -> Self {
         let table = Table {
-            engine: Builder::timeless(seed),
+            engine: Builder::timeless(seed, floor),
         };
         let counted = [const { OnceLock::new() }; COUNTS];
         Self { table, counted }

@@ -10,7 +10,7 @@ use super::LockManager;
 #[cfg(feature = "tokio")]
 use crate::clock::TokioClock;
 use crate::clock::limits::{LONGEST_TTL, MAX_TICK, MIN_TICK};
-use crate::clock::{Clock, CoarseClock, counting_suspend};
+use crate::clock::{Clock, CoarseClock, counting_suspend, token_of_now};
 use crate::engine::authority::{DEFAULT_TOKENS, Keeper, KeeperThread};
 use crate::engine::driver::Driver;
 #[cfg(feature = "tokio")]
@@ -22,7 +22,7 @@ use crate::reservation::Reservation;
 use crate::routing::Routes;
 use crate::sync::Arc;
 use crate::table::{Layout, Origin, Wide};
-use crate::types::{HashSeed, KeyHash, Nanos, Prevention, Timestamp, Victim};
+use crate::types::{FencingToken, HashSeed, KeyHash, Nanos, Prevention, Timestamp, Token, Victim};
 
 pub(crate) const DEFAULT_TICK: Duration = Duration::from_millis(1);
 const DEFAULT_MAX_TTL: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -36,8 +36,7 @@ const SIMULATION_SEED: HashSeed = HashSeed::new(0x7465_6e75_7265);
 /// The options of a [`LockManager`], made by [`LockManager::builder`].
 ///
 /// All options have defaults, so `LockManager::builder().build()` works. Set
-/// [`max_keys`](Self::max_keys) and [`max_waiters`](Self::max_waiters) to bound the memory, and
-/// [`reservation`](Self::reservation) if tokens have to rise across restarts.
+/// [`max_keys`](Self::max_keys) and [`max_waiters`](Self::max_waiters) to bound the memory.
 ///
 /// # Examples
 ///
@@ -85,6 +84,7 @@ pub struct Builder {
     counts_suspend: bool,
     has_shard_terms: bool,
     origin: Origin,
+    first_token: Option<FencingToken>,
     /// The seed of keys, if other managers share it: see [`key_seed`](Self::key_seed).
     key_seed: Option<HashSeed>,
     /// The shards of a node.
@@ -121,6 +121,7 @@ impl Default for Builder {
             counts_suspend: false,
             has_shard_terms: false,
             origin: Origin::default(),
+            first_token: None,
             key_seed: None,
             routes: None,
             coordinates: false,
@@ -236,8 +237,28 @@ impl Builder {
         self
     }
 
-    /// Sets where fencing tokens come from. Default: memory, so that tokens start again with each
-    /// process.
+    /// Sets the lowest token that the manager grants. Default: the date, in nanoseconds since 1970,
+    /// so that tokens rise across a restart. On a [simulated](Clock::is_simulated) clock it is 1.
+    ///
+    /// For programs that order their tokens by other means: by a
+    /// [`reservation`](Self::reservation), or by a log index that they pass to
+    /// [`at_least`](crate::Acquire::at_least). A node ignores it, since its tokens have epochs.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{FencingToken, LockManager};
+    ///
+    /// let locks = LockManager::builder().first_token(FencingToken::new(33)?).build()?;
+    /// assert_eq!(locks.try_acquire("a", 1, Duration::from_secs(10))?.token().get(), 33);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn first_token(mut self, token: FencingToken) -> Self {
+        self.first_token = Some(token);
+        self
+    }
+
+    /// Stores a bound of the fencing tokens, so that they rise across a restart even if the date is
+    /// set back. Default: none. Tokens are also above the [first one](Self::first_token).
     ///
     /// A thread of the manager calls the reservation. With [`driver(false)`](Self::driver), call
     /// [`LockManager::tend_reservation`] yourself. [`build`](Self::build) asks for the first block
@@ -276,8 +297,8 @@ impl Builder {
     }
 
     /// Sets how far [`renew_at_least`](LockManager::renew_at_least) may raise the tokens of a key
-    /// at once. Default: 2^48, which is 262,144 blocks. A manager skips the rest of a block at each
-    /// start.
+    /// at once. Default: 2^48. Unless there is a [`first_token`](Self::first_token), it counts from
+    /// the date, at which a manager that starts now would begin.
     ///
     /// A wrong token of a client then can't use up all tokens there are.
     pub fn max_raise(mut self, tokens: u64) -> Self {
@@ -532,7 +553,7 @@ impl Builder {
         self
     }
 
-    /// Sets where the manager's tokens start. Default: at 1.
+    /// Sets a floor for the manager's tokens, and whether they are exact.
     pub(crate) fn origin(mut self, origin: Origin) -> Self {
         self.origin = origin;
         self
@@ -591,6 +612,14 @@ impl Builder {
             None => HashSeed::random(),
         };
         let own_seed = table_seed.with_key_hash(self.given_hash().unwrap_or_default());
+        // The tokens of a node have epochs, and those of a replica are the indices of its log.
+        let counts_tokens = self.routes.is_none() && !self.origin.exact;
+        let begins_at_date = counts_tokens && self.first_token.is_none() && !time.is_simulated();
+        if begins_at_date {
+            self.origin.floor = self.origin.floor.max(token_of_now());
+        } else if counts_tokens && let Some(first) = self.first_token {
+            self.origin.floor = self.origin.floor.max(first.to_token() - 1);
+        }
         let engine = Engine::new(Options {
             seed: self.key_seed.unwrap_or(own_seed),
             table_seed,
@@ -606,6 +635,7 @@ impl Builder {
             tells_names: self.tells_names,
             keep_expired: self.keep_expired,
             max_raise: self.max_raise,
+            begins_at_date,
             origin: self.origin,
         });
         engine.ok_or(BuildError::OutOfMemory)
@@ -622,9 +652,10 @@ impl Builder {
         locks
     }
 
-    /// The engine of a [`Locks`](crate::Locks).
-    pub(crate) fn timeless(seed: HashSeed) -> Arc<Engine> {
+    /// The engine of a [`Locks`](crate::Locks), whose tokens are above `floor`.
+    pub(crate) fn timeless(seed: HashSeed, floor: Token) -> Arc<Engine> {
         Self::default()
+            .first_token(FencingToken::granted(floor + 1))
             .clock(CoarseClock::still())
             .hash_seed(seed)
             .valid_engine()

@@ -34,8 +34,10 @@
 //!
 //! # A node that has lost its counter
 //!
-//! Such a node (a new disk, a manager without a reservation that was restarted) must stay out. To
-//! copy the counters of the others is not enough: an acquisition may be between its two steps.
+//! A restarted manager without a reservation begins at the date. All tokens have begun at some
+//! node's earlier date, and rise more slowly than dates do. So the new counter is above them if the
+//! nodes' dates differ by less than the time for which the manager was down. To copy the counters
+//! of the others would not be enough: an acquisition may be between its two steps.
 
 mod error;
 mod lease;
@@ -77,14 +79,13 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 ///
 /// # Requirements
 ///
-/// - **Persistent tokens.** Give each manager a [reservation](crate::reservation) of its own, and
-///   don't run servers with `--in-memory`. A node that has lost its tokens must stay out forever:
-///   with [`FileOptions::create(false)`](crate::reservation::FileOptions::create), it does.
-/// - **Delayed restarts.** A restarted manager has lost its leases. Start it when the longest TTL
-///   has passed. Lock servers keep their locks, and need no delay.
+/// - **Delayed restarts.** A node without a disk can't tell a restart from its first start, and has
+///   lost its leases. Start it when the longest TTL has passed. Its tokens then rise if the nodes'
+///   dates differ by less than that; a [reservation](crate::reservation) makes them independent of
+///   dates. Lock servers keep their locks and tokens on disk.
 /// - **Fixed membership.** A node can't be added or replaced while clients are active.
-/// - For speed, the same [`hash_seed`](crate::Builder::hash_seed) in all managers. Their tokens
-///   then agree, and an acquisition takes one round trip instead of two.
+/// - For speed, the same [`hash_seed`](crate::Builder::hash_seed) in all managers. After a
+///   key's first acquisition its tokens then agree, which saves one of two round trips.
 ///
 /// # Unresponsive nodes
 ///

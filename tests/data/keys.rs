@@ -15,16 +15,16 @@ use crate::{bytes, json, unframed};
 const HASHES: [(&str, KeyHash); 2] = [("siphash", KeyHash::SipHash), ("xxh3", KeyHash::Xxh3)];
 
 /// The name that a program passes for the lock with that label. In 62ec134f, the same bytes were
-/// two keys as an array and as a slice.
+/// two keys as an array and as a slice. The key of an array is now that of its number.
 fn key_of(locks: &LockManager, label: &str) -> Key {
     let both = *b"array and slice!";
     match label {
-        "array" => locks.key(*b"an array of 16 B"),
+        "array" => locks.key(u128::from_be_bytes(*b"an array of 16 B")),
         "slice" => locks.key(&b"a slice of 16 B."[..]),
         "u128" => locks.key(0x0123_4567_89ab_cdef_fedc_ba98_7654_3210_u128),
-        "both as an array" => locks.key(both),
+        "both as an array" => locks.key(u128::from_be_bytes(both)),
         "both as a slice" => locks.key(&both[..]),
-        "array in a tuple" => locks.key(("users", both)),
+        "array in a tuple" => locks.key(("users", u128::from_be_bytes(both))),
         "range" => locks.space("index").key(10..20),
         name => locks.key(name),
     }

@@ -10,6 +10,7 @@ mod memory;
 mod options;
 mod reassign;
 mod renew_and_release;
+mod restarts;
 mod snapshots;
 mod ttl;
 mod values;

@@ -96,8 +96,13 @@ impl Reservation for Client {
 }
 
 fn manager(client: Client) -> LockManager {
-    let builder = LockManager::builder().clock(SystemClock::new());
+    let builder = from_one().clock(SystemClock::new());
     builder.reservation(client).build().unwrap()
+}
+
+/// Its tokens are those of its blocks, and do not begin at the date.
+fn from_one() -> tenure::Builder {
+    LockManager::builder().first_token(tenure::FencingToken::MIN)
 }
 
 #[test]
@@ -188,7 +193,7 @@ fn a_waker_may_wait_for_the_authority_on_the_thread_that_gets_it() {
 #[test]
 fn small_blocks_are_reserved_while_threads_grant_as_fast_as_they_can() {
     let memory = Memory::new();
-    let builder = LockManager::builder().block_size(NonZeroU64::new(2_000).unwrap());
+    let builder = from_one().block_size(NonZeroU64::new(2_000).unwrap());
     let locks = builder.reservation(memory).build().unwrap();
     let grants = AtomicU64::new(0);
     let begin = Instant::now();
@@ -245,7 +250,7 @@ fn closing_a_manager_lets_go_of_its_backend() {
 
     for driver in [true, false] {
         let dropped = Arc::new(AtomicBool::new(false));
-        let builder = LockManager::builder().driver(driver);
+        let builder = from_one().driver(driver);
         let locks = builder.reservation(Notices(Arc::clone(&dropped))).build();
         let locks = locks.unwrap();
         let lease = locks.try_acquire("a", 1, TTL).unwrap().into_owned();
@@ -257,7 +262,7 @@ fn closing_a_manager_lets_go_of_its_backend() {
 
 #[test]
 fn one_grant_past_the_half_of_a_block_is_enough_to_have_the_next_reserved() {
-    let builder = LockManager::builder().block_size(NonZeroU64::new(1_000).unwrap());
+    let builder = from_one().block_size(NonZeroU64::new(1_000).unwrap());
     let locks = builder.reservation(Memory::new()).build().unwrap();
     let mut lease = locks.try_acquire("a", 1, TTL).unwrap();
     while lease.token().get() <= 500 {
@@ -332,7 +337,7 @@ impl Reservation for Parks {
 fn a_backend_that_parks_its_thread_takes_no_wake_up_away() {
     // The manager goes while the second block is reserved.
     let backend = Parks::default();
-    let builder = LockManager::builder().block_size(NonZeroU64::new(10).unwrap());
+    let builder = from_one().block_size(NonZeroU64::new(10).unwrap());
     let locks = builder.reservation(backend.clone()).build().unwrap();
     for _ in 0..9 {
         drop(locks.try_acquire("a", 1, TTL).unwrap());
@@ -355,7 +360,7 @@ fn a_backend_that_parks_its_thread_takes_no_wake_up_away() {
         has_terms: true,
         ..Parks::default()
     };
-    let builder = LockManager::builder().clock(SystemClock::new());
+    let builder = from_one().clock(SystemClock::new());
     let locks = builder.reservation(backend.clone()).build().unwrap();
     eventually("the backend to park", || backend.is_parked());
     let wakes = backend.wakes.load(Ordering::SeqCst);

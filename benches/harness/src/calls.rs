@@ -59,7 +59,7 @@ pub enum Call {
     Row,
     /// `try_acquire` of a slice of 16 bytes.
     Bytes,
-    /// `try_acquire` of a `[u8; 16]`, which is a raw identity.
+    /// `try_acquire` of the same bytes as a `u128`, which is a raw identity.
     Array,
     /// `try_acquire`, and the release of the oldest of so many leases.
     Outstanding(usize),
@@ -177,7 +177,7 @@ impl Call {
                 released(locks.try_acquire_at(at, bytes_of(at).as_slice()))
             }),
             Self::Array => each_number(meter, move |at| {
-                released(locks.try_acquire_at(at, bytes_of(at)))
+                released(locks.try_acquire_at(at, u128::from_be_bytes(bytes_of(at))))
             }),
             Self::Wait => each_number(meter, move |at| released(locks.acquire_at(at, at).wait())),
             Self::WaitTimeout => each_number(meter, move |at| {

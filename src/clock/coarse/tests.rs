@@ -1,13 +1,16 @@
 use std::sync::atomic::AtomicU64;
 
 use super::*;
+use crate::clock::stalls::LONGEST_STALL;
 
 /// Real time: long enough for any scheduler, reached only by a test that fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
+/// It skips no stall, so its readings can be compared with the real ones on a busy machine.
 fn clock() -> CoarseClock {
-    CoarseClock::with_resolution(MILLISECOND)
+    let real = Real::Continuous(SystemClock::new());
+    CoarseClock::ticking(MILLISECOND, real, Timers::of_the_system())
 }
 
 /// Real time: runs `step` until `done`.
@@ -239,6 +242,40 @@ fn leases_last_for_their_ttl_where_timers_tick_every_15_ms() {
     // The tick in which a lease is granted may be late before it is, or the ticker kept waiting
     // after its sleep. With a resolution of 1 ms, which is what was asked for, seven are cut short.
     assert!(short.len() <= 3, "{short:?}");
+}
+
+/// Real time, I3. After a stall of the process, any thread may run before the ticker.
+#[test]
+fn a_lease_that_is_granted_right_after_a_stall_lasts_for_its_ttl() {
+    const TTL: Duration = Duration::from_millis(500);
+    static STALL: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    fn sleep(time: Duration) {
+        thread::sleep(time);
+        drop(STALL.lock());
+    }
+    let timers = Timers {
+        sleep,
+        tick: Duration::ZERO,
+    };
+    let clock = CoarseClock::ticking(MILLISECOND, Real::System(SystemClock::new()), timers);
+    let builder = crate::LockManager::builder().clock(clock.clone());
+    let locks = builder.driver(false).build().unwrap();
+    let stall = STALL.lock();
+    awaken(&clock);
+    thread::sleep(Duration::from_millis(700));
+    let called = std::time::Instant::now();
+    let lease = locks.try_acquire("a", 1, TTL).unwrap();
+    drop(stall);
+    until(
+        "its end",
+        || !lease.is_live(),
+        || thread::sleep(MILLISECOND),
+    );
+    assert!(
+        called.elapsed() + LONGEST_STALL >= TTL,
+        "{:?}",
+        called.elapsed()
+    );
 }
 
 #[test]

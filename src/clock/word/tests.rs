@@ -35,8 +35,8 @@ fn every_step_does_what_the_table_says() {
         assert_eq!(state(&used), (THEN, if asleep { flags } else { 0 }));
 
         let published = word(flags);
-        assert_eq!(published.publish(THEN + 5), (THEN + 5, THEN));
-        assert_eq!(published.publish(THEN + 1), (THEN + 5, THEN + 5));
+        assert_eq!(published.publish(|_| THEN + 5), (THEN + 5, THEN));
+        assert_eq!(published.publish(|_| THEN + 1), (THEN + 5, THEN + 5));
         assert_eq!(state(&published), (THEN + 5, flags));
 
         let asked = word(flags);
@@ -47,7 +47,7 @@ fn every_step_does_what_the_table_says() {
 
         for real in [THEN - 1, THEN, THEN + 1] {
             let ticked = word(flags);
-            assert_eq!(ticked.tick(real), flags & UNUSED != 0);
+            assert_eq!(ticked.tick(|_| real), flags & UNUSED != 0);
             assert_eq!(state(&ticked), (real.max(THEN), UNUSED));
         }
 
@@ -61,11 +61,11 @@ fn every_step_does_what_the_table_says() {
 #[test]
 fn after_146_years_time_stands_still_and_the_flags_stay_whole() {
     let word = TickWord::new();
-    word.tick(TIME + 1);
+    word.tick(|_| TIME + 1);
     assert_eq!(state(&word), (TIME, UNUSED));
-    word.tick(u64::MAX);
+    word.tick(|_| u64::MAX);
     assert_eq!(state(&word), (TIME, UNUSED));
-    assert_eq!(word.publish(u64::MAX).0, TIME);
+    assert_eq!(word.publish(|_| u64::MAX).0, TIME);
     assert_eq!(state(&word), (TIME, UNUSED));
 }
 
@@ -77,7 +77,7 @@ fn no_reading_is_from_before_a_sleep_and_none_falls_under_threads() {
     const HOUR: u64 = 1_000_000;
     let (word, truth, seen) = (TickWord::new(), AtomicU64::new(1), AtomicU64::new(0));
     let (done, start) = (AtomicBool::new(false), Barrier::new(3));
-    word.tick(1);
+    word.tick(|_| 1);
     thread::scope(|scope| {
         let ticker = scope.spawn(|| {
             start.wait();
@@ -92,7 +92,7 @@ fn no_reading_is_from_before_a_sleep_and_none_falls_under_threads() {
                 }
                 let real = truth.load(Ordering::Acquire);
                 pass(&truth, 1);
-                word.tick(real);
+                word.tick(|_| real);
             }
             done.store(true, Ordering::Release);
         });

@@ -5,6 +5,7 @@
 //! deadline take a copy of the bucket.
 
 use super::LeaseHandler;
+use crate::clock::token_of_now;
 use crate::engine::MAX_AT_LEAST;
 use crate::error::{AcquireError, RenewError};
 use crate::queue::{Acquired, Request};
@@ -120,6 +121,10 @@ impl<L: Layout> LeaseHandler<'_, L> {
         }
         let most = if to > MAX_AT_LEAST {
             0
+        } else if self.engine.begins_at_date {
+            // A manager that has started later has tokens that are higher by that time.
+            let behind = token_of_now().count_above(self.engine.table.base());
+            self.engine.max_raise.saturating_add(behind)
         } else {
             self.engine.max_raise
         };

@@ -9,6 +9,7 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::OccupiedEntry;
 
 use super::entry::{Counters, Entry, Id};
+use crate::types::Token;
 
 /// A table of more buckets shrinks when it is nearly empty.
 const KEPT_BUCKETS: usize = 16;
@@ -41,10 +42,10 @@ fn pinned<K, V>(table: &mut HashTable<Boxed<K, V>>, id: Id) -> OccupiedEntry<'_,
 }
 
 impl<K, V> Entries<K, V> {
-    pub(super) fn new(stripe: usize) -> Self {
+    pub(super) fn new(stripe: usize, floor: Token) -> Self {
         Self {
             table: HashTable::new(),
-            counters: Counters::new(stripe),
+            counters: Counters::new(stripe, floor),
         }
     }
 

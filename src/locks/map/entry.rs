@@ -61,11 +61,11 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    pub(super) fn new(stripe: usize) -> Self {
+    pub(super) fn new(stripe: usize, floor: Token) -> Self {
         Self {
             values: 0,
             number: stripe as u64,
-            token: Token::NONE,
+            token: floor,
             spare: None,
         }
     }

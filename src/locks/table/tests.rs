@@ -24,7 +24,7 @@ fn a_key_that_was_busy_leaves_no_entry() {
 /// Rule H: no state of a cell may come back after a round of lives.
 #[test]
 fn the_last_lives_of_a_cell_change_the_deadline_of_later_locks() {
-    let table = &Shared::new(HashSeed::new(1)).table;
+    let table = &Shared::new(HashSeed::new(1), Token::NONE).table;
     let key = table.key::<u64>(&1_u64);
     let deadline = || {
         let held = table.try_lock(key, Access::Write).expect("it is free");

@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use try_specialize::TrySpecialize;
+
 use super::{HashSeed, Key};
 
 const BUFFER: usize = 128;
@@ -31,6 +33,9 @@ impl Key {
             length: 0,
             bytes: &mut [0; BUFFER],
         };
+        if shows_root::<K>() && as_path(value).is_some_and(Path::has_root) {
+            hasher.append(b"/");
+        }
         value.hash(&mut hasher);
         Self::bytes(&hasher.bytes[..hasher.length], seed)
     }
@@ -40,13 +45,29 @@ impl Key {
 #[inline]
 fn is_path<K: ?Sized>() -> bool {
     let name = type_name::<K>();
+    shows_root::<K>() || name == type_name::<&Path>() || name == type_name::<Cow<'_, Path>>()
+}
+
+/// Whether [`as_path`] knows each borrowed form of `K`. If it missed one, equal keys would be two
+/// locks. It can know no type with a lifetime.
+#[inline]
+fn shows_root<K: ?Sized>() -> bool {
+    let name = type_name::<K>();
     name == type_name::<Path>()
         || name == type_name::<PathBuf>()
-        || name == type_name::<&Path>()
         || name == type_name::<Box<Path>>()
         || name == type_name::<Rc<Path>>()
         || name == type_name::<Arc<Path>>()
-        || name == type_name::<Cow<'_, Path>>()
+}
+
+/// The path that the value is. Its hash does not say whether it has a root.
+#[inline]
+fn as_path<Q: ?Sized>(value: &Q) -> Option<&Path> {
+    let path = value.try_specialize_ref::<Path>();
+    path.or_else(|| Some(value.try_specialize_ref::<PathBuf>()?))
+        .or_else(|| Some(value.try_specialize_ref::<Box<Path>>()?))
+        .or_else(|| Some(value.try_specialize_ref::<Rc<Path>>()?))
+        .or_else(|| Some(value.try_specialize_ref::<Arc<Path>>()?))
 }
 
 struct KeyHasher<'h> {

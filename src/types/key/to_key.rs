@@ -10,10 +10,8 @@ use super::{HashSeed, Key};
 ///   are one key, and never that of an integer. Up to 15 bytes they are exact; longer ones are
 ///   hashed under the manager's seed. Under `Routing::Caller` that limit is 11 bytes, since the key
 ///   also has the number of its slot.
-/// - **`u128` and `[u8; 16]`** are raw identities, for names that are 128 bits already, such as
-///   UUIDs. An array is read as big-endian, as `Uuid::as_u128` does. `i128` is an integer when it
-///   fits `i64` or `u64`, and a raw identity otherwise.
-///
+/// - **`u128`** is a raw identity, for names that are 128 bits already, such as UUIDs. `i128` is an
+///   integer when it fits `i64` or `u64`, and a raw identity otherwise.
 /// - **Tuples** of two or three names are keys of several parts, such as `("orders", 17)`. They are
 ///   never equal to a key of one part. Each is a hash of its parts under the manager's seed.
 /// - **[`RowKey`](super::RowKey)** is the number of a table and that of a row. It needs no hash.
@@ -23,8 +21,12 @@ use super::{HashSeed, Key};
 /// other kinds of names in one manager. Two names that coincide share one lock: the second to
 /// ask waits for the first. They never lead to two holders.
 ///
-/// Note that `*b"sixteen bytes ok"` is a `[u8; 16]`, so a raw identity, and not the string of
-/// those bytes; write `b"sixteen bytes ok".as_slice()` for that.
+/// An array is no name, since it could mean either of two keys. Pass `bytes.as_slice()` for the
+/// byte string, or `u128::from_be_bytes(bytes)` for the raw identity.
+///
+/// ```compile_fail,E0277
+/// let _ = tenure::LockManager::new().key([7_u8; 16]);
+/// ```
 ///
 /// ```
 /// use tenure::{HashSeed, Key, ToKey};
@@ -32,7 +34,7 @@ use super::{HashSeed, Key};
 /// let seed = HashSeed::random();
 /// assert_eq!(7_u8.to_key(&seed), 7_i64.to_key(&seed));
 /// assert_eq!("a".to_key(&seed), b"a"[..].to_key(&seed));
-/// assert_eq!([0xff; 16].to_key(&seed), Key::from_raw(u128::MAX));
+/// assert_eq!(u128::MAX.to_key(&seed), Key::from_raw(u128::MAX));
 ///
 /// /// A type of your own is a name once it says which.
 /// struct Row { table: u32, row: u32 }
@@ -43,6 +45,9 @@ use super::{HashSeed, Key};
 /// }
 /// assert_eq!(Row { table: 1, row: 2 }.to_key(&seed), 0x1_0000_0002_u64.to_key(&seed));
 /// ```
+#[diagnostic::on_unimplemented(
+    note = "for an array of bytes, pass `bytes.as_slice()`, or `u128::from_be_bytes(bytes)` if it is a UUID"
+)]
 pub trait ToKey {
     /// The name's identity in a manager with that seed.
     ///
@@ -170,13 +175,6 @@ impl ToKey for i128 {
             Ok(value) => Key::signed(value),
             Err(_) => Key(self.cast_unsigned()),
         }
-    }
-}
-
-impl ToKey for [u8; 16] {
-    #[inline]
-    fn to_key(&self, _: &HashSeed) -> Key {
-        Key(u128::from_be_bytes(*self))
     }
 }
 

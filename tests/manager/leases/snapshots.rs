@@ -215,7 +215,7 @@ fn tuples_and_byte_strings_are_listed_by_name() {
     assert_eq!(listed((-1, ("a", 2), b"b".as_slice())), "-1/a/2/b");
     assert_eq!(listed((7, RowKey::new(3, 4))), "7/table 3, row 4");
     assert_eq!(
-        listed(("user", [0xab; 16])),
+        listed(("user", u128::from_be_bytes([0xab; 16]))),
         format!("user/0x{}", "ab".repeat(16))
     );
     assert_eq!(listed(("user", Hashed)), "user/?");

@@ -39,7 +39,7 @@ fn keys_of_all_kinds(manager: &LockManager) -> Vec<Key> {
         manager.key("fifteen bytes !!"),
         manager.key(text.clone()),
         manager.key(&text[1..]),
-        manager.key([9_u8; 16]),
+        manager.key(u128::from_be_bytes([9; 16])),
         manager.key(&[8_u8, 7, 6][..]),
         manager.key(vec![7_u8; 100]),
         manager.key(Key::from_raw(1 << 127)),

@@ -184,6 +184,31 @@ fn a_key_is_one_lock_however_its_hash_splits_its_bytes() {
 }
 
 #[test]
+fn an_absolute_path_and_a_relative_one_are_different_locks() {
+    fn check<K: Borrow<Path> + std::hash::Hash + for<'p> From<&'p Path>>() {
+        let locks = Locks::<K>::new();
+        let _absolute = locks.blocking_write(Path::new("/data/a"));
+        assert!(locks.try_write(Path::new("data/a")).is_some());
+        assert!(locks.try_write::<K>(&Path::new("data/a").into()).is_some());
+        assert!(
+            locks
+                .try_write::<K>(&Path::new("//data/./a/").into())
+                .is_none()
+        );
+        assert!(
+            locks
+                .write_all(["/", ""].map(Path::new))
+                .try_now()
+                .is_some_and(|_both| locks.len() == 3)
+        );
+    }
+    check::<PathBuf>();
+    check::<Box<Path>>();
+    check::<std::rc::Rc<Path>>();
+    check::<Arc<Path>>();
+}
+
+#[test]
 fn paths_that_differ_in_their_separators_are_different_locks() {
     fn check<K: Borrow<Path> + ?Sized>() {
         let piece = |bits: u32, at: u32| if bits >> at & 1 == 1 { "a/" } else { "a" };

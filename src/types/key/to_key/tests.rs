@@ -84,18 +84,12 @@ fn all_kinds_of_strings_of_the_same_bytes_are_one_key() {
         assert_eq!(name, key(text.as_bytes()));
         assert_eq!(name, key(text.as_bytes().to_vec()));
     }
-    assert_ne!(key("sixteen bytes !!"), key(*b"sixteen bytes !!"));
 }
 
 #[test]
-fn sixteen_bytes_are_the_number_that_a_uuid_is() {
-    let bytes = [
-        0x55, 0x0e, 0x84, 0, 0xe2, 0x9b, 0x41, 0xd4, 0xa7, 0x16, 0x44, 0x66, 0x55, 0x44, 0, 0,
-    ];
-    assert_eq!(
-        key(bytes),
-        key(0x550e_8400_e29b_41d4_a716_4466_5544_0000_u128)
-    );
+fn a_uuid_is_its_own_identity() {
+    let uuid = 0x550e_8400_e29b_41d4_a716_4466_5544_0000_u128;
+    assert_eq!(key(uuid), Key::from_raw(uuid));
 }
 
 #[test]
