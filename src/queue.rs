@@ -256,7 +256,7 @@ pub(crate) struct KeyQueue {
     /// The end of the lock-delay. Until then the key takes a slot within the limit on leases.
     pub(crate) delayed_until: Option<Tick>,
     /// The signals of guards that watch for the end of a plain lease, with its token.
-    watches: Vec<(Token, Weak<Signal>)>,
+    watches: Vec<(Token, holders::Watch)>,
     pub(crate) timer: Option<Timer>,
     /// The resource that the first waiter lacks, if any.
     pub(crate) wants: Option<Shortage>,
@@ -533,8 +533,10 @@ impl KeyQueue {
             .holders
             .unordered()
             .filter(|holder| holder.owner == owner);
+        let mut limit = request.mode.permit_limit();
         for (permits, holder) in (1..).zip(own) {
-            let has_all_permits = request.mode == Mode::Permit { of: permits };
+            limit = limit.min(holder.mode.permit_limit());
+            let has_all_permits = limit.is_some_and(|limit| permits >= limit);
             if has_all_permits || !request.mode.is_compatible(holder.mode) {
                 return true;
             }
@@ -573,9 +575,9 @@ impl KeyQueue {
     }
 
     /// Adds the signal of a guard that watches for the end of the table's lease.
-    pub(crate) fn watch(&mut self, token: Token, signal: &Arc<Signal>) {
-        let watch = (token, Arc::downgrade(signal));
-        add_watch(&mut self.watches, watch, |(_, signal)| signal);
+    pub(crate) fn watch(&mut self, token: Token, hold: u64, signal: &Arc<Signal>) {
+        let watch = (token, (hold, Arc::downgrade(signal)));
+        add_watch(&mut self.watches, watch, |(_, (_, signal))| signal);
     }
 
     /// Sets the signals of the guards of a lease that is over.
@@ -588,7 +590,7 @@ impl KeyQueue {
 
     #[inline(never)]
     fn signal_end_slow(&mut self, token: Token, loss: Loss, wakes: &mut Vec<Waker>) {
-        for signal in &self.take_watches(token) {
+        for (_, signal) in &self.take_watches(token) {
             Signal::set_if_watched(signal, loss, wakes);
         }
     }
@@ -597,7 +599,7 @@ impl KeyQueue {
     #[inline(never)]
     pub(crate) fn signals(&self) -> Vec<&Weak<Signal>> {
         let mut signals = vec![];
-        for (_, signal) in &self.watches {
+        for (_, (_, signal)) in &self.watches {
             signals.push(signal);
         }
         for holder in self.holders.iter() {
@@ -615,11 +617,11 @@ impl KeyQueue {
     /// Takes out a signal that is no longer needed.
     pub(crate) fn unwatch(&mut self, signal: &Arc<Signal>) {
         let watch = Arc::downgrade(signal);
-        self.watches.retain(|(_, other)| !other.ptr_eq(&watch));
+        self.watches.retain(|(_, (_, other))| !other.ptr_eq(&watch));
     }
 
     /// Puts back the signals from [`take_watches`](Self::take_watches).
-    pub(crate) fn return_watches(&mut self, token: Token, watches: Vec<Weak<Signal>>) {
+    pub(crate) fn return_watches(&mut self, token: Token, watches: Vec<holders::Watch>) {
         for signal in watches {
             self.watches.push((token, signal));
         }
@@ -627,7 +629,7 @@ impl KeyQueue {
 
     /// Takes out the signals of the guards of that lease.
     #[inline(never)]
-    pub(crate) fn take_watches(&mut self, token: Token) -> Vec<Weak<Signal>> {
+    pub(crate) fn take_watches(&mut self, token: Token) -> Vec<holders::Watch> {
         let mut signals = vec![];
         // A new list, so that the memory of a long one is freed.
         for (lease, signal) in std::mem::take(&mut self.watches) {
@@ -945,7 +947,7 @@ impl Queues {
                         Signal::set_if_watched(signal, Loss::Closed, &mut wakers);
                     }
                 }
-                for (_, signal) in &queue.watches {
+                for (_, (_, signal)) in &queue.watches {
                     Signal::set_if_watched(signal, Loss::Closed, &mut wakers);
                 }
             }

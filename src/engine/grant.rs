@@ -569,6 +569,7 @@ impl PlainRequest {
             admitted: false,
             mode,
             permits_held: 0,
+            permit_limit: u32::MAX,
         }
     }
 }

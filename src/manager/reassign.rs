@@ -92,9 +92,10 @@ impl LockManager {
     /// let locks = LockManager::new();
     /// let ttl = Duration::from_secs(10);
     /// let token = locks.try_acquire("a", 1, ttl)?.detach();
-    /// locks.renew_at_least("a", token, ttl, FencingToken::new(100)?)?;
+    /// let agreed = FencingToken::new(token.get() + 100)?;
+    /// locks.renew_at_least("a", token, ttl, agreed)?;
     /// locks.release("a", token)?;
-    /// assert_eq!(locks.try_acquire("a", 2, ttl)?.token().get(), 101);
+    /// assert!(locks.try_acquire("a", 2, ttl)?.token() > agreed);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn renew_at_least(
@@ -148,15 +149,12 @@ impl LockManager {
     /// Writes under the old owner's token are accepted as before: a resource does not know of
     /// owners. If the old owner may still be at work, use [`replace`](Self::replace).
     ///
-    /// The lease leaves its [`Session`](crate::Session), [`MultiLease`](crate::MultiLease),
-    /// [`Transaction`](crate::Transaction), [`Leadership`](crate::recipes::Leadership) or
-    /// [`Member`](crate::recipes::Member), and outlives it. All but the session count it as lost,
-    /// even if it is transferred back. Its holds, options and [`Lease`] guards go with it: pass
-    /// each guard to the new owner, or [`detach`](Lease::detach) it, since its drop still releases
-    /// the lease.
-    ///
-    /// A [coordinating](crate::node::NodeBuilder::coordinating) node counts its lease as lost, and
-    /// no longer renews or releases its first hold. The new owner does that by the token.
+    /// The lease leaves its [`Lease`] guards, and its [`Session`](crate::Session),
+    /// [`MultiLease`](crate::MultiLease), [`Transaction`](crate::Transaction),
+    /// [`Leadership`](crate::recipes::Leadership) or [`Member`](crate::recipes::Member), and
+    /// outlives them. All but the session count it as lost, even if it is transferred back. Its
+    /// automatic renewal ends; its holds and its other options stay. The new owner renews it by the
+    /// token, and releases it by the token once for each hold.
     ///
     /// From now on the key's queue holds the lease, so calls for it take a mutex.
     ///

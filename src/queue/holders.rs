@@ -26,6 +26,9 @@ const MANY: usize = 16;
 /// In place of the number of a hold: the watch is for a transfer.
 const TRANSFER: u64 = BY_TOKEN - 1;
 
+/// A signal for the end of a lease, with the number of its guard's hold, or [`BY_TOKEN`].
+pub(crate) type Watch = (u64, Weak<Signal>);
+
 /// A lease that a queue holds.
 #[derive(Debug)]
 pub(crate) struct Holder {
@@ -57,7 +60,7 @@ pub(crate) struct Holder {
     pub(crate) delayed_until: Tick,
     /// The signals of guards that watch for the end of the lease, with the numbers of their
     /// holds.
-    watches: Vec<(u64, Weak<Signal>)>,
+    watches: Vec<Watch>,
     /// The signals, not set yet, of guards that have lost the lease because their holds were
     /// forgotten.
     gone: Vec<Weak<Signal>>,
@@ -338,7 +341,13 @@ impl Holder {
     /// Whether a caller still has the lease: by its token, or by the guard of a hold that is
     /// good.
     pub(crate) fn is_good(&self, number: u64, tick: Tick) -> bool {
-        number == BY_TOKEN || self.good(number, tick).is_some()
+        number == BY_TOKEN || self.good(number, tick).is_some() && !self.is_transferred(number)
+    }
+
+    /// Whether a transfer has taken that hold from its guard. A hold that is made afterwards has a
+    /// guard, or no caller that knows its number.
+    pub(crate) fn is_transferred(&self, number: u64) -> bool {
+        self.was_transferred && self.holds.get(number).is_some_and(|hold| hold.unguarded)
     }
 
     /// Adds a hold, and returns its number. `after` computes the tick that comes a given time
@@ -454,7 +463,7 @@ impl Holder {
             }
             None
         } else {
-            self.good(number, tick)?;
+            self.is_good(number, tick).then_some(())?;
             self.holds.change(number, |hold| {
                 hold.extend(deadline);
                 hold.resume_renewal(tick);
@@ -479,8 +488,10 @@ impl Holder {
 
     /// Changes the mode of a hold. False if the hold has lapsed.
     pub(crate) fn set_mode(&mut self, number: u64, tick: Tick, new: impl Fn(Mode) -> Mode) -> bool {
-        let number = self.holds.named(number, tick);
-        let Some(number) = number.filter(|&number| self.good(number, tick).is_some()) else {
+        let named = self.holds.named(number, tick);
+        let is_good =
+            |&named: &u64| self.good(named, tick).is_some() && !self.is_transferred(number);
+        let Some(number) = named.filter(is_good) else {
             return false;
         };
         self.holds.change(number, |hold| hold.mode = new(hold.mode));
@@ -513,7 +524,7 @@ impl Holder {
         let mut holds = Holds::One(number, hold);
         let mut former = BTreeMap::new();
         for (other, hold) in self.holds.iter().filter(|&(other, _)| other != number) {
-            if by_guard && self.is_good(other, tick) {
+            if by_guard && self.good(other, tick).is_some() {
                 holds.insert(other, *hold);
                 former.insert(other, self.token_of(other));
             } else if !self.is_offered(other) {
@@ -568,12 +579,21 @@ impl Holder {
         !self.was_transferred
     }
 
-    /// Gives the lease another owner, and takes the signals that watch for that.
-    pub(crate) fn transfer(&mut self, owner: OwnerId) -> Vec<Weak<Signal>> {
+    /// Gives the lease another owner. Its holds lose their guards and their automatic renewal.
+    /// Returns the signals of those guards, and those that watch for a transfer.
+    pub(crate) fn transfer(&mut self, owner: OwnerId, tick: Tick) -> Vec<Weak<Signal>> {
         self.owner = owner;
         self.was_transferred = true;
+        let numbers: Vec<_> = self.holds.iter().map(|(number, _)| number).collect();
+        for number in numbers {
+            self.holds.change(number, |hold| {
+                hold.unguarded = true;
+                hold.auto_renewal = None;
+            });
+        }
+        self.update(tick);
         let mut signals = vec![];
-        move_watches(&mut self.watches, &mut signals, &|hold| hold == TRANSFER);
+        move_watches(&mut self.watches, &mut signals, &|hold| hold != BY_TOKEN);
         signals
     }
 
@@ -600,16 +620,12 @@ impl Holder {
     }
 
     /// Takes over the signals of a lease that has moved from the table into the queue.
-    pub(crate) fn adopt(&mut self, watches: Vec<Weak<Signal>>) {
-        for signal in watches {
-            self.watches.push((FIRST_HOLD, signal));
-        }
+    pub(crate) fn adopt(&mut self, mut watches: Vec<Watch>) {
+        self.watches.append(&mut watches);
     }
 
-    pub(crate) fn into_watches(mut self) -> Vec<Weak<Signal>> {
-        let mut signals = vec![];
-        move_watches(&mut self.watches, &mut signals, &|_| true);
-        signals
+    pub(crate) fn into_watches(self) -> Vec<Watch> {
+        self.watches
     }
 
     /// Whether the request enters this lease instead of waiting for its end.
@@ -643,7 +659,7 @@ pub(crate) fn delayed(hold: &Hold, end: Tick, after: impl Fn(Tick, Duration) -> 
 /// Moves the signals of the holds whose numbers `is_selected` picks to the end of `taken`.
 #[inline(never)]
 fn move_watches(
-    watches: &mut Vec<(u64, Weak<Signal>)>,
+    watches: &mut Vec<Watch>,
     taken: &mut Vec<Weak<Signal>>,
     is_selected: &dyn Fn(u64) -> bool,
 ) {
@@ -657,6 +673,8 @@ fn move_watches(
 struct HolderDue {
     token: Token,
     kind: usize,
+    /// Of a permit.
+    limit: Option<u32>,
     deadline: Tick,
     renewal: Option<Tick>,
 }
@@ -666,6 +684,7 @@ impl HolderDue {
         Self {
             token: holder.token,
             kind: holder.mode.kind() as usize,
+            limit: holder.mode.permit_limit(),
             deadline: holder.deadline,
             renewal: holder.visit,
         }
@@ -681,6 +700,8 @@ struct HolderIndex {
     deadlines: [BTreeSet<(Tick, Token)>; KINDS],
     /// Ticks of [`Holder::maintain`], and tokens.
     renewals: BTreeSet<(Tick, Token)>,
+    /// The limits and tokens of permits.
+    limits: BTreeSet<(u32, Token)>,
 }
 
 impl HolderIndex {
@@ -690,6 +711,9 @@ impl HolderIndex {
         if let Some(next) = due.renewal {
             self.renewals.insert((next, due.token));
         }
+        if let Some(limit) = due.limit {
+            self.limits.insert((limit, due.token));
+        }
     }
 
     #[inline(never)]
@@ -697,6 +721,9 @@ impl HolderIndex {
         self.deadlines[due.kind].remove(&(due.deadline, due.token));
         if let Some(next) = due.renewal {
             self.renewals.remove(&(next, due.token));
+        }
+        if let Some(limit) = due.limit {
+            self.limits.remove(&(limit, due.token));
         }
     }
 }
@@ -944,6 +971,18 @@ impl Holders {
     /// The number of permits that are held.
     pub(crate) fn permits(&self) -> usize {
         self.kinds[Mode::Permit { of: 0 }.kind() as usize]
+    }
+
+    /// The lowest limit of those permits.
+    #[inline(never)]
+    pub(crate) fn permit_limit(&self) -> Option<u32> {
+        match &self.index {
+            Some(index) => index.limits.first().map(|&(limit, _)| limit),
+            None => self
+                .unordered()
+                .filter_map(|own| own.mode.permit_limit())
+                .min(),
+        }
     }
 
     /// Whether another owner may have a lease in that mode beside all of these, as long as there

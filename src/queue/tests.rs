@@ -36,16 +36,16 @@ fn signals_that_are_gone_take_no_memory_for_long() {
     let mut holder = Holder::new(Token(1), OwnerId(1), None, Hold::plain(Tick(10)));
     for staying in &stay {
         for _ in 0..100 {
-            queue.watch(Token(1), &Signal::new());
+            queue.watch(Token(1), crate::table::FIRST_HOLD, &Signal::new());
             holder.watch(1, &Signal::new());
         }
-        queue.watch(Token(1), staying);
+        queue.watch(Token(1), crate::table::FIRST_HOLD, staying);
         holder.watch(1, staying);
     }
     let watches = queue.take_watches(Token(1));
     for watches in [watches, holder.into_watches()] {
         assert!(watches.len() <= 4 * stay.len());
-        let there = watches.iter().filter(|watch| watch.strong_count() > 0);
+        let there = watches.iter().filter(|watch| watch.1.strong_count() > 0);
         assert_eq!(there.count(), stay.len());
     }
 }
@@ -55,8 +55,8 @@ fn signals_that_are_gone_take_no_memory_for_long() {
 fn watches_that_are_put_back_are_signalled() {
     let (stays, goes) = (Signal::new(), Signal::new());
     let mut queue = KeyQueue::default();
-    queue.watch(Token(1), &stays);
-    queue.watch(Token(2), &goes);
+    queue.watch(Token(1), crate::table::FIRST_HOLD, &stays);
+    queue.watch(Token(2), crate::table::FIRST_HOLD, &goes);
     let taken = queue.take_watches(Token(1));
     assert_eq!(taken.len(), 1);
     queue.return_watches(Token(1), taken);

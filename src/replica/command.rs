@@ -183,6 +183,9 @@ impl Command {
 
     /// Makes the command acquire one of `of` permits of the key.
     ///
+    /// Only its own `of` counts, and not that of the holders: a stored log has to give the same
+    /// outcomes for ever. So pass one number for a key.
+    ///
     /// ```
     /// use std::time::Duration;
     /// use tenure::replica::Command;

@@ -19,6 +19,8 @@ pub(crate) struct Ask {
     pub(crate) mode: Mode,
     /// Permits of the key that its queue has granted: they count, like those in the table.
     pub(crate) permits_held: usize,
+    /// The lowest limit among those.
+    pub(crate) permit_limit: u32,
 }
 
 impl Ask {
@@ -33,10 +35,13 @@ impl Ask {
         }
     }
 
-    /// Whether a permit must be refused because the key has `others` compatible leases already.
-    pub(super) fn is_one_too_many(&self, others: usize) -> bool {
+    /// Whether a permit must be refused because the key has `others` in the table already, and
+    /// `limit` is the lowest of their limits.
+    pub(super) fn is_one_too_many(&self, others: usize, limit: u32) -> bool {
         match self.mode {
-            Mode::Permit { of } => others + self.permits_held >= of as usize,
+            Mode::Permit { of } => {
+                others + self.permits_held >= of.min(limit).min(self.permit_limit) as usize
+            }
             _ => false,
         }
     }

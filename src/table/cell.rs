@@ -447,6 +447,12 @@ impl<'a> Cell<'a> {
         self.link().era()
     }
 
+    /// The number of permits of its lease, or 0 if that is no permit.
+    #[inline]
+    pub(super) fn permit_limit(self) -> u32 {
+        (self.link().0 >> PERMITS_SHIFT) as u32
+    }
+
     /// Fills a private cell with a lease, starts its next life, and returns the state.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn prepare<L: Layout>(self, contents: &Contents, behind: Head) -> State<L> {

@@ -666,6 +666,7 @@ impl<L: Layout> Table<L> {
         let mut keep = Head::EMPTY;
         let mut marked = false;
         let mut sharers = 0;
+        let mut limit = u32::MAX;
         let mut conflicts = Conflicts::default();
         let mut live = 0;
         let mut dead = 0;
@@ -694,6 +695,11 @@ impl<L: Layout> Table<L> {
                         return Walk::Held(contents);
                     }
                     sharers += 1;
+                    if let Mode::Permit { of } = contents.mode.get()
+                        && self.heeds_limits_of_holders()
+                    {
+                        limit = limit.min(of);
+                    }
                     conflicts.add(contents, ask.mode);
                 }
             } else if state.is_for_queue() {
@@ -723,7 +729,7 @@ impl<L: Layout> Table<L> {
         // With a queue, other leases of the key may last longer: then the queue says which one
         // conflicts.
         let knows_all = !marked || ask.admitted;
-        if knows_all && let Some(held) = conflicts.reported(ask.is_one_too_many(sharers)) {
+        if knows_all && let Some(held) = conflicts.reported(ask.is_one_too_many(sharers, limit)) {
             // The leases that were seen first may have ended since, and another one been granted.
             return if bucket.load_in_order::<L>() == word {
                 Walk::Held(held)

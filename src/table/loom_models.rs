@@ -182,6 +182,7 @@ impl Worker {
             admitted,
             mode: Mode::Exclusive,
             permits_held: 0,
+            permit_limit: u32::MAX,
         }
     }
 

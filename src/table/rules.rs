@@ -13,7 +13,7 @@
 //!   could be taken and linked to itself, and a walk would never end.) Walk the chain: of each cell
 //!   load the state first, then key, token and next. If there is a live lease of the key that
 //!   excludes the new one, and the bucket is still the same, refuse. (Permits exclude a further one
-//!   when all are held.) If there is an expired lease of the key, apply rule 4 and begin again.
+//!   at their lowest limit.) If there is an expired lease of the key, apply rule 4 and begin again.
 //!   Otherwise fill in the cell, its state last (`life + 1`, HELD), and CAS the *whole* bucket word
 //!   to a higher version. That CAS skips the dead cells before the first one that is kept: rule 6.
 //! - **2. Release by handle.** Load the bucket, *then* the state. If the cell is first in its

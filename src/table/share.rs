@@ -12,7 +12,7 @@ use scopeguard::ScopeGuard;
 
 use super::array::Bucket;
 use super::ask::Ask;
-use super::cell::{DEAD, KILLED_EXPIRED, Stamp};
+use super::cell::{Cell, DEAD, KILLED_EXPIRED, Stamp, State};
 use super::grant::{Granted, MOST_CELLS, MOST_SHARERS};
 use super::layout::Layout;
 use super::local::Local;
@@ -42,19 +42,28 @@ impl<L: Layout> Table<L> {
                 |_| *stamp,
                 checks,
                 |_, _, word| {
-                    let kind = ask.mode.kind();
                     let mut sharers = 0;
-                    let kept = self.walk_short::<true>(word, ask, |at, cell, state| {
+                    let mut count = |at, cell: Cell<'_>, state: State<L>, is_compatible: bool| {
                         sharers += 1;
-                        let fits = are_compatible(kind, state.kind())
+                        let fits = is_compatible
                             && is_live(state.deadline(cell.era()))
                             && (sharers > 1 || self.has_same_name(at, ask.key, checks));
                         if fits { Ok(()) } else { Err(None) }
-                    })?;
-                    if sharers >= MOST_SHARERS
-                        || ask.is_one_too_many(sharers)
-                        || sharers > 0 && !may_join()
-                    {
+                    };
+                    let (kept, most) = if let Mode::Permit { of } = ask.mode {
+                        // A permit with another limit is left to the slower path.
+                        let kept = self.walk_short::<true>(word, ask, |at, cell, state| {
+                            count(at, cell, state, cell.permit_limit() == of)
+                        });
+                        (kept?, MOST_SHARERS.min(of as usize))
+                    } else {
+                        let kind = ask.mode.kind();
+                        let kept = self.walk_short::<true>(word, ask, |at, cell, state| {
+                            count(at, cell, state, are_compatible(kind, state.kind()))
+                        });
+                        (kept?, MOST_SHARERS)
+                    };
+                    if sharers >= most || sharers > 0 && !may_join() {
                         return Err(None);
                     }
                     first = word.cell();
@@ -70,6 +79,12 @@ impl<L: Layout> Table<L> {
             ScopeGuard::into_inner(cleanup);
         }
         Some(granted)
+    }
+
+    /// Whether a permit is refused at the limit of any holder, and not only at its own. A replica's
+    /// stored log has to give the same outcomes for ever, so there it is not.
+    pub(crate) fn heeds_limits_of_holders(&self) -> bool {
+        !self.exact
     }
 
     /// The lease to report in the refusal of an exclusive one: of the key's leases from the cell

@@ -53,6 +53,7 @@ impl Bench {
             admitted: false,
             mode: Mode::Exclusive,
             permits_held: 0,
+            permit_limit: u32::MAX,
         }
     }
 

@@ -32,7 +32,7 @@ pub enum Mode {
     Shared,
     /// Other permits, up to `of` in all.
     Permit {
-        /// The number of permits of the key, as this acquisition sees it.
+        /// The number of permits of the key. If its holders differ, the lowest one counts.
         of: u32,
     },
     /// Every lease that is not exclusive. For an owner that will lease parts of this key in shared
@@ -120,6 +120,15 @@ impl Mode {
             INTENTION_EXCLUSIVE => Self::IntentionExclusive,
             SHARED_INTENTION_EXCLUSIVE => Self::SharedIntentionExclusive,
             _ => Self::Exclusive,
+        }
+    }
+
+    /// The number of permits, if it is a permit.
+    #[inline]
+    pub(crate) const fn permit_limit(self) -> Option<u32> {
+        match self {
+            Self::Permit { of } => Some(of),
+            _ => None,
         }
     }
 

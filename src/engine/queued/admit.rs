@@ -109,6 +109,13 @@ impl<L: Layout> LockedQueue<'_, L> {
         if self.queue.delayed_until.is_some() || !self.queue.holders.admit(request.mode) {
             return Err(self.busy(request, now));
         }
+        let mut permit_limit = u32::MAX;
+        if let Mode::Permit { of } = request.mode {
+            permit_limit = self.permit_limit(of, &mut std::iter::empty());
+            if self.queue.holders.permits() >= permit_limit as usize {
+                return Err(self.busy(request, now));
+            }
+        }
         let deadline = match base.terms().deadline(self.key, now, plain.ttl) {
             Ok(deadline) => deadline,
             Err(bad) => {
@@ -127,6 +134,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let ask = Ask {
             admitted: true,
             permits_held: self.queue.holders.permits(),
+            permit_limit,
             ..plain.ask(self.hash, deadline, request.mode)
         };
         self.queue.reserved.discard();
@@ -312,8 +320,26 @@ impl<L: Layout> LockedQueue<'_, L> {
         last
     }
 
-    /// The lease whose end frees one of that many permits.
-    fn rival_for_permit<'l>(&'l self, in_table: &'l [Found<L>], permits: u32) -> Option<Rival<'l>> {
+    /// The number of permits that counts for a request with the limit `of`: the lowest among that
+    /// one, those of the queue's leases, and those of the leases `in_table`.
+    #[inline(never)]
+    pub(super) fn permit_limit(
+        &self,
+        of: u32,
+        in_table: &mut dyn Iterator<Item = &Contents>,
+    ) -> u32 {
+        if !self.base.table.heeds_limits_of_holders() {
+            return of;
+        }
+        let limits = in_table.filter_map(|lease| lease.mode.get().permit_limit());
+        limits
+            .chain(self.queue.holders.permit_limit())
+            .fold(of, u32::min)
+    }
+
+    /// The lease whose end frees a permit for a request with the limit `of`.
+    fn rival_for_permit<'l>(&'l self, in_table: &'l [Found<L>], of: u32) -> Option<Rival<'l>> {
+        let permits = self.permit_limit(of, &mut in_table.iter().map(|found| &found.contents));
         let holders = &self.queue.holders;
         let too_many = (holders.len() + in_table.len()).saturating_sub(permits as usize);
         let mut all = vec![];

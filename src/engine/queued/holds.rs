@@ -196,6 +196,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         // A former token may go with the hold.
         let token = self.queue.holders.current(name.token);
         let left = self.change_holder(token, false, |holder| {
+            if holder.is_transferred(name.hold) {
+                return LeaveOutcome::Lapsed;
+            }
             if dropped && std::thread::panicking() {
                 holder.fail(name.hold, tick, |tick, length| time.after(tick, length));
             }

@@ -2,8 +2,8 @@
 //! owner, another lease in place of the present ones, or the end of a lock-delay.
 //!
 //! A transferred lease is held by its key's queue, which marks it for the rest of its life.
-//! Transactions and recipes go by that mark and not by the owner: a lease that has come back was
-//! another owner's in between, with the same token.
+//! Guards, transactions and recipes go by that mark and not by the owner: a lease that has come
+//! back was another owner's in between, with the same token.
 
 use std::time::Duration;
 
@@ -242,8 +242,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         };
         if let Some(mut holder) = self.queue.holders.remove(name.token) {
             self.base.table.keep_name_of_lost(name.key);
-            self.thread
-                .signal_loss(&holder.transfer(owner), Loss::Revoked);
+            let watches = holder.transfer(owner, self.thread.tick);
+            self.thread.signal_loss(&watches, Loss::Revoked);
             if let Some(session) = holder.session.take() {
                 holder.set_deadline(deadline, self.thread.tick);
                 let watches = session

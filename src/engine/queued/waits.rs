@@ -258,7 +258,8 @@ impl<L: Layout> LockedQueue<'_, L> {
                 (BlockerQuery::Cycles, _) => false,
                 // With a permit to spare, it waits for something else, such as a thaw.
                 (BlockerQuery::Knots, Mode::Permit { of }) => {
-                    in_table.len() + queue.holders.len() >= of as usize
+                    let limit = self.permit_limit(of, &mut in_table.iter());
+                    in_table.len() + queue.holders.len() >= limit as usize
                 }
                 _ => true,
             };

@@ -57,6 +57,8 @@ impl<L: Layout> LockedKey<'_, L> {
                 queue
                     .holders
                     .change(name.token, |holder| holder.watch(name.hold, signal));
+            } else if holder.is_transferred(name.hold) {
+                signal.set(Loss::Revoked);
             } else {
                 signal.set(Loss::Expired);
             }
@@ -72,7 +74,7 @@ impl<L: Layout> LockedKey<'_, L> {
             return;
         }
         if let Some(queue) = self.stripe.get(self.key) {
-            queue.watch(name.token, signal);
+            queue.watch(name.token, name.hold, signal);
         }
         // Checked after the mark is there: a thread that ends the lease later sees the mark, and
         // sets the signal.

@@ -73,7 +73,7 @@ impl Holder {
         let mut holds = vec![];
         for (number, hold) in self.holds.iter() {
             let has_lapsed = hold.deadline <= tick;
-            let may_return = hold.cap > tick && self.is_good(number, tick);
+            let may_return = hold.cap > tick && self.good(number, tick).is_some();
             if !has_lapsed || may_return {
                 holds.push(Numbered {
                     number,

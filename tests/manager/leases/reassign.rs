@@ -431,3 +431,41 @@ fn a_waiter_that_enters_a_transferred_lease_gets_its_whole_ttl() {
     let lease = waits.poll().expect("answered").expect("entered");
     assert_eq!(lease.token(), token);
 }
+
+#[test]
+fn the_guards_of_a_former_owner_no_longer_end_or_renew_a_transferred_lease() {
+    let (manager, _) = manual();
+    let enter = |owner: u64| {
+        let request = manager.acquire("a", owner, HOUR).reentrant();
+        request.try_now().expect("free, or its own")
+    };
+    let guard = manager.try_acquire("a", 1, HOUR).expect("free");
+    let token = guard.token();
+    manager.transfer("a", token, 2).expect("in force");
+    drop(guard);
+    assert!(manager.validate("a", token).is_ok(), "I3");
+
+    let guard = enter(2);
+    manager.release("a", token).expect("the first hold");
+    let mut lost = Task::pending(guard.lost());
+    manager.transfer("a", token, 3).expect("in force");
+    assert!(!guard.is_live());
+    assert_eq!(lost.poll(), Some(tenure::Loss::Revoked));
+    assert_eq!(guard.renew(HOUR), Err(RenewError::Expired { token }));
+    assert!(guard.release().is_err());
+    enter(3).release().expect("a guard of the new owner");
+    manager.release("a", token).expect("its last hold");
+    assert!(manager.try_acquire("a", 4, HOUR).is_ok());
+}
+
+#[test]
+fn a_transfer_ends_the_automatic_renewal() {
+    let (manager, clock) = manual();
+    let request = manager.acquire("a", 1, ms(30)).auto_renew(HOUR);
+    let guard = request.try_now().expect("free");
+    manager.transfer("a", guard.token(), 2).expect("in force");
+    for _ in 0..30 {
+        pass(&manager, &clock, 1);
+    }
+    assert!(manager.validate("a", guard.token()).is_err());
+}

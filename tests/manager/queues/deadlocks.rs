@@ -358,8 +358,10 @@ fn a_cycle_that_an_upgrade_closes_without_waiting_is_found() {
 fn the_upgrade_of_a_transferred_lease_is_a_wait_of_its_new_owner() {
     let manager = detecting(8);
     let share = |owner: u64| manager.acquire("a", owner, ms(100)).shared().try_now();
-    let (mut lease, _other) = (share(1).expect("free"), share(3).expect("shared"));
-    manager.transfer("a", lease.token(), 2).expect("in force");
+    let (token, _other) = (share(1).expect("free").detach(), share(3).expect("shared"));
+    manager.transfer("a", token, 2).expect("in force");
+    let entry = manager.acquire("a", 2, ms(100)).shared().reentrant();
+    let mut lease = entry.try_now().expect("its own");
     let _b = manager.try_acquire("b", 2, ms(100)).expect("free");
     let _waits = Task::pending(manager.acquire("b", 3, ms(100)));
     assert!(is_deadlock(Task::new(lease.upgrade(ms(100))).poll()));

@@ -68,7 +68,7 @@ fn no_reentrant_acquisition_waits_for_its_owners_own_lease() {
         .permit(2)
         .try_now()
         .expect("one of two");
-    assert_eq!(answer(of("permit").permit(3).at_least(far)), Some(Ok(())));
+    assert_eq!(answer(of("permit").permit(3).at_least(far)), None);
     assert_eq!(answer(of("permit").permit(2)), Some(Ok(())));
     assert_eq!(answer(of("plain").shared()), Some(Ok(())));
     assert!(matches!(

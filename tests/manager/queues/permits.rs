@@ -50,3 +50,30 @@ fn a_refused_permit_is_told_when_the_next_one_is_free() {
         "{refused:?}"
     );
 }
+
+/// I1, for permits in the table, in a queue, and in both.
+#[test]
+fn a_caller_with_a_higher_limit_does_not_exceed_that_of_the_holders() {
+    for limit in [1, 2, 16, 40, 100] {
+        for (higher, lock_delay) in [(limit + 1, 0), (1_000, 0), (limit + 1, 1)] {
+            let (manager, _) = manual();
+            let permit = |of| manager.acquire("k", 1, ms(20)).permit(of);
+            let mut held = vec![permit(limit).try_now().expect("free")];
+            for _ in 1..limit {
+                let request = permit(higher).lock_delay(ms(lock_delay));
+                held.push(request.try_now().expect("a permit is left"));
+            }
+            let refused = permit(higher).try_now().map(drop);
+            assert!(
+                matches!(refused, Err(AcquireError::Held { .. })),
+                "{limit}, {higher}: {refused:?}"
+            );
+            let mut waiters = [(); 2].map(|()| Task::pending(permit(higher)));
+            // The limit ends with its last holder.
+            held.swap_remove(0).release().expect("in force");
+            held.extend(waiters.iter_mut().map(Task::granted));
+            drop((held, waiters));
+            assert_idle(&manager);
+        }
+    }
+}

@@ -506,10 +506,23 @@ impl World {
                 .spec
                 .pieces(id)
                 .for_each(|lock| lock.holds[0].deadline = now + length),
-            TokenCall::Transfer(owner) => self.spec.pieces(id).for_each(|lock| lock.owner = owner),
+            TokenCall::Transfer(owner) => self.note_transfer(id, owner),
             TokenCall::Release | TokenCall::Validate => {}
         }
         Some(())
+    }
+
+    /// The guards of a transferred lease are over, and their drop must change nothing.
+    fn note_transfer(&mut self, id: u64, owner: u64) {
+        if self.spec.lock(id).is_none_or(|lock| lock.owner == owner) {
+            return;
+        }
+        self.spec.pieces(id).for_each(|lock| lock.owner = owner);
+        for slot in self.leases.iter_mut().flatten() {
+            if slot.lock == id {
+                drop(slot.take_guard());
+            }
+        }
     }
 
     pub(crate) fn revoke(&mut self, key: usize) {

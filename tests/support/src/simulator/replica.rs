@@ -39,6 +39,7 @@ pub(crate) fn run(setting: Setting, operations: &[Operation]) -> Notes {
         slots: [None; LEASES],
         notes: Notes::new(),
     };
+    world.spec.is_of_replica = true;
     for &operation in operations {
         if world.perform(operation).is_some() {
             world.compare();

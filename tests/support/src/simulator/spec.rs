@@ -135,6 +135,8 @@ pub(crate) struct Delay {
 #[derive(Clone, Debug)]
 pub(crate) struct Spec {
     pub(crate) setting: Setting,
+    /// A replica heeds only a request's own limit of permits.
+    pub(crate) is_of_replica: bool,
     pub(crate) now: u64,
     serial: u64,
     pub(crate) units: [Unit; UNITS],
@@ -214,6 +216,7 @@ impl Spec {
     pub(crate) fn new(setting: Setting) -> Self {
         Self {
             setting,
+            is_of_replica: false,
             now: 0,
             serial: 0,
             units: Default::default(),

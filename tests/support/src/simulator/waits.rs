@@ -216,8 +216,10 @@ impl Spec {
             .locks
             .iter()
             .filter(|lock| lock.cover & request.target.cover() != 0 && !self.holds(request, lock));
-        let is_full =
-            matches!(request.mode, Mode::Permit { of } if others.clone().count() >= of as usize);
+        let count = others.clone().count();
+        let is_reached = |mode| matches!(mode, Mode::Permit { of } if count >= of as usize);
+        let is_full = is_reached(request.mode)
+            || !self.is_of_replica && others.clone().any(|lock| is_reached(lock.mode()));
         others
             .filter(|lock| is_full || request.excludes(lock.cover, lock.mode()))
             .collect()
