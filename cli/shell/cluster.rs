@@ -17,14 +17,14 @@ use tenure::node::inspect::{Cursor, Inquiry, Inspector, KeyName, Page, Query};
 
 use super::print;
 
-/// The exit code if some shards have not answered.
+/// The exit code if a result is not complete.
 const PARTIAL: i32 = 3;
 /// So many of them are named on the standard error.
 const NAMED_SPANS: usize = 8;
 
 /// Found a cluster, list the locks of the library's nodes, or end a transaction there
 ///
-/// The exit code is 3 if some shards have not answered.
+/// The exit code is 3 if some shards have not answered, or a list by prefix may lack some locks.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -149,39 +149,39 @@ pub(super) fn run(args: &Args) -> io::Result<i32> {
 fn inspect(args: &Args, inspection: &Inspection) -> io::Result<i32> {
     let client = args.connection.connect()?;
     let inspector = client.node().inspect().timeout(args.connection.timeout);
-    let unanswered = match inspection {
+    let is_complete = match inspection {
         Inspection::Locks(choice) => {
             let page = choice.read(&inspector, Inspector::locks, |lock| &lock.key);
-            args.show(page, tables::locks, ("locks", json::lock))?
+            args.show(&page, tables::locks, ("locks", json::lock))?
         }
         Inspection::Waits(choice) => {
             let page = choice.read(&inspector, Inspector::waits, |wait| &wait.waiter.key);
-            args.show(page, tables::waits, ("waits", json::wait))?
+            args.show(&page, tables::waits, ("waits", json::wait))?
         }
         Inspection::Hot { limit } => {
             let page = inspector.hot_keys((*limit).into()).wait();
-            args.show(page, tables::hot_keys, ("keys", json::hot_key))?
+            args.show(&page, tables::hot_keys, ("keys", json::hot_key))?
         }
         Inspection::Deadlocks => {
             let page = inspector.deadlocks().wait();
-            args.show(page, tables::deadlocks, ("deadlocks", json::deadlock))?
+            args.show(&page, tables::deadlocks, ("deadlocks", json::deadlock))?
         }
         Inspection::End { id, force } => args.end(&inspector, *id, *force)?,
     };
-    Ok(if unanswered.is_empty() { 0 } else { PARTIAL })
+    Ok(if is_complete { 0 } else { PARTIAL })
 }
 
 impl Args {
-    /// Prints a list, and returns the spans that it lacks.
+    /// Prints a list, and returns whether it is complete.
     fn show<T>(
         &self,
-        page: Page<T>,
+        page: &Page<T>,
         table: fn(&[T], &mut dyn Write) -> io::Result<()>,
         (name, object): (&str, json::Object<T>),
-    ) -> io::Result<Vec<Span>> {
+    ) -> io::Result<bool> {
         print::to_stdout(|out| {
             if self.json {
-                json::page(name, &page, object, out)
+                json::page(name, page, object, out)
             } else {
                 table(&page.items, out)
             }
@@ -198,21 +198,30 @@ impl Args {
             ));
         }
         note_spans("the list is incomplete: no answer for", &page.unanswered);
-        Ok(page.unanswered)
+        Ok(page.is_complete())
     }
 
-    /// Ends a holder, and returns the spans that have not answered.
-    fn end(&self, inspector: &Inspector, id: HolderId, force: bool) -> io::Result<Vec<Span>> {
-        if !force {
-            // An end on the other shards would reach the silent ones too, when they move.
-            let silent = check_not_prepared(inspector, id)?;
-            if !silent.is_empty() {
-                note_spans(&format!("{id} may be prepared: no answer for"), &silent);
-                note("nothing was ended: repeat the command, or give --force");
-                return Ok(silent);
-            }
+    /// Ends a holder, and returns whether all shards have confirmed that.
+    fn end(&self, inspector: &Inspector, id: HolderId, force: bool) -> io::Result<bool> {
+        let ended = if force {
+            inspector.force_end(id).wait()
+        } else {
+            inspector.end(id).wait()
+        };
+        if ended.is_spared {
+            return Err(io::Error::other(format!(
+                "{id} is prepared, and may be writing: wait for its commit, or give --force"
+            )));
         }
-        let ended = inspector.end(id).wait();
+        let has_found_nothing = ended.locks == 0 && ended.waits == 0;
+        if !force && has_found_nothing && !ended.is_complete() {
+            note_spans(
+                &format!("{id} may be prepared: no answer for"),
+                &ended.unconfirmed,
+            );
+            note("nothing was ended: repeat the command, or give --force");
+            return Ok(false);
+        }
         print::to_stdout(|out| {
             if self.json {
                 json::ended(id, &ended, out)
@@ -220,31 +229,14 @@ impl Args {
                 tables::ended(id, &ended, out)
             }
         })?;
-        if ended.locks == 0 && ended.waits == 0 {
+        if has_found_nothing {
             note(&format!("no lock and no wait was found under the id {id}"));
         }
         note_spans(
             "repeat the command: no confirmation from",
             &ended.unconfirmed,
         );
-        Ok(ended.unconfirmed)
-    }
-}
-
-/// Fails if a lock of the holder is prepared. Returns the spans for which that is unknown.
-fn check_not_prepared(inspector: &Inspector, id: HolderId) -> io::Result<Vec<Span>> {
-    let mut query = Query::new().holder(id).limit(usize::MAX);
-    loop {
-        let page = inspector.locks(query.clone()).wait();
-        if page.items.iter().any(|lock| lock.is_prepared) {
-            return Err(io::Error::other(format!(
-                "{id} is prepared, and may be writing: wait for its commit, or give --force"
-            )));
-        }
-        match page.next {
-            Some(next) if page.is_complete() => query = query.after(next),
-            _ => return Ok(page.unanswered),
-        }
+        Ok(ended.is_complete())
     }
 }
 

@@ -45,7 +45,7 @@ use self::found::Row;
 pub use self::found::{
     Cursor, Deadlock, Ended, HotKey, KeyName, Lock, Page, ParseCursorError, Wait,
 };
-use self::messages::{Listing, Question, Rows};
+use self::messages::{IfPrepared, Listing, Question, Rows};
 use self::query::MOST_ROWS;
 pub use self::query::Query;
 use self::spans::Spans;
@@ -315,9 +315,10 @@ impl Inspector {
     /// session's `lost` resolves only at its next heartbeat. A restart of a transaction has a new
     /// id, and goes on.
     ///
-    /// **A prepared transaction is ended too**, and may be writing at that moment. Only the fencing
-    /// tokens protect your resource from it: the next holder of each key gets a higher one. Its
-    /// `commit` fails, but its writes so far stay. Look at [`Lock::is_prepared`] first.
+    /// A prepared transaction may be writing, so it is [spared](Ended::is_spared). Nothing is ended
+    /// either while a shard does not answer, since it may be prepared there. If it prepares during
+    /// this call, each node either ends it or spares it: its `prepare` fails if any has ended it.
+    /// [`force_end`](Self::force_end) ends it in all these cases.
     ///
     /// A node that is asked for [some spans](Self::within) frees the locks in its other ones too.
     /// A shard that is silent or [left out](Self::except) gets the end of a transaction when it
@@ -328,19 +329,60 @@ impl Inspector {
     /// If it is dropped, some shards may have ended the holder, and others not.
     pub fn end(&self, id: HolderId) -> Inquiry<Ended> {
         self.inquire(|scope| async move {
-            let (found, unconfirmed) = scope.broadcast(Question::End(id)).await;
-            let mut ended = Ended {
-                unconfirmed: unconfirmed.into_vec(),
-                ..Ended::default()
-            };
-            for counts in found.counts.values() {
-                ended.locks = ended.locks.saturating_add(counts.locks);
-                ended.waits = ended.waits.saturating_add(counts.waits);
-                ended.was_prepared |= counts.was_prepared;
+            // An end that reached only the other nodes would still meet its locks after a move.
+            match reason_to_spare(&scope, id).await {
+                Some(spared) => spared,
+                None => end_everywhere(&scope, id, IfPrepared::Spare).await,
             }
-            ended
         })
     }
+
+    /// Like [`end`](Self::end), but also ends a prepared transaction, and does not need an answer
+    /// from all shards.
+    ///
+    /// **The transaction may be writing at that moment.** Only the fencing tokens protect your
+    /// resource from it: the next holder of each key gets a higher one. Its `commit` fails, but its
+    /// writes so far stay.
+    ///
+    /// # Cancel safety
+    ///
+    /// If it is dropped, some shards may have ended the holder, and others not.
+    pub fn force_end(&self, id: HolderId) -> Inquiry<Ended> {
+        self.inquire(|scope| async move { end_everywhere(&scope, id, IfPrepared::End).await })
+    }
+}
+
+/// The result of an end that must not begin, because the holder is prepared or may be.
+async fn reason_to_spare(scope: &Scope, id: HolderId) -> Option<Ended> {
+    let mut query = Query::new().holder(id).limit(MOST_ROWS);
+    loop {
+        let (found, silent) = scope.broadcast(list(query.clone(), Rows::All)).await;
+        let is_prepared = found.items.values().any(|item| item.lock.is_prepared);
+        if is_prepared || !silent.is_empty() {
+            return Some(Ended {
+                was_prepared: is_prepared,
+                is_spared: is_prepared,
+                unconfirmed: silent.into_vec(),
+                ..Ended::default()
+            });
+        }
+        query = query.after(Cursor(found.last?));
+    }
+}
+
+async fn end_everywhere(scope: &Scope, id: HolderId, if_prepared: IfPrepared) -> Ended {
+    let (found, unconfirmed) = scope.broadcast(Question::End(id, if_prepared)).await;
+    let mut ended = Ended {
+        unconfirmed: unconfirmed.into_vec(),
+        ..Ended::default()
+    };
+    for counts in found.counts.values() {
+        ended.locks = ended.locks.saturating_add(counts.locks);
+        ended.waits = ended.waits.saturating_add(counts.waits);
+        ended.was_prepared |= counts.was_prepared;
+    }
+    ended.is_spared = ended.was_prepared && if_prepared == IfPrepared::Spare;
+    ended
 }
 
 fn list(query: Query, rows: Rows) -> Question {

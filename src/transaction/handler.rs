@@ -249,6 +249,16 @@ impl TransactionHandler<'_> {
     /// Fails the transaction's wait, and releases its locks. It is wounded `by` an older one, or
     /// else its handle asks for it. False if it is in a phase that rules that out.
     pub(crate) fn abort(self, core: &TransactionCore, by: Option<OwnerId>) -> bool {
+        self.abort_unless(core, by, by.is_some())
+    }
+
+    /// Like [`abort`](Self::abort), where the caller decides about a prepared transaction.
+    pub(crate) fn abort_unless(
+        self,
+        core: &TransactionCore,
+        by: Option<OwnerId>,
+        spares_prepared: bool,
+    ) -> bool {
         let mut call = None;
         let mut state = core.state.lock();
         // See `resumed.rs`. The call comes before the lock of the state.
@@ -257,8 +267,8 @@ impl TransactionHandler<'_> {
             call = self.engine.shards().begin_call();
             state = core.state.lock();
         }
-        match (state.phase, by) {
-            (Phase::Active, _) | (Phase::Prepared, None) => state.phase = Phase::Aborted(by),
+        match (state.phase, spares_prepared) {
+            (Phase::Active, _) | (Phase::Prepared, false) => state.phase = Phase::Aborted(by),
             _ => return false,
         }
         let mut locks: Vec<_> = std::mem::take(&mut state.locks).into_iter().collect();

@@ -355,7 +355,13 @@ fn the_command_needs_the_secret_or_a_certificate() {
 fn a_list_by_prefix_says_how_many_names_are_unknown() {
     let service = Service::with_slots();
     let _lease = service.servers[0].try_acquire(ALICE, 1, TTL).unwrap();
-    assert_eq!(service.json("locks accounts/")["unnamed"], 1);
+    let output = service.run("locks accounts/ --json");
+    let list: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(
+        (&list["unnamed"], &list["complete"]),
+        (&1.into(), &false.into())
+    );
+    assert_eq!(output.status.code(), Some(3));
     assert!(errors(&service.run("locks accounts/")).contains("names are unknown: 1"));
     assert_eq!(errors(&service.run("locks")), "");
 }

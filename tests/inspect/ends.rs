@@ -87,6 +87,40 @@ fn an_end_is_remembered_beyond_a_short_ttl_and_then_forgotten() {
 }
 
 #[test]
+fn a_prepared_transaction_is_not_ended_without_force() {
+    // After 0 rounds it is prepared before the call. Later, it prepares between the call's steps.
+    let mut outcomes = std::collections::BTreeSet::new();
+    for rounds in 0..8 {
+        let world = World::new(HASHED);
+        let client = world.client("writer");
+        let mut writer = client.transaction(1, TTL);
+        world
+            .run(writer.lock(world.key_on(0), Mode::Exclusive))
+            .unwrap();
+        let mut end = Box::pin(world.inspect().end(id_of(&world, 1)));
+        let mut ended = None;
+        for _ in 0..rounds {
+            if ended.is_none()
+                && let std::task::Poll::Ready(result) = crate::world::poll(end.as_mut())
+            {
+                ended = Some(result);
+            }
+            world.exchange();
+        }
+        let is_prepared = world.run(writer.prepare_async()).is_ok();
+        let ended = ended.unwrap_or_else(|| world.run(end));
+        assert_eq!(world.all().len(), usize::from(is_prepared), "{rounds}");
+        assert_eq!(
+            (ended.was_prepared, ended.is_complete()),
+            (is_prepared, !is_prepared)
+        );
+        assert_eq!(world.run(writer.commit_async()).is_ok(), is_prepared);
+        outcomes.insert(is_prepared);
+    }
+    assert_eq!(outcomes.len(), 2);
+}
+
+#[test]
 fn a_prepared_transaction_stays_ended_through_a_failover() {
     for routing in [HASHED, Routing::Ranges] {
         let world = World::with_logs(routing);
@@ -109,7 +143,7 @@ fn a_prepared_transaction_stays_ended_through_a_failover() {
             12
         );
 
-        let ended = world.run(world.inspect().end(id));
+        let ended = world.run(world.inspect().force_end(id));
         assert_eq!(
             (ended.locks, ended.was_prepared, ended.is_complete()),
             (12, true, true)
@@ -135,7 +169,12 @@ fn an_end_that_no_log_has_committed_is_not_confirmed() {
     world.is_stalled.set(true);
     // A list needs no commit.
     let id = id_of(&world, 1);
-    let ended = world.run(world.inspect().timeout(Duration::from_secs(1)).end(id));
+    let ended = world.run(
+        world
+            .inspect()
+            .timeout(Duration::from_secs(1))
+            .force_end(id),
+    );
     assert_eq!(ended.unconfirmed, [(0..48).into()]);
     world.is_stalled.set(false);
     assert!(world.run(world.inspect().end(id)).is_complete());

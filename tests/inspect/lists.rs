@@ -452,6 +452,8 @@ fn a_list_by_prefix_counts_the_locks_whose_names_are_unknown() {
     assert_eq!(world.run(world.inspect().waits(query())).unnamed, 1);
     (0..12).for_each(|at| world.move_shard(at));
     assert_eq!(page(query().owner(1)).unnamed, 3);
+    assert!(!page(query().owner(1)).is_complete());
+    assert!(page(Query::new().owner(1)).is_complete());
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn a_silent_node_costs_one_timeout_and_hides_no_other() {
                 (true, expected.len())
             );
 
-            let ended = world.run(world.inspect().end(id));
+            let ended = world.run(world.inspect().force_end(id));
             assert_eq!(
                 (ended.locks, ended.unconfirmed),
                 (expected.len() as u64, missing)

@@ -135,10 +135,20 @@ impl Holders {
         engine: &Engine,
         id: HolderId,
         memory: Duration,
+        spares_prepared: bool,
         shards: &[Arc<Shard>],
     ) -> Evicted {
         self.call(engine, id, engine.time.nearest_ttl(memory), |call| {
             let mut evicted = Evicted::default();
+            if spares_prepared && call.is_prepared {
+                call.each_record(None, |_, _, book| {
+                    let has_locks = || !book.records[&id].locks().is_empty();
+                    evicted.was_prepared |= book.is_serving() && has_locks();
+                });
+                if evicted.was_prepared {
+                    return evicted;
+                }
+            }
             call.each_record(None, |call, _, book| {
                 if !book.is_serving() {
                     return;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::messages::{Counts, Ending, SPAN_BYTES};
+use super::messages::{Counts, Ending, IfPrepared, SPAN_BYTES};
 use super::spans::Spans;
 use super::state::{End, Group};
 use crate::engine::Engine;
@@ -26,18 +26,29 @@ const MEMORY: Duration = Duration::from_secs(300);
 pub(super) fn carry_out(
     node: &Node,
     id: HolderId,
+    if_prepared: IfPrepared,
     spans: &Spans,
     mut shards: Vec<Arc<Shard>>,
 ) -> End {
     let engine = node.engine();
     let mut counts = Counts::default();
-    let has_session_ended = end_session(engine, id, &shards, &mut counts);
-    end_guards(engine, id, &mut counts);
-    let evicted = node.holders.evict(engine, id, MEMORY, &shards);
+    let spares_prepared = if_prepared == IfPrepared::Spare;
+    end_transaction(node, id, spares_prepared, &shards, &mut counts);
+    if spares_prepared && counts.was_prepared {
+        let groups = vec![Group {
+            shards,
+            flush: None,
+        }];
+        let spans = spans.clone();
+        return End {
+            counts,
+            spans,
+            groups,
+        };
+    }
     node.server.withdraw_placeholders(engine, id);
-    counts.locks += evicted.locks;
-    counts.waits += u64::from(evicted.has_waited);
-    counts.was_prepared |= evicted.was_prepared;
+    let has_session_ended = end_session(engine, id, &shards, &mut counts);
+    end_guarded_session(engine, id, &mut counts);
     // Afterwards: a shard that still serves was not exported without the ends.
     shards.retain(|shard| has_session_ended && shard.has_ended(id));
 
@@ -125,21 +136,41 @@ fn end_session(engine: &Engine, id: HolderId, shards: &[Arc<Shard>], counts: &mu
     true
 }
 
-/// Ends the transaction or session with that id, if its guard is on this node and has no
-/// coordinator.
-fn end_guards(engine: &Engine, id: HolderId, counts: &mut Counts) {
+/// Ends the transaction with that id, by its guard on this node or by its records. Each decides
+/// against a `prepare` under the lock that the `prepare` takes.
+fn end_transaction(
+    node: &Node,
+    id: HolderId,
+    spares_prepared: bool,
+    shards: &[Arc<Shard>],
+    counts: &mut Counts,
+) {
+    let engine = node.engine();
     let transactions = engine.transactions();
     if let Some(core) = transactions.with_guard(id) {
         let has_waited = core.waiter().is_some();
         let state = core.state.lock();
         let (locks, phase) = (state.locks.len(), state.phase);
         drop(state);
-        if transactions.abort(&core, None) {
+        if transactions.abort_unless(&core, None, spares_prepared) {
             counts.locks += locks as u64;
             counts.waits += u64::from(has_waited);
             counts.was_prepared |= phase == Phase::Prepared;
+        } else if core.state.lock().phase == Phase::Prepared {
+            counts.was_prepared = true;
+            return;
         }
     }
+    let evicted = node
+        .holders
+        .evict(engine, id, MEMORY, spares_prepared, shards);
+    counts.locks += evicted.locks;
+    counts.waits += u64::from(evicted.has_waited);
+    counts.was_prepared |= evicted.was_prepared;
+}
+
+/// Ends the session with that id, if its guard is on this node and has no coordinator.
+fn end_guarded_session(engine: &Engine, id: HolderId, counts: &mut Counts) {
     if let Some(core) = engine.sessions.get(id.number() ^ engine.origin)
         && engine.sessions().future_id(&core) == id
         && !core.is_over(engine.time.current_tick())

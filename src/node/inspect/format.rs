@@ -11,8 +11,8 @@
 
 use super::found::{Deadlock, HotKey, KeyName, LONGEST_NAME, Lock, Row};
 use super::messages::{
-    Body, Census, Counts, Ending, Findings, Hint, Item, Listing, Located, MOST_BLOCKERS,
-    MOST_HINTS, MOST_WAITS, Question, Reply, Request, RequestId, Rows, Slice, Task,
+    Body, Census, Counts, Ending, Findings, Hint, IfPrepared, Item, Listing, Located,
+    MOST_BLOCKERS, MOST_HINTS, MOST_WAITS, Question, Reply, Request, RequestId, Rows, Slice, Task,
 };
 use super::query::{MOST_ROWS, Query};
 use super::spans::Spans;
@@ -232,8 +232,12 @@ fn write_question(out: &mut Writer, question: &Question) {
             out.put([3]);
             out.list(keys, |out, key| out.key(*key));
         }
-        Question::End(id) => {
-            out.put([4]);
+        Question::End(id, if_prepared) => {
+            out.put([if *if_prepared == IfPrepared::End {
+                4
+            } else {
+                5
+            }]);
             out.id(*id);
         }
     }
@@ -263,7 +267,8 @@ fn read_question(reader: &mut Reader<'_>) -> Option<Question> {
         [1] => Question::Hot(read_limit(reader)?),
         [2] => Question::Deadlocks,
         [3] => Question::Names(reader.at_most(MOST_ROWS, Reader::key)?),
-        [4] => Question::End(reader.id()?),
+        [4] => Question::End(reader.id()?, IfPrepared::End),
+        [5] => Question::End(reader.id()?, IfPrepared::Spare),
         _ => return None,
     })
 }

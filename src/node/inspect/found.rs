@@ -228,10 +228,11 @@ pub struct Page<T> {
 }
 
 impl<T> Page<T> {
-    /// Returns `true` if all shards have answered.
+    /// Returns `true` if no item may be missing: all shards have answered, and no lock is
+    /// [unnamed](Self::unnamed).
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.unanswered.is_empty()
+        self.unanswered.is_empty() && self.unnamed == 0
     }
 }
 
@@ -246,16 +247,19 @@ pub struct Ended {
     pub waits: u64,
     /// Whether the transaction was prepared on one of the nodes that have answered.
     pub was_prepared: bool,
+    /// Whether locks were left to it for that reason. [`force_end`](super::Inspector::force_end)
+    /// leaves none.
+    pub is_spared: bool,
     /// The spans that have not confirmed the end in time, in their order. Locks there may still be
     /// held: retry the call.
     pub unconfirmed: Vec<Span>,
 }
 
 impl Ended {
-    /// Returns `true` if all shards have confirmed the end.
+    /// Returns `true` if all shards have confirmed the end, and none has spared the holder.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.unconfirmed.is_empty()
+        self.unconfirmed.is_empty() && !self.is_spared
     }
 }
 

@@ -59,7 +59,7 @@ impl Merged {
                 self.deadlocks.truncate(MOST_DEADLOCKS);
             }
             Question::Names(_) => self.names.extend(findings.names),
-            Question::End(_) => {}
+            Question::End(..) => {}
         }
     }
 

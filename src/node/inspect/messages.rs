@@ -61,7 +61,7 @@ pub(super) enum Question {
     Deadlocks,
     /// The names of keys that were waited for.
     Names(Vec<Key>),
-    End(HolderId),
+    End(HolderId, IfPrepared),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,4 +180,11 @@ pub(super) struct Counts {
     pub(super) locks: u64,
     pub(super) waits: u64,
     pub(super) was_prepared: bool,
+}
+
+/// What an end does to a transaction that is prepared on the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IfPrepared {
+    Spare,
+    End,
 }

@@ -47,8 +47,8 @@ fn carry_out(node: &Node, request: &Request, task: &Task) -> Option<Body> {
         Question::Hot(limit) => findings.hot = scan::hot_keys(node, &task.spans, *limit),
         Question::Deadlocks => findings.deadlocks = deadlocks(node),
         Question::Names(keys) => findings.names = names(node, keys),
-        Question::End(id) => {
-            let ended = Arc::new(end::carry_out(node, *id, &task.spans, shards));
+        &Question::End(id, if_prepared) => {
+            let ended = Arc::new(end::carry_out(node, id, if_prepared, &task.spans, shards));
             inspections.keep_end(request.id, &ended);
             return Some(Body::Ending(end::progress(&ended)));
         }
