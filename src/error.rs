@@ -453,8 +453,8 @@ pub enum ReleaseError {
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
     /// The release of a guard goes on. That of a range by its token can be retried.
     Unanswered,
-    /// A release by token on a coordinating node has had no answer in time. Another one could
-    /// end a further hold of a reentrant lease. Without one, the lease ends by its deadline.
+    /// A release by token on a coordinating node has had no answer in time. The next release
+    /// of that token on this node, within ten minutes, is its retry: both end one hold together.
     InDoubt,
 }
 
@@ -827,7 +827,7 @@ impl fmt::Display for ReleaseError {
             Self::NeverGranted { token } => never_granted(f, *token),
             Self::Closed => closed(f),
             Self::InDoubt => f.write_str(
-                "the release may have taken effect: retry it only if the lease had one hold, or else let it expire",
+                "the release may have taken effect: retry it on this node, or let the lease expire",
             ),
             Self::AuthorityLost => f.write_str(
                 "the lease is released, but the manager's term had lapsed: check what was written under it since",

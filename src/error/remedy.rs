@@ -119,8 +119,8 @@ remedies!(RenewError, NotServed:
     Over for Expired | Closed;
     Fix for NeverGranted | TtlTooShort | TtlTooLong | InSession | RaiseTooFar | OfRange | Coordinated);
 remedies!(ReleaseError, NotServed:
-    Retry for Unanswered;
-    Over for Expired | Closed | AuthorityLost | InDoubt; Fix for NeverGranted);
+    Retry for Unanswered | InDoubt;
+    Over for Expired | Closed | AuthorityLost; Fix for NeverGranted);
 remedies!(ValidateError, NotServed: Retry for AuthorityLost | Unanswered; Over for Expired; Fix for NeverGranted);
 remedies!(RevokeError, NotServed: Retry for Unanswered; Over for NotHeld);
 remedies!(LiftError, NotServed: Retry for Unanswered; Over for NotDelayed);

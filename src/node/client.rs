@@ -63,6 +63,7 @@
 pub(crate) mod adapters;
 mod deadlock;
 mod delivery;
+mod doubts;
 mod heartbeats;
 mod holder;
 mod keys;
@@ -92,6 +93,7 @@ use std::time::Duration;
 
 use self::deadlock::BusyNodes;
 use self::delivery::Inboxes;
+use self::doubts::Doubts;
 use self::leases::Leases;
 use self::peers::Peers;
 use self::renewals::Schedule;
@@ -166,6 +168,7 @@ pub(crate) struct Coordinator {
     /// The number of clean-ups that have outlasted the call timeout.
     overdue: AtomicU64,
     leases: Mutex<Leases>,
+    doubts: Mutex<Doubts>,
     sessions: Mutex<Sessions>,
     schedule: Mutex<Schedule>,
     telemetry: Telemetry,
@@ -201,6 +204,7 @@ impl Coordinator {
             is_closed: AtomicBool::new(false),
             has_driven_logs: AtomicBool::new(false),
             leases: Mutex::default(),
+            doubts: Mutex::default(),
             sessions: Mutex::default(),
             schedule: Mutex::default(),
             telemetry,

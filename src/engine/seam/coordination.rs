@@ -304,7 +304,7 @@ pub(crate) struct Known {
     pub(crate) is_in_session: bool,
 }
 
-pub(crate) type KeyCall = Answer<Vec<KeyResult>>;
+pub(crate) type KeyCall = Boxed<'static, Vec<KeyResult>>;
 pub(crate) type KeyResult = Result<KeyReply, KeyFailure>;
 
 /// The answer to a call for a key.

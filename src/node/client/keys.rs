@@ -37,20 +37,20 @@ impl Coordinator {
         }
     }
 
-    /// Makes a call for each of these keys and tokens.
-    pub(super) async fn on_keys(
-        self: Arc<Self>,
-        op: KeyOp,
-        leases: Vec<(Target, Token)>,
-    ) -> Vec<KeyResult> {
+    /// The items of a call for each of these keys and tokens.
+    pub(super) fn items_of(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> Vec<Item> {
         let hold = match op {
             KeyOp::ValidateOwn | KeyOp::ReleaseOwn => FIRST_HOLD,
             _ => BY_TOKEN,
         };
         let items = leases.into_iter();
-        let items: Vec<_> = items
+        items
             .map(|(target, token)| self.item_of(target, token, hold))
-            .collect();
+            .collect()
+    }
+
+    /// Makes the call for each item.
+    pub(super) async fn on_keys(self: Arc<Self>, op: KeyOp, items: Vec<Item>) -> Vec<KeyResult> {
         let together = match op {
             KeyOp::Validate | KeyOp::ValidateOwn => Some(Op::Confirm(None)),
             KeyOp::Renew(ttl) => Some(Op::Confirm(Some(ttl))),

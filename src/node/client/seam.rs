@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Coordinator;
+use super::doubts::Releases;
 use super::holder::{Holder, Kind};
 use super::leases::Guard;
 use crate::engine::seam::Op;
@@ -60,12 +61,18 @@ impl Coordination for Arc<Coordinator> {
 
     fn on_keys(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> KeyCall {
         let closed = vec![Err(KeyFailure::Closed); leases.len()];
-        let call = Coordinator::on_keys(Arc::clone(self), op, leases);
-        match op {
+        let mut items = self.items_of(op, leases);
+        let releases = matches!(op, KeyOp::Release).then(|| Releases::begin(self, &mut items));
+        let call = Coordinator::on_keys(Arc::clone(self), op, items);
+        let call = match op {
             KeyOp::Release | KeyOp::ReleaseOwn | KeyOp::Revoke => {
                 self.spawn_clean_up(closed, move || call)
             }
             _ => self.spawn(closed, move || call),
+        };
+        match releases {
+            Some(releases) => Box::pin(async move { releases.end(call.await) }),
+            None => Box::pin(call),
         }
     }
 

@@ -22,15 +22,12 @@ use crate::engine::ticks::nanos;
 use crate::engine::{Engine, Seen};
 use crate::error::AcquireError;
 use crate::node::wire::Digest;
-use crate::node::wire::leases::{LeaseOp, Refusal};
+use crate::node::wire::leases::{LeaseOp, RELEASE_MEMORY, Refusal};
 use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::{BY_TOKEN, FIRST_HOLD, Handle, Name, RenewalFailure};
 use crate::types::{Key, Mode, Nanos, OwnerId, Tick, Token};
-
-/// The receipt of a release is kept for so long if a late copy could end a further hold (I1).
-const LONGEST_DELAY: Duration = Duration::from_secs(600);
 
 /// Why a call has no result.
 #[derive(Debug)]
@@ -444,7 +441,7 @@ impl Call<'_> {
         if sight(engine, name).is_ok() {
             let until = engine
                 .time
-                .after(engine.time.tick_of(self.now), LONGEST_DELAY);
+                .after(engine.time.tick_of(self.now), RELEASE_MEMORY);
             let mut state = self.holder.core.state.lock();
             state.kept_until = state.kept_until.max(until);
         }

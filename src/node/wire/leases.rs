@@ -16,6 +16,9 @@ use crate::routing::{Routing, Span};
 use crate::sync::Arc;
 use crate::types::{Loss, Mode, Nanos, OwnerId, Timestamp, Token};
 
+/// The receipt of a release is kept for so long if a late copy could end a further hold (I1).
+pub(crate) const RELEASE_MEMORY: std::time::Duration = std::time::Duration::from_secs(600);
+
 /// The most leases of one key in a reply. Each takes 40 bytes at most.
 pub(crate) const MOST_LEASES: usize = MOST_BYTES / 40;
 

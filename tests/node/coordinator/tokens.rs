@@ -35,10 +35,9 @@ fn a_deposed_leader_confirms_no_call_by_token() {
         old.validate("a", token).err(),
         Some(ValidateError::Unanswered)
     );
-    // A caller that follows the remedy must not end a further hold (I1).
     let error = old.release("a", token).unwrap_err();
     assert_eq!(error, ReleaseError::InDoubt);
-    assert_eq!(error.remedy(), Remedy::Over);
+    assert_eq!(error.remedy(), Remedy::Retry);
 }
 
 #[test]
@@ -98,4 +97,35 @@ fn a_deposed_leader_confirms_no_call_for_a_range() {
         Some(ValidateError::Unanswered)
     );
     assert_eq!(old.release(key, token), Err(ReleaseError::Unanswered));
+}
+
+#[test]
+fn the_retry_of_a_release_in_doubt_ends_no_further_hold() {
+    for is_cancelled in [false, true] {
+        let world = World::new(true);
+        world.connect(STEP);
+        let enter = || world.client().acquire("k", 1, 100 * TTL).reentrant();
+        let [token, _] = [(); 2].map(|()| world.run(enter()).unwrap().detach());
+        // The shard gets the release, and the client no reply.
+        let mut first = Box::pin(world.client().release_async("k", token));
+        assert!(crate::coordinator::world::poll(first.as_mut()).is_pending());
+        for message in world.take() {
+            world.deliver(&message);
+        }
+        world.commit();
+        world.take();
+        if is_cancelled {
+            drop(first);
+        } else {
+            world.network().cut_off = Some(crate::coordinator::world::CLIENT);
+            assert_eq!(world.run(first), Err(ReleaseError::InDoubt));
+            world.network().cut_off = None;
+        }
+        world.relocate(1, 2);
+        world.connect(TTL);
+        assert_eq!(world.run(world.client().release_async("k", token)), Ok(()));
+        assert_eq!(world.locks(), 1, "the outer hold stays");
+        assert_eq!(world.run(world.client().release_async("k", token)), Ok(()));
+        assert_eq!(world.locks(), 0);
+    }
 }
