@@ -6,13 +6,13 @@ use tenure::{Mode, ReleaseError, Remedy, RenewError, Timestamp, ValidateError};
 
 use crate::coordinator::world::{STEP, TTL, World};
 
-/// The one lock lasts until then, and no longer.
+/// The one lock lasts until then, and longer only by the 1 % that allow for other clocks.
 #[track_caller]
 fn assert_ends_at(world: &Arc<World>, deadline: Timestamp) {
     let left = deadline.saturating_duration_since(world.client().now());
     world.pass(left.saturating_sub(STEP));
     assert_eq!(world.locks(), 1);
-    world.pass(3 * STEP);
+    world.pass(left / 99 + 3 * STEP);
     assert_eq!(world.locks(), 0);
 }
 
