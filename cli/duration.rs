@@ -5,8 +5,8 @@ use std::time::Duration;
 /// A longer duration means "never", and is cut to this century, so that no deadline overflows.
 const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Reads `300us`, `20ms`, `1.5s` or `1h30m`. Only zero needs no unit: tools differ in whether a bare
-/// number is seconds or milliseconds.
+/// Reads `300us`, `20ms`, `1.5s` or `1h30m`. Only zero needs no unit: tools differ in whether a
+/// bare number is seconds or milliseconds.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     // In lower case, or `5M` would be five months.
     let mut text = text.trim().trim_start_matches('+').to_lowercase();

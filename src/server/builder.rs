@@ -77,8 +77,8 @@ impl ServerBuilder {
     /// also in what clients send. Clients can send 16 KiB at most.
     ///
     /// A password is refused if it is empty, has several lines, or is a placeholder such as
-    /// `${PASSWORD}`. Beyond loopback, it is also refused if it has fewer than five characters, is a
-    /// sample of this manual, or is a pattern such as all zeros.
+    /// `${PASSWORD}`. Beyond loopback, it is also refused if it has fewer than five characters, is
+    /// a sample of this manual, or is a pattern such as all zeros.
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.config.credentials.password = Some(trimmed(password));
         self

@@ -342,8 +342,8 @@ pub(crate) struct Options {
     )]
     #[serde(deserialize_with = "values::size")]
     script_memory: usize,
-    /// Grant the permits of Redisson's `RSemaphore`. A retried release adds one, so all clients need
-    /// Redisson 3.45.1 or later, or no retries
+    /// Grant the permits of Redisson's `RSemaphore`. A retried release adds one, so all clients
+    /// need Redisson 3.45.1 or later, or no retries
     #[arg(long, value_name = "BOOLEAN", env = "TENURE_REDISSON_SEMAPHORES", action = clap::ArgAction::Set,
           num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     #[serde(deserialize_with = "values::boolean")]

@@ -67,8 +67,8 @@ pub(super) fn layer(declared: &[Arg], path: &Path) -> Result<Layer, Error> {
         }
         refuse_action(option, &origin)?;
         let texts = match value.get_ref() {
-            // It leaves an option of another type unset. Where that leaves no user, the check of all
-            // credentials refuses it.
+            // It leaves an option of another type unset. Where that leaves no user, the check of
+            // all credentials refuses it.
             DeValue::Boolean(false)
                 if value_name(option) != "BOOLEAN" && (!is_secret(option) || is_list(option)) =>
             {

@@ -74,7 +74,6 @@ fn the_answers_must_intersect_every_majority_of_the_latest_members_in_a_node_tha
         (&[three], "CCC", false),
         (&[three], "CC-", false),
         (&[three], "CCS", false),
-        (&[&[1]], "C", false),
         (&[three], "CSS", true),
         (&[three], "BSC", false),
         (&[three], "CSB", false),
@@ -84,7 +83,8 @@ fn the_answers_must_intersect_every_majority_of_the_latest_members_in_a_node_tha
         (&[five], "BSSC-", false),
         (joint, "BSSS-", false),
         (joint, "BSSSS", true),
-        (&[], "C", true),
+        // Without answers, the node's own members count: a group of one.
+        (&[], "C", false),
         (&[], "B", false),
     ] {
         let (mut rejoin, mut own) = (Rejoin::default(), account(&[&[1]], 1, 3));
