@@ -14,7 +14,7 @@ use super::options::Launch;
 use super::{Nil, Number, Server, eventually, http_get, is_error, own_address, text, wait_until};
 
 fn node(store: &str) -> Launch {
-    cluster::node("test", store, "--shards 4 --term 2")
+    cluster::node("test", store, "--shards 4 --term 2s")
 }
 
 fn revision(etcd: &Etcd) -> i64 {
@@ -123,7 +123,7 @@ fn a_node_starts_behind_a_standby_and_without_create_and_needs_three_connections
 /// A node with that many shards, when all of them are served. Its term outlasts the pauses of a
 /// busy machine.
 fn serving(store: &str, shards: &str) -> (Launch, Server) {
-    let mut launch = cluster::node("test", store, &format!("--shards {shards} --term 30"));
+    let mut launch = cluster::node("test", store, &format!("--shards {shards} --term 30s"));
     let server = launch.start();
     let mut client = server.client();
     wait_until(|| client.field("CLUSTER INFO", "cluster_state") == "ok");
@@ -222,6 +222,13 @@ fn a_node_does_not_join_while_one_of_format_1_is_running() {
             thread::sleep(Duration::from_millis(100));
         }
     });
+}
+
+#[test]
+fn a_node_refuses_an_etcd_that_may_end_renewed_leases() {
+    let etcd = Etcd::start_old();
+    found("test", &etcd.endpoint(), "");
+    node(&etcd.endpoint()).exits(1, "upgrade every server");
 }
 
 #[test]
