@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use self::outcomes::{Call, Outcomes, Run};
 use super::keys::RecipeKey;
 use crate::engine::block_on::block_on;
+use crate::resources::NotDurable;
 use crate::{Acquire, AcquireError, FencingToken, Key, Lease, LockManager, OwnerId};
 
 /// How long outcomes are kept by default.
@@ -94,7 +95,7 @@ pub struct Once<T> {
     kept: Duration,
     fingerprint: Option<Fingerprint>,
     #[cfg(feature = "sqlite")]
-    keeps_commit_hook: bool,
+    allows_savepoints: bool,
     outcomes: Arc<Mutex<Outcomes<T>>>,
 }
 
@@ -107,7 +108,7 @@ impl<T> Clone for Once<T> {
             kept: self.kept,
             fingerprint: self.fingerprint.clone(),
             #[cfg(feature = "sqlite")]
-            keeps_commit_hook: self.keeps_commit_hook,
+            allows_savepoints: self.allows_savepoints,
             outcomes: Arc::clone(&self.outcomes),
         }
     }
@@ -151,6 +152,8 @@ pub enum OnceError<E> {
     StillRunning,
     /// The operation is done, but its stored outcome can't be read as a `T`. No call runs it again.
     Unreadable(E),
+    /// The database, or the connection to it, may lose an outcome. This call has run nothing.
+    NotDurable(NotDurable),
 }
 
 impl<E: fmt::Display> fmt::Display for OnceError<E> {
@@ -164,6 +167,7 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
                 "the operation is done, but its outcome can't be read: use a type that fits the stored value: {error}"
             ),
             Self::Acquire(error) => error.fmt(f),
+            Self::NotDurable(why) => why.fmt(f),
             Self::Overtaken { token } => write!(
                 f,
                 "the lease of token {token} was over before the operation was done, and another caller has begun anew: look \
@@ -189,9 +193,11 @@ impl<E: std::error::Error + 'static> std::error::Error for OnceError<E> {
         match self {
             Self::Failed(error) | Self::Unreadable(error) => Some(error),
             Self::Acquire(error) => Some(error),
-            Self::Overtaken { .. } | Self::KeyReused | Self::RolledBack | Self::StillRunning => {
-                None
-            }
+            Self::Overtaken { .. }
+            | Self::NotDurable(_)
+            | Self::KeyReused
+            | Self::RolledBack
+            | Self::StillRunning => None,
         }
     }
 }
@@ -210,7 +216,7 @@ impl<T> Once<T> {
             kept: KEPT,
             fingerprint: None,
             #[cfg(feature = "sqlite")]
-            keeps_commit_hook: false,
+            allows_savepoints: false,
             outcomes: Arc::new(Mutex::new(Outcomes::new())),
         }
     }

@@ -2,14 +2,14 @@
 
 use std::fmt::Debug;
 
-use tenure::FencingToken;
 use tenure::node::cluster::{self, SessionId, Store, StoreError};
-use tenure::recipes::once;
+use tenure::recipes::{Once, once};
 use tenure::reservation::{self, ConnectError};
 use tenure::resources::postgres as resource;
+use tenure::{FencingToken, LockManager};
 use tenure_test_support::servers::{self, Replicated, unique};
 use tenure_test_support::stores::{LONG, eventually};
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{Client, Error, NoTls};
 
 use crate::{block_on, connect};
 
@@ -111,16 +111,20 @@ fn a_host_that_names_no_postgres_is_refused_at_once() {
     }
 }
 
-/// The errors of a fenced read, write and update.
-async fn errors_of(client: &mut Client) -> [String; 3] {
+/// The errors of a fenced read, write and update, and of a `Once`, whose operation must not run.
+async fn errors_of(client: &mut Client) -> [String; 4] {
     let token = FencingToken::MIN;
+    let once = Once::<String>::new(&LockManager::new(), "payments", LONG);
     let read = resource::read::<String>(client, "key", token).await;
     let written = resource::write(client, "key", token, &"value").await;
     let updated = resource::update(client, "key", token, &"value").await;
+    let paid = once.run_in_postgres::<Error>(client, "order", async |_, _| panic!("it runs"));
+    let paid = paid.await;
     [
         read.unwrap_err().to_string(),
         written.unwrap_err().to_string(),
         updated.unwrap_err().to_string(),
+        paid.unwrap_err().to_string(),
     ]
 }
 

@@ -25,9 +25,11 @@ use super::{NEW_TURNS, Once, OnceError};
 #[cfg(feature = "postgres")]
 use crate::Lease;
 #[cfg(feature = "postgres")]
-use crate::reservation::remote::postgres::borrowed::{PROBED, describe, probed};
+use crate::reservation::remote::postgres::borrowed::{PROBED, probed};
 #[cfg(feature = "postgres")]
 use crate::reservation::remote::postgres::commit::{DURABLE, confirmed};
+#[cfg(feature = "postgres")]
+use crate::resources::postgres::durable_table;
 
 /// The table. Give the column `outcome` the type that your outcomes have.
 pub const CREATE_TABLE: &str = "\
@@ -91,9 +93,9 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
     /// rolls the transaction back after 10 s without an answer from this machine.
     ///
     /// An outcome is returned when it is on the disk and on the synchronous standbys, whatever
-    /// `synchronous_commit` is. Run the client's connection with
-    /// [`drive`](crate::resources::postgres::drive): else a commit whose wait for a standby is
-    /// cancelled looks like a success.
+    /// `synchronous_commit` is. The call fails with [`NotDurable`](OnceError::NotDurable) if the
+    /// server has `fsync` off, or has such standbys and
+    /// [`drive`](crate::resources::postgres::drive) does not run the client's connection.
     ///
     /// # Errors
     ///
@@ -129,8 +131,8 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
         operation: impl AsyncFnOnce(&Transaction<'_>, &Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
         let failed = |error: Error| OnceError::Failed(E::from(error));
-        let table = describe(client, "once_outcomes", ["name", "key"], "outcome").await;
-        let table = table.map_err(failed)?;
+        let table = durable_table(client, "once_outcomes", ["name", "key"], "outcome").await;
+        let table = table.map_err(failed)?.map_err(OnceError::NotDurable)?;
         let ([name_type, key_type], outcome_type) = (table.keys, table.value);
         let name = &*self.name;
         let id: [(&(dyn ToSql + Sync), _); 2] = [(&name, name_type), (&key, key_type)];

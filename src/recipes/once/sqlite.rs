@@ -11,12 +11,11 @@
 //! `DELETE FROM once_outcomes WHERE at < unixepoch() - 30 * 86400`.
 
 #[cfg(feature = "sqlite")]
-use std::sync::Arc;
-
-#[cfg(feature = "sqlite")]
 use rusqlite::types::FromSql;
 #[cfg(feature = "sqlite")]
-use rusqlite::{Connection, Error, ErrorCode, ToSql, Transaction, TransactionBehavior, params};
+use rusqlite::{
+    Connection, Error, ErrorCode, Rows, ToSql, Transaction, TransactionBehavior, params,
+};
 
 #[cfg(feature = "sqlite")]
 use super::{NEW_TURNS, Once, OnceError};
@@ -68,15 +67,15 @@ pub fn add_fingerprint(connection: &Connection) -> Result<(), Error> {
 
 #[cfg(feature = "sqlite")]
 impl<T: FromSql + ToSql> Once<T> {
-    /// Has [`run_in_sqlite`](Self::run_in_sqlite) leave the connection's commit hook alone. Needs
-    /// the feature `sqlite`.
+    /// Lets the operations of [`run_in_sqlite`](Self::run_in_sqlite) use `SAVEPOINT`, `DROP TABLE`
+    /// and `DROP INDEX`. Needs the feature `sqlite`.
     ///
     /// A rollback is still detected, and no outcome is kept. But if the operation continues after
     /// it, SQLite commits its further writes, and does so again at each retry. So let the operation
     /// return the errors of its statements.
     #[must_use]
-    pub fn keep_commit_hook(mut self) -> Self {
-        self.keeps_commit_hook = true;
+    pub fn allow_savepoints(mut self) -> Self {
+        self.allows_savepoints = true;
         self
     }
 
@@ -92,11 +91,11 @@ impl<T: FromSql + ToSql> Once<T> {
     /// Callers of this manager wait without a transaction. Blocks the thread.
     ///
     /// Some errors, such as those of `ON CONFLICT ROLLBACK`, end the whole transaction. If the
-    /// operation continues after one, a commit hook refuses its further writes, and the call fails.
-    /// The operation must not send `COMMIT`.
+    /// operation continues after one, its further writes are undone too, and the call fails. To
+    /// that end SQLite refuses `COMMIT` during the operation, and with it `SAVEPOINT`, `DROP TABLE`
+    /// and `DROP INDEX`: see [`allow_savepoints`](Self::allow_savepoints).
     ///
-    /// **The call replaces the connection's commit hook**, and leaves it without one. If you have a
-    /// hook of your own, use [`keep_commit_hook`](Self::keep_commit_hook).
+    /// The hooks and pragmas of the connection stay as they are.
     ///
     /// # Errors
     ///
@@ -144,14 +143,9 @@ impl<T: FromSql + ToSql> Once<T> {
             if let Some(outcome) = self.find(connection, key)? {
                 return Ok(outcome);
             }
-            let running = Arc::new(());
-            let veto = CommitVeto::new(connection, (!self.keeps_commit_hook).then_some(&running));
-            let veto = veto.map_err(failed)?;
             // It writes at the end in any case, and must not have read what another process changes
             // until then.
-            let transaction = veto
-                .connection
-                .transaction_with_behavior(TransactionBehavior::Immediate);
+            let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate);
             let transaction = transaction.map_err(failed)?;
             // Another process may have been first.
             if let Some(outcome) = self.find(&transaction, key)? {
@@ -164,7 +158,13 @@ impl<T: FromSql + ToSql> Once<T> {
             transaction
                 .execute_batch("SAVEPOINT tenure_once")
                 .map_err(failed)?;
-            let outcome = operation(&transaction, &lease).map_err(OnceError::Failed)?;
+            let run = || operation(&transaction, &lease);
+            let outcome = if self.allows_savepoints {
+                run()
+            } else {
+                without_commits(&transaction, run).map_err(failed)?
+            };
+            let outcome = outcome.map_err(OnceError::Failed)?;
             match transaction.execute_batch("RELEASE tenure_once") {
                 // "No such savepoint": it has ended with its transaction, even if another one has
                 // begun.
@@ -173,7 +173,6 @@ impl<T: FromSql + ToSql> Once<T> {
                 }
                 released => released.map_err(failed)?,
             }
-            drop(running);
             let name = &*self.name;
             let token = lease.token().as_i64();
             let kept = match self.fingerprint.as_deref() {
@@ -215,37 +214,38 @@ impl<T: FromSql + ToSql> Once<T> {
     }
 }
 
-/// Has a commit hook in place until it is dropped.
+/// Runs the operation, and lets none of its statements commit.
 ///
-/// After a rollback the connection is in autocommit mode. Without the hook, each further statement
-/// of the operation would be committed without an outcome.
+/// After a rollback the connection is in autocommit mode, so each further statement would be
+/// committed without an outcome. A commit hook could refuse that, but would replace the caller's.
+/// Instead this leaves a statement unfinished that SQLite counts as a writer, although it changes
+/// nothing. SQLite commits only when no other writer is in progress.
 #[cfg(feature = "sqlite")]
-struct CommitVeto<'c> {
-    connection: &'c mut Connection,
-    has_hook: bool,
+fn without_commits<R>(connection: &Connection, operation: impl FnOnce() -> R) -> Result<R, Error> {
+    let mut statement = connection.prepare("PRAGMA main.journal_mode")?;
+    let mut writer = UnfinishedWriter {
+        connection,
+        rows: statement.query([])?,
+    };
+    writer.rows.next()?.ok_or(Error::QueryReturnedNoRows)?;
+    Ok(operation())
 }
 
 #[cfg(feature = "sqlite")]
-impl<'c> CommitVeto<'c> {
-    /// Refuses commits while `running` lives; `None` installs no hook. The hook can't be removed
-    /// before the commit, since the transaction borrows the connection.
-    fn new(connection: &'c mut Connection, running: Option<&Arc<()>>) -> Result<Self, Error> {
-        if let Some(running) = running.map(Arc::downgrade) {
-            connection.commit_hook(Some(move || running.strong_count() > 0))?;
-        }
-        Ok(Self {
-            connection,
-            has_hook: running.is_some(),
-        })
-    }
+struct UnfinishedWriter<'c> {
+    connection: &'c Connection,
+    rows: Rows<'c>,
 }
 
 #[cfg(feature = "sqlite")]
-impl Drop for CommitVeto<'_> {
+impl Drop for UnfinishedWriter<'_> {
     fn drop(&mut self) {
-        if self.has_hook {
-            // A hook that stays refuses nothing after the call.
-            let _ = self.connection.commit_hook(None::<fn() -> bool>);
+        // The end of this statement would commit the writes since a rollback. They become part of a
+        // new transaction, which the caller rolls back.
+        if self.connection.is_autocommit() {
+            let _ = self.connection.execute_batch("BEGIN");
         }
+        // After an interrupt `BEGIN` fails. So does this step, which then rolls back.
+        let _ = self.rows.next();
     }
 }

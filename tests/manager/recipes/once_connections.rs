@@ -55,9 +55,9 @@ fn the_connection_commits_again_after_a_failure_or_a_panic() {
 }
 
 #[test]
-fn a_commit_hook_can_be_kept_and_rollbacks_are_still_detected() {
+fn the_commit_hook_stays_and_rollbacks_are_still_detected() {
     let (once, mut database) = shop();
-    let once = once.keep_commit_hook().with_fingerprint("100");
+    let once = once.with_fingerprint("100");
     let (note, commits) = mpsc::channel();
     database
         .commit_hook(Some(move || note.send(()).is_err()))
@@ -72,6 +72,51 @@ fn a_commit_hook_can_be_kept_and_rollbacks_are_still_detected() {
     assert_eq!(run(PAY), Ok(7));
     database.execute_batch(PAY).unwrap();
     assert_eq!(commits.try_iter().count(), 2);
+}
+
+#[test]
+fn writes_after_a_rollback_are_undone_however_the_operation_ends() {
+    let ends: [fn(&Connection) -> Result<i64, Error>; 4] = [
+        |_| Ok(7),
+        |_| Err(Error::InvalidQuery),
+        |_| panic!("a fault"),
+        |database| {
+            database.get_interrupt_handle().interrupt();
+            Ok(7)
+        },
+    ];
+    for end in ends {
+        let (once, mut database) = shop();
+        let ended = catch_unwind(AssertUnwindSafe(|| {
+            once.run_in_sqlite(&mut database, "order", |transaction, _| {
+                let mut pay = transaction.prepare(PAY)?;
+                transaction.execute_batch("ROLLBACK")?;
+                pay.execute([])?;
+                end(transaction)
+            })
+        }));
+        assert!(!matches!(ended, Ok(Ok(_))));
+        assert!(database.is_autocommit());
+        assert_eq!(count(&database, "paid"), Ok(0));
+    }
+}
+
+#[test]
+fn an_operation_can_not_commit_and_has_savepoints_on_request() {
+    let (once, mut database) = shop();
+    let mut run = |once: &Once<i64>, steps: &str| {
+        once.run_in_sqlite(&mut database, "order", |transaction, _| {
+            transaction.execute_batch(PAY)?;
+            transaction.execute_batch(steps).map(|()| 7)
+        })
+    };
+    let partly = format!("SAVEPOINT s; {PAY}; ROLLBACK TO s");
+    assert!(matches!(run(&once, "COMMIT"), Err(OnceError::Failed(_))));
+    assert!(matches!(run(&once, &partly), Err(OnceError::Failed(_))));
+    let once = once.allow_savepoints();
+    assert_eq!(run(&once, "ROLLBACK; BEGIN"), Err(OnceError::RolledBack));
+    assert_eq!(run(&once, &partly), Ok(7));
+    assert_eq!(count(&database, "paid"), Ok(1));
 }
 
 /// SQLite stores a NaN as `NULL`.
