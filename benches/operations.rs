@@ -115,7 +115,7 @@ fn by_token(criterion: &mut Criterion) {
     group.finish();
 
     criterion.bench_function("holder", |bencher| {
-        bencher.iter(|| locks.holder(black_box(KEY)).expect("held"));
+        bencher.iter(|| locks.holder(black_box(KEY)).unwrap().expect("held"));
     });
 }
 

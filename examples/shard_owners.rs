@@ -76,8 +76,10 @@ fn until_even(
 ) -> Result<(), Failure> {
     let start = Instant::now();
     loop {
-        let owner = |shard| pool.owner(shard).map(|holder| holder.owner);
-        let owners: Vec<_> = (0..SHARDS).map(owner).collect();
+        let mut owners = vec![];
+        for shard in 0..SHARDS {
+            owners.push(pool.owner(shard)?.map(|holder| holder.owner));
+        }
         let counts: Vec<_> = workers
             .iter()
             .map(|worker| {
@@ -148,7 +150,7 @@ fn main() -> Result<(), Failure> {
     let writes: Vec<_> = world.shards.into_iter().map(Shard::into_inner).collect();
     let refused = world.refused.into_inner();
     println!("writes to each shard: {writes:?}, refused: {refused}");
-    if writes.contains(&0) || !world.pool.members().is_empty() {
+    if writes.contains(&0) || !world.pool.members()?.is_empty() {
         return Err("a shard was never written, or a member is left".into());
     }
     Ok(())

@@ -410,7 +410,7 @@ impl Replica {
     /// ```
     #[must_use]
     pub fn holder(&self, key: impl ToKey) -> Option<Holder> {
-        self.locks.holder(key)
+        self.locks.longest_holder(self.locks.key(&key))
     }
 
     /// Returns the live leases of `key` after the last command, in the order of their tokens.
@@ -424,7 +424,7 @@ impl Replica {
     /// ```
     #[must_use]
     pub fn holders(&self, key: impl ToKey) -> Vec<Holder> {
-        self.locks.holders(key)
+        self.locks.all_holders(self.locks.key(&key))
     }
 
     /// Returns the number of leases that are held after the last command.

@@ -44,7 +44,7 @@ fn a_subscriber_may_use_the_manager() {
     let (observed, has_run) = (Arc::clone(&manager), AtomicBool::new(false));
     let subscriber = OnEvent(move |_: &Event<'_>| {
         if !has_run.swap(true, Ordering::SeqCst) {
-            assert!(observed.holder("k").is_some());
+            assert!(observed.holder("k").unwrap().is_some());
         }
     });
     tracing::subscriber::set_global_default(subscriber).expect("the first");

@@ -405,10 +405,10 @@ fn use_leases(locks: &LockManager, checkpoint: &Checkpoint) {
                 assert!(renewed.is_ok(), "{renewed:?}");
             }
             1 => {
-                let before = locks.holders(key).len();
+                let before = locks.holders(key).unwrap().len();
                 assert_eq!(locks.release(key, token), Ok(()));
                 // A lease with several holds outlasts one release.
-                assert!(locks.holders(key).len() + 1 >= before);
+                assert!(locks.holders(key).unwrap().len() + 1 >= before);
             }
             2 if saved.mode == Mode::Exclusive => {
                 assert_eq!(locks.revoke(key).map(|lease| lease.token), Ok(token));
@@ -417,7 +417,7 @@ fn use_leases(locks: &LockManager, checkpoint: &Checkpoint) {
                 let enters = locks.acquire(key, saved.owner, saved.remaining).reentrant();
                 let _ = enters.try_now().map(drop);
             }
-            _ => assert!(locks.holder(key).is_some()),
+            _ => assert!(locks.holder(key).unwrap().is_some()),
         }
     }
 }

@@ -45,7 +45,7 @@ use super::remote::Wait;
 use super::{Lease, LockManager};
 use crate::engine::block_on::block_on;
 use crate::engine::{Denied, Engine, Joined, Located, NewWaiter};
-use crate::error::AcquireError;
+use crate::error::{AcquireError, ValidateError};
 use crate::queue::{
     Acquired, Entered, LeaseOptions, PlainRequest, Request, SessionCore, WaitPolicy, Waiter,
 };
@@ -820,7 +820,7 @@ impl<'m> Acquire<'m> {
     /// let lease = loop {
     ///     match waiting.wait_for(Duration::from_millis(20)) {
     ///         Err(AcquireError::TimedOut) => {
-    ///             if let Some(holder) = waiting.holder() {
+    ///             if let Some(holder) = waiting.holder()? {
     ///                 println!("owner {} has it for {:?}", holder.owner, holder.remaining);
     ///             }
     ///         }
@@ -828,7 +828,7 @@ impl<'m> Acquire<'m> {
     ///     }
     /// };
     /// assert!(lease.is_live());
-    /// # Ok::<(), AcquireError>(())
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn wait_for(&mut self, timeout: Duration) -> Result<Lease<'m>, AcquireError> {
         if let State::Done = *self.state {
@@ -853,23 +853,26 @@ impl<'m> Acquire<'m> {
     /// Costs as much as [`LockManager::holder`](crate::LockManager::holder), and blocks like that
     /// on a coordinating node. There it may also be the lease that this acquisition was just
     /// granted.
-    #[must_use]
-    pub fn holder(&self) -> Option<Holder> {
-        if self.engine.is_closed() {
-            return None;
-        }
-        let engine = self.engine.get();
-        if matches!(&*self.state, State::Waiting(waiter) if waiter.is_answered()) {
-            return None;
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn holder(&self) -> Result<Option<Holder>, ValidateError> {
+        if self.engine.is_closed()
+            || matches!(&*self.state, State::Waiting(waiter) if waiter.is_answered())
+        {
+            return Ok(None);
         }
         if self.is_coordinated()
             && let Some(found) = self.holder_elsewhere()
         {
-            return found.into_iter().next();
+            return Ok(found?.pop());
         }
-        let now = engine.time.now();
-        let seen = engine.leases().live(self.plain.key, now)?;
-        Some(Holder::within_term(engine, &seen, now))
+        let engine = self.engine.get();
+        let name = self.name();
+        let given = name.as_deref().map_or(Given::Pinned, Given::Bytes);
+        let _pin = engine.shards().pin_given(self.plain.key, given);
+        super::distributed::obstacle(engine, self.plain.key)
     }
 
     #[inline(never)]

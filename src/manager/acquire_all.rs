@@ -47,7 +47,7 @@ use crate::engine::NewWaiter;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::RemoteGuard;
 use crate::engine::ticks::BadTtl;
-use crate::error::AcquireError;
+use crate::error::{AcquireError, ValidateError};
 use crate::queue::{PlainRequest, Request, WaitPolicy, Waiter};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
@@ -263,22 +263,23 @@ impl<'m> AcquireAll<'m> {
     ///
     /// Returns `None` before the acquisition has begun, and in the cases of
     /// [`Acquire::holder`](crate::Acquire::holder). A coordinating node blocks for the nodes of all
-    /// keys, and returns the first lease of another owner.
-    #[must_use]
-    pub fn holder(&self) -> Option<Holder> {
+    /// keys, and returns the first lease with another owner number, or else the last one.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::holder`](crate::LockManager::holder).
+    pub fn holder(&self) -> Result<Option<Holder>, ValidateError> {
         match &self.state {
             State::Underway(underway) => underway.next.holder(),
-            State::Gathering(Gathering { held, waiter, .. }) => {
-                let engine = self.engine.get();
-                if self.engine.is_closed() || waiter.as_ref()?.is_answered() {
-                    return None;
-                }
-                let now = engine.time.now();
-                let seen = engine.leases().live(self.keys[*held].0, now)?;
-                Some(Holder::within_term(engine, &seen, now))
+            State::Gathering(Gathering {
+                held,
+                waiter: Some(waiter),
+                ..
+            }) if !self.engine.is_closed() && !waiter.is_answered() => {
+                super::distributed::obstacle(self.engine.get(), self.keys[*held].0)
             }
             State::Coordinated(_) => self.holder_elsewhere(),
-            _ => None,
+            _ => Ok(None),
         }
     }
 

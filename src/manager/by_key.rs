@@ -279,12 +279,11 @@ impl LockManager {
     ///
     /// # Errors
     ///
-    /// [`Unanswered`](ValidateError::Unanswered) if the node of the key has not answered, and
-    /// [`NotServed`](ValidateError::NotServed) as for [`Node::holder`](crate::Node::holder).
+    /// Those of that method.
     pub async fn holder_async(&self, key: impl ToKey) -> Result<Option<Holder>, ValidateError> {
         match self.ask(KeyOp::Holder, &key, None, Wait::Yield) {
             Some(asked) => Ok(asked.holders().await?.pop()),
-            None => Ok(self.read_known(&key, || self.longest_holder(self.key(&key)))?),
+            None => self.query(&key, || self.longest_holder(self.key(&key))),
         }
     }
 
@@ -292,11 +291,11 @@ impl LockManager {
     ///
     /// # Errors
     ///
-    /// Those of [`holder_async`](Self::holder_async).
+    /// Those of that method.
     pub async fn holders_async(&self, key: impl ToKey) -> Result<Vec<Holder>, ValidateError> {
         match self.ask(KeyOp::Holders, &key, None, Wait::Yield) {
             Some(asked) => asked.holders().await,
-            None => Ok(self.read_known(&key, || self.all_holders(self.key(&key)))?),
+            None => self.query(&key, || self.all_holders(self.key(&key))),
         }
     }
 

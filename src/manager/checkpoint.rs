@@ -84,7 +84,7 @@ impl Builder {
     /// let locks = LockManager::new();
     /// let token = locks.try_acquire("a", 1, Duration::from_secs(10))?.detach();
     /// let restored = LockManager::builder().restore(&locks.checkpoint())?;
-    /// assert_eq!(restored.holder("a").map(|holder| holder.token), Some(token));
+    /// assert_eq!(restored.holder("a")?.map(|holder| holder.token), Some(token));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn restore(self, checkpoint: &Checkpoint) -> Result<LockManager, RestoreError> {
@@ -109,7 +109,7 @@ impl Builder {
     /// locks.try_acquire("a", 1, ttl)?.detach();
     /// let checkpoint = locks.checkpoint();
     /// let restored = LockManager::builder().restore_with_grace(&checkpoint, 2 * ttl)?;
-    /// assert!(restored.holder("a").is_some_and(|holder| holder.remaining > 2 * ttl));
+    /// assert!(restored.holder("a")?.is_some_and(|holder| holder.remaining > 2 * ttl));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn restore_with_grace(

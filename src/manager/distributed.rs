@@ -9,6 +9,7 @@ use super::LockManager;
 use super::by_key::{Asked, Named, ask};
 use super::lease::{self, bad_ttl};
 use super::remote::{Wait, blocking};
+use crate::engine::Engine;
 use crate::engine::seam::coordination::KeyOp;
 use crate::engine::ticks::{BadTtl, Renewal};
 use crate::error::{ReleaseError, RenewError, ValidateError};
@@ -16,6 +17,31 @@ use crate::routing::{NotServed, SlotGate};
 use crate::snapshot::Holder;
 use crate::table::Name;
 use crate::types::{FencingToken, Key, Tick, Timestamp, ToKey};
+
+/// Fails unless the key's shard is open on this node, and has its term.
+fn check_known(engine: &Engine, key: Key) -> Result<(), NotServed> {
+    match engine.spaces().of(key) {
+        Some(space) => engine.spaces().check_known(&space, key),
+        None => engine.terms().check_known(key),
+    }
+}
+
+/// Fails while another manager may have the authority.
+fn check_authority(engine: &Engine) -> Result<(), ValidateError> {
+    let has_authority = engine.time.has_authority(engine.time.now());
+    has_authority
+        .then_some(())
+        .ok_or(ValidateError::AuthorityLost)
+}
+
+/// The longest lease of a key for which an acquisition waits on this manager.
+pub(super) fn obstacle(engine: &Engine, key: Key) -> Result<Option<Holder>, ValidateError> {
+    let now = engine.time.now();
+    let seen = engine.leases().live(key, now);
+    check_known(engine, key)?;
+    check_authority(engine)?;
+    Ok(seen.map(|seen| Holder::within_term(engine, &seen, now)))
+}
 
 impl LockManager {
     /// Renews a lease on a node or under a term. Also for a TTL that is out of range.
@@ -199,22 +225,23 @@ impl LockManager {
         let _pin = shards.pin(key, named);
         loop {
             let before = shards.generation();
-            self.check_known(key)?;
+            check_known(&self.engine, key)?;
             let found = read();
-            self.check_known(key)?;
+            check_known(&self.engine, key)?;
             if shards.generation() == before {
                 return Ok(found);
             }
         }
     }
 
-    /// Fails unless this manager knows the holders of the key.
-    fn check_known(&self, key: Key) -> Result<(), NotServed> {
-        let engine = &*self.engine;
-        match engine.spaces().of(key) {
-            Some(space) => engine.spaces().check_known(&space, key),
-            None => engine.terms().check_known(key),
-        }
+    /// Like [`read_known`](Self::read_known), and also fails without the authority.
+    pub(super) fn query<T>(
+        &self,
+        named: &impl ToKey,
+        read: impl Fn() -> T,
+    ) -> Result<T, ValidateError> {
+        let found = self.read_known(named, read)?;
+        check_authority(&self.engine).map(|()| found)
     }
 
     #[inline(never)]

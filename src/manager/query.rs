@@ -8,7 +8,7 @@ use crate::engine::Seen;
 #[cfg(feature = "histograms")]
 use crate::engine::metrics::Histograms;
 use crate::engine::seam::coordination::KeyOp;
-use crate::error::Cycle;
+use crate::error::{Cycle, ValidateError};
 use crate::queue::Signal;
 use crate::routing::ShardState;
 use crate::snapshot::{Holder, KeySnapshot, WaitEdge};
@@ -18,19 +18,26 @@ impl LockManager {
     /// Returns the live lease of `key`, if there is one. Of several leases, returns the one that
     /// lasts longest.
     ///
-    /// While a term has lapsed, or the key's shard is on its way to another node, this is the last
-    /// holder that the manager knows of. After a lapse, its `remaining` time is zero.
-    /// [`Node::holder`](crate::Node::holder) fails then instead.
-    ///
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node blocks for the node of the
-    /// key. If that does not answer, the result is `None`: to tell the two apart, call
-    /// [`holder_async`](Self::holder_async).
-    #[must_use]
-    pub fn holder(&self, key: impl ToKey) -> Option<Holder> {
-        if let Some(asked) = self.ask(KeyOp::Holder, &key, None, Wait::Block) {
-            return asked.holders_now().ok()?.pop();
+    /// key. A task calls [`holder_async`](Self::holder_async) there.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this manager can't know the answer. One without a node or a
+    /// [reservation](crate::Builder::reservation) never fails.
+    ///
+    /// - [`Unanswered`](ValidateError::Unanswered) if the node of the key has not answered.
+    /// - [`NotServed`](ValidateError::NotServed) as for [`Node::holder`](crate::Node::holder).
+    /// - [`AuthorityLost`](ValidateError::AuthorityLost) while the manager has no authority, since
+    ///   another one may have granted the key.
+    pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, ValidateError> {
+        if !self.engine.time.is_distributed() {
+            return Ok(self.longest_holder(self.key(&key)));
         }
-        self.longest_holder(self.key(&key))
+        match self.ask(KeyOp::Holder, &key, None, Wait::Block) {
+            Some(asked) => Ok(asked.holders_now()?.pop()),
+            None => self.query(&key, || self.longest_holder(self.key(&key))),
+        }
     }
 
     #[inline(never)]
@@ -53,12 +60,15 @@ impl LockManager {
     }
 
     /// Returns the live leases of `key`, in the order of their tokens.
-    #[must_use]
-    pub fn holders(&self, key: impl ToKey) -> Vec<Holder> {
-        if let Some(asked) = self.ask(KeyOp::Holders, &key, None, Wait::Block) {
-            return asked.holders_now().unwrap_or_default();
+    ///
+    /// # Errors
+    ///
+    /// Those of [`holder`](Self::holder).
+    pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, ValidateError> {
+        match self.ask(KeyOp::Holders, &key, None, Wait::Block) {
+            Some(asked) => asked.holders_now(),
+            None => self.query(&key, || self.all_holders(self.key(&key))),
         }
-        self.all_holders(self.key(&key))
     }
 
     pub(crate) fn all_holders(&self, key: Key) -> Vec<Holder> {
@@ -301,7 +311,9 @@ impl LockManager {
         }
     }
 
-    /// Returns how many acquisitions wait at the moment.
+    /// Returns how many acquisitions wait in the queues of this manager at the moment.
+    ///
+    /// The requests of a coordinator wait on the nodes of their keys, and count there.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.engine.queues().waiting()

@@ -43,7 +43,7 @@ use crate::{
 /// let ttl = Duration::from_secs(10);
 ///
 /// let first = election.campaign(1, ttl).wait()?;
-/// assert_eq!(election.leader().map(|leader| leader.token), Some(first.token()));
+/// assert_eq!(election.leader()?.map(|leader| leader.token), Some(first.token()));
 /// assert!(election.campaign(2, ttl).try_now().is_err());
 ///
 /// first.keep_alive()?;
@@ -136,16 +136,19 @@ impl Election {
     }
 
     /// Returns the current leader, if there is one. Costs as much as [`LockManager::holder`].
-    #[must_use]
-    pub fn leader(&self) -> Option<Leader> {
-        self.locks.holder(self.key).map(Leader::from)
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, if this manager can't know the leader.
+    pub fn leader(&self) -> Result<Option<Leader>, ValidateError> {
+        Ok(self.locks.holder(self.key)?.map(Leader::from))
     }
 
     /// Like [`leader`](Self::leader), for a task.
     ///
     /// # Errors
     ///
-    /// Those of [`LockManager::holder_async`].
+    /// Those of that method.
     pub async fn leader_async(&self) -> Result<Option<Leader>, ValidateError> {
         Ok(self.locks.holder_async(self.key).await?.map(Leader::from))
     }
@@ -157,21 +160,23 @@ impl Election {
     /// [`LockManager::revoke`] does the same, but observers may then learn of it up to a second
     /// later.
     ///
-    /// A coordinating node also says `None` if it gets no answer, although the leadership may have
-    /// ended. [`depose_async`](Self::depose_async) fails then.
-    pub fn depose(&self) -> Option<Leader> {
-        let revoked = self.locks.revoke(self.key).ok();
-        self.announce();
-        revoked.map(Leader::from)
+    /// # Errors
+    ///
+    /// Those of [`LockManager::revoke`], except `NotHeld`.
+    pub fn depose(&self) -> Result<Option<Leader>, RevokeError> {
+        self.deposed(self.locks.revoke(self.key))
     }
 
     /// Like [`depose`](Self::depose), for a task.
     ///
     /// # Errors
     ///
-    /// Those of [`LockManager::revoke`], except `NotHeld`.
+    /// Those of that method.
     pub async fn depose_async(&self) -> Result<Option<Leader>, RevokeError> {
-        let revoked = self.locks.revoke_async(self.key).await;
+        self.deposed(self.locks.revoke_async(self.key).await)
+    }
+
+    fn deposed(&self, revoked: Result<Holder, RevokeError>) -> Result<Option<Leader>, RevokeError> {
         self.announce();
         match revoked {
             Err(RevokeError::NotHeld) => Ok(None),

@@ -5,10 +5,10 @@ use std::panic::AssertUnwindSafe;
 use crate::engine::seam::coordination::{KeyFailure, KeyOp, KeyResult};
 use crate::manager::by_key::{Named, UNKNOWN, results};
 use crate::manager::remote::Wait;
-use crate::routing::Routing;
+use crate::routing::{NotServed, Routing};
 use crate::table::Pin;
 use crate::types::Token;
-use crate::{AcquireError, Holder, Key, LockManager, ToKey};
+use crate::{AcquireError, Holder, Key, LockManager, ToKey, ValidateError};
 
 /// A key that its manager can route as long as this lives.
 #[derive(Clone, Debug)]
@@ -84,6 +84,15 @@ pub(super) fn unanswered(failure: KeyFailure) -> AcquireError {
     }
 }
 
+/// The same for a query of the manager.
+pub(super) fn unknown(error: ValidateError) -> AcquireError {
+    match error {
+        ValidateError::NotServed { state, epoch } => NotServed { state, epoch }.into(),
+        ValidateError::AuthorityLost => AcquireError::AuthorityLost,
+        _ => AcquireError::Unanswered,
+    }
+}
+
 /// Makes one call for all these leases. `None` on a manager that does not coordinate.
 async fn on_any_node(
     locks: &LockManager,
@@ -114,7 +123,8 @@ pub(super) async fn holders_of(
 ) -> Result<Vec<Option<Holder>>, AcquireError> {
     let leases: Vec<_> = keys.iter().map(|&key| (key, Token::NONE)).collect();
     let Some(results) = on_any_node(locks, KeyOp::Holder, &leases, wait).await else {
-        return Ok(keys.iter().map(|&key| locks.holder(key)).collect());
+        let holder = |&key| locks.holder(key).map_err(unknown);
+        return keys.iter().map(holder).collect();
     };
     let holder = |result: KeyResult| Ok(result.map_err(unanswered)?.leases.pop());
     results?.into_iter().map(holder).collect()

@@ -31,7 +31,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use super::election::{Election, Leader};
-use super::keys::unanswered;
+use super::keys::{unanswered, unknown};
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{Boxed, KeyResult};
 use crate::manager::Acquire;
@@ -176,7 +176,8 @@ impl Observer {
     /// [`wait_for_authority`](crate::LockManager::wait_for_authority) returns `true`.
     ///
     /// On a coordinating node, [`AcquireError::Unanswered`] if the node of the key does not answer.
-    /// That may come at once, so pause before the next call.
+    /// On another node, [`AcquireError::NotServed`] unless it serves the key. These may come at
+    /// once, so pause before the next call.
     ///
     /// # Cancel safety
     ///
@@ -262,7 +263,7 @@ impl Observer {
     /// than this read of the leader.
     fn next_change(&mut self) -> Result<Option<Observed>, AcquireError> {
         loop {
-            let found = Observed(self.election.leader());
+            let found = Observed(self.election.leader().map_err(unknown)?);
             if self.last_reported.map(Observed::term) != Some(found.term()) {
                 self.last_reported = Some(found);
                 return Ok(Some(found));

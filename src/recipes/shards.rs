@@ -54,9 +54,9 @@ const BLOCK: u64 = 32;
 /// A pool of shards, each of which is owned by one member at a time.
 ///
 /// Its workers share one manager, or are on [coordinating](crate::node::NodeBuilder::coordinating)
-/// nodes. There its calls block for other nodes. Those that change something have a form for
-/// tasks, and a query without an answer finds nothing. To spread the shards of a
-/// [`Node`](crate::node::Node) over machines, use a [`Cluster`](crate::node::cluster::Cluster).
+/// nodes. There its calls block for other nodes. Each has a form for tasks. To spread the
+/// shards of a [`Node`](crate::node::Node) over machines, use a
+/// [`Cluster`](crate::node::cluster::Cluster).
 ///
 /// Members can join and leave at any time. Each member calls [`rebalance`](Member::rebalance) and
 /// [`keep_alive`](Member::keep_alive) regularly, and the shards spread evenly. Once every member
@@ -146,8 +146,11 @@ impl ShardPool {
     }
 
     /// Returns the lease on that shard, if it has an owner at the moment.
-    #[must_use]
-    pub fn owner(&self, shard: usize) -> Option<Holder> {
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::holder`].
+    pub fn owner(&self, shard: usize) -> Result<Option<Holder>, ValidateError> {
         self.locks.holder(self.key(shard))
     }
 
@@ -155,7 +158,7 @@ impl ShardPool {
     ///
     /// # Errors
     ///
-    /// Those of [`LockManager::holder_async`].
+    /// Those of that method.
     pub async fn owner_async(&self, shard: usize) -> Result<Option<Holder>, ValidateError> {
         self.locks.holder_async(self.key(shard)).await
     }
@@ -165,18 +168,21 @@ impl ShardPool {
     ///
     /// Two members that joined at the same time may be in either order. Costs one lookup for each
     /// member, and 32 at least.
-    #[must_use]
-    pub fn members(&self) -> Vec<OwnerId> {
-        let slots = blocking(self.slots(Wait::Block)).unwrap_or_default();
-        slots.iter().map(|slot| slot.worker).collect()
+    ///
+    /// # Errors
+    ///
+    /// [`Unanswered`](AcquireError::Unanswered), [`NotServed`](AcquireError::NotServed) or
+    /// [`AuthorityLost`](AcquireError::AuthorityLost), as for [`LockManager::holder`].
+    pub fn members(&self) -> Result<Vec<OwnerId>, AcquireError> {
+        let slots = blocking(self.slots(Wait::Block))?;
+        Ok(slots.iter().map(|slot| slot.worker).collect())
     }
 
     /// Like [`members`](Self::members), for a task.
     ///
     /// # Errors
     ///
-    /// [`AcquireError::Unanswered`] if a coordinating node gets no answer, where `members` finds
-    /// nobody.
+    /// Those of that method.
     pub async fn members_async(&self) -> Result<Vec<OwnerId>, AcquireError> {
         let slots = self.slots(Wait::Yield).await?;
         Ok(slots.iter().map(|slot| slot.worker).collect())
@@ -191,8 +197,9 @@ impl ShardPool {
     ///
     /// # Errors
     ///
-    /// [`AcquireError::Held`] if that worker is a member already. This includes a worker that has
-    /// died, until its TTL has passed. The others are those of [`LockManager::try_acquire`].
+    /// [`AcquireError::Held`] if that worker of this manager or coordinator is a member already.
+    /// This includes a worker that has died, until its TTL has passed. The others are those of
+    /// [`LockManager::try_acquire`].
     pub fn join(&self, worker: impl Into<OwnerId>, ttl: Duration) -> Result<Member, AcquireError> {
         blocking(self.join_with(worker.into(), ttl, Wait::Block))
     }
@@ -218,7 +225,13 @@ impl ShardPool {
     ) -> Result<Member, AcquireError> {
         let session = self.locks.session(worker, ttl)?.into_owned();
         // The session holds these leases, and releases them if a later step fails.
-        let own = RecipeKey::derived(&self.locks, "worker", self.name, worker.0);
+        // The same number on another coordinator is another worker.
+        let engine = self.locks.engine();
+        let kind = match engine.coordinator() {
+            Some(_) => format!("worker/{:016x}", engine.origin),
+            None => "worker".to_owned(),
+        };
+        let own = RecipeKey::derived(&self.locks, &kind, self.name, worker.0);
         try_to_keep(session.acquire(own.key), wait).await?;
         let slots = self.slots(wait).await?;
         // The shards of a cluster have epochs of their own, and no call raises their tokens.
@@ -296,8 +309,8 @@ impl ShardPool {
     }
 
     /// Returns the weight of this pool, or of one of its shards, for a worker. It is the same every
-    /// time. No two workers have the same weight for a pool, and no two shards have the same weight
-    /// for a worker.
+    /// time. No two shards have the same weight for a worker. Workers with one number on two
+    /// coordinators have the same weights, and keep the order of joining.
     fn weight(&self, worker: OwnerId, shard: Option<usize>) -> u64 {
         let name = self.name.as_raw();
         let words = [name as u64, (name >> 64) as u64, worker.0];

@@ -107,9 +107,9 @@ impl Transaction<'_> {
     /// transaction.try_lock("a", Mode::Exclusive)?;
     /// transaction.try_lock("b", Mode::Exclusive)?;
     /// transaction.rollback_to(before);
-    /// assert_eq!(locks.holder("a").map(|holder| holder.mode), Some(Mode::Shared));
-    /// assert_eq!(locks.holder("b"), None);
-    /// # Ok::<(), tenure::AcquireError>(())
+    /// assert_eq!(locks.holder("a")?.map(|holder| holder.mode), Some(Mode::Shared));
+    /// assert_eq!(locks.holder("b")?, None);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn rollback_to(&mut self, savepoint: Savepoint) {
         let engine = self.engine.get();

@@ -54,8 +54,10 @@ fn restored() -> (LockManager, ManualClock) {
 
 fn holders(locks: &LockManager, key: &Value) -> Vec<Holder> {
     match key.as_u64() {
-        Some(number) => locks.holders(number),
-        None => locks.holders(key.as_str().expect("a key is a number or a name")),
+        Some(number) => locks.holders(number).unwrap(),
+        None => locks
+            .holders(key.as_str().expect("a key is a number or a name"))
+            .unwrap(),
     }
 }
 

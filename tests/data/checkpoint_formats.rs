@@ -63,7 +63,7 @@ fn a_restored_manager_has_all_leases_and_grants_higher_tokens() {
     for name in MANAGERS {
         let (locks, _) = restored(name);
         assert_eq!(rows(locks.checkpoint().leases()), old_rows(name), "{name}");
-        let hashed = locks.holder("a name of more than fifteen bytes");
+        let hashed = locks.holder("a name of more than fifteen bytes").unwrap();
         assert_eq!(hashed.unwrap().owner, OwnerId(1), "{name}");
         let lease = locks.try_acquire("released", 99, SECOND).unwrap();
         assert!(lease.token() > token(70_000), "{name}: I2");
@@ -75,11 +75,11 @@ fn a_lease_is_released_as_often_as_it_was_entered() {
     for name in MANAGERS {
         let (locks, _) = restored(name);
         for (key, entries) in [("entries", 3), ("modes", 2)] {
-            let token = locks.holder(key).unwrap().token;
+            let token = locks.holder(key).unwrap().unwrap().token;
             for _ in 0..entries {
                 locks.release(key, token).unwrap();
             }
-            assert!(locks.holder(key).is_none(), "{name}: {key}");
+            assert!(locks.holder(key).unwrap().is_none(), "{name}: {key}");
         }
     }
 }

@@ -72,7 +72,7 @@ fn assert_names_are_held<K: ToKey>(
         ("permits", &[6]),
         ("intention", &[7, 8]),
     ] {
-        let holders = locks.holders(key(name));
+        let holders = locks.holders(key(name)).unwrap();
         let mut owners: Vec<_> = holders.iter().map(|holder| holder.owner.0).collect();
         owners.sort_unstable();
         assert_eq!(owners, expected, "{name}");
@@ -85,13 +85,13 @@ fn assert_names_are_held<K: ToKey>(
         assert!(holders.iter().all(|old| old.token < next), "{name}: I2");
     }
     for (owner, key) in (12..).zip(others) {
-        assert_eq!(locks.holder(key).unwrap().owner, OwnerId(owner));
+        assert_eq!(locks.holder(key).unwrap().unwrap().owner, OwnerId(owner));
     }
-    let token = locks.holder(key("entries")).unwrap().token;
+    let token = locks.holder(key("entries")).unwrap().unwrap().token;
     for _ in 0..2 {
         locks.release(key("entries"), token).unwrap();
     }
-    assert!(locks.holder(key("entries")).is_none());
+    assert!(locks.holder(key("entries")).unwrap().is_none());
 }
 
 fn assert_space_is_held(locks: &LockManager, space: &Space) {
@@ -108,7 +108,7 @@ fn assert_space_is_held(locks: &LockManager, space: &Space) {
         .map(|at| asks().try_lock_bytes(space, at, Mode::Exclusive));
     assert_eq!(writes.map(is_held), [true, false, false, true, true]);
     // A transaction of the owner goes on with its range.
-    let range = locks.holders(space.key(10..20)).remove(0);
+    let range = locks.holders(space.key(10..20)).unwrap().remove(0);
     let mut work = locks.transaction(20, SECOND);
     work.resume([(range.key, range.token)]).unwrap();
     work.commit().unwrap();

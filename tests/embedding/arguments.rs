@@ -188,7 +188,7 @@ fn lease_options_of_any_length_end_or_never_do() {
             clock.advance(length.saturating_add(2 * MS));
             locks.advance();
         }
-        assert!(locks.holder("v").is_none() || length > Duration::from_secs(1 << 31));
+        assert!(locks.holder("v").unwrap().is_none() || length > Duration::from_secs(1 << 31));
         clock.set(Timestamp::MAX);
         locks.advance();
         assert!(locks.is_empty() && locks.next_wakeup().is_none_or(|at| at <= Timestamp::MAX));

@@ -9,7 +9,7 @@ use tenure_test_support::timeout::TIMEOUT;
 
 /// Every call there is, on `key`, which may be held or free, and afterwards is as it was.
 fn every_call(manager: &LockManager, key: u64) {
-    let held = manager.holder(key);
+    let held = manager.holder(key).unwrap();
     let lease = manager.try_acquire(key, 9, ms(50));
     assert_eq!(lease.is_err(), held.is_some());
     let token = match &lease {
@@ -144,7 +144,7 @@ fn a_key_may_call_the_manager_while_it_is_converted() {
             .try_acquire(Meddling(&manager), 1, ms(100))
             .expect("the key is free");
         let token = lease.detach();
-        assert!(manager.holder(Meddling(&manager)).is_some());
+        assert!(manager.holder(Meddling(&manager)).unwrap().is_some());
         assert!(manager.validate(Meddling(&manager), token).is_ok());
         assert!(manager.renew(Meddling(&manager), token, ms(100)).is_ok());
         assert!(manager.try_acquire(Meddling(&manager), 2, ms(100)).is_err());

@@ -25,7 +25,7 @@ impl Curious<'_> {
         let more: Vec<_> = (1_000..1_040_u64)
             .map(|key| self.locks.try_acquire(key, 7, HOUR).expect("free"))
             .collect();
-        assert!(self.locks.holder("of mine").is_some() && more.iter().all(Lease::is_live));
+        assert!(self.locks.holder("of mine").unwrap().is_some() && more.iter().all(Lease::is_live));
         assert!(self.locks.session(7, HOUR).is_ok() && !self.locks.snapshot().is_empty());
         drop(of_mine);
     }
@@ -49,7 +49,7 @@ fn ask_everything(locks: &LockManager, key: &impl ToKey) {
     assert!(locks.try_acquire(key, 2, HOUR).is_err());
     let token = lease.token();
     assert!(locks.renew(key, token, HOUR).is_ok() && locks.validate(key, token).is_ok());
-    assert!(locks.holder(key).is_some() && locks.holders(key).len() == 1);
+    assert!(locks.holder(key).unwrap().is_some() && locks.holders(key).unwrap().len() == 1);
     assert!(locks.lost(key, token).now().is_none());
     assert!(locks.release(key, token).is_ok() && locks.revoke(key).is_err());
     drop(lease);

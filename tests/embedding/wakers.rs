@@ -37,7 +37,7 @@ fn use_everything(locks: &LockManager) {
     assert!(lease.renew(HOUR).is_ok() && lease.is_live());
     assert!(locks.try_acquire(key, 1, HOUR).is_err());
     let mut next = waiting(locks.acquire(key, owner.0 + 1_000_000, HOUR), Waker::noop());
-    assert!(locks.holder(key).is_some() && locks.holders(key).len() == 1);
+    assert!(locks.holder(key).unwrap().is_some() && locks.holders(key).unwrap().len() == 1);
     let mut lost = lease.lost();
     assert!(lost.now().is_none());
     lease.release().expect("it is live");

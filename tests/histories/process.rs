@@ -824,7 +824,7 @@ impl<'m> Process<'m> {
     fn holder(&mut self) {
         let key = self.key();
         let call = self.call(Ask::Holder);
-        let holder = self.shared.manager.holder(Slow(key));
+        let holder = self.shared.manager.holder(Slow(key)).unwrap();
         let answer = holder.map(seen).map_or(Answer::Over, Answer::Found);
         self.returned(key, call, answer);
     }
@@ -838,7 +838,7 @@ impl<'m> Process<'m> {
         let one = keys[self.rng.usize(0..keys.len())];
         let (mut snapshot, mut checkpoint, mut holders) = (vec![], None, vec![]);
         match view {
-            View::Holders => holders = manager.holders(Slow(one)),
+            View::Holders => holders = manager.holders(Slow(one)).unwrap(),
             View::Snapshot => snapshot = manager.snapshot(),
             View::Checkpoint => checkpoint = Some(manager.checkpoint()),
         }

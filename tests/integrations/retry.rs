@@ -223,7 +223,7 @@ fn a_key_that_others_wait_for_is_theirs_first() {
     let sleep = {
         let (locks, owners, sleep) = (locks.clone(), Rc::clone(&owners), sleeps.sleep());
         move |delay| {
-            let holder = locks.holder("a").map(|holder| holder.owner);
+            let holder = locks.holder("a").unwrap().map(|holder| holder.owner);
             owners.borrow_mut().extend(holder);
             sleep(delay);
         }

@@ -113,6 +113,7 @@ fn shared_leases_and_permits_go_on_together() {
     let tokens = |key| {
         after
             .holders(key)
+            .unwrap()
             .iter()
             .map(|holder| holder.token)
             .collect::<Vec<_>>()
@@ -217,9 +218,9 @@ fn holds_are_kept_apart() {
     let token = enter(20).try_now().unwrap().detach();
     enter(500).lock_delay(ms(1_000)).try_now().unwrap().detach();
     let (after, clock) = restored(&locks.checkpoint());
-    assert_eq!(after.holder("a").unwrap().remaining, ms(500));
+    assert_eq!(after.holder("a").unwrap().unwrap().remaining, ms(500));
     after.release("a", token).unwrap();
-    assert_eq!(after.holder("a").unwrap().remaining, ms(20));
+    assert_eq!(after.holder("a").unwrap().unwrap().remaining, ms(20));
     clock.advance(ms(20));
     assert!(after.try_acquire("a", 2, ms(5)).is_ok(), "no delay");
 }
@@ -262,7 +263,7 @@ fn lock_delays_outlast_a_restart() {
     }
     clock.advance(ms(40));
     after.advance();
-    assert_eq!(after.holders("shared").len(), 1);
+    assert_eq!(after.holders("shared").unwrap().len(), 1);
     assert!(after.acquire("shared", 3, ms(5)).shared().try_now().is_ok());
     after.release("shared", stays).unwrap();
     for key in ["revoked", "swept", "unswept", "shared"] {
@@ -283,7 +284,7 @@ fn a_sessions_leases_are_on_their_own() {
     let (after, clock) = restored(&locks.checkpoint());
     assert_eq!(after.len(), 2);
     for (key, token) in [("a", plain), ("b", shared)] {
-        assert_eq!(after.holder(key).unwrap().remaining, ms(20));
+        assert_eq!(after.holder(key).unwrap().unwrap().remaining, ms(20));
         after.renew(key, token, ms(50)).unwrap();
     }
     clock.advance(ms(49));
@@ -319,7 +320,7 @@ fn grace_is_added_to_every_lease_and_to_nothing_else() {
     let builder = || LockManager::builder().clock(ManualClock::new());
     let after = builder().restore_with_grace(&checkpoint, ms(25)).unwrap();
     for key in ["a", "b"] {
-        assert_eq!(after.holder(key).unwrap().remaining, ms(75));
+        assert_eq!(after.holder(key).unwrap().unwrap().remaining, ms(75));
     }
     let delayed = after.try_acquire("c", 2, ms(5)).unwrap_err();
     assert!(matches!(delayed, AcquireError::Delayed { remaining } if remaining == ms(11)));
@@ -346,7 +347,7 @@ fn lease_options_without_an_end_are_restored_as_such() {
             clock.advance(ms(10));
             after.advance();
         }
-        assert_eq!(after.holder("b"), None);
+        assert_eq!(after.holder("b").unwrap(), None);
         let kept = after.try_acquire("b", 2, ms(5)).unwrap_err();
         assert!(matches!(kept, AcquireError::Delayed { .. }), "{kept:?}");
     }
@@ -364,7 +365,7 @@ fn another_tick_rounds_up_and_never_down() {
         clock.set(Timestamp::from_nanos(123_456_789));
         let after = builder.clock(clock).restore(&locks.checkpoint()).unwrap();
         for key in ["a", "b"] {
-            let remaining = after.holder(key).unwrap().remaining;
+            let remaining = after.holder(key).unwrap().unwrap().remaining;
             assert!(
                 (left..left + tick).contains(&remaining),
                 "{remaining:?} (I3)"
@@ -380,7 +381,10 @@ fn long_names_are_found_again_under_the_seed_of_the_checkpoint() {
     let token = hold(&locks, name, 1, ms(60_000));
     let checkpoint = locks.checkpoint();
     let after = LockManager::builder().restore(&checkpoint).unwrap();
-    assert_eq!(after.holder(name).map(|holder| holder.token), Some(token));
+    assert_eq!(
+        after.holder(name).unwrap().map(|holder| holder.token),
+        Some(token)
+    );
     let same = LockManager::builder().hash_seed(checkpoint.hash_seed());
     assert!(same.restore(&checkpoint).is_ok());
     let other = LockManager::builder().hash_seed(HashSeed::new(1));
@@ -499,7 +503,10 @@ fn a_million_tokens_later_a_restored_lease_is_still_itself() {
         assert!(leases.iter().all(|lease| lease.token() > token));
         drop(leases);
         while after.advance() > 0 {}
-        assert_eq!(after.holder("a").map(|holder| holder.token), Some(token));
+        assert_eq!(
+            after.holder("a").unwrap().map(|holder| holder.token),
+            Some(token)
+        );
         checkpoint = after.checkpoint();
         assert_eq!(checkpoint.len(), 1);
     }

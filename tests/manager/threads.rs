@@ -102,7 +102,7 @@ fn growth_and_shrinking_under_fire_lose_nothing() {
     let check_kept = || {
         for lease in &kept {
             assert!(lease.renew(HOUR).is_ok(), "I3: {lease:?}");
-            let holder = manager.holder(lease.key());
+            let holder = manager.holder(lease.key()).unwrap();
             assert_eq!(holder.map(|h| h.token), Some(lease.token()), "I3");
             assert!(manager.validate(lease.key(), lease.token()).is_ok(), "I3");
             assert!(manager.try_acquire(lease.key(), 99, HOUR).is_err(), "I1");
@@ -316,7 +316,7 @@ fn managers_side_by_side_do_not_mix() {
             let lease = lease.expect("no other manager holds it");
             tokens[index].push(lease.detach());
             assert_eq!(manager.len(), 1);
-            let holder = manager.holder("same").expect("it is held");
+            let holder = manager.holder("same").unwrap().expect("it is held");
             assert_eq!(holder.owner.0, index as u64);
             clock.advance(HOUR * 2);
             assert_eq!(manager.stats().expired, round);

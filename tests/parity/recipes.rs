@@ -102,7 +102,9 @@ impl Recipes {
                 });
             }
             RecipeCall::Leader => {
-                log.write("leader", key, |out| write_leader(out, election.leader()));
+                log.write("leader", key, |out| {
+                    write_leader(out, election.leader().unwrap())
+                });
             }
             RecipeCall::Depose if awaits => {
                 log.write("depose", key, |out| {
@@ -110,7 +112,9 @@ impl Recipes {
                 });
             }
             RecipeCall::Depose => {
-                log.write("depose", key, |out| write_leader(out, election.depose()));
+                log.write("depose", key, |out| {
+                    write_leader(out, election.depose().unwrap())
+                });
             }
             RecipeCall::Observe => self.observers.push((election.observe(), None)),
             RecipeCall::KeepLeading(pick) => {
@@ -183,14 +187,14 @@ impl Recipes {
                 let mut members = if awaits {
                     now(pool.members_async()).unwrap()
                 } else {
-                    pool.members()
+                    pool.members().unwrap()
                 };
                 members.sort_unstable();
                 let holder = |at| {
                     if awaits {
                         now(pool.owner_async(at)).unwrap()
                     } else {
-                        pool.owner(at)
+                        pool.owner(at).unwrap()
                     }
                 };
                 let owners: Vec<_> = (0..SHARDS).map(|at| Some(holder(at)?.owner)).collect();

@@ -497,7 +497,7 @@ impl<'w> Run<'w> {
                 let holder = if awaits {
                     now(locks.holder_async(key)).unwrap()
                 } else {
-                    locks.holder(key)
+                    locks.holder(key).unwrap()
                 };
                 // Of several that end in one tick, any may be the longest.
                 self.log.write("holder", Some(at), |out| {
@@ -508,7 +508,7 @@ impl<'w> Run<'w> {
                 let holders = if awaits {
                     now(locks.holders_async(key)).unwrap()
                 } else {
-                    locks.holders(key)
+                    locks.holders(key).unwrap()
                 };
                 self.log.write("holders", Some(at), |out| {
                     for own in &holders {

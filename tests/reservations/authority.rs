@@ -259,13 +259,13 @@ fn a_term_that_leaves_no_time_to_grant_is_refused() {
 }
 
 #[test]
-fn the_grants_of_an_acquire_all_have_no_time_left_without_an_authority() {
+fn the_grants_of_an_acquire_all_are_not_reported_without_an_authority() {
     let (ledger, locks) = Ledger::with_manager();
     let _held = locks.try_acquire("b", 2, TTL).unwrap();
     let _all = Task::pending(locks.acquire_all(["a", "b"], 1, TTL));
-    let told = || locks.holder("a").map(|holder| holder.remaining);
-    assert_eq!(told(), Some(LIMIT));
+    let told = || locks.holder("a").map(|holder| holder.unwrap().remaining);
+    assert_eq!(told(), Ok(LIMIT));
     // The term is over, and no thread has noticed it yet.
     ledger.clock.advance(TERM);
-    assert_eq!(told(), Some(Duration::ZERO));
+    assert_eq!(told(), Err(tenure::ValidateError::AuthorityLost));
 }

@@ -200,9 +200,12 @@ fn a_restored_manager_grants_from_its_block_and_within_its_authority() {
         ledger.clock.advance(TERM);
         let second = ledger.builder(term, 100).restore(&checkpoint).unwrap();
         let reserved = *ledger.shard().blocks.last().unwrap();
-        let held = second.holder("a").expect("restored");
+        let held = second.holder("a").unwrap().expect("restored");
         assert_eq!(held.token, token);
-        assert_eq!(second.holder("b").map(|holder| holder.token), Some(shared));
+        assert_eq!(
+            second.holder("b").unwrap().map(|holder| holder.token),
+            Some(shared)
+        );
         if let Some((_, until)) = ledger.shard().holder.filter(|_| term.is_some()) {
             assert!(held.deadline <= until);
         }

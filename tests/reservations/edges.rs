@@ -175,7 +175,10 @@ fn a_checkpoint_is_restored_whatever_the_blocks_are() {
         let after = ledger.builder(None, block).restore(&before.checkpoint());
         let after = after.unwrap();
         for (key, token) in (0_u64..).zip(&tokens) {
-            assert_eq!(after.holder(key).map(|holder| holder.token), Some(*token));
+            assert_eq!(
+                after.holder(key).unwrap().map(|holder| holder.token),
+                Some(*token)
+            );
             after.release(key, *token).unwrap();
         }
         assert!(after.is_empty());
@@ -248,7 +251,11 @@ fn several_keys_that_are_waited_for_hold_nothing_past_the_authority() {
     let keys = two_keys(&locks);
     let last = locks.try_acquire(keys[1], 1, 5 * SECOND).unwrap();
     let mut all = Task::pending(locks.acquire_all(["a", "b"], 2, SECOND));
-    let first = locks.holder(keys[0]).expect("held for all of them").token;
+    let first = locks
+        .holder(keys[0])
+        .unwrap()
+        .expect("held for all of them")
+        .token;
     // A checkpoint doesn't know of it: waiters end with the process.
     assert!(
         locks
@@ -309,7 +316,7 @@ fn a_lease_that_becomes_shared_while_its_manager_resigns_keeps_the_authority() {
             }
         });
         assert!(!backend.0.lock().unwrap().resigned, "a lease is out");
-        assert!(locks.holder(1_u64).is_some());
+        assert!(locks.holder(1_u64).unwrap().is_some());
     }
 }
 

@@ -95,7 +95,9 @@ impl LeaseSets {
         let tally = &mut worker.tally;
         // Not always, since the question makes the manager maintain the key.
         if answer.is_err() && worker.rng.random_ratio(1, 4) {
-            let holders = keys.iter().filter_map(|key| manager.holder(key.number));
+            let holders = keys
+                .iter()
+                .filter_map(|key| manager.holder(key.number).ok()?);
             let ghosts = holders.filter(|holder| holder.owner == owner).count() as u64;
             tally.violate_times(ghosts, Violation::Ghost, "a set that was given up has keys");
         }

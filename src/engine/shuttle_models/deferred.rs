@@ -23,7 +23,7 @@ fn shuttle_a_lease_with_options_ends_once() {
             drop(renewed(OTHER));
         }
         let waiter = world.spawn(|world| world.wait(2));
-        let reader = toss().then(|| world.spawn(|world| world.locks.holder(KEY)));
+        let reader = toss().then(|| world.spawn(|world| world.locks.holder(KEY).unwrap()));
         let lease = renewed(KEY);
         world.visits.visit(lease.expect("it is granted or waits"));
         join(waiter);
@@ -42,7 +42,7 @@ fn shuttle_a_set_is_released_or_has_lost_a_key() {
         let set = world.locks.acquire_all([KEY, OTHER], 1, LONG).wait();
         let set = set.expect("the keys are free");
         let key = either(KEY, OTHER);
-        let reader = world.spawn(move |world| world.locks.holder(key));
+        let reader = world.spawn(move |world| world.locks.holder(key).unwrap());
         let token = set.token(world.locks.key(key));
         let released = set.release();
         assert_eq!(released, Ok(()), "a query loses no key");

@@ -36,7 +36,7 @@ fn shuttle_a_renewal_and_an_expiry_agree() {
         match renewed {
             Ok(deadline) => {
                 assert_eq!(deadline, at(2 * SHORT));
-                let holder = world.locks.holder(KEY).expect("it was renewed");
+                let holder = world.locks.holder(KEY).unwrap().expect("it was renewed");
                 assert_eq!((holder.token, holder.deadline), (token, deadline), "I5");
                 world.clock.set(deadline);
                 let wakeup = world.locks.next_wakeup();

@@ -216,7 +216,7 @@ fn shuttle_a_stamp_hides_no_loss() {
         let lost = KEY.max(OTHER);
         let operator = b.spawn(move |b| b.locks.revoke(lost).is_ok());
         for _ in 0..3 {
-            let is_gone = b.locks.holder(lost).is_none();
+            let is_gone = b.locks.holder(lost).unwrap().is_none();
             let further = work.try_lock(KEY, Mode::Exclusive);
             assert!(!is_gone || further.is_err());
         }
@@ -248,7 +248,7 @@ fn shuttle_a_lock_that_is_granted_during_its_export_is_renewed() {
             world.clock.advance(TICK);
             world.locks.advance();
         }
-        assert!(b.locks.holder(KEY).is_some());
+        assert!(b.locks.holder(KEY).unwrap().is_some());
     });
 }
 

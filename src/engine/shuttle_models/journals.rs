@@ -39,7 +39,7 @@ impl World {
     }
 
     pub(super) fn held(&self) -> Vec<(Token, Timestamp)> {
-        let holders = self.locks.holders(KEY).into_iter();
+        let holders = self.locks.all_holders(self.locks.key(KEY)).into_iter();
         holders
             .map(|holder| (holder.token.to_token(), holder.deadline))
             .collect()

@@ -129,7 +129,7 @@ fn shuttle_a_session_that_is_over_is_granted_nothing() {
             let seen = if toss() {
                 world.locks.iter().next()
             } else {
-                world.locks.holder(KEY)
+                world.locks.holder(KEY).unwrap()
             };
             world.clock.advance(2 * TICK);
             let lease = world.locks.try_acquire(KEY, 2, LONG);

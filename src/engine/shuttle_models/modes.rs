@@ -106,7 +106,7 @@ fn shuttle_a_lease_that_is_entered_again_ends_once() {
         let other = world.spawn(move |world| match (toss(), toss()) {
             (true, true) => world.locks.renew(KEY, token, LONG).is_ok(),
             (true, false) => world.locks.release(KEY, token).is_ok(),
-            (false, true) => world.locks.holder(KEY).is_some(),
+            (false, true) => world.locks.holder(KEY).unwrap().is_some(),
             (false, false) => world.locks.validate(KEY, token).is_ok(),
         });
         let waiter = world.spawn(|world| world.wait(5));
@@ -169,7 +169,7 @@ fn shuttle_a_lease_of_a_session_ends_once() {
                 assert!(world.wait(5) > token, "I2");
             } else {
                 // It sees the session's lease, or none.
-                let holder = world.locks.holder(KEY);
+                let holder = world.locks.holder(KEY).unwrap();
                 assert!(holder.is_none_or(|holder| holder.token == token));
             }
         });

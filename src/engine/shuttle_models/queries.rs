@@ -6,10 +6,10 @@ use super::*;
 fn ask(world: &World, key: u64) -> Vec<Duration> {
     let locks = &world.locks;
     let reported: Vec<crate::Holder> = match thread_rng().gen_range(0..7) {
-        0 => locks.holder(key).into_iter().collect(),
-        1 => locks.holders(key),
+        0 => locks.holder(key).unwrap().into_iter().collect(),
+        1 => locks.holders(key).unwrap(),
         2 => {
-            let token = locks.holder(key).map(|holder| holder.token);
+            let token = locks.holder(key).unwrap().map(|holder| holder.token);
             let found = token.and_then(|token| locks.validate(key, token).ok());
             found.into_iter().collect()
         }
@@ -146,8 +146,8 @@ fn shuttle_a_lease_that_moves_to_its_queue_is_reported_throughout() {
 fn ask_at_once(world: &World) -> usize {
     let locks = &world.locks;
     match thread_rng().gen_range(0..4) {
-        0 => usize::from(locks.holder(KEY).is_some()),
-        1 => locks.holders(KEY).len(),
+        0 => usize::from(locks.holder(KEY).unwrap().is_some()),
+        1 => locks.holders(KEY).unwrap().len(),
         2 => locks.checkpoint().leases().count(),
         _ => match locks.try_acquire(KEY, 9, LONG) {
             Err(AcquireError::Held { .. }) => 1,

@@ -238,7 +238,7 @@ fn a_plain_lease_whose_ttl_passes_during_the_call_is_never_live() {
 #[test]
 fn a_late_keep_alive_revives_no_lease_that_a_query_has_left_out() {
     let queries: [fn(&LockManager) -> bool; 4] = [
-        |locks| locks.holder(KEY).is_none(),
+        |locks| locks.holder(KEY).unwrap().is_none(),
         |locks| locks.snapshot().is_empty(),
         |locks| locks.checkpoint().leases().next().is_none(),
         |locks| locks.iter().next().is_none(),

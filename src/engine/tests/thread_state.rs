@@ -33,7 +33,7 @@ fn exercise(locks: &LockManager, key: u64) {
     assert!(locks.try_acquire(key, 2, TTL).is_err());
     assert!(locks.validate(key, lease.token()).is_ok());
     lease.release().unwrap();
-    assert!(locks.holder(key).is_none());
+    assert!(locks.holder(key).unwrap().is_none());
     assert_eq!(locks.advance(), 0);
 }
 
@@ -158,7 +158,7 @@ fn a_fast_grant_finds_the_state_of_each_of_thousands_of_managers() {
         let leases = all.iter().map(|locks| locks.try_acquire(1, 1, TTL));
         let mut leases: Vec<_> = leases.map(Result::ok).collect();
         // The last state has not left the slot yet, so the list may have no entry for it.
-        assert!(all[0].holder(1).is_some());
+        assert!(all[0].holder(1).unwrap().is_some());
         // A prime, so that each manager has one turn.
         for at in (0..MANAGERS).map(|turn| turn * 769 % MANAGERS) {
             assert!(!is_found_fast(NO_ENGINE));

@@ -105,7 +105,7 @@ fn maps_shrink_after_many_leases_have_ended() {
     let delayed = |key| locks.acquire(key, key, TTL).lock_delay(TTL).try_now();
     let mut shared: Vec<_> = (0..MANY).map(|key| delayed(key).unwrap()).collect();
     // Each of them gets its queue by a query.
-    assert!((0..MANY).all(|key| locks.holder(key).is_some()));
+    assert!((0..MANY).all(|key| locks.holder(key).unwrap().is_some()));
     let plain: Vec<_> = (MANY..2 * MANY)
         .map(|key| locks.try_acquire(key, key, TTL).unwrap())
         .collect();
@@ -129,7 +129,7 @@ fn maps_shrink_after_many_leases_have_ended() {
     }
     assert!(after[0] < at_most[0] / 2, "{after:?} of {at_most:?}");
     for lease in &shared {
-        let holder = locks.holder(lease.key());
+        let holder = locks.holder(lease.key()).unwrap();
         assert_eq!(holder.unwrap().token, lease.token());
     }
 }

@@ -4,7 +4,7 @@ use std::task::{Context, Poll, ready};
 
 use super::{Acquire, Answer, Extras, State};
 use crate::engine::seam::coordination::KeyOp;
-use crate::error::AcquireError;
+use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::{Named, ask};
 use crate::manager::coordinated::{self, Pending};
 use crate::manager::remote::Wait;
@@ -30,7 +30,7 @@ impl Acquire<'_> {
     }
 
     /// The bytes of its key, if the node needs them for routing.
-    fn name(&self) -> Option<Arc<[u8]>> {
+    pub(super) fn name(&self) -> Option<Arc<[u8]>> {
         let routes = self.engine.get().shards().routes()?;
         match self.extras.as_deref() {
             Some(Extras::Name(name)) => match name.given() {
@@ -44,14 +44,14 @@ impl Acquire<'_> {
 
     /// The longest lease of its key, or none. `None` if this node answers by itself.
     #[cold]
-    pub(super) fn holder_elsewhere(&self) -> Option<Vec<Holder>> {
+    pub(super) fn holder_elsewhere(&self) -> Option<Result<Vec<Holder>, ValidateError>> {
         let name = self.name();
         let named = Named {
             key: self.plain.key,
             bytes: name.as_deref(),
         };
         let asked = ask(self.engine.get(), KeyOp::Holder, (named, None), Wait::Block)?;
-        Some(asked.holders_now().unwrap_or_default())
+        Some(asked.holders_now())
     }
 
     /// Makes the request for the coordinator. Fails if it was made before.

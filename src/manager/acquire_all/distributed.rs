@@ -5,7 +5,7 @@ use std::task::{Context, Poll, ready};
 use super::{AcquireAll, CoordinatedGrant, State};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{KeyOp, Target};
-use crate::error::AcquireError;
+use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::results;
 use crate::manager::coordinated::{self, Pending};
 use crate::manager::multi_lease::{Backing, CoordinatedSet};
@@ -48,14 +48,21 @@ impl<'m> AcquireAll<'m> {
     }
 
     #[cold]
-    pub(super) fn holder_elsewhere(&self) -> Option<Holder> {
+    pub(super) fn holder_elsewhere(&self) -> Result<Option<Holder>, ValidateError> {
         let engine = self.engine.get();
-        let targets = self.targets().ok()?.into_iter();
-        let keys = targets.map(|target| (target, Token::NONE)).collect();
-        let call = engine.coordinator()?.on_keys(KeyOp::Holder, keys);
-        let found = blocking(results(engine, call, self.keys.len(), Wait::Block));
-        let mut leases = found.into_iter().flatten().flat_map(|own| own.leases);
-        leases.find(|lease| lease.owner != self.owner)
+        // Without targets, the acquisition has failed, and waits for nothing.
+        let (Ok(targets), Some(coordinator)) = (self.targets(), engine.coordinator()) else {
+            return Ok(None);
+        };
+        let keys = targets.into_iter().map(|own| (own, Token::NONE)).collect();
+        let call = coordinator.on_keys(KeyOp::Holder, keys);
+        let mut leases = vec![];
+        for found in blocking(results(engine, call, self.keys.len(), Wait::Block)) {
+            leases.extend(found.map_err(|_| ValidateError::Unanswered)?.leases);
+        }
+        // The set may have some of its keys. An equal number may also be of another coordinator.
+        let other = leases.iter().find(|lease| lease.owner != self.owner);
+        Ok(other.or(leases.last()).copied())
     }
 
     #[cold]

@@ -192,8 +192,9 @@ impl Node for LockManager {
         token: FencingToken,
         at_least: FencingToken,
     ) -> impl Future<Output = Result<(), NodeError>> + Send {
-        if token_of(self, claim) != Some(token) {
-            return ready(Err(NodeError::Over));
+        match token_of(self, claim) {
+            Ok(own) if own == token => {}
+            found => return ready(found.and(Err(NodeError::Over))),
         }
         let arrived = self.now();
         let renewed = self.renew_at_least(&*claim.name, token, claim.ttl, at_least);
@@ -206,11 +207,11 @@ impl Node for LockManager {
     }
 
     fn find(&self, claim: &Claim) -> impl Future<Output = Result<FencingToken, NodeError>> + Send {
-        ready(token_of(self, claim).ok_or(NodeError::Over))
+        ready(token_of(self, claim))
     }
 
     fn release(&self, claim: &Claim) -> impl Future<Output = ()> + Send {
-        if let Some(token) = token_of(self, claim) {
+        if let Ok(token) = token_of(self, claim) {
             // It may have ended just now.
             let _ = self.release(&*claim.name, token);
         }
@@ -218,7 +219,10 @@ impl Node for LockManager {
     }
 }
 
-fn token_of(locks: &LockManager, claim: &Claim) -> Option<FencingToken> {
-    let holder = locks.holder(&*claim.name)?;
-    (holder.owner == OwnerId(claim.id)).then_some(holder.token)
+fn token_of(locks: &LockManager, claim: &Claim) -> Result<FencingToken, NodeError> {
+    match locks.holder(&*claim.name) {
+        Ok(Some(holder)) if holder.owner == OwnerId(claim.id) => Ok(holder.token),
+        Ok(_) => Err(NodeError::Over),
+        Err(error) => Err(NodeError::Failed(error.to_string())),
+    }
 }

@@ -265,7 +265,11 @@ fn a_lease_may_last_to_the_end_of_what_it_may_be_renewed_to() {
         .restore(&checkpoint);
     let remaining = checkpoint.leases().next().unwrap().remaining;
     assert_eq!(
-        restored.unwrap().holder(3).map(|holder| holder.remaining),
+        restored
+            .unwrap()
+            .holder(3)
+            .unwrap()
+            .map(|holder| holder.remaining),
         Some(remaining)
     );
 }

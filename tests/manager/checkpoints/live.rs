@@ -195,7 +195,7 @@ fn a_manager_at_work_is_stored_whole() {
                     assert!(
                         next.is_ok_and(|lease| lease.token().get() > highest)
                             || highest == 0
-                            || after.holder(key).is_some()
+                            || after.holder(key).unwrap().is_some()
                             || checkpoint
                                 .delayed()
                                 .any(|(delayed, _)| delayed == locks.key(key)),

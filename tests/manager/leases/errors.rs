@@ -96,7 +96,7 @@ fn a_full_table_leaves_held_leases_alone_and_recovers() {
             manager.try_acquire(key, 1, SECOND).map(drop),
             Err(full.clone())
         );
-        assert_eq!(manager.holder(key), None);
+        assert_eq!(manager.holder(key).unwrap(), None);
     }
     assert!(leases.iter().all(Lease::is_live));
     assert_eq!((manager.len(), manager.iter().count()), (100, 100));
@@ -259,7 +259,7 @@ fn a_revocation_ends_one_lease_and_then_finds_nothing() {
     let lease = manager
         .try_acquire("a", 8, SECOND)
         .expect("the key is free");
-    let holder = manager.holder("a").expect("the key is held");
+    let holder = manager.holder("a").unwrap().expect("the key is held");
     assert_eq!(manager.revoke("a"), Ok(holder));
     assert_eq!(
         (lease.is_live(), lease.remaining()),
@@ -330,7 +330,7 @@ fn no_jump_uses_the_tokens_up() {
         assert_eq!(error, AcquireError::TokensExhausted { wanted });
         advises(&error, &[&wanted.to_string()]);
     }
-    assert_eq!((manager.holder("a"), manager.len()), (None, 0));
+    assert_eq!((manager.holder("a").unwrap(), manager.len()), (None, 0));
     let lease = manager
         .try_acquire_at_least("a", 1, SECOND, greatest)
         .expect("it is allowed");

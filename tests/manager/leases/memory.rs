@@ -113,7 +113,10 @@ fn a_flapping_key_never_has_two_holders() {
             let other = manager.try_acquire(1_000 + turn % 3, owner, ms(1_000)).ok();
             if let Ok(lease) = manager.try_acquire("flapping", owner, ms(1_000)) {
                 assert_eq!(inside.swap(owner, Ordering::AcqRel), 0, "I1");
-                assert_eq!(manager.holder("flapping").map(|h| h.owner.0), Some(owner));
+                assert_eq!(
+                    manager.holder("flapping").unwrap().map(|h| h.owner.0),
+                    Some(owner)
+                );
                 assert!(lease.is_live());
                 assert!(lease.renew(ms(1_000)).is_ok(), "I3");
                 mine.push(lease.token());
@@ -165,7 +168,10 @@ fn a_flapping_key_with_expiry_keeps_its_tokens_rising() {
         assert!(token.get() > before, "I2: {token} after {before}");
         known.fetch_max(token.get(), Ordering::AcqRel);
         if let Ok(deadline) = lease.renew(ms(2)) {
-            let next = manager.holder("flapping").filter(|h| h.token != token);
+            let next = manager
+                .holder("flapping")
+                .unwrap()
+                .filter(|h| h.token != token);
             let now = manager.now();
             assert!(next.is_none() || now >= deadline, "I5: {next:?} at {now:?}");
         }

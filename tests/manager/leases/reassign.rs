@@ -82,7 +82,7 @@ fn a_lease_goes_to_another_owner_with_its_token() {
     );
     manager.transfer("a", token, 2).expect("in force");
     assert_eq!(
-        manager.holder("a").map(|holder| holder.owner),
+        manager.holder("a").unwrap().map(|holder| holder.owner),
         Some(OwnerId(2))
     );
 }
@@ -97,7 +97,7 @@ fn a_holder_is_replaced_before_all_waiters() {
         let new = manager.replace(key, 4, HOUR).expect("whoever has it");
         assert!(new.token() > old, "I2");
         assert!(manager.validate(key, old).is_err());
-        assert_eq!(manager.holders(key).len(), 1);
+        assert_eq!(manager.holders(key).unwrap().len(), 1);
         pass(&manager, &clock, 100);
         assert!(waits.poll().is_none(), "{key}");
         let newer = manager.replace(key, 5, HOUR).expect("whoever has it");
@@ -195,7 +195,7 @@ fn of_threads_that_replace_each_other_the_last_one_holds_the_key() {
                 // It may have been replaced.
                 let _ = manager.set_ttl("a", lease.token(), HOUR / 2);
             }
-            assert!(manager.holders("a").len() <= 1, "I1");
+            assert!(manager.holders("a").unwrap().len() <= 1, "I1");
         }
     });
     assert_idle(&manager);
@@ -255,7 +255,7 @@ fn expired_leases_are_handed_over_once() {
     clock.advance(ms(10));
     for key in 0..10_u64 {
         // Finds it expired, before the wheel does.
-        assert_eq!(manager.holder(key), None);
+        assert_eq!(manager.holder(key).unwrap(), None);
     }
     pass(&manager, &clock, 5);
     let expired = manager.take_expired();
@@ -324,7 +324,7 @@ fn a_transferred_lease_outlives_its_session() {
         manager.transfer(key, token, owner).expect("in force");
     }
     session.close().expect("live");
-    assert_eq!(manager.holder("own"), None);
+    assert_eq!(manager.holder("own").unwrap(), None);
     let holder = manager.validate("a", a).expect("in force");
     assert_eq!((holder.owner, holder.remaining), (OwnerId(2), ms(20)));
     manager.renew("b", b, ms(30)).expect("in no session");

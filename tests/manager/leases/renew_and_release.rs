@@ -47,6 +47,7 @@ fn happen(manager: &LockManager, stale: &Lease<'_>, before: Before) {
             assert!(
                 manager
                     .holder(KEY)
+                    .unwrap()
                     .is_none_or(|holder| holder.token > token)
             );
         }
@@ -94,7 +95,7 @@ fn late_renewal(late: u64, events: [Before; 3], by_guard: bool) {
     for event in events {
         happen(&manager, &lease, event);
     }
-    let successor = manager.holder(KEY);
+    let successor = manager.holder(KEY).unwrap();
     assert_eq!(successor.is_some(), events.contains(&Before::Taken));
 
     let answer = if by_guard {
@@ -108,7 +109,7 @@ fn late_renewal(late: u64, events: [Before; 3], by_guard: bool) {
         "{late} {events:?}"
     );
     assert!(!lease.is_live());
-    assert_eq!(manager.holder(KEY), successor, "{late} {events:?}");
+    assert_eq!(manager.holder(KEY).unwrap(), successor, "{late} {events:?}");
     manager.advance();
     assert_eq!(manager.len(), usize::from(successor.is_some()));
 }
@@ -179,7 +180,10 @@ fn of_a_renewal_and_a_theft_at_the_deadline_exactly_one_succeeds() {
                         assert!(!lease.is_live());
                     }
                 }
-                let survivor = manager.holder(round).expect("one of the two holds the key");
+                let survivor = manager
+                    .holder(round)
+                    .unwrap()
+                    .expect("one of the two holds the key");
                 assert_eq!(survivor.owner.0, if answer.is_ok() { 1 } else { 2 });
                 gate.pass();
                 drop(lease);
@@ -193,7 +197,11 @@ fn of_a_renewal_and_a_theft_at_the_deadline_exactly_one_succeeds() {
                 let mut thief = None;
                 while thief.is_none() && clock_reached(&manager, round) {
                     thief = manager.try_acquire(round, 2, ms(10)).ok();
-                    if manager.holder(round).is_some_and(|h| h.remaining > ms(1)) {
+                    if manager
+                        .holder(round)
+                        .unwrap()
+                        .is_some_and(|h| h.remaining > ms(1))
+                    {
                         break;
                     }
                 }
@@ -251,16 +259,16 @@ fn a_stale_release_says_so_and_leaves_the_successor_alone() {
                     .try_acquire(KEY, owner, ms(10))
                     .expect("the first lease is over")
             });
-            let holder = manager.holder(KEY);
+            let holder = manager.holder(KEY).unwrap();
             assert_eq!(holder.map(|h| h.token), next.as_ref().map(Lease::token));
 
             assert_eq!(
                 manager.release(KEY, token),
                 Err(ReleaseError::Expired { token })
             );
-            assert_eq!(manager.holder(KEY), holder);
+            assert_eq!(manager.holder(KEY).unwrap(), holder);
             assert_eq!(by_guard.release(), Err(ReleaseError::Expired { token }));
-            assert_eq!(manager.holder(KEY), holder);
+            assert_eq!(manager.holder(KEY).unwrap(), holder);
             manager.advance();
             assert_eq!(
                 (manager.len(), manager.stats().expired),

@@ -38,7 +38,7 @@ fn ttls_beyond_the_limits_are_refused_by_name() {
         let answer = manager.try_acquire("k", 1, ttl).map(drop);
         assert_eq!(answer, Err(AcquireError::TtlTooLong { ttl, max }));
     }
-    assert_eq!((manager.holder("k"), manager.len()), (None, 0));
+    assert_eq!((manager.holder("k").unwrap(), manager.len()), (None, 0));
 }
 
 /// An accepted TTL ends exactly at its deadline, whatever its size: TTLs around 2^31, 2^32
@@ -128,7 +128,7 @@ fn a_renewal_beyond_the_limits_leaves_the_lease_alone() {
         .try_acquire("k", 1, ms(10))
         .expect("the key is free");
     clock.advance(ms(4));
-    let (before, min, max) = (manager.holder("k"), ms(1), DAY * 366);
+    let (before, min, max) = (manager.holder("k").unwrap(), ms(1), DAY * 366);
     let short = [Duration::ZERO, NANOSECOND].map(|ttl| (ttl, RenewError::TtlTooShort { ttl, min }));
     let long = [
         max + NANOSECOND,
@@ -143,7 +143,10 @@ fn a_renewal_beyond_the_limits_leaves_the_lease_alone() {
         assert_eq!(lease.renew(ttl), Err(error));
         assert_eq!(manager.renew("k", lease.token(), ttl), Err(error));
     }
-    assert_eq!((manager.holder("k"), lease.remaining()), (before, ms(6)));
+    assert_eq!(
+        (manager.holder("k").unwrap(), lease.remaining()),
+        (before, ms(6))
+    );
     assert!(lease.renew(max).is_ok());
     clock.advance(just_under(max));
     manager.advance();
@@ -267,7 +270,7 @@ fn a_clock_that_is_set_back_resurrects_no_lease() {
             Err(ValidateError::Expired { token })
         );
         assert_eq!(lease.renew(ms(10)), Err(RenewError::Expired { token }));
-        assert_eq!(manager.holder("k"), None);
+        assert_eq!(manager.holder("k").unwrap(), None);
         let next = manager
             .try_acquire("k", 2, ms(10))
             .expect("the key is free");

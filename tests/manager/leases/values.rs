@@ -67,10 +67,12 @@ fn every_kind_of_key_can_be_leased_and_no_two_share_a_lock() {
         assert_eq!((lease.key(), lease.owner()), (key, OwnerId(owner)));
         lease.detach();
     }
-    let by_text = manager.holder("a string that is longer than fifteen bytes");
+    let by_text = manager
+        .holder("a string that is longer than fifteen bytes")
+        .unwrap();
     assert_eq!(by_text.map(|holder| holder.owner), Some(OwnerId(16)));
     assert_eq!(
-        manager.holder(-6_i128).map(|holder| holder.owner),
+        manager.holder(-6_i128).unwrap().map(|holder| holder.owner),
         Some(OwnerId(11))
     );
     let walked: HashSet<_> = manager
@@ -108,7 +110,7 @@ fn a_holder_tells_all_about_the_lease_and_the_guard_agrees() {
         .try_acquire("a", 77, SECOND * 4)
         .expect("the key is free");
     clock.advance(SECOND);
-    let holder: Holder = manager.holder("a").expect("the key is held");
+    let holder: Holder = manager.holder("a").unwrap().expect("the key is held");
     assert_eq!(
         (holder.key, holder.owner, holder.token),
         (lease.key(), OwnerId(77), lease.token())
@@ -189,7 +191,7 @@ fn types_can_be_shared_between_threads_and_printed() {
         .try_acquire("a", 31, SECOND)
         .expect("the key is free");
     guard(&lease, &manager);
-    let printed = format!("{manager:?} {lease:?} {:?}", manager.holder("a"));
+    let printed = format!("{manager:?} {lease:?} {:?}", manager.holder("a").unwrap());
     assert_says(
         &printed,
         &[
@@ -238,6 +240,16 @@ fn a_key_can_be_a_type_of_the_users_own() {
         .try_acquire(&account, 1, SECOND)
         .expect("the key is free");
     assert_eq!(lease.key(), Key::from_raw(3 << 64 | 4));
-    assert!(manager.holder(Account { bank: 3, number: 4 }).is_some());
-    assert!(manager.holder(Account { bank: 4, number: 3 }).is_none());
+    assert!(
+        manager
+            .holder(Account { bank: 3, number: 4 })
+            .unwrap()
+            .is_some()
+    );
+    assert!(
+        manager
+            .holder(Account { bank: 4, number: 3 })
+            .unwrap()
+            .is_none()
+    );
 }

@@ -57,7 +57,7 @@ fn a_grant_is_left_for_a_whole_ttl() {
     drop(blocker);
     clock.advance(ms(999));
     locks.advance();
-    let tokens = keys.map(|key| locks.holder(key).expect("it is held").token);
+    let tokens = keys.map(|key| locks.holder(key).unwrap().expect("it is held").token);
     let all = all.granted();
     assert_eq!(keys.map(|key| all.token(key)), tokens.map(Some));
 }
@@ -70,7 +70,7 @@ fn a_task_waits_for_far_longer_than_its_ttl() {
     let keys = two_keys(&locks);
     let blocker = locks.try_acquire(keys[1], 9, HOUR).expect("it is free");
     let mut all = Task::pending(locks.acquire_all(keys, 1, SECOND));
-    let first = locks.holder(keys[0]).expect("it is held").token;
+    let first = locks.holder(keys[0]).unwrap().expect("it is held").token;
     let mut next = Task::pending(locks.acquire(keys[1], 2, SECOND));
     let mut polls = 0;
     for _ in 0..100_000 {
@@ -111,7 +111,7 @@ fn wait_for_five_times(ttl: Duration, driver: bool) -> Result<(), String> {
             Ok::<_, AcquireError>(all.token(keys[0]))
         });
         eventually("the waiter", || locks.waiting() == 1);
-        let token = || locks.holder(keys[0]).map(|holder| holder.token);
+        let token = || locks.holder(keys[0]).unwrap().map(|holder| holder.token);
         let (first, start) = (token(), Instant::now());
         let mut kept = first.is_some();
         while kept && start.elapsed() < 5 * ttl {

@@ -29,10 +29,10 @@ fn all_or_nothing_with_one_deadline() {
     let seen = seen.iter().find(|seen| seen.key == manager.key("a"));
     let holder = &seen.expect("it is held").holders[0];
     assert_eq!(holder.remaining, ms(20));
-    let holder = manager.holder("a").expect("it is held");
+    let holder = manager.holder("a").unwrap().expect("it is held");
     assert_eq!(holder.remaining, ms(20));
     assert_eq!(holder.deadline, manager.now().saturating_add(ms(20)));
-    let mut told = manager.holders("a");
+    let mut told = manager.holders("a").unwrap();
     told.extend(manager.validate("a", holder.token));
     told.extend(manager.iter().filter(|told| told.key == holder.key));
     assert_eq!(told, [holder; 3]);
@@ -207,7 +207,7 @@ fn the_loss_of_one_key_is_the_loss_of_the_set() {
         assert_eq!((lost.wakes(), lost.poll(), all.lost().now()), (1, how, how));
         assert_eq!(all.renew(ms(50)), Err(RenewError::Expired { token }));
         assert_eq!(
-            manager.holder("a").map(|holder| holder.remaining),
+            manager.holder("a").unwrap().map(|holder| holder.remaining),
             Some(ms(20)),
             "I3"
         );
@@ -226,7 +226,7 @@ fn with_detection_a_key_that_the_owner_holds_is_a_deadlock() {
         panic!("it waits for itself");
     };
     assert_eq!(cycle.waits, [(OwnerId(1), manager.key(3))]);
-    assert_eq!((manager.holder(1), manager.waiting()), (None, 0));
+    assert_eq!((manager.holder(1).unwrap(), manager.waiting()), (None, 0));
 }
 
 #[test]

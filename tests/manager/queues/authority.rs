@@ -202,7 +202,7 @@ fn an_acquisition_of_many_keys_keeps_them_while_the_block_changes() {
     let keys = two_keys(&locks);
     let other = locks.try_acquire(keys[1], 1, TTL).expect("free");
     let mut all = Task::pending(locks.acquire_all(keys, 2, TTL));
-    let token = |key| locks.holder(key).map(|holder| holder.token);
+    let token = |key| locks.holder(key).unwrap().map(|holder| holder.token);
     let held = token(keys[0]);
     change_block(&ledger, &locks);
     assert_eq!(token(keys[0]), held, "it has lost its key");

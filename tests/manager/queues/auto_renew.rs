@@ -37,7 +37,7 @@ fn a_short_lease_is_renewed_for_a_few_ticks_each_time() {
     let _lease = renewed(&manager, 1, 500);
     for _ in 0..50 {
         pass(&manager, &clock, 1);
-        let left = manager.holder("k").expect("kept").remaining;
+        let left = manager.holder("k").unwrap().expect("kept").remaining;
         assert!(left <= ms(3), "{left:?} left");
     }
 }

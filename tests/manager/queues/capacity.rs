@@ -79,7 +79,7 @@ fn every_end_of_a_lease_hands_its_slot_to_the_first_in_line() {
     type End = fn(&LockManager, &ManualClock);
     let ends: [(&str, End); 6] = [
         ("release", |locks, _| {
-            let held = locks.holder("x").expect("held");
+            let held = locks.holder("x").unwrap().expect("held");
             locks.release("x", held.token).expect("live");
         }),
         ("revocation", |locks, _| {

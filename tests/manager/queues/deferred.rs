@@ -30,7 +30,10 @@ fn a_lease_has_nothing_of_the_options_of_earlier_ones() {
     }
     let lease = locks.acquire("k", 1, ms(12)).auto_renew(ms(30)).wait();
     pass(&locks, &clock, 30);
-    assert_eq!(locks.holder("k").map(|held| held.owner), Some(1.into()));
+    assert_eq!(
+        locks.holder("k").unwrap().map(|held| held.owner),
+        Some(1.into())
+    );
     pass(&locks, &clock, 1);
     assert!(lease.expect("free").release().is_err());
     assert_idle(&locks);

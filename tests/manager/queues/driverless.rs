@@ -170,7 +170,7 @@ fn a_thread_that_has_its_lease_leaves_the_wheel_to_another() {
             eventually("the waiters", || locks.waiting() >= 1);
             hold(&locks, "second", 1, ms(30));
             let second = scope.spawn(move || wait("second"));
-            while locks.waiting() < 2 && locks.holder("second").is_some() {
+            while locks.waiting() < 2 && locks.holder("second").unwrap().is_some() {
                 thread::yield_now();
             }
             first.release().expect("it is live");

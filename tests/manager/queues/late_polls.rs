@@ -17,7 +17,7 @@ fn a_lease_that_has_ended_before_the_poll_is_waited_for_again() {
             let mut late = Task::pending(locks.acquire("a", 2, SECOND).mode(mode));
             held.release().expect("it is live");
             assert_eq!(late.wakes(), 1);
-            let token = || locks.holder("a").expect("owner 2").token;
+            let token = || locks.holder("a").unwrap().expect("owner 2").token;
             match end {
                 "expiry" => clock.advance(2 * SECOND),
                 "revocation" => _ = locks.revoke("a").expect("it is live"),
@@ -62,7 +62,7 @@ fn a_lease_that_was_renewed_before_the_poll_is_handed_out() {
     let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
     let mut late = Task::pending(locks.acquire("a", 2, SECOND));
     drop(held);
-    let token = locks.holder("a").expect("owner 2").token;
+    let token = locks.holder("a").unwrap().expect("owner 2").token;
     locks.renew("a", token, HOUR).expect("it is live");
     clock.advance(60 * SECOND);
     locks.advance();

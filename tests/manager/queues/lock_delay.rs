@@ -61,7 +61,7 @@ fn the_delay_of_a_live_lease_stays() {
     let lease = locks.acquire("a", 1, ms(10)).lock_delay(MINUTE);
     lease.min_hold(MINUTE).try_now().expect("free").detach();
     assert_eq!(locks.lift_delay("a"), Err(LiftError::NotDelayed));
-    assert!(locks.holder("a").is_some(), "I3");
+    assert!(locks.holder("a").unwrap().is_some(), "I3");
     clock.advance(ms(10));
     let refused = locks.try_acquire("a", 2, ms(10)).map(drop);
     assert_eq!(refused, Err(AcquireError::Delayed { remaining: MINUTE }));
@@ -208,7 +208,7 @@ fn a_lock_delay_follows_an_unclean_end_only() {
     let mut next = Task::pending(manager.acquire("k", 2, ms(10)));
     pass(&manager, &clock, 19);
     assert!(next.poll().is_none());
-    assert!(manager.holder("k").is_none());
+    assert!(manager.holder("k").unwrap().is_none());
     pass(&manager, &clock, 2);
     assert!(next.poll().expect("granted").is_ok());
     drop(next);

@@ -53,7 +53,7 @@ fn history(builder: Builder, seed: u64) -> Vec<String> {
                 told.push(format!("{step}: released {was_live}"));
             }
             26 => {
-                let holders = locks.holders(random.u64(..KEYS));
+                let holders = locks.holders(random.u64(..KEYS)).unwrap();
                 let owners: Vec<_> = holders.iter().map(|holder| holder.owner).collect();
                 told.push(format!("{step}: held by {owners:?}"));
             }

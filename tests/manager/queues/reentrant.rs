@@ -312,7 +312,11 @@ fn a_hold_that_its_waiter_has_lost_is_gone() {
         "{told:?}"
     );
     pass(&manager, &clock, 5);
-    let modes = manager.holders("k").into_iter().map(|holder| holder.mode);
+    let modes = manager
+        .holders("k")
+        .unwrap()
+        .into_iter()
+        .map(|holder| holder.mode);
     assert_eq!(modes.collect::<Vec<_>>(), [Mode::Shared, Mode::Shared]);
     drop((outer, reader));
     assert_idle(&manager);

@@ -25,6 +25,7 @@ fn a_lease_of_a_session_is_told_like_any_other() {
         |manager| {
             manager
                 .holder("a")
+                .unwrap()
                 .map(|holder| (holder.owner, holder.remaining))
         },
         |manager| {
@@ -55,7 +56,7 @@ fn a_lease_of_a_session_is_told_like_any_other() {
         assert_eq!(ask(&manager).map(|(_, left)| left), Some(ms(20)));
         assert_eq!(lease.deadline(), session.deadline());
         lease.release().expect("in force");
-        assert_eq!((manager.holder("a"), session.len()), (None, 0));
+        assert_eq!((manager.holder("a").unwrap(), session.len()), (None, 0));
     }
     drop(session);
     assert_idle(&manager);

@@ -158,7 +158,7 @@ fn a_keep_alive_and_the_death_of_a_session_agree() {
         assert_eq!(lease.is_live(), kept.is_ok(), "round {round}");
         match kept {
             Ok(deadline) => assert_eq!(session.deadline(), deadline),
-            Err(_) => assert_eq!(manager.holder(round), None),
+            Err(_) => assert_eq!(manager.holder(round).unwrap(), None),
         }
     }
 }
@@ -181,7 +181,7 @@ fn a_lookup_while_a_session_is_closed_causes_no_lock_delay() {
             let (done, first_done) = mpsc::channel();
             for key in 0..KEYS {
                 let (manager, done) = (manager.clone(), done.clone());
-                thread::spawn(move || done.send(manager.holder(key)));
+                thread::spawn(move || done.send(manager.holder(key).unwrap()));
             }
             // Threads that need a locked queue can't get through before this returns.
             let _ = first_done.recv_timeout(Duration::from_secs(1));
@@ -279,7 +279,7 @@ fn of_several_sessions_that_share_a_key_the_longest_is_told() {
         lease.detach()
     };
     let (token, _) = (share(&long), share(&short));
-    let holder = manager.holder("k").expect("held");
+    let holder = manager.holder("k").unwrap().expect("held");
     assert_eq!((holder.token, holder.remaining), (token, ms(100)));
 }
 

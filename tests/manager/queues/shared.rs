@@ -15,6 +15,7 @@ fn shared_leases_have_tokens_and_deadlines_of_their_own() {
     assert_eq!(manager.iter().count(), 2);
     let holders: Vec<_> = manager
         .holders("k")
+        .unwrap()
         .iter()
         .map(|holder| holder.token)
         .collect();

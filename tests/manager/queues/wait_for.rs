@@ -16,7 +16,7 @@ fn a_wait_that_runs_out_tells_who_holds_the_key_and_keeps_its_place() {
     let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
     let mut first = locks.acquire("a", 2, HOUR);
     assert_eq!(
-        first.holder().map(|holder| holder.owner),
+        first.holder().unwrap().map(|holder| holder.owner),
         Some(held.owner())
     );
     let start = Instant::now();
@@ -24,14 +24,14 @@ fn a_wait_that_runs_out_tells_who_holds_the_key_and_keeps_its_place() {
     assert!(start.elapsed() >= SOON);
     assert_eq!(locks.waiting(), 1, "it has a place in the queue");
     clock.advance(SECOND);
-    let holder = first.holder().expect("owner 1");
+    let holder = first.holder().unwrap().expect("owner 1");
     assert_eq!((holder.owner, holder.token), (held.owner(), held.token()));
     assert_eq!(holder.remaining, 3_599 * SECOND);
     assert_eq!((holder.key, holder.mode), (locks.key("a"), Mode::Exclusive));
 
     let mut second = Task::pending(locks.acquire("a", 3, HOUR));
     held.release().expect("it is live");
-    assert_eq!(first.holder(), None, "it has the key itself");
+    assert_eq!(first.holder().unwrap(), None, "it has the key itself");
     assert!(second.poll().is_none(), "I7");
     let lease = first.wait_for(Duration::ZERO).expect("it is its turn");
     assert!(lease.is_live());
@@ -54,7 +54,7 @@ fn a_lease_that_is_over_between_two_waits_is_waited_for_again() {
     let late = waiting.wait_for(SOON).map(drop);
     assert_eq!(late, Err(AcquireError::TimedOut), "I1");
     assert_eq!(
-        waiting.holder().map(|holder| holder.owner),
+        waiting.holder().unwrap().map(|holder| holder.owner),
         Some(other.owner())
     );
     drop(waiting);
@@ -68,11 +68,14 @@ fn a_wait_for_several_keys_tells_which_is_missing() {
     keys.sort_unstable();
     let held = locks.try_acquire(keys[1], 1, HOUR).expect("it is free");
     let mut all = locks.acquire_all(keys, 2, HOUR);
-    assert_eq!(all.holder(), None, "it has asked for nothing yet");
+    assert_eq!(all.holder().unwrap(), None, "it has asked for nothing yet");
     assert_eq!(all.wait_for(SOON).map(drop), Err(AcquireError::TimedOut));
-    let holder = all.holder().expect("owner 1");
+    let holder = all.holder().unwrap().expect("owner 1");
     assert_eq!((holder.key, holder.token), (keys[1], held.token()));
-    let first = locks.holder(keys[0]).expect("kept from call to call");
+    let first = locks
+        .holder(keys[0])
+        .unwrap()
+        .expect("kept from call to call");
     held.release().expect("it is live");
     let all = all.wait_for(SOON).expect("all are free");
     assert_eq!(all.token(keys[0]), Some(first.token));

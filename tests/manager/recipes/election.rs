@@ -29,7 +29,7 @@ fn told(observer: &mut Observer) -> Option<Option<OwnerId>> {
 }
 
 fn leads(election: &Election) -> Option<u64> {
-    election.leader().map(|leader| leader.owner.0)
+    election.leader().unwrap().map(|leader| leader.owner.0)
 }
 
 #[test]
@@ -152,7 +152,10 @@ fn an_observer_is_told_of_every_kind_of_change() {
             0 => leadership.resign().expect("live"),
             1 => pass(&locks, &clock, 11),
             _ => {
-                assert_eq!(election.depose().map(|leader| leader.owner.0), Some(round));
+                assert_eq!(
+                    election.depose().unwrap().map(|leader| leader.owner.0),
+                    Some(round)
+                );
                 assert!(!leadership.is_leader());
             }
         }
@@ -278,7 +281,7 @@ fn elections_of_other_names_are_others() {
     let leadership = a.campaign(1, ms(10)).try_now().expect("free");
     assert_eq!(told(&mut observer), None);
     assert_eq!(
-        locks.holder("a").map(|holder| holder.token),
+        locks.holder("a").unwrap().map(|holder| holder.token),
         Some(leadership.token())
     );
     assert_eq!(leads(&Election::new(&locks, "a")), Some(1));
@@ -367,7 +370,7 @@ fn observers_miss_no_change_while_they_begin_to_watch() {
                 let won = election.campaign(round, ms(10)).try_now();
                 std::mem::forget(won.expect("nobody leads"));
                 meet(&round_of_candidate, &round_of_observer, 2 * round + 1);
-                assert!(election.depose().is_some());
+                assert!(election.depose().unwrap().is_some());
             }
         });
         for round in 1..=ROUNDS {
@@ -415,7 +418,10 @@ fn a_transfer_ends_the_leadership_and_outlives_its_guard() {
         } else {
             drop(leader);
         }
-        assert_eq!(election.leader().map(|leader| leader.owner.0), Some(2));
+        assert_eq!(
+            election.leader().unwrap().map(|leader| leader.owner.0),
+            Some(2)
+        );
         assert_eq!(of_the_lease.now(), None);
     }
 }

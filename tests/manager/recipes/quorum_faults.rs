@@ -213,7 +213,7 @@ fn a_node_may_die_before_the_first_renewal() {
         for _ in 0..2 {
             assert_eq!(lease.renew().wait(), Ok(()), "{link:?}, {ahead} ahead");
         }
-        assert!(nodes[2].locks.holder(NAME).is_some());
+        assert!(nodes[2].locks.holder(NAME).unwrap().is_some());
     }
 }
 
@@ -428,7 +428,7 @@ fn a_lease_that_has_another_owner_is_not_renewed() {
     let mut lease = quorum.try_acquire(NAME, TTL).wait().unwrap();
     nodes[0].locks.transfer(NAME, lease.token(), 7).unwrap();
     assert_eq!(lease.renew().wait(), Err(QuorumError::Lost));
-    assert!(nodes[0].locks.holder(NAME).is_some());
+    assert!(nodes[0].locks.holder(NAME).unwrap().is_some());
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub(crate) const ROUNDS: usize = 3;
 
 /// The owner of each shard, as the manager knows it.
 fn owners(pool: &ShardPool) -> Vec<Option<OwnerId>> {
-    let owner = |shard| pool.owner(shard).map(|holder| holder.owner);
+    let owner = |shard| pool.owner(shard).unwrap().map(|holder| holder.owner);
     (0..pool.shards()).map(owner).collect()
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn assert_even(pool: &ShardPool, members: &[Member]) {
     assert!(most - least <= 1, "{counts:?}");
     for member in members {
         for (shard, token) in member.shards() {
-            let owner = pool.owner(shard).expect("owned");
+            let owner = pool.owner(shard).unwrap().expect("owned");
             assert_eq!((owner.owner, owner.token), (member.worker(), token));
             assert_eq!(member.token(shard), Some(token));
         }
@@ -73,7 +73,7 @@ fn a_newcomer_gets_its_share_and_nothing_else_moves() {
             assert_eq!(moved.len(), newcomer.shards().count(), "each once");
         }
         let workers: Vec<_> = (1..=6).map(OwnerId).collect();
-        assert_eq!(pool.members(), workers);
+        assert_eq!(pool.members().unwrap(), workers);
     }
 }
 
@@ -122,7 +122,7 @@ fn a_surplus_is_owned_until_the_worker_has_stopped() {
     assert!(lost.iter().all(|shard| first.token(*shard).is_none()));
     for shard in &lost {
         assert_eq!(
-            pool.owner(*shard).map(|holder| holder.owner),
+            pool.owner(*shard).unwrap().map(|holder| holder.owner),
             Some(OwnerId(1))
         );
     }
@@ -153,7 +153,7 @@ fn a_worker_is_a_member_once() {
             ..
         })
     ));
-    assert_eq!(pool.members(), [OwnerId(1)]);
+    assert_eq!(pool.members().unwrap(), [OwnerId(1)]);
     mem::forget(member);
     assert!(pool.join(1, ms(10)).is_err(), "its session is not over");
     pass(&locks, &clock, 10);
@@ -225,18 +225,18 @@ fn all_members_are_seen_whatever_holes_others_left() {
     let (locks, _) = manual();
     let pool = ShardPool::new(&locks, "pool", 200);
     let mut members = join_all(&pool, 0..100);
-    assert_eq!(pool.members().len(), 100);
+    assert_eq!(pool.members().unwrap().len(), 100);
     // Two blocks and a half are empty now, before those that are left.
     members.drain(..80);
     let workers: Vec<_> = (80..100).map(OwnerId).collect();
-    assert_eq!(pool.members(), workers);
+    assert_eq!(pool.members().unwrap(), workers);
     members.extend(join_all(&pool, 200..203));
     settle(&mut members);
     assert_even(&pool, &members);
     let workers: Vec<_> = (80..100).chain(200..203).map(OwnerId).collect();
-    assert_eq!(pool.members(), workers, "who joins is the last");
+    assert_eq!(pool.members().unwrap(), workers, "who joins is the last");
     members.clear();
-    assert_eq!((pool.members(), locks.len()), (vec![], 0));
+    assert_eq!((pool.members().unwrap(), locks.len()), (vec![], 0));
 }
 
 /// The last of them is alone in its block, with the first slot of it.
@@ -245,9 +245,9 @@ fn the_first_member_beyond_a_block_of_slots_is_seen() {
     let (locks, _) = manual();
     let pool = ShardPool::new(&locks, "pool", 40);
     let mut members = join_all(&pool, 0..33);
-    assert_eq!(pool.members().len(), 33);
+    assert_eq!(pool.members().unwrap().len(), 33);
     members.drain(..32);
-    assert_eq!(pool.members(), [OwnerId(32)]);
+    assert_eq!(pool.members().unwrap(), [OwnerId(32)]);
     settle(&mut members);
     assert_even(&pool, &members);
 }
@@ -396,7 +396,10 @@ fn a_member_loses_a_transferred_shard_and_leaves_it_alone() {
     assert_eq!(member.shards().count(), 0);
     member.leave().unwrap();
     for shard in 0..2 {
-        assert_eq!(pool.owner(shard).map(|holder| holder.owner.0), Some(9));
+        assert_eq!(
+            pool.owner(shard).unwrap().map(|holder| holder.owner.0),
+            Some(9)
+        );
     }
 }
 

@@ -192,7 +192,7 @@ impl World {
             .map(|worker| worker.member)
             .collect();
         if !members.is_empty() {
-            assert_eq!(self.pool.members().len(), members.len());
+            assert_eq!(self.pool.members().unwrap().len(), members.len());
             assert_even(&self.pool, &members);
         }
         drop(members);

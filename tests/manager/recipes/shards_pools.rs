@@ -52,7 +52,7 @@ impl Fleet {
 
     /// The owner of each shard of each pool, in order.
     fn owners(&self) -> Vec<u64> {
-        let owner = |pool: &ShardPool, shard| pool.owner(shard).expect("owned").owner.0;
+        let owner = |pool: &ShardPool, shard| pool.owner(shard).unwrap().expect("owned").owner.0;
         let pools = self.pools.iter().map(|(pool, _)| pool);
         pools
             .flat_map(|pool| (0..pool.shards()).map(move |shard| owner(pool, shard)))

@@ -19,7 +19,7 @@ fn same_after_restarts(shards: usize, at_a_time: usize) -> usize {
         assert_even(&pool, members);
     };
     let owners = || -> Vec<OwnerId> {
-        let owner = |shard| pool.owner(shard).expect("owned").owner;
+        let owner = |shard| pool.owner(shard).unwrap().expect("owned").owner;
         (0..shards).map(owner).collect()
     };
     let mut members = vec![];

@@ -30,7 +30,7 @@ struct Earlier {
 
 impl Earlier {
     fn slots(locks: &LockManager) -> Vec<FencingToken> {
-        let holder = |number| locks.holder(key(locks, "slot", number));
+        let holder = |number| locks.holder(key(locks, "slot", number)).unwrap();
         let mut slots: Vec<_> = (0..SLOTS)
             .filter_map(holder)
             .map(|slot| slot.token)
@@ -99,7 +99,7 @@ impl Worker {
 /// Every shard is owned after a few rounds, evenly, and then stays where it is.
 fn assert_at_rest(pool: &ShardPool, workers: &mut [Worker], case: &str) {
     let owners = || -> Vec<Option<OwnerId>> {
-        let owner = |shard| pool.owner(shard).map(|holder| holder.owner);
+        let owner = |shard| pool.owner(shard).unwrap().map(|holder| holder.owner);
         (0..pool.shards()).map(owner).collect()
     };
     let mut round = || {
@@ -113,7 +113,7 @@ fn assert_at_rest(pool: &ShardPool, workers: &mut [Worker], case: &str) {
     for owner in &at_rest {
         *counts.entry(*owner).or_insert(0) += 1;
     }
-    let fair = pool.shards() / pool.members().len();
+    let fair = pool.shards() / pool.members().unwrap().len();
     assert!(
         counts
             .values()

@@ -1,5 +1,6 @@
 //! Recipes on a manager whose authority has a term that is shorter than their TTL.
 
+use tenure::ValidateError;
 use tenure::recipes::{Election, Once, ShardPool};
 use tenure_test_support::ledger::{Ledger, TERM, TTL};
 use tenure_test_support::setup::SECOND;
@@ -86,10 +87,10 @@ fn a_member_stays_with_three_keep_alives_in_a_ttl() {
     for _ in 0..6 {
         ledger.pass(TTL / 3, &[&locks]);
         member.keep_alive().unwrap();
-        assert!(pool.owner(0).is_some());
+        assert!(pool.owner(0).unwrap().is_some());
     }
     ledger.pass(TTL + SECOND, &[&locks]);
-    assert!(pool.owner(0).is_none());
+    assert!(pool.owner(0).unwrap().is_none());
 }
 
 #[test]
@@ -117,8 +118,17 @@ fn a_candidate_does_not_lead_by_a_lease_that_was_transferred_before_its_poll() {
     let first = election.campaign(1, TTL).try_now().unwrap();
     let mut second = Task::pending(election.campaign(2, TTL));
     drop(first);
-    let token = election.leader().unwrap().token;
+    let token = election.leader().unwrap().unwrap().token;
     locks.transfer(election.key(), token, 9).unwrap();
     assert!(!second.granted().is_leader());
-    assert_eq!(election.leader().unwrap().owner, 9.into());
+    assert_eq!(election.leader().unwrap().unwrap().owner, 9.into());
+}
+
+#[test]
+fn a_manager_without_its_authority_does_not_say_that_there_is_no_leader() {
+    let (ledger, locks) = Ledger::with_manager();
+    let election = Election::new(&locks, "leader");
+    assert_eq!(election.leader(), Ok(None));
+    ledger.clock.advance(TERM);
+    assert_eq!(election.leader(), Err(ValidateError::AuthorityLost));
 }

@@ -340,7 +340,10 @@ fn a_manager_can_go_on_where_a_replica_was() {
         .restore(&replica.checkpoint())
         .unwrap();
     assert_eq!(
-        locks.holder(1).map(|holder| (holder.owner, holder.token)),
+        locks
+            .holder(1)
+            .unwrap()
+            .map(|holder| (holder.owner, holder.token)),
         Some((OwnerId(7), token(40)))
     );
     let lease = locks.try_acquire(2, 1, MS).unwrap();

@@ -51,7 +51,7 @@ impl Storm {
                 }
             }
             3 => {
-                if let Some(holder) = self.manager.holder(key) {
+                if let Some(holder) = self.manager.holder(key).unwrap() {
                     assert_current(holder.token, before);
                 }
             }

@@ -38,6 +38,7 @@ fn each_lock_has_a_token_of_its_own_and_needs_no_cell() {
         assert!(tokens.is_sorted_by(|one, next| one < next));
         let held: Vec<_> = locks
             .holders(TABLE)
+            .unwrap()
             .iter()
             .map(|holder| holder.token)
             .collect();

@@ -83,7 +83,7 @@ fn each_of_many_sharers_upgrades_its_intention() {
             Task::new(work.lock("table", mode)).granted();
         }
     }
-    let holders = locks.holders("table");
+    let holders = locks.holders("table").unwrap();
     assert_eq!(holders.len(), all.len());
     assert!(
         holders

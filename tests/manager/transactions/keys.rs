@@ -31,7 +31,7 @@ fn a_key_that_is_locked_again_gets_the_mode_that_covers_both() {
             let mut transaction = locks.transaction(1, TTL);
             let before = transaction.try_lock("k", first).expect("free");
             let after = transaction.try_lock("k", second).expect("its own");
-            let held = locks.holder("k").expect("it is held");
+            let held = locks.holder("k").unwrap().expect("it is held");
             assert_eq!(held.mode, both(first, second), "{first:?}, {second:?}");
             assert_eq!(held.token, after);
             // I2: a stronger mode is a new grant.
@@ -94,7 +94,7 @@ fn a_savepoint_gives_back_what_came_after_it() {
         transaction.rollback_to(inner);
         assert_eq!((transaction.len(), locks.len()), (40, 40), "{round}");
         for (key, token) in (0_u64..).zip(&held) {
-            let holder = locks.holder(key).expect("it is held");
+            let holder = locks.holder(key).unwrap().expect("it is held");
             assert_eq!(holder.mode, Mode::Shared);
             assert!(holder.token >= *token);
         }
@@ -167,7 +167,7 @@ fn a_savepoint_has_no_effect_after_a_return_to_an_earlier_one() {
     work.rollback_to(later);
     assert_eq!(work.len(), 2);
     assert_eq!(
-        locks.holder(3).map(|holder| holder.mode),
+        locks.holder(3).unwrap().map(|holder| holder.mode),
         Some(Mode::Exclusive)
     );
     work.rollback_to(start);
@@ -303,7 +303,7 @@ fn a_savepoint_of_another_transaction_has_no_effect() {
     work.try_lock("a", Mode::Exclusive).expect("free");
     for savepoint in foreign {
         work.rollback_to(savepoint);
-        assert!(locks.holder("a").is_some());
+        assert!(locks.holder("a").unwrap().is_some());
     }
     work.rollback_to(own);
     assert!(locks.is_empty());

@@ -89,7 +89,7 @@ fn a_lock_that_is_lost_during_a_wait_fails_the_wait() {
                 Some(Err(AcquireError::Lapsed { token })),
                 "{way}"
             );
-            assert_eq!(locks.holder("b").is_some(), upgrades);
+            assert_eq!(locks.holder("b").unwrap().is_some(), upgrades);
         }
     }
 }

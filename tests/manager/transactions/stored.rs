@@ -150,7 +150,13 @@ fn checkpoints_of_format_4_are_read() {
     let locks = restored(&checkpoint);
     assert_scan_is_held(&locks);
     // The keys of its locks are the same.
-    assert_eq!(locks.holders(locks.space("rows").key(10..20)).len(), 1);
+    assert_eq!(
+        locks
+            .holders(locks.space("rows").key(10..20))
+            .unwrap()
+            .len(),
+        1
+    );
 }
 
 #[test]

@@ -15,17 +15,17 @@ fn a_client_finds_the_holder_of_a_key() {
     let world = World::instant();
     let lease = world.nodes[0].try_acquire(KEY, 7, TTL).unwrap();
     let locks: &LockManager = world.client();
-    assert_eq!(locks.holder(KEY).unwrap().token, lease.token());
-    assert_eq!(locks.holders(KEY)[0].owner.0, 7);
+    assert_eq!(locks.holder(KEY).unwrap().unwrap().token, lease.token());
+    assert_eq!(locks.holders(KEY).unwrap()[0].owner.0, 7);
     world.client().holder(KEY).unwrap_err();
 
     let mut waiting = locks.acquire(KEY, 8, TTL);
     assert!(poll(pin!(&mut waiting)).is_pending());
-    assert_eq!(waiting.holder().unwrap().owner.0, 7);
+    assert_eq!(waiting.holder().unwrap().unwrap().owner.0, 7);
     drop(waiting);
     let mut waiting = locks.acquire_all(["a", KEY], 8, TTL);
     assert!(poll(pin!(&mut waiting)).is_pending());
-    assert_eq!(waiting.holder().unwrap().owner.0, 7);
+    assert_eq!(waiting.holder().unwrap().unwrap().owner.0, 7);
 }
 
 #[test]

@@ -4,9 +4,9 @@ use std::pin::pin;
 
 use tenure::node::{Node, Routing, Span};
 use tenure::recipes::{Election, Once, ShardPool};
-use tenure::{AcquireError, OwnerId, ValidateError};
+use tenure::{AcquireError, LockManager, OwnerId, ValidateError};
 
-use crate::coordinator::world::{CLIENT, TTL, World, poll};
+use crate::coordinator::world::{CLIENT, STEP, TTL, World, poll};
 
 #[test]
 fn a_deposed_leader_wins_no_election() {
@@ -68,10 +68,10 @@ fn recipes_with_long_names_work_on_a_client_and_on_a_node_that_serves_all() {
         let [election, other] = nodes.map(|node| Election::new(node, "sixteen bytes .."));
         let mut observer = other.observe();
         let leadership = election.campaign(1, TTL).try_now().unwrap();
-        assert_eq!(other.leader().unwrap().token, leadership.token());
+        assert_eq!(other.leader().unwrap().unwrap().token, leadership.token());
         let seen = world.run(observer.changed()).unwrap();
         assert_eq!(seen.unwrap().token, leadership.token());
-        assert_eq!(other.depose().unwrap().owner.0, 1);
+        assert_eq!(other.depose().unwrap().unwrap().owner.0, 1);
         assert!(!leadership.is_leader());
 
         let once = Once::new(nodes[0], "payments of the bank", TTL);
@@ -87,7 +87,7 @@ fn recipes_with_long_names_work_on_a_client_and_on_a_node_that_serves_all() {
             .map(|own| own.rebalance().unwrap().gained.len());
         assert_eq!(gained, [3, 3]);
         members[0].keep_alive().unwrap();
-        assert_eq!(pools[1].members().len(), 2);
+        assert_eq!(pools[1].members().unwrap().len(), 2);
     }
 }
 
@@ -105,4 +105,53 @@ fn a_pool_whose_node_does_not_answer_is_not_called_empty() {
     assert_eq!(members, Err(AcquireError::Unanswered));
     let holder = world.run(pool.owner_async(0));
     assert_eq!(holder, Err(ValidateError::Unanswered));
+}
+
+#[test]
+fn a_query_without_an_answer_fails() {
+    let world = World::instant();
+    let election = Election::new(&world.nodes[0], "z");
+    let _leader = election.campaign(1, 100 * TTL).try_now().unwrap();
+    let mut pool_member = ShardPool::new(&world.nodes[0], "pool", 1)
+        .join(1, 100 * TTL)
+        .unwrap();
+    pool_member.rebalance().unwrap();
+    let mut one = pin!(world.client().acquire("z", 2, TTL));
+    let mut all = pin!(world.client().acquire_all(["z"], 2, TTL));
+    assert!(poll(one.as_mut()).is_pending() && poll(all.as_mut()).is_pending());
+    world.network().cut_off = Some(CLIENT);
+    world.connect(STEP);
+    // Node 1 is healthy, but does not coordinate.
+    for (node, error) in [(CLIENT, "Unanswered"), (1, "NotServed")] {
+        let locks: &LockManager = &world.nodes[node];
+        let (election, pool) = (Election::new(locks, "z"), ShardPool::new(locks, "pool", 1));
+        let errors = [
+            format!("{:?}", locks.holder("z").unwrap_err()),
+            format!("{:?}", locks.holders("z").unwrap_err()),
+            format!("{:?}", election.leader().unwrap_err()),
+            format!("{:?}", election.depose().unwrap_err()),
+            format!("{:?}", world.run(election.observe().changed()).unwrap_err()),
+            format!("{:?}", pool.owner(0).unwrap_err()),
+            format!("{:?}", pool.members().unwrap_err()),
+            format!("{:?}", world.run(pool.members_async()).unwrap_err()),
+        ];
+        assert!(
+            errors.iter().all(|own| own.starts_with(error)),
+            "{errors:?}"
+        );
+    }
+    assert_eq!(one.holder(), Err(ValidateError::Unanswered));
+    assert_eq!(all.holder(), Err(ValidateError::Unanswered));
+}
+
+#[test]
+fn workers_with_one_number_on_two_coordinators_share_a_pool() {
+    let world = World::instant();
+    let join = |node: usize| ShardPool::new(&world.nodes[node], "pool", 5).join(1, TTL);
+    let mut members = [CLIENT, 0].map(|node| join(node).unwrap());
+    let gained = members
+        .each_mut()
+        .map(|own| own.rebalance().unwrap().gained.len());
+    assert!(matches!(gained, [2, 3] | [3, 2]), "{gained:?}");
+    assert!(matches!(join(CLIENT), Err(AcquireError::Held { .. })));
 }

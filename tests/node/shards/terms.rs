@@ -271,9 +271,9 @@ fn no_query_calls_a_key_free_while_its_term_has_lapsed() {
         }
         assert_eq!(node.revoke(free[0]).unwrap_err().remedy(), Remedy::Retry);
         for key in held {
-            let holder = LockManager::holder(&node, key).unwrap();
-            assert_eq!((holder.owner.0, holder.remaining), (1, Duration::ZERO));
-            assert_eq!(LockManager::holders(&node, key), [holder]);
+            let refusal = node.holder(key).unwrap_err().into();
+            assert_eq!(LockManager::holder(&node, key), Err(refusal));
+            assert_eq!(LockManager::holders(&node, key), Err(refusal));
         }
         assert_eq!(node.iter().count(), 2);
         renew(&node);

@@ -437,10 +437,15 @@ impl World {
     ) -> Vec<Holder> {
         let (locks, layout) = (&self.cluster.hosts[node].locks, &self.cluster.layout);
         let is_open = self.is_on(target, node) && self.spec.is_served(target);
-        match target {
-            Target::Key(key) if is_open => locks.holders(&layout.names[key]),
-            Target::Range(..) if is_open => locks.holders(layout.keys[&target]),
-            // The key of a divided range names no shard, and a frozen shard answers no call by key.
+        let asked = match target {
+            Target::Key(key) if is_open => Some(locks.holders(&layout.names[key])),
+            Target::Range(..) if is_open => Some(locks.holders(layout.keys[&target])),
+            _ => None,
+        };
+        match asked {
+            Some(Ok(holders)) => holders,
+            // The key of a divided range names no shard. A shard that is frozen, or whose term has
+            // lapsed, answers no call by key.
             _ => list
                 .get_or_init(|| locks.iter().collect())
                 .iter()
