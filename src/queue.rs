@@ -532,7 +532,7 @@ impl KeyQueue {
         let own = self
             .holders
             .unordered()
-            .filter(|holder| holder.owner == owner);
+            .filter(|holder| holder.is_of_owner(request));
         let mut limit = request.mode.permit_limit();
         for (permits, holder) in (1..).zip(own) {
             limit = limit.min(holder.mode.permit_limit());

@@ -16,6 +16,7 @@
 //! | `absent.rs` | holders that have no record here, and yet are not new |
 //! | `leases.rs`, `receipts.rs` | calls that go to a lease itself; what their retries find |
 //! | `reentries.rs` | the further holds of a lease, and its releases by token |
+//! | `owners.rs` | the coordinator to which the owner of a lease belongs |
 //! | `lease_groups.rs` | the leases that belong to a set, or to a session that has moved |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
@@ -60,6 +61,7 @@ mod lease_groups;
 mod leases;
 mod moves;
 mod operators;
+mod owners;
 mod pieces;
 mod queueing;
 mod receipts;

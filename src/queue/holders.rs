@@ -628,6 +628,19 @@ impl Holder {
         self.watches
     }
 
+    /// Whether it belongs to the owner of a reentrant request. The same number on another
+    /// coordinator is another owner.
+    #[inline]
+    pub(super) fn is_of_owner(&self, request: &Request) -> bool {
+        self.owner == request.plain.owner && (!request.is_remote || self.is_listed_by(request))
+    }
+
+    #[cold]
+    fn is_listed_by(&self, request: &Request) -> bool {
+        let tokens = self.former.values().copied().chain([self.token]);
+        request.core().is_some_and(|core| core.owns(tokens))
+    }
+
     /// Whether the request enters this lease instead of waiting for its end.
     fn is_entered_by(&self, request: &Request) -> bool {
         let session = match (&self.session, &request.session) {
@@ -641,7 +654,7 @@ impl Holder {
             (Some(_), None) => false,
         };
         session
-            && self.owner == request.plain.owner
+            && self.is_of_owner(request)
             && self.mode.covers(request.mode)
             && self.token >= request.plain.at_least
     }

@@ -84,7 +84,7 @@ pub(crate) struct Published {
     pub(crate) has_guard_elsewhere: bool,
     /// Its coordinator sends heartbeats while it waits, so a wait renews nothing.
     pub(crate) is_coordinated: bool,
-    /// Set once it has waited for a coordinator.
+    /// Set once it has asked a queue for a coordinator.
     pub(crate) remote: Option<Box<Remote>>,
     /// The steps that its coordinator has rolled back.
     pub(crate) undone: Undone,
@@ -127,6 +127,10 @@ pub(crate) struct Published {
 /// What only the transaction of a coordinator has.
 #[derive(Debug, Default)]
 pub(crate) struct Remote {
+    /// The numbers of the holders of its coordinator (`node/holder_records/owners.rs`).
+    pub(crate) siblings: Option<Range<u64>>,
+    /// The leases that its reentrant request may enter.
+    pub(crate) own_leases: Vec<Token>,
     /// As of its last wait.
     pub(crate) standing: Option<Standing>,
     /// The number of its last waiter that was let pass.
@@ -239,6 +243,18 @@ impl TransactionCore {
     pub(crate) fn waiter(&self) -> Option<Arc<Waiter>> {
         let last = self.state.lock().waiter.upgrade();
         last.filter(|waiter| !waiter.is_answered())
+    }
+
+    /// See [`Remote::siblings`].
+    pub(crate) fn siblings(&self) -> Option<Range<u64>> {
+        self.state.lock().remote.as_ref()?.siblings.clone()
+    }
+
+    /// Whether one of these tokens is among its [`Remote::own_leases`].
+    pub(crate) fn owns(&self, tokens: impl IntoIterator<Item = Token>) -> bool {
+        let state = self.state.lock();
+        let own = state.remote.as_ref().map(|remote| &remote.own_leases);
+        own.is_some_and(|own| tokens.into_iter().any(|token| own.contains(&token)))
     }
 
     pub(crate) fn rank(&self) -> Option<Rank> {

@@ -1,6 +1,8 @@
 //! The owner of a lease.
 
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::time::SystemTime;
 
 use super::numbers::order_by_number;
 
@@ -9,7 +11,10 @@ use super::numbers::order_by_number;
 /// The manager gives it back in [`AcquireError::Held`](crate::AcquireError), so that a request that
 /// is retried after a lost answer can be recognised. Any value is allowed. Reentrant leases and
 /// deadlock detection, also that of `acquire_all`, take all leases of an owner for those of one
-/// holder. So give each task, job or transaction its own.
+/// holder. So give each task, job or transaction its own, for example by [`unique`](Self::unique).
+///
+/// An owner belongs to its manager or [coordinator](crate::node::NodeBuilder::coordinating). The
+/// same number on another coordinator is another owner, also after a restart of the process.
 ///
 /// ```
 /// use tenure::OwnerId;
@@ -25,6 +30,24 @@ use super::numbers::order_by_number;
 pub struct OwnerId(pub u64);
 
 order_by_number!(OwnerId);
+
+impl OwnerId {
+    /// Returns an owner that no other caller has, in this process or in another one.
+    ///
+    /// It is a random number of 64 bits. It costs a reading of the clock and a system call.
+    ///
+    /// ```
+    /// use tenure::OwnerId;
+    ///
+    /// assert_ne!(OwnerId::unique(), OwnerId::unique());
+    /// ```
+    #[must_use]
+    pub fn unique() -> Self {
+        // A process that was forked has its parent's secrets, but another id.
+        let process = (std::process::id(), SystemTime::now());
+        Self(RandomState::new().hash_one(process))
+    }
+}
 
 impl From<u64> for OwnerId {
     fn from(id: u64) -> Self {

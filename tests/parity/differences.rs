@@ -23,7 +23,7 @@ pub(crate) enum Difference {
     /// In a lease that was entered again, a guard may end with its own hold. A release by token
     /// may end another hold, or do so later, while the lease has a guard.
     Hold,
-    /// A transfer takes the lease from its first guard.
+    /// A transfer takes the lease from its first guard, and no owner enters it afterwards.
     Transfer,
     /// A watch may name another cause. One by token ends at any time after an upgrade.
     Watch,
@@ -67,6 +67,7 @@ pub(crate) struct History {
     /// Those of them on which the hold of a guard may have lapsed.
     lapsed: BTreeSet<usize>,
     upgraded: BTreeSet<usize>,
+    transferred: BTreeSet<usize>,
     /// Each key with the nodes of its guards. `None` stands for a detached hold, or a session.
     places: BTreeSet<(usize, Option<usize>)>,
     watched_in_set: BTreeSet<usize>,
@@ -91,6 +92,8 @@ impl History {
                 self.places.insert((key, node));
                 self.renewed.extend(request.max_hold.and(Some(key)));
                 self.entered.extend(request.is_reentrant.then_some(key));
+                let meets_transfer = request.is_reentrant && self.transferred.contains(&key);
+                self.note_if(meets_transfer, key, Difference::Transfer);
             }
             Operation::Guard(_, pick, GuardCall::Upgrade(_) | GuardCall::TryUpgrade(..)) => {
                 self.upgraded.extend(run.key_of_guard(pick));
@@ -134,7 +137,12 @@ impl History {
             }
             TokenCall::Transfer(_) => {
                 let is_held = is_renewed || run.has_guard(key) || run.is_in_set(key);
-                self.note_if(is_held, key, Difference::Transfer);
+                self.transferred.insert(key);
+                self.note_if(
+                    is_held || self.entered.contains(&key),
+                    key,
+                    Difference::Transfer,
+                );
             }
             TokenCall::SetTtl(_) => self.note_if(is_renewed, key, Difference::Renewal),
             TokenCall::Watch => self

@@ -238,7 +238,9 @@ impl<'w> Run<'w> {
             Operation::Open(node, owner, ttl, delay) => {
                 // So that it does not end in the same instant as a lease.
                 let ttl = ttl.ttl().saturating_sub(Duration::from_millis(5));
-                let session = self.callers[node].session(owner, ttl).unwrap();
+                let session = self.callers[node]
+                    .session(owner_on(node, owner), ttl)
+                    .unwrap();
                 let delay = delay.map_or(Duration::ZERO, Time::delay);
                 self.sessions.push((session.lock_delay(delay), None));
             }
@@ -246,7 +248,7 @@ impl<'w> Run<'w> {
                 self.on_session(awaits, index(pick, self.sessions.len())?, call);
             }
             Operation::AcquireAll(node, keys, owner, ttl) => {
-                self.acquire_all(node, keys, owner, ttl.ttl());
+                self.acquire_all(node, keys, owner_on(node, owner), ttl.ttl());
             }
             Operation::Set(pick, call) => self.on_set(index(pick, self.sets.len())?, call),
             Operation::Begin(node, owner, ttl) => {
@@ -341,7 +343,8 @@ impl<'w> Run<'w> {
         let mut acquire = match session {
             Some(at) => self.sessions[at].0.acquire(&self.keys[key]),
             None => {
-                self.callers[caller.node].acquire(&self.keys[key], request.owner, request.ttl.ttl())
+                let owner = owner_on(caller.node, request.owner);
+                self.callers[caller.node].acquire(&self.keys[key], owner, request.ttl.ttl())
             }
         };
         acquire = acquire.mode(request.mode);
@@ -529,6 +532,7 @@ impl<'w> Run<'w> {
                 });
             }
             KeyCall::Replace(owner, ttl) => {
+                let owner = owner_on(node, owner);
                 let answer = either!(
                     awaits,
                     locks,
@@ -660,4 +664,10 @@ impl<'w> Run<'w> {
         }
         Some(())
     }
+}
+
+/// An owner is a number on its coordinator. So each node has numbers of its own, which a single
+/// manager tells apart too.
+fn owner_on(node: usize, owner: u64) -> u64 {
+    owner + 4 * node as u64
 }

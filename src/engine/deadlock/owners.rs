@@ -90,7 +90,10 @@ impl Owners {
             let enters = request.reentrant && request.plain.owner == owner;
             if !enters && let Some(ahead) = waiters.iter().find(|other| is_ahead(other, waiter)) {
                 for other in &waiters {
-                    if !Arc::ptr_eq(other, ahead) {
+                    // The waiter ahead has no coordinator, so one that has is another owner.
+                    let core = other.request.core();
+                    if !Arc::ptr_eq(other, ahead) && core.is_none_or(|own| own.siblings().is_none())
+                    {
                         others.push(Arc::clone(other));
                     }
                 }

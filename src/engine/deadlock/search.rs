@@ -16,6 +16,9 @@
 //! But a guard is on one node. An owner that works on two has two guards, and only their owner
 //! shows that they belong together. That is a guess, so it counts only for a wait that lasts.
 //!
+//! An owner is a number on its coordinator, or among the node's own callers. No row leads from one
+//! of these to another.
+//!
 //! A waiter also waits for all waiters before it in its queue. Those lead only to the holders of
 //! the same key, so the queue names these at once, and its length does not count. But an earlier
 //! waiter outside of a transaction keeps the key until the other waits of its owner are over, so it
@@ -26,7 +29,7 @@ use std::collections::{HashMap, HashSet};
 use foldhash::fast::RandomState;
 
 use super::{Blocker, BlockerQuery, WaitHandler};
-use crate::queue::{HolderCache, Waiter};
+use crate::queue::{HolderCache, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::table::Layout;
 
@@ -90,6 +93,26 @@ fn any_stuck(waiters: &[Arc<Waiter>], stuck: &Stuck) -> bool {
     waiters
         .iter()
         .any(|waiter| stuck.contains_key(&waiter.number()))
+}
+
+/// Whether a waiter with the owner number of a lease keeps that from being released. `holder` has
+/// published the lease.
+fn keeps_lock(waiter: &Waiter, holder: Option<&TransactionCore>) -> bool {
+    let siblings = waiter.request.core().and_then(|core| core.siblings());
+    let Some(holder) = holder else {
+        return siblings.is_none();
+    };
+    let state = holder.state.lock();
+    let is_of_coordinator = state.is_by_id && !state.has_guard_elsewhere;
+    match siblings {
+        // A coordinator's lease is published only for the sake of this search, until it asks a
+        // queue or shows an option of a transaction.
+        Some(siblings) => {
+            let is_known = state.remote.is_some() || state.age.is_some();
+            is_of_coordinator && siblings.contains(&state.number) && !is_known
+        }
+        None => waiter.request.work.is_none() && !is_of_coordinator,
+    }
 }
 
 pub(super) struct Search<'e, L: Layout> {
@@ -312,7 +335,7 @@ impl<'e, L: Layout> Search<'e, L> {
         let enters = from.request.reentrant && from.request.plain.owner == owner;
         if self.follows_owners && !enters {
             next = engine.detector.owners.lock().of(owner);
-            next.retain(|waiter| transaction.is_none() || waiter.request.work.is_none());
+            next.retain(|waiter| keeps_lock(waiter, transaction.as_deref()));
         } else if transaction.is_none()
             && let Some(waiter) = self.waits.waiter_of_set_with(key, token)
         {

@@ -14,13 +14,14 @@
 use super::admit::{Arrival, Obstacle};
 use super::{LockedKey, RequestHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
+use crate::engine::seam::Records;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Entered, Request, Shortage, WaitPolicy, Waiter};
+use crate::queue::{Acquired, Entered, PlainRequest, Request, Shortage, WaitPolicy, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Given, Layout, Marked};
-use crate::types::{MAX_PERMITS, Mode, Tick, Timestamp};
+use crate::types::{Key, MAX_PERMITS, Mode, OwnerId, Tick, Timestamp};
 
 /// The resources that an acquisition may wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,10 +68,54 @@ impl<L: Layout> RequestHandler<'_, L> {
         }
     }
 
+    /// Lets the reentrant waiters of that owner enter its lease.
+    #[cold]
+    pub(crate) fn admit_reentrants(self, key: Key, owner: OwnerId) {
+        let hash = self.engine.table.hash(key);
+        self.queues().with_key(key, hash, |locked| {
+            locked.changing(|locked| {
+                let now = locked.refresh_now();
+                if let Some(mut queued) = locked.queue() {
+                    queued.admit_reentrants(owner, now);
+                }
+                locked.serve();
+            });
+        });
+    }
+
+    #[inline]
+    fn check_and_ask(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+        if request.reentrant
+            && !request.is_remote
+            && let Some(records) = self.engine.records()
+        {
+            return self.ask_beside_coordinators(records, request, may_wait);
+        }
+        self.check_and_ask_queue(request, may_wait)
+    }
+
+    /// A reentrant request of a node's own caller enters no lease of a coordinator.
+    #[cold]
+    fn ask_beside_coordinators(
+        self,
+        records: &dyn Records<L>,
+        request: &Request,
+        may_wait: bool,
+    ) -> Result<Entered, Denied> {
+        let mut request = request.clone();
+        let PlainRequest { key, owner, .. } = request.plain;
+        let mut entered = None;
+        records.with_owner(self.engine, key, owner, &mut |is_foreign| {
+            request.reentrant = !is_foreign;
+            entered = Some(self.check_and_ask_queue(&request, may_wait));
+        });
+        entered.expect("it is called once")
+    }
+
     /// If all slots are taken, this ends expired leases and asks a second time, since expired
     /// leases that are not swept yet take slots. Only then does the caller wait for a slot.
     #[inline(never)]
-    fn check_and_ask(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+    fn check_and_ask_queue(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
         let engine = self.engine;
         let plain = &request.plain;
         let bad = engine

@@ -8,7 +8,7 @@ use crate::error::SessionError;
 use crate::queue::{LockName, Steps, TransactionCore};
 use crate::routing::{NotServed, Span};
 use crate::table::Layout;
-use crate::types::{HolderId, OwnerId, Token};
+use crate::types::{HolderId, Key, OwnerId, Token};
 
 /// How a session by id has ended on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -37,6 +37,9 @@ pub(crate) trait Records<L: Layout>: Send + Sync {
         owner: OwnerId,
         lock: LockName,
     ) -> Option<Arc<TransactionCore>>;
+    /// Calls `enter` once, while no coordinator asks for the key. Tells it whether a reentrant
+    /// request could meet the lease of a coordinator with that owner number.
+    fn with_owner(&self, engine: &Engine<L>, key: Key, owner: OwnerId, enter: &mut dyn FnMut(bool));
     /// Takes a lock that a guard has resumed out of its records. False if they no longer had it.
     fn pass_on(&self, engine: &Engine<L>, core: &TransactionCore, lock: LockName) -> bool;
     /// Takes a release by token that must not end a hold yet, since a coordinator has entered the

@@ -75,7 +75,7 @@ impl Call<'_> {
             (group, _) => group.is_some(),
         };
         let mut own = engine.leases().all_live(key, self.now);
-        own.retain(|lease| lease.contents.owner == owner);
+        own.retain(|lease| self.holder.core.owns([lease.contents.token]));
         if own.is_empty() || !own.iter().all(|lease| is_closed(lease.contents.token)) {
             return Ok(());
         }

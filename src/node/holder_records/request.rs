@@ -301,6 +301,10 @@ impl Call<'_> {
         if asked.age.is_some() || asked.max_hold.is_some() {
             self.take_options(asked);
         }
+        // A search that follows owners has to find the coordinator of each lock.
+        if self.engine.detector.is_on() {
+            self.publish();
+        }
         Ok(true)
     }
 
@@ -574,6 +578,7 @@ impl Call<'_> {
         if let Some(options) = self.queueing.as_ref().and_then(|own| own.options.as_ref()) {
             if options.conditions.is_reentrant {
                 book.note_unshielded(self.id, key);
+                self.list_own_leases(book, key, options.conditions.enters);
             }
             self.keep_out_of_groups(book, (key, asked.mode), may_wait)?;
         }
@@ -600,6 +605,7 @@ impl Call<'_> {
                     self.record_in(shard, book);
                     book.enter(self.id, key, &granted, step, Place::InSpace(&span));
                 }
+                self.admit_siblings(book, key);
                 Ok(Progress::Granted(FencingToken::granted(granted.token)))
             }
             Entered::Waiting(waiter) => {
@@ -802,6 +808,9 @@ impl Call<'_> {
                 }
                 if !book.is_serving() {
                     return;
+                }
+                if granted.is_some() {
+                    self.admit_siblings(book, key);
                 }
                 let lock = book.record(id).and_then(|record| record.get(key));
                 let Some(lock) = lock.filter(|lock| Some(lock.token) == granted) else {

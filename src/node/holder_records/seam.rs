@@ -10,7 +10,7 @@ use crate::queue::{LockName, Steps, TransactionCore};
 use crate::routing::{NotServed, Span};
 use crate::sync::Arc;
 use crate::table::Wide;
-use crate::types::{HolderId, OwnerId, Token};
+use crate::types::{HolderId, Key, OwnerId, Token};
 
 impl Records<Wide> for Holders {
     fn follow(&self, engine: &Engine, core: &TransactionCore, op: Op) {
@@ -44,6 +44,10 @@ impl Records<Wide> for Holders {
         lock: LockName,
     ) -> Option<Arc<TransactionCore>> {
         self.find_holder(engine, owner, lock)
+    }
+
+    fn with_owner(&self, engine: &Engine, key: Key, owner: OwnerId, enter: &mut dyn FnMut(bool)) {
+        self.while_no_coordinator_asks(engine, (key, owner), enter);
     }
 
     fn pass_on(&self, engine: &Engine, core: &TransactionCore, lock: LockName) -> bool {

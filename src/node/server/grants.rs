@@ -62,6 +62,7 @@ impl Serving<'_> {
                 let key = asked.key;
                 let mut queueing = Queueing {
                     options: options(piece.item, ask),
+                    origin: Some(self.request.id.origin),
                     ..Queueing::default()
                 };
                 if let Some(turn) = &ask.turn

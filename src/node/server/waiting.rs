@@ -112,6 +112,7 @@ impl Serving<'_> {
         let mut queueing = Queueing {
             options: options(item, ask),
             piece: self.server.placeholders.order_of(item),
+            origin: Some(self.request.id.origin),
             is_coordinated: true,
             ..Queueing::default()
         };

@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 
+use tenure::node::Node;
 use tenure::{AcquireError, FencingToken, Mode, ReleaseError};
 use tenure_test_support::effort::sample;
 
@@ -217,4 +218,91 @@ fn a_panic_under_one_hold_delays_the_next_grant() {
     world.pass(TTL / 2);
     let refused = world.nodes[1].try_acquire(KEY, 2, TTL);
     assert!(matches!(refused, Err(AcquireError::Delayed { .. })));
+}
+
+/// Whether a reentrant try of owner 1 on that node is refused.
+fn is_kept_out(world: &Arc<World>, node: &Node) -> bool {
+    let tried = world.run(node.acquire(KEY, 1, TTL).reentrant().try_async());
+    matches!(tried, Err(AcquireError::Held { .. }))
+}
+
+#[test]
+fn an_owner_enters_only_the_leases_of_its_own_coordinator_also_after_moves_and_failovers() {
+    for has_journals in [false, true] {
+        let world = World::new(has_journals);
+        let enter = || world.run(world.client().acquire(KEY, 1, 100 * TTL).reentrant());
+        let mut guard = enter().unwrap();
+        for server in [1, 2, 0] {
+            world.relocate(1, server);
+            world.commit();
+            assert!(is_kept_out(&world, &world.nodes[0]), "on node {server}");
+            // From the second round on, only a further hold is left.
+            let next = enter().unwrap();
+            assert_eq!(next.token(), guard.token());
+            guard = next;
+        }
+        let token = guard.detach();
+        world.pass(2 * TTL);
+        assert!(is_kept_out(&world, &world.nodes[2]));
+        assert_eq!(enter().unwrap().token(), token);
+    }
+}
+
+#[test]
+fn a_hand_over_lets_in_only_the_waiters_of_its_own_coordinator() {
+    let world = World::new(true);
+    let first = world.run(world.client().acquire(KEY, 9, 100 * TTL));
+    let ask = |node: usize| Box::pin(world.nodes[node].acquire(KEY, 1, 100 * TTL).reentrant());
+    let [mut own, mut foreign, mut again] = [CLIENT, 0, CLIENT].map(ask);
+    for waiter in [&mut own, &mut foreign, &mut again] {
+        assert!(world.run_for(10 * STEP, waiter.as_mut()).is_none());
+    }
+    drop(first);
+    let holds = [own, again].map(|waiter| world.run(waiter).unwrap());
+    let token = holds[0].token();
+    assert_eq!(holds[1].token(), token);
+    assert!(world.run_for(TTL, foreign.as_mut()).is_none());
+    drop(holds);
+    assert!(world.run(foreign).unwrap().token() > token);
+}
+
+#[test]
+fn an_owner_of_a_node_that_does_not_coordinate_is_not_that_of_a_client() {
+    let world = World::new(false);
+    for [holder, other] in [[CLIENT, 1], [1, CLIENT]] {
+        let lease = world.run(world.nodes[holder].acquire(KEY, 1, TTL).reentrant());
+        assert!(is_kept_out(&world, &world.nodes[other]));
+        assert!(!is_kept_out(&world, &world.nodes[holder]));
+        drop(lease);
+        world.pass(2 * TTL);
+    }
+}
+
+#[test]
+fn the_lease_of_an_equal_owner_on_another_coordinator_is_no_deadlock() {
+    let detecting = || World::with(false, |locks| locks.deadlock_detection(16));
+    for [holder, waiter] in [[CLIENT, 0], [CLIENT, 1], [1, CLIENT]] {
+        for has_moved in [false, true] {
+            let world = detecting();
+            if has_moved && holder == CLIENT {
+                world.relocate(1, 2);
+            }
+            let lease = world.run(world.nodes[holder].acquire(KEY, 1, 100 * TTL).shared());
+            world.relocate(1, 1);
+            let mut plain = pin!(world.nodes[waiter].acquire(KEY, 1, TTL));
+            assert!(world.run_for(TTL, plain.as_mut()).is_none());
+            drop(lease);
+            drop(world.run(plain).unwrap());
+        }
+    }
+    // Without that option, a reentrant request fails behind a lease that it can't enter.
+    let world = World::new(false);
+    let _reader = world.run(world.client().acquire(KEY, 1, 100 * TTL).shared());
+    let writer = pin!(world.nodes[0].acquire(KEY, 1, TTL).reentrant());
+    assert!(world.run_for(TTL, writer).is_none());
+
+    let world = detecting();
+    let _lease = world.run(world.client().acquire(KEY, 1, 100 * TTL));
+    let own = world.run(world.client().acquire(KEY, 1, TTL));
+    assert!(matches!(own, Err(AcquireError::Deadlock { .. })));
 }

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use tenure::{AcquireError, LockManager, Loss, Mode, RenewError, RevokeError, ValidateError};
+use tenure::{AcquireError, LockManager, Loss, RenewError, RevokeError, ValidateError};
 
 use crate::coordinator::world::{CALL_TIMEOUT, STEP, TTL, World, poll};
 
@@ -148,20 +148,6 @@ fn a_loss_is_reported_when_it_happens() {
     world.run(world.nodes[0].revoke_async(KEY)).unwrap();
     world.settle();
     assert_eq!(watches.map(|lost| lost.now()), [Some(Loss::Revoked); 2]);
-}
-
-/// The hold of another node may be left while this one can't hear of that (I1).
-#[test]
-fn a_watch_does_not_count_on_the_hold_of_another_node() {
-    let world = World::new(false);
-    let enter = |node: usize, ttl| world.run(world.nodes[node].acquire(KEY, 1, ttl).reentrant());
-    let _long = enter(0, 10 * TTL).unwrap();
-    let short = enter(3, TTL).unwrap();
-    assert_eq!(short.mode(), Mode::Exclusive);
-    let lost = short.lost();
-    world.network().cut_off = Some(3);
-    world.pass(TTL + STEP);
-    assert_eq!(lost.now(), Some(Loss::Expired));
 }
 
 #[test]

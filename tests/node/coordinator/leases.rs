@@ -419,19 +419,19 @@ fn a_guard_does_not_count_on_the_mode_of_an_upgrade_that_it_has_given_up() {
 }
 
 #[test]
-fn a_guard_counts_on_the_mode_of_another_hold_only_if_its_node_has_that_guard() {
+fn a_guard_counts_on_the_mode_of_another_hold_only_while_that_has_a_guard() {
     let world = World::instant();
-    let enter = |at: usize, mode| {
-        let request = world.nodes[at].acquire("k", 1, TTL).mode(mode);
+    let enter = |mode| {
+        let request = world.client().acquire("k", 1, TTL).mode(mode);
         request.reentrant().try_now().unwrap()
     };
-    let near = enter(CLIENT, Mode::Exclusive);
-    let far = enter(0, Mode::Exclusive);
-    let reader = enter(CLIENT, Mode::Shared);
+    let near = enter(Mode::Exclusive);
+    let token = enter(Mode::Exclusive).detach();
+    let reader = enter(Mode::Shared);
     assert_eq!(reader.mode(), Mode::Exclusive);
     drop(near);
     reader.renew(TTL).unwrap();
-    drop(far);
+    world.nodes[0].release("k", token).unwrap();
     let request = world.client().acquire("k", 2, TTL);
     let _other = request.shared().try_now().unwrap();
     assert_eq!(reader.mode(), Mode::Shared);

@@ -74,7 +74,8 @@ impl Address<'_> {
             holders,
             engine.transactions().core_by_id(self.id, self.ttl, now),
         );
-        if age.is_some() && engine.detector.prevents() || !holders.ended.of(self.id).is_empty() {
+        let is_published = engine.detector.is_on() || age.is_some() && engine.detector.prevents();
+        if is_published || !holders.ended.of(self.id).is_empty() {
             return None;
         }
         let kept_until = holder.kept_after_call(engine, now);
