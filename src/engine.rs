@@ -171,6 +171,8 @@ pub(crate) struct Engine<L: Layout = Wide> {
     /// Distinguishes this engine from all others of a cluster, also from an earlier one at the same
     /// address.
     pub(crate) origin: u64,
+    /// The state that the recipes of this manager share.
+    pub(crate) of_recipes: std::sync::OnceLock<Box<dyn std::any::Any + Send + Sync>>,
     /// Its guards take their locks by the coordinator.
     coordinates: bool,
     /// Each transaction needs an age, or a holder of the coordinator.
@@ -301,6 +303,7 @@ impl<L: Layout> Engine<L> {
             me: me.clone(),
             coordinates: options.coordinates,
             begins_slowly: options.coordinates || base.detector.goes_by_age(),
+            of_recipes: std::sync::OnceLock::new(),
             origin: identity::origin(base.time.is_simulated()),
             queues: QueuedKeys::new(&base, options.max_waiters_per_key, options.max_waiters),
             base,

@@ -8,7 +8,9 @@ use crate::manager::remote::Wait;
 use crate::routing::{NotServed, Routing};
 use crate::table::Pin;
 use crate::types::Token;
-use crate::{AcquireError, Holder, Key, LockManager, ToKey, ValidateError};
+use crate::{
+    Acquire, AcquireError, FencingToken, Holder, Key, Lease, LockManager, ToKey, ValidateError,
+};
 
 /// A key that its manager can route as long as this lives.
 #[derive(Clone, Debug)]
@@ -45,6 +47,20 @@ impl RecipeKey {
             }
             _ => Self::beside(locks, name, key),
         }
+    }
+
+    /// A second key for that name, in the slot of [`new`](Self::new)'s, or next in the order of keys.
+    pub(super) fn next_to(locks: &LockManager, name: &impl ToKey) -> Self {
+        let first = locks.key(name);
+        let mut second = Self::derived(locks, "name", first, 1);
+        let routes = locks.engine().shards().routes();
+        if let Some(Routing::Hashed { slots }) = routes.map(|routes| routes.routing) {
+            // Its low bits are those of a hash. On average, this takes one step for each slot.
+            let (hash, slot) = (second.key.as_raw(), first.hashed_slot(slots));
+            let mut similar = (0..=u64::MAX).map(|bits| Key::from_raw(hash ^ u128::from(bits)));
+            second.key = (similar.find(|key| key.hashed_slot(slots) == slot)).unwrap_or(second.key);
+        }
+        second
     }
 
     /// A key that belongs to the recipe of that name. No key that a user can name is equal to it.
@@ -158,4 +174,19 @@ pub(super) async fn are_owned(
         Err(failure) => Err(unanswered(failure)),
     };
     results?.into_iter().map(is_owned).collect()
+}
+
+/// Tries to acquire a lease without a guard, and returns its token.
+pub(super) async fn try_to_keep(
+    acquire: Acquire<'_>,
+    wait: Wait,
+) -> Result<FencingToken, AcquireError> {
+    Ok(try_with(acquire, wait).await?.detach())
+}
+
+pub(super) async fn try_with(acquire: Acquire<'_>, wait: Wait) -> Result<Lease<'_>, AcquireError> {
+    match wait {
+        Wait::Yield => acquire.try_async().await,
+        _ => acquire.try_now_slow(),
+    }
 }

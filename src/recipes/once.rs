@@ -3,13 +3,13 @@
 //! [`Once`] has the outcomes in memory. [`postgres`] and [`sqlite`] keep them in a table, in the
 //! transaction of the operation itself.
 
+mod marks;
 mod outcomes;
 pub mod postgres;
 pub mod sqlite;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,14 +17,12 @@ use parking_lot::Mutex;
 use self::outcomes::{Call, Outcomes, Run};
 use super::keys::RecipeKey;
 use crate::engine::block_on::block_on;
+use crate::manager::remote::Wait;
 use crate::resources::NotDurable;
 use crate::{Acquire, AcquireError, FencingToken, Key, Lease, LockManager, OwnerId};
 
 /// How long outcomes are kept by default.
 const KEPT: Duration = Duration::from_secs(24 * 3600);
-
-/// The owners of the leases are numbered from here on.
-const OWNERS: u64 = 1 << 63;
 
 /// How often a caller waits for a new lease, if its lease expires while another process has the
 /// database's lock. After that it continues, since the database keeps other callers out, and the
@@ -64,9 +62,18 @@ type Fingerprint = Arc<[u8]>;
 /// # Where outcomes are kept
 ///
 /// - [`run`](Self::run) and [`run_async`](Self::run_async) keep them in memory, for all clones.
-///   After a crash, all operations may run again.
+///   Any other `Once` of that name, on this manager or on any node of its cluster, runs nothing
+///   meanwhile, and fails with [`AlreadyDone`](OnceError::AlreadyDone).
 /// - `run_in_postgres` and `run_in_sqlite` keep them in a table. The operation's changes and its
 ///   outcome commit atomically, in one transaction.
+///
+/// On a [`Node`](crate::Node), `run` marks each success by a lease that lasts as long as the outcome
+/// is kept. It costs two further requests, and survives whatever a lease survives. A process that
+/// crashes or is cut off between its operation and that mark can't tell the others, so the
+/// operation runs again. Only a transaction rules that out.
+///
+/// If the node refuses the mark, for example in a full shard, the caller keeps the operation's own
+/// lease for that time instead. Other callers then wait for it.
 ///
 /// # Examples
 ///
@@ -130,6 +137,9 @@ impl<T> fmt::Debug for Once<T> {
 pub enum OnceError<E> {
     /// The operation has failed. Nothing is kept, so the next call runs it again.
     Failed(E),
+    /// The operation has succeeded in another process, or through another [`Once`] of that name,
+    /// which has its outcome. This call has run nothing.
+    AlreadyDone,
     /// The lease that keeps other callers out could not be acquired.
     Acquire(AcquireError),
     /// The operation took longer than its lease. Another caller has retried it meanwhile, and has
@@ -168,6 +178,10 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
             ),
             Self::Acquire(error) => error.fmt(f),
             Self::NotDurable(why) => why.fmt(f),
+            Self::AlreadyDone => f.write_str(
+                "the operation is done, but another caller has its outcome: read what it has stored, or keep \
+                 outcomes in a database",
+            ),
             Self::Overtaken { token } => write!(
                 f,
                 "the lease of token {token} was over before the operation was done, and another caller has begun anew: look \
@@ -193,8 +207,9 @@ impl<E: std::error::Error + 'static> std::error::Error for OnceError<E> {
         match self {
             Self::Failed(error) | Self::Unreadable(error) => Some(error),
             Self::Acquire(error) => Some(error),
-            Self::Overtaken { .. }
+            Self::AlreadyDone
             | Self::NotDurable(_)
+            | Self::Overtaken { .. }
             | Self::KeyReused
             | Self::RolledBack
             | Self::StillRunning => None,
@@ -205,8 +220,8 @@ impl<E: std::error::Error + 'static> std::error::Error for OnceError<E> {
 impl<T> Once<T> {
     /// Operations of that name, whose callers hold leases of length `ttl`.
     ///
-    /// Only this value and its clones share outcomes. Others of the same name and manager wait for
-    /// each other all the same.
+    /// Only this value and its clones share outcomes. Others of the same name wait for each other,
+    /// and learn that an operation is [done](OnceError::AlreadyDone).
     #[must_use]
     pub fn new(locks: &LockManager, name: impl Into<Arc<str>>, ttl: Duration) -> Self {
         Self {
@@ -221,10 +236,11 @@ impl<T> Once<T> {
         }
     }
 
-    /// Sets how long outcomes are kept in memory. Default: a day.
+    /// Sets how long outcomes are kept in memory, and their operations count as done. Default: a
+    /// day.
     ///
-    /// Applies to operations that run through this handle. Callers that wait for an operation get
-    /// its outcome even if this is zero.
+    /// Applies to operations that run through this handle. Its clones that wait for an operation
+    /// get the outcome even if this is zero.
     #[must_use]
     pub fn keep_for(mut self, time: Duration) -> Self {
         self.kept = time;
@@ -270,26 +286,31 @@ impl<T> Once<T> {
     }
 
     /// Gives an operation that is about to begin its whole TTL.
+    #[cfg(any(feature = "postgres", feature = "sqlite"))]
     fn prolong(&self, lease: &Lease<'_>) {
         // A lease that is over is found when the outcome is stored.
         let _ = lease.renew(self.ttl);
     }
 
     fn key(&self, key: &str) -> RecipeKey {
-        RecipeKey::new(&self.locks, &("tenure::recipes/once", &*self.name, key))
+        RecipeKey::new(&self.locks, &self.name_of(key))
+    }
+
+    fn name_of<'n>(&'n self, key: &'n str) -> (&'n str, &'n str, &'n str) {
+        ("tenure::recipes/once", &self.name, key)
     }
 
     /// Waits until no other caller runs the operation. Each call is an owner of its own, so that
     /// none takes another one's lease for its own.
     fn turn(&self, key: Key) -> Acquire<'_> {
-        static CALLS: AtomicU64 = AtomicU64::new(OWNERS);
-        let owner = OwnerId(CALLS.fetch_add(1, Ordering::Relaxed) | OWNERS);
-        self.locks.acquire(key, owner, self.ttl)
+        self.locks.acquire(key, OwnerId::unique(), self.ttl)
     }
 }
 
 impl<T: Clone> Once<T> {
-    /// Returns the outcome of that key, if the operation has run, and not with another fingerprint.
+    /// Returns the outcome that this value and its clones have for that key, unless it has another
+    /// fingerprint. It asks no other caller: only [`run`](Self::run) finds out whether the operation
+    /// is done.
     #[must_use]
     pub fn outcome(&self, key: &str) -> Option<T> {
         self.known::<()>(self.key(key).key)?.ok()
@@ -311,7 +332,7 @@ impl<T: Clone> Once<T> {
         operation: impl FnOnce(&Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
         // It never has to be polled again, since it blocks where it waits.
-        let run = self.run_with(key, true, async |lease| operation(lease));
+        let run = self.run_with(key, Wait::Block, async |lease| operation(lease));
         let outcome = block_on(run, None, None);
         outcome.unwrap_or(Err(OnceError::Acquire(AcquireError::TimedOut)))
     }
@@ -329,27 +350,32 @@ impl<T: Clone> Once<T> {
         key: &str,
         operation: impl AsyncFnOnce(&Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
-        self.run_with(key, false, operation).await
+        self.run_with(key, Wait::Yield, operation).await
     }
 
-    /// If it `blocks`, it waits by blocking the thread, and is ready at the first poll.
+    /// If it waits by blocking the thread, it is ready at the first poll.
     async fn run_with<E>(
         &self,
         key: &str,
-        blocks: bool,
+        wait: Wait,
         operation: impl AsyncFnOnce(&Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
+        let name = self.name_of(key);
         let RecipeKey { key, pin: _pin } = self.key(key);
         if let Some(outcome) = self.known(key) {
             return outcome;
         }
+        let mark_key = RecipeKey::next_to(&self.locks, &name);
         let call = Call::arrive(self, key);
         let turn = async || {
             // Kept while this caller queues again; see `outcomes.rs`.
             let mut kept = None;
             loop {
                 let turn = self.turn(key);
-                let lease = if blocks { turn.wait() } else { turn.await };
+                let lease = match wait {
+                    Wait::Yield => turn.await,
+                    _ => turn.wait(),
+                };
                 let lease = lease.map_err(OnceError::Acquire)?;
                 if !self.must_wait(key, lease.token())? {
                     return Ok(lease);
@@ -359,10 +385,16 @@ impl<T: Clone> Once<T> {
         };
         let (lease, run) = loop {
             let lease = turn().await?;
-            if blocks {
-                self.prolong(&lease);
-            } else {
-                let _ = lease.renew_async(self.ttl).await;
+            let mark = self.read_mark(&mark_key, wait).await;
+            if let Some(outcome) = call.answer() {
+                return outcome;
+            }
+            match mark.map_err(OnceError::Acquire)? {
+                // A clone has set it just now, and its outcome is about to be final.
+                Some(_) if call.has_success() => continue,
+                Some(mark) if self.is_of_other_request(mark) => return Err(OnceError::KeyReused),
+                Some(_) => return Err(OnceError::AlreadyDone),
+                None => renew(&lease, self.ttl, wait).await,
             }
             if let Some(run) = Run::begin(&call, lease.token())? {
                 break (lease, run);
@@ -373,12 +405,31 @@ impl<T: Clone> Once<T> {
         };
         let outcome = operation(&lease).await.map_err(OnceError::Failed)?;
         run.finish(outcome);
+        let token = lease.token();
+        let _lease = if self.set_mark(&mark_key, &lease, wait).await {
+            Some(lease)
+        } else {
+            // Without a mark, only the lease keeps other callers from running it again.
+            let kept = self.locks.engine().time.nearest_ttl(self.kept);
+            renew(&lease, kept, wait).await;
+            let _ = lease.detach();
+            None
+        };
+        // The run has to end before the lease, or the next caller would wait for it.
+        let run = { run };
         if let Some(outcome) = run.answer() {
             return outcome;
         }
         // A later run is under way.
         let _turn = turn().await;
-        let token = lease.token();
         run.answer().unwrap_or(Err(OnceError::Overtaken { token }))
     }
+}
+
+/// Renews the lease of a turn. One that is over is found when the outcome is stored.
+async fn renew(lease: &Lease<'_>, ttl: Duration, wait: Wait) {
+    let _ = match wait {
+        Wait::Yield => lease.renew_async(ttl).await,
+        _ => lease.renew(ttl),
+    };
 }

@@ -40,12 +40,12 @@ use std::sync::Arc;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use super::keys::{Pinned, RecipeKey, are_owned, holders_of};
+use super::keys::{Pinned, RecipeKey, are_owned, holders_of, try_to_keep, try_with};
 use crate::manager::remote::{Wait, blocking};
 use crate::types::Token;
 use crate::{
-    Acquire, AcquireError, FencingToken, Holder, Key, Lease, LockManager, Loss, Lost, Mode,
-    OwnerId, Session, SessionError, Timestamp, ToKey, ValidateError,
+    AcquireError, FencingToken, Holder, Key, Lease, LockManager, Loss, Lost, Mode, OwnerId,
+    Session, SessionError, Timestamp, ToKey, ValidateError,
 };
 
 /// The number of slots in a block; see [`ShardPool::slots`].
@@ -325,18 +325,6 @@ impl ShardPool {
             names.entry(key).or_insert(pin);
         }
         key
-    }
-}
-
-/// Tries to acquire a lease that its session then holds, and returns its token.
-async fn try_to_keep(acquire: Acquire<'_>, wait: Wait) -> Result<FencingToken, AcquireError> {
-    Ok(try_with(acquire, wait).await?.detach())
-}
-
-async fn try_with(acquire: Acquire<'_>, wait: Wait) -> Result<Lease<'_>, AcquireError> {
-    match wait {
-        Wait::Yield => acquire.try_async().await,
-        _ => acquire.try_now_slow(),
     }
 }
 

@@ -174,9 +174,16 @@ impl<'o, T: Clone> Call<'o, T> {
         Self { once, key, number }
     }
 
+    /// Whether the key has a success, which may be provisional.
+    pub(super) fn has_success(&self) -> bool {
+        self.once.outcomes.lock().successes.contains_key(&self.key)
+    }
+
     /// The answer, if the key has a final success for this call.
     pub(super) fn answer<E>(&self) -> Option<Result<T, OnceError<E>>> {
-        let outcomes = self.once.outcomes.lock();
+        let now = self.once.locks.now();
+        let mut outcomes = self.once.outcomes.lock();
+        outcomes.forget(now);
         let overdue = outcomes
             .overdue_for(self.key, self.number)
             .map(|(_, success)| success);

@@ -1,10 +1,9 @@
 //! The trait for the nodes of a quorum, and its implementation for a [`LockManager`].
 
 use std::future::{Future, ready};
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use crate::{AcquireError, FencingToken, LockManager, OwnerId, RenewError};
 
@@ -36,10 +35,7 @@ impl Eq for Claim {}
 
 impl Claim {
     pub(super) fn new(name: Vec<u8>, ttl: Duration) -> Self {
-        // A process that was forked has its parent's secrets, but another id.
-        let process = (std::process::id(), SystemTime::now());
-        let id = RandomState::new().hash_one(process);
-        Self::with_id(name, id, ttl)
+        Self::with_id(name, OwnerId::unique().0, ttl)
     }
 
     fn with_id(name: Vec<u8>, id: u64, ttl: Duration) -> Self {

@@ -296,3 +296,17 @@ fn a_rollback_that_the_operation_ignores_leaves_neither_changes_nor_outcome() {
         );
     }
 }
+
+#[test]
+fn two_values_of_one_name_on_a_manager_run_an_operation_once() {
+    let (locks, clock) = manual();
+    let run = |outcome| -> Outcome<u32> {
+        let once = Once::new(&locks, "pay", TTL).keep_for(5 * TTL);
+        once.run("order", |_| Ok(outcome))
+    };
+    assert_eq!(run(1), Ok(1));
+    clock.advance(4 * TTL);
+    assert_eq!(run(2), Err(OnceError::AlreadyDone));
+    clock.advance(2 * TTL);
+    assert_eq!(run(3), Ok(3));
+}

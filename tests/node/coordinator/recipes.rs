@@ -1,10 +1,11 @@
 //! Recipes on coordinating nodes.
 
 use std::pin::pin;
+use std::task::{Context, Poll};
 
 use tenure::node::{Node, Routing, Span};
-use tenure::recipes::{Election, Once, ShardPool};
-use tenure::{AcquireError, LockManager, OwnerId, ValidateError};
+use tenure::recipes::{Election, Once, OnceError, ShardPool};
+use tenure::{AcquireError, LockManager, Mode, OwnerId, Prevention, ValidateError};
 
 use crate::coordinator::world::{CLIENT, STEP, TTL, World, poll};
 
@@ -48,14 +49,14 @@ fn an_operation_that_runs_once_awaits_its_renewal() {
     client.forward_with(20 * TTL, move |call| _ = network.send(call));
     let once = Once::new(&client, "payments", 100 * TTL);
     let mut run = pin!(once.run_async("a", async |_| Ok::<_, ()>(7)));
-    for _request in ["grant", "renewal"] {
+    for _request in ["grant", "lookup of the mark", "renewal", "mark"] {
         assert!(poll(run.as_mut()).is_pending());
         for call in calls.try_iter() {
             call.answer(&server.receive(call.bytes()).unwrap().unwrap())
                 .unwrap();
         }
     }
-    assert!(matches!(poll(run), std::task::Poll::Ready(Ok(7))));
+    assert!(matches!(poll(run), Poll::Ready(Ok(7))));
 }
 
 /// Under `Ranges`, a key of more than 15 bytes is routed by its name.
@@ -154,4 +155,104 @@ fn workers_with_one_number_on_two_coordinators_share_a_pool() {
         .map(|own| own.rebalance().unwrap().gained.len());
     assert!(matches!(gained, [2, 3] | [3, 2]), "{gained:?}");
     assert!(matches!(join(CLIENT), Err(AcquireError::Held { .. })));
+}
+
+#[test]
+fn of_two_transactions_with_one_owner_number_and_age_exactly_one_gives_way() {
+    for rule in [Prevention::WaitDie, Prevention::WoundWait] {
+        let world = World::with(false, |locks| locks.deadlock_prevention(rule));
+        let [mut left, mut right] =
+            [CLIENT, 0].map(|node| world.nodes[node].transaction(1, 100 * TTL).with_age(5));
+        world.run(left.lock("k", Mode::Exclusive)).unwrap();
+        world.run(right.lock("z", Mode::Exclusive)).unwrap();
+        let mut ends = [(left, "z"), (right, "k")].map(|(mut own, key)| {
+            let end = async move { own.lock(key, Mode::Exclusive).await.is_ok() };
+            (Box::pin(end), None)
+        });
+        for _ in 0..100 {
+            for (end, result) in ends.iter_mut().filter(|own| own.1.is_none()) {
+                *result = world.run_for(5 * STEP, end.as_mut());
+            }
+        }
+        let mut results = ends.map(|own| own.1);
+        results.sort_unstable();
+        assert_eq!(results, [Some(false), Some(true)], "{rule:?}");
+    }
+}
+
+type Outcome = Result<u32, OnceError<()>>;
+
+#[test]
+fn an_operation_runs_on_one_of_two_clients_while_its_outcome_is_kept() {
+    for has_journals in [false, true] {
+        let world = World::new(has_journals);
+        let [first, second] =
+            [CLIENT, 0].map(|node| Once::new(&world.nodes[node], "pay", TTL).keep_for(20 * TTL));
+        let run = |once: &Once<u32>, request: &str, outcome: u32| -> Outcome {
+            let once = once.with_fingerprint(request);
+            world.run(once.run_async("order 42", async |_| Ok(outcome)))
+        };
+        assert_eq!(run(&first, "100 EUR", 1), Ok(1));
+        for server in [2, 1, 0] {
+            world.relocate(2, server);
+            world.pass(5 * TTL);
+            assert_eq!(run(&second, "100 EUR", 2), Err(OnceError::AlreadyDone));
+            assert_eq!(run(&second, "900 EUR", 2), Err(OnceError::KeyReused));
+            assert_eq!(run(&first, "100 EUR", 3), Ok(1));
+        }
+        world.pass(6 * TTL);
+        assert_eq!(run(&second, "900 EUR", 4), Ok(4));
+    }
+}
+
+#[test]
+fn a_client_that_waits_for_another_one_runs_only_if_that_fails() {
+    for result in [Ok(1), Err(())] {
+        let world = World::with(true, |locks| locks.deadlock_detection(16));
+        let [first, second] = [CLIENT, 0].map(|node| Once::new(&world.nodes[node], "pay", TTL));
+        let may_end = std::cell::Cell::new(false);
+        let end = |_: &mut Context<'_>| {
+            if may_end.get() {
+                Poll::Ready(result)
+            } else {
+                Poll::Pending
+            }
+        };
+        let mut running = pin!(first.run_async("a", async |_| std::future::poll_fn(end).await));
+        assert!(world.run_for(20 * STEP, running.as_mut()).is_none());
+        let mut waiting = pin!(second.run_async("a", async |_| Ok(2)));
+        assert!(world.run_for(20 * STEP, waiting.as_mut()).is_none());
+        may_end.set(true);
+        assert_eq!(world.run(running), result.map_err(OnceError::Failed));
+        let expected: Outcome = result.map_or(Ok(2), |_| Err(OnceError::AlreadyDone));
+        assert_eq!(world.run(waiting), expected);
+    }
+}
+
+#[test]
+fn an_operation_stays_done_when_its_slot_moves_between_nodes_that_do_not_coordinate() {
+    let [from, to] = [(); 2].map(|()| Node::new("bank", Routing::Hashed { slots: 64 }).unwrap());
+    from.open(0..32, 1).unwrap();
+    let run = |node: &Node, key: u32| -> Outcome {
+        Once::new(node, "pay", 100 * TTL).run(&key.to_string(), |_| Ok(key))
+    };
+    let done: Vec<_> = (0..100).filter(|&key| run(&from, key).is_ok()).collect();
+    assert!(done.len() > 35, "about half of the keys are served");
+    from.freeze(0..32).unwrap();
+    to.import(&from.export(0..32, 2).unwrap(), 2).unwrap();
+    assert!(
+        done.iter()
+            .all(|&key| run(&to, key) == Err(OnceError::AlreadyDone))
+    );
+}
+
+/// The turn of the operation takes the last slot, so its mark has none.
+#[test]
+fn an_operation_does_not_run_again_in_a_full_shard() {
+    let node = Node::builder("bank", Routing::Hashed { slots: 1 });
+    let node = node.max_leases_per_shard(1).build().unwrap();
+    node.open(0..1, 1).unwrap();
+    let [first, second] = [(); 2].map(|()| Once::new(&node, "pay", TTL));
+    assert_eq!(first.run("a", |_| Ok::<_, ()>(1)), Ok(1));
+    assert!(poll(pin!(second.run_async("a", async |_| Ok::<_, ()>(2)))).is_pending());
 }
