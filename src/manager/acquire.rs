@@ -601,9 +601,9 @@ impl<'m> Acquire<'m> {
     /// [`min_hold`](Self::min_hold). A hold that is never released counts until its own deadline.
     /// See [`Lease`](Lease#holds).
     ///
-    /// Use one owner id for each thread of control, task or job: an acquisition under the same id
-    /// is granted beside the holder. A token does not name a hold, so a remote holder that may
-    /// retry its calls counts its holds as [steps](crate::TransactionPart::at_step) instead.
+    /// An [owner](crate::OwnerId) is one thread of control, task or job. The same number on another
+    /// coordinator is another owner, and waits. A token does not name a hold, so a holder that may
+    /// retry its calls by id counts its holds as [steps](crate::TransactionPart::at_step) instead.
     ///
     /// The result is [`Deadlock`](AcquireError::Deadlock) if the owner's own lease is in the way
     /// and can't be entered: if it is shared and this request is for an exclusive one, or if its

@@ -24,7 +24,7 @@ pub(crate) struct Transaction<'c> {
 
 impl<'c> Transaction<'c> {
     pub(crate) fn new(client: &'c Client) -> Self {
-        let owner = u64::from(std::process::id());
+        let owner = tenure::OwnerId::unique();
         let locks = client.locks.transaction(owner, TTL).auto_renew(MAX_HOLD);
         Self { client, locks }
     }
