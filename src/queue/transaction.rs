@@ -29,7 +29,7 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
-use super::{LockName, Order, Waiter};
+use super::{LockName, Order, Request, Waiter};
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Token, Victim};
 
@@ -214,6 +214,13 @@ impl Undone {
         self.0.drain(from..to);
         self.0.insert(from, steps);
         true
+    }
+}
+
+impl Request {
+    /// Whether a coordinator has sent it.
+    pub(crate) fn is_of_coordinator(&self) -> bool {
+        self.is_remote || self.core().is_some_and(|core| core.siblings().is_some())
     }
 }
 

@@ -49,7 +49,7 @@ impl RecipeKey {
         }
     }
 
-    /// A second key for that name, in the slot of [`new`](Self::new)'s, or next in the order of keys.
+    /// A second key for that name. It has the slot of the first one, or follows it in key order.
     pub(super) fn next_to(locks: &LockManager, name: &impl ToKey) -> Self {
         let first = locks.key(name);
         let mut second = Self::derived(locks, "name", first, 1);

@@ -67,10 +67,10 @@ type Fingerprint = Arc<[u8]>;
 /// - `run_in_postgres` and `run_in_sqlite` keep them in a table. The operation's changes and its
 ///   outcome commit atomically, in one transaction.
 ///
-/// On a [`Node`](crate::Node), `run` marks each success by a lease that lasts as long as the outcome
-/// is kept. It costs two further requests, and survives whatever a lease survives. A process that
-/// crashes or is cut off between its operation and that mark can't tell the others, so the
-/// operation runs again. Only a transaction rules that out.
+/// On a [`Node`](crate::Node), `run` marks each success by a lease that lasts as long as the
+/// outcome is kept. It costs two further requests, and survives whatever a lease survives. A
+/// process that crashes or is cut off between its operation and that mark can't tell the others, so
+/// the operation runs again. Only a transaction rules that out.
 ///
 /// If the node refuses the mark, for example in a full shard, the caller keeps the operation's own
 /// lease for that time instead. Other callers then wait for it.
@@ -309,8 +309,8 @@ impl<T> Once<T> {
 
 impl<T: Clone> Once<T> {
     /// Returns the outcome that this value and its clones have for that key, unless it has another
-    /// fingerprint. It asks no other caller: only [`run`](Self::run) finds out whether the operation
-    /// is done.
+    /// fingerprint. It asks no other caller: only [`run`](Self::run) finds out whether the
+    /// operation is done.
     #[must_use]
     pub fn outcome(&self, key: &str) -> Option<T> {
         self.known::<()>(self.key(key).key)?.ok()

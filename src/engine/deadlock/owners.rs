@@ -90,10 +90,9 @@ impl Owners {
             let enters = request.reentrant && request.plain.owner == owner;
             if !enters && let Some(ahead) = waiters.iter().find(|other| is_ahead(other, waiter)) {
                 for other in &waiters {
-                    // The waiter ahead has no coordinator, so one that has is another owner.
-                    let core = other.request.core();
-                    if !Arc::ptr_eq(other, ahead) && core.is_none_or(|own| own.siblings().is_none())
-                    {
+                    // With a coordinator, an equal number may be another owner.
+                    let is_local = |own: &Waiter| !own.request.is_of_coordinator();
+                    if !Arc::ptr_eq(other, ahead) && is_local(ahead) && is_local(other) {
                         others.push(Arc::clone(other));
                     }
                 }

@@ -95,24 +95,21 @@ fn any_stuck(waiters: &[Arc<Waiter>], stuck: &Stuck) -> bool {
         .any(|waiter| stuck.contains_key(&waiter.number()))
 }
 
-/// Whether a waiter with the owner number of a lease keeps that from being released. `holder` has
-/// published the lease.
-fn keeps_lock(waiter: &Waiter, holder: Option<&TransactionCore>) -> bool {
-    let siblings = waiter.request.core().and_then(|core| core.siblings());
-    let Some(holder) = holder else {
-        return siblings.is_none();
-    };
+/// The ids of one coordinator that are in use at one time are so close, or closer. Those of two
+/// coordinators are not, since their origins are random.
+const NEAR: u64 = 1 << 32;
+
+/// The number of a holder's id, if a coordinator has its guard.
+fn remote_number(holder: &TransactionCore) -> Option<u64> {
     let state = holder.state.lock();
-    let is_of_coordinator = state.is_by_id && !state.has_guard_elsewhere;
-    match siblings {
-        // A coordinator's lease is published only for the sake of this search, until it asks a
-        // queue or shows an option of a transaction.
-        Some(siblings) => {
-            let is_known = state.remote.is_some() || state.age.is_some();
-            is_of_coordinator && siblings.contains(&state.number) && !is_known
-        }
-        None => waiter.request.work.is_none() && !is_of_coordinator,
-    }
+    (state.is_by_id && !state.has_guard_elsewhere).then_some(state.number)
+}
+
+/// Whether a coordinator's holder counts as a transaction. Any other is published only to show its
+/// coordinator.
+fn has_own_identity(holder: &TransactionCore) -> bool {
+    let state = holder.state.lock();
+    state.is_coordinated || state.age.is_some()
 }
 
 pub(super) struct Search<'e, L: Layout> {
@@ -335,7 +332,7 @@ impl<'e, L: Layout> Search<'e, L> {
         let enters = from.request.reentrant && from.request.plain.owner == owner;
         if self.follows_owners && !enters {
             next = engine.detector.owners.lock().of(owner);
-            next.retain(|waiter| keeps_lock(waiter, transaction.as_deref()));
+            next.retain(|waiter| self.keeps_lock(waiter, transaction.as_deref()));
         } else if transaction.is_none()
             && let Some(waiter) = self.waits.waiter_of_set_with(key, token)
         {
@@ -360,6 +357,29 @@ impl<'e, L: Layout> Search<'e, L> {
             next.push(waiter);
         }
         (behind, next)
+    }
+
+    /// Whether a waiter with the owner number of a lease keeps that from being released. `holder`
+    /// has published the lease.
+    fn keeps_lock(&mut self, waiter: &Waiter, holder: Option<&TransactionCore>) -> bool {
+        let request = &waiter.request;
+        let remote = holder.and_then(|holder| Some((holder, remote_number(holder)?)));
+        if !request.is_of_coordinator() {
+            return holder.is_none() || request.work.is_none() && remote.is_none();
+        }
+        let Some((holder, number)) = remote else {
+            return false;
+        };
+        // The upgrade of a lease has no holder of its own.
+        let own = match (request.core(), request.upgrade) {
+            (Some(core), _) => (!has_own_identity(holder)).then(|| Arc::clone(core)),
+            (None, token) => token.and_then(|token| {
+                let all = &self.waits.engine.transactions;
+                (self.holders).get(all, request.plain.owner, (request.plain.key, token))
+            }),
+        };
+        let own = own.and_then(|core| remote_number(&core));
+        own.is_some_and(|own| own.abs_diff(number) < NEAR)
     }
 
     /// The waiters that have led to a visit, from the first.

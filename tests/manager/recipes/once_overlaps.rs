@@ -40,6 +40,11 @@ fn callers_wait_for_a_later_run_beyond_its_lease_and_are_woken_at_its_end() {
         assert!(first.wakes() > wakes);
         assert_eq!(first.poll().unwrap().ok(), result.ok());
         assert_eq!(duplicate.poll(), Some(Ok(kept)));
+        // On a node, only the marks of the successes are left.
+        let mut left = locks.iter();
+        assert!(left.all(|lease| lease.mode == tenure::Mode::Shared));
+        clock.advance(ms(25 * 3_600_000));
+        locks.advance();
         assert!(locks.is_empty());
     }
 }
