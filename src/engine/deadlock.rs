@@ -312,7 +312,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     }
 
     /// Breaks the cycles through an owner that has got a lease ahead of the key's waiters.
-    pub(super) fn break_cycles_of(self, owner: OwnerId) {
+    pub(crate) fn break_cycles_of(self, owner: OwnerId) {
         if self.engine.detector.is_on() && self.engine.queues().waiting() > 0 {
             let _postponed = postpone();
             let waiters = self.engine.detector.owners.lock().of(owner);

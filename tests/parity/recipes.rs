@@ -153,6 +153,7 @@ impl Recipes {
         let count = self.members.len();
         match call {
             RecipeCall::Join(worker, ttl) => {
+                let worker = crate::run::owner_on(node, worker);
                 let joined = either!(awaits, pool, join | join_async(worker, ttl.ttl()));
                 log.write("join", None, |out| out.result(&joined, |_, _| ()));
                 self.members.extend(joined.ok());

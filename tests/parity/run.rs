@@ -668,6 +668,6 @@ impl<'w> Run<'w> {
 
 /// An owner is a number on its coordinator. So each node has numbers of its own, which a single
 /// manager tells apart too.
-fn owner_on(node: usize, owner: u64) -> u64 {
+pub(crate) fn owner_on(node: usize, owner: u64) -> u64 {
     owner + 4 * node as u64
 }

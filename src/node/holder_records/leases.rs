@@ -286,6 +286,8 @@ impl Address<'_> {
             LeaseOp::Adopt(old) => self.in_book(piece, |call, book| {
                 let lease = sight(engine, &name)?;
                 call.adopt_token(book, &name, old);
+                // Only now can a search tell the coordinator of the new token.
+                engine.waits().break_cycles_of(lease.owner);
                 Ok(Change::Lease(lease))
             }),
             LeaseOp::Detach => self.in_book(piece, |call, _| {

@@ -606,6 +606,11 @@ impl Call<'_> {
                     book.enter(self.id, key, &granted, step, Place::InSpace(&span));
                 }
                 self.admit_siblings(book, key);
+                let options = self.queueing.as_ref().and_then(|own| own.options);
+                if options.is_some_and(|own| own.conditions.replaces) {
+                    // Only now can a search tell the coordinator of the new lease.
+                    engine.waits().break_cycles_of(self.id.owner());
+                }
                 Ok(Progress::Granted(FencingToken::granted(granted.token)))
             }
             Entered::Waiting(waiter) => {
