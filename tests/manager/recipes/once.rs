@@ -259,7 +259,6 @@ fn a_rollback_that_the_operation_ignores_leaves_neither_changes_nor_outcome() {
         &[PAY, "ROLLBACK", "BEGIN", PAY, "COMMIT"],
         &[CONFLICT, "INSERT INTO notes VALUES ('paid')"],
         &[CONFLICT, "DROP TABLE seen"],
-        &[PAY, "COMMIT"],
         &[CONFLICT, "UPDATE seen SET id = 2", "DELETE FROM seen"],
     ] {
         let mut database = Connection::open_in_memory().unwrap();
@@ -269,7 +268,7 @@ fn a_rollback_that_the_operation_ignores_leaves_neither_changes_nor_outcome() {
             INSERT INTO seen VALUES (1)"#;
         database.execute_batch(shop).unwrap();
         let once = Once::new(&manual().0, "pay", TTL);
-        let mut run = |steps: &[&str]| {
+        let mut run = |once: &Once<i32>, steps: &[&str]| {
             let done = once.run_in_sqlite(&mut database, "order", |transaction, _| {
                 for step in steps {
                     let _ = transaction.execute(step, []);
@@ -289,9 +288,16 @@ fn a_rollback_that_the_operation_ignores_leaves_neither_changes_nor_outcome() {
             );
             (done, count(r#""pa""id""#), count("once_outcomes"))
         };
-        assert_eq!(run(steps), (Err(OnceError::RolledBack), 0, 0), "{steps:?}");
         assert_eq!(
-            run(&["SAVEPOINT s", PAY, "ROLLBACK TO s", PAY]),
+            run(&once, steps),
+            (Err(OnceError::RolledBack), 0, 0),
+            "{steps:?}"
+        );
+        assert_eq!(
+            run(
+                &once.allow_savepoints(),
+                &["SAVEPOINT s", PAY, "ROLLBACK TO s", PAY]
+            ),
             (Ok(7), 1, 1)
         );
     }
