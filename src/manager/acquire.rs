@@ -563,9 +563,9 @@ impl<'m> Acquire<'m> {
 
     /// Acquires one of `of` permits of the key, from 1 to 2^30 - 1: a semaphore of leases.
     ///
-    /// The number of permits is not stored with the key, so all callers should pass the same one.
-    /// If they differ, each request is granted a permit while fewer than its own `of` permits are
-    /// held.
+    /// No holder's limit is ever exceeded: a request is granted while fewer permits are held than
+    /// its own `of`, and than that of each holder. So a higher limit takes effect when the last
+    /// holder with a lower one has gone.
     ///
     /// All waiters of a key are in one queue. So a request with a smaller `of` may delay later
     /// ones, even if their own `of` would admit them.

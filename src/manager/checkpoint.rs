@@ -19,10 +19,9 @@ impl LockManager {
     /// renewed meanwhile, or moved because the table grows.
     ///
     /// Changes after a key's moment are not saved: a renewal, a new lease, or the end of a lease.
-    /// So stop all operations first if the next manager has to continue at exactly this point. If
-    /// the process may die later than its last checkpoint, use a
-    /// [`Reservation`](crate::reservation::Reservation), or [raise the
-    /// floor](Checkpoint::raise_floor) to the highest token that the resources have seen.
+    /// So stop all operations first if the next manager has to continue at exactly this point. Its
+    /// tokens rise in any case, as [after each
+    /// restart](crate::manual::fencing#tokens-after-a-restart).
     ///
     /// Waiters, subscribers, statistics and names are not saved. A lease in a session is saved as a
     /// lease of its own, since the session's handle is gone after a restart. It lasts as long as

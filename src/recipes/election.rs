@@ -429,7 +429,7 @@ impl Leadership {
     /// Returns a future that resolves when the leadership is over, to the way in which it ended;
     /// see [`Lease::lost`]. A transfer counts as [`Revoked`](crate::Loss::Revoked).
     pub fn lost(&self) -> Lost {
-        self.lease.lost_or_transferred()
+        self.lease.lost()
     }
 
     /// Resigns: the next candidate in the queue leads, if there is one.

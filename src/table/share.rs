@@ -17,7 +17,7 @@ use super::grant::{Granted, MOST_CELLS, MOST_SHARERS};
 use super::layout::Layout;
 use super::local::Local;
 use super::lookup::Found;
-use super::{BucketWord, Checks, Contents, Ended, Name, Table};
+use super::{BucketWord, Checks, Contents, Ended, Head, Name, Table};
 use crate::types::{Key, Mode, Tick, are_compatible};
 
 impl<L: Layout> Table<L> {
@@ -41,29 +41,24 @@ impl<L: Layout> Table<L> {
                 ask,
                 |_| *stamp,
                 checks,
+                #[inline(always)]
                 |_, _, word| {
-                    let mut sharers = 0;
-                    let mut count = |at, cell: Cell<'_>, state: State<L>, is_compatible: bool| {
-                        sharers += 1;
-                        let fits = is_compatible
-                            && is_live(state.deadline(cell.era()))
-                            && (sharers > 1 || self.has_same_name(at, ask.key, checks));
-                        if fits { Ok(()) } else { Err(None) }
-                    };
-                    let (kept, most) = if let Mode::Permit { of } = ask.mode {
+                    let asked = (ask, checks);
+                    let (kept, sharers) = match ask.mode {
                         // A permit with another limit is left to the slower path.
-                        let kept = self.walk_short::<true>(word, ask, |at, cell, state| {
-                            count(at, cell, state, cell.permit_limit() == of)
-                        });
-                        (kept?, MOST_SHARERS.min(of as usize))
-                    } else {
-                        let kind = ask.mode.kind();
-                        let kept = self.walk_short::<true>(word, ask, |at, cell, state| {
-                            count(at, cell, state, are_compatible(kind, state.kind()))
-                        });
-                        (kept?, MOST_SHARERS)
+                        Mode::Permit { of } => {
+                            let most = MOST_SHARERS.min(of as usize);
+                            self.walk_beside(word, asked, most, &is_live, |cell, _| {
+                                cell.permit_limit() == of
+                            })?
+                        }
+                        mode => {
+                            self.walk_beside(word, asked, MOST_SHARERS, &is_live, |_, state| {
+                                are_compatible(mode.kind(), state.kind())
+                            })?
+                        }
                     };
-                    if sharers >= most || sharers > 0 && !may_join() {
+                    if sharers > 0 && !may_join() {
                         return Err(None);
                     }
                     first = word.cell();
@@ -79,6 +74,37 @@ impl<L: Layout> Table<L> {
             ScopeGuard::into_inner(cleanup);
         }
         Some(granted)
+    }
+
+    /// A short walk past the key's leases, if they are fewer than `most`, and each is live and
+    /// compatible. Returns the part of the chain that stays, and their number.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn walk_beside(
+        &self,
+        word: BucketWord<L>,
+        (ask, checks): (&Ask, Checks<'_>),
+        most: usize,
+        is_live: &impl Fn(Tick) -> bool,
+        is_compatible: impl Fn(Cell<'_>, State<L>) -> bool,
+    ) -> Result<(Head, usize), Option<Contents>> {
+        let mut sharers = 0;
+        let kept = self.walk_short::<true>(
+            word,
+            ask,
+            #[inline(always)]
+            |at, cell, state| {
+                sharers += 1;
+                let fits = is_compatible(cell, state)
+                    && is_live(state.deadline(cell.era()))
+                    && (sharers > 1 || self.has_same_name(at, ask.key, checks));
+                if fits { Ok(()) } else { Err(None) }
+            },
+        )?;
+        if sharers < most {
+            Ok((kept, sharers))
+        } else {
+            Err(None)
+        }
     }
 
     /// Whether a permit is refused at the limit of any holder, and not only at its own. A replica's

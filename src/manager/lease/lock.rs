@@ -1,12 +1,10 @@
-//! A lease as the lock of a leader or of an idempotent operation. Unlike a guard of the user's, a
-//! lock is lost by a transfer.
+//! A lease as the lock of a leader or of an idempotent operation.
 
 use super::Lease;
 use super::distributed::unreleased;
 use crate::engine::ReleaseFailure;
 use crate::engine::seam::{Member, Op};
 use crate::error::ReleaseError;
-use crate::manager::Lost;
 use crate::manager::remote::Wait;
 use crate::table::Ended;
 use crate::types::{Tick, Token};
@@ -17,15 +15,6 @@ impl Lease<'_> {
         self.safe_until(Member::Owner, Wait::Block, &|| {
             self.engine.get().leases().owned_until(&self.name())
         })
-    }
-
-    /// Like [`lost`](Self::lost), but a transfer counts as a revocation.
-    pub(crate) fn lost_or_transferred(&self) -> Lost {
-        // A coordinator counts it so by itself.
-        if self.is_coordinated() {
-            return self.lost();
-        }
-        self.lost().or_transferred(self.engine.get(), &self.name())
     }
 
     /// Like [`release_lock`](Self::release_lock), but awaits the answer of a coordinator.

@@ -120,7 +120,7 @@ fn a_candidate_does_not_lead_by_a_lease_that_was_transferred_before_its_poll() {
     drop(first);
     let token = election.leader().unwrap().unwrap().token;
     locks.transfer(election.key(), token, 9).unwrap();
-    assert!(!second.granted().is_leader());
+    assert!(second.poll().is_none());
     assert_eq!(election.leader().unwrap().unwrap().owner, 9.into());
 }
 
