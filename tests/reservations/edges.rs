@@ -316,7 +316,7 @@ fn a_lease_that_becomes_shared_while_its_manager_resigns_keeps_the_authority() {
             }
         });
         assert!(!backend.0.lock().unwrap().resigned, "a lease is out");
-        assert!(locks.holder(1_u64).unwrap().is_some());
+        assert!(locks.iter().any(|lease| lease.key == locks.key(1_u64)));
     }
 }
 
