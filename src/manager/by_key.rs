@@ -241,7 +241,7 @@ impl LockManager {
             let name = engine.name(named.key, token);
             engine.leases().validate(&name, engine.time.now()).is_ok()
         };
-        is_watched.then(|| Lost::new(coordinator.watch(target, token, false)).of(engine))
+        is_watched.then(|| Lost::new(coordinator.watch(target, token)).of(engine))
     }
 
     /// Asks the coordinator for a lease in place of the present ones, unless this node answers by

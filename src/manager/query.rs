@@ -9,7 +9,6 @@ use crate::engine::Seen;
 use crate::engine::metrics::Histograms;
 use crate::engine::seam::coordination::KeyOp;
 use crate::error::{Cycle, ValidateError};
-use crate::queue::Signal;
 use crate::routing::ShardState;
 use crate::snapshot::{Holder, KeySnapshot, WaitEdge};
 use crate::types::{FencingToken, Key, Loss, Tick, ToKey, Token};
@@ -91,16 +90,18 @@ impl LockManager {
     /// Returns a future that resolves when the lease with that token is over.
     ///
     /// Like [`Lease::lost`](crate::Lease::lost), for leases with a guard elsewhere, or without one.
-    /// If the lease was over before this call, the result is [`Revoked`](crate::Loss::Revoked),
-    /// however it ended. On a node that does not have the key's shard, it is
-    /// [`Moved`](crate::Loss::Moved). A [coordinating](crate::node::NodeBuilder::coordinating) node
-    /// follows the lease on any node instead, and says [`Unwatched`](crate::Loss::Unwatched) if
-    /// that does not answer at first.
+    /// If the lease was over before this call, the result is [`Over`](crate::Loss::Over). On a node
+    /// that does not have the key's shard, it is [`Moved`](crate::Loss::Moved).
+    ///
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node follows the lease on any node
+    /// instead. If that does not answer at first, or until the last known deadline, the result is
+    /// [`Unwatched`](crate::Loss::Unwatched). The watch goes on for 30 s after each call, so that a
+    /// caller that polls gets the answer too.
     pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.to_token());
         if let Some(lock) = self.in_space(name.key, token) {
-            return lock.lost();
+            return lock.lost().by_token();
         }
         let _pin = engine.shards().pin(name.key, &key);
         if engine.coordinator().is_some()
@@ -113,11 +114,11 @@ impl LockManager {
             .check(name.key)
             .is_err_and(|refusal| refusal.state == ShardState::Closed)
         {
-            let signal = Signal::new();
-            signal.set(Loss::Moved);
-            return Lost::new(signal).of(engine);
+            return Lost::after(Loss::Moved);
         }
-        Lost::new(engine.queues().signal(&name, Tick::ENDLESS)).of(engine)
+        Lost::new(engine.queues().signal(&name, Tick::ENDLESS))
+            .of(engine)
+            .by_token()
     }
 
     /// Returns the leases that have expired since the last call, with

@@ -65,7 +65,7 @@ pub(crate) trait Coordination: Send + Sync {
     fn confirm(&self, target: Target, token: Token) -> Confirmation;
 
     /// The signal for the end of a lease that has no guard here.
-    fn watch(&self, target: Target, token: Token, _: bool) -> Arc<Signal>;
+    fn watch(&self, target: Target, token: Token) -> Arc<Signal>;
 
     /// Sets the signal when the [deadline](Self::deadline_of) of the session has passed.
     fn watch_session(&self, session: &Arc<SessionCore>, signal: &Arc<Signal>);

@@ -85,7 +85,7 @@ impl Coordination for Arc<Coordinator> {
         self.holder_by_token(target, token).spawn_confirm(None)
     }
 
-    fn watch(&self, target: Target, token: Token, _: bool) -> Arc<Signal> {
+    fn watch(&self, target: Target, token: Token) -> Arc<Signal> {
         self.watch_by_token(target, token)
     }
 

@@ -7,6 +7,7 @@ use tenure::{
     AcquireError, DurableError, FencingToken, Lease, Loss, Mode, ReleaseError, RenewError,
     SessionError,
 };
+use tenure_test_support::setup::less_drift;
 
 use crate::coordinator::world::{CLIENT, STEP, TTL, World, poll};
 
@@ -319,7 +320,7 @@ fn a_check_finds_that_a_lease_was_shortened() {
     let world = World::instant();
     let lease = world.client().try_acquire("k", 1, 10 * TTL).unwrap();
     world.nodes[1].set_ttl("k", lease.token(), TTL).unwrap();
-    assert_eq!(lease.remaining(), TTL);
+    assert_eq!(lease.remaining(), less_drift(TTL));
 }
 
 #[test]
