@@ -111,7 +111,7 @@ impl Holders<'_> {
         assert_eq!(listed.len(), locks.len(), "{listed:#?}");
         assert!(listed.iter().all(|it| it.holder == Some(id)), "{listed:#?}");
         // The first poll frees them. With a journal, the answer needs a clock that moves.
-        Task::new(self.node.inspect().end(id)).poll();
+        Task::new(self.node.inspect().force_end(id)).poll();
         for (name, _) in locks {
             self.assert_passed_on(name, name);
         }
