@@ -21,6 +21,9 @@ mod crash;
 #[allow(dead_code, reason = "no command is run")]
 #[path = "../../cli/demo/args.rs"]
 mod demo;
+#[allow(dead_code, reason = "no command is run")]
+#[path = "../../cli/duration.rs"]
+mod duration;
 #[path = "../../cli/secrets.rs"]
 mod secrets;
 #[allow(dead_code, reason = "no command is run")]

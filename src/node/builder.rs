@@ -301,8 +301,8 @@ impl NodeBuilder {
     ///    with `deadlock_detection`. A wait keeps its place between two timeouts only in a loop.
     /// 4. Another node's `set_ttl` does not stop `auto_renew`.
     /// 5. A release by token may wait until a guard on another node is dropped or detached.
-    /// 6. `transfer` ends the first guard and the automatic renewal. No reentrant request enters
-    ///    the lease afterwards, since its new owner may be on any coordinator.
+    /// 6. No reentrant request enters a lease after its `transfer`, since its new owner may be on
+    ///    any coordinator. The search for deadlocks does not follow it either.
     /// 7. `lost` by token may resolve at any time after an upgrade.
     /// 8. Checkpoints, calls by id, calls by token for a range, and the outcomes that a `Once`
     ///    keeps in memory are also about one node. Other nodes learn only that an operation is

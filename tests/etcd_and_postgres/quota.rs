@@ -145,10 +145,10 @@ fn a_reservation_outlasts_the_quota() {
     let shared = Shared::new(2 << 20);
     let name = "x".repeat(512);
     let options = reservation::Etcd::options([shared.server.endpoint()], &name).prefix(&name);
-    let mut shard = options.term(LONG).connect().unwrap();
-    shard.campaign(Duration::ZERO).unwrap();
+    let mut backend = options.term(LONG).connect().unwrap();
+    backend.campaign(Duration::ZERO).unwrap();
     for _ in 0..2500 {
-        shard.reserve(tokens(1)).unwrap();
+        backend.reserve(tokens(1)).unwrap();
     }
 }
 

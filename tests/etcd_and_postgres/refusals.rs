@@ -17,9 +17,10 @@ const ME: SessionId = SessionId::new(1).unwrap();
 
 #[track_caller]
 fn assert_refused<T: Debug>(answer: Result<T, StoreError>, part: &str) {
-    let is_refused =
-        matches!(&answer, Err(StoreError::Refused(why)) if why.to_string().contains(part));
-    assert!(is_refused, "{answer:?}");
+    match answer {
+        Err(StoreError::Refused(why)) => assert!(why.to_string().contains(part), "{why}"),
+        other => panic!("{other:?}"),
+    }
 }
 
 #[test]

@@ -165,7 +165,7 @@ fn a_secret_that_anyone_can_guess_is_refused_beyond_loopback() {
         // No machine has this address, so it could not be bound.
         let error = network.listen(&server, "192.0.2.1:0", NO_PEERS);
         assert_says(&error.unwrap_err().to_string(), &["guess", "openssl rand"]);
-        network.listen(&server, ANY_PORT, NO_PEERS).unwrap();
+        drop(network.listen(&server, ANY_PORT, NO_PEERS).unwrap());
     }
 }
 

@@ -103,7 +103,7 @@ impl Recipes {
             }
             RecipeCall::Leader => {
                 log.write("leader", key, |out| {
-                    write_leader(out, election.leader().unwrap())
+                    write_leader(out, election.leader().unwrap());
                 });
             }
             RecipeCall::Depose if awaits => {
@@ -113,7 +113,7 @@ impl Recipes {
             }
             RecipeCall::Depose => {
                 log.write("depose", key, |out| {
-                    write_leader(out, election.depose().unwrap())
+                    write_leader(out, election.depose().unwrap());
                 });
             }
             RecipeCall::Observe => self.observers.push((election.observe(), None)),

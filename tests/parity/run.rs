@@ -340,12 +340,11 @@ impl<'w> Run<'w> {
         let session = request
             .session
             .and_then(|pick| index(pick, self.sessions.len()));
-        let mut acquire = match session {
-            Some(at) => self.sessions[at].0.acquire(&self.keys[key]),
-            None => {
-                let owner = owner_on(caller.node, request.owner);
-                self.callers[caller.node].acquire(&self.keys[key], owner, request.ttl.ttl())
-            }
+        let mut acquire = if let Some(at) = session {
+            self.sessions[at].0.acquire(&self.keys[key])
+        } else {
+            let owner = owner_on(caller.node, request.owner);
+            self.callers[caller.node].acquire(&self.keys[key], owner, request.ttl.ttl())
         };
         acquire = acquire.mode(request.mode);
         if request.is_reentrant {

@@ -269,7 +269,7 @@ impl Keeper {
     fn open(&mut self, engine: &Engine, term: Option<Term>) -> Result<(), ReservationError> {
         debug_assert!(!self.is_open(), "a term opens once");
         let mut block = self.backend.reserve(self.tokens)?;
-        // The block has to reach above the manager's floor: the date, or the tokens of a checkpoint.
+        // The block has to reach above the manager's floor: the date, or a checkpoint's tokens.
         if let Some(short) = engine.authority().floor().0.checked_sub(block.last().get()) {
             block = self.backend.reserve(self.tokens.saturating_add(short))?;
         }

@@ -510,6 +510,32 @@ impl Call<'_> {
         Ok(key)
     }
 
+    /// Prepares the key's queue for the options of a lease, if the request has any.
+    fn prepare_options(
+        &mut self,
+        book: &mut Book,
+        (key, mode): (Key, Mode),
+        may_wait: bool,
+    ) -> Result<(), AcquireError> {
+        let Some(options) = self.queueing.as_ref().and_then(|own| own.options.as_ref()) else {
+            return Ok(());
+        };
+        if options.conditions.is_reentrant {
+            book.note_unshielded(self.id, key);
+            self.list_own_leases(book, key, options.conditions.enters);
+        }
+        self.keep_out_of_groups(book, (key, mode), may_wait)
+    }
+
+    /// Does what needs the coordinator of a new lease, which only its record names.
+    fn after_recording(&mut self, book: &mut Book, key: Key) {
+        self.admit_siblings(book, key);
+        let options = self.queueing.as_ref().and_then(|own| own.options);
+        if options.is_some_and(|own| own.conditions.replaces) {
+            self.engine.waits().break_cycles_of(self.id.owner());
+        }
+    }
+
     /// A retry, an upgrade, a range, or a key that is in use.
     fn ask_queue(
         &mut self,
@@ -575,13 +601,7 @@ impl Call<'_> {
             return Err(AcquireError::Prepared);
         }
         self.check_further(further, &request)?;
-        if let Some(options) = self.queueing.as_ref().and_then(|own| own.options.as_ref()) {
-            if options.conditions.is_reentrant {
-                book.note_unshielded(self.id, key);
-                self.list_own_leases(book, key, options.conditions.enters);
-            }
-            self.keep_out_of_groups(book, (key, asked.mode), may_wait)?;
-        }
+        self.prepare_options(book, (key, asked.mode), may_wait)?;
         let held = request
             .upgrade
             .and_then(|token| engine.transactions().mode_of(key, token));
@@ -605,12 +625,7 @@ impl Call<'_> {
                     self.record_in(shard, book);
                     book.enter(self.id, key, &granted, step, Place::InSpace(&span));
                 }
-                self.admit_siblings(book, key);
-                let options = self.queueing.as_ref().and_then(|own| own.options);
-                if options.is_some_and(|own| own.conditions.replaces) {
-                    // Only now can a search tell the coordinator of the new lease.
-                    engine.waits().break_cycles_of(self.id.owner());
-                }
+                self.after_recording(book, key);
                 Ok(Progress::Granted(FencingToken::granted(granted.token)))
             }
             Entered::Waiting(waiter) => {

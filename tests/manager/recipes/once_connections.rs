@@ -76,7 +76,8 @@ fn the_commit_hook_stays_and_rollbacks_are_still_detected() {
 
 #[test]
 fn writes_after_a_rollback_are_undone_however_the_operation_ends() {
-    let ends: [fn(&Connection) -> Result<i64, Error>; 4] = [
+    type End = fn(&Connection) -> Result<i64, Error>;
+    let ends: [End; 4] = [
         |_| Ok(7),
         |_| Err(Error::InvalidQuery),
         |_| panic!("a fault"),

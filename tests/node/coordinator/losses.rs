@@ -90,7 +90,7 @@ fn a_caller_that_polls_by_token_learns_that_it_gets_no_answer() {
     let world = World::new(true);
     let lease = world.run(world.nodes[0].acquire("k", 1, TTL)).unwrap();
     cut_off(&world);
-    let mut polls = (0..TTL.div_duration_f64(STEP) as u32).map(|_| {
+    let mut polls = (0..TTL.as_nanos() / STEP.as_nanos()).map(|_| {
         world.pass(STEP);
         world.client().lost("k", lease.token()).now()
     });

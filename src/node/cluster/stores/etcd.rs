@@ -128,7 +128,7 @@ impl Etcd {
 impl Store for Etcd {
     fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
         self.pool.open(
-            async |connection| connection.grant(session, term).await,
+            async |connection| Box::pin(connection.grant(session, term)).await,
             async |connection| connection.publish(session).await,
         )
     }

@@ -72,8 +72,8 @@ impl Requests {
             TxnOp::get(key, None),
             self.count_records(session, number),
         ]);
-        let mut writer = self.connection.writer(record.len()).await?;
-        let answer = writer.txn(append).await?;
+        let mut client = self.connection.writer(record.len()).await?;
+        let answer = client.txn(append).await?;
         if answer.succeeded() {
             self.streams.removed = Some((session, first));
             return Ok(Ok(()));
