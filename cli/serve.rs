@@ -134,6 +134,9 @@ async fn serve(
     out: &mut impl Write,
 ) -> Result<(), ServerError> {
     let server = options.server().start().await?;
+    if options.uses_data() {
+        tracing::info!(directory = %options.data.display(), "keeps its locks");
+    }
     let wait = server.recovery_wait();
     let address = server.local_addr();
     if !wait.is_zero() {

@@ -214,7 +214,10 @@ impl Checkpoint {
     /// lease, is at most the floor.
     ///
     /// ```
-    /// assert_eq!(tenure::LockManager::new().checkpoint().floor(), None);
+    /// let locks = tenure::LockManager::new();
+    /// let token = locks.try_acquire("a", 1, std::time::Duration::from_secs(10))?.token();
+    /// assert!(locks.checkpoint().floor() >= Some(token));
+    /// # Ok::<(), tenure::AcquireError>(())
     /// ```
     #[must_use]
     pub fn floor(&self) -> Option<FencingToken> {
@@ -236,7 +239,7 @@ impl Checkpoint {
     /// use tenure::{FencingToken, LockManager};
     ///
     /// let mut checkpoint = LockManager::new().checkpoint();
-    /// let seen = FencingToken::new(1000)?;
+    /// let seen = FencingToken::new(3 << 61)?;
     /// checkpoint.raise_floor(seen)?;
     /// assert_eq!(checkpoint.floor(), Some(seen));
     /// # Ok::<(), Box<dyn std::error::Error>>(())

@@ -148,7 +148,7 @@ use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
 use self::transactions::Transactions;
 use crate::routing::Routes;
-use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
+use crate::sync::{Arc, AtomicBool, AtomicU32, Ordering, wake};
 use crate::table::{Layout, Local, Origin, Table, Wide};
 use crate::types::{HashSeed, Timestamp};
 
@@ -177,13 +177,13 @@ pub(crate) struct Engine<L: Layout = Wide> {
     coordinates: bool,
     /// Each transaction needs an age, or a holder of the coordinator.
     pub(crate) begins_slowly: bool,
-    pub(crate) threads: Registry,
-    /// How far a counter may be raised at once.
-    max_raise: u64,
     /// Its tokens have begun at the date. So have those of the other managers of a quorum.
     begins_at_date: bool,
     /// The number of buckets when the maps were last checked for memory to free.
-    trimmed: AtomicUsize,
+    trimmed: AtomicU32,
+    pub(crate) threads: Registry,
+    /// How far a counter may be raised at once.
+    max_raise: u64,
     /// In a timeless engine, rises when the life of a cell is about to wrap. It orders nothing:
     /// millions of grants lie between two lives that it has to tell apart.
     pub(crate) rounds: std::sync::atomic::AtomicU64,
@@ -316,7 +316,7 @@ impl<L: Layout> Engine<L> {
             threads: Registry::default(),
             max_raise: options.max_raise,
             begins_at_date: options.begins_at_date,
-            trimmed: AtomicUsize::new(0),
+            trimmed: AtomicU32::new(0),
             rounds: 0.into(),
         }))
     }
@@ -521,6 +521,7 @@ impl<L: Layout> Engine<L> {
     /// Maps do not shrink by themselves. Everything in them needs cells of the table, so a smaller
     /// table shows that they can shrink, and they are trimmed no more often than the table shrinks.
     fn trim_if_smaller(&self, buckets: usize) {
+        let buckets = buckets as u32;
         if self.trimmed.swap(buckets, Ordering::Relaxed) > buckets {
             self.trim();
             self.expiry().begin_trim();

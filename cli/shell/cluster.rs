@@ -44,6 +44,9 @@ enum Command {
     ///
     /// It talks only to the store, so the options under "Connection" have no effect. It fails, and
     /// changes nothing, if the store has the cluster already.
+    ///
+    /// An empty store can't know of an earlier cluster, whose tokens a new one would grant again.
+    /// So if a store has lost its cluster, recover it as the manual says.
     Found(Box<found::Args>),
     #[command(flatten)]
     Inspect(Inspection),

@@ -425,6 +425,9 @@ impl Holder {
 
     /// Takes out a hold that no caller has taken. It leaves no trace.
     pub(crate) fn cancel(&mut self, number: u64, tick: Tick) -> LeaveOutcome {
+        if self.is_transferred(number) {
+            return LeaveOutcome::Lapsed;
+        }
         self.holds.change(number, |hold| {
             hold.min_until = Tick::ZERO;
             hold.lock_delay = Duration::ZERO;

@@ -257,6 +257,24 @@ impl TransactionCore {
         self.state.lock().remote.as_ref()?.siblings.clone()
     }
 
+    /// The number of its id, if a coordinator has its guard.
+    pub(crate) fn number_on_coordinator(&self) -> Option<u64> {
+        let state = self.state.lock();
+        (state.is_by_id && !state.has_guard_elsewhere).then_some(state.number)
+    }
+
+    /// Adds the lease of the holder with that number to [`Remote::own_leases`], if it is a sibling.
+    pub(crate) fn note_lease_of(&self, number: u64, token: Token) {
+        if let Some(remote) = &mut self.state.lock().remote
+            && remote
+                .siblings
+                .as_ref()
+                .is_some_and(|own| own.contains(&number))
+        {
+            remote.own_leases.push(token);
+        }
+    }
+
     /// Whether one of these tokens is among its [`Remote::own_leases`].
     pub(crate) fn owns(&self, tokens: impl IntoIterator<Item = Token>) -> bool {
         let state = self.state.lock();

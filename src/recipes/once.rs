@@ -51,7 +51,9 @@ type Fingerprint = Arc<[u8]>;
 /// No operation begins after one has succeeded, however late. The success with the highest token
 /// counts, as its writes do at the resource. So callers wait for later operations that are under
 /// way, even if their leases are over: for as long again as the success took, plus one or two TTLs.
-/// Then they fail with [`StillRunning`](OnceError::StillRunning).
+/// Then they fail with [`StillRunning`](OnceError::StillRunning). Only clones know of each other's
+/// operations that are under way. Of another `Once`, a late caller learns only a finished success,
+/// and then fails with [`Overtaken`](OnceError::Overtaken).
 ///
 /// If the manager's authority lease is shorter than the TTL, the manager renews the lease up to the
 /// TTL.
@@ -404,8 +406,15 @@ impl<T: Clone> Once<T> {
             }
         };
         let outcome = operation(&lease).await.map_err(OnceError::Failed)?;
-        run.finish(outcome);
         let token = lease.token();
+        // Another `Once` may have had its turn meanwhile. A clone is left to `outcomes.rs`.
+        if lease.deadline() <= self.locks.now()
+            && let Ok(Some(_)) = self.read_mark(&mark_key, wait).await
+            && !call.has_success()
+        {
+            return Err(OnceError::Overtaken { token });
+        }
+        run.finish(outcome);
         let _lease = if self.set_mark(&mark_key, &lease, wait).await {
             Some(lease)
         } else {

@@ -270,6 +270,7 @@ impl ShardPool {
             None
         };
         Ok(Member {
+            known_deadline: parking_lot::Mutex::default(),
             session: session.lock_delay(self.lock_delay),
             guard,
             pool: self.clone(),
@@ -378,6 +379,7 @@ struct Held {
 #[must_use = "dropping a member leaves the pool"]
 #[derive(Debug)]
 pub struct Member {
+    known_deadline: parking_lot::Mutex<crate::Timestamp>,
     session: Session<'static>,
     /// That of its slot, on a coordinating node. Each heartbeat moves its deadline. It is dropped
     /// after the session, which ends its lease.
@@ -399,18 +401,31 @@ impl Member {
 
     /// Returns the shards that the worker may use, each with its fencing token; in order.
     ///
-    /// This may include shards that were lost since the last [`rebalance`](Self::rebalance), so let
-    /// the resource check the token.
+    /// This may include shards that were lost since the last [`rebalance`](Self::rebalance). After
+    /// the end of the membership, they are what the worker has to stop using. Before each use of a
+    /// shard, ask for its [`token`](Self::token).
     pub fn shards(&self) -> impl Iterator<Item = (usize, FencingToken)> + '_ {
         let used = self.held.iter().filter(|(_, held)| !held.surplus);
         used.map(|(shard, held)| (*shard, held.token))
     }
 
-    /// Returns the fencing token of that shard, if the worker may use it.
+    /// Returns the fencing token of that shard, if the worker may use it: it is among its
+    /// [`shards`](Self::shards), and the membership is before its deadline.
     #[must_use]
     pub fn token(&self, shard: usize) -> Option<FencingToken> {
         let held = self.held.get(&shard)?;
-        (!held.surplus).then_some(held.token)
+        (!held.surplus && self.is_before_deadline()).then_some(held.token)
+    }
+
+    /// On a coordinator, the session's deadline takes time in the number of shards. So it is read
+    /// again only when the known one has passed.
+    fn is_before_deadline(&self) -> bool {
+        let now = self.pool.locks.now();
+        let mut known = self.known_deadline.lock();
+        if *known <= now {
+            *known = self.session.deadline();
+        }
+        now < *known
     }
 
     /// Returns `true` if the membership is in force; see [`Lease::is_live`].

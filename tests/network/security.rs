@@ -162,8 +162,8 @@ fn a_secret_that_anyone_can_guess_is_refused_beyond_loopback() {
         "16 random bytes, or more",
     ] {
         let network = with_secrets(&[RANDOM_SECRET, secret]);
-        // No machine has this address, so it could not be bound.
-        let error = network.listen(&server, "192.0.2.1:0", NO_PEERS);
+        let on_all = network.clone().bind("0.0.0.0:0".parse().unwrap());
+        let error = on_all.listen(&server, ANY_PORT, NO_PEERS);
         assert_says(&error.unwrap_err().to_string(), &["guess", "openssl rand"]);
         drop(network.listen(&server, ANY_PORT, NO_PEERS).unwrap());
     }

@@ -65,7 +65,7 @@ pub(crate) struct Options {
         default_value = "tenure-data"
     )]
     #[serde(deserialize_with = "values::path")]
-    pub(super) data: PathBuf,
+    pub(crate) data: PathBuf,
     /// Keep nothing, for tests: all locks are free after a restart. The tokens go on rising
     #[arg(long, value_name = "BOOLEAN", env = "TENURE_IN_MEMORY", action = clap::ArgAction::Set,
           num_args = 0..=1, default_value = "false", default_missing_value = "true")]
@@ -476,7 +476,7 @@ impl Options {
         false
     }
 
-    pub(super) fn uses_data(&self) -> bool {
+    pub(crate) fn uses_data(&self) -> bool {
         !self.in_memory && !self.is_node()
     }
 

@@ -99,12 +99,6 @@ fn any_stuck(waiters: &[Arc<Waiter>], stuck: &Stuck) -> bool {
 /// coordinators are not, since their origins are random.
 const NEAR: u64 = 1 << 32;
 
-/// The number of a holder's id, if a coordinator has its guard.
-fn remote_number(holder: &TransactionCore) -> Option<u64> {
-    let state = holder.state.lock();
-    (state.is_by_id && !state.has_guard_elsewhere).then_some(state.number)
-}
-
 /// Whether a coordinator's holder counts as a transaction. Any other is published only to show its
 /// coordinator.
 fn has_own_identity(holder: &TransactionCore) -> bool {
@@ -363,7 +357,7 @@ impl<'e, L: Layout> Search<'e, L> {
     /// has published the lease.
     fn keeps_lock(&mut self, waiter: &Waiter, holder: Option<&TransactionCore>) -> bool {
         let request = &waiter.request;
-        let remote = holder.and_then(|holder| Some((holder, remote_number(holder)?)));
+        let remote = holder.and_then(|holder| Some((holder, holder.number_on_coordinator()?)));
         if !request.is_of_coordinator() {
             return holder.is_none() || request.work.is_none() && remote.is_none();
         }
@@ -378,7 +372,7 @@ impl<'e, L: Layout> Search<'e, L> {
                 (self.holders).get(all, request.plain.owner, (request.plain.key, token))
             }),
         };
-        let own = own.and_then(|core| remote_number(&core));
+        let own = own.and_then(|core| core.number_on_coordinator());
         own.is_some_and(|own| own.abs_diff(number) < NEAR)
     }
 

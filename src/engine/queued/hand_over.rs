@@ -19,12 +19,12 @@ use super::{LockedKey, LockedQueue};
 use crate::engine::grant::Denied;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, LeaseOptions, Shortage, Timer, Waiter};
+use crate::queue::{Acquired, LeaseOptions, Request, Shortage, Timer, Waiter};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Due, Layout, LeaseEnd, Refused};
-use crate::types::{Mode, OwnerId, Tick, Timestamp};
+use crate::types::{Mode, OwnerId, Tick, Timestamp, Token};
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Passes the key on after the end of a lease that the table held.
@@ -190,14 +190,31 @@ impl<L: Layout> LockedQueue<'_, L> {
                     },
                 }
             };
-            let granted = answer.is_ok();
+            let granted = answer.as_ref().ok().map(|acquired| acquired.token);
             failpoint!("handover/granted");
             self.answer(&head, answer, now);
-            if granted {
-                self.admit_reentrants(owner, now);
+            if let Some(token) = granted {
+                if self.queue.has_reentrants() {
+                    self.tell_siblings(request, token);
+                    self.admit_reentrants_slow(owner, now);
+                }
                 if request.mode == Mode::Exclusive {
                     return None;
                 }
+            }
+        }
+    }
+
+    /// Lets the reentrant waiters of the request's own coordinator enter its new lease. Its record
+    /// would tell them only later, when one of them may have got a second lease beside it.
+    #[cold]
+    fn tell_siblings(&self, request: &Request, token: Token) {
+        let Some(number) = request.core().and_then(|core| core.number_on_coordinator()) else {
+            return;
+        };
+        for waiter in self.queue.reentrants(request.plain.owner) {
+            if let Some(core) = waiter.request.core() {
+                core.note_lease_of(number, token);
             }
         }
     }

@@ -188,7 +188,9 @@ impl Holder {
         // The keys of a set last for a TTL from the last grant.
         let has_gathered =
             matches!(self.kind, Kind::Lease { .. }) && state.next_step > first + keys as u64;
-        state.until <= now || was_slow && state.until.nanos_since(now) < ttl / 2 || has_gathered
+        // As on the shard's clock: the allowance for clocks is no reason for a further request.
+        let left = (state.until.nanos_since(now)).saturating_add(self.coordinator.drift.of(ttl));
+        state.until <= now || was_slow && left < ttl / 2 || has_gathered
     }
 
     /// Notes if the refusal of that key shows that the holder has lost other locks.

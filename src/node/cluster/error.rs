@@ -132,7 +132,7 @@ impl fmt::Display for ClusterError {
             Self::Store(error) => error.fmt(f),
             Self::NotFounded { name } => write!(
                 f,
-                "the store has no cluster {name:?}: check the store's address and the cluster's name. Found a new \
+                "the store has no cluster {name:?}: check the store's address, and that it has that name too. Found a new \
                  cluster once, by `Cluster::found` or `tenure cluster found`. If the store has lost it, call \
                  `ClusterBuilder::recover`"
             ),

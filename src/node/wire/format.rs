@@ -404,7 +404,7 @@ fn read_verdict(reader: &mut Reader<'_>, routing: Routing, lasts: &mut Nanos) ->
         *lasts = reader.nanos()?;
     }
     let borders = if has_borders {
-        reader.borders()?
+        reader.borders(routing)?
     } else {
         Borders::default()
     };

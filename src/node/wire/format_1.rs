@@ -256,9 +256,8 @@ fn read_verdict(reader: &mut Reader<'_>, routing: Routing) -> Option<Verdict> {
             is_durable: reader.is_set()?,
             is_provisional: false,
             borders: reader
-                .option(Reader::whole_string)?
+                .option(|reader| reader.border(routing))?
                 .into_iter()
-                .map(Into::into)
                 .collect(),
         }),
         _ => return None,

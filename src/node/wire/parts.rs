@@ -417,8 +417,14 @@ impl Reader<'_> {
         self.size().filter(|&count| count <= most)
     }
 
-    pub(in crate::node) fn borders(&mut self) -> Option<Borders> {
-        self.at_most(MOST_ITEMS, |reader| Some(reader.whole_string()?.into()))
+    /// A key, or the four bytes of a slot.
+    pub(in crate::node) fn border(&mut self, routing: Routing) -> Option<Box<[u8]>> {
+        let border = self.whole_string()?;
+        (routing == Routing::Ranges || border.len() == size_of::<u32>()).then(|| border.into())
+    }
+
+    pub(in crate::node) fn borders(&mut self, routing: Routing) -> Option<Borders> {
+        self.at_most(MOST_ITEMS, |reader| reader.border(routing))
             .map(Into::into)
     }
 
@@ -444,7 +450,7 @@ impl Reader<'_> {
                 None,
                 FencingToken::new(self.hash()?).ok()?.to_token(),
             )),
-            [7] => Ok(Found::Borders(self.borders()?)),
+            [7] => Ok(Found::Borders(self.borders(routing)?)),
             [8] => Ok(Found::Graph(Box::new(self.graph(routing)?))),
             [9] => Ok(Found::Hold(Box::new(self.granted_hold(routing)?))),
             [10] => Ok(Found::Leases(self.lease_states()?)),

@@ -74,7 +74,16 @@ impl ClusterOptions {
     pub fn found(self) -> Result<(), ServerError> {
         let options = self.check()?;
         let founding = open_store(&options)?.found(&options.name);
-        founding.wait().map_err(cluster_error)
+        founding.wait().map_err(|error| match error {
+            // The command founds the library's clusters too.
+            ClusterError::RolledBack { .. } => refused(
+                "store",
+                "the store has lost a cluster whose nodes may still run: stop them all. Then recover the \
+                 library's nodes by `ClusterBuilder::recover`. For lock servers, wait for the longest TTL, \
+                 found the cluster on an empty store, and start them with tokens-above",
+            ),
+            _ => cluster_error(error),
+        })
     }
 }
 

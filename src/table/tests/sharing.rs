@@ -92,9 +92,12 @@ fn permits_are_counted_and_those_that_are_over_are_not() {
     let refused = bench.share(three, 50);
     assert!(matches!(refused, Err(Refused::Held(held)) if held.token == first.token));
     let more = bench.share(Mode::Permit { of: 4 }, 5);
-    assert!(more.is_ok(), "as it sees it");
+    assert!(
+        matches!(more, Err(Refused::Held(_))),
+        "the holders' limit counts"
+    );
     bench.local.tick = Tick(20);
-    let last = bench.share(three, 50).expect("two are over");
+    let last = bench.share(three, 50).expect("one is over");
     assert_eq!(last.handle.mode::<Narrow>(), three);
     assert!(matches!(bench.share(three, 50), Err(Refused::Held(_))));
     assert_eq!(bench.release(KEY, first), Err(Ended::Expired));

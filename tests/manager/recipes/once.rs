@@ -316,3 +316,18 @@ fn two_values_of_one_name_on_a_manager_run_an_operation_once() {
     clock.advance(2 * TTL);
     assert_eq!(run(3), Ok(3));
 }
+
+#[test]
+fn a_late_success_is_told_that_another_value_has_overtaken_it() {
+    let (locks, clock) = tenure_test_support::setup::manual();
+    let ttl = Duration::from_secs(1);
+    let [slow, next] = [(); 2].map(|()| Once::<u8>::new(&locks, "orders", ttl));
+    let late = slow.run("42", |_| {
+        clock.advance(2 * ttl);
+        locks.advance();
+        assert_eq!(next.run("42", |_| Ok::<_, ()>(2)), Ok(2));
+        Ok::<_, ()>(1)
+    });
+    assert!(matches!(late, Err(OnceError::Overtaken { .. })), "{late:?}");
+    assert_eq!(slow.outcome("42"), None);
+}

@@ -416,3 +416,14 @@ fn a_member_whose_leases_were_transferred_is_over() {
     assert!(!member.is_live());
     assert!(lost.now().is_some() && member.lost().now().is_some());
 }
+
+#[test]
+fn a_member_has_no_token_after_its_deadline() {
+    let (locks, clock) = tenure_test_support::setup::manual();
+    let ttl = std::time::Duration::from_secs(1);
+    let mut member = ShardPool::new(&locks, "pool", 2).join(1, ttl).unwrap();
+    member.rebalance().unwrap();
+    assert!(member.token(0).is_some());
+    clock.advance(ttl);
+    assert_eq!(member.token(0), None);
+}

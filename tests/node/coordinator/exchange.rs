@@ -97,7 +97,7 @@ fn deliver(
         node.receive_with(message, reply)
     };
     if let Err(error) = received {
-        assert_eq!(Some(state()), before, "{error}");
+        assert_eq!(Some(state()), before, "{error} {message:?}");
     }
 }
 
