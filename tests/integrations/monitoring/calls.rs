@@ -405,7 +405,7 @@ fn an_operators_end_counts_once_as_revoked_whichever_call_finds_it() {
         if call == "commit" {
             bank.run(transaction.prepare_async()).unwrap();
         }
-        let ended = bank.run(bank.client.inspect().end(transaction.id()));
+        let ended = bank.run(bank.client.inspect().force_end(transaction.id()));
         assert_eq!(ended.locks, 1);
         assert!(match call {
             "prepare" => bank.run(transaction.prepare_async()).is_err(),
