@@ -81,7 +81,7 @@ mod tests {
     /// word's accesses are relaxed.
     #[test]
     #[cfg(tenure_loom)]
-    fn a_stall_is_skipped_once() {
+    fn loom_a_stall_is_skipped_once() {
         crate::sync::exploring::explore(3, "", || {
             let clock = (TickWord::new(), Stalls::new(Duration::from_nanos(STEP)));
             let clock = loom::sync::Arc::new(clock);
