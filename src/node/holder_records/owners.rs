@@ -7,8 +7,8 @@
 //!    transferred belongs to none. One without a record belongs to the node's own callers.
 //! 3. The engine can't read a book. So a reentrant request brings the tokens of its own leases,
 //!    and enters no others. They are read under the lock of the book.
-//! 4. A hand-over needs no such lock, so a list may lack a lease, but never has a foreign one. It adds
-//!    its own grants, and the request that has got a lease brings the waiters' lists up to date.
+//! 4. A hand-over needs no such lock, so a list may lack a lease, but never has a foreign one. It
+//!    adds its own grants, and the request that has got a lease updates the waiters' lists.
 //! 5. A reentrant request of the node's own callers runs under the lock of the book too. It becomes
 //!    a plain one if it could meet the lease of a coordinator.
 

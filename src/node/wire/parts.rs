@@ -442,7 +442,7 @@ impl Reader<'_> {
         Some(match self.take()? {
             [0] => Ok(Found::Nothing),
             [1] => Ok(Found::Lock(Some(Box::new(self.key()?)), self.token()?)),
-            [2] => Ok(Found::Borders([self.whole_string()?.into()].into())),
+            [2] => Ok(Found::Borders([self.border(routing)?].into())),
             [3] => Ok(Found::Waits(self.waits()?.into())),
             [4] => Ok(Found::Lease(OwnerId(self.number()?), self.mode()?)),
             [5] => Ok(Found::Epoch(self.epoch()?)),
