@@ -14,6 +14,13 @@ fn ioredis(group: &Group, node: usize) -> Client {
     client
 }
 
+/// A node that shuts down learns from the log what its waits have got, and accepts no connection.
+/// After a restart, it may be ready before the leader has connected to it.
+fn wait_until_reached(group: &Group, node: usize) {
+    group.assert_ok(node, "SET reached yes");
+    group.wait_until_applied(node);
+}
+
 #[test]
 fn a_node_that_is_cut_off_lets_all_clients_go_but_monitors() {
     for role in 0..2 {
@@ -70,6 +77,7 @@ fn a_node_that_shuts_down_tells_its_waiters_that_they_have_got_nothing() {
         (0..3).for_each(|node| group.wait_until_ready(node));
         let roles = group.roles();
         let leaving = roles[role];
+        wait_until_reached(&group, leaving);
         let (mut plain, mut resending) = (group.client(leaving), ioredis(&group, leaving));
         plain.send("TENURE.LOCK job a PX 600000 WAIT 600000");
         resending.send("TENURE.LOCK job b PX 600000 WAIT 600000");
@@ -122,6 +130,7 @@ fn a_node_that_shuts_down_runs_a_release_that_is_behind_a_wait_or_has_arrived_in
         (0..3).for_each(|node| group.wait_until_ready(node));
         let roles = group.roles();
         let leaving = roles[role];
+        wait_until_reached(&group, leaving);
         let [mut waiter, mut slow, mut idle] = [(); 3].map(|()| group.client(leaving));
         let mut resending = ioredis(&group, leaving);
         slow.assert_ok("MSET a me b me c me");

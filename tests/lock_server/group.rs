@@ -148,6 +148,12 @@ impl Group {
         wait_until(|| http_get(&self.metrics[node], "/readyz").contains("200 OK"));
     }
 
+    /// Waits until the node has applied what the leader has logged so far.
+    pub(super) fn wait_until_applied(&self, node: usize) {
+        let last = self.entry(self.leader(), "last_entry");
+        wait_until(|| self.status(node, "applied_entry").parse().ok() >= Some(last));
+    }
+
     /// The node refuses the command for want of a leader, and is not ready.
     #[track_caller]
     pub(super) fn assert_no_service(&self, node: usize, command: &str) {
@@ -181,8 +187,7 @@ impl Group {
     pub(super) fn elect(&mut self, node: usize) {
         while self.leader() != node {
             let leader = self.leader();
-            let last = self.entry(leader, "last_entry");
-            wait_until(|| self.status(node, "applied_entry").parse().ok() >= Some(last));
+            self.wait_until_applied(node);
             // Then the node is the only one that the leader can hand over to.
             let third = 3 - leader - node;
             self.take(third).end();
