@@ -10,8 +10,11 @@
 )]
 // Marks each item with the features that it needs.
 #![cfg_attr(docsrs, feature(doc_cfg))]
-// `--cfg tenure_without_node` compiles the core alone. Some of its functions serve only a node.
-#![cfg_attr(tenure_without_node, allow(dead_code, unreachable_pub, unused_imports))]
+// Some functions of the core serve only a node. Without one, no code is generated for them.
+#![cfg_attr(
+    not(feature = "node"),
+    allow(dead_code, unreachable_pub, unused_imports)
+)]
 
 mod checkpoint;
 mod clock;
@@ -23,7 +26,7 @@ pub mod locks;
 mod manager;
 #[cfg(doc)]
 pub mod manual;
-#[cfg(not(tenure_without_node))]
+#[cfg(feature = "node")]
 pub mod node;
 mod queue;
 pub mod recipes;
@@ -68,9 +71,9 @@ pub use self::manager::{
     Acquire, AcquireAll, Builder, Durable, Events, Flush, Lease, LockManager, Lost, MultiLease,
     Session, Stats, Upgrade,
 };
-#[cfg(not(tenure_without_node))]
+#[cfg(feature = "node")]
 pub use self::node::{Node, Shard};
-#[cfg(not(tenure_without_node))]
+#[cfg(feature = "node")]
 pub use self::node::{confirmation::Confirmation, lock::PartLock, part::TransactionPart};
 pub use self::routing::ShardState;
 pub use self::snapshot::{

@@ -1,13 +1,13 @@
-//! Any script of the simulator in `tests/support`, beside its specification, and any plan for its
+//! Any script of the simulator in `tests/simulator`, beside its specification, and any plan for its
 //! remote callers. The first byte chooses the subject.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run simulation -- -max_total_time=60`
 
 #![no_main]
 
-use tenure_test_support::simulator::remote::{self, Arbiter, Plan};
-use tenure_test_support::simulator::script::Script;
-use tenure_test_support::simulator::{self, SUBJECTS};
+use tenure_simulator::remote::{self, Arbiter, Plan};
+use tenure_simulator::script::Script;
+use tenure_simulator::{self as simulator, SUBJECTS};
 
 use libfuzzer_sys::fuzz_target;
 

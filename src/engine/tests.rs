@@ -1,5 +1,6 @@
 //! Tests of the engine that the public interface cannot reach.
 
+#[cfg(feature = "node")]
 mod epochs;
 mod pauses;
 mod races;

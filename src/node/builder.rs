@@ -333,6 +333,12 @@ impl NodeBuilder {
         self
     }
 
+    /// Lets a node with a journal or a log grant its own keys lock-free, before they are durable.
+    pub fn grant_before_durable(mut self) -> Self {
+        self.coordinates = false;
+        self
+    }
+
     /// Sets whether the node keeps the names of the keys that coordinators lock on it, so that
     /// [lists](Node::inspect) show no hashes. Default: only if it is a member of a
     /// [cluster](super::cluster), listens on the network, or has

@@ -8,15 +8,23 @@
 
 mod checkpoint;
 mod checkpoint_formats;
+#[cfg(feature = "node")]
 mod cluster_stores;
+#[cfg(feature = "node")]
 mod cluster_streams;
 #[cfg(feature = "etcd")]
 mod etcd;
+#[cfg(feature = "node")]
 mod exports;
+#[cfg(feature = "node")]
 mod holder_exports;
+#[cfg(feature = "node")]
 mod holders;
+#[cfg(feature = "node")]
 mod journals;
+#[cfg(feature = "node")]
 mod keys;
+#[cfg(feature = "node")]
 mod logs;
 #[cfg(feature = "object-store")]
 mod object;

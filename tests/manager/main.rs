@@ -1,6 +1,7 @@
 //! A `LockManager`, and what is built on one.
 
 mod checkpoints;
+#[cfg(feature = "node")]
 mod coordinated;
 mod leases;
 mod queues;

@@ -11,6 +11,7 @@ mod lost_locks;
 mod order;
 mod ranges;
 mod sets;
+#[cfg(feature = "node")]
 mod shards;
 mod stored;
 

@@ -12,8 +12,8 @@ use tenure::Mode::{Exclusive, Shared};
 use tenure::node::{Change, LogReplica};
 use tenure::{AcquireError, Mode, Savepoint, Space, Transaction};
 use tenure_test_support::lock_modes::{both, covers};
-use tenure_test_support::simulator::Notes;
-use tenure_test_support::simulator::seeds::{self, Case};
+use tenure_test_support::seeds::Notes;
+use tenure_test_support::seeds::{self, Case};
 
 use crate::coordinator::timed::Place::{self, Key, Position};
 use crate::coordinator::timed::{Millis, QUIET, TTL, Target, Timed};

@@ -11,7 +11,7 @@ use std::fmt;
 use fastrand::Rng;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Config, RawNode, SnapshotStatus, StateRole};
-use tenure_test_support::simulator::remote::{Committed, Links, Log};
+use tenure_simulator::remote::{Committed, Links, Log};
 
 use self::disk::Disk;
 

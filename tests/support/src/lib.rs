@@ -19,10 +19,11 @@ pub mod observed;
 pub mod process;
 #[cfg(unix)]
 pub mod secured;
+pub mod seeds;
 #[cfg(unix)]
 pub mod servers;
 pub mod setup;
-pub mod simulator;
+#[cfg(feature = "node")]
 pub mod stores;
 pub mod task;
 pub mod threads;

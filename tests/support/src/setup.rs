@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use tenure::node::{Export, Routing, Span};
-use tenure::{Builder, FencingToken, Key, Lease, LockManager, ManualClock, Node, Timestamp, ToKey};
+#[cfg(feature = "node")]
+use tenure::node::{Export, Node, Routing, Span};
+use tenure::{Builder, FencingToken, Key, Lease, LockManager, ManualClock, ToKey};
 
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const HOUR: Duration = Duration::from_secs(3600);
@@ -23,6 +24,7 @@ pub fn manual() -> (LockManager, ManualClock) {
 pub fn manual_with(builder: Builder) -> (LockManager, ManualClock) {
     let clock = ManualClock::new();
     let builder = builder.clock(clock.clone()).driver(false);
+    #[cfg(feature = "node")]
     if std::env::var_os(COORDINATED).is_some() {
         return (coordinating(builder), clock);
     }
@@ -31,6 +33,7 @@ pub fn manual_with(builder: Builder) -> (LockManager, ManualClock) {
 
 /// The manager of a coordinating node. It has three shards, so that one `advance` serves all.
 /// No other node has a clock.
+#[cfg(feature = "node")]
 fn coordinating(locks: Builder) -> LockManager {
     let node = Node::builder("tests", Routing::Hashed { slots: 3 }).locks(locks);
     let node = node
@@ -72,6 +75,7 @@ pub fn two_keys(manager: &LockManager) -> [Key; 2] {
 }
 
 /// Moves a shard by way of its bytes.
+#[cfg(feature = "node")]
 pub fn move_shard(from: &Node, to: &Node, span: impl Into<Span>, epoch: u64) {
     let span = &span.into();
     from.freeze(span).unwrap();
@@ -88,7 +92,8 @@ pub fn less_drift(time: Duration) -> Duration {
 }
 
 /// The deadline that this node promises now for that time on another node's clock.
-pub fn promised(node: &Node, time: Duration) -> Timestamp {
+#[cfg(feature = "node")]
+pub fn promised(node: &Node, time: Duration) -> tenure::Timestamp {
     node.now().saturating_add(less_drift(time))
 }
 

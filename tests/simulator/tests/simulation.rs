@@ -1,0 +1,257 @@
+//! Seeded scripts that mix all features, on a manager, a replica and clusters of nodes; see
+//! `src/lib.rs`.
+//!
+//! `support/src/seeds.rs` says how to choose the seeds. The comparisons of journals with
+//! the specification take a part of them.
+
+use tenure_simulator::layout::{NODES, UNITS};
+use tenure_simulator::remote::Arbiter;
+use tenure_simulator::script::{Failover, Handing, LogOperation, Operation, Script};
+use tenure_simulator::{self as simulator, SUBJECTS, Subject, cases};
+use tenure_test_support::seeds;
+
+/// The bytes of a script, which make some 200 operations.
+const BYTES: usize = 1200;
+
+/// Each of these has to happen, or the simulation shows less than it claims.
+const EVENTS: &[&str] = &[
+    "moved lease with several entries",
+    "wound",
+    "crowd",
+    "acquire_all",
+    "moved session kept alive",
+    "moved transaction kept alive",
+    "heartbeat during a freeze",
+    "commit by id after a move",
+    "commit after a move",
+    "unpolled grant cancelled after a move",
+    "guard releases a moved lease",
+    "guard renews a moved lease",
+    "upgrade",
+    "call by the token of a moved lease",
+    "revocation",
+    "delay lifted",
+    "lost() resolves",
+    "replica restored",
+    "split",
+    "merge",
+    "new epoch during a lapse",
+    "move with locks",
+    "slow move with locks",
+    "move with waiters called off",
+    "takeover",
+    "crash",
+    "range over several units",
+    "range over several shards",
+    "late lock by id",
+    "prepare",
+    "rollback after a move",
+    "restart",
+    "transaction goes on by id",
+    "resume",
+    "late message",
+    "unconfirmed",
+    "over",
+    "held",
+    "delayed",
+    "full",
+    "queue full",
+    "deadlock",
+    "too young",
+    "aborted",
+    "grant to a waiter",
+    "wait cancelled",
+    "waiter follows its shard",
+    "heartbeat in a compared freeze",
+    "release in a compared freeze",
+    "commit in a compared freeze",
+    "move after a compared freeze",
+    "waiter outlasts a compared freeze",
+    "acquire_all after a wait",
+    "acquire_all starts over",
+    "acquire_all keeps a key beyond its TTL",
+    "acquire_all loses its shard",
+    "slot for a waiter",
+    "permit in a transaction",
+    "cycle through a permit",
+    "several wakers panic",
+];
+
+/// The same for the subjects with journals. A failover counts as a move.
+const JOURNAL_EVENTS: &[&str] = &[
+    "lost delta proposed again",
+    "delta repeated",
+    "damaged delta refused",
+    "gap",
+    "replay after a snapshot",
+    "deposed leader's delta ignored",
+    "deposed leader grants in vain",
+    "late delta deposes the new leader",
+    "lock acknowledged",
+    "flush acknowledged",
+    "durable prepare",
+    "wait for a lost lock",
+    "wait on a deposed leader",
+    "wait for a stalled log",
+    "trial takeover with locks",
+    "prepare after a trial",
+    "session closed after a trial",
+    "transaction told of a loss",
+    "holder told of a loss",
+    "failover with locks",
+    "failover to a replica that lags",
+    "leader succeeds itself",
+    "crash after a flush",
+    "crash without a flush",
+    "hand-over",
+    "move to another log",
+    "move with waiters called off",
+    "split",
+    "merge",
+    "moved lease with several entries",
+    "moved session kept alive",
+    "moved transaction kept alive",
+    "commit by id after a move",
+    "commit after a move",
+    "rollback after a move",
+    "guard releases a moved lease",
+    "guard renews a moved lease",
+    "waiter follows its shard",
+    "range over several units",
+    "acquire_all",
+    "upgrade",
+];
+
+/// Runs the scripts of each seed. It takes so many percent of the seeds.
+fn simulate(percent: u64, events: &[&str], runs: impl Fn(Script) -> Vec<(Script, Subject)>) {
+    seeds::simulate(percent, events, |seed| {
+        let runs = runs(Script::from_bytes(&seeds::bytes(seed, BYTES))).into_iter();
+        runs.map(|(script, subject)| cases::Local(script, subject))
+            .collect()
+    });
+}
+
+fn on_subjects(script: &Script, has_journals: bool) -> Vec<(Script, Subject)> {
+    let subjects = SUBJECTS.into_iter();
+    let subjects = subjects.filter(|subject| subject.has_journals() == has_journals);
+    subjects.map(|subject| (script.clone(), subject)).collect()
+}
+
+#[test]
+fn every_subject_does_what_the_specification_says() {
+    simulate(100, EVENTS, |script| on_subjects(&script, false));
+}
+
+#[test]
+fn journals_keep_what_they_have_acknowledged() {
+    simulate(30, JOURNAL_EVENTS, |script| on_subjects(&script, true));
+}
+
+/// In a long script, a later change of a key makes up for one that the journal has missed.
+#[test]
+fn short_scripts_leave_nothing_in_a_journal() {
+    const OPERATIONS: usize = 10;
+    simulate(
+        10,
+        &["failover with locks"],
+        |Script {
+             setting,
+             operations,
+         }| {
+            let parts = operations.chunks(OPERATIONS).map(<[Operation]>::to_vec);
+            parts
+                .flat_map(|operations| {
+                    on_subjects(
+                        &Script {
+                            setting,
+                            operations,
+                        },
+                        true,
+                    )
+                })
+                .collect()
+        },
+    );
+}
+
+/// In both seeds, the shards of a range meet on one node after one of them has lost its piece.
+#[test]
+fn the_rest_of_a_range_that_is_lost_in_part_ends() {
+    for (seed, subject) in [(6505, Subject::Faults), (2739, Subject::JournaledFaults)] {
+        simulator::run(&Script::from_bytes(&seeds::bytes(seed, BYTES)), subject);
+    }
+}
+
+/// In both seeds, a guard releases a lock that has moved without its transaction, before any cut.
+#[test]
+fn the_release_of_an_adopted_lock_is_logged() {
+    for (seed, subject) in [
+        (542, Subject::JournaledFaults),
+        (796, Subject::JournaledMoves),
+    ] {
+        simulator::run(&Script::from_bytes(&seeds::bytes(seed, BYTES)), subject);
+    }
+}
+
+/// One run has a trial takeover after each operation. In each other run, a leader fails after one
+/// of the operations.
+#[test]
+fn a_leader_may_fail_after_any_operation() {
+    const OPERATIONS: usize = 24;
+    let events = [
+        "crash after a flush",
+        "crash without a flush",
+        "trial takeover with locks",
+    ];
+    simulate(
+        3,
+        &events,
+        |Script {
+             setting,
+             operations,
+         }| {
+            let trials = operations.iter().enumerate().flat_map(|(at, &operation)| {
+                [
+                    operation,
+                    Operation::Log(LogOperation::Trial(at % UNITS, at / UNITS % (NODES + 1))),
+                ]
+            });
+            let failures = (0..2 * OPERATIONS).map(|run| {
+                let failover = Failover {
+                    to: run % NODES,
+                    flushes: run % 2 == 0,
+                    handing: [Handing::Crash, Handing::Late][run / 2 % 2],
+                };
+                let (before, after) = operations[..OPERATIONS].split_at(run / 2 + 1);
+                [
+                    before,
+                    &[Operation::FailOver(run / 4 % UNITS, failover)],
+                    after,
+                ]
+                .concat()
+            });
+            let scripts = failures.chain([trials.collect()]);
+            scripts
+                .map(|operations| {
+                    (
+                        Script {
+                            setting,
+                            operations,
+                        },
+                        Subject::JournaledFaults,
+                    )
+                })
+                .collect()
+        },
+    );
+}
+
+#[test]
+fn remote_callers_are_told_the_truth() {
+    cases::simulate_remote_callers::<Arbiter>();
+}
+
+#[test]
+fn a_seed_of_remote_callers_replays() {
+    cases::assert_seeds_replay::<Arbiter>();
+}
