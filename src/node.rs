@@ -45,6 +45,7 @@
 //   pacing              measured timeouts, backoff, jitter and budgets
 // Formats
 //   bytes               the frames, numbers and strings of exports, messages, deltas and entries
+//   migrate             reads what earlier releases have stored
 
 pub(crate) mod adapters;
 mod builder;
@@ -61,6 +62,7 @@ pub mod inspect;
 pub(crate) mod journal;
 mod label;
 mod log;
+mod migrate;
 mod moves;
 #[cfg(feature = "network")]
 pub mod network;

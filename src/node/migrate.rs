@@ -1,0 +1,4 @@
+//! Reads what earlier releases have stored. Old bytes come in, and today's values go out.
+//!
+//! The user owns a log and replays it at each start, so old entries can't be converted once. No
+//! other module knows an old format, and nothing writes one.
