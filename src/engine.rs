@@ -173,10 +173,10 @@ pub(crate) struct Engine<L: Layout = Wide> {
     pub(crate) origin: u64,
     /// The state that the recipes of this manager share.
     pub(crate) of_recipes: std::sync::OnceLock<Box<dyn std::any::Any + Send + Sync>>,
-    /// Its guards take their locks by the coordinator.
-    coordinates: bool,
+    /// Its guards take their locks by the coordinator. It publishes nothing.
+    coordinates: std::sync::atomic::AtomicBool,
     /// Each transaction needs an age, or a holder of the coordinator.
-    pub(crate) begins_slowly: bool,
+    pub(crate) begins_slowly: std::sync::atomic::AtomicBool,
     /// Its tokens have begun at the date. So have those of the other managers of a quorum.
     begins_at_date: bool,
     /// The number of buckets when the maps were last checked for memory to free.
@@ -219,7 +219,6 @@ pub(crate) struct Options {
     pub(crate) max_waiters: usize,
     pub(crate) deadlocks: Policy,
     pub(crate) introspection: bool,
-    pub(crate) tells_names: bool,
     pub(crate) keep_expired: bool,
     pub(crate) max_raise: u64,
     pub(crate) begins_at_date: bool,
@@ -228,8 +227,6 @@ pub(crate) struct Options {
     pub(crate) table_seed: HashSeed,
     /// The shards, if the engine is a node's.
     pub(crate) routes: Option<Routes>,
-    /// See [`Engine::coordinator`].
-    pub(crate) coordinates: bool,
 }
 
 #[cfg(all(test, not(tenure_loom)))]
@@ -245,14 +242,12 @@ impl Options {
             max_waiters: usize::MAX,
             deadlocks: Policy::default(),
             introspection: false,
-            tells_names: false,
             keep_expired: false,
             max_raise: u64::MAX,
             begins_at_date: false,
             origin: Origin::default(),
             table_seed: HashSeed::new(3),
             routes: None,
-            coordinates: false,
         }
     }
 }
@@ -270,11 +265,9 @@ impl<L: Layout> Engine<L> {
         let table = table
             .with_origin(options.origin)?
             .with_routes(options.routes)
-            .with_names(options.introspection)
-            .telling_names(options.tells_names);
+            .with_names(options.introspection);
         let table = table.with_capacity_limit(options.max_leases.is_some());
         let role = match &*table.routes {
-            _ if options.coordinates => observe::Role::Coordinator,
             Some(_) => observe::Role::Node,
             None => observe::Role::Manager,
         };
@@ -301,8 +294,8 @@ impl<L: Layout> Engine<L> {
             id,
             _identity: identity,
             me: me.clone(),
-            coordinates: options.coordinates,
-            begins_slowly: options.coordinates || base.detector.goes_by_age(),
+            coordinates: false.into(),
+            begins_slowly: base.detector.goes_by_age().into(),
             of_recipes: std::sync::OnceLock::new(),
             origin: identity::origin(base.time.is_simulated()),
             queues: QueuedKeys::new(&base, options.max_waiters_per_key, options.max_waiters),

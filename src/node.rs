@@ -163,6 +163,7 @@ pub struct Node {
     fingerprint: u128,
     /// Whether this handle came from a cluster, which keeps the only one that changes shards.
     is_managed: bool,
+    grants: builder::Grants,
 }
 
 /// A shard as one node knows it.
@@ -235,6 +236,19 @@ impl Node {
             return Err(ShardError::ManagedByLog);
         }
         self.changer(&[])
+    }
+
+    /// Lets the guards take their locks by the coordinator, unless the user wants them sooner.
+    fn start_coordinating(&self) {
+        if self.grants == builder::Grants::BeforeDurable {
+            return;
+        }
+        let engine = self.locks.engine();
+        let keeps_names = engine.node_state().keeps_names.get();
+        engine.start_coordinating(keeps_names != Some(&false));
+        if engine.keeps_told_names() {
+            engine.table.note_wish_for_names(true);
+        }
     }
 
     /// A quarter of the tokens of an epoch. A shard with fewer left needs a higher epoch soon.

@@ -392,6 +392,9 @@ pub(crate) struct Table<L: Layout> {
     /// The engine has a limit on its leases (`loan.rs`).
     needs_slots: bool,
     names: ColdDrop<Option<Box<names::Names<L>>>>,
+    told: ColdDrop<std::sync::OnceLock<Box<names::Told>>>,
+    /// Whether there are `names` or `told`, in one load. It publishes nothing.
+    wants_names: std::sync::atomic::AtomicBool,
     deferrals: deferred::Deferrals<L>,
     copied_keys: sweep::CopiedKeys,
     changes: changes::Changes,
@@ -434,6 +437,8 @@ impl<L: Layout> Table<L> {
             counts_leases: false,
             needs_slots: false,
             names: ColdDrop::default(),
+            told: ColdDrop::default(),
+            wants_names: false.into(),
             deferrals: deferred::Deferrals::new(),
             copied_keys: sweep::CopiedKeys::new(),
             changes: changes::Changes::default(),

@@ -51,6 +51,8 @@ pub(crate) struct Observers {
     /// that path.
     ungated_id: AtomicU64,
     role: Role,
+    /// The guards take their locks by the coordinator. Changes under the lock of `streams`.
+    coordinates: AtomicBool,
     introspection: bool,
 }
 
@@ -59,7 +61,6 @@ pub(crate) struct Observers {
 pub(super) enum Role {
     Manager,
     Node,
-    Coordinator,
 }
 
 impl Observers {
@@ -79,6 +80,7 @@ impl Observers {
             unlabelled_id: AtomicU64::new(NO_FAST_PATHS),
             ungated_id: AtomicU64::new(NO_FAST_PATHS),
             role,
+            coordinates: AtomicBool::new(false),
             introspection,
         };
         observers.set_fast_id(observers.unobserved_id);
@@ -115,7 +117,7 @@ impl Observers {
     fn set_fast_id(&self, id: u64) {
         self.recorded_id.store(id, Ordering::SeqCst);
         // The other fast paths ask no coordinator.
-        if self.role == Role::Coordinator {
+        if self.coordinates.load(Ordering::Relaxed) {
             return;
         }
         self.fast_id.store(id, Ordering::SeqCst);
@@ -125,6 +127,14 @@ impl Observers {
         if !self.introspection && self.role == Role::Manager {
             self.ungated_id.store(id, Ordering::SeqCst);
         }
+    }
+
+    /// Switches the fast paths off for good, but for those of records.
+    pub(super) fn start_coordinating(&self) {
+        let _streams = self.streams.lock();
+        self.coordinates.store(true, Ordering::Relaxed);
+        self.fast_id.store(NO_FAST_PATHS, Ordering::SeqCst);
+        self.unlabelled_id.store(NO_FAST_PATHS, Ordering::SeqCst);
     }
 
     /// A new stream that buffers `capacity` events. Either [`close`](Self::close) finds it, or it

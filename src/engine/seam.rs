@@ -27,6 +27,7 @@ mod records;
 
 use std::any::Any;
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 pub(crate) use self::answers::{Answers, Failure, Member, Op, Outcome, Stamp};
@@ -92,10 +93,21 @@ impl<L: Layout> Engine<L> {
         Some(&*self.seam.0.get()?.records)
     }
 
+    /// Lets all later calls take their locks by the coordinator. No shard is open yet, so a call
+    /// that is under way finds nothing to grant.
+    pub(crate) fn start_coordinating(&self, tells_names: bool) {
+        if tells_names {
+            self.table.start_telling_names();
+        }
+        self.coordinates.store(true, Ordering::SeqCst);
+        self.begins_slowly.store(true, Ordering::SeqCst);
+        self.observers.start_coordinating();
+    }
+
     /// The coordinator, if the guards take their locks by it.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn coordinator(&self) -> Option<&dyn Coordination> {
-        if !self.coordinates {
+        if !self.coordinates.load(Ordering::Relaxed) {
             return None;
         }
         hint::unlikely();

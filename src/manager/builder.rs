@@ -89,9 +89,6 @@ pub struct Builder {
     key_seed: Option<HashSeed>,
     /// The shards of a node.
     routes: Option<Routes>,
-    pub(crate) coordinates: bool,
-    /// Its coordinator sends the names of keys along.
-    pub(crate) tells_names: bool,
 }
 
 impl Default for Builder {
@@ -124,8 +121,6 @@ impl Default for Builder {
             first_token: None,
             key_seed: None,
             routes: None,
-            coordinates: false,
-            tells_names: false,
         }
     }
 }
@@ -624,7 +619,6 @@ impl Builder {
             seed: self.key_seed.unwrap_or(own_seed),
             table_seed,
             routes: self.routes,
-            coordinates: self.coordinates,
             time,
             buckets: crate::table::buckets_for(self.initial_capacity).max(MIN_BUCKETS),
             max_leases: self.max_keys,
@@ -632,7 +626,6 @@ impl Builder {
             max_waiters: self.max_waiters,
             deadlocks: self.deadlocks,
             introspection: self.introspection,
-            tells_names: self.tells_names,
             keep_expired: self.keep_expired,
             max_raise: self.max_raise,
             begins_at_date,

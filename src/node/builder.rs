@@ -38,12 +38,21 @@ pub struct NodeBuilder {
     has_term: bool,
     has_shard_terms: bool,
     indexes_shards: bool,
-    coordinates: bool,
+    grants: Grants,
     key_names: Option<bool>,
     tokio_time: bool,
     clock_drift: f64,
     max_wait: Duration,
     max_pending_requests: usize,
+}
+
+/// How the guards of a node get their locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Grants {
+    /// Lock-free, and by the coordinator from the node's first log on.
+    DurableIfReplicated,
+    Coordinated,
+    BeforeDurable,
 }
 
 impl NodeBuilder {
@@ -59,7 +68,7 @@ impl NodeBuilder {
             has_term: false,
             has_shard_terms: false,
             indexes_shards: false,
-            coordinates: false,
+            grants: Grants::DurableIfReplicated,
             key_names: None,
             tokio_time: false,
             clock_drift: 0.01,
@@ -210,7 +219,9 @@ impl NodeBuilder {
     }
 
     /// Lets the node's transactions, sessions and leases lock any key or range, whichever node
-    /// serves it. Default: they fail with `NotServed` for the keys of other nodes.
+    /// serves it. That is the default for a member of a [cluster](super::cluster), and for a node
+    /// with a [`LogReplica`](super::LogReplica). Any other node grants its own keys lock-free, and
+    /// fails with `NotServed` for those of other nodes.
     ///
     /// A node without shards is then a client. The other nodes need no option. Carry the messages
     /// with [`Node::forward_with`]; a [cluster](super::cluster) and [the
@@ -326,17 +337,58 @@ impl NodeBuilder {
     /// after a move. With a journal, each call but a transaction's grant waits for one commit. The
     /// `lost` of a set with over 16 leases checks them once a second.
     ///
-    /// A shard remembers each ended lease for a TTL. So leave the option off on a node that only
-    /// serves.
+    /// A shard remembers each ended lease of a coordinator for a TTL.
     pub fn coordinating(mut self) -> Self {
-        self.coordinates = true;
+        self.grants = Grants::Coordinated;
         self
     }
 
-    /// Lets a node with a journal or a log grant its own keys lock-free, before they are durable.
+    /// Lets a member of a cluster, or a node with a log, grant its own keys lock-free, **before
+    /// they are durable**. Default: it [coordinates](Self::coordinating), and returns a lease only
+    /// once that has committed.
+    ///
+    /// A failover undoes each grant that has not committed. The next leader may then give the key
+    /// to a second holder, while the first one has time left. So write only after
+    /// [`durable`](crate::Lease::durable), [`flush`](Node::flush) or `prepare` has succeeded. Use
+    /// it to take many locks, and wait once for all of them.
+    ///
+    /// The keys of other nodes fail with `NotServed`. A guard ends when its shard leaves the node,
+    /// and its lease lives on by token. Of this option and `coordinating`, the later one counts.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::node::{LogReplica, Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Hashed { slots: 16 });
+    /// let node = node.grant_before_durable().build()?;
+    /// let replica = LogReplica::new(&node, 1, 0..16)?;
+    /// let mut index = 0;
+    /// let mut commit = || {
+    ///     while let Some(proposal) = replica.next_proposal().now() {
+    ///         index += 1; // your log commits it here
+    ///         replica.apply(index, proposal.bytes()).expect("it is the next entry");
+    ///     }
+    /// };
+    /// replica.elected(0);
+    /// commit();
+    ///
+    /// let lease = node.try_acquire("alice", 1, Duration::from_secs(30))?; // not durable yet
+    /// let durable = lease.durable();
+    /// commit();
+    /// durable.wait()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn grant_before_durable(mut self) -> Self {
-        self.coordinates = false;
+        self.grants = Grants::BeforeDurable;
         self
+    }
+
+    /// Coordinates, unless the user has chosen otherwise.
+    pub(in crate::node) fn coordinating_by_default(self) -> Self {
+        match self.grants {
+            Grants::DurableIfReplicated => self.coordinating(),
+            Grants::Coordinated | Grants::BeforeDurable => self,
+        }
     }
 
     /// Sets whether the node keeps the names of the keys that coordinators lock on it, so that
@@ -458,8 +510,6 @@ impl NodeBuilder {
             reason: "choose a `clock_drift` from 0 to 0.5, such as 0.01 for 1 %",
         })?;
         let terms = (self.has_term, self.has_shard_terms);
-        self.locks.coordinates = self.coordinates;
-        self.locks.tells_names = self.coordinates && self.key_names != Some(false);
         self.locks.tokio_time |= self.tokio_time;
         let locks = self.locks.build_for_node(seed, routes, terms)?;
         let fingerprint = seed.derive(&identity.concat()).get();
@@ -488,9 +538,13 @@ impl NodeBuilder {
             name: self.cluster.into(),
             label: label.into(),
             is_managed: false,
+            grants: self.grants,
         };
         if let Some(keeps) = self.key_names {
             node.keep_names(keeps);
+        }
+        if self.grants == Grants::Coordinated {
+            node.start_coordinating();
         }
         Ok(node)
     }

@@ -100,9 +100,12 @@ use super::{Node, ShardError, Span};
 ///
 /// # Changes that have not committed
 ///
-/// A [coordinator](super::NodeBuilder::coordinating) waits for commits by itself. On another node,
-/// wait for [`durable`](Node::durable), `prepare` or [`flush`](Node::flush). A failover undoes each
-/// change that has not committed, although its call has returned `Ok`:
+/// A node with a replica [coordinates](super::NodeBuilder::coordinating): its calls wait for the
+/// log. So the thread that drives the log must not make the blocking ones.
+///
+/// With [`grant_before_durable`](super::NodeBuilder::grant_before_durable) they don't wait. Then
+/// wait for [`durable`](Node::durable), `prepare` or [`flush`](Node::flush) yourself. A failover
+/// undoes each change that has not committed, although its call has returned `Ok`:
 ///
 /// | not yet committed | on the next leader |
 /// |---|---|
@@ -195,14 +198,17 @@ use super::{Node, ShardError, Span};
 ///
 /// replicas[0].elected(0);
 /// commit(&replicas[0]);
-/// let token = a.try_acquire("alice", 1, Duration::from_secs(30))?.detach();
-/// let durable = a.durable("alice", token);
-/// commit(&replicas[0]);
-/// durable.wait()?;
+/// let token = std::thread::scope(|scope| {
+///     let caller = scope.spawn(|| a.try_acquire("alice", 1, Duration::from_secs(30)));
+///     while !caller.is_finished() {
+///         commit(&replicas[0]);
+///     }
+///     caller.join().unwrap().map(|lease| lease.detach())
+/// })?;
 ///
 /// replicas[1].elected(1);
 /// commit(&replicas[1]);
-/// b.validate("alice", token)?;
+/// assert_eq!(b.holder("alice")?.map(|holder| holder.token), Some(token));
 /// assert!(a.shards().is_empty());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

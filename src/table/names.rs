@@ -63,12 +63,16 @@ pub(super) struct Names<L: Layout> {
     /// Each cell has a label, for introspection. Otherwise only those of the keys that need a name
     /// to be routed have one.
     is_for_all: bool,
-    /// Whether the node's coordinator tells names, from [`UNASKED`] on. It publishes nothing.
+}
+
+/// The names that the node's coordinator has yet to tell, for operators. No cell keeps them.
+#[derive(Debug)]
+pub(super) struct Told {
+    pins: Pins,
+    /// The coordinator tells names from [`UNASKED`] on. It publishes nothing.
     telling: AtomicU8,
 }
 
-/// The node has no coordinator, or that keeps its names to itself.
-const NEVER: u8 = 0;
 /// No node that has answered keeps names.
 const UNWANTED: u8 = 1;
 /// No node has answered yet. So the first locks have their names too.
@@ -81,7 +85,6 @@ impl<L: Layout> Names<L> {
             labels: Labels::new(),
             pins: Pins::new(),
             is_for_all,
-            telling: AtomicU8::new(NEVER),
         })
     }
 }
@@ -92,43 +95,51 @@ impl<L: Layout> Table<L> {
     pub(crate) fn with_names(mut self, introspection: bool) -> Self {
         let is_needed = introspection || self.routes.as_ref().is_some_and(Routes::has_ranges);
         *self.names = is_needed.then(|| Names::new(introspection));
+        *self.wants_names.get_mut() = is_needed;
         self
     }
 
-    /// Lets a coordinator tell names that no cell keeps. No thread has seen the table yet.
-    pub(crate) fn telling_names(mut self, tells: bool) -> Self {
-        if tells {
-            let names = self.names.get_or_insert_with(|| Names::new(false));
-            *names.telling.get_mut() = UNASKED;
-        }
-        self
+    /// Lets a coordinator tell names that no cell keeps.
+    pub(crate) fn start_telling_names(&self) {
+        self.told.get_or_init(|| {
+            Box::new(Told {
+                pins: Pins::new(),
+                telling: AtomicU8::new(UNASKED),
+            })
+        });
+        self.wants_names.store(true, Ordering::Relaxed);
+    }
+
+    #[inline]
+    fn told(&self) -> Option<&Told> {
+        Some(self.told.get()?)
     }
 
     /// Whether the coordinator tells the name of that key to its node, for operators.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn tells_name_of(&self, key: Key) -> bool {
-        let tells = |names: &Names<L>| names.telling.load(Ordering::Relaxed) >= UNASKED;
-        self.names.as_deref().is_some_and(tells) && key.hides_name()
+        let tells = |told: &Told| told.telling.load(Ordering::Relaxed) >= UNASKED;
+        self.told().is_some_and(tells) && key.hides_name()
     }
 
     /// Notes whether a node keeps such names. One that does decides for good.
     pub(crate) fn note_wish_for_names(&self, is_wanted: bool) {
-        if let Some(names) = self.names.as_deref() {
+        if let Some(told) = self.told() {
             let new = if is_wanted { WANTED } else { UNWANTED };
             let change = |old| matches!(old, UNASKED | UNWANTED).then_some(new);
-            let _ = (names.telling).fetch_update(Ordering::Relaxed, Ordering::Relaxed, change);
+            let _ = (told.telling).fetch_update(Ordering::Relaxed, Ordering::Relaxed, change);
         }
     }
 
     /// Keeps a name for the coordinator, as long as the result lives.
     pub(crate) fn pin_to_tell(&self, key: Key, name: &[u8]) -> Option<Pin> {
-        Some(self.pin_copy(&self.names.as_deref()?.pins, key, name))
+        Some(self.pin_copy(&self.told()?.pins, key, name))
     }
 
     /// The name that is [kept](Self::pin_to_tell) for the coordinator.
     pub(crate) fn name_to_tell(&self, key: Key) -> Option<Arc<[u8]>> {
-        let names = self.names.as_deref().filter(|_| self.tells_name_of(key))?;
-        Some(names.pins.get(key)?.bytes)
+        let told = self.told().filter(|_| self.tells_name_of(key))?;
+        Some(told.pins.get(key)?.bytes)
     }
 
     /// The routes of a node, for keys of any kind.
@@ -140,6 +151,17 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn has_names(&self) -> bool {
         self.names.is_some()
+    }
+
+    /// Whether it [has names](Self::has_names), or the coordinator may tell them.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn wants_names(&self) -> bool {
+        self.wants_names.load(Ordering::Relaxed)
+    }
+
+    fn all_pins(&self) -> impl Iterator<Item = &Pins> {
+        let own = self.names.as_deref().map(|names| &names.pins);
+        own.into_iter().chain(self.told().map(|told| &told.pins))
     }
 
     /// Whether each cell has a label.
@@ -434,26 +456,26 @@ impl<L: Layout> Table<L> {
 
     /// The number of names that are pinned or kept.
     pub(crate) fn pinned_names(&self) -> usize {
-        self.names.as_ref().map_or(0, |names| names.pins.len())
+        self.all_pins().map(Pins::len).sum()
     }
 
     /// Asks for a check of all pinned names, if most are not in use: the table has only `leases`
     /// leases.
     pub(crate) fn begin_names_trim(&self, leases: usize) {
-        if let Some(names) = &*self.names {
-            names.pins.begin_trim(leases);
+        for pins in self.all_pins() {
+            pins.begin_trim(leases);
         }
     }
 
     /// The tick at which [`trim_names`](Self::trim_names) next has work.
     pub(crate) fn names_due(&self) -> Option<Tick> {
-        self.names.as_ref()?.pins.next_due()
+        self.all_pins().filter_map(Pins::next_due).min()
     }
 
     /// Does a share of the checks that are due at that tick.
     pub(crate) fn trim_names(&self, tick: Tick) {
-        if let Some(names) = &*self.names {
-            names.pins.trim(tick, &|key| self.has_cell(key));
+        for pins in self.all_pins() {
+            pins.trim(tick, &|key| self.has_cell(key));
         }
     }
 

@@ -135,7 +135,10 @@ impl State {
         *valid_until = engine.time.horizon_tick();
         *begun = engine.time.now();
         locks.reset();
-        if engine.begins_slowly {
+        if engine
+            .begins_slowly
+            .load(std::sync::atomic::Ordering::Relaxed)
+        {
             self.begin_slow(engine);
         }
     }

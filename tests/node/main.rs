@@ -1,4 +1,5 @@
 //! Nodes: their shards, journals and logs, and their coordinator.
 
 mod coordinator;
+mod defaults;
 mod shards;

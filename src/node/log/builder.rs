@@ -149,6 +149,7 @@ impl LogBuilder {
         journal.log().let_flushes_commit();
         journal.log().share_time_updates(self.base_timeout);
         self.node.logs.add(self.id, &self.spans)?;
+        self.node.start_coordinating();
         let setup = Setup {
             node: self.node,
             journal,

@@ -10,6 +10,7 @@ fn a_shard_that_is_low_on_tokens_gets_a_new_epoch_and_keeps_its_leases() {
     let node = Node::builder("test", Routing::Hashed { slots: 1 });
     let node = node
         .locks(LockManager::builder().clock(clock.clone()))
+        .grant_before_durable()
         .build()
         .unwrap();
     let mut builder = LogReplica::builder(&node, 1).shards([0]);

@@ -16,7 +16,7 @@ impl<L: Layout> ShardHandler<'_, L> {
     /// Whether the table keeps the names of any keys, or the coordinator may tell them.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn wants_names(self) -> bool {
-        self.table.has_names()
+        self.table.wants_names()
     }
 
     /// Whether it keeps the name of that key.
