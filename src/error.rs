@@ -410,13 +410,6 @@ pub enum RenewError {
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
     /// The lease lasts until its earlier deadline, and the call may still take effect.
     Unanswered,
-    /// The lease was entered again, or an upgrade of it was given up, with a node of release 0.3.0.
-    /// So it can't be [transferred](crate::LockManager::transfer): its coordinator counts holds.
-    #[non_exhaustive]
-    Coordinated {
-        /// The token that was passed.
-        token: FencingToken,
-    },
 }
 
 /// The reason why a release failed. No other lease was touched.
@@ -798,11 +791,6 @@ impl fmt::Display for RenewError {
             Self::TokensNotReserved { wanted } => write!(
                 f,
                 "token {wanted} is not reserved yet: try again soon, when the next block is there"
-            ),
-            Self::Coordinated { token } => write!(
-                f,
-                "a coordinating node keeps track of the holds of the lease of token {token}: \
-                 release them, or replace the lease"
             ),
             Self::OfRange { token } => write!(
                 f,

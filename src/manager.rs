@@ -556,7 +556,6 @@ impl LockManager {
         if let Some(found) = self.validate_elsewhere(name, named.key_bytes()) {
             return found;
         }
-        let name = &self.present_name(name);
         let now = engine.time.now();
         let seen = match self.in_space(key, token) {
             Some(lock) => lock.validate(),

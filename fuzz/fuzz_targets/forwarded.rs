@@ -1,7 +1,7 @@
 //! The messages between nodes, with any changes and a correct checksum: an export with transactions
 //! and sessions, the calls that their guards forward, and the answers. Each is taken or refused
 //! with a reason, and a close leaves nothing behind. The same for a coordinator's requests and
-//! replies, in both formats, and for those of an inspection.
+//! replies, and for those of an inspection.
 //!
 //! Most inputs are changes of the messages of this version. An input that begins with an export of
 //! a release is that export and further messages, each behind its length as a `u32`. One that
@@ -54,7 +54,7 @@ fn change(mut bytes: Vec<u8>, changes: Option<Changes>) -> Vec<u8> {
         let at = usize::from(at) % bytes.len();
         bytes.splice(at..bytes.len().min(at + new.len()), new);
     }
-    let checksum = if bytes.starts_with(b"tenureCO") || bytes.starts_with(b"tnR2") {
+    let checksum = if bytes.starts_with(b"tenureCO") || bytes.starts_with(b"tnR") {
         xxhash_rust::xxh3::xxh3_64(&bytes)
     } else {
         SipHasher24::new().hash(&bytes)

@@ -117,7 +117,7 @@ remedies!(TransactionError, NotServed:
 remedies!(RenewError, NotServed:
     Retry for AuthorityLost | OutOfMemory | TokensNotReserved | Unanswered;
     Over for Expired | Closed;
-    Fix for NeverGranted | TtlTooShort | TtlTooLong | InSession | RaiseTooFar | OfRange | Coordinated);
+    Fix for NeverGranted | TtlTooShort | TtlTooLong | InSession | RaiseTooFar | OfRange);
 remedies!(ReleaseError, NotServed:
     Retry for Unanswered | InDoubt;
     Over for Expired | Closed | AuthorityLost; Fix for NeverGranted);

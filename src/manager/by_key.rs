@@ -15,16 +15,9 @@ use crate::error::{
     AcquireError, LiftError, ReleaseError, RenewError, RevokeError, TransactionError, ValidateError,
 };
 use crate::queue::{Acquired, PlainRequest};
-use crate::routing::{NotServed, ShardState};
 use crate::snapshot::Holder;
 use crate::table::Given;
 use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey, Token};
-
-/// The refusal of a call that the node of its key does not know.
-pub(crate) const UNKNOWN: NotServed = NotServed {
-    state: ShardState::Closed,
-    epoch: 0,
-};
 
 /// A key with the bytes of its name, if it has any.
 #[derive(Clone, Copy)]
@@ -136,9 +129,7 @@ impl Asked<'_> {
         let reply = self.result().await.map_err(|failure| match failure {
             KeyFailure::Over => RenewError::Expired { token },
             KeyFailure::InSession => RenewError::InSession { token },
-            KeyFailure::Counted => RenewError::Coordinated { token },
             KeyFailure::NoMemory => RenewError::OutOfMemory,
-            KeyFailure::Unknown => UNKNOWN.into(),
             KeyFailure::Unanswered => RenewError::Unanswered,
             KeyFailure::Closed => RenewError::Closed,
         })?;
@@ -169,7 +160,6 @@ impl Asked<'_> {
     pub(crate) async fn holders(self) -> Result<Vec<Holder>, ValidateError> {
         match self.result().await {
             Ok(reply) => Ok(reply.leases),
-            Err(KeyFailure::Unknown) => Err(UNKNOWN.into()),
             Err(_) => Err(ValidateError::Unanswered),
         }
     }
@@ -184,7 +174,6 @@ impl Asked<'_> {
         match self.result().await {
             Ok(reply) => reply.leases.first().copied().ok_or(RevokeError::NotHeld),
             Err(KeyFailure::Over) => Err(RevokeError::NotHeld),
-            Err(KeyFailure::Unknown) => Err(UNKNOWN.into()),
             Err(_) => Err(RevokeError::Unanswered),
         }
     }
@@ -193,7 +182,6 @@ impl Asked<'_> {
         match self.result().await {
             Ok(reply) => Ok(reply.lasts),
             Err(KeyFailure::Over) => Err(LiftError::NotDelayed),
-            Err(KeyFailure::Unknown) => Err(UNKNOWN.into()),
             Err(_) => Err(LiftError::Unanswered),
         }
     }

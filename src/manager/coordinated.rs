@@ -130,7 +130,7 @@ pub(super) fn acquire(
 ) -> Pending<Acquired> {
     let target = check(engine, request.ttl, request.mode).and_then(|()| target(engine, key, given));
     if let (Some(max_hold), None) = (request.conditions.max_hold, &request.session) {
-        // A node of release 0.3.0 frees the key only when its deadline has passed.
+        // The coordinator would take the shorter grant for one that a term has cut, and check it.
         let longest = engine.time.nearest_ttl(max_hold.max(SHORTEST_HOLD));
         request.ttl = request.ttl.min(longest);
     }

@@ -95,7 +95,6 @@ impl LockManager {
         if let Some(renewed) = self.renew_elsewhere(&name, named.key_bytes(), ttl) {
             return renewed;
         }
-        let name = self.present_name(&name);
         let lock = (name.key, name.token);
         let space = self.in_space(name.key, token);
         let deadline = self
@@ -293,16 +292,6 @@ impl LockManager {
             deadline,
             remaining: holder.remaining.saturating_sub(cut_off),
             ..holder
-        }
-    }
-
-    /// The name of a lease in this node's table, also if its coordinator has upgraded it.
-    #[inline]
-    pub(super) fn present_name(&self, name: &Name) -> Name {
-        let present = self.engine.leases().counted_token(name.key, name.token);
-        Name {
-            token: present.unwrap_or(name.token),
-            ..*name
         }
     }
 }

@@ -168,7 +168,7 @@ impl LockManager {
     ///
     /// [`RenewError::Expired`] if the lease is over, [`RenewError::NeverGranted`] if `token` was
     /// never granted for `key`, [`RenewError::OfRange`] for the lease of a range,
-    /// [`RenewError::Coordinated`], and [`RenewError::OutOfMemory`].
+    /// and [`RenewError::OutOfMemory`].
     ///
     /// # Examples
     ///
@@ -197,14 +197,6 @@ impl LockManager {
             return lock.transfer(owner);
         }
         self.in_shard(name.key, &key, || {
-            if self
-                .engine
-                .leases()
-                .counted_token(name.key, name.token)
-                .is_some()
-            {
-                return Err(RenewError::Coordinated { token });
-            }
             let transferred = self.engine.requests().transfer(&name, owner);
             transferred.map_err(|unchanged| renew_error(unchanged, token))
         })

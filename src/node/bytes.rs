@@ -184,22 +184,6 @@ impl Writer {
         self.bytes
     }
 
-    /// A whole string that is written in place. Its length takes two bytes at least.
-    #[inline]
-    pub(super) fn nested(&mut self, content: impl FnOnce(&mut Self)) {
-        debug_assert!(self.is_compact, "its length is a compact number");
-        let at = self.bytes.len();
-        self.put([0; 2]);
-        content(self);
-        let length = self.bytes.len() - at - 2;
-        if length >> 14 == 0 {
-            self.bytes[at..at + 2].copy_from_slice(&[length as u8 | 0x80, (length >> 7) as u8]);
-        } else {
-            let string = self.bytes.split_off(at);
-            self.whole_string(&string[2..]);
-        }
-    }
-
     /// The number of bytes so far.
     pub(super) fn written(&self) -> usize {
         self.bytes.len()

@@ -11,12 +11,11 @@
 //! | `locking.rs` | a request for locks |
 //! | `waiting.rs`, `turns.rs`, `stamps.rs` | a wait; its turn; the time of the cluster |
 //! | `retries.rs` | one request for a loop of short timeouts |
-//! | `deadlock.rs`, `probes.rs` | the search for a cycle across nodes; that of release 0.3.0 |
+//! | `deadlock.rs` | the search for a cycle across nodes |
 //! | `upkeep.rs`, `renewals.rs` | the heartbeats of one holder; those that many share |
 //! | `watches.rs` | the report of a loss |
-//! | `leases.rs`, `lease_state.rs`, `sessions.rs` | the guards of leases; their state; sessions |
+//! | `leases.rs`, `sessions.rs` | the guards of leases; sessions |
 //! | `keys.rs` | calls by key and by token |
-//! | `adapters.rs` | leases on nodes of release 0.3.0 |
 //! | `delivery.rs` | a request for each node, retried until it is answered |
 //! | `heartbeats.rs` | a renewal whose answer may come after its caller has left |
 //! | `peers.rs` | flow control: which copies may go to a slow or silent node |
@@ -60,20 +59,17 @@
 //! [`Host`] is called. `retries.rs` and `renewals.rs` have an exception each, and the drop of a
 //! holder takes the list of leases.
 
-pub(crate) mod adapters;
 mod deadlock;
 mod delivery;
 mod doubts;
 mod heartbeats;
 mod holder;
 mod keys;
-mod lease_state;
 mod leases;
 mod locking;
 mod locks;
 mod packing;
 mod peers;
-mod probes;
 mod renewals;
 mod retries;
 mod routes;

@@ -84,7 +84,6 @@ use crossbeam_utils::CachePadded;
 use foldhash::fast::{FixedState, RandomState};
 
 use self::absent::Absent;
-use self::adapters::entered::Entered;
 pub(super) use self::adapters::orders::{CLOSED, Location, Named, Outcome};
 pub(super) use self::book::Shard;
 use self::book::State;
@@ -93,6 +92,7 @@ use self::ended::Ended;
 pub(super) use self::leases::{Change, Failure, Sighting, sight};
 pub(super) use self::operators::Recorded;
 pub(super) use self::queueing::Queueing;
+use self::reentries::Uncounted;
 pub(super) use self::request::{Asked, Pending, Progress, Target};
 pub(super) use self::verdicts::{Piece, Shards};
 use super::export_content::{SavedHolders, SavedTransaction};
@@ -124,7 +124,7 @@ pub(crate) struct Holders {
     ranges: ShardedLock<()>,
     ended: Ended,
     absent: Absent,
-    entered: Entered,
+    uncounted: Uncounted,
     /// Set before a book gets its first further hold. It saves other releases by token a look.
     has_reentries: AtomicBool,
     /// The tick of the alarm for the next sweep, or `u64::MAX`.
@@ -191,7 +191,7 @@ impl Holders {
             ranges: ShardedLock::default(),
             ended: Ended::new(),
             absent: Absent::default(),
-            entered: Entered::default(),
+            uncounted: Uncounted::default(),
             has_reentries: AtomicBool::new(false),
             next_sweep: AtomicU64::new(Tick::ENDLESS.0),
         }
@@ -340,7 +340,6 @@ impl Holders {
             });
             shrink(&mut stripe);
         }
-        self.sweep_entered();
         let shards = self.shards_in(&self.routing.whole());
         visited += shards.len();
         let mut first_end = self.ended.sweep_shardless(now);

@@ -2,3 +2,5 @@
 //!
 //! The user owns a log and replays it at each start, so old entries can't be converted once. No
 //! other module knows an old format, and nothing writes one.
+
+pub(super) mod tallies;

@@ -9,7 +9,6 @@
 //! | `grants.rs` | requests for locks |
 //! | `leases.rs`, `sessions.rs` | calls for a key or a lease; those for a session |
 //! | `watches.rs` | requests that wait for a loss, or for another holder |
-//! | `tokens.rs` | the calls by token of release 0.3.0 |
 //! | `draft.rs`, `flushes.rs` | verdicts that wait for their journals; the jobs of each flush |
 //! | `routes.rs` | what a reply says about the places of shards |
 //! | `waiting.rs`, `waits.rs` | requests that wait; their turns, and where holders wait |
@@ -17,7 +16,7 @@
 //! | `placeholders.rs` | the places of ranges that wait across shards |
 //! | `proofs.rs` | the flushes that show waiters that this node still leads |
 //! | `names.rs` | the labels of clients, and the names of keys in deadlocks |
-//! | `graph.rs`, `probes.rs` | answers to a search for deadlocks; to that of release 0.3.0 |
+//! | `graph.rs` | answers to a search for deadlocks |
 
 mod draft;
 mod flushes;
@@ -28,13 +27,11 @@ mod leases;
 mod limit;
 mod names;
 mod placeholders;
-mod probes;
 mod proofs;
 mod rejoin_windows;
 mod routes;
 mod serve;
 mod sessions;
-mod tokens;
 mod waiting;
 mod waits;
 mod watches;
@@ -45,7 +42,6 @@ use std::time::Duration;
 use self::jobs::Jobs;
 use self::names::Names;
 use self::placeholders::Placeholders;
-use self::probes::Probes;
 use self::proofs::Proofs;
 use self::rejoin_windows::RejoinWindows;
 use self::waits::Waits;
@@ -73,7 +69,6 @@ pub(super) struct Server {
     label: Option<String>,
     names: Mutex<Names>,
     jobs: Jobs,
-    probes: Mutex<Probes>,
     waits: Mutex<Waits>,
     placeholders: Placeholders,
     rejoin_windows: RejoinWindows,
@@ -105,7 +100,6 @@ impl Server {
             names: Mutex::new(Names::new(engine.origin, label.as_deref())),
             label,
             jobs: Jobs::new(max_jobs),
-            probes: Mutex::default(),
             waits: Mutex::default(),
             placeholders: Placeholders::default(),
             rejoin_windows: RejoinWindows::default(),
@@ -188,10 +182,7 @@ impl Host for Arc<Server> {
         {
             let coordinator = Arc::clone(coordinator);
             self.receive(&engine, request, move |_, reply| {
-                coordinator.receive(std::mem::replace(
-                    reply,
-                    Reply::pending(reply.id, reply.format),
-                ));
+                coordinator.receive(std::mem::replace(reply, Reply::pending(reply.id)));
             });
         }
     }
@@ -205,7 +196,7 @@ impl Host for Arc<Server> {
             return false;
         };
         let label = self.label.as_deref();
-        let bytes = format::write_request(self.fingerprint, self.routing, request, label);
+        let bytes = format::write_request(self.fingerprint, request, label);
         let packet = Packet::Request(place, leader, bytes);
         run_unless_postponed(move || catch_panic(|| (transport.send)(packet)));
         true

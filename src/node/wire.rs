@@ -8,7 +8,6 @@
 //! Their verdicts say which lock is lost, and where the others are.
 
 pub(super) mod format;
-pub(super) mod format_1;
 pub(super) mod forwarded;
 pub(super) mod frame;
 pub(super) mod leases;
@@ -29,14 +28,12 @@ use crate::queue::LockName;
 use crate::routing::Span;
 use crate::sync::Arc;
 
-use crate::types::{Epoch, HolderId, Key, Loss, Mode, Nanos, OwnerId, Token};
+use crate::types::{HolderId, Key, Loss, Mode, Nanos, Token};
 
 /// The most items of a request, and the most spans of a reply.
 pub(crate) const MOST_ITEMS: usize = 2048;
 /// The lists of a message end at about this size. A longer name travels alone.
 pub(crate) const MOST_BYTES: usize = 256 << 10;
-/// The most waits in a probe or in its verdict.
-pub(crate) const MOST_WAITS: usize = 64;
 
 /// The indexes of some items. A few take no allocation.
 pub(crate) type Indexes = SmallVec<[usize; 6]>;
@@ -56,7 +53,7 @@ pub(crate) struct Item {
     /// The holder counts on the grant of that step, which may not have been durable.
     pub(crate) needs_step: bool,
     /// Its step is the number of a hold of the lease, or `BY_TOKEN`. So the call goes to the
-    /// lease itself, and not to the holder's record. Format 1 has no such flag.
+    /// lease itself, and not to the holder's record.
     pub(crate) names_hold: bool,
     /// Its id has no record of the lease. It is not sent.
     pub(crate) is_by_token: bool,
@@ -159,34 +156,8 @@ pub(crate) struct Ask {
     pub(crate) is_lease: bool,
     /// Set for a lease that has options or a session.
     pub(crate) options: Option<Arc<AskOptions>>,
-    /// Set in format 2 for a wait, and for the pieces of a range that waits.
+    /// Set for a wait, and for the pieces of a range that waits.
     pub(crate) turn: Option<Turn>,
-}
-
-impl Ask {
-    /// The number of the holder whose lease it is to enter, if its coordinator has that.
-    pub(crate) fn entered(&self) -> Option<u64> {
-        self.options.as_ref()?.conditions.enters
-    }
-}
-
-/// One wait of a holder, in a probe. The greatest in a cycle gives way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct WaitId {
-    pub(crate) age: u64,
-    pub(crate) id: HolderId,
-    pub(crate) step: u64,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum TokenOp {
-    Validate,
-    /// For the TTL of the item.
-    Renew,
-    /// A retry must not end a further hold (I1). A shard keeps a receipt, which moves with an
-    /// export, but is not in a journal. So a shard with a journal first replies with its epoch, and
-    /// carries out only a release that names that epoch.
-    Release(Option<Epoch>),
 }
 
 #[derive(Clone, Debug)]
@@ -198,11 +169,6 @@ pub(crate) enum Op {
     Commit,
     Abort,
     Rollback(Range<u64>),
-    /// Says that the holder depends on these waits (`probes.rs`). The item without a token is the
-    /// lock that it waits for.
-    Probe(Vec<WaitId>),
-    /// A call by token of release 0.3.0. The item's id only distinguishes it from others.
-    ByToken(TokenOp),
     Lease(LeaseOp),
     /// A step of the search for a deadlock.
     Search(Arc<Search>),
@@ -257,14 +223,6 @@ impl Op {
             _ => None,
         }
     }
-
-    /// The others are not sent to a node of release 0.3.0, and find nothing there.
-    pub(crate) fn is_in_format_1(&self) -> bool {
-        !matches!(
-            self,
-            Self::Search(_) | Self::Watch | Self::KeepPlace(_) | Self::Lease(_)
-        )
-    }
 }
 
 /// Names a request. A retry has the same name and the same content.
@@ -278,14 +236,13 @@ pub(crate) struct RequestId {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request<'r> {
     pub(crate) id: RequestId,
-    pub(crate) format: Format,
     /// The origin of the node that the sender expects. Any other one says what it serves.
     pub(crate) expected: Option<u64>,
     /// The sender is not sure who leads the log of its first lock.
     pub(crate) asks_leader: bool,
-    /// It is not the first copy. Format 1 does not say.
+    /// It is not the first copy.
     pub(crate) is_retry: bool,
-    /// In a request that was read in format 2: the label of its sender, unless that is the default.
+    /// In a request that was read: the label of its sender, unless that is the default.
     pub(crate) label: Option<&'r str>,
     pub(crate) op: &'r Op,
     /// Only a request for one holder has these.
@@ -303,14 +260,6 @@ impl Request<'_> {
     }
 }
 
-/// The format of a message. A reply has that of its request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
-    /// That of release 0.3.0.
-    First,
-    Second,
-}
-
 /// Takes a request that was read. It lives on the stack of its reader.
 pub(crate) type Serve<'s> = &'s mut dyn FnMut(&Request<'_>);
 
@@ -319,7 +268,6 @@ pub(crate) type Verdicts = SmallVec<[Verdict; 1]>;
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
     pub(crate) id: RequestId,
-    pub(crate) format: Format,
     /// The origin of the node that replies. `None` stands for the expected one.
     pub(crate) node: Option<u64>,
     pub(crate) routes: Option<Box<Routes>>,
@@ -339,7 +287,7 @@ pub(crate) struct Routes {
     pub(crate) serves: Vec<Span>,
     /// Some spans with the leaders of their logs, as far as that node knows.
     pub(crate) leaders: Vec<(Span, u64)>,
-    /// It keeps the names of keys. Only a reply in format 2 that names its node says so.
+    /// It keeps the names of keys. Only a reply that names its node says so.
     pub(crate) wants_names: bool,
 }
 
@@ -358,10 +306,9 @@ impl Reply {
     }
 
     /// The reply to a request that is under way.
-    pub(crate) fn pending(id: RequestId, format: Format) -> Self {
+    pub(crate) fn pending(id: RequestId) -> Self {
         Self {
             id,
-            format,
             node: None,
             routes: None,
             is_for_retry: false,
@@ -402,12 +349,7 @@ pub(crate) enum Found {
     Lock(Option<Box<Key>>, Token),
     /// The range has to be asked for in pieces.
     Borders(Borders),
-    /// The waits on which the blockers of a waiter depend.
-    Waits(Box<[WaitId]>),
     Graph(Box<Graph>),
-    Lease(OwnerId, Mode),
-    /// The release by token has to name it.
-    Epoch(Epoch),
     /// The grant of a further hold, or of a lease in a session.
     Hold(Box<Hold>),
     /// The lease that a call by hold or token has found, or those of a key.
@@ -416,6 +358,10 @@ pub(crate) enum Found {
     Loss(Loss),
     /// That of a session's leases in the span of the item.
     Digest(Digest),
-    /// The node is of release 0.3.0, and the item was not sent. No reply has this.
-    OldNode,
+}
+
+pub(super) mod format_1 {
+    pub(in crate::node) fn is_of_coordinator(bytes: &[u8]) -> bool {
+        bytes.starts_with(b"tenureCO")
+    }
 }

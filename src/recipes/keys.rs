@@ -3,7 +3,7 @@
 use std::panic::AssertUnwindSafe;
 
 use crate::engine::seam::coordination::{KeyFailure, KeyOp, KeyResult};
-use crate::manager::by_key::{Named, UNKNOWN, results};
+use crate::manager::by_key::{Named, results};
 use crate::manager::remote::Wait;
 use crate::routing::{NotServed, Routing};
 use crate::table::Pin;
@@ -95,7 +95,6 @@ impl RecipeKey {
 pub(super) fn unanswered(failure: KeyFailure) -> AcquireError {
     match failure {
         KeyFailure::Closed => AcquireError::Closed,
-        KeyFailure::Unknown => UNKNOWN.into(),
         _ => AcquireError::Unanswered,
     }
 }

@@ -124,6 +124,9 @@ pub enum ShardError {
         /// What is wrong, and what to do.
         reason: &'static str,
     },
+    /// The message is of a node or a client with another version of the protocol. Different
+    /// versions don't work together: stop them all, and then start them all with one version.
+    OtherProtocol,
     /// The bytes do not begin as a delta or a snapshot of a [`Journal`](crate::node::Journal) does.
     NotADelta,
     /// The journal lacks a delta before this one, or lacked it and has not caught up since.
@@ -319,6 +322,10 @@ impl fmt::Display for ShardError {
             ),
             Self::NoAuthority => f.write_str("the node's term is over: call `extend_term` first"),
             Self::NoShardTerms => f.write_str("the shards of this node have no terms: build it `with_shard_terms`"),
+            Self::OtherProtocol => f.write_str(
+                "the message has another version of the protocol: stop all nodes and clients, and then start them all \
+                 with one version of tenure",
+            ),
             Self::BadMessage { reason } => write!(f, "the node can't take this message: {reason}"),
             Self::OutOfMemory => f.write_str(
                 "out of memory for the shard's leases: free some memory, and thaw the shard if it is frozen",

@@ -35,6 +35,8 @@ mod postgres;
 mod redis;
 mod replica;
 mod resources;
+#[cfg(feature = "node")]
+mod tallies;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -36,7 +36,12 @@ fn a_request_is_refused_if_it_is_cut_off_foreign_or_passed_as_an_answer() {
     operator.forward_with(CALL_TIMEOUT, move |call| _ = sender.send(call));
     let _ = poll(Box::pin(operator.inspect().locks(Query::new())).as_mut());
     let call = calls.recv().unwrap();
-    let is_refused = |result| matches!(result, Err(ShardError::BadMessage { .. }));
+    let is_refused = |result| {
+        matches!(
+            result,
+            Err(ShardError::BadMessage { .. } | ShardError::OtherProtocol)
+        )
+    };
     assert!(server.receive(call.bytes()).unwrap().is_some());
     for length in 0..call.bytes().len() {
         let mut cut = call.bytes()[..length].to_vec();

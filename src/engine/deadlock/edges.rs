@@ -1,14 +1,12 @@
 //! The wait-for graph, for a detector that sees several managers.
 
-use std::collections::BTreeSet;
-
 use super::{Blocker, BlockerQuery, FEW_LOCKS, WaitHandler, cycle_of};
 use crate::queue::{FIRST_NUMBER, HolderCache, LockName, TransactionCore, Waiter};
 use crate::snapshot::WaitEdge;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
-use crate::types::{HolderId, Key, Token};
+use crate::types::{Key, Token};
 
 /// A transaction in the way of a waiter.
 pub(crate) struct Obstacle {
@@ -108,23 +106,6 @@ impl<L: Layout> WaitHandler<'_, L> {
             }
         }
         Some(found)
-    }
-
-    /// The transactions that a waiter waits for, directly or behind other waiters.
-    pub(crate) fn transactions_before(self, waiter: Arc<Waiter>) -> Vec<HolderId> {
-        let mut ids = vec![];
-        let mut open = vec![waiter];
-        let mut seen = BTreeSet::new();
-        while let Some(waiter) = open.pop() {
-            for Obstacle { core, token, .. } in self.obstacles(&waiter).unwrap_or_default() {
-                match core.waiter().filter(|_| token == Token::NONE) {
-                    Some(ahead) if seen.insert(ahead.number()) => open.push(ahead),
-                    Some(_) => {}
-                    None => ids.push(core.id_in(&core.state.lock())),
-                }
-            }
-        }
-        ids
     }
 
     /// False if no waiter waits for the transaction, apart from those that came after its own.

@@ -129,15 +129,6 @@ impl<L: Layout> LeaseHandler<'_, L> {
         records.is_some_and(|records| records.release_hold(self.engine, (name.key, name.token)))
     }
 
-    /// The token under which the table has such a lease. A hold may have one from before an
-    /// upgrade.
-    #[inline]
-    pub(crate) fn counted_token(self, key: Key, token: Token) -> Option<Token> {
-        self.engine
-            .records()?
-            .counted_token(self.engine, (key, token))
-    }
-
     /// Leaves one hold of a lease for its holder on another node. After an `unclean` end, its
     /// lock-delay begins.
     pub(crate) fn release_remote(self, name: &Name, unclean: bool) -> Result<(), Ended> {

@@ -238,7 +238,7 @@ pub(crate) struct Conditions {
     pub(crate) max_hold: Option<Duration>,
     pub(crate) is_reentrant: bool,
     /// The number of the first holder of the lease that it is to enter, if its coordinator has one.
-    /// It is then not sent to a node of release 0.3.0, which would see a second lease.
+    /// That spares the shard a search.
     pub(crate) enters: Option<u64>,
     /// It ends the present leases of the key.
     pub(crate) replaces: bool,
@@ -323,11 +323,7 @@ pub(crate) enum KeyFailure {
     /// The lease is over, or the key has no lease or delay.
     Over,
     InSession,
-    /// A coordinator of release 0.3.0 counts the holds of the lease.
-    Counted,
     NoMemory,
-    /// The node of the key is of release 0.3.0, and does not know the call.
-    Unknown,
     Unanswered,
     Closed,
 }

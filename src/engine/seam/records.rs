@@ -8,7 +8,7 @@ use crate::error::SessionError;
 use crate::queue::{LockName, Steps, TransactionCore};
 use crate::routing::{NotServed, Span};
 use crate::table::Layout;
-use crate::types::{HolderId, Key, OwnerId, Token};
+use crate::types::{HolderId, Key, OwnerId};
 
 /// How a session by id has ended on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -45,8 +45,6 @@ pub(crate) trait Records<L: Layout>: Send + Sync {
     /// Takes a release by token that must not end a hold yet, since a coordinator has entered the
     /// lease again. False if the engine has to carry it out.
     fn release_hold(&self, engine: &Engine<L>, lock: LockName) -> bool;
-    /// The present token of such a lease, by any token that it has had.
-    fn counted_token(&self, engine: &Engine<L>, lock: LockName) -> Option<Token>;
 
     /// Gives a session a record in each shard here that overlaps the span. Returns these shards.
     fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span>;

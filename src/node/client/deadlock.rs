@@ -124,8 +124,6 @@ impl Coordinator {
 pub(super) struct News {
     /// The last acknowledgement.
     pub(super) queued: Option<Queued>,
-    /// A node or a coordinator of release 0.3.0 may be part of a cycle.
-    pub(super) needs_probes: bool,
     /// The holder is its victim.
     pub(super) cycle: Option<Cycle>,
     /// Set when the nodes that may wound the holder are known: a lock on each of them.
@@ -307,7 +305,6 @@ impl<'w> Detection<'w> {
                 coordinator.stamps.observe(graph.read, now);
                 return (outcome.node, *graph);
             }
-            self.news.lock().needs_probes |= outcome.result.is_ok();
             (None, Graph::default())
         };
         outcomes.into_iter().map(graph_of).collect()
@@ -357,7 +354,6 @@ impl<'w> Detection<'w> {
     /// A cycle through this wait, or else the items for the next step.
     fn walk(&self, known: &mut Known) -> Result<Vec<Member>, Vec<Item>> {
         let walk = known.walk(self.awaited.id, self.awaited.step);
-        self.news.lock().needs_probes |= walk.meets_old_wait;
         if walk.cycle.is_some() || walk.nodes.len() > 2 {
             self.holder.coordinator.note_busy(walk.nodes);
         }

@@ -20,8 +20,6 @@
 //! | only `Elsewhere` | it is retried: at once if the reply names another leader |
 //! | `Elsewhere`, `Later` | the item goes into a new request; after a pause, if none was done |
 //! | these for a summary | its items go into new requests, each by its name |
-//! | a reply in format 1 to an envelope | its items go into new requests in that format |
-//! | that from a node without its shards | it is retried a few times, if it would lose by that |
 //!
 //! A request that waits for a lock is never replaced, so that it keeps its place in the queue.
 //! Neither is one that has reached a wrong node: an earlier copy may be under way on the right one.
@@ -41,7 +39,7 @@ use smallvec::SmallVec;
 
 pub(super) use self::inbox::Inboxes;
 use self::inbox::Replies;
-pub(crate) use self::outcomes::{Outcome, UNKNOWN_TO_OLD_NODE};
+pub(crate) use self::outcomes::Outcome;
 use super::packing::{Batch, Form};
 use super::peers::{RequestName, Unawaited};
 use super::timers::Timer;
@@ -206,6 +204,13 @@ impl Coordinator {
         call.ask(0..items.len(), form, now, 0);
         call
     }
+
+    /// Makes a call for one item, within the call timeout.
+    pub(super) async fn ask_one(&self, op: Op, item: &Item) -> Outcome {
+        let call = self.call(op, None, std::slice::from_ref(item), self.call_timeout());
+        let outcome = call.await.pop();
+        outcome.unwrap_or_else(|| Outcome::failed(AcquireError::Unanswered))
+    }
 }
 
 impl Future for Call<'_> {
@@ -287,15 +292,9 @@ impl<'c> Call<'c> {
         self.queued.take().map(|queued| *queued)
     }
 
-    /// Whether it is known to wait in a queue, or its node would not say so.
-    pub(super) fn may_be_queued(&self) -> bool {
-        self.queued.is_some() || self.is_in_format_1()
-    }
-
-    pub(super) fn is_in_format_1(&self) -> bool {
-        self.open
-            .iter()
-            .any(|open| open.batch.form == Form::OldItems)
+    /// Whether it is known to wait in a queue.
+    pub(super) fn is_queued(&self) -> bool {
+        self.queued.is_some()
     }
 
     /// Puts these items into requests.
@@ -310,14 +309,7 @@ impl<'c> Call<'c> {
         self.coordinator
             .pack(&self.items, chosen, least, &mut batches);
         self.open.reserve_exact(batches.len());
-        for mut batch in batches.drain(..) {
-            if batch.form == Form::OldItems {
-                if least != Form::OldItems && self.needs_format_2(&batch) {
-                    batch.form = Form::Items;
-                } else if !self.adapt_to_old_node(&mut batch) {
-                    continue;
-                }
-            }
+        for batch in batches.drain(..) {
             self.requests += 1;
             self.open.push(Open {
                 number: self.requests,

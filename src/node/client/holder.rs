@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::delivery::{Newcomer, Outcome};
 use super::heartbeats::Caller;
-use super::lease_state::{Chores, Holds};
 use super::locks::{Grant, Locks};
+use super::renewals::Chores;
 use super::tasks::Running;
 use super::turns::{Parking, Waited};
 use super::{Coordinator, NEVER};
@@ -96,13 +96,8 @@ pub(super) struct State {
     pub(super) upgraded_to: Token,
     /// The number of the changes of a lease's mode.
     pub(super) changes: u64,
-    /// Its node has the lease in its part of the session.
-    pub(super) is_in_part: bool,
     /// How a lock has ended that is found over before its deadline.
     pub(super) early_loss: Loss,
-    /// Set if the lease is adapted (`adapters/holds.rs`), with the end of its `max_hold`.
-    pub(super) holds: Option<Box<Holds>>,
-    pub(super) held_until: Timestamp,
     /// That of the request under way.
     pub(super) waker: Option<Waker>,
     pub(super) signals: Vec<Weak<Signal>>,
@@ -153,11 +148,8 @@ impl State {
 
     /// How a lock has ended whose deadline has passed.
     pub(super) fn expiry(&self, deadline: Timestamp, slack: Duration) -> Loss {
-        let limit = match self.chores.renewed_until {
-            Timestamp::ZERO => self.held_until,
-            end => end,
-        };
-        if limit <= deadline.saturating_add(slack) {
+        let limit = self.chores.renewed_until;
+        if limit > Timestamp::ZERO && limit <= deadline.saturating_add(slack) {
             Loss::MaxHold
         } else {
             Loss::Expired
@@ -231,7 +223,6 @@ impl Coordinator {
             is_detached: false,
             until: NEVER,
             renew_at: NEVER,
-            held_until: NEVER,
             chores: Chores::default(),
             longest_ttl: ttl,
             listing: None,
@@ -239,9 +230,7 @@ impl Coordinator {
             detached_others: 0,
             upgraded_to: Token::NONE,
             changes: 0,
-            is_in_part: false,
             early_loss: Loss::Revoked,
-            holds: None,
             waker: None,
             signals: vec![],
             is_watched: false,
@@ -276,12 +265,10 @@ impl Coordinator {
         let limit = self.persistence(ttl);
         self.spawn_clean_up(Err(TransactionError::Closed), move || async move {
             let start = coordinator.now();
-            let is_withdrawal = matches!(op, Op::Lease(LeaseOp::Withdraw));
             let is_release = matches!(op, Op::Commit);
-            let is_detach = matches!(op, Op::Lease(LeaseOp::Detach));
             let mut call = coordinator.call(op, earlier, &items, limit);
             let overdue = start.saturating_add(call_timeout);
-            let mut outcomes = if let Some(outcomes) =
+            let outcomes = if let Some(outcomes) =
                 poll_fn(|context| call.poll_until(overdue, context)).await
             {
                 outcomes
@@ -294,15 +281,6 @@ impl Coordinator {
                 }
                 (&mut call).await
             };
-            if outcomes.first().is_some_and(Outcome::is_of_old_node) {
-                if is_withdrawal {
-                    coordinator.call(Op::Commit, None, &items, limit).await;
-                } else if is_release {
-                    Box::pin(coordinator.ask_old_nodes(&Op::Commit, &items, &mut outcomes)).await;
-                } else if is_detach {
-                    coordinator.note_unheard_detach(&items[0]);
-                }
-            }
             match worst(&items, &outcomes) {
                 // A shard remembers an end for the TTL. A later retry finds its locks gone.
                 Err(TransactionError::Lost { .. })
@@ -448,7 +426,7 @@ impl Holder {
         };
         let state = self.state.lock();
         let has_deadline = state.until < NEVER || state.failure.is_some();
-        has_deadline.then(|| state.until.min(state.held_until).min(limit))
+        has_deadline.then(|| state.until.min(limit))
     }
 
     /// The same, but not in the future while a failover may lose one of the locks.
@@ -521,15 +499,8 @@ impl Holder {
         &self,
         ttl: Option<Duration>,
     ) -> Result<Confirmed, TransactionError> {
-        let call_timeout = self.coordinator.timeout_for(&Op::Confirm(ttl));
-        let op = Op::Confirm(ttl.map(|ttl| self.within_limit(ttl)));
-        self.ask_all(call_timeout, op).await
-    }
-
-    /// The part of a TTL from now that is within a lease's `max_hold`.
-    pub(super) fn within_limit(&self, ttl: Duration) -> Duration {
-        let limit = self.state.lock().held_until;
-        ttl.min(limit.saturating_duration_since(self.coordinator.now()))
+        let op = Op::Confirm(ttl);
+        self.ask_all(self.coordinator.timeout_for(&op), op).await
     }
 
     /// Like [`confirm`](Self::confirm), but in the background, where a late answer still counts.
@@ -540,8 +511,8 @@ impl Holder {
         let holder = Arc::clone(self);
         let (answer, mut caller) = Caller::new();
         self.coordinator.start(Box::pin(async move {
-            let call_timeout = holder.coordinator.timeout_for(&Op::Confirm(ttl));
-            let op = Op::Confirm(ttl.map(|ttl| holder.within_limit(ttl)));
+            let op = Op::Confirm(ttl);
+            let call_timeout = holder.coordinator.timeout_for(&op);
             let confirmed = holder
                 .ask_until_safe(call_timeout, &op, Some(&mut caller))
                 .await;
@@ -591,16 +562,13 @@ impl Holder {
             let start = coordinator.now();
             let left = end.saturating_duration_since(start);
             let mut call = coordinator.call(op.clone(), self.earlier(), &items, left);
-            let mut outcomes = match &mut caller {
+            let outcomes = match &mut caller {
                 Some(caller) => {
                     let overdue = |early: &[Outcome]| caller.tell(self.end_call(op, &items, early));
                     coordinator.await_heartbeat(&mut call, op, overdue).await
                 }
                 None => (&mut call).await,
             };
-            if outcomes.first().is_some_and(Outcome::is_of_old_node) {
-                Box::pin(coordinator.ask_old_nodes(op, &items, &mut outcomes)).await;
-            }
             let confirmed = self.end_call(op, &items, &outcomes)?;
             let is_safe =
                 |until: Option<Timestamp>| until.is_none_or(|own| own > coordinator.now());
@@ -662,7 +630,6 @@ impl Holder {
                     .as_ref()
                     .map_err(|error| error_of(item, error))
                 {
-                    Ok(Found::OldNode) => answered = Err(TransactionError::Unanswered),
                     // The call has named the token from before an upgrade.
                     Err(TransactionError::Lost { .. })
                         if item.names_hold && item.token != items[at].token =>

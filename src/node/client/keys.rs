@@ -60,10 +60,7 @@ impl Coordinator {
         };
         let mut results = Vec::with_capacity(items.len());
         if let Some(wire) = together {
-            let mut outcomes = self
-                .call(wire.clone(), None, &items, self.call_timeout())
-                .await;
-            self.ask_old_nodes(&wire, &items, &mut outcomes).await;
+            let outcomes = self.call(wire, None, &items, self.call_timeout()).await;
             let answered = items.iter().zip(&outcomes);
             results.extend(answered.map(|(item, outcome)| self.reply(item, outcome)));
         } else {
@@ -79,28 +76,23 @@ impl Coordinator {
 
     async fn on_key(&self, op: KeyOp, item: &Item) -> KeyResult {
         let op = match op {
-            KeyOp::Release => return self.release(item).await,
+            KeyOp::Release => LeaseOp::Release(self.guarded_holds(item)),
             KeyOp::Holders => return self.holders(item.clone()).await,
             KeyOp::SetTtl(ttl) => LeaseOp::SetTtl(nanos(ttl)),
             KeyOp::Transfer(owner) => LeaseOp::Transfer(owner),
             KeyOp::Revoke => LeaseOp::Revoke,
             KeyOp::LiftDelay => LeaseOp::LiftDelay,
-            _ => return Err(KeyFailure::Unknown),
+            _ => unreachable!("the other calls travel together"),
         };
         self.reply(item, &self.ask_one(Op::Lease(op), item).await)
     }
 
-    async fn release(&self, item: &Item) -> KeyResult {
+    /// The digest of the lease's further holds whose guards are on this node.
+    fn guarded_holds(&self, item: &Item) -> Digest {
         let key = item.target.key;
         let guards = self.guards_of(key, Some(item.token));
         let holds = guards.iter().filter_map(|own| own.guarded_reentry());
-        let op = LeaseOp::Release(Digest::of_holds(key, holds));
-        match self.reply(item, &self.ask_one(Op::Lease(op), item).await) {
-            Err(KeyFailure::Unknown | KeyFailure::Counted) => {
-                self.reply(item, &self.release_by_old_call(item).await)
-            }
-            result => result,
-        }
+        Digest::of_holds(key, holds)
     }
 
     /// Reads all leases of a key, in as many replies as they take.
@@ -152,16 +144,8 @@ impl Coordinator {
         let describe = |lease: &LeaseState| self.describe(item.target.key, lease, outcome.sent);
         let leases = match &outcome.result {
             Ok(Found::Leases(leases)) => leases.iter().map(describe).collect(),
-            &Ok(Found::Lease(owner, mode)) => vec![describe(&LeaseState {
-                token: item.token,
-                owner,
-                mode,
-                lasts: outcome.lasts,
-            })],
             Ok(Found::Refused(Refusal::InSession)) => return Err(KeyFailure::InSession),
-            Ok(Found::Refused(Refusal::Counted)) => return Err(KeyFailure::Counted),
             Ok(Found::Refused(Refusal::NoMemory)) => return Err(KeyFailure::NoMemory),
-            Ok(Found::OldNode) => return Err(KeyFailure::Unknown),
             Ok(_) => vec![],
             Err(error) => {
                 return Err(match **error {
@@ -223,9 +207,7 @@ impl Coordinator {
 
     /// Lets the guards of a lease see a release by token, which may have had no answer.
     async fn note_release(&self, key: Key, token: Token, is_answered: bool) {
-        let mut guards = self.guards_of(key, Some(token));
-        // With a tally, it ends no hold of a guard.
-        guards.retain(|guard| !guard.state.lock().has_tally());
+        let guards = self.guards_of(key, Some(token));
         let mut is_for_other = false;
         for guard in &guards {
             let mut state = guard.state.lock();

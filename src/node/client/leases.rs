@@ -14,7 +14,7 @@ use std::{ptr, slice};
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::delivery::{Outcome, UNKNOWN_TO_OLD_NODE};
+use super::delivery::Outcome;
 use super::holder::{Holder, Kind, State};
 use super::upkeep::Watch;
 use super::{Coordinator, NEVER};
@@ -44,7 +44,7 @@ pub(super) struct Leases {
 
 pub(crate) struct Guard {
     pub(super) holder: Arc<Holder>,
-    pub(super) number: u64,
+    number: u64,
     /// Its thread was panicking already when it asked.
     is_unwinding: bool,
 }
@@ -99,73 +99,51 @@ impl Coordinator {
         Err(AcquireError::Unanswered)
     }
 
-    /// Acquires a lease. The caller has to release or detach its guard.
+    /// Acquires a lease, or a further hold, for a new holder. The caller has to release or detach
+    /// its guard.
     pub(super) async fn acquire(
         self: Arc<Self>,
         target: Target,
-        request: LeaseRequest,
+        mut request: LeaseRequest,
     ) -> Result<Acquired, AcquireError> {
-        let guard = if request.conditions.is_reentrant {
-            Box::pin(self.acquire_reentrant(&target, &request)).await?
-        } else {
-            self.acquire_new(target, &request).await?
-        };
-        guard.acquired().ok_or(AcquireError::SessionOver)
-    }
-
-    /// Acquires a lease, or a further hold, for a new holder.
-    pub(super) async fn acquire_new(
-        self: &Arc<Self>,
-        target: Target,
-        request: &LeaseRequest,
-    ) -> Result<Arc<Guard>, AcquireError> {
-        let conditions = &request.conditions;
-        let holder = match self.acquire_all(slice::from_ref(&target), request, 1).await {
-            // A node of release 0.3.0 has taken it for a try.
-            Err(AcquireError::Held { .. } | AcquireError::Delayed { .. })
-                if conditions.replaces =>
-            {
-                return Err(UNKNOWN_TO_OLD_NODE);
-            }
-            acquired => acquired?.0,
-        };
-        let number = self.guard_number();
+        if request.conditions.is_reentrant {
+            let own = self.newest_lease(target.key, request.owner);
+            request.conditions.enters = own.map(|own| own.first_holder());
+        }
+        let (holder, _) = self
+            .acquire_all(slice::from_ref(&target), &request, 1)
+            .await?;
+        let number = FIRST_GUARD + self.next_number();
         let listing = (target.key, holder.owner, number);
-        let mut state = holder.state.lock();
-        let is_of_old_node = state.is_of_old_node();
-        state.listing = Some((target, number));
-        drop(state);
+        holder.state.lock().listing = Some((target, number));
         let weak = Arc::downgrade(&holder);
-        self.leases.lock().holders.insert(listing, weak);
-        let guard = self.list_guard(holder, number);
-        if let Some(max_hold) = conditions.max_hold {
-            if is_of_old_node && guard.adapt() {
-                guard.renew_adapted(max_hold);
-            } else {
-                guard.holder.renew_until_limit(max_hold);
-            }
-        }
-        if conditions.replaces {
-            let this = Arc::clone(self);
-            self.start(Box::pin(async move {
-                this.refresh_guards(listing.0, None).await;
-            }));
-        }
-        Ok(guard)
-    }
-
-    pub(super) fn guard_number(&self) -> u64 {
-        FIRST_GUARD + self.next_number()
-    }
-
-    pub(super) fn list_guard(&self, holder: Arc<Holder>, number: u64) -> Arc<Guard> {
         let guard = Arc::new(Guard {
             holder,
             number,
             is_unwinding: std::thread::panicking(),
         });
-        self.leases.lock().guards.insert(number, Arc::clone(&guard));
-        guard
+        {
+            let mut leases = self.leases.lock();
+            leases.holders.insert(listing, weak);
+            leases.guards.insert(number, Arc::clone(&guard));
+        }
+        if let Some(max_hold) = request.conditions.max_hold {
+            guard.holder.renew_until_limit(max_hold);
+        }
+        if request.conditions.replaces {
+            let this = Arc::clone(&self);
+            self.start(Box::pin(async move {
+                this.refresh_guards(listing.0, None).await;
+            }));
+        }
+        guard.acquired().ok_or(AcquireError::SessionOver)
+    }
+
+    fn newest_lease(&self, key: Key, owner: OwnerId) -> Option<Arc<Holder>> {
+        let leases = self.leases.lock();
+        let of_owner = (key, owner, 0)..=(key, owner, u64::MAX);
+        let mut newest_first = leases.holders.range(of_owner).rev();
+        newest_first.find_map(|(_, own)| own.upgrade())
     }
 
     pub(super) fn guard(&self, number: u64) -> Option<Arc<Guard>> {
@@ -188,13 +166,6 @@ impl Coordinator {
             .range((key, owner, 0)..=(key, owner, u64::MAX));
         holders.filter_map(|(_, own)| own.upgrade()).collect()
     }
-
-    pub(super) fn newest_lease(&self, key: Key, owner: OwnerId) -> Option<Arc<Holder>> {
-        let leases = self.leases.lock();
-        let of_owner = (key, owner, 0)..=(key, owner, u64::MAX);
-        let mut newest_first = leases.holders.range(of_owner).rev();
-        newest_first.find_map(|(_, own)| own.upgrade())
-    }
 }
 
 impl Drop for Holder {
@@ -213,12 +184,6 @@ impl Drop for Holder {
 impl State {
     fn names_hold(&self) -> bool {
         self.locks.iter().any(|(item, _)| item.names_hold)
-    }
-
-    /// Whether the last reply for its one lease was in format 1.
-    pub(super) fn is_of_old_node(&mut self) -> bool {
-        let only = self.locks.only();
-        only.is_some_and(|(own, _)| own.seen.is_none() && !own.names_hold)
     }
 
     /// Tells the holds of one lease from others, although an upgrade leaves them their tokens.
@@ -240,7 +205,7 @@ impl State {
     #[cold]
     pub(super) fn note_whole(&mut self, outcome: &Outcome, drift: Drift) {
         let lease = match &outcome.result {
-            Ok(Found::Leases(leases)) if self.holds.is_none() => leases.first(),
+            Ok(Found::Leases(leases)) => leases.first(),
             Ok(Found::Hold(hold)) => Some(&hold.lease),
             _ => None,
         };
@@ -261,7 +226,7 @@ impl Holder {
     pub(super) fn mode(&self) -> Option<Mode> {
         let state = self.state.lock();
         let own = state.locks.last()?;
-        if state.listing.is_none() || state.holds.is_some() {
+        if state.listing.is_none() {
             return Some(own.mode);
         }
         let lease = state.newest_token();
@@ -282,6 +247,15 @@ impl Holder {
             }
         }
         Some(mode)
+    }
+
+    /// The number of the holder with its lease's first hold, as far as this node knows that.
+    fn first_holder(&self) -> u64 {
+        let state = self.state.lock();
+        let mut items = state.locks.iter().map(|(item, _)| item);
+        let is_first = items.any(|own| !own.names_hold || own.step == FIRST_HOLD);
+        let entered = self.conditions().enters.filter(|_| !is_first);
+        entered.unwrap_or(state.id.number())
     }
 
     /// The number of its hold, if that is a further one and has a guard.
@@ -320,18 +294,13 @@ impl Guard {
         })
     }
 
-    /// Takes it out of the node's list. Returns whether its lease is adapted.
-    fn unlist(&self) -> bool {
+    /// Takes it out of the node's list.
+    fn unlist(&self) {
         let mut leases = self.holder.coordinator.leases.lock();
         let listed = leases.guards.remove(&self.number);
         shrink(&mut leases.guards);
         drop(leases);
         drop(listed);
-        self.is_adapted()
-    }
-
-    fn is_adapted(&self) -> bool {
-        self.holder.state.lock().holds.is_some()
     }
 
     /// The holders of the other holds of its lease on this node.
@@ -357,9 +326,7 @@ impl Guard {
 
     /// Gives up the guard, and keeps its hold.
     pub(super) fn detach(&self) {
-        if self.unlist() {
-            return self.detach_adapted();
-        }
+        self.unlist();
         let holder = &self.holder;
         if holder.guarded_reentry().is_some() {
             let items = holder.state.lock().locks.items();
@@ -376,9 +343,7 @@ impl Guard {
     pub(super) fn release(&self, is_panicking: bool) -> Result<Ending, TransactionError> {
         let holder = &self.holder;
         let unclean = is_panicking && !self.is_unwinding && holder.has_lock_delay();
-        if self.unlist() {
-            return self.release_adapted(unclean);
-        }
+        self.unlist();
         self.withdraw_from_others();
         if unclean {
             let item = holder.state.lock().name_hold(None);
@@ -390,9 +355,6 @@ impl Guard {
 
     /// Makes its hold a shared one. That goes on in the background.
     pub(super) fn downgrade(self: &Arc<Self>) -> Result<Ending, TransactionError> {
-        if self.is_adapted() {
-            return self.downgrade_adapted();
-        }
         self.withdraw_from_others();
         let holder = &self.holder;
         // Before the call: cancelled or unanswered, it continues (I1).
@@ -413,21 +375,11 @@ impl Guard {
             let outcomes = coordinator
                 .call(op.clone(), None, &items, persistence)
                 .await;
-            if !outcomes[0].is_of_old_node() {
-                // A later upgrade may have replaced the token.
-                if holder.state.lock().changes > order {
-                    return Ok(());
-                }
-                return holder.end_call(&op, &items, &outcomes).map(drop);
+            // A later upgrade may have replaced the token.
+            if holder.state.lock().changes > order {
+                return Ok(());
             }
-            if this.adapt() {
-                // The adapter weakens the mode that the shard has.
-                if let Some((item, held)) = holder.state.lock().locks.only() {
-                    held.mode = item.mode;
-                }
-                return this.downgrade_adapted()?.await;
-            }
-            holder.confirm(None).await.map(drop)
+            holder.end_call(&op, &items, &outcomes).map(drop)
         };
         Ok(holder
             .coordinator
@@ -441,24 +393,6 @@ impl Guard {
         ttl: Duration,
         may_wait: bool,
     ) -> Result<Acquired, AcquireError> {
-        let is_upgraded = !self.is_adapted() && self.upgrade_hold(mode, ttl, may_wait).await?;
-        if !is_upgraded {
-            let listing = self.holder.state.lock().listing.clone();
-            let (target, _) = listing
-                .filter(|_| self.adapt())
-                .ok_or(UNKNOWN_TO_OLD_NODE)?;
-            Box::pin(self.upgrade_adapted(target, mode, ttl, may_wait)).await?;
-        }
-        self.acquired().ok_or(AcquireError::SessionOver)
-    }
-
-    /// False if the lease is on a node of release 0.3.0.
-    async fn upgrade_hold(
-        &self,
-        mode: Mode,
-        ttl: Duration,
-        may_wait: bool,
-    ) -> Result<bool, AcquireError> {
         let holder = &self.holder;
         let coordinator = &holder.coordinator;
         let (order, item) = holder.begin_change()?;
@@ -486,10 +420,7 @@ impl Guard {
         drop((call, watch));
         let lease = match &outcomes[0].result {
             Ok(Found::Leases(leases)) => leases.first().ok_or(AcquireError::Unanswered)?,
-            Ok(_) => {
-                ScopeGuard::into_inner(unfinished);
-                return Ok(false);
-            }
+            Ok(_) => return Err(AcquireError::Unanswered),
             Err(error) => {
                 if let AcquireError::Lapsed { .. } = **error {
                     holder.end_call(&op, &items, &outcomes)?;
@@ -504,7 +435,7 @@ impl Guard {
         }
         ScopeGuard::into_inner(unfinished);
         self.adopt(items[0].token, lease.token, own.join(mode));
-        Ok(true)
+        self.acquired().ok_or(AcquireError::SessionOver)
     }
 
     /// Takes the token of an upgrade. The shard then forgets the old one.

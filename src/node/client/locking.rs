@@ -18,7 +18,7 @@ use scopeguard::{ScopeGuard, guard};
 use smallvec::SmallVec;
 
 use super::NEVER;
-use super::delivery::{Call, Outcome, UNKNOWN_TO_OLD_NODE};
+use super::delivery::{Call, Outcome};
 use super::holder::{Holder, Kind, State};
 use super::locks::{Held, Presence};
 use super::peers::LONGEST_TIMEOUT;
@@ -149,7 +149,6 @@ impl Holder {
                 NEVER
             };
             let mut locking = pin!(request.lock_in_order());
-            // The upgrade of a lease does not prolong it.
             let mut watch = Watch::new(
                 self,
                 matches!(self.kind, Kind::Transaction) || first == 1,
@@ -363,9 +362,7 @@ impl<'h> Locking<'h> {
         let mut call = self.ask(&items, self.end.is_some());
         // Most requests never join a queue.
         let prompt = poll_fn(|context| match call.poll_until(end, context) {
-            Poll::Pending
-                if self.end.is_some() && (call.may_be_queued() || holder.expects_cycle()) =>
-            {
+            Poll::Pending if self.end.is_some() && (call.is_queued() || holder.expects_cycle()) => {
                 Poll::Ready(None)
             }
             other => other,
@@ -465,7 +462,6 @@ impl<'h> Locking<'h> {
             let (key, token) = match &outcome.result {
                 Ok(Found::Lock(key, token)) => (key.as_deref(), *token),
                 Ok(Found::Hold(hold)) => (None, hold.lease.token),
-                Ok(Found::OldNode) => return Err(UNKNOWN_TO_OLD_NODE),
                 _ => return Err(AcquireError::Unanswered),
             };
             // A session may be near its end.
@@ -491,7 +487,7 @@ impl<'h> Locking<'h> {
                 lock.target.key = key.copied().unwrap_or(item.target.key);
                 lock.token = token;
                 lock.seen = seen;
-                // The steps of a lease are durable, and a downgrade replaces them.
+                // The step of a lease is durable.
                 lock.needs_step = matches!(self.holder.kind, Kind::Transaction);
             }
         }
@@ -500,7 +496,6 @@ impl<'h> Locking<'h> {
             && let Ok(Found::Hold(hold)) = &outcome.result
         {
             shard = hold.shard.as_ref();
-            state.is_in_part = shard.is_some();
             state.name_hold(Some(hold.number));
             state.note_whole(outcome, drift);
         }

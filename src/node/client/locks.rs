@@ -316,30 +316,6 @@ impl Locks {
         taken
     }
 
-    /// Replaces all steps of a lease by this one. Returns its request.
-    pub(super) fn replace_steps(&mut self, step: u64, mode: Mode) -> Option<Item> {
-        let (item, &held) = self.iter().last()?;
-        let item = Item {
-            step,
-            mode,
-            ..item.clone()
-        };
-        *self = Self::default();
-        self.items.push(item.clone());
-        self.hold(
-            step,
-            Held {
-                grant: step,
-                mode,
-                ..held
-            },
-        );
-        Some(Item {
-            token: held.newest,
-            ..item
-        })
-    }
-
     /// Gives up the steps from `first` on. Returns their items.
     pub(super) fn take_from(&mut self, first: u64) -> Vec<Item> {
         let kept = self.items.partition_point(|item| item.step < first);

@@ -3,15 +3,13 @@
 use smallvec::SmallVec;
 
 use super::Coordinator;
-use crate::node::wire::{Digest, Format, Indexes, Item, MOST_BYTES, MOST_ITEMS, Summary};
+use crate::node::wire::{Digest, Indexes, Item, MOST_BYTES, MOST_ITEMS, Summary};
 
 /// How the items of a batch travel.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Form {
     Summaries,
     Items,
-    /// In format 1.
-    OldItems,
 }
 
 /// The items of one request.
@@ -27,14 +25,6 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    pub(super) fn format(&self) -> Format {
-        if self.form == Form::OldItems {
-            Format::First
-        } else {
-            Format::Second
-        }
-    }
-
     /// The members for which each of its items or summaries stands.
     #[inline]
     pub(super) fn parts(&self, items: &[Item]) -> impl Iterator<Item = &[usize]> {
@@ -57,9 +47,8 @@ impl Coordinator {
             let item = &items[index];
             let (node, form) = match (item.seen, least) {
                 (Some(seen), Form::Summaries) => (Some(seen.node), Form::Summaries),
-                _ => self.destination(item),
+                _ => (self.destination(item), Form::Items),
             };
-            let form = form.max(least);
             let bytes = if form == Form::Summaries {
                 0
             } else {
@@ -93,32 +82,18 @@ impl Coordinator {
                 }),
             }
         }
-        // An old node expects them in the order of their shards.
-        for batch in batches
-            .iter_mut()
-            .filter(|batch| batch.form == Form::OldItems)
-        {
-            batch
-                .members
-                .sort_by_key(|&index| items[index].target.place.start());
-        }
         // An end by name would spoil a summary that comes after it. And other nodes work on their
         // requests while this one does.
         batches.sort_by_key(|batch| (batch.form, batch.node == Some(self.origin)));
     }
 
-    /// The node of an item that travels by its name, and the shortest form that this node reads.
-    fn destination(&self, item: &Item) -> (Option<u64>, Form) {
+    /// The node of an item that travels by its name.
+    fn destination(&self, item: &Item) -> Option<u64> {
         let position = item.target.place.start();
         if self.host.has_shard_at(position) {
-            return (Some(self.origin), Form::Items);
+            return Some(self.origin);
         }
-        let routes = self.routes.lock();
-        let node = routes.nodes.at(position);
-        match node.map(|node| routes.format_of(node)) {
-            Some(Format::First) => (node, Form::OldItems),
-            _ => (node, Form::Items),
-        }
+        self.routes.lock().nodes.at(position)
     }
 }
 

@@ -1,8 +1,7 @@
-//! What replies have said about other nodes. It only decides which items travel together, in
-//! which format and how soon: the transport finds the node, and a wrong route costs one more
-//! request.
+//! What replies have said about other nodes. It only decides which items travel together, and
+//! how soon: the transport finds the node, and a wrong route costs one more request.
 
-use crate::node::wire::{Format, Reply, Verdict};
+use crate::node::wire::{Reply, Verdict};
 use crate::routing::{Span, SpanMap};
 
 /// With more routes, all are forgotten.
@@ -14,8 +13,6 @@ pub(super) struct Routes {
     pub(super) nodes: Names,
     /// Nodes by the names under which they lead logs.
     pub(super) leaders: Names,
-    /// The origins of the nodes that read only format 1. An upgrade gives a node a new origin.
-    old: foldhash::HashSet<u64>,
 }
 
 impl Routes {
@@ -37,21 +34,6 @@ impl Routes {
         for span in &said.serves {
             self.nodes.learn(span, node);
         }
-    }
-
-    pub(super) fn format_of(&self, node: u64) -> Format {
-        if self.old.contains(&node) {
-            Format::First
-        } else {
-            Format::Second
-        }
-    }
-
-    pub(super) fn note_old(&mut self, node: u64) {
-        if self.old.len() >= CAPACITY {
-            self.old.clear();
-        }
-        self.old.insert(node);
     }
 }
 

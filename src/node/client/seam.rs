@@ -242,7 +242,7 @@ impl RemoteTransaction for Holder {
     }
 
     fn auto_renew(&self, max_hold: Duration) {
-        Holder::auto_renew(&self.share(), max_hold, false);
+        Holder::auto_renew(&self.share(), max_hold);
     }
 
     fn lock(&self, wanted: Vec<(Target, Mode)>, may_wait: bool) -> Asking<Vec<FencingToken>> {

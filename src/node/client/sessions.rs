@@ -5,8 +5,8 @@
 //! A heartbeat names the shards, and each answers with a digest of the leases that it has
 //! prolonged. Where that differs, the leases of that shard are renewed by name, which finds those
 //! that are lost. The session is prolonged only when all have answered, so one that is cut off
-//! expires. The answer to its end has such a digest too: a snapshot by release 0.3.0 keeps a lease
-//! and forgets its session, so that lease is ended by name.
+//! expires. The answer to its end has such a digest too. Where that differs, the leases are
+//! ended by name.
 //!
 //! A request carries the session's deadline, with that of each heartbeat that has begun. A later
 //! heartbeat names the request's position, and the request then checks that it has arrived.
@@ -66,8 +66,6 @@ struct Round {
     items: Vec<Item>,
     /// One for each item.
     groups: Vec<Group>,
-    /// Those that a node of release 0.3.0 has granted.
-    by_name: Vec<Arc<Holder>>,
 }
 
 impl Group {
@@ -158,7 +156,7 @@ impl Holder {
             .start_of(promised)
             .saturating_duration_since(coordinator.now());
         let items = self.begin_call(&Op::Confirm(None))?;
-        if let Some(own) = items.first().filter(|_| self.state.lock().is_in_part) {
+        if let Some(own) = items.first() {
             let item = coordinator.item_for(id, session, own.target.place.clone());
             let op = Op::Lease(LeaseOp::KeepSession(Some(ttl)));
             if coordinator.ask_one(op, &item).await.result.is_err() {
@@ -289,12 +287,7 @@ impl Coordinator {
             let state = holder.state.lock();
             let key = state.locks.last().map(|grant| grant.key);
             let lease = key.zip(state.newest_token());
-            let is_in_part = state.is_in_part;
             drop(state);
-            if lease.is_some() && !is_in_part {
-                round.by_name.push(holder);
-                continue;
-            }
             let start = shard.as_ref().map_or(place.start(), Span::start);
             if !groups.contains_key(start) {
                 let place = shard.clone().map_or_else(|| place.clone(), Place::of);
@@ -357,11 +350,7 @@ impl Coordinator {
         ttl: Option<Duration>,
         caller: &mut Caller,
     ) -> Result<bool, TransactionError> {
-        let Round {
-            items,
-            mut groups,
-            mut by_name,
-        } = round;
+        let Round { items, mut groups } = round;
         let op = Op::Lease(LeaseOp::KeepSession(ttl));
         let mut call = self.call(op.clone(), None, &items, self.timeout_for(&op));
         let overdue = |_: &[Outcome]| caller.tell(Err(TransactionError::Unanswered));
@@ -372,6 +361,7 @@ impl Coordinator {
             return Err(TransactionError::Ended);
         }
         let mut answered = Ok(true);
+        let mut by_name = vec![];
         for (group, outcome) in groups.iter_mut().zip(&outcomes) {
             match &outcome.result {
                 Ok(_) if group.is_reached_by(outcome) => {
@@ -438,18 +428,15 @@ impl Coordinator {
         if !is_closed && !has_failed {
             round.items.clear();
         }
-        // A node of release 0.3.0 has no part of the session, and needs the names of the leases.
+        // The requests under way are given up by name.
         let mut named = vec![];
         let mut of_groups = BTreeMap::new();
         for (id, (holder, _)) in &members.holders {
             let (own, _) = holder.take_all(TransactionError::Ended, Loss::SessionOver);
-            if holder.state.lock().is_in_part {
+            if own.iter().any(|own| own.token != Token::NONE) {
                 of_groups.insert(*id, own);
             } else {
-                named.extend(
-                    own.into_iter()
-                        .filter(|own| is_closed || own.token == Token::NONE),
-                );
+                named.extend(own);
             }
         }
         let ttl = session.ttl;

@@ -3,13 +3,13 @@
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use super::holder::{Holder, Kind};
+use super::holder::Holder;
 use super::tasks::race;
 use super::timers::Timer;
 use crate::engine::seam::coordination::Boxed;
 use crate::error::TransactionError;
 use crate::sync::Arc;
-use crate::types::{Loss, Timestamp};
+use crate::types::Timestamp;
 
 /// The bounds of the pause between two checks of a watch or a wait.
 pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
@@ -107,15 +107,11 @@ impl Holder {
         }
     }
 
-    /// Keeps the locks alive for so long. If that `is_limit`, they count as lost then, unless a
-    /// further hold has lifted the limit. They are left to expire (invariant 5).
-    pub(crate) fn auto_renew(self: &Arc<Self>, max_hold: Duration, is_limit: bool) {
+    /// Keeps a transaction's locks alive for so long. They are left to expire then (invariant 5).
+    pub(crate) fn auto_renew(self: &Arc<Self>, max_hold: Duration) {
         let holder = Arc::clone(self);
         let end = self.coordinator.now().saturating_add(max_hold);
         let mut state = self.state.lock();
-        if is_limit {
-            state.held_until = end;
-        }
         // A slow grant has used up a part of the TTL, and no heartbeat has covered it.
         if !state.locks.is_empty() {
             state.renew_at = state
@@ -124,20 +120,8 @@ impl Holder {
         }
         drop(state);
         let renewal = self.coordinator.run(async move {
-            let limit = async {
-                if holder.coordinator.sleep_until(end).await
-                    && holder.state.lock().held_until == end
-                {
-                    holder.lose(Loss::MaxHold);
-                    holder.leave_session();
-                }
-            };
-            match holder.kind {
-                Kind::Lease {
-                    session: Some(_), ..
-                } => limit.await,
-                _ => race(limit, holder.send_heartbeats(end)).await,
-            }
+            let limit = async { _ = holder.coordinator.sleep_until(end).await };
+            race(limit, holder.send_heartbeats(end)).await;
         });
         self.keep(renewal, |state| &mut state.renewal);
     }

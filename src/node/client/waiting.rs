@@ -14,7 +14,7 @@ use crate::node::wire::waits::{Queued, Turn};
 use crate::node::wire::{Item, Op};
 use crate::queue::Standing;
 use crate::sync::Mutex;
-use crate::types::{Mode, Timestamp};
+use crate::types::Timestamp;
 
 impl Holder {
     /// The turn for a request that may wait.
@@ -49,7 +49,6 @@ impl Holder {
         // No cycle begins at a holder that is in the way of nothing.
         let is_in_way = self.len() > 0 || placeholders.is_some();
         let mut detection = pin!(Detection::new(self, item, placeholders, &news).run());
-        let mut probes = None;
         let mut wounds: Vec<Boxed<'_, ()>> = vec![];
         poll_fn(|context| {
             let answer = call.poll_until(end, context);
@@ -77,15 +76,7 @@ impl Holder {
                 wounds = watched.into_iter().map(watch).collect();
             }
             wounds.retain_mut(|watch| watch.as_mut().poll(context).is_pending());
-            let needs_probes = news.lock().needs_probes || call.is_in_format_1();
-            // A permit may come from any of its holders.
-            if needs_probes && probes.is_none() && !matches!(item.mode, Mode::Permit { .. }) {
-                probes = Some(Box::pin(self.send_probes(item)));
-            }
-            match &mut probes {
-                Some(probes) => probes.as_mut().poll(context).map(Err),
-                None => Poll::Pending,
-            }
+            Poll::Pending
         })
         .await
     }

@@ -275,15 +275,11 @@ impl Holder {
                 .await;
             let mut pause = LONGEST_PAUSE;
             match outcome.result {
-                // An upgrade may have replaced the token, also one that an adapter has under way.
+                // An upgrade may have replaced the token.
                 Ok(Found::Loss(_)) if item().is_some_and(|own| own.token != sent.token) => {
                     pause = Duration::ZERO;
                 }
-                Ok(Found::Loss(loss)) if self.state.lock().holds.is_none() => {
-                    return self.report(loss);
-                }
-                // The holder notes the result.
-                Ok(Found::Loss(_) | Found::OldNode) => _ = self.confirm(None).await,
+                Ok(Found::Loss(loss)) => return self.report(loss),
                 _ => {}
             }
             if !coordinator.sleep_until(start.saturating_add(pause)).await {

@@ -9,10 +9,8 @@
 //! | `fast.rs` | the same calls for a transaction that has never waited |
 //! | `forwarded.rs` | calls for single locks that another node has forwarded |
 //! | `inherited.rs` | locks of which a failover may have lost a step |
-//! | `entered.rs` | calls by token for the reentrant leases of release 0.3.0 |
 //! | `missed.rs` | losses that only the names of a call have shown |
 
-pub(super) mod entered;
 mod fast;
 mod forwarded;
 mod inherited;

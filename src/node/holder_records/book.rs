@@ -67,9 +67,6 @@ pub(super) struct Book {
     pub(super) waiting: BTreeSet<(Key, HolderId)>,
     /// The holders of further holds in leases (`reentries.rs`). Some may have ended.
     pub(super) reentries: BTreeSet<(Key, HolderId)>,
-    /// The reentrant requests that may have got a first hold without a shield (`reentries.rs`).
-    /// Some may have ended.
-    pub(super) unshielded: BTreeSet<(Key, HolderId)>,
     /// The holders whose receipts were written here (`receipts.rs`). Some may have ended.
     pub(super) decided: BTreeMap<HolderId, NamedKey>,
     /// The holders of sets that have asked for each key (`lease_groups.rs`). Some may have ended.
@@ -552,7 +549,6 @@ impl Book {
         let records = &self.records;
         self.reentries.retain(|(_, id)| records.contains_key(id));
         self.sets.retain(|(_, id)| records.contains_key(id));
-        self.unshielded.retain(|(_, id)| records.contains_key(id));
         self.decided.retain(|id, _| records.contains_key(id));
         self.records.shrink();
         self.ends.first_due()
@@ -600,7 +596,6 @@ impl Book {
         }
         self.reentries.extend(&old.reentries);
         self.sets.extend(&old.sets);
-        self.unshielded.extend(&old.unshielded);
         let routes = engine.node().routes;
         for (&id, (key, name)) in &old.decided {
             if routes.at(*key, name.as_deref(), |position| span.has(position)) != Some(false) {

@@ -11,7 +11,6 @@ use super::book::{Book, Shard, State};
 use super::call::Call;
 use super::record::Lock;
 use crate::error::TransactionError;
-use crate::node::client::adapters::tally;
 use crate::queue::LockName;
 use crate::sync::Arc;
 use crate::table::Wanted;
@@ -207,8 +206,5 @@ impl Call<'_> {
             }
         });
         self.holder.has_unsettled |= !self.moved.is_empty();
-        if tally::is_count(steps) {
-            self.settle_tally();
-        }
     }
 }

@@ -126,8 +126,7 @@ fn renew(engine: &Engine, book: &Book, name: &Name, ttl: Duration) -> Result<(),
 }
 
 impl Piece<'_> {
-    /// The hold that its item names. A lease with a tally is found by any token that it has had.
-    /// The caller holds no lock.
+    /// The hold that its item names.
     pub(in crate::node) fn name(&self, engine: &Engine) -> Name {
         let key = self.item.target.key;
         let token = self.item.token.max(Token(1));
@@ -136,10 +135,9 @@ impl Piece<'_> {
         } else {
             FIRST_HOLD
         };
-        let present = engine.leases().counted_token(key, token);
         Name {
             hold,
-            ..engine.name(key, present.unwrap_or(token))
+            ..engine.name(key, token)
         }
     }
 
@@ -298,14 +296,6 @@ impl Address<'_> {
                 }
                 Ok(Change::Made)
             }),
-            LeaseOp::Release(_) | LeaseOp::Transfer(_)
-                if engine
-                    .leases()
-                    .counted_token(name.key, name.token)
-                    .is_some() =>
-            {
-                Err(Failure::Refused(Refusal::Counted))
-            }
             _ => self.in_book(piece, |call, book| call.change_once(book, &name, op)),
         }
     }
@@ -436,7 +426,8 @@ impl Call<'_> {
     ) -> Result<(), Failure> {
         let engine = self.engine;
         sight(engine, name)?;
-        if !book.defer_release(engine, name, known) {
+        let is_uncounted = self.holders.uncounted.has((name.key, name.token));
+        if !is_uncounted && !book.defer_release(engine, name, known) {
             let released = engine.leases().release_remote(name, false);
             released.map_err(|_| Failure::Over)?;
         }

@@ -16,9 +16,9 @@ use super::{Arrival, Departure, Holders, Leaving};
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::engine::ticks::nanos;
-use crate::node::client::adapters::tally;
 use crate::node::ended_transactions::{End, Ending};
 use crate::node::export_content::SavedTransaction;
+use crate::node::migrate::tallies;
 use crate::node::released_locks::Released;
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::Span;
@@ -173,6 +173,10 @@ impl Holders {
             }
         }
         let mut undone = saved.undone.clone();
+        // A release by token may come as soon as the gate opens.
+        if tallies::decode(&mut undone) {
+            self.uncounted.add(locks.iter().map(|(lock, _)| *lock));
+        }
         let new = NewCore::WithTtl(saved.ttl);
         self.call_with(engine, id, new, Some(saved.kept_for), &mut |call| {
             call.publish();
@@ -183,12 +187,6 @@ impl Holders {
             locks.retain(|(lock, _)| !transactions.joins_resumed(&core, *lock));
             if locks.iter().any(|(_, steps)| steps.is_empty()) {
                 transactions.note_far_guard(&core);
-            }
-            // A release by token may come as soon as the gate opens.
-            if saved.undone.iter().any(tally::is_count) {
-                for ((key, _), _) in &locks {
-                    self.entered.insert(*key, id);
-                }
             }
             let mut book = shard.lock();
             debug_assert!(

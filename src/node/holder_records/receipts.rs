@@ -1,9 +1,9 @@
 //! What a record remembers of the calls for a lease that it does not list as a lock.
 //!
 //! Such a call must take effect once, whatever moves and failovers its retries meet. So its facts
-//! have to be in each export and journal, also in those that release 0.3.0 passes on. They are
-//! stored as rollbacks of steps that no request uses. A cut writes those with the row of the key.
-//! Unlike a rollback, they are decisions of the shard, so the node [forgets](forget) them with it.
+//! have to be in each export and journal. They are stored as rollbacks of steps that no request
+//! uses. A cut writes those with the row of the key. Unlike a rollback, they are decisions of the
+//! shard, so the node [forgets](forget) them with it.
 
 use std::ops::Range;
 

@@ -18,71 +18,38 @@
 //!
 //! All of that runs under the lock of the book. `tests/spin/clusters/reentries.pml` checks it.
 
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+
 use super::Holders;
 use super::book::{Book, Shard};
-use super::call::{Address, Call};
-use super::leases::Failure;
+use super::call::Call;
 use super::receipts::{self, Fact, Receipt};
-use super::verdicts::Piece;
 use crate::engine::Engine;
-use crate::node::client::adapters::tally;
 use crate::node::wire::Digest;
 use crate::queue::LockName;
-use crate::sync::Ordering;
+use crate::sync::{Mutex, Ordering};
 use crate::table::Name;
 use crate::types::{HolderId, Key, Tick, Token};
 
-impl Address<'_> {
-    /// Gives the first holder of the lease that this one has entered its shield
-    /// (`client/adapters/tally.rs`). That is the one that the request has `named`, or one whose own
-    /// request may have been under way beside it.
-    pub(in crate::node) fn shield_first_hold(
-        self,
-        piece: &Piece<'_>,
-        named: Option<u64>,
-    ) -> Result<(), Failure> {
-        let (key, owner) = (piece.item.target.key, self.id.owner());
-        let of_owner = (key, HolderId::new(owner, 0))..=(key, HolderId::new(owner, u64::MAX));
-        let firsts: Vec<_> = piece.with_book(|book| {
-            let listed = book.unshielded.range(of_owner).map(|own| own.1);
-            let ids = listed.chain(named.map(|number| HolderId::new(owner, number)));
-            Ok(ids.map(|id| (id, book.needs_shield(id))).collect())
-        })?;
-        for (id, needs_shield) in firsts {
-            if needs_shield && id != self.id {
-                let shielded = Self { id, ..self }.in_book(piece, |call, _| {
-                    call.holder.core.state.lock().undone.insert(tally::shield());
-                    Ok(())
-                });
-                if let Err(Failure::Later) = shielded {
-                    return shielded;
-                }
-            }
-            piece.shard.lock().unshielded.remove(&(key, id));
-        }
-        Ok(())
+/// The leases whose number of holds is unknown, so that no release by token may end them (I1). Only
+/// stored data has such leases (`migrate/tallies.rs`). No token comes twice, so none is taken out.
+#[derive(Debug, Default)]
+pub(super) struct Uncounted(OnceLock<Mutex<BTreeSet<LockName>>>);
+
+impl Uncounted {
+    #[cold]
+    pub(super) fn add(&self, leases: impl Iterator<Item = LockName>) {
+        self.0.get_or_init(Mutex::default).lock().extend(leases);
+    }
+
+    #[inline]
+    pub(super) fn has(&self, lease: LockName) -> bool {
+        self.0.get().is_some_and(|all| all.lock().contains(&lease))
     }
 }
 
 impl Book {
-    #[cold]
-    pub(super) fn note_unshielded(&mut self, id: HolderId, key: Key) {
-        self.unshielded.insert((key, id));
-    }
-
-    /// A shield from before a failover may be only in this node's memory.
-    fn needs_shield(&self, id: HolderId) -> bool {
-        self.record(id).is_some_and(|record| {
-            let is_there = record
-                .core
-                .state
-                .lock()
-                .undone
-                .contains(tally::shield().end - 1);
-            !is_there || !self.decided.contains_key(&id)
-        })
-    }
-
     /// Notes that the holder's request has got that further hold.
     #[cold]
     pub(super) fn add_reentry(&mut self, id: HolderId, (key, token): LockName, hold: u64) {
@@ -158,9 +125,13 @@ fn is_of_lease(engine: &Engine, receipt: &Receipt, name: &Name, has_changed: boo
 }
 
 impl Holders {
-    /// Defers a release by token that this node has got from no coordinator.
+    /// Defers a release by token that this node has got from no coordinator, or ignores it.
     #[inline]
     pub(super) fn defer_release(&self, engine: &Engine, lock: LockName) -> bool {
+        if self.uncounted.has(lock) {
+            let name = engine.name(lock.0, lock.1);
+            return engine.leases().find(&name, engine.time.now()).is_some();
+        }
         self.has_reentries.load(Ordering::SeqCst) && self.defer_release_slow(engine, lock)
     }
 

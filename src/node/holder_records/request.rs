@@ -521,7 +521,6 @@ impl Call<'_> {
             return Ok(());
         };
         if options.conditions.is_reentrant {
-            book.note_unshielded(self.id, key);
             self.list_own_leases(book, key, options.conditions.enters);
         }
         self.keep_out_of_groups(book, (key, mode), may_wait)

@@ -10,7 +10,7 @@ use crate::queue::{LockName, Steps, TransactionCore};
 use crate::routing::{NotServed, Span};
 use crate::sync::Arc;
 use crate::table::Wide;
-use crate::types::{HolderId, Key, OwnerId, Token};
+use crate::types::{HolderId, Key, OwnerId};
 
 impl Records<Wide> for Holders {
     fn follow(&self, engine: &Engine, core: &TransactionCore, op: Op) {
@@ -57,18 +57,8 @@ impl Records<Wide> for Holders {
         had_it
     }
 
-    #[expect(
-        clippy::redundant_closure_for_method_calls,
-        reason = "a call has a lifetime"
-    )]
     fn release_hold(&self, engine: &Engine, lock: LockName) -> bool {
-        self.with_entered(engine, lock, |call| call.count_release())
-            .is_some()
-            || self.defer_release(engine, lock)
-    }
-
-    fn counted_token(&self, engine: &Engine, lock: LockName) -> Option<Token> {
-        self.with_entered(engine, lock, |_| ())
+        self.defer_release(engine, lock)
     }
 
     fn add_session(&self, id: HolderId, span: &Span) -> Vec<Span> {

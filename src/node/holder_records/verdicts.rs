@@ -13,7 +13,7 @@ use super::record::{Lock, Record};
 use crate::error::TransactionError;
 use crate::node::ended_transactions::{Ending, fingerprint};
 use crate::node::released_locks::Released;
-use crate::node::wire::{Digest, Earlier, Format, Item, Op, Request, Summary};
+use crate::node::wire::{Digest, Earlier, Item, Op, Request, Summary};
 use crate::queue::{LockName, TransactionCore};
 use crate::sync::Arc;
 use crate::table::Name;
@@ -331,8 +331,7 @@ impl Call<'_> {
         let op = request.op;
         let ttl = self.begin_confirmation(op);
         let renewed = match ttl {
-            // In format 1, a record may have locks whose rollbacks are still on their way.
-            Ok(Some(ttl)) if request.format == Format::Second => self.renew_records(pieces, ttl),
+            Ok(Some(ttl)) => self.renew_records(pieces, ttl),
             _ => foldhash::HashSet::default(),
         };
         let mut findings = Vec::with_capacity(pieces.len());

@@ -1,8 +1,8 @@
 //! The messages of an inspection, as bytes.
 //!
-//! `node/bytes.rs` has the frame, which is compact and whose magic is `tenureIN`. A node of release
-//! 0.3.0 refuses that magic, and sends no reply. Each part has its fields in the order of the
-//! method that writes it. A choice is a byte that counts its alternatives from 0.
+//! `node/bytes.rs` has the frame, which is compact and whose magic is `tenureIN`. Each part has its
+//! fields in the order of the method that writes it. A choice is a byte that counts its
+//! alternatives from 0.
 //!
 //! - fingerprint of the cluster `u128`; the asking node, its broadcast, and the number of the
 //!   request
@@ -23,11 +23,7 @@ use crate::routing::{Routing, ShardError};
 use crate::snapshot::SpaceRange;
 use crate::types::{FencingToken, OwnerId};
 
-const FRAME: Frame = Frame {
-    magic: *b"tenureIN",
-    known: 1,
-    compact_from: 1,
-};
+const FRAME: Frame = Frame::of_protocol(*b"tenureIN");
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Message {

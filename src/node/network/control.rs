@@ -3,7 +3,9 @@
 //! The dialer says `Hello`. The listener answers with a `Refusal`, or with `Welcome` and `News`. It
 //! sends further `News` at any time.
 //!
-//! Format 1, compact. `node/bytes.rs` has the frame, whose magic is `tenureNW`, and the forms.
+//! `node/bytes.rs` has the compact frame, whose magic is `tenureNW`, and the forms. Its format is
+//! the version of the protocol (`wire/frame.rs`). Each side takes a frame of another version for
+//! one of another protocol, so no message passes between different versions.
 //!
 //! - 0, hello: the label of the dialer's node as a string
 //! - 1, refusal: 0 for another protocol, or 1 if the listener is full
@@ -13,8 +15,8 @@
 //! - 3, news: 1 if the listener is closing, list of addresses, list of span and epoch, list of
 //!   span, id of the log that begins with it, and option of its identity
 //!
-//! A later version may add bytes at the end, and further kinds after the handshake. Both are
-//! skipped.
+//! A later release may add bytes at the end, and further kinds after the handshake, without a new
+//! version. Both are skipped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,15 +26,12 @@ use super::lineage::Lineage;
 use super::queue::LONGEST_FRAME;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::log::{Founder, Founders};
+use crate::node::wire::frame::open;
 use crate::node::{Node, NodeBuilder, Routing, Span};
 use crate::routing::SpanMap;
 use crate::{HashSeed, KeyHash, LockManager};
 
-const FRAME: Frame = Frame {
-    magic: *b"tenureNW",
-    known: 1,
-    compact_from: 1,
-};
+const FRAME: Frame = Frame::of_protocol(*b"tenureNW");
 
 /// The longest frame before a peer is let in.
 pub(super) const LONGEST_HELLO: usize = 4 << 10;
@@ -270,7 +269,7 @@ pub(super) fn is_control(frame: &[u8]) -> bool {
 
 /// `None` if the frame is damaged, or is none that this version knows.
 pub(super) fn read(frame: &[u8]) -> Option<Control> {
-    let (_, mut reader) = Reader::new(frame, FRAME).ok()?;
+    let mut reader = open(FRAME, frame).ok()?;
     Some(match reader.take()? {
         [0] => Control::Hello {
             label: text(&mut reader)?.to_owned(),

@@ -90,7 +90,8 @@ pub enum NetworkError {
         /// Its address.
         address: String,
     },
-    /// The listener speaks another protocol, or a version of it that this one does not know.
+    /// The listener speaks another protocol, or another version of it. Different versions don't
+    /// work together: stop all nodes and clients, and then start them all with one version.
     Protocol {
         /// Its address.
         address: String,
@@ -175,7 +176,8 @@ impl fmt::Display for NetworkError {
             Self::Closed { address } => write!(f, "{address} has shut down"),
             Self::Protocol { address } => write!(
                 f,
-                "{address} speaks another protocol: check the address, or upgrade the older side"
+                "{address} speaks another protocol, or another version of it: check the address, or \
+                 stop all nodes and clients, and then start them all with one version of tenure"
             ),
             Self::Undelivered => {
                 f.write_str("some releases had no answer in time; their locks end with their TTL")

@@ -35,7 +35,7 @@ impl Draft {
     #[inline]
     pub(super) fn new(request: &Request<'_>) -> Self {
         Self {
-            reply: Reply::pending(request.id, request.format),
+            reply: Reply::pending(request.id),
             reliances: SmallVec::new(),
             flushes: SmallVec::new(),
         }

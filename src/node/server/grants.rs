@@ -123,10 +123,6 @@ impl Serving<'_> {
             .as_ref()
             .is_some_and(|own| own.session.is_some());
         self.judge_lease(piece, |this, horizon| {
-            if reentry.is_some() {
-                let address = this.address(item.id, item.ttl);
-                address.shield_first_hold(piece, ask.entered())?;
-            }
             let lease = piece.while_served(|| sight(engine, &name))?;
             let hold = Hold {
                 number: name.hold,

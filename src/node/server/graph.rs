@@ -137,7 +137,6 @@ impl Serving<'_> {
             arrived: own.arrived,
             age,
             standing,
-            is_old: own.is_old,
             range: self.server.placeholders.range_of(id),
             edges: vec![],
         };
@@ -156,8 +155,6 @@ impl Serving<'_> {
                     token: obstacle.token,
                     may_pass: obstacle.may_pass,
                 });
-            } else {
-                wait.is_old |= self.server.probes.lock().has(to);
             }
         }
         self.room = self.room.saturating_sub(bytes);
@@ -196,7 +193,6 @@ impl Serving<'_> {
             },
             joined: Stamp::default(),
             arrived: Stamp::default(),
-            is_old: false,
         })
     }
 

@@ -215,7 +215,7 @@ impl Server {
 
     /// Tells the copy of a request that waits here that it is in its queue.
     pub(super) fn acknowledge(&self, engine: &Engine, request: &Request<'_>, queued: Queued) {
-        let mut reply = Reply::pending(request.id, request.format);
+        let mut reply = Reply::pending(request.id);
         let mut stripe = self.jobs.stripe(request.id);
         let Some(job) = stripe.get_mut(&request.id) else {
             return;
@@ -246,7 +246,6 @@ impl Server {
         let engine = engine.share();
         let Request {
             id,
-            format,
             expected,
             asks_leader,
             ..
@@ -256,7 +255,6 @@ impl Server {
         async move {
             let request = Request {
                 id,
-                format,
                 expected,
                 asks_leader,
                 is_retry: false,
@@ -386,7 +384,7 @@ impl Server {
         for (id, mut job) in idle {
             job.waiter = None;
             if let Some(respond) = job.respond {
-                let mut reply = Reply::pending(id, job.draft.reply.format);
+                let mut reply = Reply::pending(id);
                 reply.is_for_retry = job.is_retry;
                 reply.set_held(engine.time.now().nanos_since(job.heard));
                 catch_panic(|| respond(self, &mut reply));

@@ -14,7 +14,7 @@ use super::Server;
 use super::serve::done;
 use crate::engine::Engine;
 use crate::error::AcquireError;
-use crate::node::wire::{Format, Op, Reply, Request, Verdict};
+use crate::node::wire::{Op, Reply, Request, Verdict};
 use crate::types::Token;
 
 pub(super) struct Limit {
@@ -66,14 +66,15 @@ impl Server {
     ) -> Option<Reply> {
         let is_further_lock = matches!(request.op, Op::Lock(_))
             && request.items.iter().any(|item| item.token == Token::NONE);
-        let verdict = match (is_further_lock, request.format) {
-            (true, Format::Second) => done(Err(AcquireError::Overloaded)),
-            (true, Format::First) => done(Err(AcquireError::QueueFull { limit: limit.most })),
-            _ if limit.jobs.load(Ordering::Relaxed) / 2 >= limit.most => Verdict::Later,
-            _ => return None,
+        let verdict = if is_further_lock {
+            done(Err(AcquireError::Overloaded))
+        } else if limit.jobs.load(Ordering::Relaxed) / 2 >= limit.most {
+            Verdict::Later
+        } else {
+            return None;
         };
         engine.telemetry().refused(!is_further_lock);
-        let mut reply = Reply::pending(request.id, request.format);
+        let mut reply = Reply::pending(request.id);
         reply
             .verdicts
             .resize(request.items.len() + request.summaries.len(), verdict);

@@ -2,7 +2,7 @@
 
 use super::Server;
 use crate::engine::Engine;
-use crate::node::wire::{Borders, Format, MOST_BYTES, MOST_ITEMS, Reply, Request, Routes};
+use crate::node::wire::{Borders, MOST_BYTES, MOST_ITEMS, Reply, Request, Routes};
 use crate::routing::Span;
 
 impl Server {
@@ -18,7 +18,7 @@ impl Server {
         reply: &mut Reply,
     ) {
         let is_expected = request.expected == Some(engine.origin);
-        if !is_expected || request.format == Format::First {
+        if !is_expected {
             reply.node = Some(engine.origin);
         }
         if is_misrouted {

@@ -13,10 +13,7 @@ use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::holder_records::{Address, Piece, Shard, Shards};
-use crate::node::wire::format_1;
-use crate::node::wire::{
-    Borders, Done, Format, Found, Item, MOST_BYTES, Op, Request, Verdict, WaitId,
-};
+use crate::node::wire::{Borders, Done, Found, Item, MOST_BYTES, Op, Request, Verdict};
 use crate::routing::Routing;
 use crate::sync::Arc;
 use crate::types::{Epoch, FencingToken, HolderId, Nanos, Tick, Timestamp, Token};
@@ -108,16 +105,6 @@ impl<'r> Serving<'r> {
                         return false;
                     }
                 }
-                Op::Probe(waits) => {
-                    for piece in own {
-                        self.add(piece, self.probe(piece.item, waits), false);
-                    }
-                }
-                Op::ByToken(op) => {
-                    for piece in own {
-                        self.add(piece, self.by_token(piece.item, *op, &piece.shard), true);
-                    }
-                }
                 Op::Lease(op) if op.is_for_session() => self.call_session(own, *op),
                 Op::Lease(op) if op.is_watch() && self.server.jobs.is_half_full() => {
                     self.peek(&own[0], *op);
@@ -148,16 +135,6 @@ impl<'r> Serving<'r> {
 
     pub(super) fn finish(&mut self) {
         let request = self.request;
-        if request.format == Format::First {
-            for (verdict, item) in self.draft.reply.verdicts.iter_mut().zip(request.items) {
-                if let Verdict::Done(Done {
-                    result: Ok(found), ..
-                }) = verdict
-                {
-                    format_1::adapt(found, request.op, item);
-                }
-            }
-        }
         let (position, is_misrouted) = match (request.items.first(), self.draft.reliances.first()) {
             (Some(item), _) => (
                 item.target.place.start(),
@@ -186,7 +163,7 @@ impl<'r> Serving<'r> {
     /// holder are together. A request for a lock has only its first piece.
     pub(super) fn find_pieces(&self, pieces: &mut Pieces<'r>) {
         let directory = self.server.holders.directory();
-        let has_rests = !matches!(self.request.op, Op::Lock(_) | Op::ByToken(_));
+        let has_rests = !matches!(self.request.op, Op::Lock(_));
         for (index, item) in self.request.items.iter().enumerate() {
             let mut next = Some(item.target.place.start());
             while let Some((_, shard)) = next.and_then(|position| directory.find(position)) {
@@ -219,7 +196,7 @@ impl<'r> Serving<'r> {
     }
 
     /// The epoch of a shard that has a journal.
-    pub(super) fn logged_epoch(&self, shard: &Shard) -> Option<Epoch> {
+    fn logged_epoch(&self, shard: &Shard) -> Option<Epoch> {
         shard.logged()?;
         Some(self.engine.node().routes.map().epoch_of(&shard.span))
     }
@@ -241,7 +218,7 @@ impl<'r> Serving<'r> {
             return false;
         };
         let is_first = item.step == 1 && !item.needs_step && item.token != Token::NONE;
-        item.names_hold || is_first && self.request.format == Format::Second
+        item.names_hold || is_first
     }
 
     /// The time from the arrival of the request to that tick.
@@ -378,27 +355,6 @@ impl<'r> Serving<'r> {
                         .borders(&last.item.target.place.to_span(), border, &mut self.room);
             }
         }
-    }
-
-    fn probe(&self, item: &Item, waits: &[WaitId]) -> Verdict {
-        let core = self.address(item.id, item.ttl).publish();
-        self.server.probes.lock().note(item.id, waits, self.arrived);
-        self.server.sweep_later(self.engine);
-        if item.token != Token::NONE {
-            return done(Ok(Found::Nothing));
-        }
-        let Some(waiter) = core.and_then(|core| core.waiter()) else {
-            return done(Ok(Found::Nothing));
-        };
-        let mut blockers = self.engine.waits().transactions_before(waiter);
-        blockers.retain(|&id| id != item.id);
-        done(Ok(Found::Waits(
-            self.server
-                .probes
-                .lock()
-                .waits_of(&blockers, waits.first())
-                .into(),
-        )))
     }
 }
 

@@ -20,7 +20,7 @@ use crate::node::holder_records::{Piece, Queueing};
 use crate::node::lock::PartLock;
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::waits::{Queued, WaitAddress};
-use crate::node::wire::{Ask, Format, Found, Item, Op, Reply, Request, Verdict};
+use crate::node::wire::{Ask, Found, Item, Op, Reply, Request, Verdict};
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::types::{Key, Timestamp};
@@ -91,8 +91,7 @@ impl Serving<'_> {
         match answer {
             // Others wait for the victim, and it has changed nothing that has to be durable.
             Err(error @ AcquireError::Deadlock { .. })
-                if self.request.format == Format::Second
-                    && server.proofs.is_recent(engine, &piece.shard) =>
+                if server.proofs.is_recent(engine, &piece.shard) =>
             {
                 self.add(piece, done(Err(error)), false);
             }
@@ -164,7 +163,6 @@ impl Serving<'_> {
             },
             joined: joined.unwrap_or(arrived),
             arrived,
-            is_old: self.request.format == Format::First,
         };
         let has_locks = ask.turn.is_some_and(|turn| turn.standing.locks > 0);
         waits.enter(item.id, wait, has_locks);
@@ -197,7 +195,7 @@ impl Server {
         request: &Request<'_>,
         before: Option<Timestamp>,
     ) -> Reply {
-        let mut reply = Reply::pending(request.id, request.format);
+        let mut reply = Reply::pending(request.id);
         let Some(item) = request.items.first().filter(|_| request.op.waits()) else {
             return reply;
         };
@@ -213,7 +211,7 @@ impl Server {
         reply
     }
 
-    /// `None` unless the request is in its queue, and has come in format 2.
+    /// `None` unless the request is in its queue.
     fn acknowledgement(&self, item: &Item, ask: &Ask) -> Option<Queued> {
         let locks = ask.turn?.standing.locks;
         let waits = self.waits.lock();
@@ -223,7 +221,6 @@ impl Server {
         let mut queued = wait?.queued();
         let leads_away = waits.has_announcements();
         drop(waits);
-        let leads_away = leads_away || !self.probes.lock().is_empty();
         queued.needs_search = self.placeholders.has(item.id)
             || locks > 0 && (leads_away || !self.holders.has_keys(item.id, locks));
         Some(queued)
@@ -231,12 +228,11 @@ impl Server {
 
     /// Drops what no coordinator has sent again since then. Returns whether anything is left.
     pub(super) fn keep_waits_since(&self, engine: &Engine, oldest: Timestamp) -> bool {
-        let has_probes = self.probes.lock().keep_since(oldest);
         let has_placeholders = self.placeholders.keep_since(engine, oldest);
         let has_waits = self.waits.lock().keep_since(oldest);
         if !has_waits && engine.queues().waiting() == 0 {
             self.proofs.clear();
         }
-        has_probes || has_placeholders || has_waits
+        has_placeholders || has_waits
     }
 }

@@ -39,8 +39,6 @@ pub(super) struct Present {
     pub(super) address: WaitAddress,
     pub(super) joined: Stamp,
     pub(super) arrived: Stamp,
-    /// It has come in format 1.
-    pub(super) is_old: bool,
 }
 
 impl Present {

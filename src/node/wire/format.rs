@@ -1,20 +1,21 @@
-//! A coordinator's request or its reply, as bytes: format 2.
+//! A coordinator's request or its reply, as bytes.
 //!
 //! `parts.rs` has the parts. Each message, item and verdict begins with a byte of flags, which say
 //! which of its fields in brackets follow. A reader refuses a flag that it does not know.
 //!
-//! A request travels in an envelope (`wire/format_1.rs`). The head of that has the expected
-//! node, and the number of the first holder.
+//! A request is a compact frame (`bytes.rs`) whose magic is `tenureCO`.
 //!
-//! - request: flags, \[label\], operation, \[further options of a lease\], \[turn\], \[list of
-//!   rollbacks as two steps, list of aborted numbers\], list of items or of summaries
+//! - head: fingerprint `u128`, the coordinator's origin in eight bytes, call, number
+//! - request: head, flags, \[expected node in eight bytes\], \[label\], operation, \[further options
+//!   of a lease\], \[turn\], \[list of rollbacks as two steps, list of aborted numbers\], list of
+//!   items or of summaries
 //! - item: flags, \[holder\], key, place, \[detail\], step, \[mode\], \[token\]
 //! - summary: holder, last step, digest in eight bytes
-//! - holder: owner, its number XOR that of the holder before, TTL
+//! - holder: owner, its number XOR that of the holder before or half the origin, TTL
 //! - place: a slot as a `u64`, a key, or the span of a range
 //!
-//! A reply is the magic `tnR2`, four bytes of the cluster's fingerprint, the origin of its
-//! coordinator in eight bytes, its content, and XXH3 of all that.
+//! A reply is the magic `tnR`, the version as a byte, four bytes of the cluster's fingerprint, the
+//! origin of its coordinator in eight bytes, its content, and XXH3 of all that.
 //!
 //! - content: call, number, flags, \[node\], \[routes\], \[acknowledgement\], \[milliseconds for
 //!   which the request was held\], list of verdicts
@@ -26,19 +27,19 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Borders, Digest, Done, Earlier, Format, Item, MOST_ITEMS, Op, Reply, Request, RequestId, Serve,
+    Borders, Digest, Done, Earlier, Item, MOST_ITEMS, Op, Reply, Request, RequestId, Serve,
     Summary, Verdict,
 };
 use crate::engine::seam::coordination::{Detail, Place, Target};
-use crate::node::bytes::{Reader, Writer};
+use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::label::label_of;
-use crate::node::wire::format_1::{self, Envelope};
-use crate::node::wire::frame::{DAMAGED, FOREIGN, MALFORMED};
+use crate::node::wire::frame::{DAMAGED, FOREIGN, MALFORMED, VERSION, read_frame};
 use crate::routing::{Routing, ShardError};
 use crate::sync::Arc;
 use crate::types::{HolderId, Mode, Nanos, Token};
 
-const REPLY_MAGIC: [u8; 4] = *b"tnR2";
+const REQUEST: Frame = Frame::of_protocol(*b"tenureCO");
+const REPLY_MAGIC: [u8; 3] = *b"tnR";
 
 /// Packs flags into a byte, the first one lowest.
 #[inline]
@@ -61,9 +62,10 @@ struct Holder {
 }
 
 impl Holder {
-    fn before_first(number: u64) -> Self {
+    /// The ids of a coordinator count up from half its origin.
+    fn before_first(request: RequestId) -> Self {
         Self {
-            id: HolderId::new(0, number),
+            id: HolderId::new(0, request.origin >> 1),
             ttl: Duration::ZERO,
         }
     }
@@ -83,15 +85,9 @@ impl Holder {
 
 pub(in crate::node) fn write_request(
     fingerprint: u128,
-    routing: Routing,
     request: &Request<'_>,
     label: Option<&str>,
 ) -> Vec<u8> {
-    if request.format == Format::First {
-        return format_1::write_request(fingerprint, request);
-    }
-    let first = request.holder().map_or(0, |(id, _)| id.number());
-    let head = [request.expected.unwrap_or(0), first];
     let names = request
         .items
         .iter()
@@ -101,13 +97,16 @@ pub(in crate::node) fn write_request(
         + turn
         + names.sum::<usize>()
         + 16 * (1 + request.summaries.len());
-    format_1::write_envelope(fingerprint, routing, request.id, head, bytes, |out| {
-        write_content(out, request, label, Holder::before_first(first));
-    })
+    let mut out = Writer::new(REQUEST, REQUEST.known, 72 + bytes);
+    out.put(fingerprint.to_le_bytes());
+    write_id(&mut out, request.id);
+    write_content(&mut out, request, label);
+    out.finish()
 }
 
 #[inline]
-fn write_content(out: &mut Writer, request: &Request<'_>, label: Option<&str>, mut holder: Holder) {
+fn write_content(out: &mut Writer, request: &Request<'_>, label: Option<&str>) {
+    let mut holder = Holder::before_first(request.id);
     let has_summaries = !request.summaries.is_empty();
     let (turn, options) = match request.op {
         Op::Lock(ask) => (ask.turn.as_ref(), ask.options.as_ref()),
@@ -123,6 +122,9 @@ fn write_content(out: &mut Writer, request: &Request<'_>, label: Option<&str>, m
         options.is_some(),
         label.is_some(),
     ])]);
+    if let Some(expected) = request.expected {
+        out.put(expected.to_le_bytes());
+    }
     if let Some(label) = label {
         out.whole_string(label.as_bytes());
     }
@@ -153,9 +155,23 @@ fn write_content(out: &mut Writer, request: &Request<'_>, label: Option<&str>, m
     }
 }
 
-fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> Option<()> {
-    let reader = &mut Reader::unframed(envelope.content);
-    let [expected, first] = envelope.head;
+#[inline]
+fn write_id(out: &mut Writer, id: RequestId) {
+    out.put(id.origin.to_le_bytes());
+    out.numbers([id.call, id.number]);
+}
+
+#[inline]
+fn read_id(reader: &mut Reader<'_>) -> Option<RequestId> {
+    Some(RequestId {
+        origin: reader.hash()?,
+        call: reader.number()?,
+        number: reader.number()?,
+    })
+}
+
+fn read_request(reader: &mut Reader<'_>, routing: Routing, serve: Serve<'_>) -> Option<()> {
+    let id = read_id(reader)?;
     let [
         expects,
         asks_leader,
@@ -166,6 +182,7 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
         has_options,
         has_label,
     ] = unpack(reader.take()?)?;
+    let expected = if expects { Some(reader.hash()?) } else { None };
     let mut label = None;
     if has_label {
         label = Some(label_of(reader.whole_string()?)?);
@@ -192,14 +209,13 @@ fn read_request(envelope: &Envelope<'_>, routing: Routing, serve: Serve<'_>) -> 
             aborts: reader.at_most(MOST_ITEMS, Reader::number)?,
         });
     }
-    let mut holder = Holder::before_first(first);
+    let mut holder = Holder::before_first(id);
     let count = reader.count(op.most_items())?;
     let mut finish = |reader: &Reader<'_>, items: &[&Item], summaries: &[Summary]| {
         (reader.len() == 0).then(|| {
             serve(&Request {
-                id: envelope.id,
-                format: Format::Second,
-                expected: expects.then_some(expected),
+                id,
+                expected,
                 asks_leader,
                 is_retry,
                 label,
@@ -328,14 +344,11 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> 
 }
 
 pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
-    if reply.format == Format::First {
-        return format_1::write_reply(fingerprint, reply);
-    }
     let mut out = Writer::unframed(56 + 16 * reply.verdicts.len());
     out.put(REPLY_MAGIC);
+    out.put([VERSION]);
     out.put((fingerprint as u32).to_le_bytes());
-    out.put(reply.id.origin.to_le_bytes());
-    out.numbers([reply.id.call, reply.id.number]);
+    write_id(&mut out, reply.id);
     out.put([pack([
         reply.node.is_some(),
         reply.routes.is_some(),
@@ -419,12 +432,7 @@ fn read_verdict(reader: &mut Reader<'_>, routing: Routing, lasts: &mut Nanos) ->
 
 #[inline]
 fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
-    let id = RequestId {
-        origin: reader.hash()?,
-        call: reader.number()?,
-        number: reader.number()?,
-    };
-    let mut reply = Reply::pending(id, Format::Second);
+    let mut reply = Reply::pending(read_id(reader)?);
     let [
         has_node,
         has_routes,
@@ -460,8 +468,8 @@ fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
     (reader.len() == 0).then_some(reply)
 }
 
-/// Reads a message of either format. A request goes to `serve`, and a reply to `take`. False for
-/// bytes of another kind.
+/// Reads a message. A request goes to `serve` once all of it was read, and a reply to `take`.
+/// False for bytes of another kind.
 pub(in crate::node) fn read(
     fingerprint: u128,
     routing: Routing,
@@ -469,19 +477,22 @@ pub(in crate::node) fn read(
     serve: Serve<'_>,
     take: &dyn Fn(Reply),
 ) -> Result<bool, ShardError> {
-    if format_1::is_of_coordinator(bytes) {
-        return format_1::read(fingerprint, routing, bytes, read_request, serve, take)
-            .map(|()| true);
+    if bytes.starts_with(&REQUEST.magic) {
+        let request = |reader: &mut Reader<'_>| read_request(reader, routing, serve);
+        return read_frame(REQUEST, fingerprint, bytes, request).map(|()| true);
     }
-    if !bytes.starts_with(&REPLY_MAGIC) {
+    let Some(rest) = bytes.strip_prefix(&REPLY_MAGIC) else {
         return Ok(false);
+    };
+    if rest.first().is_some_and(|&version| version != VERSION) {
+        return Err(ShardError::OtherProtocol);
     }
     let content = match bytes.split_last_chunk() {
         Some((content, sum)) if xxh3_64(content).to_le_bytes() == *sum => content,
         _ => return Err(DAMAGED),
     };
     let reader = &mut Reader::unframed(content);
-    if reader.take() != Some(REPLY_MAGIC) || reader.small() != Some(fingerprint as u32) {
+    if reader.take::<4>().and_then(|_| reader.small()) != Some(fingerprint as u32) {
         return Err(FOREIGN);
     }
     let Some(reply) = read_reply(reader, routing) else {

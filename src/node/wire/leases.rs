@@ -1,4 +1,4 @@
-//! The calls for leases and sessions that format 2 has added, and their bytes.
+//! The calls for leases and sessions, and their bytes.
 //!
 //! - further options: option of `max_hold`, flag "reentrant", flag "replaces", option of the number
 //!   of the holder that it enters, option of (number of the session, time that it lasts)
@@ -22,8 +22,7 @@ pub(crate) const RELEASE_MEMORY: std::time::Duration = std::time::Duration::from
 /// The most leases of one key in a reply. Each takes 40 bytes at most.
 pub(crate) const MOST_LEASES: usize = MOST_BYTES / 40;
 
-/// The steps of an `acquire_all`. They mark its leases in each record, also on a node of release
-/// 0.3.0. A transaction by id is unlikely to have just these.
+/// The steps of an `acquire_all`. They mark its leases in each record.
 pub(crate) const STEPS_OF_SETS: Range<u64> = 0x5e7_5e70 << 32..0x5e7_5e71 << 32;
 
 /// The index of each is its code.
@@ -155,13 +154,11 @@ pub(crate) struct Hold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     InSession,
-    /// The lease has a tally (`client/adapters/tally.rs`).
-    Counted,
     NoMemory,
 }
 
 impl Writer {
-    /// Those that format 1 lacks.
+    /// Those that the operation lacks.
     pub(in crate::node) fn further_options(&mut self, options: &AskOptions) {
         let conditions = &options.conditions;
         self.option(conditions.max_hold, Self::time);
@@ -287,7 +284,7 @@ impl Reader<'_> {
 
     pub(in crate::node) fn lease_refusal(&mut self) -> Option<Refusal> {
         let [code] = self.take()?;
-        let all = [Refusal::InSession, Refusal::Counted, Refusal::NoMemory];
+        let all = [Refusal::InSession, Refusal::NoMemory];
         all.into_iter().find(|&own| own as u8 == code)
     }
 

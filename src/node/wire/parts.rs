@@ -1,23 +1,20 @@
-//! The parts that both formats of a coordinator's messages have. `bytes.rs` has the compact forms.
-//! No string shares bytes with the one before. A flag is a byte, 0 or 1.
+//! The parts of a coordinator's messages. `bytes.rs` has the compact forms. No string shares bytes
+//! with the one before. A flag is a byte, 0 or 1.
 //!
 //! - operation: 0 lock, flag "waits", option of age, option of (least token, lock-delay, minimum
-//!   hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 6
-//!   probe, waits; 7 validate, 8 renew, 9 release by token, option of epoch. In format 2 also: 10
-//!   a search (`waits.rs`); 11 watch; 12 keep a place, step; 13 a call for a lease (`leases.rs`)
+//!   hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 10 a
+//!   search (`waits.rs`); 11 watch; 12 keep a place, step; 13 a call for a lease (`leases.rs`)
 //! - detail: 0; 1 and a name; 2, the name of a space as a key, start, option of end, flag "numeric"
 //! - routes: list of spans, list of (span, leader `u64`)
-//! - result: 0; 1 a lock; 2 a border; 3 waits; 4 a lease, owner, mode; 5 an epoch; or from 16 on an
-//!   error with its fields, see [`Writer::refusal`]. In format 2 also: 6 a token in eight bytes; 7
-//!   a list of borders; 8 a graph; 9 a hold; 10 a list of leases; 11 a refusal; 12 a loss; 13 a
-//!   digest in eight bytes
+//! - result: 0; 1 a lock; 6 a token in eight bytes; 7 a list of borders; 8 a graph; 9 a hold; 10 a
+//!   list of leases; 11 a refusal; 12 a loss; 13 a digest in eight bytes; or from 16 on an error
+//!   with its fields, see [`Writer::refusal`]
 //! - span: 0 and two slots as `u64`; 1 and one key; 2 and two keys
-//! - waits: list of: age, id, step
 
 use std::ops::Bound;
 
 use super::leases::AskOptions;
-use super::{Ask, Borders, Digest, Found, MOST_ITEMS, MOST_WAITS, Op, Routes, TokenOp, WaitId};
+use super::{Ask, Borders, Digest, Found, MOST_ITEMS, Op, Routes};
 use crate::engine::seam::coordination::{Bounds, Conditions, Detail};
 use crate::error::AcquireError;
 use crate::node::bytes::{Reader, Writer};
@@ -48,18 +45,6 @@ impl Writer {
         }
     }
 
-    fn waits(&mut self, waits: &[WaitId]) {
-        debug_assert!(
-            waits.len() <= MOST_WAITS,
-            "a receiver accepts that many waits"
-        );
-        self.list(waits, |out, wait| {
-            out.number(wait.age);
-            out.id(wait.id);
-            out.number(wait.step);
-        });
-    }
-
     pub(in crate::node) fn operation(&mut self, op: &Op) {
         match op {
             Op::Lock(ask) => {
@@ -81,10 +66,6 @@ impl Writer {
             Op::Commit => self.put([3]),
             Op::Abort => self.put([4]),
             Op::Rollback(steps) => self.numbers([5, steps.start, steps.end]),
-            Op::Probe(waits) => {
-                self.put([6]);
-                self.waits(waits);
-            }
             Op::Search(search) => {
                 self.put([10]);
                 self.search(search);
@@ -95,12 +76,6 @@ impl Writer {
                 self.lease_op(*op);
             }
             Op::KeepPlace(since) => self.numbers([12, *since]),
-            Op::ByToken(TokenOp::Validate) => self.put([7]),
-            Op::ByToken(TokenOp::Renew) => self.put([8]),
-            Op::ByToken(TokenOp::Release(epoch)) => {
-                self.put([9]);
-                self.option(*epoch, Self::epoch);
-            }
         }
     }
 
@@ -136,7 +111,6 @@ impl Writer {
             AcquireError::NotInSpace => self.put([29]),
             AcquireError::Prepared => self.put([30]),
             AcquireError::Unroutable => self.put([31]),
-            // Not in format 1.
             AcquireError::Overloaded => self.put([33]),
             AcquireError::SessionOver => self.put([34]),
             // The coordinator finds the other errors itself, or is told to try later.
@@ -185,24 +159,11 @@ impl Writer {
 
     pub(in crate::node) fn result(&mut self, result: &Result<Found, Box<AcquireError>>) {
         match result {
-            Ok(Found::Nothing | Found::OldNode) => self.put([0]),
+            Ok(Found::Nothing) => self.put([0]),
             Ok(Found::Lock(Some(key), token)) => {
                 self.put([1]);
                 self.lock((**key, *token));
             }
-            Ok(Found::Borders(borders)) if borders.len() == 1 => {
-                self.put([2]);
-                self.whole_string(&borders[0]);
-            }
-            Ok(Found::Waits(waits)) => {
-                self.put([3]);
-                self.waits(waits);
-            }
-            Ok(Found::Lease(owner, mode)) => {
-                self.numbers([4, owner.0]);
-                self.mode(*mode, 0);
-            }
-            Ok(Found::Epoch(epoch)) => self.numbers([5, epoch.0]),
             Ok(Found::Lock(None, token)) => {
                 self.put([6]);
                 self.put(token.0.to_le_bytes());
@@ -269,16 +230,6 @@ impl Reader<'_> {
         routing.check(&span).is_ok().then_some(span)
     }
 
-    fn waits(&mut self) -> Option<Vec<WaitId>> {
-        self.at_most(MOST_WAITS, |reader| {
-            Some(WaitId {
-                age: reader.number()?,
-                id: reader.id()?,
-                step: reader.number()?,
-            })
-        })
-    }
-
     #[inline]
     fn ask(&mut self) -> Option<Ask> {
         let waits = self.is_set()?;
@@ -308,10 +259,6 @@ impl Reader<'_> {
             [3] => Op::Commit,
             [4] => Op::Abort,
             [5] => Op::Rollback(self.number()?..self.number()?),
-            [6] => Op::Probe(self.waits()?),
-            [7] => Op::ByToken(TokenOp::Validate),
-            [8] => Op::ByToken(TokenOp::Renew),
-            [9] => Op::ByToken(TokenOp::Release(self.option(Self::epoch)?)),
             [10] => Op::Search(Arc::new(self.search(routing)?)),
             [11] => Op::Watch,
             [12] => Op::KeepPlace(self.number()?),
@@ -418,7 +365,7 @@ impl Reader<'_> {
     }
 
     /// A key, or the four bytes of a slot.
-    pub(in crate::node) fn border(&mut self, routing: Routing) -> Option<Box<[u8]>> {
+    fn border(&mut self, routing: Routing) -> Option<Box<[u8]>> {
         let border = self.whole_string()?;
         (routing == Routing::Ranges || border.len() == size_of::<u32>()).then(|| border.into())
     }
@@ -442,10 +389,6 @@ impl Reader<'_> {
         Some(match self.take()? {
             [0] => Ok(Found::Nothing),
             [1] => Ok(Found::Lock(Some(Box::new(self.key()?)), self.token()?)),
-            [2] => Ok(Found::Borders([self.border(routing)?].into())),
-            [3] => Ok(Found::Waits(self.waits()?.into())),
-            [4] => Ok(Found::Lease(OwnerId(self.number()?), self.mode()?)),
-            [5] => Ok(Found::Epoch(self.epoch()?)),
             [6] => Ok(Found::Lock(
                 None,
                 FencingToken::new(self.hash()?).ok()?.to_token(),

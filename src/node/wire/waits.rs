@@ -1,4 +1,4 @@
-//! The messages about waits, and their bytes. Only format 2 has them.
+//! The messages about waits, and their bytes.
 //!
 //! A *stamp* is a time of the cluster (`client/stamps.rs`), in eight bytes.
 //!
@@ -9,8 +9,8 @@
 //!   step, option of the next member's id and token, stamp, option of a cycle; 4 report, cycle
 //! - cycle: list of (owner, key)
 //! - graph: stamp, generation, flags "awaited", "new" and "wounds", two lists of waits
-//! - wait: id, address, key, number, two stamps, option of age, standing, flag "old", option of the
-//!   span of its range, list of edges
+//! - wait: id, address, key, number, two stamps, option of age, standing, option of the span of its
+//!   range, list of edges
 //! - edge: id, address, token or 0, flag "may pass"
 //! - address: span, step
 
@@ -132,8 +132,6 @@ pub(crate) struct Wait {
     pub(crate) arrived: Stamp,
     pub(crate) age: Option<u64>,
     pub(crate) standing: Standing,
-    /// It is or leads to a wait that only the probes of release 0.3.0 follow.
-    pub(crate) is_old: bool,
     /// The whole range, if that has placeholders.
     pub(crate) range: Option<Place>,
     /// To those of its blockers that may wait themselves. Locks come before earlier waiters.
@@ -247,7 +245,6 @@ impl Writer {
         self.stamp(wait.arrived);
         self.option(wait.age, Self::number);
         self.standing(&wait.standing);
-        self.put([wait.is_old.into()]);
         self.option(wait.range.as_ref(), |out, range| {
             out.any_span(&range.to_span());
         });
@@ -363,7 +360,6 @@ impl Reader<'_> {
             arrived: self.stamp()?,
             age: self.option(Self::number)?,
             standing: self.standing()?,
-            is_old: self.is_set()?,
             range: self.option(|reader| reader.any_span(routing).map(Place::of))?,
             edges: self.at_most(self.len(), |reader| {
                 Some(Edge {

@@ -3,7 +3,7 @@
 
 use tenure::{AcquireError, Mode, OwnerId, TransactionError};
 
-use super::Holders;
+use super::{Holders, V0_3};
 
 /// The locks of a coordinator that has crashed, with the seconds until each key is free.
 pub(super) const ENDS: [(&str, u32); 6] = [
@@ -84,11 +84,13 @@ impl Holders<'_> {
     }
 
     /// Of three detached entries, one was released. Another lease has a guard and a detached entry.
+    /// In the data of 0.3.0 they have a tally, and only the coordinator knew all their holds.
     fn assert_a_coordinators_entries_are_counted(&self) {
+        let has_tallies = self.told.is_of(V0_3);
         for (name, entries) in [
             ("remote/lease", 1),
             ("remote/entries", 2),
-            ("remote/guarded", 1),
+            ("remote/guarded", if has_tallies { 3 } else { 1 }),
         ] {
             let token = self.told.token(name);
             self.shard.renew(name, token, self.ttl).expect(name);
@@ -98,7 +100,11 @@ impl Holders<'_> {
             }
         }
         self.assert_free("remote/lease");
-        self.assert_free("remote/entries");
         self.assert_held("remote/guarded");
+        if has_tallies {
+            self.assert_held("remote/entries");
+        } else {
+            self.assert_free("remote/entries");
+        }
     }
 }

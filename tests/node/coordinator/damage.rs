@@ -28,7 +28,10 @@ fn assert_refused(node: &Node, bytes: &[u8]) {
     let before = state();
     let answer = node.receive(bytes);
     assert!(
-        matches!(answer, Err(ShardError::BadMessage { .. })),
+        matches!(
+            answer,
+            Err(ShardError::BadMessage { .. } | ShardError::OtherProtocol)
+        ),
         "{answer:?}"
     );
     let received = node.receive_with(bytes, |_| panic!("it replies"));

@@ -9,8 +9,6 @@ use tenure::Mode::{Exclusive, Shared};
 use tenure::node::{Journal, Node, Routing, Span};
 use tenure::{HashSeed, LockManager, ManualClock, Prevention};
 
-use super::messages::force_format_1;
-
 const TTL: Duration = Duration::from_secs(1);
 const LONG_NAME: &str = "a name of forty bytes, which has a hash.";
 /// Enough for all calls, if no message is changed.
@@ -101,12 +99,11 @@ fn deliver(
     }
 }
 
-/// Runs two callers, and returns the number of their commits. The low six bits of `variant` choose
-/// the routing, the format, a journal, `receive` in place of `receive_with`, a second server, and
-/// wound-wait.
+/// Runs two callers, and returns the number of their commits. The low five bits of `variant` choose
+/// the routing, a journal, `receive` in place of `receive_with`, a second server, and wound-wait.
 pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
-    let [has_ranges, is_old, has_journal, polls, has_two, wounds] =
-        [0, 1, 2, 3, 4, 5].map(|bit| variant >> bit & 1 == 1);
+    let [has_ranges, has_journal, polls, has_two, wounds] =
+        [0, 1, 2, 3, 4].map(|bit| variant >> bit & 1 == 1);
     let (routing, shards) = if has_ranges {
         (Routing::Ranges, [Span::keys("", "m"), Span::keys("m", "")])
     } else {
@@ -159,11 +156,7 @@ pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
         }
         for call in requests.try_iter() {
             let server = &servers[server_of(call.span())];
-            let mut request = call.into_bytes();
-            if is_old {
-                force_format_1(&mut request);
-            }
-            deliver(server, &request, &mut change, polls, &responder);
+            deliver(server, call.bytes(), &mut change, polls, &responder);
         }
         for journal in journals.iter().flatten() {
             while let Some(delta) = journal.cut() {

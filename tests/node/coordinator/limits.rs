@@ -8,7 +8,6 @@ use std::time::Duration;
 use tenure::node::{LogReplica, Node, NodeBuilder, Routing};
 use tenure::{AcquireError, LockManager, ManualClock, Remedy};
 
-use crate::coordinator::messages::force_format_1;
 use crate::coordinator::world::{CALL_TIMEOUT, STEP, TTL, World, poll};
 
 fn builder(clock: &ManualClock) -> NodeBuilder {
@@ -17,15 +16,12 @@ fn builder(clock: &ManualClock) -> NodeBuilder {
 }
 
 /// A server that lets two requests wait, and its client.
-fn pair(clock: &ManualClock, has_format_1: bool) -> (Arc<Node>, Node) {
+fn pair(clock: &ManualClock) -> (Arc<Node>, Node) {
     let server = Arc::new(builder(clock).max_pending_requests(2).build().unwrap());
     let client = builder(clock).coordinating().build().unwrap();
     let receiver = Arc::clone(&server);
     client.forward_with(CALL_TIMEOUT, move |call| {
-        let mut bytes = call.bytes().to_vec();
-        if has_format_1 {
-            force_format_1(&mut bytes);
-        }
+        let bytes = call.bytes().to_vec();
         receiver
             .receive_with(&bytes, move |answer| _ = call.answer(&answer))
             .unwrap();
@@ -35,31 +31,26 @@ fn pair(clock: &ManualClock, has_format_1: bool) -> (Arc<Node>, Node) {
 
 #[test]
 fn a_full_server_refuses_locks_and_serves_its_holders() {
-    for (has_format_1, refusal) in [
-        (false, AcquireError::Overloaded),
-        (true, AcquireError::QueueFull { limit: 2 }),
-    ] {
-        let (server, client) = pair(&ManualClock::new(), has_format_1);
-        server.open(0..1, 1).unwrap();
-        let lease = client.try_acquire("hot", 1, TTL).unwrap();
-        let mut waiters =
-            [2, 3].map(|owner| Box::pin(client.acquire("hot", owner, TTL).into_future()));
-        for waiter in &mut waiters {
-            assert!(poll(waiter.as_mut()).is_pending());
-        }
-        assert_eq!(refusal.remedy(), Remedy::Retry);
-        assert_eq!(client.try_acquire("free", 4, TTL).err(), Some(refusal));
-        lease.renew(TTL).unwrap();
-        lease.release().unwrap();
-        assert!(matches!(poll(waiters[0].as_mut()), Poll::Ready(Ok(_))));
-        assert!(client.try_acquire("free", 4, TTL).is_ok());
+    let refusal = AcquireError::Overloaded;
+    let (server, client) = pair(&ManualClock::new());
+    server.open(0..1, 1).unwrap();
+    let lease = client.try_acquire("hot", 1, TTL).unwrap();
+    let mut waiters = [2, 3].map(|owner| Box::pin(client.acquire("hot", owner, TTL).into_future()));
+    for waiter in &mut waiters {
+        assert!(poll(waiter.as_mut()).is_pending());
     }
+    assert_eq!(refusal.remedy(), Remedy::Retry);
+    assert_eq!(client.try_acquire("free", 4, TTL).err(), Some(refusal));
+    lease.renew(TTL).unwrap();
+    lease.release().unwrap();
+    assert!(matches!(poll(waiters[0].as_mut()), Poll::Ready(Ok(_))));
+    assert!(client.try_acquire("free", 4, TTL).is_ok());
 }
 
 #[test]
 fn releases_beyond_twice_the_limit_are_retried_later() {
     let clock = ManualClock::new();
-    let (server, client) = pair(&clock, false);
+    let (server, client) = pair(&clock);
     let log = LogReplica::new(&server, 0, 0..1).unwrap();
     let commit = || {
         while let Some(proposal) = log.next_proposal().now() {

@@ -240,42 +240,6 @@ fn a_request_that_overtakes_the_abort_of_a_restart_is_not_refused_by_the_old_loc
     }
 }
 
-/// I1. That format carries no rollback.
-#[test]
-fn in_format_1_prepare_finds_a_lost_request_that_has_got_the_token_of_an_earlier_step() {
-    for is_lost in [false, true] {
-        let world = World::new(true);
-        world.network().has_format_1 = true;
-        let mut transaction = world.client().transaction(1, TTL);
-        let savepoint = transaction.savepoint();
-        let token = world.run(transaction.lock("k", Exclusive)).unwrap();
-        world.run(transaction.keep_alive_async()).unwrap();
-        transaction.rollback_to(savepoint);
-        let mut rollback = world.take().remove(0);
-        assert_eq!(
-            world.run_without_commits(transaction.lock("k", Exclusive)),
-            Ok(token)
-        );
-        if !is_lost {
-            world.commit();
-        }
-        world.relocate(1, 2);
-        world.commit();
-
-        let prepared = world.run(transaction.prepare_async());
-        match prepared {
-            Err(TransactionError::Lost { .. }) => assert!(is_lost),
-            other => assert_eq!((other, is_lost), (Ok(()), false)),
-        }
-        // The token alone does not show the loss.
-        let held = || world.nodes[2].holder("k").unwrap().map(|it| it.token);
-        assert_eq!(held(), Some(token));
-        rollback.to = 2;
-        world.deliver(&rollback);
-        assert_eq!(held().is_none(), is_lost);
-    }
-}
-
 /// Each meets a reader in the last shard: a new key, an upgrade, a mix of these with a key that the
 /// holder has, a range around its own, and the upgrade of that.
 const BLOCKED: [Target; 5] = [

@@ -11,11 +11,10 @@ use tenure::node::ShardError;
 use tenure_test_support::effort::sample;
 
 use crate::coordinator::exchange;
-use crate::coordinator::messages::{change_content, force_format_1, number, reseal};
+use crate::coordinator::messages::{change_content, number, reseal};
 use crate::coordinator::world::{Message, TTL, World, poll};
 
 const MOST_ITEMS: usize = 2048;
-const MOST_WAITS: usize = 64;
 
 fn change(random: &mut Rng, bytes: &mut Vec<u8>) {
     for _ in 0..random.usize(1..3) {
@@ -72,14 +71,10 @@ fn changed_messages_cause_no_panic_and_no_hang() {
 }
 
 #[test]
-fn resealed_messages_without_changes_work_in_both_formats() {
-    for variant in 0..32 {
-        let mut has_format_2 = false;
-        let commits = exchange::run(variant, |message| {
-            has_format_2 |= message.starts_with(b"tnR2");
-            change_content(message, |_| {});
-        });
-        assert_eq!((commits, has_format_2), (2, variant & 2 == 0), "{variant}");
+fn resealed_messages_without_changes_work() {
+    for variant in 0..16 {
+        let commits = exchange::run(variant, |message| change_content(message, |_| {}));
+        assert_eq!(commits, 2, "{variant}");
     }
 }
 
@@ -110,20 +105,17 @@ fn assert_limits(message: &Message, lists: &[List<'_>]) {
 }
 
 /// A request and its reply.
-fn messages(is_old: bool) -> [Message; 2] {
+fn messages() -> [Message; 2] {
     let world = World::new(false);
     assert!(poll(pin!(world.client().acquire("k", 1, TTL))).is_pending());
-    let mut request = world.take().remove(0);
-    if is_old {
-        force_format_1(&mut request.bytes);
-    }
+    let request = world.take().remove(0);
     world.deliver(&request);
     [request, world.take().remove(0)]
 }
 
 #[test]
 fn a_list_beyond_its_limit_is_refused() {
-    let [request, reply] = messages(false);
+    let [request, reply] = messages();
     let item = &[&[0][..], &[1; 16], &[1, b'k', 1]].concat();
     assert_limits(
         &request,
@@ -133,7 +125,6 @@ fn a_list_beyond_its_limit_is_refused() {
             ("summaries", MOST_ITEMS, &[8, 2], &[1; 12], &[]),
             ("rollbacks", MOST_ITEMS, &[4, 2], &[1, 2], &[0, 0]),
             ("aborts", MOST_ITEMS, &[4, 2, 0], &[1], &[0]),
-            ("waits of a probe", MOST_WAITS, &[0, 6], &[1; 4], &[0]),
         ],
     );
     assert_limits(
@@ -144,23 +135,26 @@ fn a_list_beyond_its_limit_is_refused() {
             ("leaders", MOST_ITEMS, &[2, 0], &[1, 0, 1], &[0]),
             ("borders", MOST_ITEMS, &[0, 1, 10, 0], &[1, b'k'], &[]),
             ("pieces", MOST_ITEMS, &[0, 1, 2, 7], &[1, b'k'], &[]),
-            ("waits", MOST_WAITS, &[0, 1, 2, 3], &[1; 4], &[]),
             ("cycle", MOST_ITEMS, &[0, 1, 2, 21], &[1; 17], &[]),
         ],
     );
 }
 
+/// Release 0.4.0 has 1 in its requests, and the digit 2 in its replies.
 #[test]
-fn a_list_beyond_its_limit_is_refused_in_format_1() {
-    // Requests and replies have the same head.
-    let [_, message] = messages(true);
-    let item = &[&[1; 19][..], &[1, 1, b'k', 0, 1, 0, 0, 0]].concat();
-    assert_limits(
-        &message,
-        &[
-            ("items", MOST_ITEMS, &[0, 0, 2], item, &[]),
-            ("items of a wait", 1, &[0, 0, 0, 1, 0, 0], item, &[]),
-            ("verdicts", MOST_ITEMS, &[1, 1, 0, 0], &[1], &[]),
-        ],
-    );
+fn a_message_of_another_version_is_refused_and_says_what_to_do() {
+    let [request, reply] = messages();
+    for (message, at, old) in [(request, 8, 1), (reply, 3, b'2')] {
+        for version in [old, message.bytes[at] + 1] {
+            let world = World::new(false);
+            let node = &world.nodes[message.to];
+            let mut bytes = message.bytes.clone();
+            reseal(&mut bytes, |bytes| bytes[at] = version);
+            let refusal = node.receive(&bytes).unwrap_err();
+            assert_eq!(refusal, ShardError::OtherProtocol);
+            assert!(refusal.to_string().contains("stop all nodes and clients"));
+            let received = node.receive_with(&bytes, |_| panic!("it replies"));
+            assert_eq!((received, world.locks()), (Err(refusal), 0));
+        }
+    }
 }

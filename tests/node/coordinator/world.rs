@@ -10,8 +10,6 @@ use tenure::node::{LogReplica, Node, Routing, Span};
 use tenure::{Builder, HashSeed, LockManager, ManualClock};
 use tenure_test_support::timeout;
 
-use crate::coordinator::messages::force_format_1;
-
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const STEP: Duration = Duration::from_millis(10);
@@ -49,8 +47,6 @@ pub(crate) struct Network {
     pub(crate) polls: bool,
     /// Routes by `Forwarded::leader` alone.
     pub(crate) follows_leaders: bool,
-    /// Each node answers like one of release 0.3.0.
-    pub(crate) has_format_1: bool,
     epoch: u64,
     /// The first two shards are one.
     is_merged: bool,
@@ -165,11 +161,8 @@ impl World {
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    fn post(self: &Arc<Self>, mut message: Message) {
+    fn post(self: &Arc<Self>, message: Message) {
         let mut network = self.network();
-        if network.has_format_1 {
-            force_format_1(&mut message.bytes);
-        }
         network.longest = network.longest.max(message.bytes.len());
         if network.is_instant {
             drop(network);

@@ -9,8 +9,6 @@
  * rival has not had the key since the grant. Only a failover that loses the grant gives `Lost`,
  * or makes `prepare` send names. A commit leaves no lock.
  *
- * FORMAT_1 has no summaries and carries no rollback. It has to be safe without the order.
- *
  * Left out: time, modes, ranges, and collisions of digests.
  */
 
@@ -51,11 +49,7 @@ byte lost, rival_after;
 #define IS_EQUAL (leader.steps == SECOND && leader.token == token)
 #endif
 
-#ifdef NAME_WITHOUT_STEP
-#define IS_HELD (leader.token == token)
-#else
 #define IS_HELD (leader.token == token && (leader.steps & SECOND))
-#endif
 
 inline copy(to, from) {
     to.token = from.token; to.steps = from.steps; to.is_undone = from.is_undone;
@@ -104,14 +98,13 @@ inline answer_durably(request, verdict) {
 }
 
 inline send(request) {
-#if !defined(NOT_CARRIED) && !defined(FORMAT_1)
+#ifndef NOT_CARRIED
     carries[request] = !rollback_answered;
 #endif
     sent[request] = true
 }
 
 inline call(request) {
-#ifndef FORMAT_1
     atomic { send(request) };
     if
     :: verdicts[request] & DONE
@@ -121,15 +114,12 @@ inline call(request) {
 #ifdef NO_NAMES
         goto failed;
 #endif
-#endif
         atomic { carries[request + 1] = carries[request]; sent[request + 1] = true };
         if
         :: verdicts[request + 1] & DONE
         :: verdicts[request + 1] & REFUSED -> goto failed
         fi;
-#ifndef FORMAT_1
     fi;
-#endif
     assert(rival_after < token)
 }
 
@@ -161,9 +151,7 @@ active proctype shard() {
 #endif
         rollback_answered = true }
     :: atomic { sent[LOCK] && !leader.has_end -> catch_up(LOCK);
-#ifndef FORMAT_1
         assert(!(leader.steps & FIRST));
-#endif
         grant(SECOND); granted = granted | 1 << leader.token }
     :: atomic { sent[PREPARE] -> catch_up(PREPARE);
         if

@@ -50,13 +50,6 @@ check fails M_coordinator_names_no_token -DNO_TOKEN
 check fails M_coordinator_end_is_forgotten -DEND_FORGOTTEN
 check fails M_coordinator_end_is_not_durable -DEND_NOT_DURABLE
 
-model=entries
-check holds entries_are_counted
-check fails M_entries_begin_before_that_is_durable -DNOT_DURABLE
-check fails M_entries_are_reported_beside_a_guard -DEARLY_COUNT
-check fails M_entries_are_released_in_any_epoch -DANY_EPOCH
-check fails M_entries_are_released_without_a_receipt -DNO_RECEIPT
-
 model=reentries
 check holds reentries
 check fails M_reentries_are_released_at_once -DNO_DEFERRAL
@@ -163,14 +156,12 @@ check fails M_restored_node_is_sure_before_its_term_is -DEARLY_END
 
 model=order
 check holds order
-check holds order_in_format_1 -DFORMAT_1
 check fails M_order_rollback_is_not_carried -DNOT_CARRIED
 check fails M_order_rollback_is_dropped_before_it_is_durable -DDROPPED_EARLY
 check fails M_order_rollback_is_forgotten -DROLLBACK_FORGOTTEN
 check fails M_order_digest_has_no_token -DDIGEST_WITHOUT_TOKEN
 check fails M_order_summary_that_differs_is_a_loss -DNO_NAMES
 check fails M_order_verdict_is_not_durable -DVERDICT_NOT_DURABLE
-check fails M_order_in_format_1_names_no_step -DFORMAT_1 -DNAME_WITHOUT_STEP
 
 model=jobs
 check holds jobs

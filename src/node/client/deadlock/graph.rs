@@ -52,7 +52,6 @@ pub(super) struct Walk {
     pub(super) unknown: Vec<(HolderId, Place)>,
     /// The origin of each node on the way, and a place there.
     pub(super) nodes: Vec<(u64, Place)>,
-    pub(super) meets_old_wait: bool,
 }
 
 impl Known {
@@ -85,7 +84,6 @@ impl Known {
         let mut reached: Vec<_> = since(id, step).map(|own| (own, None)).into_iter().collect();
         let mut at = 0;
         while let Some(&((wait, node), _)) = reached.get(at) {
-            walk.meets_old_wait |= wait.is_old;
             if let Some(node) = node.filter(|&node| walk.nodes.iter().all(|own| own.0 != node)) {
                 walk.nodes.push((node, wait.address.place.clone()));
             }

@@ -3,17 +3,8 @@
 use super::{Call, Open};
 use crate::engine::seam::coordination::Place;
 use crate::error::AcquireError;
-use crate::node::client::packing::Batch;
-use crate::node::wire::{Format, Found, Item, Op, Reply, Verdict};
-use crate::routing::ShardState;
-use crate::table::FIRST_HOLD;
-use crate::types::{Nanos, Timestamp, Token};
-
-/// The answer to a request for a lease that a node of release 0.3.0 can't carry out.
-pub(crate) const UNKNOWN_TO_OLD_NODE: AcquireError = AcquireError::NotServed {
-    state: ShardState::Closed,
-    epoch: 0,
-};
+use crate::node::wire::{Found, Reply, Verdict};
+use crate::types::{Nanos, Timestamp};
 
 /// The result of a call for one item.
 #[derive(Clone, Debug)]
@@ -32,7 +23,7 @@ pub(crate) struct Outcome {
     pub(crate) at_most: Timestamp,
     /// The number of the call.
     pub(crate) call: u64,
-    /// The node that has answered for all of the item, if it reads summaries.
+    /// The node that has answered for all of the item.
     pub(crate) node: Option<u64>,
 }
 
@@ -81,7 +72,6 @@ impl Call<'_> {
         reply: &Reply,
         now: Timestamp,
     ) -> Vec<usize> {
-        let node = reply.node.filter(|_| reply.format == Format::Second);
         let mut rest = vec![];
         let mut divided = vec![];
         for (own, verdict) in open.batch.parts(&self.items).zip(&reply.verdicts) {
@@ -101,7 +91,9 @@ impl Call<'_> {
                 outcome.at_most = outcome.at_most.min(at_most);
                 outcome.is_durable &= done.is_durable;
                 outcome.is_provisional |= done.is_provisional;
-                outcome.node = node.filter(|_| index == of_outcome && done.borders.is_empty());
+                outcome.node = reply
+                    .node
+                    .filter(|_| index == of_outcome && done.borders.is_empty());
                 if has_result {
                     outcome.add(&done.result);
                 }
@@ -115,44 +107,6 @@ impl Call<'_> {
             self.add_pieces(index, borders, &mut rest);
         }
         rest
-    }
-
-    /// Whether a node of release 0.3.0 has no call for the item, so that it ends with `OldNode`.
-    fn is_unknown_to_old_node(&self, item: &Item) -> bool {
-        // Its record can stand for a first hold.
-        let has_record = !item.names_hold || item.step == FIRST_HOLD && !item.is_by_token;
-        match &self.op {
-            Op::Lease(_) => true,
-            Op::Lock(ask) if item.token == Token::NONE => ask.entered().is_some(),
-            op => op.is_in_format_1() && !has_record,
-        }
-    }
-
-    /// Whether format 1 has no request for one of these items. Then only the reply of their own
-    /// node shows that this is old: the routes may be out of date, and would stay so.
-    #[cold]
-    pub(super) fn needs_format_2(&self, batch: &Batch) -> bool {
-        let mut members = batch.members.iter();
-        members.any(|&index| self.is_unknown_to_old_node(&self.items[index]))
-    }
-
-    /// Takes the items out of a batch that a node of release 0.3.0 would not understand. False if
-    /// none is left.
-    #[cold]
-    pub(super) fn adapt_to_old_node(&mut self, batch: &mut Batch) -> bool {
-        for index in std::mem::take(&mut batch.members) {
-            if self.is_unknown_to_old_node(&self.items[index]) {
-                let index = self.outcome_of(index);
-                let result = &mut self.outcomes[index].result;
-                if result.is_ok() {
-                    *result = Ok(Found::OldNode);
-                }
-            } else if self.op.is_in_format_1() {
-                batch.members.push(index);
-            }
-        }
-        batch.count = batch.members.len();
-        batch.count > 0
     }
 
     fn outcome_of(&self, index: usize) -> usize {

@@ -7,15 +7,13 @@ use super::{Admission, Call, Open, Stage};
 use crate::node::client::packing::{Batch, Form};
 use crate::node::client::peers::{SHORTEST_TIMEOUT, Sample};
 use crate::node::wire::waits::Queued;
-use crate::node::wire::{Format, Op, Reply, Verdict};
+use crate::node::wire::{Op, Reply, Verdict};
 use crate::types::{Nanos, Timestamp};
 
 /// A summary that reaches only wrong nodes is sent so often. Items find their nodes one by one.
 const MOST_SUMMARIES: u32 = 4;
 /// A request that is turned away so often is not just in a move or an election.
 const QUICK_BOUNCES: u32 = 24;
-/// After so many bounces, an old node counts as the right one. Its reply may not list all spans.
-const MOST_OLD_NODES: u32 = 8;
 
 impl Call<'_> {
     /// A request that is over loses its items.
@@ -39,17 +37,6 @@ impl Call<'_> {
             self.measure(open, reply, arrived, now);
         }
         self.leave_window(open, now);
-        if reply.format != open.batch.format() {
-            if self.may_find_new_node(open, reply) {
-                return self.note_bounce(open, true, now);
-            }
-            return self.ask(
-                open.batch.members.drain(..),
-                Form::OldItems,
-                now,
-                open.failures,
-            );
-        }
         if let Some(queued) = &reply.queued {
             self.note_queued(**queued);
         }
@@ -82,32 +69,10 @@ impl Call<'_> {
         }
     }
 
-    /// Whether an old node has none of the shards of a request that would lose by its format.
-    #[cold]
-    fn may_find_new_node(&self, open: &Open, reply: &Reply) -> bool {
-        let has_options = matches!(&self.op, Op::Lock(ask) if ask.options.is_some());
-        let is_there = |&index: &usize| {
-            let mut spans = reply.routes.iter().flat_map(|routes| &routes.serves);
-            spans.any(|span| span.has(self.items[index].target.place.start()))
-        };
-        open.bounces < MOST_OLD_NODES
-            && (has_options || self.needs_format_2(&open.batch))
-            && !open.batch.members.iter().any(is_there)
-    }
-
     /// Tells the peer of the reply's node how long that has taken.
     #[inline]
     fn measure(&self, open: &mut Open, reply: &Reply, arrived: Timestamp, now: Timestamp) {
-        // Format 1 says neither which copy it answers, nor for how long its node has kept it.
-        let is_old = reply.format == Format::First;
-        let is_for_first = if is_old {
-            open.copies == 1 && !self.op.waits()
-        } else {
-            !reply.is_for_retry
-        };
-        let has_delay = is_for_first
-            && !(is_old
-                && matches!(reply.verdicts.first(), Some(Verdict::Done(done)) if done.is_durable));
+        let is_for_first = !reply.is_for_retry;
         let is_final = !reply.verdicts.is_empty();
         if is_for_first {
             open.is_timed = is_final || !self.op.waits();
@@ -124,7 +89,7 @@ impl Call<'_> {
             if open.is_timed && is_final {
                 peer.note_round_trip(arrived.nanos_since(open.sent));
             }
-            if has_delay {
+            if is_for_first {
                 peer.note_delay(Sample {
                     sent: open.sent,
                     arrived,
@@ -240,9 +205,7 @@ impl Call<'_> {
     fn learn(&self, batch: &Batch, reply: &Reply) {
         let Some(node) = reply.node else { return };
         let mut routes = self.coordinator.routes.lock();
-        if reply.format != batch.format() {
-            routes.note_old(node);
-        } else if batch.form != Form::Summaries {
+        if batch.form != Form::Summaries {
             for (&index, verdict) in batch.members.iter().zip(&reply.verdicts) {
                 if let Verdict::Elsewhere = verdict {
                     routes

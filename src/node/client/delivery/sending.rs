@@ -190,9 +190,7 @@ impl Call<'_> {
         // A bundle can't bring earlier calls along. An abort undoes all that they would.
         let is_alone = self.earlier.is_some() && !matches!(self.op, Op::Abort);
         match Shared::of(&self.op) {
-            Some(op) if !is_alone && open.batch.form != Form::OldItems => {
-                Class::Shared(op, ttl.min(self.overall_timeout) / 8)
-            }
+            Some(op) if !is_alone => Class::Shared(op, ttl.min(self.overall_timeout) / 8),
             _ => Class::Other,
         }
     }
@@ -319,7 +317,7 @@ impl Call<'_> {
         for own in open.batch.parts(&self.items) {
             match open.batch.form {
                 Form::Summaries => part.summaries.push(summarize(&self.items, own)),
-                Form::Items | Form::OldItems => part.items.push(self.items[own[0]].clone()),
+                Form::Items => part.items.push(self.items[own[0]].clone()),
             }
         }
         let name = self.name(open);
@@ -337,7 +335,7 @@ impl Call<'_> {
         for own in open.batch.parts(&self.items) {
             match open.batch.form {
                 Form::Summaries => summaries.push(summarize(&self.items, own)),
-                Form::Items | Form::OldItems => items.push(&self.items[own[0]]),
+                Form::Items => items.push(&self.items[own[0]]),
             }
         }
         let mut request = Request {
@@ -346,7 +344,6 @@ impl Call<'_> {
                 call: self.number,
                 number: open.number,
             },
-            format: open.batch.format(),
             expected: open.batch.node,
             asks_leader: false,
             is_retry: open.copies > 1,

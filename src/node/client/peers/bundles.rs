@@ -11,7 +11,7 @@ use super::RequestName;
 use super::unawaited::Unawaited;
 use crate::engine::seam::coordination::Place;
 use crate::node::client::Coordinator;
-use crate::node::wire::{Format, Item, MOST_BYTES, MOST_ITEMS, Op, Request, RequestId, Summary};
+use crate::node::wire::{Item, MOST_BYTES, MOST_ITEMS, Op, Request, RequestId, Summary};
 use crate::types::{HolderId, Nanos, Timestamp};
 
 /// The operations that can share a message, in the order in which their bundles leave.
@@ -161,7 +161,6 @@ impl Coordinator {
         self.expect_unawaited(RequestName::of(id), message);
         let request = Request {
             id,
-            format: Format::Second,
             expected: node,
             asks_leader: addressee.leader.is_none(),
             is_retry: false,

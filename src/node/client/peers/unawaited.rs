@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{RequestName, Sample};
 use crate::node::client::Coordinator;
-use crate::node::wire::{Format, Reply, RequestId};
+use crate::node::wire::{Reply, RequestId};
 use crate::types::{Nanos, Timestamp};
 
 /// The oldest messages are forgotten beyond this number, this number of parts, or this age.
@@ -82,7 +82,7 @@ impl Coordinator {
                 arrived: now,
                 held: reply.held(),
             };
-            if reply.format == Format::Second && (!reply.is_for_retry || sample.is_harmful()) {
+            if !reply.is_for_retry || sample.is_harmful() {
                 peer.note_unawaited(sample, message.is_wasted);
             }
         });
@@ -93,14 +93,11 @@ impl Coordinator {
         }
         let mut verdicts = reply.verdicts.into_iter();
         for (RequestName { call, number }, count) in message.parts {
-            let mut own = Reply::pending(
-                RequestId {
-                    call,
-                    number,
-                    ..reply.id
-                },
-                reply.format,
-            );
+            let mut own = Reply::pending(RequestId {
+                call,
+                number,
+                ..reply.id
+            });
             own.node = node;
             own.routes = reply.routes.as_ref().map(|_| Box::default());
             own.verdicts.extend(verdicts.by_ref().take(count));
