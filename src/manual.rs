@@ -23,6 +23,7 @@ page!(transactions, "../docs/users/transactions.md");
 page!(cluster, "../docs/users/cluster.md");
 #[cfg(any(feature = "network", not(doctest)))]
 page!(own_log, "../docs/users/own-log.md");
+#[cfg(any(feature = "node", not(doctest)))]
 page!(shards, "../docs/users/shards.md");
 #[cfg(any(feature = "network", not(doctest)))]
 page!(remote_locks, "../docs/users/remote-locks.md");
@@ -40,6 +41,7 @@ page!(faq, "../docs/users/faq.md");
 #[cfg(any(feature = "etcd-tls", not(doctest)))]
 page!(stores, "../docs/operators/stores.md");
 page!(monitoring, "../docs/operators/monitoring.md");
+#[cfg(any(feature = "node", not(doctest)))]
 page!(inspection, "../docs/operators/inspection.md");
 page!(overload, "../docs/operators/overload.md");
 page!(upgrades, "../docs/operators/upgrades.md");

@@ -12,6 +12,7 @@ cd "$(dirname "$0")/../.."
 export TENURE_TEST_FULL=1 CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 log="$CARGO_TARGET_DIR/deliberate_faults/log"
 tree="$CARGO_TARGET_DIR/deliberate_faults/tree"
+cargo_test=(cargo test --quiet --profile dev -p tenure -p tenure-simulator --features node)
 # A broken test may wait for ever.
 LIMIT="${LIMIT:-120}"
 
@@ -45,7 +46,7 @@ tests=$(sed -n 's/^Noticed by: //p' $patches | sort -u)
 # Of "--test NAME case" or "--lib case", all but the case.
 targets=$(sed 's/ [^ ]*$//' <<<"$tests" | sort -u | tr '\n' ' ')
 # shellcheck disable=SC2086
-if ! (cd "$tree" && cargo test --quiet --profile dev --no-run $targets) >"$log" 2>&1; then
+if ! (cd "$tree" && "${cargo_test[@]}" --no-run $targets) >"$log" 2>&1; then
     echo 'FAIL the patches do not build'
     tail -20 "$log"
     exit 1
@@ -62,7 +63,7 @@ run() { # the words after "Noticed by:"
             export TENURE_TEST_SEEDS=200
             LIMIT=$((LIMIT * 5))
         fi
-        timeout "$LIMIT" cargo test --quiet --profile dev "${words[@]:0:last}" -- --exact "${words[last]}" >"$log" 2>&1 || exit 1
+        timeout "$LIMIT" "${cargo_test[@]}" "${words[@]:0:last}" -- --exact "${words[last]}" >"$log" 2>&1 || exit 1
         grep -q '1 passed' "$log" || exit 102
     )
 }

@@ -8,7 +8,6 @@ use std::hash::Hasher;
 use foldhash::SharedSeed;
 use foldhash::quality::FoldHasher;
 use siphasher::sip128::{Hasher128, SipHasher13};
-use tenure::node::{Node, Routing};
 use tenure::{HashSeed, Key, ToKey};
 
 /// Computes from the seed where the manager's table puts keys. It repeats what
@@ -216,8 +215,11 @@ fn places_keys_by(seed: HashSeed, locks: &LockManager) -> bool {
 }
 
 /// Anyone can compute the seed from the cluster's name, and a checkpoint of the node has it.
+#[cfg(feature = "node")]
 #[test]
 fn the_seed_of_a_node_places_no_keys_there_or_after_a_restore() {
+    use tenure::node::{Node, Routing};
+
     let clock = ManualClock::new();
     let node = Node::builder("bank", Routing::Hashed { slots: 1 }).locks(on(&clock));
     let node = node.build().expect("in order");

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use tenure::LockManager;
+#[cfg(feature = "node")]
 use tenure::node::{Node, Routing};
 use tenure::recipes::{Quorum, QuorumError};
 use tenure_test_support::setup::{HOUR, SECOND};
@@ -39,6 +40,7 @@ fn suspend(seconds: u64) {
 
 /// The next leader ends a durable lock by its own clock, and so does the shard of a client's lock.
 #[test]
+#[cfg(feature = "node")]
 fn each_node_counts_a_suspension() {
     on_a_machine_that_sleeps("each_node_counts_a_suspension", || {
         let builder = || Node::builder("test", Routing::Ranges);
@@ -48,7 +50,7 @@ fn each_node_counts_a_suspension() {
 }
 
 #[test]
-#[cfg(feature = "tokio")]
+#[cfg(all(feature = "node", feature = "tokio"))]
 fn a_node_in_tokio_counts_a_suspension() {
     use tokio::runtime::Builder;
 
@@ -63,6 +65,7 @@ fn a_node_in_tokio_counts_a_suspension() {
     });
 }
 
+#[cfg(feature = "node")]
 fn assert_counted<const N: usize>(nodes: [Node; N]) {
     let before = nodes.each_ref().map(Node::precise_now);
     suspend(1);
