@@ -27,8 +27,7 @@ pub enum AcquireError {
     /// cancelled. So never work under that `token`.
     ///
     /// After a lost reply, wait for the lease to expire. If no other request has had that owner,
-    /// you can release it by its token instead. Then ask again. A request of a
-    /// [transaction by id](crate::Node::transaction_by_id) needs neither: its retry gets the lock.
+    /// you can release it by its token instead. Then ask again.
     Held {
         /// The owner of that lease.
         owner: OwnerId,
@@ -222,9 +221,7 @@ impl From<TransactionError> for AcquireError {
             TransactionError::AuthorityLost => Self::AuthorityLost,
             TransactionError::OutOfMemory => Self::CapacityExceeded { capacity: 0 },
             TransactionError::Aborted { by } => Self::Aborted { by },
-            TransactionError::Ended | TransactionError::Unknown | TransactionError::Coordinated => {
-                Self::Aborted { by: None }
-            }
+            TransactionError::Ended | TransactionError::Coordinated => Self::Aborted { by: None },
             TransactionError::Closed => Self::Closed,
             TransactionError::Stalled => Self::TimedOut,
             TransactionError::Unanswered => Self::Unanswered,
@@ -302,11 +299,8 @@ pub enum TransactionError {
         /// As in [`AcquireError::Aborted`].
         by: Option<OwnerId>,
     },
-    /// The transaction of this handle or id was committed or dropped.
+    /// The transaction of this handle was committed or dropped.
     Ended,
-    /// This node has no transaction with that id. It has asked for no lock here, was idle for too
-    /// long, or was lost in a crash.
-    Unknown,
     /// Every handle of the manager was dropped, so the locks no longer protect their keys.
     Closed,
     /// A lock is on its way from a node that [forwards](crate::Node::forward_with), and was not
@@ -322,8 +316,7 @@ pub enum TransactionError {
     /// The [journal](crate::node::Journal) of a lock has committed nothing for too long, so the
     /// transaction is prepared, but not durable. Its locks are unchanged.
     Stalled,
-    /// A call by id needs a shard that this node does not serve. It has named a span that is not
-    /// served, or it has named none, and only another node can answer for the transaction.
+    /// The call needs a shard that this node does not serve.
     NotServed {
         /// The state of that shard on this node.
         state: ShardState,
@@ -761,9 +754,6 @@ Self::Moving { token, .. } => write!(f, "the lock with token {token} is moving t
 Self::Ended => {
                 f.write_str("the transaction was committed or dropped: stop keeping it alive")
             }
-            Self::Unknown => f.write_str(
-                "this node has no transaction with that id: if it had locks here they are lost, so begin it again",
-            ),
             Self::Closed => closed(f),
         }
     }

@@ -73,8 +73,6 @@ pub use self::manager::{
 };
 #[cfg(feature = "node")]
 pub use self::node::{Node, Shard};
-#[cfg(feature = "node")]
-pub use self::node::{confirmation::Confirmation, lock::PartLock, part::TransactionPart};
 pub use self::routing::ShardState;
 pub use self::snapshot::{
     Holder, HolderSnapshot, KeySnapshot, SpaceRange, WaitEdge, WaiterSnapshot,

@@ -30,7 +30,7 @@
 //   holder_records      the records, one for each holder and shard, and their evaluator
 //   ended_transactions  what stays of a transaction after its end
 //   released_locks      the locks that a transaction has given up
-//   adapters            the calls of earlier releases: calls by id, and forwarded guards
+//   adapters            the calls of earlier releases: forwarded guards
 //   transport           the public methods that send and receive messages
 //   network             a transport over TCP
 // Operators
@@ -83,7 +83,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub(crate) use self::adapters::by_id::{confirmation, lock, part};
 pub use self::builder::NodeBuilder;
 pub use self::export::Export;
 #[cfg(fuzzing)]

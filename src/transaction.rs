@@ -69,7 +69,6 @@ use self::handler::earlier;
 pub use self::keys::TransactionLock;
 pub(crate) use self::request::{InSpace, enter_request};
 pub use self::savepoint::Savepoint;
-pub(crate) use self::space::Shape;
 pub use self::space::{ByteRange, Space, SpaceLock};
 use self::spare::Recycled;
 use crate::engine::Engine;

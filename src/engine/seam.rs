@@ -9,7 +9,7 @@
 //! | `gates.rs` | Is this key served here? Has its lease left? | each key is served |
 //! | `forwarding.rs`, `answers.rs` | Take this call to where the lock is now. | no lock leaves |
 //! | `journaling.rs`, `commit.rs` | Note this change. Say when it is durable. | `None` |
-//! | `records.rs` | Let the record of a holder by id follow. | `None` |
+//! | `records.rs` | Let the record of a holder follow. | `None` |
 //! | `coordination.rs` | Take the locks of this guard on any node. | `None` |
 //! | this file | A term has lapsed or is back. The engine closes. | `None` |
 //!
@@ -36,7 +36,7 @@ use self::coordination::Coordination;
 pub(crate) use self::forwarding::{Forwarding, Route};
 pub(crate) use self::gates::{ShardHandler, Shards};
 pub(crate) use self::journaling::{Core, Journaling, RangeChange, RangeNoted};
-pub(crate) use self::records::{Records, SessionEnd};
+pub(crate) use self::records::Records;
 use super::Engine;
 use crate::routing::Span;
 use crate::sync::{Arc, hint};

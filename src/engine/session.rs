@@ -1,11 +1,11 @@
 //! Sessions: how they open and end, and how the session of an `acquire_all` is kept alive
 //! (`manager/acquire_all.rs`).
 
-mod by_id;
 mod deferred;
 mod leases;
 mod map;
 mod options;
+mod parts;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;

@@ -112,7 +112,7 @@ remedies!(SessionError, NotServed: Retry for AuthorityLost | Unanswered; Over fo
 remedies!(TransactionError, NotServed:
     Elsewhere for Moved;
     Retry for AuthorityLost | OutOfMemory | Moving | Stalled | Unanswered;
-    Over for Lost | Aborted | Ended | Unknown | Closed;
+    Over for Lost | Aborted | Ended | Closed;
     Fix for Coordinated);
 remedies!(RenewError, NotServed:
     Retry for AuthorityLost | OutOfMemory | TokensNotReserved | Unanswered;

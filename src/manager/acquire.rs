@@ -602,8 +602,7 @@ impl<'m> Acquire<'m> {
     /// See [`Lease`](Lease#holds).
     ///
     /// An [owner](crate::OwnerId) is one thread of control, task or job. The same number on another
-    /// coordinator is another owner, and waits. A token does not name a hold, so a holder that may
-    /// retry its calls by id counts its holds as [steps](crate::TransactionPart::at_step) instead.
+    /// coordinator is another owner, and waits.
     ///
     /// The result is [`Deadlock`](AcquireError::Deadlock) if the owner's own lease is in the way
     /// and can't be entered: if it is shared and this request is for an exclusive one, or if its

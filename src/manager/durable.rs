@@ -35,8 +35,6 @@ pub struct Durable {
     commit: Result<Arc<Commit>, DurableError>,
     /// When the wait began.
     begun: Timestamp,
-    /// The answer, once the commit has shown that this node leads.
-    failure: Option<DurableError>,
     remote: Option<RemoteCalls>,
     /// On a coordinating node, this alone decides.
     coordinated: Option<Answer<Result<Confirmed, TransactionError>>>,
@@ -171,7 +169,6 @@ impl Durable {
             engine: engine.share(),
             commit,
             begun: engine.time.now(),
-            failure: None,
             remote: None,
             coordinated: None,
         }
@@ -209,9 +206,6 @@ impl Durable {
         elsewhere: impl FnOnce(&Answers) -> Poll<Outcome>,
     ) -> Poll<Result<Timestamp, DurableError>> {
         let committed = ready!(here(self.commit.as_ref().map_err(|error| *error)?));
-        if let (Some(error), Ok(_) | Err(CommitFailure::NoJournal)) = (self.failure, &committed) {
-            return Poll::Ready(Err(error));
-        }
         let mut until = on_any_clock(&self.engine, self.begun, committed?);
         if let Some(remote) = &self.remote {
             until = until.min(remote.judge(&self.engine, ready!(elsewhere(&remote.answers)))?);
@@ -309,14 +303,6 @@ impl Flush {
             }),
         };
         Self(Durable::of(engine, commit))
-    }
-
-    /// A wait that gives that error after this flush, or at once without a journal.
-    pub(super) fn then_fail(self, error: DurableError) -> Durable {
-        Durable {
-            failure: Some(error),
-            ..self.0
-        }
     }
 
     /// Returns the answer, if it has come.

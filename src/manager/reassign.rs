@@ -161,8 +161,7 @@ impl LockManager {
     /// If the transfer closes a cycle that [deadlock detection](AcquireError::Deadlock) covers, one
     /// of the waiters fails with `Deadlock`.
     ///
-    /// The token stays, so it does not show whether the transfer has survived a failover. Remote
-    /// holders use [`take_over`](crate::TransactionPart::take_over) instead.
+    /// The token stays, so it does not show whether the transfer has survived a failover.
     ///
     /// # Errors
     ///

@@ -14,7 +14,6 @@ use super::{Acquire, Lease, LockManager, coordinated};
 use crate::engine::seam::coordination::SessionOp;
 use crate::error::{AcquireError, SessionError};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
-use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Wanted;
 use crate::types::{HolderId, Key, Loss, Mode, OwnerId, Tick, Timestamp, ToKey, Token};
@@ -34,19 +33,6 @@ impl LockManager {
     ) -> Result<Session<'_>, AcquireError> {
         let core = self.engine.sessions().open(owner.into(), ttl, false)?;
         Ok(Session::new(EngineRef::Borrowed(&self.engine, None), core))
-    }
-
-    /// See [`Node::session_by_id`](crate::Node::session_by_id).
-    pub(crate) fn session_of(
-        &self,
-        id: HolderId,
-        ttl: Duration,
-    ) -> Result<Session<'_>, AcquireError> {
-        let sessions = self.engine.sessions();
-        let core = sessions.by_id(sessions.resolve(id), ttl)?;
-        let mut session = Session::new(EngineRef::Borrowed(&self.engine, None), core).kept_open();
-        session.is_by_id = true;
-        Ok(session)
     }
 }
 
@@ -106,18 +92,13 @@ pub struct Session<'m> {
     engine: EngineRef<'m>,
     core: Arc<SessionCore>,
     lock_delay: Duration,
-    /// `false` if the session was found by its id, or once another guard has taken it over.
+    /// `false` once another guard has taken it over.
     closes: bool,
     /// The session was opened during a panic, so its drop during one does not count as an unclean
     /// end.
     unwinding: bool,
     /// The slot of its names, on a node whose callers route them.
     slot: Option<u32>,
-    /// It was found by its id, so a request may come again after the close, to the next node of its
-    /// key.
-    is_by_id: bool,
-    /// The shards that its calls are for.
-    span: Option<Box<Span>>,
 }
 
 impl<'m> Session<'m> {
@@ -129,8 +110,6 @@ impl<'m> Session<'m> {
             closes: true,
             unwinding: std::thread::panicking(),
             slot: None,
-            is_by_id: false,
-            span: None,
         }
     }
 
@@ -163,20 +142,17 @@ impl<'m> Session<'m> {
         self.core.owner
     }
 
-    /// Returns the id by which calls find the session on each node that has some of its leases: see
-    /// [`Node::session_by_id`](crate::Node::session_by_id). Ask for it before they move.
+    /// Returns the id that [lists](crate::Node::inspect) show for the session, and that
+    /// [`end`](crate::node::inspect::Inspector::end) takes.
     ///
-    /// [Lists](crate::Node::inspect) show this id, and
-    /// [`end`](crate::node::inspect::Inspector::end) takes it.
+    /// On a node that does not coordinate, ask for it before a lease moves. Only then does the next
+    /// node know that lease by this id.
     #[must_use]
     pub fn id(&self) -> HolderId {
-        let sessions = self.engine.get().sessions();
-        let Some(coordinator) = self.coordinator() else {
-            return sessions.id_of(&self.core);
-        };
-        let id = coordinator.id_of_session(&self.core);
-        sessions.list_coordinated(id, &self.core);
-        id
+        match self.coordinator() {
+            Some(coordinator) => coordinator.id_of_session(&self.core),
+            None => self.engine.get().sessions().id_of(&self.core),
+        }
     }
 
     /// Returns the TTL of the session.
@@ -204,16 +180,14 @@ impl<'m> Session<'m> {
     }
 
     /// Returns `true` if the session is in force. It is `false` while the term of one of its leases
-    /// has lapsed, and for a session by id where a heartbeat would not find it. On a coordinating
-    /// node it is `false` after the [`deadline`](Self::deadline), and takes time in the number of
-    /// leases.
+    /// has lapsed. On a coordinating node it is `false` after the [`deadline`](Self::deadline), and
+    /// takes time in the number of leases.
     #[must_use]
     pub fn is_live(&self) -> bool {
         let time = &self.engine.get().time;
         !self.engine.is_closed()
             && !self.core.is_over(time.tick_of(time.now()))
             && self.confirm(Tick::ZERO).is_ok()
-            && self.check_known().is_ok()
             && (self.coordinator()).is_none_or(|own| time.now() < own.deadline_of(&self.core))
     }
 
@@ -316,10 +290,6 @@ impl<'m> Session<'m> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn plain(&self, named: &impl ToKey) -> PlainRequest {
         let key = Key::of_name(named, self.slot, &self.engine.get().seed);
-        if self.is_by_id {
-            let sessions = self.engine.get().sessions();
-            sessions.record_at(&self.core, key, named.key_bytes());
-        }
         PlainRequest {
             key,
             owner: self.core.owner,
@@ -441,19 +411,10 @@ impl<'m> Session<'m> {
         } else {
             self.confirm(Tick::ZERO)
         };
-        let is_retried = self.core.was_closed();
-        let recorded = self.record_close();
-        let answers = engine.leases().end_session(&self.core, false);
-        recorded?;
-        if let Some(answers) = answers?
-            && self.span.is_none()
-        {
+        if let Some(answers) = engine.leases().end_session(&self.core, false)? {
             self.wait_for(answers, false, wait).await?;
         }
-        match confirmed {
-            Err(lapsed) if !is_retried => Err(lapsed),
-            _ => Ok(()),
-        }
+        confirmed.map(drop)
     }
 
     /// Returns the same session without the borrow of the manager, so that it can be stored,
@@ -470,8 +431,6 @@ impl<'m> Session<'m> {
             closes,
             unwinding: self.unwinding,
             slot: self.slot,
-            is_by_id: self.is_by_id,
-            span: self.span.take(),
         }
     }
 }

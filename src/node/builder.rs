@@ -286,8 +286,7 @@ impl NodeBuilder {
     ///   one.
     /// - Detection may take a few seconds after a move or a failover, behind ranges across shards,
     ///   or if a transaction without a coordinator closes the cycle. On a node with over 1,000
-    ///   waiting holders, it takes a round trip for each wait. A cycle through a transaction by id
-    ///   with locks on several nodes ends only by [`max_wait`](Self::max_wait).
+    ///   waiting holders, it takes a round trip for each wait.
     /// - Under wound-wait, a transaction that is not waiting learns of a wound at its next
     ///   heartbeat, `prepare` or call to that node. Until then it keeps its other locks, and may
     ///   wound younger ones. Neither wound-wait nor wait-die applies to a wait behind a range that
@@ -315,7 +314,7 @@ impl NodeBuilder {
     /// 6. No reentrant request enters a lease after its `transfer`, since its new owner may be on
     ///    any coordinator. The search for deadlocks does not follow it either.
     /// 7. `lost` by token may resolve at any time after an upgrade.
-    /// 8. Checkpoints, calls by id, calls by token for a range, and the outcomes that a `Once`
+    /// 8. Checkpoints, calls by token for a range, and the outcomes that a `Once`
     ///    keeps in memory are also about one node. Other nodes learn only that an operation is
     ///    done.
     ///

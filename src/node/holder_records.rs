@@ -9,11 +9,11 @@
 //! | `call.rs` | a call for one transaction, and the operations on one of its locks |
 //! | `evaluate.rs` | the *evaluator*: checks, renewals and rollbacks in one book |
 //! | `request.rs`, `commit.rs` | its grants; its commits |
+//! | `request/waiting_lock.rs` | a request that may wait, as its task polls it |
 //! | `request/across.rs` | a request for a range that lies in several shards |
 //! | `verdicts.rs`, `waits.rs`, `queueing.rs` | its answers to a coordinator; the waits of one |
 //! | `adapters.rs` | calls by id and forwarded calls, above the evaluator |
 //! | `pieces.rs` | whether an absent piece of a range was released or lost |
-//! | `absent.rs` | holders that have no record here, and yet are not new |
 //! | `leases.rs`, `receipts.rs` | calls that go to a lease itself; what their retries find |
 //! | `reentries.rs` | the further holds of a lease, and its releases by token |
 //! | `owners.rs` | the coordinator to which the owner of a lease belongs |
@@ -49,7 +49,6 @@
 //! under its own state, and no stripe of holders. A thread holds one book at a time, but for a
 //! split, a merge, or a range in several shards. Wakers are postponed throughout.
 
-mod absent;
 mod adapters;
 mod book;
 mod call;
@@ -68,6 +67,8 @@ mod receipts;
 mod record;
 mod record_map;
 mod reentries;
+#[cfg(test)]
+pub(crate) mod remote;
 mod request;
 mod seam;
 mod verdicts;
@@ -83,8 +84,6 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 use foldhash::fast::{FixedState, RandomState};
 
-use self::absent::Absent;
-pub(super) use self::adapters::orders::{CLOSED, Location, Named, Outcome};
 pub(super) use self::book::Shard;
 use self::book::State;
 pub(super) use self::call::Address;
@@ -93,7 +92,7 @@ pub(super) use self::leases::{Change, Failure, Sighting, sight};
 pub(super) use self::operators::Recorded;
 pub(super) use self::queueing::Queueing;
 use self::reentries::Uncounted;
-pub(super) use self::request::{Asked, Pending, Progress, Target};
+pub(super) use self::request::{Asked, Target, WaitingLock};
 pub(super) use self::verdicts::{Piece, Shards};
 use super::export_content::{SavedHolders, SavedTransaction};
 use super::journal::Log;
@@ -123,7 +122,6 @@ pub(crate) struct Holders {
     /// the lock of one book does not keep a cut or a move out.
     ranges: ShardedLock<()>,
     ended: Ended,
-    absent: Absent,
     uncounted: Uncounted,
     /// Set before a book gets its first further hold. It saves other releases by token a look.
     has_reentries: AtomicBool,
@@ -145,8 +143,6 @@ struct Holder {
     has_ranges: bool,
     /// A `prepare` without a span has found no record.
     is_empty_part: bool,
-    /// A rollback without a span has found no record, on a node that serves only some keys.
-    is_stranger: bool,
     /// It may have given up a lock since a `prepare`, whose late copy still names that lock.
     has_stale_names: bool,
     /// One request at a time asks for a lock. While one waits, these wait for their turn.
@@ -155,17 +151,6 @@ struct Holder {
     has_unsettled: bool,
     /// The last upgrade of a lease's guard that has waited.
     upgrade: Option<Arc<Waiter>>,
-    simple: Simple,
-}
-
-/// What the general path has found at the end of its last call, for `adapters/fast.rs`.
-#[derive(Clone, Copy, Debug, Default)]
-struct Simple {
-    /// The transaction is simple, and its records are kept for long enough, up to this reading of
-    /// the clock. 0 if it is not simple.
-    until: Timestamp,
-    is_prepared: bool,
-    has_age: bool,
 }
 
 #[cold]
@@ -190,7 +175,6 @@ impl Holders {
             generation: AtomicU64::new(0),
             ranges: ShardedLock::default(),
             ended: Ended::new(),
-            absent: Absent::default(),
             uncounted: Uncounted::default(),
             has_reentries: AtomicBool::new(false),
             next_sweep: AtomicU64::new(Tick::ENDLESS.0),
@@ -343,7 +327,6 @@ impl Holders {
         let shards = self.shards_in(&self.routing.whole());
         visited += shards.len();
         let mut first_end = self.ended.sweep_shardless(now);
-        first_end = first_end.into_iter().chain(self.sweep_failures(now)).min();
         for shard in shards {
             shard.visit(|_, book| {
                 let due = book.sweep(&self.ended, now);

@@ -140,7 +140,6 @@ struct State {
     is_chained: bool,
     /// An alarm will purge the images.
     is_purging: bool,
-    ended_sessions: image::EndedSessions,
     led: SpanMap<Led>,
     /// The shards among those whose epoch no delta has named yet.
     new: BTreeSet<Span>,

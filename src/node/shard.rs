@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::part::TransactionPart;
 use super::{Node, NotServed, Routing, Served, ShardInfo, ShardStats, Span};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::manager::{Acquire, AcquireAll, Durable, Lease, Lost, Session};
@@ -12,7 +11,7 @@ use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
 use crate::transaction::{Space, Transaction};
-use crate::types::{FencingToken, HashSeed, HolderId, Key, MAX_SLOTS, OwnerId, Timestamp, ToKey};
+use crate::types::{FencingToken, HashSeed, Key, MAX_SLOTS, OwnerId, Timestamp, ToKey};
 
 /// The calls of a lock manager for the keys of one span, made by [`Node::shard`].
 ///
@@ -204,21 +203,6 @@ impl<'n> Shard<'n> {
         ttl: Duration,
     ) -> Result<Session<'n>, AcquireError> {
         Ok(self.node.session(owner, ttl)?.in_slot(self.slot()))
-    }
-
-    /// Like [`Node::transaction_by_id`]. Under [`Routing::Caller`], its names are those of this
-    /// slot.
-    pub fn transaction_by_id(&self, id: HolderId, ttl: Duration) -> TransactionPart<'n> {
-        TransactionPart::new(self.node.engine(), &self.node.holders, id, ttl, self.slot())
-    }
-
-    /// Like [`Node::session_by_id`]. Under [`Routing::Caller`], its names are those of this slot.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method.
-    pub fn session_by_id(&self, id: HolderId, ttl: Duration) -> Result<Session<'n>, AcquireError> {
-        Ok(self.node.session_by_id(id, ttl)?.in_slot(self.slot()))
     }
 
     /// Waits until the node serves `key`, like [`Node::served`].

@@ -216,9 +216,7 @@ impl Node {
     /// `Unanswered` on a coordinating node, and elsewhere with
     /// `NotServed`, `Moving` or `Moved`, and may still take effect. That is real time for a thread,
     /// and the node's clock for a task. A renewal or keep-alive fails so after a third of its TTL,
-    /// so that the next one comes in time. A drop never waits. The
-    /// [`Confirmation`](crate::Confirmation) of a call by id ignores `timeout`, and waits for the
-    /// five minutes: the timeout is its coordinator's.
+    /// so that the next one comes in time. A drop never waits.
     ///
     /// # Examples
     ///

@@ -65,12 +65,11 @@ pub(crate) struct Book {
     pub(crate) number: Option<u64>,
     /// The number of the id under which a coordinator sends its leases to their nodes.
     pub(crate) coordinated_number: Option<u64>,
-    /// It was opened by its id, and has no guard on this node.
+    /// It is a part (`engine/session/parts.rs`), and has no guard on this node.
     pub(crate) is_by_id: bool,
     /// The tick at which its coordinator has last closed it, if it was over before.
     pub(crate) closed_late: Option<Tick>,
-    /// The TTL that its coordinator has named, if that is longer than its own. One that has arrived
-    /// after its expiry has only the time for which it is remembered.
+    /// Its close is remembered for so long at least.
     pub(crate) asked_ttl: Duration,
     /// The spans that shards had when it got a record there, or when their journals read a lease
     /// of it (`node/journal/notes.rs`).

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::{
-    Gate, Record, Routes, Routing, ShardMap, ShardState, ShardedLockReadGuard, Span, SpanMap,
+    Gate, Record, Routes, Routing, ShardMap, ShardState, ShardedLockReadGuard,
 };
 use crate::types::{Epoch, Key, Point, Tick};
 
@@ -113,20 +113,6 @@ impl<'t> Router<'t> {
                     .read(key, &mut |name| result = f.take().map(|f| f(name)));
                 result
             }
-        }
-    }
-
-    /// The entry of a map that has the key's position. `bytes` are as for [`at`](Self::at).
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn find_in<'m, T>(
-        self,
-        map: &'m SpanMap<T>,
-        key: Key,
-        bytes: Option<&[u8]>,
-    ) -> Option<&'m (Span, T)> {
-        match bytes {
-            Some(name) if self.needs_name(key) => map.find(name),
-            _ => self.at(key, bytes, |position| map.find(position))?,
         }
     }
 

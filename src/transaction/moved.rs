@@ -376,20 +376,12 @@ impl State {
 }
 
 impl Transaction<'_> {
-    /// Gives up the guard and keeps the locks, and returns the id by which the transaction
-    /// continues: see [`Node::transaction_by_id`](crate::Node::transaction_by_id).
+    /// Gives up the guard and keeps the locks, and returns the transaction's [id](Self::id).
     ///
-    /// It keeps its age, its renewal and its prepared state. Its locks count as taken at the
-    /// [steps](crate::TransactionPart::at_step) that its savepoints give: 0 before the first one,
-    /// and [`Savepoint::step`] after each. Their tokens from before earlier upgrades are no longer
-    /// known. Without further calls, they end at their deadlines.
-    ///
-    /// If some have [moved](crate::Node::forward_with), it blocks until their next nodes know the
-    /// id. A node that has not answered in time learns it later, or from the locks that `prepare`
-    /// and `commit` name.
-    ///
-    /// [`Savepoint::step`]: super::Savepoint::step
-    #[must_use = "only the id can release the locks"]
+    /// It keeps its age, its automatic renewal and its prepared state. The locks end at their
+    /// deadlines, unless another transaction [resumes](Self::resume) them, or an operator
+    /// [ends](crate::node::inspect::Inspector::end) this one.
+    #[must_use = "the locks stay until their deadlines"]
     pub fn detach(mut self) -> HolderId {
         blocking(self.state.detach(self.engine.get(), Wait::Block))
     }

@@ -18,16 +18,6 @@ pub struct Savepoint {
     step: u64,
 }
 
-impl Savepoint {
-    /// Returns the [step](crate::TransactionPart::at_step) of the locks that are taken after it,
-    /// once the transaction is [detached](Transaction::detach). It is above those of all earlier
-    /// locks.
-    #[must_use]
-    pub fn step(self) -> u64 {
-        self.step
-    }
-}
-
 impl State {
     /// The steps of each lock, as the savepoints divide them. They are at the index of their lock,
     /// so the holes have some too.

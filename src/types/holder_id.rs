@@ -8,9 +8,8 @@ use super::OwnerId;
 /// Names a transaction or a session on all nodes of a cluster: an owner, and a number that this
 /// owner uses only once.
 ///
-/// A coordinator on another machine makes one up, and sends it with each call: see
-/// [`Node::transaction_by_id`](crate::Node::transaction_by_id). A retry of a transaction needs a
-/// new number.
+/// [`Transaction::id`](crate::Transaction::id) and [`Session::id`](crate::Session::id) return it.
+/// An operator finds it in [lists](crate::Node::inspect), and ends its holder by it.
 ///
 /// ```
 /// use tenure::{HolderId, OwnerId};

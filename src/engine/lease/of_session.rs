@@ -1,4 +1,4 @@
-//! The leases that a session keeps by key and token, since they were exported (`session/by_id.rs`).
+//! The leases that a session keeps by key and token, since they were exported (`session/parts.rs`).
 
 use super::LeaseHandler;
 use crate::engine::seam::{Answers, Op};
@@ -93,21 +93,12 @@ impl<L: Layout> LeaseHandler<'_, L> {
     ) -> Result<Option<Arc<Answers>>, SessionError> {
         let mut book = core.book.lock();
         let has_id = book.number.is_some();
-        let is_by_id = book.is_by_id;
-        let keys = (has_id && !is_by_id).then(|| book.keys());
         let tick = self.engine.time.current_tick();
-        if is_by_id && core.is_over(tick) {
+        if book.is_by_id && core.is_over(tick) {
             book.closed_late = Some(tick);
         }
         drop(book);
-        // A guard has asked for its leases without records.
-        if let Some(keys) = keys {
-            for key in keys {
-                self.engine.sessions().record_at(core, key, None);
-            }
-        }
-        // The close of a session by id may be retried, or have come from another node.
-        let has_ended = self.engine.sessions().end(core, unclean) || has_id && core.was_closed();
+        let has_ended = self.engine.sessions().end(core, unclean);
         if has_id {
             self.engine.sessions().note(core);
         }

@@ -8,15 +8,14 @@
 use std::time::Duration;
 
 use super::admit::{Arrival, Obstacle};
-use super::upgrade::lapsed;
 use super::{LockedKey, LockedQueue, QueueHandler, RequestHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::lease_times;
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Request, Shortage};
+use crate::queue::{Acquired, Request};
 use crate::table::{Ended, Layout, Name, RenewalFailure};
-use crate::types::{Key, Loss, OwnerId, Tick, Token};
+use crate::types::{Key, Loss, OwnerId, Tick};
 
 impl<L: Layout> RequestHandler<'_, L> {
     /// Gives a live lease another owner. Its token and its deadline stay.
@@ -58,31 +57,6 @@ impl<L: Layout> RequestHandler<'_, L> {
             }
             Ok::<_, AcquireError>(acquired)
         })?;
-        engine.waits().break_cycles_of(plain.owner);
-        Ok(acquired)
-    }
-
-    /// Ends the lease with that token, and grants its key to the request with a new token, in one
-    /// step. The lease has to cover the mode of the request.
-    pub(crate) fn succeed(self, token: Token, request: &Request) -> Result<Acquired, AcquireError> {
-        let engine = self.engine;
-        let plain = &request.plain;
-        let name = engine.name(plain.key, token);
-        let now = engine.time.now();
-        if let Err(bad) = engine.terms().deadline(plain.key, now, plain.ttl) {
-            return Err(engine.shards().refuse(plain, Some(bad)));
-        }
-        engine.shards().check_grant(plain.key)?;
-        let _intervention = engine.leases().intervene(&name);
-        let granted =
-            engine.with_cold(now, |thread| {
-                self.queues()
-                    .change_in_queue(thread, &name, |queued| Ok(queued.succeed(token, request)))
-            });
-        let acquired = granted.map_err(|failure| match failure {
-            RenewalFailure::NoMemory => Shortage::Memory.error(&engine.capacity),
-            _ => lapsed(token),
-        })??;
         engine.waits().break_cycles_of(plain.owner);
         Ok(acquired)
     }
@@ -210,27 +184,6 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    fn succeed(&mut self, token: Token, request: &Request) -> Result<Acquired, AcquireError> {
-        let holder = self.queue.holders.get(token);
-        if !holder.is_some_and(|holder| holder.mode.covers(request.mode)) {
-            return Err(lapsed(token));
-        }
-        self.base.shards().check_replace(self.key)?;
-        // Its holder hands it on, so its own lock-delay has no reason. That of others stays.
-        let others = self.end_lock_delay();
-        self.end_holder(token, Loss::Revoked);
-        self.end_lock_delay();
-        let now = self.refresh_now();
-        let granted = self.admit(request, now, Arrival::Alone);
-        if let Some(until) = others {
-            self.delay_until(until);
-        }
-        granted.map_err(|obstacle| match obstacle {
-            Obstacle::Wants(want) => want.error(&self.base.capacity),
-            Obstacle::Denied(denied) => denied.into(),
-        })
-    }
-
     /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that
     /// it has there.
     fn change_owner(&mut self, name: &Name, owner: OwnerId) -> Result<(), RenewalFailure> {

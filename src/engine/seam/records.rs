@@ -1,25 +1,13 @@
-//! The records of holders by id, which a node keeps (`node/holder_records.rs`).
+//! The records of holders without a guard, which a node keeps (`node/holder_records.rs`).
 
 use std::sync::Arc;
 
 use super::Op;
 use crate::engine::Engine;
-use crate::error::SessionError;
 use crate::queue::{LockName, Steps, TransactionCore};
-use crate::routing::{NotServed, Span};
+use crate::routing::Span;
 use crate::table::Layout;
 use crate::types::{HolderId, Key, OwnerId};
-
-/// How a session by id has ended on this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum SessionEnd {
-    Closed,
-    /// It has expired, and had asked for no lease.
-    Empty,
-    Expired,
-    /// It has expired after its shards had left, and may live on with them.
-    Left,
-}
 
 /// The calls of the engine into the records of its node.
 pub(crate) trait Records<L: Layout>: Send + Sync {
@@ -52,12 +40,4 @@ pub(crate) trait Records<L: Layout>: Send + Sync {
     fn serves_session(&self, id: HolderId, span: &Span) -> bool;
     /// Drops the records of a session in the span.
     fn forget_session(&self, id: HolderId, span: &Span);
-    /// Notes the end of a session that the engine forgets.
-    fn note_session_end(&self, id: HolderId, end: SessionEnd);
-    /// Fails if such an end is known.
-    fn check_new_session(&self, engine: &Engine<L>, id: HolderId) -> Result<(), SessionError>;
-    /// Fails if this node answers for no key.
-    fn check_any_served(&self, engine: &Engine<L>) -> Result<(), NotServed>;
-    /// Fails unless this node answers for all of the span, or else for all keys.
-    fn check_served(&self, engine: &Engine<L>, span: Option<&Span>) -> Result<(), NotServed>;
 }

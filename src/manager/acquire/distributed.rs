@@ -16,17 +16,7 @@ use crate::table::Given;
 impl Acquire<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_coordinated(&self) -> bool {
-        self.engine.get().coordinator().is_some() && !self.is_for_this_node()
-    }
-
-    /// A session by id has a coordinator of its own.
-    #[cold]
-    fn is_for_this_node(&self) -> bool {
-        self.is_local
-            || self
-                .session
-                .as_ref()
-                .is_some_and(|session| session.book.lock().is_by_id)
+        self.engine.get().coordinator().is_some() && !self.is_local
     }
 
     /// The bytes of its key, if the node needs them for routing.

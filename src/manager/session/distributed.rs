@@ -1,5 +1,5 @@
-//! A session on a node or under a term: its records by id, its leases that have moved, their
-//! journals, and the coordinator.
+//! A session on a node or under a term: its leases that have moved, their journals, and the
+//! coordinator.
 
 use std::time::Duration;
 
@@ -8,36 +8,21 @@ use crate::engine::seam::coordination::{Coordination, SessionOp};
 use crate::engine::seam::{Answers, Failure, Member, Op, Outcome};
 use crate::engine::ticks::BadTtl;
 use crate::error::{DurableError, SessionError};
+use crate::manager::coordinated;
 use crate::manager::durable::{Durable, Losses};
 use crate::manager::remote::{Sent, Wait, blocking};
-use crate::manager::{Flush, coordinated};
-use crate::routing::{ShardState, Span};
+use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::table::BY_TOKEN;
 use crate::types::{FencingToken, Key, Tick, Timestamp};
 
 /// # On a node
 impl Session<'_> {
-    /// Names the shards that a heartbeat, a wait for durability or a close of a
-    /// [session by id](crate::Node::session_by_id) is for.
-    ///
-    /// Such a call fails with `NotServed` unless the node serves all of the span, and says nothing
-    /// about leases on other nodes. The shards remember a close, also if no request of the session
-    /// has reached them yet. A heartbeat says `Over` if the session has expired in these shards, or
-    /// they have no record of it.
-    pub fn within(mut self, span: impl Into<Span>) -> Self {
-        self.span = Some(Box::new(span.into()));
-        self
-    }
-
     /// Waits until the session's leases are durable in the [journals](crate::node::Journal) of
     /// their shards, with its last heartbeat. Takes time in their number.
     ///
     /// A node that does not [forward](crate::Node::forward_with) can't answer for a lease that has
-    /// left, and fails. Only for a [session by id](crate::Node::session_by_id) it answers for the
-    /// others: ask each node that has a lease. A node without a record of such a session fails,
-    /// since a failover may have lost it with its leases. In a span that the node serves,
-    /// it reports a loss or an expiry only after a [flush](crate::Node::flush): it may be deposed.
+    /// left, and fails.
     pub fn durable(&self) -> Durable {
         if let Some(coordinator) = self.coordinator() {
             return Durable::coordinated(
@@ -47,22 +32,30 @@ impl Session<'_> {
         }
 
         let engine = self.engine.get();
-        loop {
-            let before = engine.shards().generation();
-            let durable = self.wait_for_journals();
-            // Afterwards: a shard that closes later fails the wait.
-            let over = match (self.check_recorded(), durable) {
-                (Ok(()), Some(durable)) => return durable,
-                (Err(SessionError::NotServed { state, epoch }), _) => {
-                    return Durable::of(engine, Err(DurableError::NotServed { state, epoch }));
-                }
-                _ => self.over_after_flush(),
-            };
-            // The flush has to be one of the lead that has found the session over.
-            if engine.shards().generation() == before {
-                return over;
-            }
+        let book = self.core.book.lock();
+        let mut leases = book.all_leases();
+        let moved = book.moved.clone();
+        drop(book);
+        if self.core.is_over(engine.time.tick_of(engine.time.now())) && !engine.is_closed() {
+            return Durable::of(engine, Err(DurableError::SessionOver));
         }
+        // One that has moved here is not taken off the list by its release.
+        leases.retain(|&(key, token)| {
+            !moved.contains(&(key, token))
+                || engine
+                    .leases()
+                    .owned_until(&engine.name(key, token))
+                    .is_some()
+                || engine.shards().is_exported(key)
+        });
+        Durable::of_guard(
+            engine,
+            &leases,
+            &[],
+            self.core.deadline(),
+            Member::Guard(BY_TOKEN),
+            Losses::AreSkipped,
+        )
     }
 
     /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node),
@@ -87,44 +80,6 @@ impl Session<'_> {
             .map(|(key, token)| (key, FencingToken::granted(token)))
             .collect()
     }
-
-    /// Closes a [session by id](crate::Node::session_by_id) [`within`](Self::within) a span, and
-    /// waits until that is durable in its shards. No failover undoes the close then.
-    ///
-    /// # Errors
-    ///
-    /// [`Over`](SessionError::Over) if the session had expired; the close is durable all the same.
-    /// [`NotServed`](SessionError::NotServed) if the node does not serve the span throughout, or
-    /// its log commits nothing. Retry the call on the node that serves the span.
-    ///
-    /// # Cancel safety
-    ///
-    /// As for [`close_async`](Self::close_async).
-    pub async fn close_durably(self, span: impl Into<Span>) -> Result<(), SessionError> {
-        let span = span.into();
-        let this = self.within(span.clone()).kept_open();
-        let engine = this.engine.get();
-        let shards = engine.shards();
-        let (closed, flush) = loop {
-            // The flush has to be one of the lead that has got the close.
-            let before = shards.generation();
-            let closed = this.end(Wait::Yield).await;
-            let flush = Flush::new(engine, span.clone());
-            if shards.generation() == before {
-                break (closed, flush);
-            }
-        };
-        if matches!(closed, Ok(()) | Err(SessionError::Over)) {
-            match flush.await {
-                Ok(()) | Err(DurableError::NoJournal) => {}
-                Err(DurableError::NotServed { state, epoch }) => {
-                    return Err(SessionError::NotServed { state, epoch });
-                }
-                Err(_) => return Err(shards.refusal_at(span.start()).into()),
-            }
-        }
-        closed
-    }
 }
 
 impl Session<'_> {
@@ -136,85 +91,7 @@ impl Session<'_> {
     /// The coordinator, if it has the session's leases.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn coordinator(&self) -> Option<&dyn Coordination> {
-        let coordinator = self.engine.get().coordinator()?;
-        if self.is_by_id {
-            None
-        } else {
-            Some(coordinator)
-        }
-    }
-
-    /// Whether this node has a record of the session, or a lease that has left.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn is_recorded(&self) -> Result<bool, SessionError> {
-        let engine = self.engine.get();
-        let records = match engine.records() {
-            Some(records) if self.is_by_id => records,
-            _ => return Ok(true),
-        };
-        let span = self.span.as_deref();
-        if span.is_some() {
-            records.check_served(engine, span)?;
-        }
-        Ok(engine.sessions().is_served_in(&self.core, span)
-            || span.is_none() && self.has_moved_leases())
-    }
-
-    /// Fails unless this node can answer for the session. One before its first lease lives on any
-    /// node that serves some keys.
-    pub(super) fn check_known(&self) -> Result<(), SessionError> {
-        if self.is_recorded()? {
-            return Ok(());
-        }
-        self.check_new()
-    }
-
-    /// Like [`check_known`](Self::check_known), but a session that looks new fails too.
-    fn check_recorded(&self) -> Result<(), SessionError> {
-        if self.is_recorded()? {
-            return Ok(());
-        }
-        self.check_new()?;
-        self.check_span_served()?;
-        Err(SessionError::Over)
-    }
-
-    /// Fails unless a session without a record can be a new one.
-    fn check_new(&self) -> Result<(), SessionError> {
-        let engine = self.engine.get();
-        if self.core.was_closed() {
-            return Err(SessionError::Over);
-        }
-        if let (None, Some(records)) = (&self.span, engine.records()) {
-            records.check_any_served(engine)?;
-            return records.check_new_session(engine, self.id());
-        }
-        // The shard may have left just now.
-        self.check_span_served()?;
-        Err(SessionError::Over)
-    }
-
-    /// Without a span, the node has to serve all keys.
-    fn check_span_served(&self) -> Result<(), SessionError> {
-        let engine = self.engine.get();
-        if let Some(records) = engine.records() {
-            records.check_served(engine, self.span.as_deref())?;
-        }
-        Ok(())
-    }
-
-    fn over_after_flush(&self) -> Durable {
-        let engine = self.engine.get();
-        let error = DurableError::SessionOver;
-        // A close is the holder's own decision, whichever node leads.
-        let is_in_doubt = self.is_by_id && !self.core.is_closed_by_id();
-        match engine.shards().routes() {
-            Some(routes) if is_in_doubt && self.check_span_served().is_ok() => {
-                let span = self.span.as_deref().cloned();
-                Flush::new(engine, span.unwrap_or_else(|| routes.routing.whole())).then_fail(error)
-            }
-            _ => Durable::of(engine, Err(error)),
-        }
+        self.engine.get().coordinator()
     }
 
     /// Caps a deadline at the end of the session's terms. Fails if one of them has lapsed.
@@ -227,48 +104,6 @@ impl Session<'_> {
         let term_end = engine.authority().term_end_of(&self.core);
         let until = engine.terms().confirm_within(term_end, deadline);
         until.ok_or(SessionError::AuthorityLost)
-    }
-
-    /// `None` if the session is over.
-    fn wait_for_journals(&self) -> Option<Durable> {
-        let engine = self.engine.get();
-        let book = self.core.book.lock();
-        let mut leases = book.all_leases();
-        let moved = book.moved.clone();
-        // A record has the deadline of the session, with or without a lease.
-        let spans = match self.span.as_deref() {
-            _ if !self.is_by_id => vec![],
-            Some(span) => vec![span.clone()],
-            None => book.spans.iter().cloned().collect(),
-        };
-        drop(book);
-        if self.core.is_over(engine.time.tick_of(engine.time.now())) && !engine.is_closed() {
-            return None;
-        }
-        let shards = engine.shards();
-        // One that has moved here is not taken off the list by its release.
-        leases.retain(|&(key, token)| {
-            !moved.contains(&(key, token))
-                || engine
-                    .leases()
-                    .owned_until(&engine.name(key, token))
-                    .is_some()
-                || shards.is_exported(key)
-        });
-        let skips_left = self.is_by_id
-            && !engine.forwarding().is_on()
-            && !leases.iter().all(|&(key, _)| shards.is_exported(key));
-        if skips_left || self.span.is_some() {
-            leases.retain(|&(key, _)| !shards.is_exported(key));
-        }
-        Some(Durable::of_guard(
-            engine,
-            &leases,
-            &spans,
-            self.core.deadline(),
-            Member::Guard(BY_TOKEN),
-            Losses::AreSkipped,
-        ))
     }
 
     /// Keeps a session alive on a node or under a term.
@@ -351,9 +186,7 @@ impl Session<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn prolong_here(&self, now: Timestamp, wanted: Tick) -> Result<Tick, SessionError> {
         let engine = self.engine.get();
-        // Also without a record: its next request may come to this node.
         let deadline = self.core.keep_alive(engine.time.tick_of(now), wanted);
-        self.check_known()?;
         let deadline = deadline.ok_or(SessionError::Over)?;
         engine.sessions().note(&self.core);
         Ok(deadline)
@@ -384,9 +217,6 @@ impl Session<'_> {
             return Ok(Tick::ENDLESS);
         }
         let answers = engine.leases().apply_to_moved(&self.core, op);
-        if self.span.is_some() {
-            return Ok(Tick::ENDLESS);
-        }
         self.wait_for(answers, true, wait).await
     }
 
@@ -421,33 +251,5 @@ impl Session<'_> {
             }
         }
         unanswered.map_or(Ok(outcome.until), |refusal| Err(refusal.into()))
-    }
-
-    /// Lets the shards of a close remember it. Without a span, a node that serves only some keys
-    /// remembers it by itself.
-    pub(super) fn record_close(&self) -> Result<(), SessionError> {
-        let engine = self.engine.get();
-        let (Some(records), Some(routes)) = (engine.records(), engine.shards().routes()) else {
-            return Ok(());
-        };
-        if self.span.is_none()
-            && (!self.is_by_id
-                || engine.sessions().is_served_in(&self.core, None)
-                || self.has_moved_leases())
-        {
-            return Ok(());
-        }
-        match records.check_served(engine, self.span.as_deref()) {
-            Err(_) if self.span.is_none() => {
-                records.check_any_served(engine)?;
-                return records.check_new_session(engine, self.id());
-            }
-            served => served?,
-        }
-        let whole = routes.routing.whole();
-        engine
-            .sessions()
-            .record_in(&self.core, self.span.as_deref().unwrap_or(&whole));
-        Ok(())
     }
 }

@@ -6,13 +6,11 @@
 //! | file | job |
 //! |---|---|
 //! | `orders.rs` | heartbeat, rollback, prepare, commit and abort by id |
-//! | `fast.rs` | the same calls for a transaction that has never waited |
 //! | `forwarded.rs` | calls for single locks that another node has forwarded |
 //! | `inherited.rs` | locks of which a failover may have lost a step |
 //! | `missed.rs` | losses that only the names of a call have shown |
 
-mod fast;
 mod forwarded;
 mod inherited;
 mod missed;
-pub(super) mod orders;
+mod orders;

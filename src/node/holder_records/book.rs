@@ -9,10 +9,9 @@
 //! | left | are forwarded. No directory has the book: it lives as long as a holder lists it | |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::hash::BuildHasher;
 
 use foldhash::SharedSeed;
-use foldhash::fast::{FixedState, RandomState, SeedableRandomState};
+use foldhash::fast::{RandomState, SeedableRandomState};
 use smallvec::{SmallVec, smallvec};
 
 use super::ended::Ended;
@@ -35,8 +34,6 @@ const RECENT: usize = 64;
 #[derive(Debug)]
 pub(in crate::node) struct Shard {
     pub(in crate::node) span: Span,
-    /// The [`hash_of_start`] of its span.
-    pub(super) start: u64,
     pub(super) journal: Option<Arc<Log>>,
     /// Set when it no longer serves its records under this span.
     is_gone: AtomicBool,
@@ -204,12 +201,6 @@ impl Notes {
     }
 }
 
-/// Tells most spans apart without a comparison of their bytes.
-#[inline]
-pub(super) fn hash_of_start(span: &Span) -> u64 {
-    FixedState::default().hash_one(span.start())
-}
-
 /// The order of the notes decides which locks get into a full delta. A simulation has to replay
 /// that, and sorting them would slow down each cut.
 fn hasher_of_notes(engine: &Engine) -> SeedableRandomState {
@@ -239,7 +230,6 @@ impl Shard {
             ..Book::default()
         };
         Arc::new(Self {
-            start: hash_of_start(&span),
             span,
             journal,
             is_gone: AtomicBool::new(false),

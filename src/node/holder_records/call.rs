@@ -8,7 +8,7 @@ use super::book::{Book, Shard, State};
 use super::ended::EndsOfHolder;
 use super::queueing::Queueing;
 use super::record::{Lock, Record};
-use super::{Holder, Holders, Simple};
+use super::{Holder, Holders};
 use crate::engine::Engine;
 use crate::engine::seam::{Answers, Op, Route};
 use crate::engine::ticks::nanos;
@@ -63,14 +63,13 @@ pub(super) enum NewCore<'c> {
     OfGuard(&'c Arc<TransactionCore>),
 }
 
-/// A transaction, and the span that a call is for.
+/// The transaction that a call is for.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Address<'a> {
     pub(in crate::node) engine: &'a Engine,
     pub(in crate::node) holders: &'a Holders,
     pub(in crate::node) id: HolderId,
     pub(in crate::node) ttl: Duration,
-    pub(in crate::node) span: Option<&'a Span>,
 }
 
 /// The span of a call, if it has one, and the shards there.
@@ -126,20 +125,11 @@ impl Holder {
             is_published: false,
             has_ranges: false,
             is_empty_part: false,
-            is_stranger: false,
             has_stale_names: false,
             turn: None,
             has_unsettled: false,
             upgrade: None,
-            simple: Simple::default(),
         }
-    }
-
-    /// The reading of the clock from which that tick is less than a TTL away.
-    #[inline]
-    pub(super) fn needs_call_at(&self, engine: &Engine, kept_until: Tick) -> Timestamp {
-        let end = engine.time.start_of(kept_until.saturating_sub(1));
-        end.saturating_minus(nanos(self.core.ttl))
     }
 
     /// The tick until which it is kept after a call: a little more than a TTL, so that the fast
@@ -201,12 +191,9 @@ impl Holders {
                 call.use_ranges();
             }
             call.refresh_if_stale();
-            // Before its ends are read: an import lists those, *then* raises the generation.
-            let generation = call.holder.generation;
             let kept_until = call.begin(now, kept_for);
             f(&mut call);
             call.finish();
-            call.holder.simple = call.find_simple(generation, kept_until);
             (call.is_needed(), kept_until)
         };
         if is_needed {
@@ -327,31 +314,6 @@ impl<'c> Call<'c> {
         !self.holder.shards.is_empty()
             || self.holder.turn.is_some()
             || self.ends.is_empty() && self.has_own_facts()
-    }
-
-    /// What the fast paths may rely on, if the records are kept until that tick.
-    #[inline]
-    fn find_simple(&self, generation: u64, kept_until: Tick) -> Simple {
-        let holder = &*self.holder;
-        debug_assert!(
-            holder.turn.is_none() || holder.is_published,
-            "a transaction that waits is published"
-        );
-        let state = holder.core.state.lock();
-        let is_simple = !holder.is_published
-            && !holder.has_ranges
-            && self.ends.is_empty()
-            && state.undone.is_empty();
-        let until = holder.needs_call_at(self.engine, kept_until);
-        Simple {
-            until: if is_simple && holder.generation == generation {
-                until
-            } else {
-                Timestamp::ZERO
-            },
-            is_prepared: state.phase != Phase::Active,
-            has_age: state.age.is_some(),
-        }
     }
 
     /// Whether the node knows something that no record says.

@@ -66,17 +66,6 @@ impl Ended {
         Arc::clone(listed)
     }
 
-    /// Adds an end that so many lists have. It has locks that no other end has, so this does not
-    /// search for an equal one.
-    pub(super) fn list_new(&self, end: &Arc<End>, lists: u32) {
-        debug_assert!(!end.released.is_empty(), "its locks make it unique");
-        debug_assert!(lists > 0, "only a list takes an end out of the index");
-        end.listings.store(lists, Relaxed);
-        let mut stripe = self.stripes[stripe_of(end.id)].lock();
-        let hash = self.hasher.hash_one(end.id);
-        stripe.insert_unique(hash, Arc::clone(end), |own| self.hasher.hash_one(own.id));
-    }
-
     /// Counts one list less.
     pub(super) fn unlist(&self, end: &Arc<End>) {
         let mut stripe = self.stripes[stripe_of(end.id)].lock();

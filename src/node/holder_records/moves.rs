@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use smallvec::smallvec;
 
-use super::absent::Failure;
 use super::book::{Book, Shard, State};
 use super::call::{Call, NewCore};
 use super::receipts;
@@ -359,7 +358,6 @@ impl Holders {
             );
             book.state = State::Left;
             shard.set_gone();
-            self.note_failures(engine, &shard, &old);
             for (until, end) in old.ends.iter() {
                 let stays = match end.ending {
                     // Its locks have left no address. With a journal, a failover may undo a wound.
@@ -389,37 +387,6 @@ impl Holders {
                 if !address.locks().is_empty() {
                     book.records.insert_with(id, || address);
                 }
-            }
-        }
-    }
-
-    /// Notes the wounds and losses of a book that closes, which no address or shardless end will
-    /// show.
-    fn note_failures(&self, engine: &Engine, shard: &Shard, book: &Book) {
-        let note = |id, until, is_end| {
-            let span = shard.span.clone();
-            self.absent.add_failure(
-                id,
-                Failure {
-                    span,
-                    until,
-                    is_end,
-                },
-            );
-        };
-        for (until, end) in book.ends.iter() {
-            let is_wound = matches!(end.ending, Ending::Aborted(Some(_)));
-            if is_wound && shard.journal.is_some() || end.lost().is_some() {
-                note(end.id, until, true);
-            }
-        }
-        for (id, record) in book.records.iter() {
-            if record.missed().is_some() || book.is_serving() && !record.locks().is_empty() {
-                note(
-                    id,
-                    engine.time.now().saturating_plus(nanos(record.core.ttl)),
-                    false,
-                );
             }
         }
     }

@@ -313,18 +313,6 @@ impl Record {
         }
     }
 
-    /// One with its first lock.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn of(core: Arc<TransactionCore>, lock: Lock) -> Self {
-        Self {
-            core,
-            locks: Locks::One(lock),
-            prolonged: Tick::ZERO,
-            is_changed: false,
-            rare: None,
-        }
-    }
-
     #[inline]
     pub(super) fn locks(&self) -> &[Lock] {
         &self.locks

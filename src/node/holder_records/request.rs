@@ -8,13 +8,14 @@
 //! 3. The task takes its answer from the record, in a further call.
 
 mod across;
+mod waiting_lock;
 
 use std::task::Waker;
-use std::time::Duration;
 
 use smallvec::SmallVec;
 
 use self::across::FurtherBooks;
+pub(in crate::node) use self::waiting_lock::WaitingLock;
 use super::book::{Book, Place, Shard, State};
 use super::call::{Address, Call};
 use super::queueing::Queueing;
@@ -43,9 +44,7 @@ const FEW_LOCKS: usize = 16;
 pub(in crate::node) enum Target {
     Nameless,
     /// The name of the key, on a node that keeps it.
-    Named(SmallVec<[u8; 48]>),
-    /// The same, for the lock to keep without a copy.
-    Shared(Arc<[u8]>),
+    Named(Arc<[u8]>),
     /// The name that only operators need, on a node whose table does not keep it.
     Told(Arc<[u8]>),
     InSpace(Box<InSpace>),
@@ -59,18 +58,15 @@ pub(in crate::node) struct Asked {
     pub(in crate::node) mode: Mode,
     pub(in crate::node) step: u64,
     pub(in crate::node) age: Option<u64>,
-    pub(in crate::node) max_hold: Option<Duration>,
     /// The token under which the coordinator holds the lock already.
     pub(in crate::node) upgrades: Option<FencingToken>,
-    /// The token of another holder's lease, whose place the lock takes.
-    pub(in crate::node) succeeds: Option<FencingToken>,
     /// Its holder counts on it only after a heartbeat or `prepare`, so the journal may get it then.
     pub(in crate::node) is_provisional: bool,
 }
 
 /// A request that has the turn of its transaction, and waits.
 #[derive(Debug)]
-pub(in crate::node) struct Pending {
+struct Pending {
     waiting: Arc<Waiting>,
     /// Those whose records have noted the waiter.
     shards: SmallVec<[Arc<Shard>; 1]>,
@@ -78,7 +74,7 @@ pub(in crate::node) struct Pending {
 
 /// The result of an attempt.
 #[derive(Debug)]
-pub(in crate::node) enum Progress {
+enum Progress {
     Granted(FencingToken),
     Waits(Pending),
     /// Another request has the turn.
@@ -96,22 +92,16 @@ impl Pending {
         Self { waiting, shards }
     }
 
-    pub(in crate::node) fn waiter(&self) -> &Arc<Waiter> {
+    fn waiter(&self) -> &Arc<Waiter> {
         &self.waiting.waiter
     }
 }
 
 impl Asked {
     #[inline]
-    pub(super) fn names_token(&self) -> bool {
-        self.upgrades.is_some() || self.succeeds.is_some()
-    }
-
-    #[inline]
-    pub(super) fn name(&self) -> Option<&[u8]> {
+    fn name(&self) -> Option<&[u8]> {
         match &self.target {
             Target::Named(name) => Some(name),
-            Target::Shared(name) => Some(name),
             Target::Nameless | Target::Told(_) | Target::InSpace(_) => None,
         }
     }
@@ -136,7 +126,7 @@ impl Asked {
 
     /// Like [`grant`](Self::grant), for an exclusive lock that a short walk can grant.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn grant_fast(
+    fn grant_fast(
         &self,
         engine: &Engine,
         core: &TransactionCore,
@@ -155,12 +145,7 @@ impl Asked {
 
     /// Asks the table alone. The caller notes a grant in the book.
     #[inline(never)]
-    pub(super) fn grant(
-        &self,
-        engine: &Engine,
-        shard: &Shard,
-        core: &TransactionCore,
-    ) -> Option<Acquired> {
+    fn grant(&self, engine: &Engine, shard: &Shard, core: &TransactionCore) -> Option<Acquired> {
         let plain = self.plain(core);
         let _recording = shard.journal.as_ref().map(|_| engine.record(self.key));
         let given = self.name().map_or(Given::Pinned, Given::Bytes);
@@ -187,14 +172,22 @@ impl Asked {
 }
 
 impl Address<'_> {
-    /// Asks for a lock. If it is not its turn, the `waker` is woken when it may be.
-    pub(in crate::node) fn ask(
+    /// Asks for a lock, and never waits.
+    pub(in crate::node) fn try_ask(
         self,
         asked: &Asked,
-        may_wait: bool,
-        waker: Option<&Waker>,
-        queueing: Option<&Queueing>,
-    ) -> Attempt {
+        queueing: &Queueing,
+    ) -> Result<FencingToken, AcquireError> {
+        match self.ask(asked, None, queueing)? {
+            Progress::Granted(token) => Ok(token),
+            // Another request of the transaction is under way.
+            _ => Err(AcquireError::TimedOut),
+        }
+    }
+
+    /// Asks for a lock. Only a request with a `waker` may wait. If it is not its turn, that is
+    /// woken when it may be.
+    fn ask(self, asked: &Asked, waker: Option<&Waker>, queueing: &Queueing) -> Attempt {
         let engine = self.engine;
         // Before the holder is made, which would keep that TTL.
         if let Err(bad) = engine.time.deadline_of(engine.time.now(), self.ttl) {
@@ -204,8 +197,8 @@ impl Address<'_> {
             return Err(AcquireError::Closed);
         }
         let attempt = (self.holders).call(engine, self.id, self.ttl, |call| {
-            call.queueing = queueing.copied().map(Box::new);
-            call.ask(asked, may_wait)
+            call.queueing = Some(Box::new(*queueing));
+            call.ask(asked, waker.is_some())
         });
         match (attempt, waker) {
             (Ok(Progress::Behind), Some(waker)) => Ok(self.await_turn(waker.clone())),
@@ -264,15 +257,8 @@ impl Address<'_> {
         }
     }
 
-    /// Gives up a request that waits.
-    #[cold]
-    pub(in crate::node) fn cancel(&self, pending: &Pending) {
-        // No caller asks for the answer.
-        let _ = self.finish(pending, true);
-    }
-
     /// Takes the answer of a request that has waited, or gives it up if it `is_cancelled`.
-    pub(in crate::node) fn finish(self, pending: &Pending, is_cancelled: bool) -> Attempt {
+    fn finish(self, pending: &Pending, is_cancelled: bool) -> Attempt {
         self.holders.call(self.engine, self.id, self.ttl, |call| {
             wake_all(call.holder.turn.take().unwrap_or_default());
             call.finish_request(pending, is_cancelled)
@@ -298,8 +284,8 @@ impl Call<'_> {
         if self.holder.turn.is_some() {
             return Ok(false);
         }
-        if asked.age.is_some() || asked.max_hold.is_some() {
-            self.take_options(asked);
+        if let Some(age) = asked.age {
+            self.take_age(age);
         }
         // A search that follows owners has to find the coordinator of each lock.
         if self.engine.detector.is_on() {
@@ -352,26 +338,16 @@ impl Call<'_> {
         }
     }
 
-    /// The first request with an age or an automatic renewal sets it.
-    fn take_options(&mut self, asked: &Asked) {
-        let core = Arc::clone(&self.holder.core);
-        let mut state = core.state.lock();
-        let max_hold = if state.renew_until == Tick::ZERO {
-            asked.max_hold
-        } else {
-            None
-        };
-        if max_hold.is_none() && (asked.age.is_none() || state.age.is_some()) {
+    /// The first request with an age sets it.
+    fn take_age(&mut self, age: u64) {
+        let mut state = self.holder.core.state.lock();
+        if state.age.is_some() {
             return;
         }
-        state.age = state.age.or(asked.age);
-        state.forwards_renewals |= max_hold.is_some() && !self.holder.shards.is_empty();
+        state.age = Some(age);
         drop(state);
-        if max_hold.is_some() || self.engine.detector.prevents() {
+        if self.engine.detector.prevents() {
             self.publish();
-        }
-        if let Some(max_hold) = max_hold {
-            self.engine.transactions().renew_for(&core, max_hold);
         }
         self.each_record(None, |call, _, book| book.note_changed(call.id));
     }
@@ -425,7 +401,7 @@ impl Call<'_> {
             Record::new(Arc::clone(core))
         });
         let is_special = self.is_prepared
-            || asked.names_token()
+            || asked.upgrades.is_some()
             || !table_can_hold(mode)
             || (self.queueing.as_ref()).is_some_and(|own| own.options.is_some());
         if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
@@ -478,13 +454,10 @@ impl Call<'_> {
     #[inline(never)]
     fn name_of(&self, asked: &Asked) -> Option<Arc<[u8]>> {
         let routes = self.engine.shards().routes()?;
-        match asked.name() {
+        match &asked.target {
             _ if !routes.needs_name(asked.key) => None,
-            Some(name) => Some(match &asked.target {
-                Target::Shared(name) => Arc::clone(name),
-                _ => name.into(),
-            }),
-            None => routes.name_of(asked.key),
+            Target::Named(name) => Some(Arc::clone(name)),
+            _ => routes.name_of(asked.key),
         }
     }
 
@@ -569,17 +542,10 @@ impl Call<'_> {
         let mut request = Request::in_mode(self.plain(key), asked.mode);
         if let Some(lock) = record.get(key) {
             let token = lock.token;
-            let until = self.check(lock).map_err(|error| match error {
+            self.check(lock).map_err(|error| match error {
                 TransactionError::Moved { .. } => self.refusal(asked),
                 other => other.into(),
             })?;
-            if asked.succeeds.is_some() && !is_retry {
-                return Err(AcquireError::Held {
-                    owner: self.id.owner(),
-                    token: FencingToken::granted(token),
-                    remaining: engine.time.until(until, self.now),
-                });
-            }
             let held = engine
                 .transactions()
                 .mode_of(key, token)
@@ -740,11 +706,6 @@ impl Call<'_> {
             if options.conditions.replaces && is_plain && request.mode == Mode::Exclusive {
                 return Ok(Entered::Granted(self.engine.requests().replace(&request)?));
             }
-        }
-        if let Some(token) = asked.succeeds {
-            return Ok(Entered::Granted(
-                self.engine.requests().succeed(token.to_token(), &request)?,
-            ));
         }
         request.work = Some(Work {
             core: Some(Arc::clone(core)),

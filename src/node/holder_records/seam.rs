@@ -2,12 +2,10 @@
 
 use super::Holders;
 use super::book::State;
-use super::call::Scope;
 use crate::engine::Engine;
-use crate::engine::seam::{Op, Records, SessionEnd};
-use crate::error::SessionError;
+use crate::engine::seam::{Op, Records};
 use crate::queue::{LockName, Steps, TransactionCore};
-use crate::routing::{NotServed, Span};
+use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Wide;
 use crate::types::{HolderId, Key, OwnerId};
@@ -29,8 +27,10 @@ impl Records<Wide> for Holders {
     }
 
     fn abort(&self, engine: &Engine, id: HolderId) {
-        // No caller asks whether it was still running.
-        self.call_if_known(engine, id, |call| _ = call.abort(Scope::default()));
+        self.call_if_known(engine, id, |call| {
+            call.abort_records(None, &[]);
+            call.forward(Op::Abort(None));
+        });
     }
 
     fn detach(&self, engine: &Engine, core: &Arc<TransactionCore>, locks: &[(LockName, Steps)]) {
@@ -86,22 +86,5 @@ impl Records<Wide> for Holders {
                 sessions.shrink_to(2 * sessions.len());
             }
         }
-    }
-
-    fn note_session_end(&self, id: HolderId, end: SessionEnd) {
-        self.absent.add_session(id, end);
-    }
-
-    fn check_new_session(&self, engine: &Engine, id: HolderId) -> Result<(), SessionError> {
-        self.check_session_is_new(engine, id)
-    }
-
-    fn check_any_served(&self, engine: &Engine) -> Result<(), NotServed> {
-        self.check_serves_any(engine)
-    }
-
-    fn check_served(&self, engine: &Engine, span: Option<&Span>) -> Result<(), NotServed> {
-        let whole = self.routing.whole();
-        self.serving(engine, span.unwrap_or(&whole)).map(drop)
     }
 }

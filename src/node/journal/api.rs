@@ -446,10 +446,6 @@ impl Node {
     /// Await the result, or call its `wait`. It gives the time until which the lock is safe,
     /// whichever node fails. On a new leader it shows whether the lock has survived. Guards have
     /// [a method of their own](crate::Lease::durable), and a transaction waits in its `prepare`.
-    ///
-    /// A lock of a [transaction by id](Self::transaction_by_id) is also found by its tokens from
-    /// before upgrades. A further step for that lock has the same token. So on a new leader, the
-    /// answer is for the lock and not for that step: retry its request there first.
     pub fn durable(&self, key: impl ToKey, token: FencingToken) -> Durable {
         let engine = self.locks.engine();
         let raw = self.key(&key);

@@ -19,24 +19,19 @@ use super::delta::{
 use super::listed::{Listed, Listings};
 use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
-use crate::engine::seam::SessionEnd;
 use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::Ends;
 use crate::node::released_locks::{Released, Rest};
 use crate::queue::LockName;
 use crate::routing::{Router, Routing, Span};
 use crate::sync::shrink::shrink;
-use crate::types::{HolderId, Key, Nanos, Timestamp, Token};
+use crate::types::{Key, Nanos, Timestamp, Token};
 
 /// The least time between two checks of the records, in nanoseconds for each of them.
 const PURGE_PAUSE: Nanos = Nanos(20_000);
 
 /// An image with more locks and holders is not searched for its next deadline.
 const MOST_SEARCHED: usize = 4096;
-
-/// The sessions by id that images have forgotten. The node has to know them, or it would take them
-/// for new ones after a takeover.
-pub(super) type EndedSessions = Vec<(HolderId, SessionEnd)>;
 
 type Rows = HashMap<Key, Row, RandomState>;
 type Records = HashMap<Holder, Record, RandomState>;
@@ -343,7 +338,6 @@ impl Image {
         section: &mut Section,
         operations: &Operations,
         routing: Routing,
-        ended: &mut EndedSessions,
     ) -> Vec<Key> {
         if let Some(changes) = section.changes.take() {
             self.apply_changes(*changes, routing);
@@ -355,7 +349,7 @@ impl Image {
         self.version = section.version;
         self.cut_at = section.time;
         if self.next_purge().is_some_and(|due| due <= section.time) || self.rows.capacity() > 0 {
-            self.purge(section.time, ended);
+            self.purge(section.time);
         }
         freed
     }
@@ -470,13 +464,13 @@ impl Image {
     ///
     /// Each replica does this by its own clock. A holder with a lock always stays, also if that
     /// lock looks expired here: a heartbeat may be on its way.
-    pub(super) fn purge(&mut self, now: Timestamp, ended: &mut EndedSessions) {
+    pub(super) fn purge(&mut self, now: Timestamp) {
         if self.ends.first_due().is_some_and(|due| due <= now) {
             self.ends.take_due(now);
             self.recent.shrink();
         }
         if self.purge_at.is_some_and(|due| due <= now.min(LAST_TIME)) {
-            self.purge_records(now, ended);
+            self.purge_records(now);
         }
         shrink(&mut self.rows);
         // A collection that has become empty keeps some memory.
@@ -486,7 +480,7 @@ impl Image {
     }
 
     #[inline(never)]
-    fn purge_records(&mut self, now: Timestamp, ended: &mut EndedSessions) {
+    fn purge_records(&mut self, now: Timestamp) {
         self.file_recent();
         let mut records = std::mem::take(&mut self.records);
         records.retain(|&holder, record| {
@@ -504,17 +498,6 @@ impl Image {
             }
             for &(key, _) in record.locks.keys() {
                 self.listed.remove(key, holder);
-            }
-            if let Header::Session {
-                has_id: true,
-                state,
-            } = record.header
-            {
-                let end = match state {
-                    SessionState::Closed => SessionEnd::Closed,
-                    SessionState::Expired | SessionState::Live(_) => SessionEnd::Expired,
-                };
-                ended.push((holder.id, end));
             }
             false
         });

@@ -355,12 +355,7 @@ impl State {
             && image.version == previous
         {
             image.offset = offset;
-            let freed = image.apply(
-                section,
-                operations,
-                routes.routing,
-                &mut self.ended_sessions,
-            );
+            let freed = image.apply(section, operations, routes.routing);
             // A cut that has read the key by itself has pinned its name.
             if !freed.is_empty()
                 && let Some(led) = self.led.get_mut(&section.span)
@@ -395,12 +390,7 @@ impl State {
         for part in parts.iter().filter(|part| part.version == previous) {
             for (own, mut image) in self.take(&part.span, routes) {
                 image.offset = offset;
-                image.apply(
-                    &mut section.clone(),
-                    operations,
-                    routes.routing,
-                    &mut self.ended_sessions,
-                );
+                image.apply(&mut section.clone(), operations, routes.routing);
                 image.file_recent();
                 self.put(own.clone(), image.within(&own, routes));
                 outcome = Outcome::Applied;
@@ -473,12 +463,7 @@ impl State {
             }
         }
         image.offset = offset;
-        image.apply(
-            &mut section,
-            operations,
-            routes.routing,
-            &mut self.ended_sessions,
-        );
+        image.apply(&mut section, operations, routes.routing);
         self.put(section.span, image);
         Outcome::Applied
     }
@@ -496,12 +481,7 @@ impl State {
         }
         let mut image = Image::default();
         image.offset = offset;
-        image.apply(
-            section,
-            operations,
-            routes.routing,
-            &mut self.ended_sessions,
-        );
+        image.apply(section, operations, routes.routing);
         image.file_recent();
         for part in outdated {
             self.take(&part, routes);
@@ -642,7 +622,7 @@ impl JournalHandler<'_> {
             if !is_follower && (!is_undisturbed || outcome != Outcome::Applied) {
                 deposed.extend(state.deposed_by(span, outcome, is_awaited));
             }
-            if !state.is_purging || !state.ended_sessions.is_empty() {
+            if !state.is_purging {
                 self.purge_later(log, &mut state, Some(span));
             }
         }
@@ -727,16 +707,8 @@ impl JournalHandler<'_> {
         has_key(span, key, name, routes)
     }
 
-    /// Sets the alarm that forgets holders, if an image in that span or in any has some. Passes on
-    /// the sessions that are forgotten already.
+    /// Sets the alarm that forgets holders, if an image in that span or in any has some.
     fn purge_later(self, log: &Arc<Log>, state: &mut State, span: Option<&Span>) {
-        if !state.ended_sessions.is_empty()
-            && let Some(records) = self.engine.records()
-        {
-            for (id, end) in std::mem::take(&mut state.ended_sessions) {
-                records.note_session_end(id, end);
-            }
-        }
         if state.is_purging {
             return;
         }
@@ -774,7 +746,7 @@ impl JournalHandler<'_> {
             state.is_purging = false;
             let state = &mut *state;
             for image in state.images.values_mut() {
-                image.purge(image.time_at(engine.time.now()), &mut state.ended_sessions);
+                image.purge(image.time_at(engine.time.now()));
             }
             node.journals().purge_later(&log, state, None);
         });

@@ -233,9 +233,8 @@ impl Node {
     /// cancelled is refused.
     ///
     /// Each lease keeps its token, owner, mode, holds, lock-delay, minimum hold and automatic
-    /// renewal. Its remaining time counts from now. Each [transaction](Self::transaction_by_id),
-    /// and each [session](Self::session_by_id) with an id, joins its part on this node. Other
-    /// holders continue by token, or by the guards that they have on the former node.
+    /// renewal. Its remaining time counts from now. The guards of a coordinating node go on with
+    /// their locks. Other holders continue by token, or [resume](crate::Transaction::resume) them.
     ///
     /// # Errors
     ///

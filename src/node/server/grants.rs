@@ -5,7 +5,6 @@ use crate::engine::Engine;
 use crate::engine::seam::coordination::{Detail, Place};
 use crate::error::AcquireError;
 use crate::node::holder_records::{Asked, Piece, Queueing, Target, sight};
-use crate::node::lock::PartLock;
 use crate::node::wire::leases::{AskOptions, Hold, LeaseState};
 use crate::node::wire::waits::Turn;
 use crate::node::wire::{Ask, Found, Item, Verdict};
@@ -71,7 +70,7 @@ impl Serving<'_> {
                     queueing.position = self.server.waits.lock().number_of(address.id, turn.since);
                     queueing.piece = self.server.placeholders.order_of(piece.item);
                 }
-                let answer = PartLock::new(address, asked).try_slow(Some(&queueing));
+                let answer = address.try_ask(&asked, &queueing);
                 self.add_answer(piece, ask, key, answer);
             }
         }
@@ -175,9 +174,7 @@ fn is_key_at_place(engine: &Engine, item: &Item) -> bool {
 pub(super) fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
     let mut key = item.target.key;
     let target = match &item.target.detail {
-        Detail::Name(name) if engine.shards().wants_name_of(key) => {
-            Target::Shared(Arc::clone(name))
-        }
+        Detail::Name(name) if engine.shards().wants_name_of(key) => Target::Named(Arc::clone(name)),
         Detail::Name(name) if engine.keeps_told_names() => Target::Told(Arc::clone(name)),
         Detail::Name(_) | Detail::None => Target::Nameless,
         Detail::InSpace(bounds) => {
@@ -192,9 +189,7 @@ pub(super) fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
         mode: item.mode,
         step: item.step,
         age: ask.age,
-        max_hold: None,
         upgrades: FencingToken::new(item.token.0).ok(),
-        succeeds: None,
         is_provisional: !ask.is_lease,
     }
 }

@@ -207,7 +207,6 @@ impl<'r> Serving<'r> {
             holders: &self.server.holders,
             id,
             ttl,
-            span: None,
         }
     }
 

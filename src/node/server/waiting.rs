@@ -16,8 +16,7 @@ use super::waits::Present;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Detail;
 use crate::error::AcquireError;
-use crate::node::holder_records::{Piece, Queueing};
-use crate::node::lock::PartLock;
+use crate::node::holder_records::{Piece, Queueing, WaitingLock};
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::waits::{Queued, WaitAddress};
 use crate::node::wire::{Ask, Found, Item, Op, Reply, Request, Verdict};
@@ -62,7 +61,7 @@ impl Serving<'_> {
         }
         let queueing = self.queueing(item, ask, key);
         server.rejoin_windows.pass(key, queueing.position).await;
-        let mut lock = PartLock::new(self.address(item.id, item.ttl), asked);
+        let mut lock = WaitingLock::new(self.address(item.id, item.ttl), asked, queueing);
         let leave = || {
             let now = engine.time.now();
             server.waits.lock().leave(item.id, item.step, now)
@@ -70,7 +69,7 @@ impl Serving<'_> {
         let unanswered = guard((), |()| _ = leave());
         let mut acknowledgement = None;
         let answer = poll_fn(|context| {
-            let answer = lock.poll_answer(context, Some(&queueing));
+            let answer = lock.poll_answer(context);
             if lock
                 .waiter()
                 .is_some_and(|waiter| self.note_waiter(item, ask, waiter))

@@ -15,7 +15,7 @@
 use crate::error::TransactionError;
 use crate::node::ended_transactions::fingerprint;
 use crate::node::holder_records::book::{Book, Shard};
-use crate::node::holder_records::call::{Call, Scope};
+use crate::node::holder_records::call::Call;
 use crate::node::holder_records::record::{Lock, Record};
 use crate::queue::LockName;
 use crate::sync::Arc;
@@ -88,35 +88,6 @@ impl Record {
 }
 
 impl Call<'_> {
-    /// Prepares the inherited locks among those `named`, or all if none is.
-    pub(in crate::node::holder_records) fn keep_all_inherited(
-        &mut self,
-        scope: Scope<'_>,
-        named: &[LockName],
-    ) -> Result<(), TransactionError> {
-        // An import publishes its holder.
-        if !self.holder.is_published {
-            return Ok(());
-        }
-        let mut named = named.to_vec();
-        named.sort_unstable();
-        let mut kept = Ok(());
-        self.read_records(scope, |call, _, book| {
-            let mut wanted = vec![];
-            for lock in book.records[&call.id].locks() {
-                if lock.inherited().is_some() && book.is_serving() {
-                    let newest = named[..named.partition_point(|own| own.0 <= lock.key)].last();
-                    wanted.extend(newest.filter(|own| own.0 == lock.key));
-                    wanted.extend(named.is_empty().then(|| lock.id()));
-                }
-            }
-            for lock in wanted {
-                kept = kept.and(call.keep_inherited(book, lock));
-            }
-        });
-        kept
-    }
-
     /// Lets no rollback take the inherited mode of a lock. Fails if one has.
     pub(in crate::node::holder_records) fn keep_inherited(
         &self,

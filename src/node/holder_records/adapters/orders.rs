@@ -17,14 +17,12 @@
 
 use std::ops::Range;
 
-use smallvec::SmallVec;
-
 use crate::engine::seam::{Answers, Commit, Op};
 use crate::error::TransactionError;
 use crate::node::ended_transactions::{End, Ending, Fingerprints, fingerprint};
 use crate::node::holder_records::Holders;
-use crate::node::holder_records::book::{Book, Shard};
-use crate::node::holder_records::call::{Address, Call, MovedLock, Scope};
+use crate::node::holder_records::book::Shard;
+use crate::node::holder_records::call::{Call, MovedLock, Scope};
 use crate::node::holder_records::commit::{Drafts, Names, Validation};
 use crate::node::released_locks::Released;
 use crate::queue::LockName;
@@ -74,96 +72,12 @@ pub(in crate::node) struct Outcome {
 
 type Answer = Result<Outcome, TransactionError>;
 
-/// Each lock in a shard with a journal, or just the shard if its record has none.
-type Logged = SmallVec<[(Arc<Shard>, Option<LockName>); 16]>;
-
 impl Validation {
     fn of(named: Named<'_>) -> Self {
         Self {
             has_names: named.is_by_id && !named.locks.is_empty(),
             ..Self::default()
         }
-    }
-}
-
-impl Address<'_> {
-    /// Runs a call with the shards of the span.
-    #[inline(never)]
-    fn call(self, f: &dyn Fn(&mut Call<'_>, Scope<'_>) -> Answer) -> Answer {
-        if self.engine.is_closed() {
-            return Err(TransactionError::Closed);
-        }
-        let shards = match self.span {
-            Some(span) => self.holders.serving(self.engine, span)?,
-            None => vec![],
-        };
-        let scope = Scope {
-            span: self.span,
-            shards: &shards,
-        };
-        // Only a request can report a bad TTL.
-        let ttl = self.engine.time.nearest_ttl(self.ttl);
-        let answer = self.holders.call(self.engine, self.id, ttl, |call| {
-            let mut outcome = f(call, scope)?;
-            outcome.why_not_durable = call.why_not_durable.map(Box::new);
-            Ok(outcome)
-        });
-        // A shard that has left during the call may have missed it.
-        Holders::check_stayed(self.engine, &shards)?;
-        answer
-    }
-
-    /// Whether a call that names these locks has to [check for failures](Self::call_checked).
-    #[inline]
-    fn may_miss_failure(self, named: &[LockName]) -> bool {
-        named.is_empty() && self.span.is_none() && self.holders.absent.has_failures()
-    }
-
-    /// Runs a call for all locks. It fails if the transaction has failed in a shard that has left.
-    #[cold]
-    fn call_checked(self, f: &dyn Fn(&mut Call<'_>, Scope<'_>) -> Answer) -> Answer {
-        let outcome = self.call(f)?;
-        self.holders
-            .check_failures(self.engine, self.id, |failure| failure.is_end)?;
-        Ok(outcome)
-    }
-
-    pub(in crate::node) fn keep_alive(self) -> Answer {
-        if self.may_miss_failure(&[]) {
-            return self.call_checked(&|call, scope| call.keep_alive(scope));
-        }
-        match self.renew_fast(None) {
-            Some(outcome) => Ok(outcome),
-            None => self.call(&|call, scope| call.keep_alive(scope)),
-        }
-    }
-
-    pub(in crate::node) fn rollback(self, steps: &Range<u64>) -> Answer {
-        self.call(&|call, scope| call.rollback(scope, steps))
-    }
-
-    pub(in crate::node) fn prepare(self, named: Named<'_>) -> Answer {
-        if self.may_miss_failure(named.locks) {
-            return self.call_checked(&|call, scope| call.prepare(scope, named));
-        }
-        match self.renew_fast(Some(named.locks)) {
-            Some(outcome) => Ok(outcome),
-            None => self.call(&|call, scope| call.prepare(scope, named)),
-        }
-    }
-
-    pub(in crate::node) fn commit(self, named: Named<'_>) -> Answer {
-        if self.may_miss_failure(named.locks) {
-            return self.call_checked(&|call, scope| call.commit(scope, named));
-        }
-        match self.commit_fast(named.locks) {
-            Some(outcome) => Ok(outcome),
-            None => self.call(&|call, scope| call.commit(scope, named)),
-        }
-    }
-
-    pub(in crate::node) fn abort(self) -> Answer {
-        self.call(&|call, scope| call.abort(scope))
     }
 }
 
@@ -179,49 +93,6 @@ impl Call<'_> {
         let mut seen = foldhash::HashSet::default();
         shards.retain(|shard| seen.insert(shard.journal_id()));
         Ok(shards)
-    }
-
-    /// One served shard of each journal. On a node that serves only some keys, these remember the
-    /// rollback or abort of an unknown holder, so that their next leaders refuse its late requests.
-    #[cold]
-    fn shards_for_stranger(&self) -> Vec<Arc<Shard>> {
-        // With a record, it would no longer be sent to the shard in which it has failed.
-        let failure = self.holders.check_failures(self.engine, self.id, |_| true);
-        if failure.is_err() {
-            return vec![];
-        }
-        let mut shards = self.logged_shards(Scope::default());
-        let mut seen = foldhash::HashSet::default();
-        shards.retain(|shard| shard.lock().is_serving() && seen.insert(shard.journal_id()));
-        shards
-    }
-
-    /// Whether all that it has here is in the [`shards_for_stranger`](Self::shards_for_stranger).
-    /// Its locks may then be on any other node.
-    fn is_stranger(&mut self) -> bool {
-        if self.holder.is_stranger {
-            self.each_record(None, |call, _, book| {
-                call.holder.is_stranger &= !book.is_serving() || book.records[&call.id].is_idle();
-            });
-        }
-        self.holder.is_stranger
-    }
-
-    /// Lets a node that serves only some keys answer for these. The call is not durable, since it
-    /// may be meant for a shard that another node leads.
-    fn answer_for_own_keys(&mut self, refusal: NotServed) -> Result<(), NotServed> {
-        self.why_not_durable = Some(refusal.into());
-        self.holders.check_serves_any(self.engine)
-    }
-
-    /// Fails unless a call that has found no record can say that there are no locks.
-    fn check_has_no_locks(&mut self, scope: Scope<'_>) -> Result<(), NotServed> {
-        if let Err(refusal) = self.shards_for_unknown(scope) {
-            self.answer_for_own_keys(refusal)?;
-            self.holders
-                .check_failures(self.engine, self.id, |_| true)?;
-        }
-        Ok(())
     }
 
     /// Forwards the call. The caller of one for a span sends another for each of the other spans.
@@ -253,165 +124,6 @@ impl Call<'_> {
             });
         }
         self.forward(op)
-    }
-
-    /// Fails if the transaction has ended, and has no record in the span.
-    fn check_running(&self, validation: &Validation) -> Result<(), TransactionError> {
-        if self.has_committed() && !validation.has_record {
-            return Err(TransactionError::Ended);
-        }
-        Ok(())
-    }
-
-    /// Like [`each_record`](Self::each_record), if `f` removes no record. With a span, its time
-    /// does not depend on the transaction's other shards.
-    #[inline]
-    pub(in crate::node::holder_records) fn read_records(
-        &mut self,
-        scope: Scope<'_>,
-        mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book),
-    ) {
-        let Some(span) = scope.span else {
-            return self.each_record(None, f);
-        };
-        for listed in scope.shards {
-            listed.visit(|shard, book| {
-                if span.overlaps(&shard.span) && book.records.contains_key(&self.id) {
-                    book.catch_up(self.id);
-                    f(self, shard, book);
-                }
-            });
-        }
-    }
-
-    /// Renews the locks in the scope. Returns their first deadline.
-    #[inline(never)]
-    fn renew_all(
-        &mut self,
-        scope: Scope<'_>,
-        op: Op,
-        validation: &mut Validation,
-        logged: &mut Logged,
-    ) -> Option<Tick> {
-        let ttl = self.holder.core.ttl;
-        let mut first = Tick::ENDLESS;
-        self.read_records(scope, |call, shard, book| {
-            if !book.is_serving() {
-                call.renew_copies(book, ttl);
-                return call.note_all_moved(shard, &book.records[&call.id], op);
-            }
-            let renewed = call.confirm_record(shard, book, Some(ttl));
-            let record = &book.records[&call.id];
-            validation.add(record);
-            match renewed {
-                Ok(until) => first = first.min(until),
-                Err(error) => validation.fail(error),
-            }
-            call.note_all_other_pieces(shard, book);
-            if shard.journal.is_some() {
-                for lock in record.locks() {
-                    logged.push((Arc::clone(shard), Some(lock.id())));
-                }
-                if record.locks().is_empty() {
-                    logged.push((Arc::clone(shard), None));
-                }
-            }
-        });
-        (first < Tick::ENDLESS).then_some(first)
-    }
-
-    pub(in crate::node::holder_records) fn keep_alive(&mut self, scope: Scope<'_>) -> Answer {
-        self.check_not_aborted()?;
-        let op = Op::Renew(self.holder.core.ttl);
-        let mut validation = Validation::default();
-        let mut logged = Logged::new();
-        let until = self.renew_all(scope, op, &mut validation, &mut logged);
-        self.check_running(&validation)?;
-        let answers = self.forward_in(scope, op);
-        if let Some(error) = validation.error {
-            let error = self.blame_upgrades(error, &mut []);
-            return Err(self.explain(error));
-        }
-        self.holder.core.state.lock().check_not_taken_over()?;
-        if !validation.has_record && answers.is_none() {
-            self.check_has_no_locks(scope)?;
-            if scope.span.is_some() || !self.has_own_facts() {
-                return Err(TransactionError::Unknown);
-            }
-        }
-        let mut shards: Vec<_> = logged.into_iter().map(|own| own.0).collect();
-        shards.dedup_by_key(|shard| Arc::as_ptr(shard));
-        Ok(Outcome {
-            until,
-            answers,
-            shards,
-            ..Outcome::default()
-        })
-    }
-
-    pub(in crate::node::holder_records) fn prepare(
-        &mut self,
-        scope: Scope<'_>,
-        named: Named<'_>,
-    ) -> Answer {
-        self.check_not_aborted()?;
-        // A shard may have brought a wound to a node where the transaction was prepared.
-        if let [wound, ..] =
-            &self.ends_in(scope, &|end| matches!(end.ending, Ending::Aborted(_)))[..]
-            && let Ending::Aborted(by) = wound.ending
-        {
-            return Err(TransactionError::Aborted { by });
-        }
-        self.set_prepared()?;
-        self.adopt_named(named);
-        let mut validation = Validation::of(named);
-        let mut logged = Logged::new();
-        let until = self.renew_all(scope, Op::Prepare, &mut validation, &mut logged);
-        self.check_running(&validation)?;
-        let mut checked = self.check_named(scope, named, &mut validation.locks, Op::Prepare);
-        if named.is_by_id && checked.is_ok() && validation.error.is_none() {
-            checked = self.keep_all_inherited(scope, named.locks);
-        }
-        if let Err(error) = checked {
-            if let Some((lock, shards)) = self.missed(scope, named, error) {
-                self.note_missed(lock, &shards);
-            }
-            return Err(error);
-        }
-        let has_answer = validation.has_record || !self.moved.is_empty();
-        if !self.moved.is_empty() {
-            // So that they last as long as those here.
-            let moved_locks = self.moved.clone();
-            self.forward_in(scope, Op::Renew(self.holder.core.ttl));
-            self.moved = moved_locks;
-        }
-        let answers = self.forward_in(scope, Op::Prepare);
-        if let Some(error) = validation.error {
-            return Err(self.blame_upgrades(error, &mut []));
-        }
-        if !has_answer {
-            self.check_has_no_locks(scope)?;
-            self.holder.is_empty_part |= scope.span.is_none();
-        }
-        let wanted = logged.iter().filter_map(|(shard, lock)| {
-            let (log, span) = shard.logged()?;
-            Some((log, span, *lock))
-        });
-        let commit = match self.engine.journals() {
-            Some(journals) if !logged.is_empty() => Some(journals.wait_for_records(wanted)),
-            _ => None,
-        };
-        // A shard that closes later fails the wait.
-        let left = logged.iter().find(|(shard, _)| shard.has_left());
-        if let Some((_, lock)) = left {
-            return Err(lock.map_or(CLOSED, |(key, token)| moved(key, token)));
-        }
-        Ok(Outcome {
-            until,
-            answers,
-            commit,
-            ..Outcome::default()
-        })
     }
 
     /// Fails if the coordinator names a lock that is not among those `found`, and that no other
@@ -640,7 +352,6 @@ impl Call<'_> {
         if has_rests || self.holder.has_ranges {
             self.find_remainders(scope);
         }
-        let is_stranger = self.is_stranger();
         let mut validation = Validation::of(named);
         let mut drafts = Drafts::new();
         self.each_record(scope.span, |call, shard, book| {
@@ -688,10 +399,8 @@ impl Call<'_> {
         }
         self.ends = self.holders.ended.of(self.id);
         let answers = self.forward_in(scope, Op::Commit);
-        let mut unknown = Ok(());
-        if !validation.has_record || is_stranger || scope.span.is_some() || !is_new {
-            let has_answer = answers.is_some() || !is_new || checked.is_err();
-            unknown = self.commit_unknown(scope, &mut shards, has_answer);
+        if !validation.has_record || scope.span.is_some() || !is_new {
+            self.commit_unknown(scope, &mut shards);
         }
         if let Some(error) = validation.error {
             return Err(error);
@@ -699,7 +408,7 @@ impl Call<'_> {
         if let Some((key, token)) = earlier {
             return Err(lost(key, token));
         }
-        kept.and(checked).and(unknown)?;
+        kept.and(checked)?;
         Ok(Outcome {
             answers,
             shards,
@@ -709,12 +418,7 @@ impl Call<'_> {
 
     /// Lets the shards of a commit remember it, where it has found no record. `shards` has those
     /// with a journal where it has.
-    fn commit_unknown(
-        &mut self,
-        scope: Scope<'_>,
-        shards: &mut Vec<Arc<Shard>>,
-        has_answer: bool,
-    ) -> Result<(), TransactionError> {
+    fn commit_unknown(&mut self, scope: Scope<'_>, shards: &mut Vec<Arc<Shard>>) {
         let until = self.generation_of_end();
         let found = self.shards_for_unknown(scope);
         // A retry adds nothing, unless it names a span.
@@ -735,10 +439,6 @@ impl Call<'_> {
         }
         self.ends = self.holders.ended.of(self.id);
         *shards = self.logged_shards(scope);
-        if !has_answer && found.is_err() {
-            self.check_has_no_locks(scope)?;
-        }
-        Ok(())
     }
 
     /// All shards with a journal in which an earlier call may have left an end.
@@ -752,61 +452,6 @@ impl Call<'_> {
         shards
     }
 
-    pub(in crate::node::holder_records) fn abort(&mut self, scope: Scope<'_>) -> Answer {
-        let mut has_record = false;
-        self.each_record(None, |_, _, book| has_record |= book.is_serving());
-        // After a commit that has failed, or that was for other shards, the rest is aborted.
-        if !has_record && !self.is_aborted_by_coordinator() && self.has_committed_in(scope) {
-            return Err(TransactionError::Ended);
-        }
-        let is_listed = self.ends.iter().any(|end| !end.is_shardless);
-        let is_stranger = if has_record {
-            self.is_stranger()
-        } else {
-            let is_strangers =
-                |end: &Arc<End>| end.is_shardless && end.ending == Ending::Aborted(None);
-            !is_listed || self.ends.iter().any(is_strangers)
-        };
-        let further = match scope.span {
-            None if !is_stranger => Ok(vec![]),
-            _ => self.shards_for_unknown(scope),
-        };
-        // No shard has the commit of a part without locks.
-        if further.is_err()
-            && self.holder.shards.is_empty()
-            && self.has_committed()
-            && !self.is_aborted_by_coordinator()
-            && self.check_has_no_locks(scope).is_ok()
-        {
-            return Err(TransactionError::Ended);
-        }
-        let is_retry = self.is_aborted_by_coordinator();
-        if further.is_err() && !is_listed {
-            self.record_in_all(&self.shards_for_stranger());
-        }
-        let mut shards = self.abort_records(None, further.as_deref().unwrap_or_default());
-        // This tells a retry that the listed ends are those of a stranger.
-        if further.is_err() && !is_retry && !shards.is_empty() {
-            let end = End::new(self.id, Ending::Aborted(None), Fingerprints::new());
-            self.holders
-                .ended
-                .add_shardless(&end, self.generation_of_end());
-        }
-        let answers = self.forward_in(scope, Op::Abort(None));
-        if let (None, Err(refusal)) = (&answers, further) {
-            self.answer_for_own_keys(refusal)?;
-        }
-        shards.retain(|shard| shard.journal.is_some());
-        if !has_record || scope.span.is_some() {
-            shards = self.logged_shards(scope);
-        }
-        Ok(Outcome {
-            answers,
-            shards,
-            ..Outcome::default()
-        })
-    }
-
     /// Rolls these steps back, and returns the served shards with a record. Each of them has to
     /// refuse the late requests, since the call does not say where those were sent.
     pub(in crate::node::holder_records) fn undo(&mut self, steps: &Range<u64>) -> Vec<Arc<Shard>> {
@@ -816,51 +461,5 @@ impl Call<'_> {
             shards.push(Arc::clone(shard));
         });
         shards
-    }
-
-    pub(in crate::node::holder_records) fn rollback(
-        &mut self,
-        scope: Scope<'_>,
-        steps: &Range<u64>,
-    ) -> Answer {
-        self.check_not_aborted()?;
-        if self.has_committed() {
-            return Err(TransactionError::Ended);
-        }
-        self.record_in_all(scope.shards);
-        let is_stranger = self.is_stranger();
-        let mut shards = self.undo(steps);
-        let mut further = Ok(());
-        if shards.is_empty() || is_stranger && scope.span.is_none() {
-            let found = self.shards_for_unknown(scope).unwrap_or_else(|refusal| {
-                further = Err(refusal);
-                self.shards_for_stranger()
-            });
-            self.holder.is_stranger = further.is_err();
-            if !found.is_empty() {
-                self.record_in_all(&found);
-                shards = self.undo(steps);
-            }
-        }
-        if further.is_err() && self.moved.is_empty() {
-            // The next nodes may have locks of these steps that this one never had.
-            self.each_record(None, |call, shard, book| {
-                if let Some(lock) = book.records[&call.id].locks().first() {
-                    call.note_moved(shard, lock);
-                }
-            });
-        }
-        let answers = self.forward_in(scope, Op::Rollback(steps.start, steps.end));
-        if let (None, Err(refusal)) = (&answers, further) {
-            self.answer_for_own_keys(refusal)?;
-        }
-        shards.retain(|shard| {
-            shard.journal.is_some() && scope.span.is_none_or(|span| span.overlaps(&shard.span))
-        });
-        Ok(Outcome {
-            answers,
-            shards,
-            ..Outcome::default()
-        })
     }
 }

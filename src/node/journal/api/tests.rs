@@ -1,5 +1,6 @@
 use super::*;
 use crate::node::Routing;
+use crate::node::holder_records::remote::Remote;
 use crate::{HolderId, LockManager, ManualClock, Mode};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -11,18 +12,20 @@ fn a_log_that_commits_nothing_gathers_notes_only_for_live_locks() {
     let works: [Work; 3] = [
         |node, round| drop(node.try_acquire(round, 1, TTL).unwrap().durable()),
         |node, round| {
-            let part = || node.transaction_by_id(HolderId::new(1, round), TTL);
-            let range = part().try_lock_range(&node.space("index"), round..=round, Mode::Shared);
-            range.unwrap();
-            drop(part().prepare::<u64>([]));
-            drop(part().abort());
+            let remote = Remote::new(node.engine(), HolderId::new(1, round), TTL);
+            let range = remote
+                .try_lock_range(round..round + 1, Mode::Shared)
+                .unwrap();
+            remote.prepare(&Span::from(0), range).unwrap();
+            drop(node.flush(0));
+            remote.abort(&Span::from(0), range).unwrap();
         },
         |node, round| {
-            let part = || node.transaction_by_id(HolderId::new(round % 2, 0), TTL);
-            if round < 2 {
-                part().try_lock("shared", Mode::Shared).unwrap();
-            }
-            drop(part().prepare::<u64>([]));
+            let remote = Remote::new(node.engine(), HolderId::new(round % 2, 0), TTL);
+            // A retry, but for the first two.
+            let lock = remote.try_lock(7, Mode::Shared).unwrap();
+            remote.prepare(&Span::from(0), lock).unwrap();
+            drop(node.flush(0));
         },
     ];
     for (index, work) in works.into_iter().enumerate() {

@@ -1,4 +1,5 @@
-//! Sessions on a node: their leases that have moved, and sessions by id.
+//! Sessions on a node: their leases that have moved, and their *parts*. A part stands for a session
+//! whose guard is on a coordinator or on another node, and is found by the session's id.
 //!
 //! A lease that has been exported has a deadline of its own from then on. Its session keeps its key
 //! and token in [`Book::moved`](crate::queue::SessionCore), and renews and ends it by those: on
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use super::SessionHandler;
 use crate::engine::Engine;
-use crate::engine::seam::{Core, Member, SessionEnd};
+use crate::engine::seam::{Core, Member};
 use crate::engine::thread_state::set_signals;
 use crate::error::AcquireError;
 use crate::queue::{LockName, SessionCore, Signal};
@@ -20,7 +21,7 @@ use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
 use crate::table::{BY_TOKEN, Layout};
-use crate::types::{HolderId, Key, Loss, OwnerId, Tick, Token};
+use crate::types::{HolderId, Loss, OwnerId, Tick, Token};
 
 impl SessionCore {
     pub(crate) fn member(&self) -> Member {
@@ -58,32 +59,6 @@ impl SessionCore {
 }
 
 impl<L: Layout> SessionHandler<'_, L> {
-    /// The session with that id, which is opened if there is none. It may be over.
-    pub(crate) fn by_id(
-        self,
-        id: HolderId,
-        ttl: Duration,
-    ) -> Result<Arc<SessionCore>, AcquireError> {
-        let tick = self.engine.time.current_tick();
-        let known = self.engine.sessions.with_id(id);
-        // Its heartbeats go to the nodes that have its records. So without one, its expiry here
-        // says nothing.
-        if let Some(core) = &known
-            && (!core.is_over(tick) || core.is_closed_by_id() || self.is_served(core))
-        {
-            if core.ttl < ttl {
-                core.book.lock().asked_ttl = ttl;
-            }
-            return Ok(Arc::clone(core));
-        }
-        if let Some(core) = &known {
-            self.note_end(id, core);
-        }
-        let new = self.open(id.owner(), ttl, false)?;
-        new.book.lock().is_by_id = true;
-        Ok(self.give_id(id, &new, known.as_ref()))
-    }
-
     /// This node's part of a coordinator's session, which lasts until the `deadline` at least,
     /// unless it was closed.
     ///
@@ -110,26 +85,6 @@ impl<L: Layout> SessionHandler<'_, L> {
         Ok(core)
     }
 
-    /// Keeps a heartbeat from taking a session that is over for a new one.
-    fn note_end(self, id: HolderId, core: &SessionCore) {
-        let has_had_records = !core.book.lock().spans.is_empty();
-        let end = if core.is_closed_by_id() {
-            SessionEnd::Closed
-        } else if self.is_served(core) {
-            SessionEnd::Expired
-        } else if has_had_records {
-            SessionEnd::Left
-        } else {
-            SessionEnd::Empty
-        };
-        // A follower has refused the heartbeats, which may have gone to the leader since.
-        if let Some(records) = self.engine.records()
-            && (end != SessionEnd::Empty || records.check_any_served(self.engine).is_ok())
-        {
-            records.note_session_end(id, end);
-        }
-    }
-
     /// Whether the session has a guard here, or a record in a shard that this node serves.
     pub(crate) fn is_served(self, core: &SessionCore) -> bool {
         let book = core.book.lock();
@@ -152,32 +107,6 @@ impl<L: Layout> SessionHandler<'_, L> {
         false
     }
 
-    /// Whether the session [is served](Self::is_served) in a shard of the span, or without a span
-    /// in any. If the answer is no, it takes time in the number of the session's leases.
-    pub(crate) fn is_served_in(self, core: &Arc<SessionCore>, span: Option<&Span>) -> bool {
-        if self.has_record_in(core, span) {
-            return true;
-        }
-        // A request that began before its shard opened has got its lease without a record.
-        let book = core.book.lock();
-        let mut leases = book.all_leases();
-        leases.retain(|lease| !book.moved.contains(lease));
-        drop(book);
-        for (key, _) in leases {
-            self.record_at(core, key, None);
-        }
-        self.has_record_in(core, span)
-    }
-
-    fn has_record_in(self, core: &SessionCore, span: Option<&Span>) -> bool {
-        match (span, core.member(), self.engine.records()) {
-            (Some(span), Member::Session(id), Some(records)) if core.book.lock().is_by_id => {
-                records.serves_session(id, span)
-            }
-            _ => self.is_served(core),
-        }
-    }
-
     /// Drops the records of a session in all shards.
     pub(crate) fn forget_records(self, id: HolderId, core: &SessionCore) {
         let spans = std::mem::take(&mut core.book.lock().spans);
@@ -188,26 +117,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
     }
 
-    /// Lets calls by id on this node find a coordinator's session, whose parts have that id.
-    pub(crate) fn list_coordinated(self, id: HolderId, core: &Arc<SessionCore>) {
-        if core.book.lock().number.is_none() {
-            self.give_id(alias_of(id), core, None);
-        }
-    }
-
-    /// The id under which this node lists the session that a caller means.
-    pub(crate) fn resolve(self, id: HolderId) -> HolderId {
-        let is_coordinated = self.engine.coordinator().is_some()
-            && (self.engine.sessions.with_id(alias_of(id)))
-                .is_some_and(|core| core.book.lock().coordinated_number == Some(id.number()));
-        if is_coordinated { alias_of(id) } else { id }
-    }
-
     /// The id of a session. It gets one now if it has none.
     pub(crate) fn id_of(self, core: &Arc<SessionCore>) -> HolderId {
-        if let Some(number) = core.book.lock().coordinated_number {
-            return HolderId::new(core.owner, number);
-        }
         let id = self.future_id(core);
         if core.book.lock().number.is_none() {
             self.give_id(id, core, None);
@@ -281,7 +192,6 @@ impl<L: Layout> SessionHandler<'_, L> {
                 if !ids.get(&id).is_some_and(|known| Arc::ptr_eq(known, &core)) {
                     return;
                 }
-                engine.sessions().note_end(id, &core);
                 engine.sessions().forget_records(id, &core);
                 ids.remove(&id);
                 shrink(&mut ids);
@@ -301,17 +211,6 @@ impl<L: Layout> SessionHandler<'_, L> {
             journals.note_session(self.engine, core, &new);
         } else {
             core.book.lock().spans.extend(new);
-        }
-    }
-
-    /// Gives a session with an id a record in the shard of one key. `name` has the bytes of its
-    /// name.
-    #[cold]
-    pub(crate) fn record_at(self, core: &Arc<SessionCore>, key: Key, name: Option<&[u8]>) {
-        if let Some(routes) = self.engine.shards().routes()
-            && let Some(span) = routes.at(key, name, |at| routes.routing.span_at(at))
-        {
-            self.record_in(core, &span);
         }
     }
 
@@ -344,12 +243,6 @@ impl<L: Layout> SessionHandler<'_, L> {
             }
         }
     }
-}
-
-/// The id under which a coordinator's session is listed on its own node. That node may have a part
-/// of the session too, which has the `id` itself.
-fn alias_of(id: HolderId) -> HolderId {
-    HolderId::new(id.owner(), !id.number())
 }
 
 /// Sets the signals, and wakes their tasks. The caller holds no lock.
