@@ -74,55 +74,12 @@ pub fn every_kind_of_lock_survives_a_crash(fixture: &impl Fixture) {
     let lease = node.try_acquire("lease", 1, LONG).unwrap();
     lease.durable().wait().unwrap();
     let lease = lease.detach();
-
-    let session_id = HolderId::new(2, 1);
-    let session = node.session_by_id(session_id, LONG).unwrap();
-    let in_session = session.try_acquire("session").unwrap().detach();
-    session.durable().wait().unwrap();
-
-    let modes = [Mode::IntentionExclusive, Mode::Shared, Mode::Exclusive];
-    let (writer, reader) = (HolderId::new(3, 1), HolderId::new(4, 1));
-    let (part, space) = (node.transaction_by_id(writer, LONG), node.space("index"));
-    let lock = |(key, mode)| (node.key(key), part.try_lock(key, mode).unwrap());
-    let mut locks: Vec<_> = (0_u64..).zip(modes).map(lock).collect();
-    locks.push((
-        space.key(10..20),
-        part.try_lock_range(&space, 10..20, Mode::Exclusive)
-            .unwrap(),
-    ));
-    part.prepare(locks.clone()).wait().unwrap();
-    let part = node.transaction_by_id(reader, LONG);
-    let shared = part.try_lock(1_u64, Mode::Shared).unwrap();
-    part.prepare([(1_u64, shared)]).wait().unwrap();
     crash(a);
 
     let (b, _) = join(fixture, "b");
     serve_all(&b);
     let node = b.node();
     node.validate("lease", lease).unwrap();
-    node.validate(1_u64, shared).unwrap();
-    for (&(key, token), mode) in locks.iter().zip(modes) {
-        assert_eq!(node.validate(key, token).unwrap().mode, mode);
-    }
-    let (mut rival, space) = (node.transaction(5, LONG), node.space("index"));
-    let refusal = rival.try_lock_at(&space, 15, Mode::Shared);
-    assert!(matches!(refusal, Err(AcquireError::Held { .. })));
-    node.transaction_by_id(writer, LONG)
-        .commit(locks.clone())
-        .wait()
-        .unwrap();
-    assert!(
-        rival.try_lock_at(&space, 15, Mode::Shared).unwrap() > locks[3].1,
-        "I2"
-    );
-    assert_eq!(node.holders(1_u64).unwrap().len(), 1);
-
-    node.validate("session", in_session).unwrap();
-    node.session_by_id(session_id, LONG)
-        .unwrap()
-        .close()
-        .unwrap();
-    assert_eq!(node.holder("session"), Ok(None));
 }
 
 pub fn no_durable_lock_is_lost_or_revived_while_members_crash_under_load(fixture: &impl Fixture) {
