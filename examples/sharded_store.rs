@@ -201,7 +201,7 @@ async fn main() -> Result<(), Failure> {
     let node = || Node::builder("bank", Routing::Ranges);
     let join = || {
         let member = Cluster::builder(node(), store.connect(), "127.0.0.1:0");
-        member.term(TERM).with_journal().listen(&network).join()
+        member.term(TERM).listen(&network).join()
     };
     let (a, b, c) = (join().await?, join().await?, join().await?);
 

@@ -38,7 +38,7 @@ page!(low_level, "../docs/users/low-level.md");
 page!(glossary, "../docs/users/glossary.md");
 page!(faq, "../docs/users/faq.md");
 
-#[cfg(any(feature = "etcd-tls", not(doctest)))]
+#[cfg(any(all(feature = "etcd-tls", feature = "network"), not(doctest)))]
 page!(stores, "../docs/operators/stores.md");
 page!(monitoring, "../docs/operators/monitoring.md");
 #[cfg(any(feature = "node", not(doctest)))]

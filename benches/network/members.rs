@@ -40,7 +40,7 @@ pub(crate) fn run_if_child() {
     } else {
         Cluster::builder(node(name), postgres(store, name), own)
     };
-    let joining = builder.with_journal().listen(&network()).join();
+    let joining = builder.listen(&network()).join();
     let member = joining.wait().expect("the member joins");
     member.rebalance().wait().expect("an even spread");
     println!("{}", member.address());

@@ -67,7 +67,7 @@ fn member(name: &str, kind: &str, place: &str) -> Result<ClusterBuilder> {
 /// The whole of a member's process.
 fn serve(name: &str, kind: &str, place: &str) -> Result<()> {
     let network = Network::new(Security::secret(env::var(SECRET)?)?);
-    let builder = member(name, kind, place)?.term(TERM).with_journal();
+    let builder = member(name, kind, place)?.term(TERM);
     let member = builder.listen(&network).join().wait()?;
     member.served().wait()?;
     println!("{}", member.address());

@@ -2,8 +2,8 @@
 //!
 //! Each [`Cluster`] is one member: a [`Node`], and its threads that talk to the [`Store`]. The
 //! members spread the shards evenly, and take over those of a member that has died. A shard that
-//! moves, splits or merges keeps its leases, and their guards continue working: the members carry
-//! their calls, over [a network](crate::manual::network) or through the store.
+//! moves, splits or merges keeps its leases. Each member takes any lock, and gets a lease only when
+//! that is durable.
 //!
 //! The manual [sets up a cluster](crate::manual::cluster). Its [store](Store) is `Etcd`,
 //! `Postgres`, [`File`], [`Memory`], or one of your own.
@@ -11,7 +11,10 @@
 //! | you need | use |
 //! |---|---|
 //! | a new cluster, on any store but `Memory` | [`Cluster::found`] |
-//! | locks that survive the crash of their member | [`ClusterBuilder::with_journal`] |
+//! | calls between members, on any store but `Memory` | [a listener](crate::manual::network) |
+//! | the same by your own protocol | [`ClusterBuilder::own_transport`] |
+//! | lock-free grants of a member's own keys | [`NodeBuilder::grant_before_durable`] |
+//! | no writes to the store for locks | [`ClusterBuilder::lose_locks_on_crash`] |
 //! | your own data to move with its shard | [`Hooks`] |
 //! | a shard that stays on one member | [`Cluster::pin`] |
 //! | a member that takes no shard | [`ClusterBuilder::routes_only`] |
@@ -37,6 +40,57 @@
 //! lease.release()?; // and its guard has followed it
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! # The journal
+//!
+//! A new cluster has a journal, and an existing one keeps what its store says. The store has to
+//! [keep journals](Store::keeps_journals).
+//!
+//! A third thread of each member stores the changes of its locks. A lock that is stored is
+//! *durable*: it keeps its token, and has no second holder before its deadline or release,
+//! whichever members fail. All locks that change during one call of the store share the next one.
+//!
+//! A member [coordinates](NodeBuilder::coordinating), so it returns a lease only when that is
+//! durable. The locks of a transaction are durable after `prepare`. With
+//! [`grant_before_durable`](NodeBuilder::grant_before_durable), wait for
+//! [`Lease::durable`](crate::Lease::durable) yourself.
+//!
+//! ```
+//! use std::time::Duration;
+//! use tenure::node::cluster::{Cluster, Memory};
+//! use tenure::node::{Node, Routing};
+//!
+//! let store = Memory::new();
+//! let join = |address: &str| {
+//!     let node = Node::builder("bank", Routing::Ranges);
+//!     Cluster::builder(node, store.connect(), address).term(Duration::from_secs(2)).join()
+//! };
+//! let a = join("a").wait()?;
+//! let token = a.node().try_acquire("alice", 1, Duration::from_secs(60))?.detach();
+//! drop(a); // a crash
+//!
+//! let b = join("b").wait()?;
+//! b.node().served("alice").wait(); // after a's term
+//! b.node().validate("alice", token)?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! - An outage of the store ends no lock before its deadline, and no wait. A member that does not
+//!   coordinate can still renew its own locks. A coordinator counts only durable renewals, since it
+//!   can't tell an outage from a partition. So its guard is over at its deadline, and the key comes
+//!   free within a further TTL.
+//! - If a release by token says `AuthorityLost`, retry it on the shard's next owner.
+//! - A member whose journal can't write for a term gives up its shards, if there is another member.
+//!   It is [rejoining](Status::Rejoining) until it can write again. If no member can write, as at
+//!   etcd's quota, no shard may be served until then.
+//! - A shard whose journal is damaged or gone is not served, and [`Cluster::last_error`] says so.
+//!   To continue without the locks, [recover](ClusterBuilder::recover) the store.
+//!
+//! In the store, a journal is one snapshot of the member's locks, followed by their later changes.
+//! When the changes have grown to twice the size of the snapshot, or to 1 MiB if that is more, the
+//! member replaces both by a new snapshot. So a snapshot of 10 MiB needs up to 30 MiB. While shards
+//! move, the member lets the changes grow three times as large, so that no frozen shard waits for a
+//! snapshot.
 //!
 //! # Failures
 //!
@@ -66,33 +120,17 @@
 //! is more. A larger shard moves alone, so split it for shorter pauses. A shard is frozen only
 //! after its target has accepted it.
 //!
-//! A member that does not coordinate [forwards](super::Forwarded#forwarded-guards) the calls of its
-//! guards after a move, and their releases also once its term has lapsed. A call fails after two
-//! terms. In a waker that runs on the member's own thread, a blocking call fails at once, though a
-//! release or commit is still delivered.
+//! The guards of a member that coordinates follow their locks. On one that does not, a guard ends
+//! when its shard leaves, and its lease lives on by its token.
 //!
-//! # Calls through the store
+//! # Calls between members
 //!
-//! Members without a listener pass their calls and answers as values in the store, and poll for
-//! each other's. So does a member whose peer has no listener, or can't be reached. A client is then
-//! a [`routes_only`](ClusterBuilder::routes_only) member:
+//! Members call each other over [the network](crate::manual::network), or by
+//! [your own protocol](ClusterBuilder::own_transport). On [`Memory`] they need neither. No call
+//! goes through the store, and a member that others could not call fails to join.
 //!
-//! ```
-//! use std::time::Duration;
-//! use tenure::node::cluster::{Cluster, Memory};
-//! use tenure::node::{Node, Routing};
-//!
-//! let store = Memory::new();
-//! let node = || Node::builder("bank", Routing::Hashed { slots: 1024 }).coordinating();
-//! let _server = Cluster::builder(node(), store.connect(), "a").join().wait()?;
-//! let client = Cluster::builder(node(), store.connect(), "b").routes_only().join().wait()?;
-//! client.node().try_acquire("alice", 1, Duration::from_secs(30))?.release()?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
-//!
-//! That is slow: each call takes several requests to the store, and a member makes one at a time.
-//! Polls slow down in a pause, so a call may wait for up to a second. Each member also reads each
-//! entry of the log, which lists all members. So use the network for more than a few dozen clients.
+//! A call fails after two terms. In a waker that runs on one of the member's threads, a blocking
+//! call does not wait for its answer, though a release or commit is still delivered.
 //!
 //! # Costs
 //!
@@ -169,7 +207,7 @@ use crate::node::{Node, NodeBuilder, ShardError, Span};
 /// A member stops granting if it can't reach the store within its *term*, the length of its
 /// authority lease. When the store is back, it continues with the locks and waiters of each shard
 /// that no other member has taken over. After three terms without the store it closes its shards,
-/// unless it has a [journal](ClusterBuilder::with_journal).
+/// unless it has a [journal](self#the-journal).
 ///
 /// Dropping the last handle is like a crash: the member's thread closes the shards, and the others
 /// take them over after a term. The drop does not wait for that. To keep the leases,
@@ -239,7 +277,8 @@ impl Cluster {
         }
     }
 
-    /// Begins to configure a member. The node is built with a term when the member joins.
+    /// Begins to configure a member. The node is built when the member joins. It has a term, and
+    /// coordinates unless it is to [grant before durable](NodeBuilder::grant_before_durable).
     ///
     /// The address is any text by which callers find this member, such as `10.0.0.7:7000`. The
     /// cluster only passes it on, unless the member [listens](crate::manual::network) there. Give
@@ -260,7 +299,8 @@ impl Cluster {
     ///
     /// The cluster alone changes its shards: such calls of the node fail with
     /// [`Managed`](crate::node::ShardError::Managed), and `extend_term` does nothing. Leave its
-    /// forwarding to the cluster too.
+    /// forwarding to the cluster too, unless the member has its
+    /// [own transport](ClusterBuilder::own_transport).
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.0.node
@@ -419,8 +459,6 @@ impl Cluster {
     /// a member joins at the address. Both halves of a split keep the pin, and only shards with the
     /// same pin merge.
     ///
-    /// Members of versions without pins stop with [`ClusterError::Format`].
-    ///
     /// # Errors
     ///
     /// Those of [`move_shard`](Self::move_shard), except that an earlier pin is replaced. After
@@ -482,11 +520,11 @@ impl Cluster {
     ///
     /// If another member has just died, this takes up to a term. Before the answer, the member
     /// waits until the drops, rollbacks and releases that it has begun so far are answered, for a
-    /// further term at most. Its threads carry later ones until the last handle is dropped.
+    /// further term at most. It carries later ones until the last handle is dropped.
     ///
     /// The last member closes its shards. If they have no lock and no lock-delay, a new member
     /// serves them at once. Otherwise it waits for a term, and their leases end unless the cluster
-    /// has a [journal](ClusterBuilder::with_journal).
+    /// has a [journal](self#the-journal).
     ///
     /// # Errors
     ///

@@ -15,10 +15,10 @@ use tenure::node::cluster::{Cluster, ClusterError, Memory, Pending, Store};
 use tenure_test_support::stores::journals::journaled;
 use tenure_test_support::stores::ledger::Ledger;
 use tenure_test_support::stores::{
-    LONG, SLOTS, TIMEOUT, assert_held, done, eventually, member, take,
+    LONG, SLOTS, TIMEOUT, assert_held, done, eventually, take, volatile,
 };
 
-use crate::relay::{Outcome, Relay};
+use crate::proxy::{Outcome, Proxy};
 use crate::wait_until;
 
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
@@ -32,9 +32,9 @@ fn seeds() -> Vec<u64> {
 }
 
 /// One call in six goes wrong.
-fn inject_faults(relay: &Relay, seed: u64) {
+fn inject_faults(proxy: &Proxy, seed: u64) {
     let random = Mutex::new(Rng::with_seed(seed));
-    relay.rule(move |_| match random.lock().unwrap().u8(..18) {
+    proxy.rule(move |_| match random.lock().unwrap().u8(..18) {
         0 => Outcome::Fails,
         1 => Outcome::Unanswered,
         2 => Outcome::Late,
@@ -42,15 +42,15 @@ fn inject_faults(relay: &Relay, seed: u64) {
     });
 }
 
-fn start(term: Duration, random: &mut Rng) -> ([Cluster; 3], [Relay; 3]) {
+fn start(term: Duration, random: &mut Rng) -> ([Cluster; 3], [Proxy; 3]) {
     let store = Memory::new();
-    let relays = ADDRESSES.map(|_| Relay::new(&store));
+    let proxies = ADDRESSES.map(|_| Proxy::new(&store));
     let members = [0, 1, 2].map(|position| {
-        inject_faults(&relays[position], random.u64(..));
-        let builder = member(relays[position].clone(), ADDRESSES[position]);
+        inject_faults(&proxies[position], random.u64(..));
+        let builder = volatile(proxies[position].clone(), ADDRESSES[position]);
         done(builder.term(term).shards(6).join())
     });
-    (members, relays)
+    (members, proxies)
 }
 
 fn change(members: &[Cluster], random: &mut Rng) -> Pending<()> {
@@ -68,10 +68,10 @@ fn change(members: &[Cluster], random: &mut Rng) -> Pending<()> {
 }
 
 /// Once the store works again, each slot has exactly one server.
-fn assert_recovery(members: &[Cluster], relays: &[Relay]) {
-    for relay in relays {
-        relay.heal();
-        relay.deliver();
+fn assert_recovery(members: &[Cluster], proxies: &[Proxy]) {
+    for proxy in proxies {
+        proxy.heal();
+        proxy.deliver();
     }
     eventually(|| {
         for member in members {
@@ -92,13 +92,13 @@ fn no_lease_is_lost_while_calls_fail_and_all_members_keep_their_terms() {
     for seed in seeds() {
         println!("seed {seed}");
         let mut random = Rng::with_seed(seed);
-        let (members, relays) = start(LONG, &mut random);
+        let (members, proxies) = start(LONG, &mut random);
         let all = members.each_ref();
         let tokens = take(&all, KEYS);
         let mut changed = 0;
         for _ in 0..20 {
             let calls = [(); 3].map(|()| change(&members, &mut random));
-            relays[random.usize(..3)].deliver();
+            proxies[random.usize(..3)].deliver();
             changed += calls
                 .into_iter()
                 .filter_map(|call| match call.wait_timeout(TIMEOUT) {
@@ -108,7 +108,7 @@ fn no_lease_is_lost_while_calls_fail_and_all_members_keep_their_terms() {
                 .count();
         }
         assert!(changed > 0);
-        assert_recovery(&members, &relays);
+        assert_recovery(&members, &proxies);
         assert_held(&all, &tokens);
     }
 }
@@ -163,25 +163,25 @@ fn a_key_has_one_holder_and_rising_tokens_while_members_lose_their_terms() {
     for seed in seeds() {
         println!("seed {seed}");
         let mut random = Rng::with_seed(seed);
-        let (members, relays) = start(term, &mut random);
+        let (members, proxies) = start(term, &mut random);
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
             let contender = scope.spawn(|| contend(&members, &is_over));
             let ending = scopeguard::guard((), |()| is_over.store(true, Ordering::SeqCst));
             for _ in 0..8 {
-                let victim = &relays[random.usize(..3)];
+                let victim = &proxies[random.usize(..3)];
                 let partition = random.u32(..25);
                 for step in 0..25 {
                     if step == partition {
                         victim.rule(|_| Outcome::Fails);
                     }
                     drop(change(&members, &mut random));
-                    relays[random.usize(..3)].deliver();
+                    proxies[random.usize(..3)].deliver();
                     thread::sleep(term / 16);
                 }
                 inject_faults(victim, random.u64(..));
             }
-            assert_recovery(&members, &relays);
+            assert_recovery(&members, &proxies);
             drop(ending);
             assert!(contender.join().unwrap() > 0);
         });
@@ -194,10 +194,10 @@ fn no_durable_lock_is_lost_or_revived_while_calls_fail_and_members_crash() {
     for seed in seeds() {
         println!("seed {seed}");
         let (store, mut random) = (Memory::new(), Rng::with_seed(seed));
-        let relays = ADDRESSES.map(|_| Relay::new(&store));
+        let proxies = ADDRESSES.map(|_| Proxy::new(&store));
         let join = |position: usize, seed| {
-            inject_faults(&relays[position], seed);
-            let builder = journaled(relays[position].clone(), ADDRESSES[position]);
+            inject_faults(&proxies[position], seed);
+            let builder = journaled(proxies[position].clone(), ADDRESSES[position]);
             done(builder.term(term).join())
         };
         let mut members = [0, 1, 2].map(|position| join(position, random.u64(..)));
@@ -221,24 +221,24 @@ fn no_durable_lock_is_lost_or_revived_while_calls_fail_and_members_crash() {
                 for step in 0..40 {
                     match fault {
                         _ if step != moment => {}
-                        0 => relays[victim].rule(|_| Outcome::Fails),
-                        1 => relays
+                        0 => proxies[victim].rule(|_| Outcome::Fails),
+                        1 => proxies
                             .iter()
-                            .for_each(|relay| relay.rule(|_| Outcome::Fails)),
+                            .for_each(|proxy| proxy.rule(|_| Outcome::Fails)),
                         _ => {
                             members[victim] = join(victim, random.u64(..));
                             *nodes.lock().unwrap() = nodes_of(&members);
                         }
                     }
                     drop(change(&members, &mut random));
-                    relays[random.usize(..3)].deliver();
+                    proxies[random.usize(..3)].deliver();
                     thread::sleep(term / 16);
                 }
-                for relay in &relays {
-                    inject_faults(relay, random.u64(..));
+                for proxy in &proxies {
+                    inject_faults(proxy, random.u64(..));
                 }
             }
-            assert_recovery(&members, &relays);
+            assert_recovery(&members, &proxies);
             drop(ending);
             for client in clients {
                 let mut ledger = client.join().unwrap();

@@ -7,20 +7,20 @@ use tenure::FencingToken;
 use tenure::node::ShardState;
 use tenure::node::cluster::{Cluster, ClusterError, Memory, Status, Store};
 use tenure_test_support::stores::{
-    Fixture, LONG, SLOTS, assert_held, done, eventually, member, take,
+    Fixture, LONG, SLOTS, assert_held, done, eventually, take, volatile,
 };
 
-use crate::relay::{Call, Outcome, Relay};
+use crate::proxy::{Call, Outcome, Proxy};
 use crate::{end_sessions, refusal, wait_until};
 
 const SHORT: Duration = <Memory as Fixture>::SHORT_TERM;
 
-/// A member with its own relay.
-fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Relay) {
-    let relay = Relay::new(store);
-    let cluster = done(member(relay.clone(), address).term(term).shards(1).join());
+/// A member with its own proxy.
+fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Proxy) {
+    let proxy = Proxy::new(store);
+    let cluster = done(volatile(proxy.clone(), address).term(term).shards(1).join());
     done(cluster.served());
-    (cluster, relay)
+    (cluster, proxy)
 }
 
 fn state(member: &Cluster) -> Option<ShardState> {
@@ -41,7 +41,12 @@ fn assert_succession(former: &Cluster, token: FencingToken, successor: &Cluster)
 fn a_member_that_is_cut_off_stops_before_its_successor_begins_and_joins_again() {
     let store = Memory::new();
     let connection = store.connect();
-    let a = done(member(connection.clone(), "a").term(SHORT).shards(1).join());
+    let a = done(
+        volatile(connection.clone(), "a")
+            .term(SHORT)
+            .shards(1)
+            .join(),
+    );
     let token = take(&[&a], 1)[0];
     connection.cut_off();
     let (b, _) = join(&store, "b", SHORT);
@@ -58,9 +63,9 @@ fn a_member_that_is_cut_off_stops_before_its_successor_begins_and_joins_again() 
 #[test]
 fn a_member_whose_threads_are_paused_never_grants_beside_its_successor() {
     let store = Memory::new();
-    let (a, relay) = join(&store, "a", SHORT);
+    let (a, proxy) = join(&store, "a", SHORT);
     let token = take(&[&a], 1)[0];
-    let resume = relay.block(|_| true);
+    let resume = proxy.block(|_| true);
     let (b, _) = join(&store, "b", SHORT);
     assert_succession(&a, token, &b);
     drop(resume);
@@ -72,10 +77,10 @@ fn a_member_whose_threads_are_paused_never_grants_beside_its_successor() {
 
 #[test]
 fn the_term_is_kept_alive_while_the_worker_is_stuck_in_the_store() {
-    let (_a, relay) = join(&Memory::new(), "a", Duration::from_secs(2));
-    let resume = relay.block(|call| call == Call::Read);
-    let before = relay.count(Call::KeepAlive);
-    wait_until(|| relay.count(Call::KeepAlive) > before + 1);
+    let (_a, proxy) = join(&Memory::new(), "a", Duration::from_secs(2));
+    let resume = proxy.block(|call| call == Call::Read);
+    let before = proxy.count(Call::KeepAlive);
+    wait_until(|| proxy.count(Call::KeepAlive) > before + 1);
     drop(resume);
 }
 
@@ -143,14 +148,15 @@ fn a_move_is_called_off_when_the_store_takes_no_export() {
 #[test]
 fn a_member_that_leaves_hands_no_lease_to_one_that_has_died() {
     let store = Memory::new();
-    let [a, c] = ["a", "c"].map(|address| done(member(store.connect(), address).shards(6).join()));
+    let [a, c] =
+        ["a", "c"].map(|address| done(volatile(store.connect(), address).shards(6).join()));
     let living = store.read(0).unwrap().sessions;
-    let (b, relay) = join(&store, "b", LONG);
+    let (b, proxy) = join(&store, "b", LONG);
     for route in b.routes().shards() {
         done(b.move_shard(route.span, "a"));
     }
     let tokens = take(&[&a], 100);
-    relay.rule(|_| Outcome::Fails);
+    proxy.rule(|_| Outcome::Fails);
     eventually(|| b.last_error());
 
     let leaving = a.leave();
@@ -164,8 +170,8 @@ fn a_member_that_leaves_hands_no_lease_to_one_that_has_died() {
 #[test]
 fn a_member_that_dies_while_it_gets_many_shards_is_handed_one_batch() {
     let store = Memory::new();
-    let (from, to) = (Relay::new(&store), Relay::new(&store));
-    let a = done(member(from.clone(), "a").shards(1_200).join());
+    let (from, to) = (Proxy::new(&store), Proxy::new(&store));
+    let a = done(volatile(from.clone(), "a").shards(1_200).join());
     done(a.served());
     let has_joined = AtomicBool::new(false);
     to.rule(move |call| {
@@ -175,7 +181,7 @@ fn a_member_that_dies_while_it_gets_many_shards_is_handed_one_batch() {
             Outcome::Works
         }
     });
-    let _b = done(member(to, "b").join());
+    let _b = done(volatile(to, "b").join());
     wait_until(|| a.node().shards().len() < 1_200);
     let reads = from.count(Call::Read);
     wait_until(|| from.count(Call::Read) > reads + 3);
@@ -244,7 +250,7 @@ fn a_shard_whose_export_is_not_imported_waits_for_the_deadlines_of_its_leases() 
 fn a_member_stops_when_the_store_comes_back_empty_or_rolled_back() {
     for is_empty in [true, false] {
         let (store, restored) = (Memory::new(), Memory::new());
-        let (a, relay) = join(&store, "a", LONG);
+        let (a, proxy) = join(&store, "a", LONG);
         let backup = store.read(0).unwrap();
         done(a.split(0..1, 1..SLOTS));
         let token = take(&[&a], 1)[0];
@@ -254,18 +260,18 @@ fn a_member_stops_when_the_store_comes_back_empty_or_rolled_back() {
                 restored.append(*index, entry, 0).unwrap();
             }
         }
-        relay.redirect(&restored);
+        proxy.redirect(&restored);
         assert_refused!(a.served(), RolledBack { highest_epoch: 2 });
         assert!(matches!(
             a.status(),
             Status::Stopped(ClusterError::RolledBack { .. })
         ));
         assert_eq!(a.node().shards(), []);
-        let again = member(restored.connect(), "a").first_epoch(2);
+        let again = volatile(restored.connect(), "a").first_epoch(2);
         assert_refused!(again.join(), RolledBack { highest_epoch: 2 });
 
         let empty = if is_empty { restored } else { Memory::new() };
-        let anew = done(member(empty, "a").first_epoch(3).join());
+        let anew = done(volatile(empty, "a").first_epoch(3).join());
         assert!(take(&[&anew], 1)[0] > token, "I2");
     }
 }
@@ -274,29 +280,29 @@ fn a_member_stops_when_the_store_comes_back_empty_or_rolled_back() {
 fn joining_waits_for_the_store_and_gives_up_with_its_error() {
     let store = Memory::new();
     store.cut_off();
-    let impatient = member(store.clone(), "a").join_timeout(Duration::from_millis(200));
+    let impatient = volatile(store.clone(), "a").join_timeout(Duration::from_millis(200));
     let error = refusal(impatient.join());
     assert!(matches!(
         error,
         ClusterError::Store(_) | ClusterError::TimedOut
     ));
 
-    let relay = Relay::new(&store);
-    relay.rule(|_| Outcome::Fails);
-    let joining = member(relay.clone(), "a").join();
-    wait_until(|| relay.count(Call::Read) > 2);
-    relay.heal();
+    let proxy = Proxy::new(&store);
+    proxy.rule(|_| Outcome::Fails);
+    let joining = volatile(proxy.clone(), "a").join();
+    wait_until(|| proxy.count(Call::Read) > 2);
+    proxy.heal();
     done(joining);
 
     let foreign = Memory::new();
     foreign.append(1, b"something else", 0).unwrap();
-    assert_refused!(member(foreign, "a").join(), Damaged { index: 1 });
+    assert_refused!(volatile(foreign, "a").join(), Damaged { index: 1 });
 }
 
 #[test]
 fn leaving_without_the_store_ends_with_the_term() {
-    let (a, relay) = join(&Memory::new(), "a", SHORT);
-    relay.rule(|_| Outcome::Fails);
+    let (a, proxy) = join(&Memory::new(), "a", SHORT);
+    proxy.rule(|_| Outcome::Fails);
     eventually(|| a.last_error());
     assert_refused!(a.leave(), TermLost);
     assert_eq!(state(&a), None);
@@ -305,8 +311,8 @@ fn leaving_without_the_store_ends_with_the_term() {
 #[test]
 fn a_store_that_panics_stops_the_member() {
     for call in [Call::Read, Call::KeepAlive] {
-        let (a, relay) = join(&Memory::new(), "a", SHORT);
-        relay.rule(move |made| {
+        let (a, proxy) = join(&Memory::new(), "a", SHORT);
+        proxy.rule(move |made| {
             if made == call {
                 std::panic::resume_unwind(Box::new(()));
             }

@@ -7,7 +7,7 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 use tenure::node::cluster::{Cluster, ClusterError, File, SessionId, Store, StoreError};
-use tenure_test_support::stores::{Fixture, done, found, member, take};
+use tenure_test_support::stores::{Fixture, done, found, member, take, volatile};
 
 use crate::{refusal, wait_until};
 
@@ -17,7 +17,7 @@ tenure_test_support::store_tests!(TempDir);
 fn the_shards_of_a_killed_process_are_taken_over_and_its_files_are_removed() {
     const DIRECTORY: &str = "TENURE_TEST_STORE";
     let join = |directory: &std::path::Path, address| {
-        let builder = member(File::new(directory), address);
+        let builder = volatile(File::new(directory), address);
         done(builder.term(TempDir::SHORT_TERM).join())
     };
     if let Some(directory) = env::var_os(DIRECTORY) {

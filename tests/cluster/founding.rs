@@ -6,15 +6,15 @@ use tenure::node::cluster::{Cluster, ClusterError, File, Memory, Store};
 use tenure_test_support::stores::restores::assert_stops_rolled_back;
 use tenure_test_support::stores::{done, found, member, take};
 
-use crate::relay::{Call, Outcome, Relay};
+use crate::proxy::{Call, Outcome, Proxy};
 use crate::wait_until;
 
 #[test]
 fn a_founding_whose_answer_is_lost_succeeds() {
     let store = Memory::new();
-    let relay = Relay::new(&store);
-    relay.only(Call::Append, Outcome::Unanswered);
-    found(relay);
+    let proxy = Proxy::new(&store);
+    proxy.only(Call::Append, Outcome::Unanswered);
+    found(proxy);
     assert_eq!(store.read(0).unwrap().last, 1);
 }
 
@@ -44,10 +44,10 @@ fn a_store_that_is_emptied_under_a_member_takes_no_new_member_and_no_founding() 
 fn a_member_stops_if_its_store_is_swapped_for_one_that_was_just_founded() {
     let (store, other) = (Memory::new(), Memory::new());
     found(other.connect());
-    let relay = Relay::new(&store);
-    let a = done(member(relay.clone(), "a").join());
+    let proxy = Proxy::new(&store);
+    let a = done(member(proxy.clone(), "a").join());
     done(a.served());
-    relay.redirect(&other);
+    proxy.redirect(&other);
     assert_refused!(a.served(), RolledBack { .. });
     assert_stops_rolled_back(&a);
     assert_refused!(member(other, "b").join(), RolledBack { .. });

@@ -31,9 +31,9 @@ impl Hooked {
             .shards(shards)
             .hooks(&hooks);
         let builder = if has_journal {
-            builder.with_journal()
-        } else {
             builder
+        } else {
+            builder.lose_locks_on_crash()
         };
         Self {
             cluster: done(builder.join()),
@@ -128,7 +128,6 @@ fn a_hook_that_comes_again_after_an_outage_still_names_the_member_that_has_the_d
         member(switch.wire(store.connect()), address)
             .term(TERM)
             .shards(1)
-            .with_journal()
     };
     let a = done(builder("a").join());
     let b = Hooked {

@@ -16,24 +16,22 @@ use tenure::node::{Node, Routing, Span};
 use tenure_test_support::stores::journals::{
     assert_kept, journaled, take_and_release, take_durably,
 };
-use tenure_test_support::stores::lenient::Lenient;
-use tenure_test_support::stores::{Fixture, LONG, SLOTS, assert_held, done, eventually, member};
+use tenure_test_support::stores::{Fixture, LONG, SLOTS, assert_held, done, eventually};
 
-use crate::placement::formats;
-use crate::relay::{Call, Outcome, Relay};
+use crate::proxy::{Call, Outcome, Proxy};
 use crate::{end_sessions, wait_until};
 
 const TERM: Duration = <Memory as Fixture>::SHORT_TERM;
 
-fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Relay) {
-    let relay = Relay::new(store);
-    let builder = journaled(relay.clone(), address).shards(1).term(term);
-    (done(builder.join()), relay)
+fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Proxy) {
+    let proxy = Proxy::new(store);
+    let builder = journaled(proxy.clone(), address).shards(1).term(term);
+    (done(builder.join()), proxy)
 }
 
 /// Drops a member, and ends all sessions but these. The member has stopped granting by then.
-fn crash(store: &Memory, (member, relay): (Cluster, Relay), living: &[SessionId]) {
-    relay.rule(|_| Outcome::Fails);
+fn crash(store: &Memory, (member, proxy): (Cluster, Proxy), living: &[SessionId]) {
+    proxy.rule(|_| Outcome::Fails);
     let node = member.node().clone();
     drop(member);
     wait_until(|| node.shards().is_empty());
@@ -41,54 +39,28 @@ fn crash(store: &Memory, (member, relay): (Cluster, Relay), living: &[SessionId]
 }
 
 #[test]
-fn a_member_that_disagrees_about_the_journal_or_has_no_streams_is_refused() {
-    let (with, without) = (Memory::new(), Memory::new());
-    let _members = [
-        journaled(with.connect(), "a"),
-        member(without.connect(), "a"),
-    ]
-    .map(|first| done(first.join()));
-    assert_refused!(
-        member(with.connect(), "b").join(),
-        OtherJournal { has_journal: true }
-    );
-    assert_refused!(
-        journaled(without.connect(), "b").join(),
-        OtherJournal { has_journal: false }
-    );
-    // 475c954 stops at any format but 1.
-    assert_eq!([formats(&with), formats(&without)], [[2], [1]]);
-    assert_eq!(without.streams().unwrap(), []);
-
-    assert_refused!(
-        journaled(Lenient::new(Memory::new()), "a").join(),
-        NoJournals
-    );
-}
-
-#[test]
 fn no_lock_is_durable_before_the_store_has_confirmed_its_record() {
-    let (a, relay) = join(&Memory::new(), "a", LONG);
+    let (a, proxy) = join(&Memory::new(), "a", LONG);
     done(a.served());
     for outcome in [Outcome::Fails, Outcome::Unanswered, Outcome::Late] {
-        relay.only(Call::AppendRecord, outcome);
-        let before = relay.count(Call::AppendRecord);
+        proxy.only(Call::AppendRecord, outcome);
+        let before = proxy.count(Call::AppendRecord);
         let lease = a.node().try_acquire("key", 1, LONG).unwrap();
         let durable = lease.durable();
-        wait_until(|| relay.count(Call::AppendRecord) > before + 3);
+        wait_until(|| proxy.count(Call::AppendRecord) > before + 3);
         assert!(durable.now().is_none());
-        relay.heal();
+        proxy.heal();
         durable.wait().unwrap();
-        relay.deliver();
+        proxy.deliver();
     }
 }
 
 /// A successor whose writes fail after the first `writes`. The answer to the last one is lost.
 /// Returns its lock, if that became durable.
 fn short_lived_successor(store: &Memory, writes: usize, key: u64) -> Option<FencingToken> {
-    let (relay, count) = (Relay::new(store), Arc::new(AtomicUsize::new(0)));
+    let (proxy, count) = (Proxy::new(store), Arc::new(AtomicUsize::new(0)));
     let counted = Arc::clone(&count);
-    relay.rule(move |call| {
+    proxy.rule(move |call| {
         if !matches!(call, Call::Append | Call::AppendRecord | Call::RemoveStream) {
             return Outcome::Works;
         }
@@ -98,7 +70,7 @@ fn short_lived_successor(store: &Memory, writes: usize, key: u64) -> Option<Fenc
             cmp::Ordering::Greater => Outcome::Fails,
         }
     });
-    let mut joining = pin!(journaled(relay.clone(), "heir").join());
+    let mut joining = pin!(journaled(proxy.clone(), "heir").join());
     let (mut successor, mut lock) = (None::<Cluster>, None);
     let token = eventually(|| {
         if successor.is_none()
@@ -117,7 +89,7 @@ fn short_lived_successor(store: &Memory, writes: usize, key: u64) -> Option<Fenc
             _ => (count.load(Ordering::SeqCst) > writes + 1).then_some(None),
         }
     });
-    relay.rule(|_| Outcome::Fails);
+    proxy.rule(|_| Outcome::Fails);
     token
 }
 
@@ -214,8 +186,8 @@ fn a_shard_whose_stream_is_gone_is_not_served_and_the_member_says_why() {
     take_durably(&[&a.0], 1);
     crash(&store, a, &[]);
     store.remove_stream(store.streams().unwrap()[0]).unwrap();
-    let relay = Relay::new(&store);
-    let error = match journaled(relay, "b").join().wait() {
+    let proxy = Proxy::new(&store);
+    let error = match journaled(proxy, "b").join().wait() {
         Ok(b) => {
             let error = eventually(|| b.last_error());
             assert_eq!(b.node().shards(), []);
@@ -234,11 +206,14 @@ fn a_shard_whose_stream_is_gone_is_not_served_and_the_member_says_why() {
 fn a_snapshot_of_several_records_is_taken_over_twice() {
     let store = Memory::new();
     let join = |address| {
-        let (relay, node) = (Relay::new(&store), Node::builder("test", Routing::Ranges));
-        let builder = Cluster::builder(node, relay.clone(), address).term(LONG);
-        let member = done(builder.with_journal().join());
+        let (proxy, node) = (
+            Proxy::new(&store),
+            Node::builder("test", Routing::Ranges).grant_before_durable(),
+        );
+        let builder = Cluster::builder(node, proxy.clone(), address).term(LONG);
+        let member = done(builder.join());
         done(member.served());
-        (member, relay)
+        (member, proxy)
     };
     let names = || (0..3 * MAX_VALUE / 1_000).map(|number| format!("{number:01000}"));
     let a = join("a");
@@ -256,19 +231,19 @@ fn a_snapshot_of_several_records_is_taken_over_twice() {
 #[test]
 fn members_without_locks_read_and_write_no_record() {
     let store = Memory::new();
-    let [(a, relay), (b, _)] = ["a", "b"].map(|address| join(&store, address, 4 * TERM));
+    let [(a, proxy), (b, _)] = ["a", "b"].map(|address| join(&store, address, 4 * TERM));
     done(b.served());
     take_and_release(&[&a, &b], 10);
     let after_reads = |reads: usize| {
-        let goal = relay.count(Call::Read) + reads;
-        wait_until(|| relay.count(Call::Read) > goal);
+        let goal = proxy.count(Call::Read) + reads;
+        wait_until(|| proxy.count(Call::Read) > goal);
         [
             Call::AppendRecord,
             Call::Records,
             Call::Streams,
             Call::Append,
         ]
-        .map(|call| relay.count(call))
+        .map(|call| proxy.count(call))
     };
     assert_eq!(after_reads(3), after_reads(5));
 }
@@ -277,15 +252,15 @@ fn members_without_locks_read_and_write_no_record() {
 fn a_member_whose_journal_cannot_write_gives_up_its_shards_until_it_can() {
     for hangs in [false, true] {
         let store = Memory::new();
-        let (a, relay) = join(&store, "a", TERM);
+        let (a, proxy) = join(&store, "a", TERM);
         let tokens = take_durably(&[&a], 10);
         let guard = eventually(|| a.node().try_acquire("guard", 1, LONG).ok());
         eventually(|| guard.durable().wait().ok());
         let (b, _) = join(&store, "b", TERM);
         eventually(|| a.pin(0..SLOTS, "a").wait().ok());
-        let resume = relay.block(|call| call == Call::AppendRecord);
+        let resume = proxy.block(|call| call == Call::AppendRecord);
         if !hangs {
-            relay.only(Call::AppendRecord, Outcome::Fails);
+            proxy.only(Call::AppendRecord, Outcome::Fails);
         }
         let _ = eventually(|| a.node().try_acquire("volatile", 1, LONG).ok()).detach();
 
@@ -293,10 +268,11 @@ fn a_member_whose_journal_cannot_write_gives_up_its_shards_until_it_can() {
         wait_until(|| a.node().shards().is_empty());
         assert!(matches!(a.status(), Status::Rejoining) && a.last_error().is_some());
         assert_eq!(done(a.serving("guard")).address.as_deref(), Some("b"));
-        drop(guard);
-        wait_until(|| b.node().holder("guard") == Ok(None));
+        assert!(!guard.is_live());
+        let token = guard.detach();
+        eventually(|| b.node().release("guard", token).ok());
 
-        relay.heal();
+        proxy.heal();
         drop(resume);
         assert_kept(&[&a], &tokens);
     }
@@ -304,20 +280,20 @@ fn a_member_whose_journal_cannot_write_gives_up_its_shards_until_it_can() {
 
 #[test]
 fn the_only_member_keeps_its_term_while_its_journal_cannot_write() {
-    let (a, relay) = join(&Memory::new(), "a", 2 * TERM);
+    let (a, proxy) = join(&Memory::new(), "a", 2 * TERM);
     done(a.served());
-    relay.only(Call::AppendRecord, Outcome::Fails);
+    proxy.only(Call::AppendRecord, Outcome::Fails);
     let _lease = eventually(|| a.node().try_acquire("key", 1, LONG).ok());
-    let before = relay.count(Call::KeepAlive);
-    wait_until(|| relay.count(Call::KeepAlive) > before + 6);
+    let before = proxy.count(Call::KeepAlive);
+    wait_until(|| proxy.count(Call::KeepAlive) > before + 6);
     assert!(matches!(a.status(), Status::Joined));
 }
 
 #[test]
 fn the_last_member_gets_an_error_if_it_leaves_before_the_store_has_its_locks() {
-    let (a, relay) = join(&Memory::new(), "a", LONG);
+    let (a, proxy) = join(&Memory::new(), "a", LONG);
     done(a.served());
-    relay.only(Call::AppendRecord, Outcome::Fails);
+    proxy.only(Call::AppendRecord, Outcome::Fails);
     let _ = a.node().try_acquire("key", 1, LONG).unwrap().detach();
     assert_refused!(a.leave(), TermLost);
 }

@@ -4,29 +4,23 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::Mode;
-use tenure::node::cluster::{Cluster, ClusterBuilder, Memory, Store};
-use tenure::node::{Node, NodeBuilder, Routing};
-use tenure_test_support::stores::{LONG, SLOTS, done};
+use tenure::node::Node;
+use tenure::node::cluster::{ClusterBuilder, Memory, Store};
+use tenure_test_support::stores::{self, LONG, done};
 
-use crate::relay::{Call, Outcome, Relay};
-use crate::wait_until;
+use crate::proxy::{Call, Outcome, Proxy};
 
 const KEYS: std::ops::Range<u64> = 0..20;
 
-fn coordinating_node() -> NodeBuilder {
-    Node::builder("test", Routing::Hashed { slots: SLOTS }).coordinating()
-}
-
 pub(crate) fn coordinator(store: impl Store, address: &str) -> ClusterBuilder {
-    let builder = Cluster::builder(coordinating_node(), store, address);
-    builder.term(LONG).shards(12).with_journal()
+    stores::coordinator(store, address).shards(12)
 }
 
 /// Takes locks on a member, and replaces all others. Then the member drops them, leaves and ends.
 fn assert_freed(take: impl Fn(&Node) -> Box<dyn Send + '_>) {
     for serves in [false, true] {
         let store = Memory::new();
-        let of_servers = Relay::new(&store);
+        let of_servers = Proxy::new(&store);
         let join = |address| done(coordinator(of_servers.clone(), address).join());
         let mut servers = ["a", "b", "c"].map(join);
         let builder = coordinator(store.connect(), "client");
@@ -50,7 +44,7 @@ fn assert_freed(take: impl Fn(&Node) -> Box<dyn Send + '_>) {
         done(fourth.rebalance());
         // So a second request can't slip in before the client has gone.
         of_servers.rule(|call| {
-            if call == Call::Blob {
+            if call == Call::AppendRecord {
                 thread::sleep(Duration::from_millis(100));
             }
             Outcome::Works
@@ -98,29 +92,24 @@ fn leave_frees_the_leases_of_a_dropped_session_after_a_rolling_restart() {
 #[test]
 fn leave_ends_although_a_release_is_never_answered() {
     let (store, term) = (Memory::new(), Duration::from_secs(2));
-    let deaf = Relay::new(&store);
+    let deaf = store.connect();
     let server = done(coordinator(deaf.clone(), "a").term(term).join());
     let client = coordinator(store.connect(), "client").term(term);
     let client = done(client.routes_only().join());
     let lease = client.node().try_acquire("key", 1, LONG).unwrap();
-    deaf.rule(|call| match call {
-        Call::Read | Call::Blob => Outcome::Fails,
-        _ => Outcome::Works,
-    });
-    // No call that works is under way any more.
-    wait_until(|| server.last_error().is_some());
+    deaf.cut_off();
     drop(lease);
     done(client.leave());
-    assert_ne!(server.node().holder("key"), Ok(None));
+    assert_eq!(server.node().len(), 1);
 }
 
 /// Returns whether the only member's session outlasts its `leave`, with a journal and without.
 fn keeps_its_session(work: impl Fn(&Node)) -> [bool; 2] {
     [true, false].map(|has_journal| {
         let store = Memory::new();
-        let mut builder = Cluster::builder(coordinating_node(), store.connect(), "a").term(LONG);
-        if has_journal {
-            builder = builder.with_journal();
+        let mut builder = coordinator(store.connect(), "a");
+        if !has_journal {
+            builder = builder.lose_locks_on_crash();
         }
         let member = done(builder.join());
         done(member.served());

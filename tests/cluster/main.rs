@@ -9,12 +9,12 @@ macro_rules! assert_refused {
     }};
 }
 
+mod calls;
 mod chaos;
-mod clients;
+mod defaults;
 mod failures;
 mod file;
 mod file_streams;
-mod forwarding;
 mod founding;
 mod hooks;
 mod journals;
@@ -24,7 +24,7 @@ mod members;
 mod outages;
 mod pacing;
 mod placement;
-mod relay;
+mod proxy;
 #[cfg(unix)]
 mod restores;
 

@@ -7,13 +7,14 @@ use tenure::node::cluster::{
     Cluster, ClusterBuilder, ClusterError, Memory, Pending, SessionId, Status, Store,
 };
 use tenure::node::{Node, Routing, Span};
-use tenure_test_support::stores::{LONG, SLOTS, assert_held, done, loads, member, take};
+use tenure_test_support::stores::{LONG, SLOTS, assert_held, done, loads, member, take, volatile};
 
-use crate::relay::{Call, Outcome, Relay};
+use crate::proxy::{Call, Outcome, Proxy};
 use crate::wait_until;
 
 fn with_ranges(store: impl Store, address: &str) -> ClusterBuilder {
-    Cluster::builder(Node::builder("test", Routing::Ranges), store, address).term(LONG)
+    let node = Node::builder("test", Routing::Ranges).grant_before_durable();
+    Cluster::builder(node, store, address).term(LONG)
 }
 
 #[test]
@@ -74,16 +75,16 @@ fn a_moved_shard_stays_until_a_rebalance_and_leaves_no_blob() {
 #[test]
 fn ranges_of_keys_move_with_an_export_of_several_blobs() {
     let store = Memory::new();
-    let relay = Relay::new(&store);
+    let proxy = Proxy::new(&store);
     let spans = [Span::keys("m", ""), Span::keys("b", "m")];
-    let a = done(with_ranges(relay.clone(), "a").spans(spans).join());
+    let a = done(with_ranges(proxy.clone(), "a").spans(spans).join());
     done(a.served());
     let key = |number: usize| format!("n{number}{}", "x".repeat(4_000));
     let take = |number| a.node().try_acquire(key(number), 1, LONG).unwrap().detach();
     let tokens: Vec<_> = (0..300).map(take).collect();
     let b = done(with_ranges(store.connect(), "b").join());
     done(b.move_shard(Span::keys("m", ""), "b"));
-    assert!(relay.count(Call::PutBlob) > 1);
+    assert!(proxy.count(Call::PutBlob) > 1);
     done(b.split(Span::keys("m", "n2"), Span::keys("n2", "")));
     for (number, token) in tokens.into_iter().enumerate() {
         b.node().validate(key(number), token).unwrap();
@@ -159,9 +160,9 @@ fn waiting_for_a_key_that_no_member_can_serve_fails() {
 
 #[test]
 fn bad_options_are_refused_before_the_store_is_asked() {
-    let relay = Relay::new(&Memory::new());
-    let good = || member(relay.clone(), "a");
-    let ranges = Cluster::builder(Node::builder("test", Routing::Ranges), relay.clone(), "a");
+    let proxy = Proxy::new(&Memory::new());
+    let good = || member(proxy.clone(), "a");
+    let ranges = Cluster::builder(Node::builder("test", Routing::Ranges), proxy.clone(), "a");
     for builder in [
         good().term(Duration::ZERO),
         good().term(Duration::MAX),
@@ -174,12 +175,12 @@ fn bad_options_are_refused_before_the_store_is_asked() {
         good().spans([Span::keys("", "")]),
         good().first_epoch(0),
         good().first_epoch(u64::MAX),
-        member(relay.clone(), ""),
+        member(proxy.clone(), ""),
         ranges.shards(2),
     ] {
         assert_refused!(ClusterBuilder::join(builder), BadOption { .. });
     }
-    assert!(relay.counts().is_empty());
+    assert!(proxy.counts().is_empty());
 }
 
 #[test]
@@ -203,7 +204,6 @@ fn the_node_of_a_member_refuses_each_change_of_its_shards() {
         node.export(0..2, 9).map(drop),
         node.thaw(0..2, 9),
         node.close(0..2),
-        tenure::node::Journal::new(&node).lead(4..6, 9),
     ];
     for (call, answer) in answers.into_iter().enumerate() {
         assert_eq!(
@@ -246,13 +246,12 @@ fn spare_epochs_revive_a_cluster_with_its_locks_and_higher_tokens() {
     let node = || Node::builder("test", Routing::Ranges).epoch_bits(8);
     let join = |node, address| {
         let builder = Cluster::builder(node, store.connect(), address).term(LONG);
-        done(builder.with_journal().first_epoch(253).join())
+        done(builder.first_epoch(253).join())
     };
     let a = join(node(), "a");
     done(a.served());
     assert!(a.check_epochs().is_err());
     let token = a.node().try_acquire("key", 1, LONG).unwrap().detach();
-    a.node().durable("key", token).wait().unwrap();
     drop(a);
     crate::end_sessions(&store, &[]);
 
@@ -269,13 +268,18 @@ fn spare_epochs_revive_a_cluster_with_its_locks_and_higher_tokens() {
 #[test]
 fn a_member_at_rest_only_reads_and_keeps_alive_however_many_shards_it_has() {
     for shards in [10, 10_000] {
-        let relay = Relay::new(&Memory::new());
+        let proxy = Proxy::new(&Memory::new());
         let term = Duration::from_secs(8);
-        let a = done(member(relay.clone(), "a").term(term).shards(shards).join());
+        let a = done(
+            volatile(proxy.clone(), "a")
+                .term(term)
+                .shards(shards)
+                .join(),
+        );
         done(a.served());
-        let (started, before) = (Instant::now(), relay.counts());
-        wait_until(|| relay.count(Call::Read) >= before[&Call::Read] + 4);
-        for (call, count) in relay.counts() {
+        let (started, before) = (Instant::now(), proxy.counts());
+        wait_until(|| proxy.count(Call::Read) >= before[&Call::Read] + 4);
+        for (call, count) in proxy.counts() {
             // A slow machine makes fewer calls, never more.
             let allowed = match call {
                 Call::Read => 2 + started.elapsed().as_millis() as usize / 250,
@@ -296,12 +300,12 @@ fn tasks_join_move_and_leave_without_blocking_their_thread() {
         .build()
         .unwrap();
     let store = Memory::new();
-    let relay = Relay::new(&store);
+    let proxy = Proxy::new(&store);
     // The store answers only after another task of the same thread has run.
-    let open = relay.block(|_| true);
+    let open = proxy.block(|_| true);
     let task = runtime.spawn(async move {
         tokio::spawn(async move { drop(open) });
-        let a = member(relay, "a").shards(1).join().await?;
+        let a = member(proxy, "a").shards(1).join().await?;
         a.served().await?;
         let version = a.routes().version();
         let changed = a.changed(version);
@@ -318,15 +322,15 @@ fn tasks_join_move_and_leave_without_blocking_their_thread() {
 
 #[test]
 fn a_drop_does_not_wait_for_the_store_and_ends_the_threads() {
-    let relay = Relay::new(&Memory::new());
-    let a = done(member(relay.clone(), "a").join());
+    let proxy = Proxy::new(&Memory::new());
+    let a = done(member(proxy.clone(), "a").join());
     done(a.served());
     assert!(matches!(a.status(), Status::Joined));
     let (open, gate) = mpsc::channel::<()>();
     let gate = Arc::new(Mutex::new(gate));
     let in_use = Arc::downgrade(&gate);
     let (report, blocked) = mpsc::channel();
-    relay.rule(move |call| {
+    proxy.rule(move |call| {
         let _ = report.send(call);
         let _ = gate.lock().unwrap().recv();
         Outcome::Works
@@ -334,7 +338,7 @@ fn a_drop_does_not_wait_for_the_store_and_ends_the_threads() {
     let (node, never) = (a.node().clone(), a.changed(u64::MAX));
     // The worker is blocked in its first call, whichever that is. Another thread keeps the session.
     wait_until(|| blocked.try_iter().any(|call| call != Call::KeepAlive));
-    drop((a, relay));
+    drop((a, proxy));
     drop(open);
     assert_refused!(never, Stopped);
     assert_eq!(node.shards(), []);

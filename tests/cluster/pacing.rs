@@ -17,8 +17,8 @@ const BATCH: usize = 4096;
 fn join(store: &Memory, address: &str, has_journal: bool, term: Duration) -> (Cluster, Hooks) {
     let hooks = Hooks::new();
     let mut builder = member(store.connect(), address).shards(SHARDS).term(term);
-    if has_journal {
-        builder = builder.with_journal();
+    if !has_journal {
+        builder = builder.lose_locks_on_crash();
     }
     (done(builder.hooks(&hooks).join()), hooks)
 }

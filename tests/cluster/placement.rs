@@ -1,9 +1,7 @@
 //! Pinned shards, members that only route, and the routes of a member without a term. In real time.
 
-use std::collections::BTreeSet;
-
 use tenure::node::ShardState;
-use tenure::node::cluster::{Cluster, ClusterError, Memory, Status, Store};
+use tenure::node::cluster::{Cluster, ClusterError, Memory, Status};
 use tenure_test_support::stores::{
     Fixture, SLOTS, assert_held, done, eventually, loads, member, take,
 };
@@ -20,22 +18,13 @@ fn owner(member: &Cluster, slot: u32) -> Option<String> {
     member.routes().find(slot)?.address
 }
 
-/// The formats of the entries in the store.
-pub(crate) fn formats(store: &Memory) -> Vec<u8> {
-    let entries = store.read(0).unwrap().entries;
-    let formats: BTreeSet<_> = entries.iter().map(|(_, entry)| entry[8]).collect();
-    formats.into_iter().collect()
-}
-
 #[test]
 fn pinned_shards_stay_and_the_other_members_divide_the_rest() {
     let store = Memory::new();
     let a = done(member(store.connect(), "a").shards(8).join());
-    assert_eq!(formats(&store), [1]);
     for number in 4..8 {
         done(a.pin(eighth(number), "a"));
     }
-    assert_eq!(formats(&store), [1, 2]);
     let [_b, c] = ["b", "c"].map(|address| done(member(store.connect(), address).join()));
     assert_eq!(loads(&c), [4, 2, 2]);
     for route in c.routes().shards().skip(4) {

@@ -7,17 +7,17 @@ use tenure::node::cluster::{
 };
 use tenure_test_support::stores::journals::{journaled, take_and_release, take_durably};
 use tenure_test_support::stores::restores::{assert_cannot_join, assert_stops_rolled_back};
-use tenure_test_support::stores::{Fixture, LONG, SLOTS, done, eventually, loads, member, take};
+use tenure_test_support::stores::{Fixture, LONG, SLOTS, done, eventually, loads, take, volatile};
 
-use crate::relay::{Call, Outcome, Relay};
+use crate::proxy::{Call, Outcome, Proxy};
 use crate::wait_until;
 
 const SHORT: Duration = <Memory as Fixture>::SHORT_TERM;
 
-fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Relay) {
-    let relay = Relay::new(store);
-    let builder = journaled(relay.clone(), address).shards(2).term(term);
-    (done(builder.join()), relay)
+fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Proxy) {
+    let proxy = Proxy::new(store);
+    let builder = journaled(proxy.clone(), address).shards(2).term(term);
+    (done(builder.join()), proxy)
 }
 
 /// A copy of a store that has removed no entry or record yet. Its sessions outlast the test.
@@ -53,14 +53,14 @@ fn take_one(member: &Cluster) -> u64 {
 fn no_lock_is_durable_on_top_of_a_hole_even_if_the_store_checks_nothing() {
     for is_checked in [true, false] {
         let store = Memory::new();
-        let (a, relay) = join(&store, "a", LONG);
+        let (a, proxy) = join(&store, "a", LONG);
         if !is_checked {
-            relay.take_any_record();
+            proxy.take_any_record();
         }
         take_durably(&[&a], 10);
         let backup = back_up(&store);
         take_one(&a);
-        relay.redirect(&backup);
+        proxy.redirect(&backup);
         let lease = a.node().try_acquire("next", 1, LONG).unwrap();
         assert!(lease.durable().wait().is_err());
         assert_stops_rolled_back(&a);
@@ -70,8 +70,8 @@ fn no_lock_is_durable_on_top_of_a_hole_even_if_the_store_checks_nothing() {
 #[test]
 fn a_store_that_checks_nothing_is_not_suspected_when_its_stream_is_compacted() {
     let store = Memory::new();
-    let (a, relay) = join(&store, "a", LONG);
-    relay.take_any_record();
+    let (a, proxy) = join(&store, "a", LONG);
+    proxy.take_any_record();
     done(a.served());
     for _ in 0..1_100 {
         let lease = a.node().try_acquire("busy", 1, LONG).unwrap();
@@ -83,12 +83,12 @@ fn a_store_that_checks_nothing_is_not_suspected_when_its_stream_is_compacted() {
 #[test]
 fn a_member_notices_lost_records_although_its_session_is_lost_too() {
     let store = Memory::new();
-    let (a, relay) = join(&store, "a", LONG);
+    let (a, proxy) = join(&store, "a", LONG);
     take_durably(&[&a], 10);
     let backup = back_up(&store);
     backup.close_session(only_session(&store)).unwrap();
     take_one(&a);
-    relay.redirect(&backup);
+    proxy.redirect(&backup);
     assert_stops_rolled_back(&a);
 }
 
@@ -104,12 +104,12 @@ fn a_member_at_rest_notices_that_its_stream_is_gone() {
 #[test]
 fn a_backup_that_lacks_nothing_stops_no_member() {
     let store = Memory::new();
-    let (a, relay) = join(&store, "a", 4 * SHORT);
+    let (a, proxy) = join(&store, "a", 4 * SHORT);
     done(a.served());
     take_and_release(&[&a], 1);
-    relay.redirect(&back_up(&store));
-    let checks = relay.count(Call::StreamEnds);
-    wait_until(|| relay.count(Call::StreamEnds) > checks + 1);
+    proxy.redirect(&back_up(&store));
+    let checks = proxy.count(Call::StreamEnds);
+    wait_until(|| proxy.count(Call::StreamEnds) > checks + 1);
     take_one(&a);
     done(a.served());
 }
@@ -149,13 +149,13 @@ fn a_member_that_starts_stops_at_a_hole_in_a_stream() {
     take_one(&a);
     take_one(&a);
     of_a.rule(|_| Outcome::Fails);
-    let relay = Relay::new(&backup);
-    relay.take_any_record();
+    let proxy = Proxy::new(&backup);
+    proxy.take_any_record();
     let (number, record) = store.records(session, 0).unwrap().pop().unwrap();
-    relay.append_record(session, number, &record, 0).unwrap();
+    proxy.append_record(session, number, &record, 0).unwrap();
     backup.close_session(session).unwrap();
 
-    match journaled(relay, "b").join().wait() {
+    match journaled(proxy, "b").join().wait() {
         Ok(b) => assert_stops_rolled_back(&b),
         Err(error) => assert!(matches!(error, ClusterError::RolledBack { .. }), "{error}"),
     }
@@ -166,47 +166,52 @@ fn a_member_that_starts_stops_at_a_hole_in_a_stream() {
 #[test]
 fn a_member_at_rest_notices_another_entry_at_its_last_index() {
     let store = Memory::new();
-    let relay = Relay::new(&store);
-    let a = done(member(relay.clone(), "a").term(4 * SHORT).shards(1).join());
+    let proxy = Proxy::new(&store);
+    let a = done(
+        volatile(proxy.clone(), "a")
+            .term(4 * SHORT)
+            .shards(1)
+            .join(),
+    );
     done(a.served());
     let backup = back_up(&store);
     done(a.pin(0..SLOTS, "a"));
 
     // Another member has the same backup, and adds its own entry.
-    let other = Relay::new(&backup);
-    let joining = member(other, "b").term(4 * SHORT).routes_only().join();
+    let other = Proxy::new(&backup);
+    let joining = volatile(other, "b").term(4 * SHORT).routes_only().join();
     let _b = done(joining);
     assert_eq!(backup.read(0).unwrap().last, store.read(0).unwrap().last);
-    relay.redirect(&backup);
+    proxy.redirect(&backup);
     assert_stops_rolled_back(&a);
 }
 
 #[test]
 fn a_member_that_has_stopped_appends_a_barrier_once_it_can_write() {
     let store = Memory::new();
-    let (a, relay) = join(&store, "a", 2 * SHORT);
+    let (a, proxy) = join(&store, "a", 2 * SHORT);
     take_durably(&[&a], 10);
     let backup = back_up(&store);
     take_one(&a);
     let last = backup.read(0).unwrap().last;
-    relay.only(Call::Append, Outcome::Fails);
-    relay.redirect(&backup);
+    proxy.only(Call::Append, Outcome::Fails);
+    proxy.redirect(&backup);
     assert_stops_rolled_back(&a);
-    relay.heal();
+    proxy.heal();
     wait_until(|| backup.read(0).unwrap().last > last);
     assert_cannot_join(journaled(backup, "b").term(2 * SHORT));
 }
 
 fn short(store: &Memory, address: &str) -> ClusterBuilder {
-    member(store.connect(), address).term(SHORT).shards(1)
+    volatile(store.connect(), address).term(SHORT).shards(1)
 }
 
 /// I2.
 #[test]
 fn a_recovery_keeps_shards_and_pins_and_is_above_the_epochs_that_survivors_knew() {
     let store = Memory::new();
-    let relay = Relay::new(&store);
-    let a = done(member(relay.clone(), "a").term(SHORT).shards(1).join());
+    let proxy = Proxy::new(&store);
+    let a = done(volatile(proxy.clone(), "a").term(SHORT).shards(1).join());
     done(a.split(0..7, 7..SLOTS));
     eventually(|| a.pin(0..7, "a").wait().ok());
     let backup = back_up(&store);
@@ -218,7 +223,7 @@ fn a_recovery_keeps_shards_and_pins_and_is_above_the_epochs_that_survivors_knew(
         done(a.merge(7..8, 8..SLOTS));
     }
     let highest = a.routes().find(7).unwrap().epoch;
-    relay.redirect(&backup);
+    proxy.redirect(&backup);
     assert_stops_rolled_back(&a);
 
     done(short(&backup, "b").recover(Duration::ZERO, 0));
@@ -237,7 +242,12 @@ fn a_recovery_keeps_shards_and_pins_and_is_above_the_epochs_that_survivors_knew(
 fn a_recovery_stops_running_members_and_one_that_was_away_does_not_stop_the_new_ones() {
     let store = Memory::new();
     let connection = store.connect();
-    let away = done(member(connection.clone(), "a").term(SHORT).shards(1).join());
+    let away = done(
+        volatile(connection.clone(), "a")
+            .term(SHORT)
+            .shards(1)
+            .join(),
+    );
     let running = done(short(&store, "b").join());
     let token = take(&[&away, &running], 1)[0];
     connection.cut_off();
@@ -258,17 +268,17 @@ fn a_recovery_begins_again_if_the_store_is_restored_under_it() {
     let (store, second) = (Memory::new(), Memory::new());
     let a = done(short(&second, "a").first_epoch(500).join());
     let token = take(&[&a], 1)[0];
-    let relay = Relay::new(&store);
+    let proxy = Proxy::new(&store);
     // The first read comes before the barrier, and the second before the wait.
-    let (inner, restored) = (relay.clone(), second.clone());
-    relay.rule(move |_| {
+    let (inner, restored) = (proxy.clone(), second.clone());
+    proxy.rule(move |_| {
         if inner.count(Call::Read) == 2 {
             inner.redirect(&restored);
             inner.heal();
         }
         Outcome::Works
     });
-    let recovery = member(relay, "a").term(SHORT).recover(SHORT, 10);
+    let recovery = volatile(proxy, "a").term(SHORT).recover(SHORT, 10);
     done(recovery);
     assert_eq!(second.read(0).unwrap().sessions, [], "I1");
     assert_stops_rolled_back(&a);
@@ -278,16 +288,16 @@ fn a_recovery_begins_again_if_the_store_is_restored_under_it() {
 #[test]
 fn a_recovery_with_wrong_options_changes_nothing() {
     let store = Memory::new();
-    let a = done(member(store.connect(), "a").join());
+    let a = done(volatile(store.connect(), "a").join());
     done(a.served());
-    let (before, builder) = (store.read(0).unwrap(), || member(store.connect(), "b"));
+    let (before, builder) = (store.read(0).unwrap(), || volatile(store.connect(), "b"));
     assert_refused!(builder().term(SHORT).recover(SHORT, 1), OtherTerm { .. });
     assert_refused!(builder().recover(SHORT, u64::MAX), BadOption { .. });
     assert_refused!(builder().first_epoch(0).recover(SHORT, 1), BadOption { .. });
     assert_eq!(store.read(0).unwrap(), before);
 
     store.cut_off();
-    let impatient = member(store, "b").join_timeout(Duration::from_millis(100));
+    let impatient = volatile(store, "b").join_timeout(Duration::from_millis(100));
     assert_refused!(impatient.recover(Duration::MAX, 1), Store(_));
 }
 

@@ -9,7 +9,9 @@ use tenure_test_support::stores::journals::{assert_kept, journaled, take_durably
 use tenure_test_support::stores::restores::{
     Backups, assert_cannot_join, assert_stops_rolled_back,
 };
-use tenure_test_support::stores::{Fixture, LONG, assert_held, done, found, loads, member, take};
+use tenure_test_support::stores::{
+    Fixture, LONG, assert_held, done, found, loads, member, take, volatile,
+};
 
 /// A cluster's name on a server.
 struct On<S> {
@@ -94,7 +96,8 @@ mod postgres {
 /// Returns the member that is left.
 fn leases_outlast_a_restart(fixture: &impl Fixture, server: &dyn Control) -> Cluster {
     found(fixture.store());
-    let [a, b] = ["a", "b"].map(|address| done(member(fixture.store(), address).shards(8).join()));
+    let [a, b] =
+        ["a", "b"].map(|address| done(volatile(fixture.store(), address).shards(8).join()));
     assert_eq!(loads(&b), [4, 4]);
     let tokens = take(&[&a, &b], 50);
     server.kill();

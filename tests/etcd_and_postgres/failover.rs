@@ -119,7 +119,13 @@ fn a_read_returns_no_entry_that_the_standby_lacks() {
 fn a_member_keeps_its_epochs(bypass: Bypass) {
     let servers = Replicated::start();
     found(store(&servers));
-    let member = done(member(store(&servers), "a").shards(1).term(TERM).join());
+    let member = done(
+        member(store(&servers), "a")
+            .lose_locks_on_crash()
+            .shards(1)
+            .term(TERM)
+            .join(),
+    );
     done(member.served());
     let (tokens, version) = (take(&[&member], 4), member.routes().version());
     let (split, seen) = servers.fail_over_during(Some(bypass), || {

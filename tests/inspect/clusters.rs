@@ -1,4 +1,4 @@
-//! Members of a cluster, whose messages go through its store; in real time.
+//! Members of a cluster; in real time.
 
 use std::time::Duration;
 
@@ -15,11 +15,8 @@ fn a_member_without_shards_finds_and_ends_a_transaction() {
     let store = Memory::new();
     let member = |label: &str| {
         let node = Node::builder("bank", Routing::Hashed { slots: 16 });
-        let builder = Cluster::builder(node.coordinating().label(label), store.connect(), label);
-        builder
-            .term(Duration::from_secs(60))
-            .shards(2)
-            .with_journal()
+        let builder = Cluster::builder(node.label(label), store.connect(), label);
+        builder.term(Duration::from_secs(60)).shards(2)
     };
     let a = member("a").join().wait().unwrap();
     a.served().wait().unwrap();

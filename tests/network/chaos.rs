@@ -67,7 +67,7 @@ fn run_if_member() {
         _ => Cluster::builder(node(), postgres_at(port, name), address),
     };
     let network = network().bind(ANY_PORT.parse().unwrap());
-    let member = done(builder.term(TERM).with_journal().listen(&network).join());
+    let member = done(builder.term(TERM).listen(&network).join());
     println!("\n{MEMBER} {}", member.listener().unwrap().local_address());
     loop {
         thread::park();

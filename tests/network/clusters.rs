@@ -20,7 +20,7 @@ use crate::{ANY_PORT, LONG, assert_works, connect, join, member, node, plain};
 #[derive(Clone, Default)]
 struct Writes {
     /// Entries of the log, and blobs.
-    relayed: Arc<AtomicU64>,
+    others: Arc<AtomicU64>,
     records: Arc<AtomicU64>,
     refuses_blobs: Arc<AtomicBool>,
 }
@@ -29,7 +29,7 @@ struct Counted(Memory, Writes);
 
 impl Writes {
     fn now(&self) -> [u64; 2] {
-        [&self.relayed, &self.records].map(|count| count.load(Ordering::SeqCst))
+        [&self.others, &self.records].map(|count| count.load(Ordering::SeqCst))
     }
 }
 
@@ -51,12 +51,12 @@ impl Store for Counted {
     }
 
     fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
-        self.1.relayed.fetch_add(1, Ordering::SeqCst);
+        self.1.others.fetch_add(1, Ordering::SeqCst);
         self.0.append(index, entry, keep_from)
     }
 
     fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
-        self.1.relayed.fetch_add(1, Ordering::SeqCst);
+        self.1.others.fetch_add(1, Ordering::SeqCst);
         if self.1.refuses_blobs.load(Ordering::SeqCst) {
             return Err(StoreError::unavailable("the test takes no blob"));
         }
@@ -135,8 +135,8 @@ fn a_lock_and_its_release_take_two_writes_from_a_client_and_from_a_member() {
     let (store, writes) = (Memory::new(), Writes::default());
     let members = [(); 3].map(|()| {
         let store = Counted(store.connect(), writes.clone());
-        let builder = Cluster::builder(node().coordinating(), store, ANY_PORT);
-        join(builder.with_journal().listen(&plain()))
+        let builder = Cluster::builder(node(), store, ANY_PORT);
+        join(builder.listen(&plain()))
     });
     let client = connect_to_all(&members);
     let peers = || members[0].listener().unwrap().peers();
@@ -148,8 +148,8 @@ fn a_lock_and_its_release_take_two_writes_from_a_client_and_from_a_member() {
         for key in 0..PAIRS {
             caller.try_acquire(key, 1, LONG).unwrap().release().unwrap();
         }
-        let [relayed, records] = writes.now();
-        assert_eq!(relayed, before[0]);
+        let [others, records] = writes.now();
+        assert_eq!(others, before[0]);
         // Each member may store the time once a second.
         let time_marks = 3 * (start.elapsed().as_secs() + 1);
         assert!(records - before[1] <= 2 * PAIRS + time_marks, "{records}");
@@ -225,7 +225,7 @@ fn a_transaction_keeps_its_locks_through_the_crash_of_the_member_that_its_client
 #[test]
 fn members_with_and_without_a_listener_lock_each_other_s_keys() {
     let store = Memory::new();
-    let builder = |address| Cluster::builder(node().coordinating(), store.connect(), address);
+    let builder = |address| Cluster::builder(node(), store.connect(), address);
     let members = [
         join(builder("without")),
         join(builder(ANY_PORT).listen(&plain())),
@@ -247,17 +247,19 @@ fn members_with_and_without_a_listener_lock_each_other_s_keys() {
 }
 
 #[test]
-fn members_that_cannot_reach_each_other_call_through_the_store() {
+fn a_member_that_cannot_reach_a_listener_takes_no_detour() {
     let store = Memory::new();
     let nowhere = Proxy::new();
     let hidden = Cluster::builder(node(), store.connect(), &nowhere.address);
     let hidden = join(hidden.listen(&plain().bind(ANY_PORT.parse().unwrap())));
-    let caller = Cluster::builder(node().coordinating(), store.connect(), ANY_PORT);
-    let caller = join(caller.listen(&plain()));
+    let caller = join(member(store.connect()).listen(&plain().patience(Duration::from_secs(1))));
     done(hidden.served());
-    let lease = caller.node().try_acquire(key_of(&hidden), 1, LONG).unwrap();
-    assert_eq!(hidden.node().len(), 1);
-    lease.release().unwrap();
+    let refused = caller.node().try_acquire(key_of(&hidden), 1, LONG);
+    assert!(
+        matches!(refused, Err(AcquireError::Unanswered)),
+        "{refused:?}"
+    );
+    assert!(hidden.node().is_empty());
 }
 
 #[test]

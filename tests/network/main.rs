@@ -44,7 +44,7 @@ fn connect(network: &Network, address: &str) -> Client {
 }
 
 fn member(store: impl Store) -> ClusterBuilder {
-    Cluster::builder(node(), store, ANY_PORT).with_journal()
+    Cluster::builder(node(), store, ANY_PORT)
 }
 
 /// Waits until the shards are spread evenly.

@@ -96,8 +96,10 @@ pub(super) fn join(plan: &Plan, runs: Option<u64>) {
 fn join_once(locks: u64) -> ! {
     let store = Memory::new();
     let join = |address: &str| {
-        let node = nodes::builder(Routing::Hashed { slots: SLOTS });
-        let member = Cluster::builder(node, store.connect(), address).join();
+        let node = nodes::builder(Routing::Hashed { slots: SLOTS }).grant_before_durable();
+        let member = Cluster::builder(node, store.connect(), address)
+            .lose_locks_on_crash()
+            .join();
         let member = member.wait_timeout(TIMEOUT).expect("the member joins");
         let spread = member.rebalance().wait_timeout(TIMEOUT);
         spread.expect("the shards are spread");

@@ -23,10 +23,10 @@ pub(super) fn run_once(job: &str, locks: u64) -> [f64; 3] {
     let store = Memory::new();
     let members = [OnceLock::new(), OnceLock::new()];
     let join = |at: usize| {
-        let node = nodes::builder(Routing::Hashed { slots: SLOTS });
+        let node = nodes::builder(Routing::Hashed { slots: SLOTS }).grant_before_durable();
         let mut builder = Cluster::builder(node, store.connect(), format!("member {at}"));
-        if job.ends_with("journal") {
-            builder = builder.with_journal();
+        if !job.ends_with("journal") {
+            builder = builder.lose_locks_on_crash();
         }
         let member = members[at].get_or_init(|| builder.join().wait().expect("the member joins"));
         member.rebalance().wait().expect("the shards are spread");

@@ -146,9 +146,11 @@ fn found(endpoint: &str, prefix: &str) -> String {
 }
 
 fn join(endpoint: &str, cluster: &str, shards: u32, address: &str) -> Cluster {
-    let node = Node::builder(cluster, Routing::Caller { slots: shards });
+    let node = Node::builder(cluster, Routing::Caller { slots: shards }).grant_before_durable();
     let store = Etcd::new([endpoint], cluster).expect("a name");
     let joining = Cluster::builder(node, store, address)
+        .lose_locks_on_crash()
+        .own_transport()
         .term(TERM)
         .shards(shards)
         .join();

@@ -1,10 +1,9 @@
 //! The options of a member, and the start of its threads.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
-use super::journal::commands::Writer;
 use super::journal::stream_ends::StreamEnds;
 use super::map::Settings;
 use super::map::record::{are_in_order, bounds};
@@ -22,7 +21,7 @@ use crate::manager::remote::never_wait_on_this_thread;
 #[cfg(feature = "network")]
 use crate::node::network::{Bound, Network};
 use crate::node::telemetry::MemberProbe;
-use crate::node::{Journal, Node, NodeBuilder, Routing, Span};
+use crate::node::{Node, NodeBuilder, Routing, Span};
 use crate::types::Epoch;
 
 const DEFAULT_SHARDS: u32 = 64;
@@ -42,7 +41,9 @@ pub struct ClusterBuilder {
     first_epoch: Epoch,
     join_timeout: Duration,
     only_routes: bool,
-    has_journal: bool,
+    /// `None` for that of the cluster.
+    has_journal: Option<bool>,
+    has_own_transport: bool,
     keeps_format_1: bool,
     hooks: Option<Hooks>,
     #[cfg(feature = "network")]
@@ -77,7 +78,8 @@ impl ClusterBuilder {
             first_epoch: Epoch(1),
             join_timeout: Duration::from_secs(30),
             only_routes: false,
-            has_journal: false,
+            has_journal: None,
+            has_own_transport: false,
             keeps_format_1: false,
             hooks: None,
             #[cfg(feature = "network")]
@@ -137,59 +139,28 @@ impl ClusterBuilder {
         self
     }
 
-    /// Makes the cluster keep its locks through a crash. All members need the same choice, from the
-    /// first one on.
+    /// Selects the default of a new cluster: a [journal](super#the-journal), which keeps its locks
+    /// through a crash.
     ///
-    /// A third thread stores the changes of the member's locks. Wait with
-    /// [`Lease::durable`](crate::Lease::durable) or `prepare` until a lock is stored: then it keeps
-    /// its token, and has no second holder before its deadline or release, whichever members fail.
-    /// All locks that change during one call of the store share the next one.
-    ///
-    /// - An outage of the store ends no lock before its deadline, and no wait. A member that does
-    ///   not coordinate can still renew its own locks. A coordinator counts only durable renewals,
-    ///   since it can't tell an outage from a partition. So its guard is over at its deadline, and
-    ///   the key comes free within a further TTL.
-    /// - If a release by token says `AuthorityLost`, retry it on the shard's next owner.
-    /// - A member whose journal can't write for a term gives up its shards, if there is another
-    ///   member. It is [rejoining](super::Status::Rejoining) until it can write again. If no member
-    ///   can write, as at etcd's quota, no shard may be served until then.
-    /// - A shard whose journal is damaged or gone is not served, and [`Cluster::last_error`] says
-    ///   so. To continue without the locks, [recover](Self::recover) the store.
-    ///
-    /// In the store, a journal is one snapshot of the member's locks, followed by their later
-    /// changes. When the changes have grown to twice the size of the snapshot, or to 1 MiB if that
-    /// is more, the member replaces both by a new snapshot. So a snapshot of 10 MiB needs up to
-    /// 30 MiB. While shards move, the member lets the changes grow three times as large, so that no
-    /// frozen shard waits for a snapshot.
-    ///
-    /// The store has to [keep journals](Store::keeps_journals). Members of versions without this
-    /// option are refused with [`ClusterError::Format`].
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::node::cluster::{Cluster, Memory};
-    /// use tenure::node::{Node, Routing};
-    ///
-    /// let store = Memory::new();
-    /// let join = |address: &str| {
-    ///     let node = Node::builder("bank", Routing::Ranges);
-    ///     let builder = Cluster::builder(node, store.connect(), address);
-    ///     builder.term(Duration::from_secs(2)).with_journal().join()
-    /// };
-    /// let a = join("a").wait()?;
-    /// a.served().wait()?;
-    /// let lease = a.node().try_acquire("alice", 1, Duration::from_secs(60))?;
-    /// lease.durable().wait()?; // or `.await`
-    /// let token = lease.detach();
-    /// drop(a); // a crash
-    ///
-    /// let b = join("b").wait()?;
-    /// b.node().served("alice").wait(); // after a's term
-    /// b.node().validate("alice", token)?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
+    /// With this call, the member refuses an existing cluster that has none, with
+    /// [`ClusterError::OtherJournal`]. Without it, the member follows the cluster.
     pub fn with_journal(mut self) -> Self {
-        self.has_journal = true;
+        self.has_journal = Some(true);
+        self
+    }
+
+    /// Makes a new cluster without a [journal](super#the-journal), so that no lock waits for the
+    /// store. **When a member crashes, its locks are lost.**
+    ///
+    /// No holder is given a deadline beyond the term of its key's member. So a key still has one
+    /// holder, unless the store ends a session early: then it can have two for the rest of that
+    /// term. Tokens rise in any case.
+    ///
+    /// The member refuses an existing cluster that has a journal, with
+    /// [`ClusterError::OtherJournal`]. Give the option to all members that may be the first. For
+    /// lock-free grants, also choose [`NodeBuilder::grant_before_durable`].
+    pub fn lose_locks_on_crash(mut self) -> Self {
+        self.has_journal = Some(false);
         self
     }
 
@@ -207,9 +178,27 @@ impl ClusterBuilder {
     /// Makes a member that takes no shard. It knows the routes, and may move, split and merge the
     /// shards of the others.
     ///
-    /// Members of versions without this option stop with [`ClusterError::Format`] when it joins.
+    /// No member calls it, so it joins without a transport too. Its own calls about locks then fail
+    /// with [`NotForwarding`](crate::AcquireError::NotForwarding). A program that only takes locks
+    /// is better off as a [client](crate::manual::network), which needs no store.
     pub fn routes_only(mut self) -> Self {
         self.only_routes = true;
+        self
+    }
+
+    /// Says that your own protocol brings calls to this member, at its address. The cluster then
+    /// carries none, unless the member also [listens](crate::manual::network).
+    ///
+    /// Your protocol can do that in two ways:
+    ///
+    /// - It carries the node's messages. Call [`Node::forward_with`] on [`Cluster::node`], and send
+    ///   each call to the address that [`Routes::find`](super::Routes::find) has for its span.
+    ///   There, pass it to [`Node::receive_with`].
+    /// - It takes each request to the [owner](Cluster::owner_of) of its key, which grants the lock.
+    ///   For the key of another member, a node that coordinates says `NotForwarding`, and one that
+    ///   [does not](NodeBuilder::grant_before_durable) says `NotServed`.
+    pub fn own_transport(mut self) -> Self {
+        self.has_own_transport = true;
         self
     }
 
@@ -223,7 +212,7 @@ impl ClusterBuilder {
     /// Makes the member listen at its address, such as `10.0.0.1:7000`, and publish that in the
     /// store. Needs the feature `network`.
     ///
-    /// [Clients](Network::connect) and other members that listen then call it directly. With the
+    /// [Clients](Network::connect) and other members call it there, and it calls them. With the
     /// port 0, the system chooses one, and [`Cluster::address`] has it. The manual has
     /// [an example](crate::manual::network).
     #[cfg(feature = "network")]
@@ -254,9 +243,14 @@ impl ClusterBuilder {
     ///
     /// # Errors
     ///
-    /// - [`ClusterError::BadOption`], [`ClusterError::NoJournals`], [`ClusterError::Build`] or
-    ///   [`ClusterError::Thread`] before the store is asked. So does `ClusterError::Network`, if it
-    ///   can't listen.
+    /// - [`ClusterError::BadOption`] or [`ClusterError::Build`] before the store is asked. So does
+    ///   `ClusterError::Network`, if it can't listen.
+    /// - [`ClusterError::NoTransport`], also before the store is asked, if others could not call
+    ///   the member. It has to [listen](crate::manual::network), have its
+    ///   [own transport](Self::own_transport), be on [`Memory`](super::Memory), or
+    ///   [only route](Self::routes_only).
+    /// - [`ClusterError::NoJournals`] if the store can't keep the cluster's journal.
+    /// - [`ClusterError::Thread`].
     /// - [`ClusterError::Store`] if the store refuses the member, or is unavailable for too long.
     /// - [`ClusterError::NotFounded`] at once if the store has no cluster. Nothing is written then.
     /// - [`ClusterError::OtherFingerprint`], [`ClusterError::OtherTerm`] or
@@ -314,7 +308,7 @@ impl ClusterBuilder {
     ///
     /// # Errors
     ///
-    /// Those of [`join`](Self::join), but for `NotFounded` and `RolledBack`.
+    /// Those of [`join`](Self::join), but for `NotFounded`, `NoTransport` and `RolledBack`.
     /// [`ClusterError::BadOption`] also if no epoch would be left. A wrong option changes nothing.
     ///
     /// # Cancel safety
@@ -355,8 +349,9 @@ impl ClusterBuilder {
                 cluster_id: term::draw_session(false).get(),
                 fingerprint: node.fingerprint(),
                 term: self.term,
-                has_journal: self.has_journal,
+                ..Settings::default()
             },
+            has_journal: self.has_journal,
             spans,
             first_epoch: self.first_epoch,
             skipped_epochs,
@@ -404,13 +399,16 @@ impl ClusterBuilder {
     #[cfg_attr(not(feature = "network"), expect(unused_mut))]
     fn start(mut self) -> Result<Pending<Cluster>, ClusterError> {
         let margin = self.check()?;
-        let has_writer = self.has_journal && !self.only_routes;
-        if has_writer && !self.store.keeps_journals() {
-            return Err(ClusterError::NoJournals);
+        let memory = self.store.in_process().filter(|_| !self.has_own_transport);
+        let has_transport = self.has_own_transport || memory.is_some();
+        #[cfg(feature = "network")]
+        let has_transport = has_transport || self.listens.is_some();
+        if !has_transport && !self.only_routes {
+            return Err(ClusterError::NoTransport);
         }
         #[cfg(feature = "network")]
         let bound = self.bind()?;
-        let node = self.node.label_or(&self.address);
+        let node = self.node.label_or(&self.address).coordinating_by_default();
         let (node, spans) = build(node, self.shards, self.first_epoch)?;
         #[cfg(feature = "network")]
         let listener = bound
@@ -419,19 +417,18 @@ impl ClusterBuilder {
         // A new epoch has about half of its range left, or more.
         let shared = Arc::new(Shared {
             token_reserve: self.token_reserve.unwrap_or(node.token_reserve()),
-            writer: has_writer.then(|| Arc::new(Writer::new(Journal::in_format_1(&node)))),
             probe: MemberProbe::new(node.locks.engine().telemetry()),
             node,
             address: self.address.into(),
             only_routes: self.only_routes,
-            has_journal: self.has_journal,
+            journaling: OnceLock::new(),
             keeps_format_1: self.keeps_format_1,
             stream_ends: StreamEnds::default(),
             hooks: self.hooks,
             term: self.term,
             margin,
             routes: arc_swap::ArcSwap::default(),
-            outbox: Arc::default(),
+            memory,
             #[cfg(feature = "network")]
             direct: listener.map(|listener| Direct::new(listener, self.term)),
             state: parking_lot::Mutex::default(),
@@ -447,19 +444,12 @@ impl ClusterBuilder {
             })),
             reply,
             deadline: Instant::now().checked_add(self.join_timeout),
+            has_journal: self.has_journal,
             spans,
             first_epoch: self.first_epoch,
         };
         let store = self.store;
         let worker = Worker::new(Arc::clone(&shared), Arc::clone(&store), joining);
-        if let Some(writer) = shared.writer.clone() {
-            let shared = Arc::clone(&shared);
-            let store = Arc::clone(&store);
-            spawn(
-                "tenure-journal",
-                Box::new(move || writer.run(&shared, &*store)),
-            )?;
-        }
         spawn(
             "tenure-term",
             Box::new(move || term::keep(&shared, &*store)),
@@ -545,7 +535,7 @@ fn require(holds: bool, reason: &'static str) -> Result<(), ClusterError> {
 /// The body is boxed, so that the code that starts a thread is compiled once.
 pub(super) fn spawn(name: &str, body: Box<dyn FnOnce() + Send>) -> Result<(), ClusterError> {
     let spawned = thread::Builder::new().name(name.to_owned()).spawn(|| {
-        // The thread runs wakers. If one waited for a forwarded call, it would delay the answer or
+        // The thread runs wakers. If one waited for another member, it would delay the answer or
         // the keep-alive.
         never_wait_on_this_thread();
         body();

@@ -42,15 +42,18 @@ pub enum ClusterError {
         /// The cluster's term.
         term: Duration,
     },
-    /// The cluster has a [journal](super::ClusterBuilder::with_journal) and this member has none,
-    /// or the other way round.
+    /// The cluster has a journal and this member is to
+    /// [have none](super::ClusterBuilder::lose_locks_on_crash), or the other way round.
     OtherJournal {
         /// Whether the cluster has one.
         has_journal: bool,
     },
-    /// The member is to have a journal, but its store does not
+    /// The cluster has a journal, as a new one does by default, but the member's store does not
     /// [keep journals](super::Store::keeps_journals).
     NoJournals,
+    /// Others could not call the member. It has to [listen](crate::manual::network), or have
+    /// [a transport of yours](super::ClusterBuilder::own_transport).
+    NoTransport,
     /// The store has lost data that it had confirmed: it was emptied, or restored from a backup.
     /// This member has noticed it, or another one has, or a recovery is under way.
     ///
@@ -147,13 +150,18 @@ impl fmt::Display for ClusterError {
                 write!(f, "the cluster has a term of {term:?}: join with that term")
             }
             Self::OtherJournal { has_journal: true } => {
-                f.write_str("the cluster has a journal: join `with_journal`")
+                f.write_str("the cluster has a journal: join without `lose_locks_on_crash`")
             }
             Self::OtherJournal { has_journal: false } => f.write_str(
-                "the cluster has no journal: join without `with_journal`, or found a new cluster on an empty store",
+                "the cluster has no journal: join with `lose_locks_on_crash`, or found a new cluster on an empty store",
             ),
             Self::NoJournals => f.write_str(
-                "the store keeps no journals: implement the streams of `Store`, or join without `with_journal`",
+                "the store keeps no journals: implement `Store::keeps_journals` and the methods for streams. For a cluster \
+                 without a journal, choose `lose_locks_on_crash`",
+            ),
+            Self::NoTransport => f.write_str(
+                "others could not call this member: make it `listen`, which needs the feature `network`. If your own protocol \
+                 carries the calls, choose `own_transport`",
             ),
             Self::Pinned { span } => write!(f, "the shard {span} is pinned: `unpin` it first"),
             Self::RolledBack { highest_epoch } => write!(

@@ -49,7 +49,7 @@ pub(super) mod spread;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use self::record::{BlobRange, Phase, Record, bounds};
+use self::record::{Phase, Record, bounds};
 use self::records::Records;
 use super::{ClusterError, SessionId};
 use crate::node::cluster_id;
@@ -62,14 +62,6 @@ pub(crate) struct Map {
     pub(crate) is_uneven: bool,
     pub(crate) members: BTreeMap<SessionId, Membership>,
     pub(crate) shards: Records,
-    /// The message batches that have yet to be read (`member/relay.rs`).
-    pub(crate) batches: BTreeMap<Link, BlobRange>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Link {
-    pub(crate) to: SessionId,
-    pub(crate) from: SessionId,
 }
 
 /// Set once, by the first member.
@@ -182,14 +174,6 @@ impl Map {
     /// Whether its owner serves it, and is not about to freeze it.
     pub(crate) fn is_open(&self, record: &Record) -> bool {
         matches!(record.phase, Phase::Served | Phase::Offered(_)) && !self.is_orphan(record)
-    }
-
-    /// Whether the maps differ in their message batches at most.
-    pub(crate) fn has_routes_of(&self, other: &Self) -> bool {
-        self.settings == other.settings
-            && self.is_uneven == other.is_uneven
-            && self.members == other.members
-            && self.shards == other.shards
     }
 
     /// Whether the shard can never be served again: its owner is gone, and there is no epoch for

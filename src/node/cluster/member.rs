@@ -14,11 +14,10 @@
 //! | `tokens.rs` | raises an epoch before its tokens run out |
 //! | `request.rs` | a caller's move, split or merge, as a goal for the map |
 //! | `lookup.rs` | a caller that waits until a key is served |
-//! | `direct.rs` | the listener, and the addresses for calls that need no store |
-//! | `outbox.rs` | the forwarded calls that have yet to be delivered |
-//! | `relay.rs` | carries these calls and their answers between members |
+//! | `direct.rs` | the listener, and the addresses of the other members' listeners |
+//! | `in_process.rs` | carries calls between the members on one `Memory` |
 //! | `health.rs` | the health check, and the reports for metrics and events |
-//! | `blobs.rs` | cuts exports and messages into the blobs of the store |
+//! | `blobs.rs` | cuts the locks of moving shards into the blobs of the store |
 //!
 //! # The path of a failover
 //!
@@ -35,14 +34,13 @@ mod blobs;
 #[cfg(feature = "network")]
 pub(super) mod direct;
 mod health;
+pub(super) mod in_process;
 mod journaled;
 mod local_shards;
 pub(super) mod lookup;
-mod outbox;
 mod pacing;
 mod pending_hooks;
 mod registration;
-mod relay;
 pub(super) mod request;
 pub(super) mod shared;
 pub(super) mod term;

@@ -28,6 +28,8 @@ pub(super) struct Recovery {
     pub(super) store: Arc<dyn Store>,
     /// The cluster id is this call's own number. The cluster gets it if the store is empty.
     pub(super) settings: Settings,
+    /// The user's choice, if there is one. It replaces that of the settings.
+    pub(super) has_journal: Option<bool>,
     /// For a store that is empty.
     pub(super) spans: Vec<Span>,
     pub(super) first_epoch: Epoch,
@@ -93,14 +95,21 @@ impl Recovery {
     fn next_map(&self, found: &Log, highest_epoch: Epoch) -> Result<Map, ClusterError> {
         let epoch = (highest_epoch.saturating_add(self.skipped_epochs)).saturating_add(1);
         let mut next = Map::default();
+        let settings = Settings {
+            has_journal: found.has_journal(self.has_journal),
+            ..self.settings
+        };
         if found.is_created() {
-            found.map.settings.admits(&self.settings)?;
+            found.map.settings.admits(&settings)?;
             next.settings = found.map.settings.recovered();
             for old in found.map.shards.iter() {
                 next.shards.put(vacant(&old.span, epoch, old.pin.clone()));
             }
         } else {
-            next.settings = self.settings;
+            if settings.has_journal && !self.store.keeps_journals() {
+                return Err(ClusterError::NoJournals);
+            }
+            next.settings = settings;
             for span in &self.spans {
                 next.shards.put(vacant(span, epoch, None));
             }

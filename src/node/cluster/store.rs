@@ -5,6 +5,8 @@ use std::fmt;
 use std::thread;
 use std::time::Duration;
 
+use super::Memory;
+
 /// The most bytes in one entry of the log, one blob, or one record of a stream: 1 MiB.
 pub const MAX_VALUE: usize = 1 << 20;
 
@@ -16,11 +18,12 @@ pub const MAX_VALUE: usize = 1 << 20;
 /// - **A log** of entries with the indexes 1, 2, 3, and so on. It has the members, the shards,
 ///   their owners and their epochs. One entry can change any number of shards. Members remove old
 ///   entries, so the log stays short.
-/// - **Blobs**, which carry the leases of a shard from one member to the next, the calls of
-///   members without a listener, and the addresses of the others. They end with their session.
+/// - **Blobs**, which carry the leases of a shard from one member to the next, and the addresses of
+///   listeners. They end with their session.
 /// - **Streams** of records, which are the journals of the members' locks. A stream belongs to one
-///   session, is durable, and outlives the session. Streams are optional: see
-///   [`keeps_journals`](Self::keeps_journals).
+///   session, is durable, and outlives the session. A store without
+///   [them](Self::keeps_journals) serves only a cluster that
+///   [loses locks in a crash](super::ClusterBuilder::lose_locks_on_crash).
 ///
 /// # Rules for an implementation
 ///
@@ -36,8 +39,7 @@ pub const MAX_VALUE: usize = 1 << 20;
 ///    other.
 /// 4. At rest a member calls only `keep_alive`, [`wait`](Self::wait), [`read`](Self::read) from the
 ///    last entry on, and [`stream_ends`](Self::stream_ends). One that listens also calls
-///    [`blob`](Self::blob) once in a term. These calls must not make the store grow. For some
-///    20 s after a call that went through the store, a member also polls [`blobs`](Self::blobs).
+///    [`blob`](Self::blob) once in a term. These calls must not make the store grow.
 /// 5. Members act on each entry that [`read`](Self::read) returns, also if its append has failed.
 ///    So `read` returns only entries that a crash or a failover can't undo. If the store shows a
 ///    write before it is durable, `read` has to sync it, or wait for its replication.
@@ -116,22 +118,6 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// Reads the first few of these blobs, each given by its session and number. It returns what
-    /// [`blob`](Self::blob) would for each, in their order, and at least one unless none is wanted.
-    ///
-    /// Members poll for each other's forwarded calls with this. The default reads one blob. Read
-    /// as many as one request to your store can, and a member can serve more clients.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
-    fn blobs(&self, wanted: &[(SessionId, u64)]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
-        let first = wanted.iter().take(1);
-        first
-            .map(|&(session, number)| self.blob(session, number))
-            .collect()
-    }
-
     /// Removes all blobs of the session whose number is below `below`. It is no error if there are
     /// none.
     ///
@@ -143,9 +129,9 @@ pub trait Store: Send + Sync + 'static {
     /// Blocks until the log may have an entry above `after`, and returns `true`; or until the
     /// timeout, and returns `false`.
     ///
-    /// It is only a hint, which shortens the time for which a moving shard is frozen or a guard
-    /// waits: members also poll. The thread that keeps the session alive spends its idle time here,
-    /// so this call must not overrun the timeout. The default sleeps.
+    /// It is only a hint, which shortens the time for which a moving shard is frozen: members also
+    /// poll. The thread that keeps the session alive spends its idle time here, so this call must
+    /// not overrun the timeout. The default sleeps.
     fn wait(&self, after: u64, timeout: Duration) -> bool {
         let _ = after;
         thread::sleep(timeout);
@@ -159,6 +145,16 @@ pub trait Store: Send + Sync + 'static {
     /// wrong one. This call must not block.
     fn needs_founding(&self) -> bool {
         true
+    }
+
+    /// The [`Memory`] by which members call each other within this process, so that they need no
+    /// listener. The default is `None`.
+    ///
+    /// A store that wraps a `Memory` passes this on. Another store whose members are all in one
+    /// process may give each a connection to one `Memory`, which stores nothing then. This call
+    /// must not block.
+    fn in_process(&self) -> Option<Memory> {
+        None
     }
 
     /// Whether the store has streams, and so implements [`append_record`](Self::append_record),
@@ -318,7 +314,7 @@ fn end_of_page(
 
 fn no_streams() -> StoreError {
     StoreError::refused(
-        "it keeps no journals: implement `Store::keeps_journals` and the methods for streams, or join without a journal",
+        "it keeps no journals: implement `Store::keeps_journals` and the methods for streams",
     )
 }
 

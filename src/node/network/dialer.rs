@@ -98,28 +98,24 @@ enum State {
 }
 
 impl Links {
-    fn up(&self) -> impl Iterator<Item = (&Arc<str>, &queue::Sender, &Arc<News>)> {
-        self.states
-            .iter()
-            .filter_map(|(address, state)| match state {
-                State::Up(queue, news) => Some((address, queue, news)),
-                _ => None,
-            })
+    fn up(&self) -> impl Iterator<Item = (&queue::Sender, &Arc<News>)> {
+        self.states.values().filter_map(|state| match state {
+            State::Up(queue, news) => Some((queue, news)),
+            _ => None,
+        })
     }
 
     fn wanted(&self) -> BTreeSet<Arc<str>> {
-        let learned = self.up().flat_map(|(_, _, news)| &news.addresses);
+        let learned = self.up().flat_map(|(_, news)| &news.addresses);
         self.given.iter().chain(learned).cloned().collect()
     }
 
     fn table(&self) -> Table {
-        let others = self.up().map(|(address, queue, news)| Target {
-            address: Arc::clone(address),
+        let others = self.up().map(|(queue, news)| Target {
             news: Arc::clone(news),
             queue: Some(queue.clone()),
         });
-        let own = self.own.iter().map(|(address, news)| Target {
-            address: Arc::clone(address),
+        let own = self.own.iter().map(|(_, news)| Target {
             news: Arc::clone(news),
             queue: None,
         });
@@ -169,7 +165,7 @@ impl Dialer {
     }
 
     /// Sends a call to the node that claims its key, or else to the next one in turn.
-    fn send(&self, call: Forwarded) {
+    pub(super) fn send(&self, call: Forwarded) {
         let table = self.table.load();
         let target = table
             .claimant(call.span().start())
@@ -178,22 +174,6 @@ impl Dialer {
             Some(target) => self.deliver(target, call),
             None => self.events.dropped(Dropped::NotConnected),
         }
-    }
-
-    /// Sends a call to the node that claims its key, or else to its `owner`. Returns it if neither
-    /// is connected.
-    pub(super) fn try_send(
-        &self,
-        call: Forwarded,
-        owner: &dyn Fn(&Forwarded) -> Option<Arc<str>>,
-    ) -> Option<Forwarded> {
-        let table = self.table.load();
-        let claimant = table.claimant(call.span().start());
-        match claimant.or_else(|| table.at(&owner(&call)?)) {
-            Some(target) => self.deliver(target, call),
-            None => return Some(call),
-        }
-        None
     }
 
     fn deliver(&self, target: &Target, call: Forwarded) {

@@ -237,13 +237,9 @@ impl Listener {
         self.call_timeout
     }
 
-    /// See [`Dialer::try_send`].
-    pub(in crate::node) fn try_send(
-        &self,
-        call: Forwarded,
-        owner: &dyn Fn(&Forwarded) -> Option<Arc<str>>,
-    ) -> Option<Forwarded> {
-        self.shared.dialer.try_send(call, owner)
+    /// See [`Dialer::send`].
+    pub(in crate::node) fn send(&self, call: Forwarded) {
+        self.shared.dialer.send(call);
     }
 }
 

@@ -16,7 +16,6 @@ pub(super) struct Table(pub(super) Vec<Target>);
 
 #[derive(Debug)]
 pub(super) struct Target {
-    pub(super) address: Arc<str>,
     pub(super) news: Arc<News>,
     /// `None` for the node itself.
     pub(super) queue: Option<queue::Sender>,
@@ -45,10 +44,6 @@ impl Table {
             );
         }
         places
-    }
-
-    pub(super) fn at(&self, address: &str) -> Option<&Target> {
-        self.0.iter().find(|target| *target.address == *address)
     }
 
     pub(super) fn in_turn(&self, turn: usize) -> Option<&Target> {

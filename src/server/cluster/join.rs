@@ -268,9 +268,14 @@ async fn join_store(
             return Err(refused("password", cause));
         }
     }
-    let node = Node::builder(&options.name, Routing::Caller { slots: count }).epoch_bits(24);
+    // The library only assigns the shards. The server stores its locks, and redirects its clients.
+    let node = Node::builder(&options.name, Routing::Caller { slots: count })
+        .epoch_bits(24)
+        .grant_before_durable();
     let joined = open_store(options)?
         .into_member(node, address)
+        .lose_locks_on_crash()
+        .own_transport()
         .shards(count)
         .term(options.term)
         .join()

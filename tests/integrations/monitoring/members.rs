@@ -29,11 +29,10 @@ fn join_with(
 ) -> (Cluster, Observer) {
     let observer = Observer::new(label);
     let joining = observer.build(|label| {
-        let node = Node::builder("bank", Routing::Hashed { slots: 16 }).label(label);
-        let builder = Cluster::builder(node, store, label)
-            .shards(4)
-            .term(term)
-            .with_journal();
+        let node = Node::builder("bank", Routing::Hashed { slots: 16 })
+            .label(label)
+            .grant_before_durable();
+        let builder = Cluster::builder(node, store, label).shards(4).term(term);
         match hooks {
             Some(hooks) => builder.hooks(hooks).join(),
             None => builder.join(),

@@ -1,4 +1,4 @@
-//! Members of a cluster, in real time. They need the option and nothing else.
+//! Members of a cluster, in real time. They need no option.
 
 use std::thread;
 use std::time::Duration;
@@ -13,14 +13,14 @@ const TTL: Duration = Duration::from_secs(60);
 fn members(has_journal: bool, term: Duration) -> [Cluster; 3] {
     let store = Memory::new();
     let members = ["a", "b", "c"].map(|address| {
-        let node = Node::builder("bank", Routing::Hashed { slots: 1024 }).coordinating();
+        let node = Node::builder("bank", Routing::Hashed { slots: 1024 });
         let member = Cluster::builder(node, store.connect(), address)
             .shards(12)
             .term(term);
         if has_journal {
-            member.with_journal()
-        } else {
             member
+        } else {
+            member.lose_locks_on_crash()
         }
         .join()
         .wait()

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tenure::FencingToken;
 use tenure::node::cluster::{Cluster, ClusterBuilder, File, Memory, Pending, Store};
-use tenure::node::{Node, Routing};
+use tenure::node::{Node, NodeBuilder, Routing};
 
 /// A term that no test outlasts, and a TTL like it.
 pub const LONG: Duration = Duration::from_secs(120);
@@ -77,7 +77,7 @@ macro_rules! store_tests {
             the_longest_values_are_stored
             a_session_is_listed_until_it_is_closed
             a_session_ends_no_sooner_than_a_term_after_its_keep_alive
-            many_blobs_are_read_in_the_order_asked_for
+            blobs_are_stored_in_any_order
             blobs_last_until_they_are_removed_or_their_session_ends
         );
         $crate::store_tests!($fixture, streams:
@@ -114,7 +114,7 @@ macro_rules! store_tests {
             locks_outlast_all_members_and_their_streams_are_removed
             a_store_that_is_away_for_many_terms_ends_no_lock_with_a_journal
             a_store_that_is_away_for_a_term_ends_no_lock_without_a_journal
-            guards_follow_the_locks_that_were_taken_over_from_their_member
+            only_durable_locks_are_taken_over_from_a_member_that_is_cut_off
             locks_and_guards_follow_moves_splits_and_merges_of_journaled_shards
             a_stream_is_compacted_and_gets_only_time_marks_at_rest
         );
@@ -123,7 +123,7 @@ macro_rules! store_tests {
             a_guard_renews_releases_and_drops_its_lease_after_a_rebalance
             a_heartbeat_prolongs_the_leases_of_a_session_that_have_moved
             guards_work_on_a_member_that_has_left
-            a_member_of_an_earlier_version_can_read_the_log_and_gets_all_locks
+            a_lease_outlives_the_member_that_has_just_granted_it
         );
     };
     ($fixture:ty, founded $module:ident: $($test:ident)*) => {$(
@@ -162,9 +162,29 @@ pub fn found(store: impl Store) {
     done(Cluster::found(store, "test"));
 }
 
+pub fn node() -> NodeBuilder {
+    Node::builder("test", Routing::Hashed { slots: SLOTS })
+}
+
+/// A member with the defaults: it coordinates, and a new cluster has a journal.
+pub fn coordinator(store: impl Store, address: &str) -> ClusterBuilder {
+    Cluster::builder(node(), store, address).term(LONG)
+}
+
+/// A member that answers only for its own keys, and at once. So a test sees where each lock is.
 pub fn member(store: impl Store, address: &str) -> ClusterBuilder {
-    let node = Node::builder("test", Routing::Hashed { slots: SLOTS });
-    Cluster::builder(node, store, address).term(LONG)
+    let is_callable = store.in_process().is_some();
+    let builder = Cluster::builder(node().grant_before_durable(), store, address).term(LONG);
+    if is_callable {
+        builder
+    } else {
+        builder.own_transport()
+    }
+}
+
+/// A [`member`] of a cluster without a journal.
+pub fn volatile(store: impl Store, address: &str) -> ClusterBuilder {
+    member(store, address).lose_locks_on_crash()
 }
 
 #[track_caller]

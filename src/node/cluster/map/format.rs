@@ -29,23 +29,14 @@
 //! The phases are 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the
 //! blob range, 5 offered and the target, 6 recovering and the stream (2), and 7 vacant (2).
 //!
-//! # The extension
-//!
-//! Members of earlier versions stop at any other format or flag. But if a session is listed twice,
-//! they keep its last listing. So a change with message batches (`member/relay.rs`) lists its first
-//! member twice, and the first address is the *extension*. It is ignored if it can't be parsed. It
-//! has the word `mail`, and decimal numbers after spaces:
-//!
-//! - the version of the routes if the change leaves them as they are, else 0
-//! - for each batch that changes: its recipient, its sender, its first blob, and the end of its
-//!   blobs; 0 and 0 remove it
+//! If a session is listed twice, its last listing counts. Stored entries may have such a first
+//! listing, whose address is a list of messages that no member reads.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::time::Duration;
 
 use super::record::{BlobRange, Bound, Phase, Record, are_in_order, bounds};
-use super::{Link, Map, Membership, Settings};
+use super::{Map, Membership, Settings};
 use crate::node::Span;
 use crate::node::bytes::{Reader, Writer};
 use crate::node::cluster::SessionId;
@@ -65,11 +56,6 @@ const EPOCH: u8 = 8;
 const PHASE: u8 = 16;
 const PIN: u8 = 32;
 
-const EXTENSION: &str = "mail";
-
-/// The version of the routes that a change leaves as they are. `None` if it may change them.
-pub(crate) type KeptVersion = Option<u64>;
-
 /// The oldest format that can hold the map.
 pub(crate) fn format_of(map: &Map) -> u8 {
     let needs_second = map.settings.has_journal
@@ -83,27 +69,20 @@ pub(crate) fn format_of(map: &Map) -> u8 {
 }
 
 /// The change from one map to the next. From an empty map, it is a snapshot.
-pub(crate) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
+pub(crate) fn encode(base: &Map, next: &Map) -> Vec<u8> {
     let mut out = Writer::unframed(0);
     let settings = next.settings;
     out.number(settings.cluster_id);
     out.number(settings.fingerprint as u64);
     out.number((settings.fingerprint >> 64) as u64);
     out.number(settings.term.as_nanos() as u64);
-    let extension = (kept.is_some() || next.batches != base.batches).then(|| Membership {
-        address: write_extension(base, next, kept),
-        joined: 0,
-        is_leaving: false,
-        only_routes: false,
-    });
-    let extension = next.members.keys().next().zip(extension.as_ref());
-    let has_members = extension.is_some() || next.members != base.members;
+    let has_members = next.members != base.members;
     out.put([flag(UNEVEN, next.is_uneven)
         | flag(MEMBERS, has_members)
         | flag(JOURNAL, settings.has_journal)]);
     if has_members {
-        out.number(next.members.len() as u64 + u64::from(extension.is_some()));
-        for (session, member) in extension.into_iter().chain(&next.members) {
+        out.number(next.members.len() as u64);
+        for (session, member) in &next.members {
             out.number(session.get());
             out.number(member.joined);
             out.put([flag(LEAVING, member.is_leaving) | flag(ONLY_ROUTES, member.only_routes)]);
@@ -119,7 +98,7 @@ pub(crate) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
 }
 
 /// The map after that change, or `None` if the bytes are no change.
-pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
+pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
     let mut input = Reader::unframed(bytes);
     let cluster_id = input.number()?;
     let fingerprint = u128::from(input.number()?) | u128::from(input.number()?) << 64;
@@ -131,8 +110,8 @@ pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
         term,
         has_journal: flags & JOURNAL != 0,
     };
-    let (members, extension) = if flags & MEMBERS == 0 {
-        (base.members.clone(), None)
+    let members = if flags & MEMBERS == 0 {
+        base.members.clone()
     } else {
         read_members(&mut input)?
     };
@@ -145,61 +124,12 @@ pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
     }
     let mut shards = base.shards.clone();
     shards.extend(changed);
-    let extension = extension.and_then(|extension| read_extension(base, &extension));
-    let (batches, kept) = extension.unwrap_or_else(|| (base.batches.clone(), None));
-    let map = Map {
+    Some(Map {
         settings,
         is_uneven: flags & UNEVEN != 0,
         members,
         shards,
-        batches,
-    };
-    Some((map, kept))
-}
-
-fn write_extension(base: &Map, next: &Map, kept: KeptVersion) -> String {
-    let mut extension = format!("{EXTENSION} {}", kept.unwrap_or(0));
-    for link in base.batches.keys() {
-        if !next.batches.contains_key(link) {
-            put_batch(&mut extension, *link, 0, 0);
-        }
-    }
-    for (link, blob_range) in &next.batches {
-        if base.batches.get(link) != Some(blob_range) {
-            put_batch(&mut extension, *link, blob_range.first, blob_range.end);
-        }
-    }
-    extension
-}
-
-/// Writes the numbers of a batch's blobs. An empty range removes the batch.
-fn put_batch(extension: &mut String, link: Link, first: u64, end: u64) {
-    let Link { to, from } = link;
-    // Writing to a string can't fail.
-    let _ = write!(extension, " {} {} {first} {end}", to.get(), from.get());
-}
-
-fn read_extension(base: &Map, extension: &str) -> Option<(BTreeMap<Link, BlobRange>, KeptVersion)> {
-    let mut numbers = Vec::<u64>::new();
-    for word in extension.strip_prefix(EXTENSION)?.split_whitespace() {
-        numbers.push(word.parse().ok()?);
-    }
-    let (&version, changes) = numbers.split_first()?;
-    let (changes, []) = changes.as_chunks() else {
-        return None;
-    };
-    let mut batches = base.batches.clone();
-    for &[to, from, first, end] in changes {
-        let to = SessionId::new(to)?;
-        let sender = SessionId::new(from)?;
-        let link = Link { to, from: sender };
-        if first < end {
-            batches.insert(link, BlobRange { sender, first, end });
-        } else {
-            batches.remove(&link);
-        }
-    }
-    Some((batches, (version > 0).then_some(version)))
+    })
 }
 
 pub(crate) fn flag(bit: u8, is_set: bool) -> u8 {
@@ -301,12 +231,8 @@ fn read_session(input: &mut Reader<'_>) -> Option<SessionId> {
     SessionId::new(input.number()?)
 }
 
-/// The members, and the extension if there is one.
-fn read_members(
-    input: &mut Reader<'_>,
-) -> Option<(BTreeMap<SessionId, Membership>, Option<String>)> {
+fn read_members(input: &mut Reader<'_>) -> Option<BTreeMap<SessionId, Membership>> {
     let mut members = BTreeMap::new();
-    let mut extension = None;
     for _ in 0..input.number()? {
         let session = read_session(input)?;
         let joined = input.number()?;
@@ -317,12 +243,9 @@ fn read_members(
             only_routes: flags & ONLY_ROUTES != 0,
             address: read_text(input)?.to_owned(),
         };
-        // The extension is the first entry whose session comes again.
-        if let Some(earlier) = members.insert(session, member) {
-            extension.get_or_insert(earlier.address);
-        }
+        members.insert(session, member);
     }
-    Some((members, extension))
+    Some(members)
 }
 
 fn read_bound<'a>(input: &mut Reader<'a>, flags: u8) -> Option<Bound<'a>> {

@@ -15,11 +15,11 @@ pub fn fuzz_map(bytes: &[u8]) {
         return;
     };
     let (snapshot, change) = bytes.split_at(bytes.len().min(length.into()));
-    let Some((base, _)) = decode(&Map::default(), snapshot) else {
+    let Some(base) = decode(&Map::default(), snapshot) else {
         return;
     };
     check_round_trip(&base);
-    if let Some((next, _)) = decode(&base, change)
+    if let Some(next) = decode(&base, change)
         && next.follows(&base)
     {
         check_round_trip(&next);
@@ -27,6 +27,6 @@ pub fn fuzz_map(bytes: &[u8]) {
 }
 
 fn check_round_trip(map: &Map) {
-    let stored = encode(&Map::default(), map, None);
-    assert_eq!(decode(&Map::default(), &stored), Some((map.clone(), None)));
+    let stored = encode(&Map::default(), map);
+    assert_eq!(decode(&Map::default(), &stored), Some(map.clone()));
 }

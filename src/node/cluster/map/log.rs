@@ -19,9 +19,9 @@
 //! # Barriers
 //!
 //! A member that notices lost data appends a *barrier* with the highest epoch that it knows. It
-//! needs no link. Each member stops at it, also one of an earlier version, to which it is damage.
-//! The snapshot of a recovery removes it (`recovery.rs`). In a store that needs no founding and has
-//! nothing but barriers, so does the snapshot of a new cluster whose first epoch is higher.
+//! needs no link. Each member stops at it. The snapshot of a recovery removes it (`recovery.rs`).
+//! In a store that needs no founding and has nothing but barriers, so does the snapshot of a new
+//! cluster whose first epoch is higher.
 //!
 //! # The charter
 //!
@@ -61,7 +61,7 @@ const MIN_TAIL: usize = 16 << 10;
 pub(crate) struct Log {
     /// Empty until the cluster has been created.
     pub(crate) map: Arc<Map>,
-    /// The index of the last entry that may have changed more than the message batches.
+    /// The index of the entry that has completed the last change.
     pub(crate) version: u64,
     /// The index of the last entry that was read, and its checksum.
     pub(crate) last: u64,
@@ -233,6 +233,12 @@ impl Log {
         !self.map.shards.is_empty()
     }
 
+    /// Whether a member is to have a journal: as its user has chosen, or else like the cluster. A
+    /// new cluster has one.
+    pub(crate) fn has_journal(&self, choice: Option<bool>) -> bool {
+        choice.unwrap_or(!self.is_created() || self.map.settings.has_journal)
+    }
+
     /// Whether a member is in the middle of a long change, or has failed there.
     pub(crate) fn is_unfinished(&self) -> bool {
         self.unfinished.is_some()
@@ -300,14 +306,12 @@ impl Log {
                 self.tail_entries = 0;
                 decode(&Map::default(), &change)
             };
-            let (map, kept) = map
-                .filter(|(map, _)| !map.shards.is_empty())
-                .ok_or(damaged)?;
+            let map = map.filter(|map| !map.shards.is_empty()).ok_or(damaged)?;
             if self.is_created() && !map.follows(&self.map) {
                 return Err(self.rolled_back());
             }
             self.map = Arc::new(map);
-            self.version = kept.unwrap_or(index).clamp(self.version, index);
+            self.version = index;
         }
         self.last = index;
         self.checksum = entry.checksum;
@@ -330,8 +334,7 @@ impl Log {
             self.compare_last(store)?;
         }
         let empty = Map::default();
-        let kept = next.has_routes_of(&self.map).then_some(self.version);
-        let change = encode(if is_snapshot { &empty } else { &self.map }, next, kept);
+        let change = encode(if is_snapshot { &empty } else { &self.map }, next);
         let format = format_of(next);
         let first = self.last.saturating_add(1);
         let mut index = first;

@@ -42,7 +42,7 @@ pub(crate) enum Phase {
     Recovering(SessionId),
 }
 
-/// Consecutive blobs of one session. They hold the exports of some shards, or a message batch.
+/// Consecutive blobs of one session. They hold the exports of some shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BlobRange {
     pub(crate) sender: SessionId,

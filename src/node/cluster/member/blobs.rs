@@ -1,7 +1,7 @@
-//! Carries exports and message batches through the store. A list of items, each after its length,
-//! is cut into the blobs of a [`BlobRange`].
+//! Carries the locks of moving shards through the store. A list of items, each after its length, is
+//! cut into the blobs of a [`BlobRange`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::node::bytes::{Reader, append_string};
 use crate::node::cluster::map::record::BlobRange;
@@ -18,70 +18,42 @@ impl Items {
     }
 }
 
-/// A session counts its blobs from here. Lower numbers are for the first batch to each session.
-const FIRST_COUNTED: u64 = 1 << 62;
-
-/// The number under which any session stores its first batch for that one.
-pub(super) fn first_number_for(recipient: SessionId) -> u64 {
-    recipient.get() >> 1
-}
-
 /// The blobs of one session. Those with the lowest numbers are removed first.
 pub(super) struct Blobs {
     session: SessionId,
+    /// The store may have the numbers from this one on, and below `next`.
+    first: u64,
     next: u64,
-    /// The numbers that the store may have.
-    stored: BTreeSet<u64>,
 }
 
 impl Blobs {
     pub(super) fn new(session: SessionId) -> Self {
         Self {
             session,
-            next: FIRST_COUNTED,
-            stored: BTreeSet::new(),
+            first: 0,
+            next: 0,
         }
     }
 
-    /// Sets so many numbers aside, and returns the first. They are above all earlier ones.
-    pub(super) fn reserve(&mut self, count: u64) -> u64 {
-        self.next += count;
-        self.next - count
-    }
-
-    /// Stores the items in a blob range. It uses up the numbers even if it fails.
+    /// Stores the items in a blob range. It uses up each number that it has tried.
     pub(super) fn send(
         &mut self,
         store: &dyn Store,
         items: &Items,
     ) -> Result<BlobRange, StoreError> {
-        let first = self.reserve(items.0.len().div_ceil(MAX_VALUE) as u64);
-        self.put(store, first, items)
-    }
-
-    /// Stores the items from that number on. The caller has reserved enough, and uses them once.
-    pub(super) fn put(
-        &mut self,
-        store: &dyn Store,
-        first: u64,
-        items: &Items,
-    ) -> Result<BlobRange, StoreError> {
-        let mut end = first;
+        let first = self.next;
         for blob in items.0.chunks(MAX_VALUE) {
-            let is_new = self.stored.insert(end);
-            debug_assert!(is_new && end < self.next, "the number is not reserved");
-            store.put_blob(self.session, end, blob)?;
-            end += 1;
+            let number = self.next;
+            self.next += 1;
+            store.put_blob(self.session, number, blob)?;
         }
         Ok(BlobRange {
             sender: self.session,
             first,
-            end,
+            end: self.next,
         })
     }
 
-    /// Members of earlier versions skip an export with transactions or sessions. So it follows a
-    /// copy without them.
     pub(super) fn send_exports(
         &mut self,
         store: &dyn Store,
@@ -89,10 +61,6 @@ impl Blobs {
     ) -> Result<BlobRange, StoreError> {
         let mut items = Items::default();
         for export in exports {
-            let without_holders = export.without_holders();
-            if without_holders != *export {
-                items.push(&without_holders.to_bytes());
-            }
             items.push(&export.to_bytes());
         }
         self.send(store, &items)
@@ -103,18 +71,19 @@ impl Blobs {
         &mut self,
         store: &dyn Store,
         needed: &mut dyn Iterator<Item = BlobRange>,
-        at_least: usize,
+        at_least: u64,
     ) -> Result<(), StoreError> {
-        if self.stored.len() >= at_least {
-            let own = needed.filter(|blob_range| blob_range.sender == self.session);
-            let below = own
-                .map(|blob_range| blob_range.first)
-                .min()
-                .unwrap_or(self.next);
-            if self.stored.range(..below).take(at_least).count() == at_least {
-                store.remove_blobs(self.session, below)?;
-                self.stored = self.stored.split_off(&below);
-            }
+        if self.next - self.first < at_least {
+            return Ok(());
+        }
+        let own = needed.filter(|blob_range| blob_range.sender == self.session);
+        let below = own
+            .map(|blob_range| blob_range.first)
+            .min()
+            .unwrap_or(self.next);
+        if below.saturating_sub(self.first) >= at_least {
+            store.remove_blobs(self.session, below)?;
+            self.first = below;
         }
         Ok(())
     }

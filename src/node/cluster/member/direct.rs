@@ -6,18 +6,13 @@
 //!
 //! A store may lose a blob. So once in a term a member reads its own again, and those that it has
 //! not found.
-//!
-//! A call goes through the store (`relay.rs`) if its shard's owner has no listener, or can't be
-//! reached.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use crate::node::Forwarded;
 use crate::node::cluster::map::Map;
 use crate::node::cluster::{SessionId, Store, StoreError};
 use crate::node::network::Listener;
@@ -31,10 +26,15 @@ type Addresses = BTreeMap<SessionId, Option<Arc<str>>>;
 pub(crate) struct Direct {
     pub(crate) listener: Listener,
     term: Duration,
-    /// Of the members that may have shards.
-    addresses: ArcSwap<Addresses>,
     /// Only the worker takes this lock.
-    checked: Mutex<Option<Check>>,
+    known: Mutex<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// Of the members that may have shards.
+    addresses: Addresses,
+    checked: Option<Check>,
 }
 
 /// When this session's address was last found in the store.
@@ -49,20 +49,8 @@ impl Direct {
         Self {
             listener,
             term,
-            addresses: ArcSwap::default(),
-            checked: Mutex::default(),
+            known: Mutex::default(),
         }
-    }
-
-    /// Returns the call if it has to go through the store.
-    pub(super) fn send(&self, call: Forwarded, map: &Map) -> Option<Forwarded> {
-        let owner_of = |call: &Forwarded| Some(map.shards.find(call.span())?.owner);
-        let addresses = self.addresses.load();
-        let address_of = |call: &Forwarded| addresses.get(&owner_of(call)?)?.clone();
-        let call = self.listener.try_send(call, &address_of)?;
-        // The next owner of an orphan probably listens, and the node retries the call.
-        let is_orphan = owner_of(&call).is_some_and(|owner| !map.members.contains_key(&owner));
-        (!is_orphan).then_some(call)
     }
 
     /// Opens the listener once the cluster exists. Publishes this member's address, and reads those
@@ -76,19 +64,19 @@ impl Direct {
         if !map.shards.is_empty() {
             self.listener.open(Some(map.settings.cluster_id));
         }
-        let last = self.checked.lock().filter(|last| last.session == session);
+        let mut known = self.known.lock();
+        let last = known.checked.filter(|last| last.session == session);
         let is_due = last.is_none_or(|last| last.at.elapsed() > self.term);
         if is_due {
             if last.is_none() || store.blob(session, ADDRESS_BLOB)?.is_none() {
                 store.put_blob(session, ADDRESS_BLOB, self.listener.address().as_bytes())?;
             }
             let at = Instant::now();
-            *self.checked.lock() = Some(Check { session, at });
+            known.checked = Some(Check { session, at });
         }
-        let known = self.addresses.load_full();
         let mut addresses = Addresses::new();
         for (&member, _) in map.servers() {
-            let address = match known.get(&member) {
+            let address = match known.addresses.get(&member) {
                 Some(address) if address.is_some() || !is_due => address.clone(),
                 _ => store
                     .blob(member, ADDRESS_BLOB)?
@@ -96,10 +84,10 @@ impl Direct {
             };
             addresses.insert(member, address);
         }
-        if addresses != *known {
+        if addresses != known.addresses {
             let peers = addresses.values().flatten().cloned().collect();
             self.listener.announce(peers);
-            self.addresses.store(Arc::new(addresses));
+            known.addresses = addresses;
         }
         Ok(())
     }

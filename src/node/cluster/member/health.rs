@@ -30,7 +30,7 @@ impl Cluster {
     /// use tenure::node::{Node, Routing};
     ///
     /// let node = Node::builder("bank", Routing::Ranges);
-    /// let member = Cluster::builder(node, Memory::new(), "a").with_journal().join().wait()?;
+    /// let member = Cluster::builder(node, Memory::new(), "a").join().wait()?;
     /// member.served().wait()?;
     /// member.check_within(Duration::from_secs(5))?;
     /// member.leave().wait()?;
@@ -53,7 +53,7 @@ impl Cluster {
 
 impl Shared {
     fn commit_delay(&self) -> Duration {
-        let Some(writer) = &self.writer else {
+        let Some(writer) = self.writer() else {
             return Duration::ZERO;
         };
         let now = self.node.precise_now();

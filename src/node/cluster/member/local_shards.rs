@@ -138,7 +138,7 @@ impl LocalShards {
         let due = self
             .lost
             .map(|renewed| renewed.saturating_add(TERMS_TO_TRY * shared.term));
-        !shared.has_journal && due.is_some_and(|due| shared.node.precise_now() >= due)
+        !shared.has_journal() && due.is_some_and(|due| shared.node.precise_now() >= due)
     }
 
     /// Closes all shards, so that none is reclaimed.

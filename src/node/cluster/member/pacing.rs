@@ -5,8 +5,6 @@
 //!
 //! Each freeze reads the node's whole table. So the bound grows with the node's locks: with a fixed
 //! one, a spread would take quadratic time.
-//!
-//! The map shows none of this, so a member of any version can be the target.
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,7 @@
 //! No call of the store, no call of the node that changes it, and no waker runs under the lock of
 //! `state`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -11,20 +11,21 @@ use parking_lot::{Condvar, Mutex};
 
 #[cfg(feature = "network")]
 use super::direct::Direct;
+use super::in_process;
 use super::lookup::Lookup;
-use super::outbox::Outbox;
 use super::request::Request;
 use crate::Timestamp;
+use crate::node::cluster::builder::spawn;
 use crate::node::cluster::hooks::{Hooks, WakeMember};
 use crate::node::cluster::journal::commands::Writer;
 use crate::node::cluster::journal::stream_ends::StreamEnds;
 use crate::node::cluster::map::{Map, Settings};
 use crate::node::cluster::pending::Reply;
 use crate::node::cluster::routes::Viewer;
-use crate::node::cluster::{ClusterError, Routes, SessionId, Store, StoreError};
+use crate::node::cluster::{ClusterError, Memory, Routes, SessionId, Store, StoreError};
 use crate::node::pacing::LastCommit;
 use crate::node::telemetry::MemberProbe;
-use crate::node::{Forwarded, Node};
+use crate::node::{Forwarded, Journal, Node};
 
 const IDLE_POLL: Duration = Duration::from_millis(250);
 
@@ -46,10 +47,9 @@ pub(crate) struct Shared {
     pub(crate) node: Node,
     pub(crate) address: Arc<str>,
     pub(crate) only_routes: bool,
-    pub(crate) has_journal: bool,
+    /// Set once, when the member has first read the store.
+    pub(crate) journaling: OnceLock<Journaling>,
     pub(crate) keeps_format_1: bool,
-    /// `None` without a journal, and on a member that only routes.
-    pub(crate) writer: Option<Arc<Writer>>,
     pub(crate) stream_ends: StreamEnds,
     pub(crate) hooks: Option<Hooks>,
     pub(crate) term: Duration,
@@ -57,7 +57,8 @@ pub(crate) struct Shared {
     /// A shard with fewer tokens left gets a new epoch.
     pub(crate) token_reserve: u64,
     pub(crate) routes: ArcSwap<Routes>,
-    pub(crate) outbox: Arc<Outbox>,
+    /// The connection by which it calls other members in this process.
+    pub(crate) memory: Option<Memory>,
     #[cfg(feature = "network")]
     pub(crate) direct: Option<Direct>,
     pub(crate) state: Mutex<State>,
@@ -66,8 +67,16 @@ pub(crate) struct Shared {
     pub(in crate::node) probe: MemberProbe,
 }
 
+/// A member's part in the journal of its cluster.
+pub(crate) enum Journaling {
+    /// The cluster has no journal.
+    None,
+    /// The cluster has one, but this member only routes.
+    ByOthers,
+    Writes(Arc<Writer>),
+}
+
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct State {
     pub(crate) term: Option<Term>,
     /// Calls that the worker has yet to take.
@@ -88,13 +97,11 @@ pub(crate) struct State {
     pub(crate) is_rolled_back: bool,
     /// The worker has a reason to begin a round now.
     pub(crate) is_woken: bool,
-    /// The outbox has new messages. They need no read of the log.
-    pub(crate) has_messages: bool,
     /// The index of the last entry that the worker has read.
     pub(crate) last_read: u64,
     /// Why the member takes no more calls. It is never reset.
     pub(crate) stopped: Option<ClusterError>,
-    /// The threads have to end. After `leave` they stay, to carry the requests of guards.
+    /// The threads have to end. After `leave` they stay, since their end stops the calls of guards.
     pub(crate) is_ended: bool,
     /// Counts failed calls of the store, and has the last error.
     pub(crate) failures: u64,
@@ -119,13 +126,48 @@ impl Shared {
         IDLE_POLL.min(self.term / 8)
     }
 
+    pub(crate) fn has_journal(&self) -> bool {
+        !matches!(self.journaling.get(), None | Some(Journaling::None))
+    }
+
+    /// `None` without a journal, and on a member that only routes.
+    pub(crate) fn writer(&self) -> Option<&Arc<Writer>> {
+        match self.journaling.get()? {
+            Journaling::Writes(writer) => Some(writer),
+            Journaling::None | Journaling::ByOthers => None,
+        }
+    }
+
+    /// Takes the member's part in the journal, and starts the writer's thread if it needs one.
+    pub(super) fn start_journal(
+        self: &Arc<Self>,
+        store: &Arc<dyn Store>,
+        has_journal: bool,
+    ) -> Result<(), ClusterError> {
+        self.journaling.get_or_init(|| {
+            if !has_journal {
+                Journaling::None
+            } else if self.only_routes {
+                Journaling::ByOthers
+            } else {
+                Journaling::Writes(Arc::new(Writer::new(Journal::in_format_1(&self.node))))
+            }
+        });
+        let Some(writer) = self.writer().cloned() else {
+            return Ok(());
+        };
+        let (shared, store) = (Arc::clone(self), Arc::clone(store));
+        let body = Box::new(move || writer.run(&shared, &*store));
+        spawn("tenure-journal", body)
+    }
+
     /// The settings of a cluster that this member would found with that session.
     pub(crate) fn settings(&self, cluster_id: u64) -> Settings {
         Settings {
             cluster_id,
             fingerprint: self.node.fingerprint(),
             term: self.term,
-            has_journal: self.has_journal,
+            has_journal: self.has_journal(),
         }
     }
 
@@ -142,12 +184,6 @@ impl Shared {
         self.update(|_| ());
     }
 
-    /// Makes the worker take the messages from the outbox now.
-    pub(crate) fn wake_relay(&self) {
-        self.state.lock().has_messages = true;
-        self.changed.notify_all();
-    }
-
     /// Changes the state, and wakes the threads that wait for it.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
@@ -156,7 +192,8 @@ impl Shared {
         change(&mut state)
     }
 
-    /// Makes the node pass its calls to this member. They wait long enough for a takeover.
+    /// Makes the node pass its calls to this member, if that can carry them. They wait long enough
+    /// for a takeover.
     pub(crate) fn start_forwarding(self: &Arc<Self>) {
         let call_timeout = default_call_timeout(self.term);
         #[cfg(feature = "network")]
@@ -170,6 +207,9 @@ impl Shared {
             let routes = member.upgrade().map(|shared| shared.routes.load_full());
             routes.map_or(vec![], |routes| routes.owners())
         });
+        if !self.listens() && self.memory.is_none() {
+            return;
+        }
         self.node.forward_with(call_timeout, move |call| {
             if let Some(shared) = shared.upgrade() {
                 shared.send(call);
@@ -177,17 +217,27 @@ impl Shared {
         });
     }
 
-    /// Sends a call over the network, or else puts it into the outbox.
-    fn send(&self, call: Forwarded) {
+    #[cfg_attr(not(feature = "network"), expect(clippy::unused_self))]
+    fn listens(&self) -> bool {
         #[cfg(feature = "network")]
-        let Some(call) = (match &self.direct {
-            Some(direct) => direct.send(call, self.routes.load().map()),
-            None => Some(call),
-        }) else {
-            return;
-        };
-        if self.outbox.push(call.span().clone(), call.into_bytes()) {
-            self.wake_relay();
+        if self.direct.is_some() {
+            return true;
+        }
+        false
+    }
+
+    /// Sends a call. Two members that listen use the network, even in one process.
+    fn send(&self, call: Forwarded) {
+        if let Some(memory) = &self.memory
+            && let Some(owner) = memory.members().owner_of(call.span())
+            && !(self.listens() && owner.listens())
+        {
+            in_process::deliver(call, self, &owner);
+        } else {
+            #[cfg(feature = "network")]
+            if let Some(direct) = &self.direct {
+                direct.listener.send(call);
+            }
         }
     }
 
@@ -245,7 +295,7 @@ impl Shared {
             direct.listener.stop();
         }
         self.end_hooks(&reason);
-        if let Some(writer) = &self.writer {
+        if let Some(writer) = self.writer() {
             writer.end();
         }
         reason

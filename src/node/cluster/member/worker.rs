@@ -5,17 +5,14 @@
 //! and the others begin a new round. A member treats an unknown outcome like a lost race: it acts
 //! only on what it reads, which is durable (rule 5 of [`Store`]).
 //!
-//! A round appends before it exchanges forwarded messages, so that a busy member is as likely to
-//! win as an idle one. Between rounds, the thread exchanges them by the last read (`relay.rs`).
-//!
 //! A member has three roles in turn:
 //!
 //! 1. `Member`: it serves shards. After a call of `leave` it hands them over, until it has none. It
 //!    stops if no member can take them.
 //! 2. `Flushing`: it waits until the drops, rollbacks and releases that its node has begun so far
 //!    are answered, for a term at most. A delivery is not enough: the shard may have moved.
-//! 3. `Left`: it opens a session only to carry the requests of its guards, and changes only message
-//!    batches. It stops when it is dropped.
+//! 3. `Left`: it has no session, and asks the store nothing. Its node's calls are still carried.
+//!    It stops when it is dropped.
 //!
 //! # Why a key never has two servers
 //!
@@ -60,9 +57,8 @@ use std::time::{Duration, Instant};
 use super::local_shards::{self, LocalShards};
 use super::lookup::Lookup;
 use super::registration::Registration;
-use super::relay::View;
 use super::request::{self, Request};
-use super::shared::{Shared, State, Term};
+use super::shared::{Shared, Term};
 use super::tokens::{self, TokenWatch};
 use crate::Timestamp;
 use crate::node::Span;
@@ -91,6 +87,8 @@ pub(crate) struct Joining {
     pub(crate) cluster: Cluster,
     pub(crate) reply: Reply<Cluster>,
     pub(crate) deadline: Option<Instant>,
+    /// `None` if the user has not chosen.
+    pub(crate) has_journal: Option<bool>,
     /// For a cluster that has had no member yet.
     pub(crate) spans: Vec<Span>,
     pub(crate) first_epoch: Epoch,
@@ -100,8 +98,6 @@ pub(crate) struct Worker {
     shared: Arc<Shared>,
     store: Arc<dyn Store>,
     log: Log,
-    /// Those of the last read, in rising order.
-    sessions: Vec<SessionId>,
     joining: Option<Joining>,
     role: Role,
     registration: Option<Registration>,
@@ -138,9 +134,7 @@ enum Role {
         begun_by: Timestamp,
         since: Instant,
     },
-    Left {
-        last_busy: Instant,
-    },
+    Left,
 }
 
 /// When the next round begins, unless the thread is woken.
@@ -158,7 +152,6 @@ impl Worker {
             shared,
             store,
             log: Log::default(),
-            sessions: Vec::new(),
             joining: Some(joining),
             role: Role::Member,
             registration: None,
@@ -204,49 +197,8 @@ impl Worker {
                     return;
                 }
             };
-            self.relay_for(pause);
-        }
-    }
-
-    /// Exchanges forwarded messages for that time, or until there is a reason to begin a round.
-    fn relay_for(&mut self, pause: Duration) {
-        let started = Instant::now();
-        loop {
-            let due =
-                (self.registration.as_ref()).and_then(|own| own.relay.next_exchange(self.view()));
             let mut state = self.shared.state.lock();
-            // After a failure the map may be stale, and the store gets a rest.
-            let has_failed = state.failures != self.failures;
-            let mut timeout = pause.saturating_sub(started.elapsed());
-            if let Some(due) = due.filter(|_| !has_failed) {
-                timeout = timeout.min(due.saturating_duration_since(Instant::now()));
-            }
-            let is_idle = |state: &mut State| !state.is_woken && !state.has_messages;
-            (self.shared.changed).wait_while_for(&mut state, is_idle, timeout);
-            if state.is_woken || has_failed || started.elapsed() >= pause {
-                return;
-            }
-            state.has_messages = false;
-            drop(state);
-            let Some(mut registration) = self.registration.take() else {
-                return;
-            };
-            registration.exchange_messages(&*self.store, self.view());
-            let needs_entry = registration.relay.needs_entry(self.view());
-            self.registration = Some(registration);
-            if needs_entry {
-                return;
-            }
-        }
-    }
-
-    fn view(&self) -> View<'_> {
-        View {
-            map: &self.log.map,
-            version: self.log.version,
-            last: self.log.last,
-            last_seen: self.last_entry_seen,
-            sessions: &self.sessions,
+            (self.shared.changed).wait_while_for(&mut state, |state| !state.is_woken, pause);
         }
     }
 
@@ -285,10 +237,7 @@ impl Worker {
     fn round(&mut self) -> Result<Next, ClusterError> {
         let store_has_failed = self.take_calls()?;
         self.check_term()?;
-        if matches!(self.role, Role::Left { .. })
-            && self.registration.is_none()
-            && !self.shared.outbox.has_fresh()
-        {
+        if matches!(self.role, Role::Left) {
             return Ok(Next::Never);
         }
         let is_check_due =
@@ -315,7 +264,6 @@ impl Worker {
             }
         };
         changes.sessions.sort_unstable();
-        self.sessions.clone_from(&changes.sessions);
         let before = self.log.last;
         self.log.follow(&changes)?;
         if let Some(joining) = &self.joining {
@@ -324,6 +272,9 @@ impl Worker {
                 self.log.check_founded(self.shared.node.name())?;
             }
             self.log.check_first_epoch(joining.first_epoch)?;
+            if self.shared.journaling.get().is_none() {
+                self.start_journal(joining.has_journal)?;
+            }
         }
         if let Some(gone) = gone {
             let ends = &self.shared.stream_ends;
@@ -356,11 +307,23 @@ impl Worker {
         self.work(&changes.sessions)
     }
 
+    /// Follows the user's choice, or else the cluster's. A choice that does not fit is refused with
+    /// the other settings.
+    fn start_journal(&self, choice: Option<bool>) -> Result<(), ClusterError> {
+        let has_journal = self.log.has_journal(choice);
+        // A member that only routes must not create a cluster that no member on this store can join.
+        let needs_streams = !self.shared.only_routes || !self.log.is_created();
+        if has_journal && needs_streams && !self.store.keeps_journals() {
+            return Err(ClusterError::NoJournals);
+        }
+        self.shared.start_journal(&self.store, has_journal)
+    }
+
     /// Begins the check for lost data. `None` without a journal, and if the store has failed.
     fn check_streams(&mut self) -> Result<Option<Gone>, ClusterError> {
         let shared = &self.shared;
         self.next_check = Instant::now() + shared.term / CHECKS_PER_TERM;
-        if shared.writer.is_none() {
+        if shared.writer().is_none() {
             return Ok(None);
         }
         match shared.stream_ends.check(&*self.store, &self.log.map) {
@@ -386,7 +349,6 @@ impl Worker {
             Ok(id) => id,
             Err(error) => return self.failed(error),
         };
-        let has_left = matches!(self.role, Role::Left { .. });
         let local_shards = if let Some(mut local_shards) = self.retained.take() {
             // After a longer outage the other members have closed their shards too.
             let now = self.shared.node.precise_now();
@@ -395,16 +357,9 @@ impl Worker {
             local_shards.switch_session(id);
             local_shards
         } else {
-            let writer = if has_left {
-                None
-            } else {
-                self.shared.writer.clone()
-            };
+            let writer = self.shared.writer().cloned();
             LocalShards::new(Arc::clone(&self.shared), id, writer)
         };
-        if has_left {
-            self.shared.run_term();
-        }
         self.registration = Some(Registration::new(&self.shared, id, local_shards));
         Ok(Next::Now)
     }
@@ -414,7 +369,6 @@ impl Worker {
     fn take_calls(&mut self) -> Result<bool, ClusterError> {
         let mut state = self.shared.state.lock();
         state.is_woken = false;
-        state.has_messages = false;
         if state.is_rolled_back {
             return Err(self.log.rolled_back());
         }
@@ -564,17 +518,7 @@ impl Worker {
         let map = Arc::clone(&self.log.map);
         let store = Arc::clone(&self.store);
         let has_stream = registration.local_shards.has_stream();
-        let mut draft = if matches!(self.role, Role::Left { .. }) {
-            Map::clone(&map)
-        } else if !has_stream {
-            if !self.leave_replies.is_empty() && self.shared.state.lock().is_stalled() {
-                return Err(ClusterError::TermLost);
-            }
-            // This may last. Meanwhile waiters and guards have to find the next owners.
-            registration.local_shards.close_departed(&map)?;
-            self.answer_calls(registration.id, sessions);
-            Map::clone(&map)
-        } else {
+        let draft = if has_stream {
             registration
                 .local_shards
                 .follow(&*store, &mut registration.blobs, &map, &|range| {
@@ -582,33 +526,30 @@ impl Worker {
                 })?;
             self.answer_calls(registration.id, sessions);
             self.draft(&registration, sessions)
+        } else {
+            if !self.leave_replies.is_empty() && self.shared.state.lock().is_stalled() {
+                return Err(ClusterError::TermLost);
+            }
+            // This may last. Meanwhile waiters and guards have to find the next owners.
+            registration.local_shards.close_departed(&map)?;
+            self.answer_calls(registration.id, sessions);
+            Map::clone(&map)
         };
-        let is_settled = draft.has_routes_of(&map);
+        let is_settled = draft == *map;
         if is_settled {
             // A transition that changes nothing is in the log already.
             self.conclude_requests(true);
         }
-        registration.relay.draft(&mut draft, self.view());
-        let has_change = !is_settled
-            || (draft.batches != map.batches && registration.relay.needs_entry(self.view()));
-        let proposed = has_change.then(|| self.propose(&mut registration, &draft));
-        let proposed = proposed.transpose()?;
-        registration.exchange_messages(&*store, self.view());
-        let next = if let Some(next) = proposed {
-            next
-        } else if registration.relay.needs_entry(self.view()) {
-            Next::Now
-        } else if (has_stream && self.are_shards_changing())
-            || registration.relay.waits_for_log()
-            || !self.leave_replies.is_empty()
-        {
+        let next = if !is_settled {
+            self.propose(&draft)?
+        } else if (has_stream && self.are_shards_changing()) || !self.leave_replies.is_empty() {
             Next::Soon
         } else {
             Next::Later
         };
-        registration.remove_blobs(&*store, &map, has_change);
+        registration.remove_blobs(&*store, &map, !is_settled);
         self.registration = Some(registration);
-        if self.shared.writer.is_some()
+        if self.shared.writer().is_some()
             && self.log.is_created()
             && let Err(error) = self.sweeper.sweep(&*store, &map, sessions)
         {
@@ -748,17 +689,13 @@ impl Worker {
             // listed before that.
             Phase::Vacant => !self.log.map.members.contains_key(&session),
             // With a journal, the leases in a blob range are also in a stream.
-            Phase::Arriving(range) => !self.shared.has_journal && !self.have_leases_ended(range),
+            Phase::Arriving(range) => !self.shared.has_journal() && !self.have_leases_ended(range),
             _ => false,
         }
     }
 
     /// Tries to append the draft, unless another member is in the middle of a long change.
-    fn propose(
-        &mut self,
-        registration: &mut Registration,
-        draft: &Map,
-    ) -> Result<Next, ClusterError> {
+    fn propose(&mut self, draft: &Map) -> Result<Next, ClusterError> {
         debug_assert!(!self.has_proposed, "two proposals follow one read");
         if self.log.is_unfinished() && self.last_entry_seen.elapsed() < PIECE_TIMEOUT {
             self.conclude_requests(false);
@@ -768,11 +705,7 @@ impl Worker {
         self.has_proposed = true;
         self.conclude_requests(outcome.is_ok());
         match outcome {
-            Ok(()) => {
-                registration.relay.conclude(self.log.last + 1);
-                Ok(Next::Now)
-            }
-            Err(StoreError::Conflict) => Ok(Next::Now),
+            Ok(()) | Err(StoreError::Conflict) => Ok(Next::Now),
             Err(error) => self.failed(error),
         }
     }
@@ -787,8 +720,9 @@ impl Worker {
         let node = &self.shared.node;
         let has_successors = map.has_active_member();
         match self.role {
-            Role::Member | Role::Flushing { .. } if self.leave_replies.is_empty() => {}
-            Role::Member | Role::Flushing { .. } if !has_successors => {
+            Role::Left => {}
+            _ if self.leave_replies.is_empty() => {}
+            _ if !has_successors => {
                 if registration.local_shards.is_flushed()? {
                     self.leave();
                     return Err(ClusterError::Stopped);
@@ -807,25 +741,13 @@ impl Worker {
                     self.leave();
                 }
             }
-            Role::Left { .. } if registration.relay.is_busy() || node.has_clean_ups() => {
-                self.role = Role::Left {
-                    last_busy: Instant::now(),
-                }
-            }
-            Role::Left { last_busy } => {
-                if last_busy.elapsed() > term {
-                    self.end_session();
-                }
-            }
         }
         Ok(())
     }
 
     fn leave(&mut self) {
         self.shared.probe.observe(|| MemberStatus::Left);
-        self.role = Role::Left {
-            last_busy: Instant::now(),
-        };
+        self.role = Role::Left;
         self.shared.update(|state| {
             state.stopped.get_or_insert(ClusterError::Stopped);
         });

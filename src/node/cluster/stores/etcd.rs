@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use self::requests::Requests;
-use super::pool::{BLOBS_PER_CALL, Pool, TIMEOUT, check_cluster};
+use super::pool::{Pool, TIMEOUT, check_cluster};
 use crate::node::cluster::{Changes, Registry, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
 use crate::reservation::remote::etcd::{Connection, Servers};
@@ -166,12 +166,6 @@ impl Store for Etcd {
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
         self.pool
             .call(async |connection| connection.blob(session, number).await)
-    }
-
-    fn blobs(&self, wanted: &[(SessionId, u64)]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
-        let first = &wanted[..wanted.len().min(BLOBS_PER_CALL)];
-        self.pool
-            .call(async |connection| connection.blobs(first).await)
     }
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {

@@ -22,13 +22,15 @@ const WAIT_POLL: Duration = Duration::from_millis(25);
 
 /// A [`Store`] in a directory, for members in several processes of one machine.
 ///
+/// They call each other like members on several machines. So let each
+/// [listen](crate::manual::network), as at `127.0.0.1:0`.
+///
 /// The founding creates the directory. It has to be on a local file system, and holds:
 ///
 /// - `log`: the entries. Each change replaces the file atomically and durably, under the lock of
 ///   `log.lock`. This is format 1, which all later versions open. Without `log`, no member joins.
 /// - `sessions`: a directory for each member, with one empty file that each keep-alive renames.
-/// - `blobs`: the exports of shards that are moving, and the calls of guards whose locks have
-///   moved.
+/// - `blobs`: the exports of shards that are moving, and the addresses of listeners.
 /// - `streams`: a directory for the journal of each member that has one. A record is appended to a
 ///   file, and synced.
 ///
@@ -47,7 +49,8 @@ const WAIT_POLL: Duration = Duration::from_millis(25);
 /// Cluster::found(File::new(directory.path()), "jobs").wait()?; // once, not at each start
 ///
 /// let node = Node::builder("jobs", Routing::Hashed { slots: 256 });
-/// let member = Cluster::builder(node, File::new(directory.path()), "worker-1").join().wait()?;
+/// let builder = Cluster::builder(node, File::new(directory.path()), "worker-1");
+/// let member = builder.own_transport().join().wait()?; // or `listen`
 /// member.served().wait()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

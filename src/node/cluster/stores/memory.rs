@@ -9,10 +9,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::node::cluster::member::in_process::Members;
 use crate::node::cluster::{Changes, SessionId, Store, StoreError};
 
 /// A [`Store`] for members in one process: for tests and examples. Nothing outlives the process,
-/// so the first member needs no [founding](crate::node::cluster::Cluster::found).
+/// so the first member needs no [founding](crate::node::cluster::Cluster::found). Its members call
+/// each other directly, and need no listener.
 ///
 /// A value is one connection to the store, and its clones are the same connection. Give each member
 /// its own from [`connect`](Self::connect), and keep a clone to [cut it off](Self::cut_off).
@@ -36,6 +38,7 @@ pub struct Memory {
 struct Server {
     data: Mutex<Data>,
     appended: Condvar,
+    members: Members,
 }
 
 #[derive(Default)]
@@ -88,8 +91,8 @@ impl Memory {
         }
     }
 
-    /// Makes all calls of this connection fail, like a network partition. For a crash, drop the
-    /// member too.
+    /// Makes all calls of this connection fail, like a network partition. So do the calls between
+    /// its member and others, unless both listen. For a crash, drop the member too.
     pub fn cut_off(&self) {
         self.is_cut_off.store(true, Ordering::SeqCst);
     }
@@ -99,7 +102,11 @@ impl Memory {
         self.is_cut_off.store(false, Ordering::SeqCst);
     }
 
-    fn is_cut_off(&self) -> bool {
+    pub(in crate::node::cluster) fn members(&self) -> &Members {
+        &self.server.members
+    }
+
+    pub(in crate::node::cluster) fn is_cut_off(&self) -> bool {
         self.is_cut_off.load(Ordering::SeqCst)
     }
 
@@ -178,12 +185,6 @@ impl Store for Memory {
             .cloned())
     }
 
-    fn blobs(&self, wanted: &[(SessionId, u64)]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
-        let data = self.data()?;
-        let find = |(session, number): &_| data.sessions.get(session)?.blobs.get(number).cloned();
-        Ok(wanted.iter().map(find).collect())
-    }
-
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
         if let Ok(session) = self.data()?.session(session) {
             session.blobs = session.blobs.split_off(&below);
@@ -202,6 +203,10 @@ impl Store for Memory {
 
     fn needs_founding(&self) -> bool {
         false
+    }
+
+    fn in_process(&self) -> Option<Memory> {
+        Some(self.clone())
     }
 
     fn keeps_journals(&self) -> bool {

@@ -24,9 +24,6 @@ use crate::reservation::{ConnectError, ReservationError};
 /// How long a call may take unless set.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most blobs that one call reads. A transaction of etcd has 128 requests at most by default.
-pub(super) const BLOBS_PER_CALL: usize = 64;
-
 /// A connection to the store. Its methods make one attempt each.
 pub(super) trait PooledConnection: Retry + Send {
     /// Sets how long the next calls may take.

@@ -10,7 +10,7 @@ use tokio_postgres::Config;
 
 use self::registry::Table;
 use self::statements::Statements;
-use super::pool::{BLOBS_PER_CALL, Pool, TIMEOUT, check_cluster};
+use super::pool::{Pool, TIMEOUT, check_cluster};
 use crate::node::cluster::{Changes, Registry, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
 use crate::reservation::remote::postgres::Servers;
@@ -174,12 +174,6 @@ impl Store for Postgres {
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
         self.pool
             .call(async |connection| connection.blob(session, number).await)
-    }
-
-    fn blobs(&self, wanted: &[(SessionId, u64)]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
-        let first = &wanted[..wanted.len().min(BLOBS_PER_CALL)];
-        self.pool
-            .call(async |connection| connection.blobs(first).await)
     }
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {

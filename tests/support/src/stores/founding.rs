@@ -29,7 +29,7 @@ pub fn a_member_joins_only_a_founded_cluster_and_leaves_nothing_behind_if_refuse
         let founded = store.read(0).unwrap();
         let misspelt =
             Cluster::builder(Node::builder("Test", Routing::Ranges), fixture.store(), "a");
-        let joined = misspelt.join().wait_timeout(TIMEOUT);
+        let joined = misspelt.own_transport().join().wait_timeout(TIMEOUT);
         assert!(matches!(joined, Err(ClusterError::OtherFingerprint)));
         assert_eq!(store.read(0).unwrap(), founded);
     }

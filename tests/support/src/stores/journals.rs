@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 
 use tenure::node::Node;
 use tenure::node::cluster::{Cluster, ClusterBuilder, Status, Store};
-use tenure::{AcquireError, FencingToken, HolderId, Mode};
+use tenure::{AcquireError, FencingToken, Mode};
 
+use super::guards::Members;
 use super::ledger::Ledger;
 use super::switch::Switch;
 use super::{Fixture, LONG, SLOTS, TIMEOUT, assert_held, done, eventually, loads, member, take};
 
 pub fn journaled(store: impl Store, address: &str) -> ClusterBuilder {
-    member(store, address).shards(4).with_journal()
+    member(store, address).shards(4)
 }
 
 /// A member with a short term, and the switch of its store.
@@ -68,18 +69,51 @@ fn serve_all(member: &Cluster) {
 }
 
 pub fn every_kind_of_lock_survives_a_crash(fixture: &impl Fixture) {
-    let a = join(fixture, "a");
-    serve_all(&a.0);
-    let node = a.0.node().clone();
-    let lease = node.try_acquire("lease", 1, LONG).unwrap();
-    lease.durable().wait().unwrap();
-    let lease = lease.detach();
-    crash(a);
+    let (members, switch, store) = (Members::on(fixture), Switch::default(), fixture.store());
+    let a = done(members.switched("a", &switch).shards(4).join());
+    let session_of_a = store.read(0).unwrap().sessions[0];
+    let client = done(members.builder("client").routes_only().join());
+    let node = client.node();
+    let lease = node.try_acquire("lease", 1, LONG).unwrap().detach();
+    let session = node.session(2, LONG).unwrap();
+    let in_session = session.try_acquire("session").unwrap().detach();
 
-    let (b, _) = join(fixture, "b");
+    let modes = [Mode::IntentionExclusive, Mode::Shared, Mode::Exclusive];
+    let (mut writer, space) = (node.transaction(3, LONG), node.space("index"));
+    let lock = |(key, mode)| writer.try_lock(key, mode).unwrap();
+    let tokens: Vec<_> = (0_u64..).zip(modes).map(lock).collect();
+    let range = writer
+        .try_lock_range(&space, 10..20, Mode::Exclusive)
+        .unwrap();
+    writer.prepare().unwrap();
+    let mut reader = node.transaction(4, LONG);
+    let shared = reader.try_lock(1_u64, Mode::Shared).unwrap();
+    reader.prepare().unwrap();
+    crash((a, switch));
+    // As if its term had passed.
+    store.close_session(session_of_a).unwrap();
+
+    let b = done(members.builder("b").join());
     serve_all(&b);
     let node = b.node();
     node.validate("lease", lease).unwrap();
+    node.validate(1_u64, shared).unwrap();
+    for ((key, token), mode) in (0_u64..).zip(tokens).zip(modes) {
+        assert_eq!(node.validate(key, token).unwrap().mode, mode);
+    }
+    let (mut rival, space) = (node.transaction(5, LONG), node.space("index"));
+    let refusal = rival.try_lock_at(&space, 15, Mode::Shared);
+    assert!(matches!(refusal, Err(AcquireError::Held { .. })));
+    writer.commit().unwrap();
+    assert!(
+        rival.try_lock_at(&space, 15, Mode::Shared).unwrap() > range,
+        "I2"
+    );
+    assert_eq!(node.holders(1_u64).unwrap().len(), 1);
+
+    node.validate("session", in_session).unwrap();
+    session.close().unwrap();
+    assert_eq!(node.holder("session"), Ok(None));
 }
 
 pub fn no_durable_lock_is_lost_or_revived_while_members_crash_under_load(fixture: &impl Fixture) {
@@ -195,14 +229,14 @@ fn outlast_an_outage<F: Fixture>(
 }
 
 pub fn a_store_that_is_away_for_many_terms_ends_no_lock_with_a_journal(fixture: &impl Fixture) {
-    outlast_an_outage(fixture, ClusterBuilder::with_journal, 3);
+    outlast_an_outage(fixture, |builder| builder, 3);
 }
 
 pub fn a_store_that_is_away_for_a_term_ends_no_lock_without_a_journal(fixture: &impl Fixture) {
-    outlast_an_outage(fixture, |builder| builder, 0);
+    outlast_an_outage(fixture, ClusterBuilder::lose_locks_on_crash, 0);
 }
 
-pub fn guards_follow_the_locks_that_were_taken_over_from_their_member(fixture: &impl Fixture) {
+pub fn only_durable_locks_are_taken_over_from_a_member_that_is_cut_off(fixture: &impl Fixture) {
     let (a, switch) = join(fixture, "a");
     serve_all(&a);
     let lease = a.node().try_acquire("durable", 1, LONG).unwrap();
@@ -219,25 +253,30 @@ pub fn guards_follow_the_locks_that_were_taken_over_from_their_member(fixture: &
     switch.reconnect();
     assert!(told.wait().is_err());
     eventually(|| (b.routes().members().len() == 2).then_some(()));
-    eventually(|| lease.is_live().then_some(()));
     assert!(!volatile.is_live(), "I1");
-    drop(lease);
+    let token = lease.detach();
+    eventually(|| {
+        [&a, &b]
+            .iter()
+            .find_map(|member| member.node().release("durable", token).ok())
+    });
     let is_free = |member: &Cluster| member.node().holder("durable") == Ok(None);
     eventually(|| (is_free(&a) || is_free(&b)).then_some(()));
 }
 
 pub fn locks_and_guards_follow_moves_splits_and_merges_of_journaled_shards(fixture: &impl Fixture) {
-    let a = done(journaled(fixture.store(), "a").shards(1).join());
+    let members = Members::on(fixture);
+    let a = done(members.builder("a").shards(1).join());
     let tokens = take(&[&a], 50);
     let mut transaction = a.node().transaction(1, LONG);
     for key in 50..70_u64 {
         transaction.try_lock(key, Mode::Exclusive).unwrap();
     }
-    let b = done(journaled(fixture.store(), "b").join());
+    let b = done(members.builder("b").join());
     let (left, right) = (0..SLOTS / 2, SLOTS / 2..SLOTS);
     done(a.split(left.clone(), right.clone()));
     done(a.move_shard(left.clone(), "b"));
-    assert_held(&[&a, &b], &tokens);
+    assert_held(&[&a], &tokens);
     transaction.prepare().unwrap();
     done(a.merge(left, right));
     done(a.move_shard(0..SLOTS, "a"));

@@ -1,5 +1,5 @@
 //! A store that keeps each session for longer than any test takes. So a short term may lapse, but
-//! is never lost.
+//! is never lost. It keeps no journals.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +9,9 @@ use tenure::node::cluster::{Changes, SessionId, Store, StoreError};
 
 use super::LONG;
 
-type Filter = fn(&[u8]) -> Vec<u8>;
-
 pub struct Lenient<S> {
     store: S,
     keep_alives: Brake,
-    filter: Filter,
 }
 
 /// Holds back calls of a store.
@@ -33,17 +30,11 @@ impl<S> Lenient<S> {
         Self {
             store,
             keep_alives: Brake::default(),
-            filter: <[u8]>::to_vec,
         }
     }
 
     pub fn keep_alives(&self) -> Brake {
         self.keep_alives.clone()
-    }
-
-    /// Changes each blob that is read.
-    pub fn filter_blobs(self, filter: Filter) -> Self {
-        Self { filter, ..self }
     }
 }
 
@@ -74,11 +65,7 @@ impl<S: Store> Store for Lenient<S> {
     }
 
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
-        Ok(self
-            .store
-            .blob(session, number)?
-            .as_deref()
-            .map(self.filter))
+        self.store.blob(session, number)
     }
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {

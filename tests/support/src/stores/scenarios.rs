@@ -4,7 +4,9 @@ use tenure::node::cluster::{Cluster, ClusterError, Status, Store};
 use tenure::node::{Node, Routing, Span};
 use tenure::{AcquireError, FencingToken};
 
-use super::{Fixture, LONG, SLOTS, TIMEOUT, assert_held, done, eventually, loads, member, take};
+use super::{
+    Fixture, LONG, SLOTS, TIMEOUT, assert_held, done, eventually, loads, member, take, volatile,
+};
 
 /// Releases the leases of `take`, and takes the keys again (I2).
 fn assert_tokens_rise(members: &[&Cluster], tokens: &[FencingToken]) {
@@ -83,7 +85,7 @@ pub fn leases_keep_their_tokens_over_moves_splits_and_merges(fixture: &impl Fixt
 pub fn tokens_rise_when_the_shards_of_a_dead_member_are_taken_over<F: Fixture>(fixture: &F) {
     let join = |address| {
         done(
-            member(fixture.store(), address)
+            volatile(fixture.store(), address)
                 .term(F::SHORT_TERM)
                 .shards(3_000)
                 .join(),
@@ -115,6 +117,7 @@ pub fn a_member_that_does_not_fit_is_refused(fixture: &impl Fixture) {
     ] {
         let joined = Cluster::builder(node, fixture.store(), "b")
             .term(LONG)
+            .own_transport()
             .join();
         assert!(matches!(
             joined.wait_timeout(TIMEOUT),
@@ -132,7 +135,7 @@ pub fn a_member_that_does_not_fit_is_refused(fixture: &impl Fixture) {
 
 pub fn a_caller_waits_until_a_living_member_serves_its_key(fixture: &impl Fixture) {
     let store = fixture.store();
-    let a = done(member(fixture.store(), "a").shards(1).join());
+    let a = done(volatile(fixture.store(), "a").shards(1).join());
     let session_of_a = store.read(0).unwrap().sessions[0];
     let b = done(member(fixture.store(), "b").join());
     assert_eq!(done(b.serving("key")).address.unwrap(), "a");

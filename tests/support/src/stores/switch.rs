@@ -5,17 +5,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use tenure::node::cluster::{Changes, SessionId, Store, StoreError};
+use tenure::node::cluster::{Changes, Memory, SessionId, Store, StoreError};
 
 /// Its clones are the same switch.
 #[derive(Clone, Default)]
 pub struct Switch(Arc<AtomicBool>);
 
-struct Switched<S>(S, Switch);
+struct Switched<S>(S, Switch, Option<Memory>);
 
 impl Switch {
     pub fn wire<S: Store>(&self, store: S) -> impl Store + use<S> {
-        Switched(store, self.clone())
+        let calls = store.in_process();
+        Switched(store, self.clone(), calls)
+    }
+
+    /// The members with the same `calls` reach each other, whatever their store is. The switch does
+    /// not stop these calls.
+    pub fn wire_with<S: Store>(&self, store: S, calls: &Memory) -> impl Store + use<S> {
+        Switched(store, self.clone(), Some(calls.connect()))
     }
 
     pub fn cut_off(&self) {
@@ -79,6 +86,10 @@ impl<S: Store> Store for Switched<S> {
 
     fn needs_founding(&self) -> bool {
         self.0.needs_founding()
+    }
+
+    fn in_process(&self) -> Option<Memory> {
+        self.2.clone()
     }
 
     fn keeps_journals(&self) -> bool {

@@ -7,12 +7,16 @@ use tenure::node::cluster::Status;
 use tenure::{AcquireError, Mode};
 
 use super::lenient::Lenient;
-use super::{Fixture, LONG, TIMEOUT, done, eventually, member, take};
+use super::{Fixture, LONG, TIMEOUT, done, eventually, take, volatile};
 
 const TERM: Duration = Duration::from_millis(200);
 
 pub fn a_lock_of_30_s_outlives_several_terms(fixture: &impl Fixture) {
-    let a = done(member(Lenient::new(fixture.store()), "a").term(TERM).join());
+    let a = done(
+        volatile(Lenient::new(fixture.store()), "a")
+            .term(TERM)
+            .join(),
+    );
     let (node, ttl) = (a.node(), Duration::from_secs(30));
     let lease = eventually(|| node.try_acquire("key", 1, ttl).ok());
     for _ in 0..5 {
@@ -30,7 +34,7 @@ pub fn a_lock_of_30_s_outlives_several_terms(fixture: &impl Fixture) {
 pub fn a_member_goes_on_with_its_locks_and_waiters_after_a_late_renewal(fixture: &impl Fixture) {
     let store = Lenient::new(fixture.store());
     let keep_alives = store.keep_alives();
-    let a = done(member(store, "a").term(TERM).shards(1).join());
+    let a = done(volatile(store, "a").term(TERM).shards(1).join());
     let node = a.node();
     let token = take(&[&a], 1)[0];
     let mut transaction = node.transaction(2, LONG);
@@ -68,9 +72,13 @@ pub fn shards_that_merge_or_arrive_during_a_lapse_keep_their_leases(fixture: &im
     let store = Lenient::new(fixture.store());
     let keep_alives = store.keep_alives();
     let spans = [0..4_000, 4_000..8_000, 8_000..super::SLOTS];
-    let a = done(member(store, "a").term(TERM).spans(spans).join());
+    let a = done(volatile(store, "a").term(TERM).spans(spans).join());
     let tokens = take(&[&a], 50);
-    let b = done(member(Lenient::new(fixture.store()), "b").term(TERM).join());
+    let b = done(
+        volatile(Lenient::new(fixture.store()), "b")
+            .term(TERM)
+            .join(),
+    );
     done(b.served());
     // The two halves of the merge get epochs that are far apart.
     for _ in 0..2 {

@@ -1,12 +1,11 @@
 //! The stored form of the map, and how a member treats a log that was damaged or rolled back.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::*;
 use crate::node::Span;
 use crate::node::cluster::map::record::{BlobRange, Phase, Record};
-use crate::node::cluster::map::{Link, Membership, Settings};
+use crate::node::cluster::map::{Membership, Settings};
 use crate::node::cluster::{Memory, SessionId};
 use crate::types::Epoch;
 
@@ -55,7 +54,6 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
             .zip(phases.into_iter().cycle())
             .map(record)
             .collect(),
-        batches: BTreeMap::new(),
     }
 }
 
@@ -71,16 +69,6 @@ fn change_shard(map: &mut Map, position: usize, change: impl FnOnce(&mut Record)
 
 fn raise_epoch(map: &mut Map, position: usize) {
     change_shard(map, position, |record| record.epoch += 1);
-}
-
-fn publish(map: &mut Map, first: u64) {
-    let (to, from) = (session(7), session(9));
-    let blob_range = BlobRange {
-        sender: from,
-        first,
-        end: first + 1,
-    };
-    map.batches.insert(Link { to, from }, blob_range);
 }
 
 fn follow(log: &mut Log, store: &Memory) -> Result<(), ClusterError> {
@@ -123,40 +111,21 @@ fn an_offer_is_stored_as_phase_5_with_its_target() {
     change_shard(&mut next, 0, |record| {
         record.phase = Phase::Offered(session(9));
     });
-    let bytes = encode(&slots(), &next, None);
+    let bytes = encode(&slots(), &next);
     assert!(bytes.ends_with(&[5, 9]));
-    assert_eq!(decode(&slots(), &bytes), Some((next, None)));
+    assert_eq!(decode(&slots(), &bytes), Some(next));
 }
 
-/// Members of earlier versions keep the last listing of a session, and so see a change that changes
-/// nothing.
+/// Up to 0.4.0, members listed their messages for each other there.
 #[test]
-fn a_batch_is_stored_as_an_earlier_listing_of_the_first_member() {
-    let mut next = slots();
-    publish(&mut next, 5);
+fn an_earlier_listing_of_a_member_is_dropped() {
     let parts: [&[u8]; 4] = [
         &[7, 2, 1, 100, 3], // settings and flags
         &[2, 7, 0, 0, 14],  // two listings; the first up to its address
         b"mail 3 7 9 5 6",
         &[7, 4, 1, 1, b'a'], // the member
     ];
-    assert_eq!(encode(&slots(), &next, Some(3)), parts.concat());
-    assert_eq!(decode(&slots(), &parts.concat()), Some((next, Some(3))));
-}
-
-#[test]
-fn batches_outlast_snapshots_and_leave_the_version_as_it_is() {
-    let (mut log, store) = created(slots());
-    for first in 0..2 * MAX_ENTRIES as u64 {
-        commit(&mut log, &store, |map| publish(map, first));
-    }
-    let mut late = Log::default();
-    follow(&mut late, &store).unwrap();
-    assert_eq!((&late.map, late.version, log.version), (&log.map, 1, 1));
-    commit(&mut log, &store, |map| map.batches.clear());
-    assert_eq!(log.version, 1);
-    commit(&mut log, &store, |map| raise_epoch(map, 0));
-    assert_eq!(log.version, log.last);
+    assert_eq!(decode(&slots(), &parts.concat()), Some(slots()));
 }
 
 #[test]
@@ -185,10 +154,8 @@ fn any_bytes_are_refused_or_give_a_map_that_can_be_stored_again() {
         map_of([("", "b"), ("b", "c"), ("x", "")].map(|(start, end)| Span::keys(start, end)));
     let mut random = fastrand::Rng::with_seed(1);
     let mut accepted = 0;
-    let mut with_batch = slots();
-    publish(&mut with_batch, 1);
-    for base in [slots(), keys, with_batch] {
-        let good = encode(&Map::default(), &base, None);
+    for base in [slots(), keys] {
+        let good = encode(&Map::default(), &base);
         for _ in 0..5_000 {
             let mut bytes = good.clone();
             for _ in 0..random.usize(1..4) {
@@ -199,10 +166,10 @@ fn any_bytes_are_refused_or_give_a_map_that_can_be_stored_again() {
                     _ => drop(bytes.remove(offset)),
                 }
             }
-            if let Some((map, _)) = decode(&base, &bytes) {
+            if let Some(map) = decode(&base, &bytes) {
                 accepted += usize::from(map.follows(&base));
-                let again = encode(&Map::default(), &map, None);
-                assert_eq!(decode(&Map::default(), &again), Some((map, None)));
+                let again = encode(&Map::default(), &map);
+                assert_eq!(decode(&Map::default(), &again), Some(map));
             }
         }
     }

@@ -196,23 +196,6 @@ impl Requests {
         Ok(got.kvs().first().map(|stored| stored.value().to_vec()))
     }
 
-    pub(super) async fn blobs(
-        &mut self,
-        wanted: &[(SessionId, u64)],
-    ) -> Result<Vec<Option<Vec<u8>>>, Fault> {
-        let mut requests = Vec::new();
-        for &(session, number) in wanted {
-            requests.push(TxnOp::get(self.blobs_key(session) + &digits(number), None));
-        }
-        let all = Txn::new().and_then(requests);
-        let answers = self.connection.kv().await?.txn(all).await?.op_responses();
-        let blob_at = |position| match answers.get(position) {
-            Some(TxnOpResponse::Get(got)) => Ok(got.kvs().first().map(|own| own.value().to_vec())),
-            _ => Err(incomplete()),
-        };
-        (0..wanted.len()).map(blob_at).collect()
-    }
-
     pub(super) async fn remove_blobs(
         &mut self,
         session: SessionId,

@@ -89,13 +89,6 @@ const PUT_BLOB: &str = "
 const BLOB: &str =
     "SELECT blob FROM tenure_cluster_blobs WHERE cluster = $1 AND session = $2 AND number = $3";
 
-/// `$2` the sessions, `$3` the numbers. Returns a row for each.
-const BLOBS: &str = "
-    SELECT (
-        SELECT blob FROM tenure_cluster_blobs
-        WHERE cluster = $1 AND session = wanted.session AND number = wanted.number)
-    FROM unnest($2, $3) WITH ORDINALITY AS wanted (session, number, place) ORDER BY place";
-
 const REMOVE_BLOBS: &str =
     "DELETE FROM tenure_cluster_blobs WHERE cluster = $1 AND session = $2 AND number <= $3";
 
@@ -257,19 +250,6 @@ impl Statements {
         let number = signed(number);
         let rows = self.query(BLOB, &[int(&session), int(&number)]).await?;
         rows.first().map(|row| column(row, 0)).transpose()
-    }
-
-    pub(super) async fn blobs(
-        &mut self,
-        wanted: &[(SessionId, u64)],
-    ) -> Result<Vec<Option<Vec<u8>>>, Fault> {
-        let (sessions, numbers): (Vec<_>, Vec<_>) = (wanted.iter())
-            .map(|(session, number)| (signed(session.get()), signed(*number)))
-            .unzip();
-        let parameters: [Parameter<'_>; 2] =
-            [(&sessions, Type::INT8_ARRAY), (&numbers, Type::INT8_ARRAY)];
-        let rows = self.query(BLOBS, &parameters).await?;
-        rows.iter().map(|row| column(row, 0)).collect()
     }
 
     pub(super) async fn remove_blobs(

@@ -37,30 +37,24 @@ pub(crate) enum Outcome {
 type Rule = Arc<dyn Fn(Call) -> Outcome + Send + Sync>;
 
 #[derive(Clone)]
-pub(crate) struct Relay(Arc<Mutex<State>>);
+pub(crate) struct Proxy(Arc<Mutex<State>>);
 
 struct State {
     store: Memory,
     rule: Rule,
     counts: BTreeMap<Call, usize>,
     late: Vec<Box<dyn FnOnce() + Send>>,
-    /// All blobs that were put.
-    blobs: Vec<(SessionId, u64)>,
-    /// Whether one call may read several blobs.
-    reads_many_blobs: bool,
-    /// The records that the `Memory` has refused, if the relay takes any.
+    /// The records that the `Memory` has refused, if the proxy takes any.
     misfits: Option<BTreeMap<(SessionId, u64), Vec<u8>>>,
 }
 
-impl Relay {
+impl Proxy {
     pub(crate) fn new(store: &Memory) -> Self {
         Self(Arc::new(Mutex::new(State {
             store: store.connect(),
             rule: Arc::new(|_| Outcome::Works),
             counts: BTreeMap::new(),
             late: Vec::new(),
-            blobs: Vec::new(),
-            reads_many_blobs: true,
             misfits: None,
         })))
     }
@@ -102,11 +96,6 @@ impl Relay {
         self.0.lock().unwrap().store = store.connect();
     }
 
-    /// Behaves like a store with the default of `Store::blobs`.
-    pub(crate) fn read_blobs_singly(&self) {
-        self.0.lock().unwrap().reads_many_blobs = false;
-    }
-
     /// Behaves like a store that does not check records.
     #[cfg(unix)]
     pub(crate) fn take_any_record(&self) {
@@ -126,13 +115,6 @@ impl Relay {
 
     pub(crate) fn count(&self, call: Call) -> usize {
         self.counts().get(&call).copied().unwrap_or(0)
-    }
-
-    /// Whether the store still has a blob that was put through this relay.
-    pub(crate) fn has_blobs(&self) -> bool {
-        let state = self.0.lock().unwrap();
-        let found = state.store.blobs(&state.blobs).unwrap();
-        found.iter().any(Option::is_some)
     }
 
     fn pass<T>(
@@ -156,11 +138,11 @@ impl Relay {
                 .late
                 .push(Box::new(move || drop(run(&store)))),
         }
-        Err(StoreError::unavailable("the relay has lost it"))
+        Err(StoreError::unavailable("the proxy has lost it"))
     }
 }
 
-impl Store for Relay {
+impl Store for Proxy {
     fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
         self.pass(Call::Open, move |store| store.open_session(session, term))
     }
@@ -187,7 +169,6 @@ impl Store for Relay {
     }
 
     fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
-        self.0.lock().unwrap().blobs.push((session, number));
         let blob = blob.to_vec();
         self.pass(Call::PutBlob, move |store| {
             store.put_blob(session, number, &blob)
@@ -196,17 +177,6 @@ impl Store for Relay {
 
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
         self.pass(Call::Blob, move |store| store.blob(session, number))
-    }
-
-    fn blobs(&self, wanted: &[(SessionId, u64)]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
-        // As many as `Etcd` and `Postgres` read.
-        let most = if self.0.lock().unwrap().reads_many_blobs {
-            64
-        } else {
-            1
-        };
-        let wanted = wanted[..wanted.len().min(most)].to_vec();
-        self.pass(Call::Blob, move |store| store.blobs(&wanted))
     }
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
@@ -222,6 +192,10 @@ impl Store for Relay {
     fn wait(&self, after: u64, timeout: Duration) -> bool {
         let store = self.0.lock().unwrap().store.clone();
         store.wait(after, timeout)
+    }
+
+    fn in_process(&self) -> Option<Memory> {
+        self.0.lock().unwrap().store.in_process()
     }
 
     fn keeps_journals(&self) -> bool {
