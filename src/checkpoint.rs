@@ -55,9 +55,7 @@ use crate::types::{FencingToken, HashSeed, Key, Nanos, Timestamp};
 /// A checkpoint contains the manager's [`HashSeed`], since long keys are hashed with it. Keep it as
 /// secret as the seed.
 ///
-/// Checkpoints are stored in format 1, in format 2 if a lease has several holds, in format 3 if
-/// one has an intention mode, in format 4 if a [`Space`](crate::Space) has a lock, or in format 5
-/// if the [`KeyHash`](crate::KeyHash) is not the default. All later versions read them.
+/// Checkpoints are stored in format 5. All later versions read it, and formats 1 to 4 too.
 ///
 /// # Examples
 ///

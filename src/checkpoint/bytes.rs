@@ -9,6 +9,13 @@
 //!
 //! The checksum detects torn writes and corruption. It is not a signature: a program that can write
 //! the bytes can write the checksum. So the content is checked as well.
+//!
+//! Only format 5 is written. The earlier ones differ so:
+//!
+//! - Formats 1 to 4 end before the hash of names, which is `SipHash`.
+//! - Formats 1 to 3 also lack the list of the locks of spaces.
+//! - In format 1, a lease with several holds has one row, with their number and the sum of their
+//!   options.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -18,10 +25,13 @@ use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor}
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 use siphasher::sip::SipHasher24;
 
-use super::content::{FIRST_FORMAT, FORMAT, WITH_RANGES};
-use super::{Checkpoint, Content, RestoreError};
-use crate::types::{Key, KeyHash};
+use super::content::Log;
+use super::{Checkpoint, Content, RestoreError, Saved, SavedDelay, SavedRange};
+use crate::types::{HashSeed, Key, KeyHash, Nanos, Timestamp, Token};
 
+const FORMAT: u32 = 5;
+/// The first format with the locks of spaces.
+const WITH_RANGES: u32 = 4;
 const MAGIC: &[u8; 8] = b"tenureCP";
 const FORMAT_BYTES: usize = 4;
 const CHECKSUM_BYTES: usize = 8;
@@ -34,6 +44,14 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 
 fn malformed(reason: String) -> RestoreError {
     RestoreError::Malformed { reason }
+}
+
+fn check_format(found: u32) -> Result<(), RestoreError> {
+    if (1..=FORMAT).contains(&found) {
+        return Ok(());
+    }
+    let known = FORMAT;
+    Err(RestoreError::Format { found, known })
 }
 
 /// Checks the content, and that the key of each range leads to its space. That depends on the seed,
@@ -67,9 +85,9 @@ impl Checkpoint {
     #[expect(clippy::missing_panics_doc, reason = "it can't fail")]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
-        bytes.extend(self.content.format.to_le_bytes());
-        let mut bytes = postcard::to_extend(&self.content, bytes)
-            .expect("a vector has room, and all lengths are known");
+        bytes.extend(FORMAT.to_le_bytes());
+        let mut bytes =
+            postcard::to_extend(self, bytes).expect("a vector has room, and all lengths are known");
         bytes.extend(checksum(&bytes));
         bytes
     }
@@ -101,73 +119,89 @@ impl Checkpoint {
             .ok_or(RestoreError::Damaged)?;
         // This comes first, since a later format may have another checksum.
         let found = u32::from_le_bytes(*format);
-        if !(FIRST_FORMAT..=FORMAT).contains(&found) {
-            return Err(RestoreError::Format {
-                found,
-                known: FORMAT,
-            });
-        }
+        check_format(found)?;
         let (content, sum) = rest
             .split_last_chunk::<CHECKSUM_BYTES>()
             .ok_or(RestoreError::Damaged)?;
         if checksum(&bytes[..bytes.len() - CHECKSUM_BYTES]) != *sum {
             return Err(RestoreError::Damaged);
         }
-        let (Stored(content), rest) =
+        let (Stored(fields), rest) =
             postcard::take_from_bytes(content).map_err(|error| malformed(error.to_string()))?;
         if !rest.is_empty() {
             return Err(malformed(format!("{} bytes too many", rest.len())));
         }
-        if content.format != found {
+        if fields.format != found {
             return Err(malformed("it has two formats".into()));
         }
-        check(&content)?;
-        Ok(Self { content })
+        fields.into_checkpoint()
     }
 }
 
 impl Serialize for Checkpoint {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.content.serialize(serializer)
+        let content = &self.content;
+        let mut fields = serializer.serialize_struct("Content", 10)?;
+        fields.serialize_field("format", &FORMAT)?;
+        fields.serialize_field("seed", &content.seed)?;
+        fields.serialize_field("tick", &content.tick)?;
+        fields.serialize_field("now", &content.now)?;
+        fields.serialize_field("floor", &content.floor)?;
+        fields.serialize_field("log", &content.log)?;
+        fields.serialize_field("leases", &content.leases)?;
+        fields.serialize_field("kept", &content.kept)?;
+        fields.serialize_field("ranges", &content.ranges)?;
+        fields.serialize_field("hash", &content.hash)?;
+        fields.end()
     }
 }
 
 impl<'de> Deserialize<'de> for Checkpoint {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Stored(content) = Stored::deserialize(deserializer)?;
-        check(&content).map_err(D::Error::custom)?;
-        Ok(Self { content })
+        let Stored(fields) = Stored::deserialize(deserializer)?;
+        fields.into_checkpoint().map_err(D::Error::custom)
     }
 }
 
-/// With the fields of its format.
-impl Serialize for Content {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let has_ranges = self.format >= WITH_RANGES;
-        let has_hash = self.format == FORMAT;
-        let count = 8 + usize::from(has_ranges) + usize::from(has_hash);
-        let mut fields = serializer.serialize_struct("Content", count)?;
-        fields.serialize_field("format", &self.format)?;
-        fields.serialize_field("seed", &self.seed)?;
-        fields.serialize_field("tick", &self.tick)?;
-        fields.serialize_field("now", &self.now)?;
-        fields.serialize_field("floor", &self.floor)?;
-        fields.serialize_field("log", &self.log)?;
-        fields.serialize_field("leases", &self.leases)?;
-        fields.serialize_field("kept", &self.kept)?;
-        if has_ranges {
-            fields.serialize_field("ranges", &self.ranges)?;
-        }
-        if has_hash {
-            fields.serialize_field("hash", &self.hash)?;
-        }
-        fields.end()
+/// A [`Content`] of any format, which is not checked yet.
+#[derive(serde::Deserialize)]
+struct Fields {
+    format: u32,
+    seed: HashSeed,
+    tick: Nanos,
+    now: Timestamp,
+    floor: Token,
+    log: Option<Log>,
+    leases: Vec<Saved>,
+    kept: Vec<SavedDelay>,
+    #[serde(default)]
+    ranges: Vec<SavedRange>,
+    #[serde(default)]
+    hash: KeyHash,
+}
+
+impl Fields {
+    fn into_checkpoint(self) -> Result<Checkpoint, RestoreError> {
+        check_format(self.format)?;
+        let content = Content {
+            seed: self.seed,
+            tick: self.tick,
+            now: self.now,
+            floor: self.floor,
+            log: self.log,
+            leases: self.leases,
+            kept: self.kept,
+            ranges: self.ranges,
+            hash: self.hash,
+        };
+        check(&content)?;
+        Ok(Checkpoint { content })
     }
 }
 
-/// Content that is not checked yet. A format without field names can't say that its last fields are
-/// absent, so the number of the checkpoint's format decides that.
-struct Stored(Content);
+/// A serialization without field names can't say that its last fields are absent, so the number of
+/// the checkpoint's format decides that.
+struct Stored(Fields);
 
 impl<'de> Deserialize<'de> for Stored {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -175,25 +209,25 @@ impl<'de> Deserialize<'de> for Stored {
             "format", "seed", "tick", "now", "floor", "log", "leases", "kept", "ranges", "hash",
         ];
         deserializer
-            .deserialize_struct("Content", FIELDS, Fields)
+            .deserialize_struct("Content", FIELDS, FieldsVisitor)
             .map(Self)
     }
 }
 
-struct Fields;
+struct FieldsVisitor;
 
-impl<'de> Visitor<'de> for Fields {
-    type Value = Content;
+impl<'de> Visitor<'de> for FieldsVisitor {
+    type Value = Fields;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a checkpoint")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Content, A::Error> {
-        Content::deserialize(MapAccessDeserializer::new(fields))
+    fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Fields, A::Error> {
+        Fields::deserialize(MapAccessDeserializer::new(fields))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Content, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Fields, A::Error> {
         fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(
             fields: &mut A,
         ) -> Result<T, A::Error> {
@@ -201,7 +235,7 @@ impl<'de> Visitor<'de> for Fields {
             field.ok_or_else(|| A::Error::custom("a field of the checkpoint is missing"))
         }
         let format = next(&mut fields)?;
-        Ok(Content {
+        Ok(Fields {
             format,
             seed: next(&mut fields)?,
             tick: next(&mut fields)?,

@@ -2,19 +2,6 @@
 //!
 //! Times are in nanoseconds from the checkpoint's `now`. Everything is sorted, so equal states give
 //! equal bytes.
-//!
-//! The formats, each with its addition:
-//!
-//! 1. A lease with several holds has one row, with the number of holds and the sum of their
-//!    options.
-//! 2. A lease with several holds has a row for each hold, in their order.
-//! 3. Leases in the intention modes.
-//! 4. A list of the locks of spaces, with their bounds (`ranges.rs`). Earlier formats have no such
-//!    field.
-//! 5. The hash of names, if it is not `SipHash`, after a list of ranges that may be empty.
-//!
-//! A checkpoint is written in the oldest format that can represent it. So one without such leases
-//! has format 1, which every version reads.
 
 use super::ranges::check_length;
 use super::{RestoreError, SavedRange};
@@ -25,15 +12,6 @@ use crate::types::{
     Token, are_compatible,
 };
 
-/// The first format, used by all checkpoints that do not need a later one.
-pub(crate) const FIRST_FORMAT: u32 = 1;
-
-/// The latest format.
-pub(crate) const FORMAT: u32 = 5;
-
-/// The first format with the locks of spaces.
-pub(crate) const WITH_RANGES: u32 = 4;
-
 /// The highest floor that can be restored. It leaves 2^55 tokens above it.
 pub(crate) const MAX_FLOOR: Token = Token(FencingToken::MAX.get() - (1 << 55));
 
@@ -42,9 +20,7 @@ pub(crate) const MAX_FLOOR: Token = Token(FencingToken::MAX.get() - (1 << 55));
 pub(crate) const MAX_RAISED: Token = Token(MAX_FLOOR.0 - (1 << 55));
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Deserialize))]
 pub(crate) struct Content {
-    pub(crate) format: u32,
     /// Only its secret: see `hash`.
     pub(crate) seed: HashSeed,
     pub(crate) tick: Nanos,
@@ -58,9 +34,7 @@ pub(crate) struct Content {
     /// Keys in a lock-delay or minimum hold; sorted.
     pub(crate) kept: Vec<SavedDelay>,
     /// Sorted by key and token.
-    #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) ranges: Vec<SavedRange>,
-    #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) hash: KeyHash,
 }
 
@@ -84,7 +58,7 @@ pub(crate) struct Saved {
     pub(crate) owner: OwnerId,
     pub(crate) token: Token,
     pub(crate) mode: Mode,
-    /// The number of identical holds. More than one only in format 1. The name is stored.
+    /// The number of identical holds. Only format 1 has stored more than one. The name is stored.
     pub(crate) entries: u32,
     pub(crate) remaining: Nanos,
     #[cfg_attr(feature = "serde", serde(rename = "terms"))]
@@ -140,14 +114,6 @@ impl Saved {
         table_can_hold(self.mode) && self.entries == 1 && self.options.is_none()
     }
 
-    /// Returns `true` if its mode is one of the three that came with format 3.
-    fn has_intention_mode(&self) -> bool {
-        !matches!(
-            self.mode,
-            Mode::Exclusive | Mode::Shared | Mode::Permit { .. }
-        )
-    }
-
     fn has_max_hold(&self) -> bool {
         self.options
             .is_some_and(|options| options.max_hold.is_some())
@@ -172,7 +138,6 @@ impl Content {
         ranges: Vec<SavedRange>,
     ) -> Self {
         Self {
-            format: Self::format_of(&leases, &ranges, KeyHash::SipHash),
             seed: HashSeed::new(0),
             tick: Nanos(MIN_TICK.as_nanos() as u64),
             now: Timestamp::ZERO,
@@ -188,7 +153,6 @@ impl Content {
     /// This content, with the seed that has made its keys.
     pub(crate) fn with_seed(self, seed: HashSeed) -> Self {
         Self {
-            format: Self::format_of(&self.leases, &self.ranges, seed.key_hash()),
             seed: HashSeed::new(seed.get()),
             hash: seed.key_hash(),
             ..self
@@ -200,22 +164,6 @@ impl Content {
         self.seed.with_key_hash(self.hash)
     }
 
-    /// Returns the first format that can represent these leases.
-    #[inline(never)]
-    pub(crate) fn format_of(leases: &[Saved], ranges: &[SavedRange], hash: KeyHash) -> u32 {
-        if hash != KeyHash::SipHash {
-            FORMAT
-        } else if !ranges.is_empty() {
-            WITH_RANGES
-        } else if leases.iter().any(Saved::has_intention_mode) {
-            3
-        } else if leases.is_sorted_by(|one, next| one.name() < next.name()) {
-            FIRST_FORMAT
-        } else {
-            2
-        }
-    }
-
     /// Returns the leases, each with all its holds.
     pub(crate) fn by_lease(&self) -> impl Iterator<Item = &[Saved]> {
         self.leases.chunk_by(Saved::is_of)
@@ -223,10 +171,7 @@ impl Content {
 
     /// Returns the number of leases.
     pub(crate) fn len(&self) -> usize {
-        match self.format {
-            FIRST_FORMAT => self.leases.len(),
-            _ => self.by_lease().count() + self.ranges.len(),
-        }
+        self.by_lease().count() + self.ranges.len()
     }
 
     /// Returns the leases, grouped by key.
@@ -236,12 +181,6 @@ impl Content {
 
     /// Checks that a manager can be in this state. All other code relies on it.
     pub(crate) fn check(&self) -> Result<(), RestoreError> {
-        if !(FIRST_FORMAT..=FORMAT).contains(&self.format) {
-            return Err(RestoreError::Format {
-                found: self.format,
-                known: FORMAT,
-            });
-        }
         let tick = self.tick.to_duration();
         if !(MIN_TICK..=MAX_TICK).contains(&tick) {
             return Err(RestoreError::Tick { tick });
@@ -254,7 +193,7 @@ impl Content {
         for pair in self.leases.windows(2) {
             let lease = &pair[0];
             let next = &pair[1];
-            if lease.name() > next.name() || self.format == FIRST_FORMAT && lease.is_of(next) {
+            if lease.name() > next.name() {
                 return Err(RestoreError::Order { key: next.key });
             }
             if lease.is_of(next) && (lease.owner != next.owner || next.entries != 1) {
@@ -262,10 +201,6 @@ impl Content {
                 let reason = "has holds that are not of one lease";
                 return Err(RestoreError::Lease { key, reason });
             }
-        }
-        if self.format != Self::format_of(&self.leases, &self.ranges, self.hash) {
-            let reason = "an earlier format would do".into();
-            return Err(RestoreError::Malformed { reason });
         }
         for pair in self.kept.windows(2) {
             if pair[0].key >= pair[1].key {

@@ -99,9 +99,9 @@ fn a_missing_or_added_end_is_seen() {
 fn counts_that_promise_too_much_take_no_memory() {
     let empty = LockManager::new().checkpoint().to_bytes();
     let content = &empty[..empty.len() - 8];
-    // The last two bytes are the numbers of leases and of lock-delays.
-    assert_eq!(content[content.len() - 2..], [0, 0]);
-    for at in [1, 2] {
+    // The last bytes are the numbers of leases, of lock-delays and of ranges, and the hash.
+    assert_eq!(content[content.len() - 4..], [0; 4]);
+    for at in [2, 3, 4] {
         let mut content = content[..content.len() - at].to_vec();
         content.extend([0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]);
         let error = Checkpoint::from_bytes(&sealed(content)).unwrap_err();
@@ -127,11 +127,12 @@ fn the_binary_form_is_fixed() {
     let locks = builder.clock(ManualClock::new()).build().unwrap();
     hold(&locks, 7, 9, ms(1));
     let bytes = locks.checkpoint().to_bytes();
-    let mut content = b"tenureCP\x01\0\0\0".to_vec();
+    let mut content = b"tenureCP\x05\0\0\0".to_vec();
     // Format, seed, the tick of a million in three bytes, now, floor, no log; one lease: key,
-    // owner, token, exclusive, entered once, a million nanoseconds, no options; no lock-delay.
-    content.extend([1, 5, 0xc0, 0x84, 0x3d, 0, 1, 0]);
-    content.extend([1, 7, 9, 1, 0, 1, 0xc0, 0x84, 0x3d, 0, 0]);
+    // owner, token, exclusive, entered once, a million nanoseconds, no options; no lock-delay,
+    // no range, `SipHash`.
+    content.extend([5, 5, 0xc0, 0x84, 0x3d, 0, 1, 0]);
+    content.extend([1, 7, 9, 1, 0, 1, 0xc0, 0x84, 0x3d, 0, 0, 0, 0]);
     assert_eq!(bytes, sealed(content));
 }
 
@@ -220,21 +221,18 @@ fn contents_that_no_manager_can_have_are_refused() {
     assert!(error.to_string().contains("exclude"), "{error}");
 }
 
-/// Of a lease that was entered again there is a row for each hold, and then the format is the
-/// second.
+/// Of a lease that was entered again there is a row for each hold.
 #[test]
 fn holds_that_no_lease_can_have_are_refused() {
     let (locks, _) = manual();
     let enter = |ttl| locks.acquire(2, 1, ms(ttl)).reentrant().try_now().unwrap();
-    let entries = [enter(10), enter(20)];
+    let _entries = [enter(10), enter(20)];
     let checkpoint = locks.checkpoint();
     assert_eq!((checkpoint.len(), checkpoint.leases().count()), (1, 1));
     assert_eq!(checkpoint.leases().next().unwrap().remaining, ms(20));
-    assert_eq!(checkpoint.to_bytes()[8], 2);
     assert_eq!(stored(&checkpoint), checkpoint);
     let good = serde_json::to_value(checkpoint).unwrap();
     for (pointer, value, says) in [
-        ("/format", json!(1), "out of order"),
         ("/leases/1/owner", json!(2), "not of one lease"),
         ("/leases/1/entries", json!(2), "not of one lease"),
         ("/leases/1/token", json!(0), "out of order"),
@@ -244,11 +242,6 @@ fn holds_that_no_lease_can_have_are_refused() {
         let error = serde_json::from_value::<Checkpoint>(checkpoint).unwrap_err();
         assert!(error.to_string().contains(says), "{pointer}: {error}");
     }
-    drop(entries);
-    let mut one = serde_json::to_value(locks.checkpoint()).unwrap();
-    one["format"] = json!(2);
-    let error = serde_json::from_value::<Checkpoint>(one).unwrap_err();
-    assert!(error.to_string().contains("earlier format"), "{error}");
 }
 
 #[test]
