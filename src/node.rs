@@ -88,7 +88,7 @@ pub use self::export::Export;
 #[cfg(fuzzing)]
 pub use self::export::ended_locks;
 use self::handler::NodeHandler;
-pub use self::journal::{Journal, JournalShard, NextDelta, RaftEpochs};
+use self::journal::Journal;
 pub use self::log::{Change, LogBuilder, LogError, LogReplica, NextProposal, Proposal};
 use self::moves::ShardCounts;
 pub use self::readiness::Served;
@@ -155,7 +155,6 @@ pub struct Node {
     server: Arc<server::Server>,
     logs: Arc<log::Directory>,
     retry_throttle: Arc<log::SharedThrottle>,
-    old_logs: journal::OldLogs,
     routing: Routing,
     name: Arc<str>,
     label: Arc<str>,
@@ -481,7 +480,7 @@ impl Node {
     /// Does nothing, since a node has no reservation. It hides [`LockManager::resign`], so that the
     /// compiler warns of a call that is meant to step down.
     #[deprecated(note = "does nothing on a node: call `LogReplica::deposed`, \
-                         `Journal::resign` or `Cluster::leave`")]
+                         `LogReplica::deposed` or `Cluster::leave`")]
     pub fn resign(&self) {
         self.locks.resign();
     }

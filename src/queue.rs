@@ -62,7 +62,7 @@ use std::task::Waker;
 use crossbeam_utils::CachePadded;
 
 pub(crate) use self::holders::{
-    GuardedHolds, Holder, Holders, Lead, LeaveOutcome, Numbered, Numbering, delayed,
+    GuardedHolds, Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed,
 };
 pub(crate) use self::holds::{AutoRenewal, Hold};
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};

@@ -42,12 +42,11 @@ pub(crate) use shuttle::sync::{RwLock as ShardedLock, RwLockReadGuard as Sharded
 
 pub(crate) use self::epochs::EPOCH_BITS;
 use self::epochs::{SPARE_COUNTER_BITS, SPARE_EPOCHS};
-pub(crate) use self::error::FIRST_LOG_FORMAT;
 pub use self::error::{NotServed, ShardError, ShardState};
 pub(crate) use self::gate::{Gate, NoToken, SlotGate};
 use self::index::SharedIndex;
 pub(crate) use self::index::{KnownGate, LastIndex};
-pub(crate) use self::map::{Record, ShardJournal, ShardMap};
+pub(crate) use self::map::{Record, ShardMap};
 use self::quota::LockedCounts;
 pub(crate) use self::router::{KeyNames, Router};
 pub use self::span::Span;

@@ -58,7 +58,7 @@ impl fmt::Display for DurableError {
             Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
             Self::SessionOver => super::SessionError::Over.fmt(f),
             Self::Stalled => stalled(f),
-            Self::NoJournal => f.write_str("the shard has no journal: give it to a `LogReplica`, or open it by `Journal::lead`"),
+            Self::NoJournal => f.write_str("the shard has no journal: give it to a `LogReplica`, or to a `Cluster` with a journal"),
             Self::Closed => super::closed(f),
         }
     }

@@ -532,7 +532,6 @@ impl NodeBuilder {
             locks,
             logs,
             retry_throttle: std::sync::Arc::default(),
-            old_logs: super::journal::OldLogs::default(),
             routing: self.routing,
             name: self.cluster.into(),
             label: label.into(),

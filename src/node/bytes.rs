@@ -232,17 +232,6 @@ impl Writer {
         self.number(difference << 1 ^ (difference >> 63).wrapping_neg());
     }
 
-    /// Writes a number of a compact frame with a needless last byte. That is a flag which
-    /// [`Reader::number`] passes over.
-    pub(super) fn padded_number(&mut self, number: u64) {
-        debug_assert!(self.is_compact && number >> 63 == 0);
-        self.number(number);
-        if let Some(last) = self.bytes.last_mut() {
-            *last |= 0x80;
-        }
-        self.put([0]);
-    }
-
     #[inline]
     pub(super) fn key(&mut self, key: Key) {
         self.put(key.as_raw().to_le_bytes());
@@ -435,12 +424,6 @@ impl<'b> Reader<'b> {
     /// A `u64` of eight bytes in each frame.
     pub(super) fn hash(&mut self) -> Option<u64> {
         self.take().map(u64::from_le_bytes)
-    }
-
-    /// Whether the next number is [padded](Writer::padded_number).
-    pub(super) fn is_padded(&self) -> bool {
-        let last = self.bytes.iter().position(|&byte| byte < 0x80);
-        self.is_compact && last.is_some_and(|at| at > 0 && self.bytes[at] == 0)
     }
 
     /// See [`Writer::difference`].

@@ -268,7 +268,7 @@ impl Cluster {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn found(store: impl Store, name: &str) -> Pending<()> {
-        let charter = Charter::new(name, member::term::draw_session(false).get());
+        let charter = Charter::new(name, member::term::draw_session().get());
         let (reply, pending) = channel();
         let body = Box::new(move || founding::run(&store, charter, &reply));
         match builder::spawn("tenure-founding", body) {

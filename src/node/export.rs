@@ -1,8 +1,7 @@
 //! The export of a shard, and its bytes.
 //!
-//! An export has the lowest format that can hold it: 3 if it has any of the lists of that format,
-//! or else 2 if a space has a lock in the shard. Times count from the export. `bytes.rs` has the
-//! frame, whose magic is `tenureSX`, and the forms.
+//! This is format 3. `migrate/exports.rs` reads the earlier ones. Times count from the export.
+//! `bytes.rs` has the frame, whose magic is `tenureSX`, and the forms.
 //!
 //! - fingerprint of the cluster: `u128`
 //! - span: 0 and two `u32`, or 1 and two strings
@@ -14,25 +13,25 @@
 //!     a renewal's TTL and next time, two `u64`
 //! - keys in a lock-delay or minimum hold: list of: key `u128`, remaining `u64`
 //! - names, by key: list of: key `u128`, string
-//! - from format 2: locks of spaces, by key and token: list of: space `u128`, key `u128`, owner
+//! - locks of spaces, by key and token: list of: space `u128`, key `u128`, owner
 //!   `u64`, token `u64`, mode `u8` (plus 128 if it was transferred, 64 if its bounds are numbers),
 //!   remaining `u64`, bounds, list of the bounds of its parts in the shard (none for all of it)
 //!   - bounds: the first string, option of the first string behind
-//! - format 3: display names, by key: as the other names
-//! - format 3: transactions, by id: list of: id, TTL, option of age `u64`, phase, time of automatic
+//! - display names, by key: as the other names
+//! - transactions, by id: list of: id, TTL, option of age `u64`, phase, time of automatic
 //!   renewal, time for which it is remembered, list of its locks, list of the steps that were
 //!   rolled back (two `u64` each), list of its released locks
 //!   - phase: 0 active, 1 prepared, 2 aborted and an option of the owner that did it, 3 ended
 //!   - its locks: lock, steps. One that the export lacks is lost
 //!   - a released lock: its fingerprint `u64`, list of the bounds of its pieces that may be left
-//! - format 3: sessions, by id: list of: id, TTL, remaining, list of locks. If it was closed: id,
+//! - sessions, by id: list of: id, TTL, remaining, list of locks. If it was closed: id,
 //!   time for which it is remembered, 0, list of locks. If it has expired: the same with 1 and no
 //!   lock
-//! - format 3: leases that were entered more than once, sorted: list of: lock, number of the next
+//! - leases that were entered more than once, sorted: list of: lock, number of the next
 //!   hold `u64`, list of its holds
 //!   - its holds: number `u64` (even if it is the first, or of a session), token `u64`, 1 if it
 //!     has a guard or else 0 `u8`, option of the mode if it has lapsed
-//! - format 3: receipts of forwarded releases, sorted: list of: position as a string, the caller's
+//! - receipts of forwarded releases, sorted: list of: position as a string, the caller's
 //!   node and the number of its call (two `u64`), remaining
 
 use std::collections::BTreeMap;
@@ -43,7 +42,7 @@ use super::bytes::{Frame, MODES, Reader, Writer, index_of};
 use super::ended_transactions::Ends;
 use super::export_content::{Epochs, Exported, SavedHolders, SavedSession, SavedTransaction};
 use super::wire::forwarded::Receipt;
-use super::{ShardError, Span};
+use super::{ShardError, Span, migrate};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::queue::{Numbered, Numbering, Phase};
 use crate::types::{Key, OwnerId, Token};
@@ -154,22 +153,6 @@ impl Export {
         !self.shard.content.kept.is_empty()
     }
 
-    /// Returns the same leases without their transactions, sessions and display names. For a node
-    /// that answers [`Format`](ShardError::Format) with `known` 2, during an upgrade. Their holders
-    /// then continue by token.
-    #[must_use]
-    pub fn without_holders(&self) -> Self {
-        let shard = Exported {
-            span: self.shard.span.clone(),
-            epochs: self.shard.epochs,
-            content: self.shard.content.clone(),
-            names: self.shard.names.clone(),
-            transferred: self.shard.transferred.clone(),
-            holders: SavedHolders::default(),
-        };
-        Self::new(self.fingerprint, shard)
-    }
-
     /// Returns the export as bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -181,8 +164,7 @@ impl Export {
             transferred,
             holders,
         } = &self.shard;
-        let format = self.format();
-        let mut out = Writer::new(FRAME, format, 256 + PLAIN_BYTES * content.leases.len());
+        let mut out = Writer::new(FRAME, FRAME.known, 256 + PLAIN_BYTES * content.leases.len());
         out.put(self.fingerprint.to_le_bytes());
         out.span(span);
         out.epoch(epochs.source);
@@ -195,24 +177,9 @@ impl Export {
             out.nanos(kept.remaining);
         });
         out.list(names, Writer::name);
-        if format >= 2 {
-            out.list(&content.ranges, Writer::range);
-        }
-        if format >= 3 {
-            out.holders(holders);
-        }
+        out.list(&content.ranges, Writer::range);
+        out.holders(holders);
         out.finish()
-    }
-
-    fn format(&self) -> u32 {
-        if !self.shard.holders.is_empty() {
-            return 3;
-        }
-        if self.shard.content.ranges.is_empty() {
-            1
-        } else {
-            2
-        }
     }
 
     /// Reads what [`to_bytes`](Self::to_bytes) has written. Time and memory are linear in the
@@ -225,8 +192,12 @@ impl Export {
     /// not write these bytes, or they have changed since.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ShardError> {
         let (format, mut reader) = Reader::new(bytes, FRAME)?;
-        let export = reader.export(format);
-        let export = export.filter(|export| reader.len() == 0 && export.format() == format);
+        let export = if format == FRAME.known {
+            reader.export(|reader| Some((reader.list(Reader::range)?, reader.holders()?)))
+        } else {
+            migrate::exports::read(&mut reader, format)
+        };
+        let export = export.filter(|_| reader.len() == 0);
         let export =
             export.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))?;
         let Exported {
@@ -411,7 +382,11 @@ impl Writer {
 }
 
 impl Reader<'_> {
-    fn export(&mut self, format: u32) -> Option<Export> {
+    /// `read_rest` reads all that follows the names.
+    pub(super) fn export(
+        &mut self,
+        read_rest: impl FnOnce(&mut Self) -> Option<(Vec<SavedRange>, SavedHolders)>,
+    ) -> Option<Export> {
         let fingerprint = u128::from_le_bytes(self.take()?);
         let span = self.span()?;
         let epochs = Epochs {
@@ -438,16 +413,7 @@ impl Reader<'_> {
             Some(SavedDelay { key, remaining })
         })?;
         let names = self.list(Self::name)?;
-        let ranges = if format >= 2 {
-            self.list(Self::range)?
-        } else {
-            vec![]
-        };
-        let holders = if format >= 3 {
-            self.holders()?
-        } else {
-            SavedHolders::default()
-        };
+        let (ranges, holders) = read_rest(self)?;
         let content = Content::of_leases(leases, kept, ranges);
         let shard = Exported {
             span,

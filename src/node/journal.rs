@@ -1,4 +1,4 @@
-//! Journals: the locks of shards as entries of the embedder's log.
+//! Journals: the locks of shards as entries of a `LogReplica`'s log, or of a member's stream.
 //!
 //! A journal ships the *state* of what has changed, and no order of effects. So a grant only notes
 //! its key.
@@ -57,13 +57,11 @@ mod backlog;
 mod cut;
 mod delta;
 mod format;
-mod format_choice;
 mod holders;
 mod image;
 mod listed;
 mod log;
 mod notes;
-mod raft;
 mod reading;
 mod records;
 mod row;
@@ -75,24 +73,22 @@ mod waits;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
-pub use self::api::{Journal, JournalShard, NextDelta};
+pub(super) use self::api::Journal;
 use self::cut::Round;
 pub(crate) use self::delta::operation::Head;
+pub(super) use self::delta::operation::{Frees, Grant, Operation, Operations};
 pub(crate) use self::delta::{
-    Base, Changes, Delta, FORMAT, Header, Holder, HolderChange, Home, Listing, Section,
-    SessionState, Source, Start, Version,
+    Base, Changes, Delta, Header, Holder, HolderChange, Home, Listing, Section, SessionState,
+    Source, Start, Version,
 };
-use self::format_choice::FormatChoice;
-pub(crate) use self::format_choice::{OldLogs, PORTABLE};
+pub(super) use self::format::Known;
 use self::image::Image;
 use self::notes::Inbox;
 pub(super) use self::notes::note_range;
-pub use self::raft::RaftEpochs;
 pub(crate) use self::records::{Likely, NotedEnd, ShardCut};
 pub(crate) use self::row::{FullRow, Row};
 pub(crate) use self::sequence::Edges;
 use self::sequence::Sequence;
-pub(super) use self::time_updates::LEAST_PAUSE;
 use self::time_updates::TimeUpdates;
 use super::handler::NodeHandler;
 use super::telemetry::{BacklogProbe, IfOn};
@@ -112,8 +108,6 @@ pub(crate) struct Log {
     inbox: Mutex<Inbox>,
     /// Set while a cut reads.
     is_cutting: AtomicBool,
-    /// A copy from the state.
-    writes_format_1: AtomicBool,
     probe: BacklogProbe,
 }
 
@@ -135,7 +129,6 @@ struct State {
     /// The versions of the deltas that could not be applied.
     gaps: SpanMap<Version>,
     sequence: Sequence,
-    format: FormatChoice,
     /// Its log applies a delta only to the images that the cut has seen.
     is_chained: bool,
     /// An alarm will purge the images.

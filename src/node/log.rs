@@ -320,44 +320,6 @@ impl LogReplica {
     }
 }
 
-/// # Formats
-impl LogReplica {
-    /// Returns the format in which this replica writes the changes of locks, and its snapshots.
-    ///
-    /// It reads all formats. A log keeps that of its entries, since a replica of an earlier release
-    /// may have to read them. A new log gets the newest one, or format 2 while the node has a log
-    /// in an earlier format.
-    #[must_use]
-    pub fn format(&self) -> u32 {
-        self.0.setup.journal.format()
-    }
-
-    /// Sets that format: 2 is that of release 0.3.0, and 3 takes fewer bytes and less CPU time.
-    ///
-    /// Raise it on each replica when all of them run this release. The leader's next change of a
-    /// lock raises it for the log, and it never goes back. Ask for 2 only for a new log with a
-    /// replica of 0.3.0; 1 counts as 2. Shards move between logs of any formats.
-    ///
-    /// # Errors
-    ///
-    /// [`Shard`](LogError::Shard) if this release has no such format.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use tenure::node::{LogReplica, Node, Routing};
-    ///
-    /// let node = Node::new("bank", Routing::Hashed { slots: 16 })?;
-    /// let replica = LogReplica::new(&node, 1, 0..16)?;
-    /// replica.set_format(3)?;
-    /// assert_eq!(replica.format(), 3);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn set_format(&self, format: u32) -> Result<(), LogError> {
-        Ok(self.0.setup.journal.set_format(format)?)
-    }
-}
-
 /// # Changing shards
 ///
 /// Call these on the leader, which makes one change after the other. A crash leaves each either

@@ -3,4 +3,6 @@
 //! The user owns a log and replays it at each start, so old entries can't be converted once. No
 //! other module knows an old format, and nothing writes one.
 
+pub(super) mod deltas;
+pub(super) mod exports;
 pub(super) mod tallies;

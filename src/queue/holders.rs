@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Weak;
 use std::time::Duration;
 
-pub(crate) use self::numbering::{Lead, Numbered, Numbering};
+pub(crate) use self::numbering::{Numbered, Numbering};
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 

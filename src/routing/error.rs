@@ -127,7 +127,7 @@ pub enum ShardError {
     /// The message is of a node or a client with another version of the protocol. Different
     /// versions don't work together: stop them all, and then start them all with one version.
     OtherProtocol,
-    /// The bytes do not begin as a delta or a snapshot of a [`Journal`](crate::node::Journal) does.
+    /// The bytes do not begin as a delta or a snapshot of a journal does.
     NotADelta,
     /// The journal lacks a delta before this one, or lacked it and has not caught up since.
     #[non_exhaustive]
@@ -163,9 +163,6 @@ pub enum ShardError {
         are_spare: bool,
     },
 }
-
-/// The formats of a journal from this one on are those of a `LogReplica`.
-pub(crate) const FIRST_LOG_FORMAT: u32 = 101;
 
 impl Span {
     /// Like [`join`](Self::join), for the arguments of a split or a merge.
@@ -290,9 +287,6 @@ impl fmt::Display for ShardError {
                  open the shard without its leases"
             ),
             Self::NotAnExport => f.write_str("the bytes are no export: pass those of `Export::to_bytes`"),
-            Self::Format { found: FIRST_LOG_FORMAT, .. } => f.write_str(
-                "the bytes are those of a `LogReplica`: give this node one too, in place of its `Journal`",
-            ),
             Self::Format { found, known } => write!(
                 f,
                 "the export or delta has format {found}, and this version reads formats 1 to {known}: upgrade this node"
@@ -302,7 +296,7 @@ impl fmt::Display for ShardError {
                 f,
                 "no shard can have the content of this export or delta ({reason}): have its node make it again"
             ),
-            Self::NotADelta => f.write_str("the bytes are not what this call reads: pass those of `Journal::cut` to `apply`, and those of `snapshot` to `install`"),
+            Self::NotADelta => f.write_str("the bytes are no delta or snapshot of a journal: pass those that the log has stored"),
             Self::Gap { span, epoch, number } => write!(
                 f,
                 "the journal lacks what comes before delta {number} of epoch {epoch} for {span}: apply the entries of \

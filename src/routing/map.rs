@@ -15,12 +15,6 @@ use super::{Gate, ShardError, ShardState, Span};
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering};
 use crate::types::{Epoch, Key, Tick};
 
-/// The journal of a shard.
-pub(crate) trait ShardJournal: Any + std::fmt::Debug + Send + Sync {
-    /// Takes no lock.
-    fn writes_format_1(&self) -> bool;
-}
-
 /// One shard.
 #[derive(Debug)]
 pub(crate) struct Record {
@@ -36,7 +30,7 @@ pub(crate) struct Record {
     /// That term has lapsed, and its gate refuses grants.
     pub(crate) is_stopped: bool,
     /// Its journal, while it is open or frozen. The engine knows the type.
-    pub(crate) journal: Option<Arc<dyn ShardJournal>>,
+    pub(crate) journal: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Record {

@@ -5,9 +5,7 @@ use std::any::Any;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::{
-    Gate, Record, Routes, Routing, ShardMap, ShardState, ShardedLockReadGuard,
-};
+use super::{Gate, Record, Routes, Routing, ShardMap, ShardState, ShardedLockReadGuard};
 use crate::types::{Epoch, Key, Point, Tick};
 
 /// The names of the keys that are in use (`table/names`).

@@ -9,7 +9,7 @@ use std::cell::Cell;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{Lead, PlainRequest};
+use crate::queue::PlainRequest;
 use crate::routing::{Gate, NotServed, Router, ShardState};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Ordering, facade};
@@ -57,17 +57,14 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.table.router()
     }
 
-    /// The lead of the key's shard, if that has a journal.
-    pub(crate) fn lead_of(self, key: Key) -> Option<Lead> {
+    /// The epoch of the key's shard, if that has a journal.
+    pub(crate) fn led_epoch(self, key: Key) -> Option<Epoch> {
         let routes = self.routes()?;
         if !self.table.has_journals() {
             return None;
         }
         routes.record_of(key, |record| {
-            Some(Lead {
-                epoch: record.gate.epoch(),
-                writes_format_1: record.journal.as_ref()?.writes_format_1(),
-            })
+            record.journal.is_some().then(|| record.gate.epoch())
         })?
     }
 
@@ -158,7 +155,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             return Ok(());
         };
         let _pin = self.pin(key, named);
-        match self.lead_of(key).map(|lead| lead.epoch) {
+        match self.led_epoch(key) {
             Some(epoch) if token > routes.last_token(epoch) => Err(NotServed {
                 state: ShardState::Closed,
                 epoch: epoch.0,

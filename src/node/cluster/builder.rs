@@ -44,7 +44,6 @@ pub struct ClusterBuilder {
     /// `None` for that of the cluster.
     has_journal: Option<bool>,
     has_own_transport: bool,
-    keeps_format_1: bool,
     hooks: Option<Hooks>,
     #[cfg(feature = "network")]
     listens: Option<Listens>,
@@ -80,7 +79,6 @@ impl ClusterBuilder {
             only_routes: false,
             has_journal: None,
             has_own_transport: false,
-            keeps_format_1: false,
             hooks: None,
             #[cfg(feature = "network")]
             listens: None,
@@ -161,17 +159,6 @@ impl ClusterBuilder {
     /// lock-free grants, also choose [`NodeBuilder::grant_before_durable`].
     pub fn lose_locks_on_crash(mut self) -> Self {
         self.has_journal = Some(false);
-        self
-    }
-
-    /// Keeps the [journals](Self::with_journal) of the cluster in the
-    /// [format](crate::node::Journal::format) of release 0.2.0, for as long as this member is in
-    /// it.
-    ///
-    /// By default they are raised once all members run a later release. After that, no member can
-    /// go back to 0.2.0.
-    pub fn keep_journal_format_1(mut self) -> Self {
-        self.keeps_format_1 = true;
         self
     }
 
@@ -346,7 +333,7 @@ impl ClusterBuilder {
         let recovery = Recovery {
             store: self.store,
             settings: Settings {
-                cluster_id: term::draw_session(false).get(),
+                cluster_id: term::draw_session().get(),
                 fingerprint: node.fingerprint(),
                 term: self.term,
                 ..Settings::default()
@@ -422,7 +409,6 @@ impl ClusterBuilder {
             address: self.address.into(),
             only_routes: self.only_routes,
             journaling: OnceLock::new(),
-            keeps_format_1: self.keeps_format_1,
             stream_ends: StreamEnds::default(),
             hooks: self.hooks,
             term: self.term,

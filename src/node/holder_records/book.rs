@@ -22,7 +22,7 @@ use crate::error::TransactionError;
 use crate::node::ended_transactions::{End, Ending, Ends, Fingerprints};
 use crate::node::journal::{Log, NotedEnd};
 use crate::queue::{Acquired, LockName, Phase};
-use crate::routing::{KnownGate, ShardJournal, Span};
+use crate::routing::{KnownGate, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
 use crate::table::FIRST_HOLD;
 use crate::types::{HolderId, Key, Mode, Tick, Timestamp};
@@ -159,7 +159,7 @@ impl Notes {
     #[inline]
     fn add_end(&mut self, until: Timestamp, end: &Arc<End>) {
         let mut first = self.released.len();
-        let mut stands_for_all = !self.journal.writes_format_1();
+        let mut stands_for_all = true;
         for note in self
             .released
             .iter()

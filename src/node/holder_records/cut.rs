@@ -43,7 +43,7 @@ impl Book {
             .notes
             .as_ref()
             .is_some_and(|notes| !notes.keys.is_empty());
-        let needs_rows = has_keys || !cut.has_read_nothing() || !cut.has_ends;
+        let needs_rows = has_keys || !cut.has_read_nothing();
         if needs_rows {
             cut.file_recent();
             cut.is_unfinished = !self.read_notes(engine, cut, &mut changed);
@@ -96,7 +96,7 @@ impl Book {
             let id = own[0].0;
             let has_end = ends.binary_search(&id).is_ok();
             // An end takes the locks that are over out of the image's record.
-            if !(has_end && cut.has_ends) || self.records.contains_key(&id) {
+            if !has_end || self.records.contains_key(&id) {
                 let keys = own.iter().filter_map(|(_, key)| *key);
                 self.write_change(engine, cut, id, keys, has_end);
             }
@@ -286,7 +286,7 @@ impl Book {
                     steps: lock.steps[kept_steps..].into(),
                     kept_tokens,
                     earlier: lock.earlier()[kept_tokens..].to_vec(),
-                    home: if cut.has_ends && is_lost(engine, lock) {
+                    home: if is_lost(engine, lock) {
                         lock.span(engine).map(Home::span)
                     } else {
                         None

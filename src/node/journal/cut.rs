@@ -42,7 +42,7 @@ const HOLDER_SIZE: usize = 150;
 const NAMES_SIZE: usize = 128;
 
 /// About the bytes of an empty section for that span, or of a base.
-pub(super) fn size_of_head(span: &Span) -> usize {
+fn size_of_head(span: &Span) -> usize {
     70 + span.start().len() + span.end().len()
 }
 
@@ -140,7 +140,6 @@ impl JournalHandler<'_> {
         log.is_cutting.store(true, Ordering::SeqCst);
         let _done = scopeguard::guard((), |()| log.is_cutting.store(false, Ordering::SeqCst));
         let mut output = Output {
-            format: state.format.get(),
             sections: self.begin_epochs(state),
             ..Output::default()
         };
@@ -160,12 +159,11 @@ impl JournalHandler<'_> {
             }
         }
         let Output {
-            format,
             mut sections,
             operations,
             ..
         } = output;
-        self.add_time_updates(log, state, &mut sections);
+        self.add_time_update(log, state, &mut sections);
         // A round that is left needs its commit, even of an empty delta.
         if sections.is_empty() && state.round.is_none() {
             return None;
@@ -193,7 +191,6 @@ impl JournalHandler<'_> {
             cut_at: IfOn::new(|| self.engine.time.precise_now()),
         });
         Some(Delta {
-            format,
             source: Source {
                 origin: log.origin,
                 cut: state.cuts,
@@ -201,8 +198,7 @@ impl JournalHandler<'_> {
             index: state.sequence.next(),
             sections,
             operations,
-            is_portable: false,
-            has_positions: state.is_chained && format >= 3,
+            has_positions: state.is_chained,
         })
     }
 
@@ -381,7 +377,6 @@ impl JournalHandler<'_> {
             image,
             pins: &mut led.pins,
             reading,
-            has_ends: output.format >= 2,
             output,
             first_operation,
             is_new: false,
@@ -398,9 +393,7 @@ impl JournalHandler<'_> {
         let mut changes = None;
         if !reading.has_only_operations() {
             image.file_recent();
-            changes = self
-                .compare(&span, image, std::mem::take(reading), output.format)
-                .boxed();
+            changes = self.compare(&span, image, std::mem::take(reading)).boxed();
         }
         let operations = first_operation..output.operations.list.len();
         if changes.is_some() || !operations.is_empty() {
@@ -603,7 +596,7 @@ impl JournalHandler<'_> {
 
     /// The changes that make the image agree with the reading.
     #[inline(never)]
-    fn compare(self, span: &Span, image: &Image, mut reading: Reading, format: u32) -> Changes {
+    fn compare(self, span: &Span, image: &Image, mut reading: Reading) -> Changes {
         let mut changes = Changes::default();
         reading.sort();
         // The locks that were read, and that a heartbeat in this section prolongs.
@@ -628,9 +621,7 @@ impl JournalHandler<'_> {
             if *row == *old {
                 return false;
             }
-            if format >= 3
-                && let Some(patch) = Patch::between(*key, &old, row)
-            {
+            if let Some(patch) = Patch::between(*key, &old, row) {
                 changes.patches.push(patch);
                 return false;
             }

@@ -14,25 +14,18 @@ use smallvec::SmallVec;
 use self::operation::Operations;
 use super::row::{Patch, Row};
 use crate::checkpoint::{Bounds, SavedRange};
-use crate::node::ended_transactions::End;
 use crate::queue::{LockName, Phase, Steps};
 use crate::routing::{Routing, Span};
 use crate::types::{Epoch, HolderId, Key, Nanos, Timestamp, Token};
 
-/// The newest format.
-pub(crate) const FORMAT: u32 = 3;
-
 /// One entry of the log, or a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Delta {
-    pub(crate) format: u32,
     pub(crate) source: Source,
     /// Its position in the log: see `sequence.rs`. Zero in the snapshot of a span.
     pub(crate) index: u64,
     pub(crate) sections: Vec<Section>,
     pub(crate) operations: Operations,
-    /// It is a snapshot that leaves the format of its log open (`format_choice.rs`).
-    pub(crate) is_portable: bool,
     /// Its bytes name a shard by one position. That needs a log in which a delta is applied only to
     /// the images that its cut has seen.
     pub(crate) has_positions: bool,
@@ -51,7 +44,7 @@ impl Delta {
     /// Whether both have the same effect. The numbers of their heads may differ.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         let mut sections = self.sections.iter().zip(&other.sections);
-        (self.format, self.source, self.index) == (other.format, other.source, other.index)
+        (self.source, self.index) == (other.source, other.index)
             && self.sections.len() == other.sections.len()
             && sections.all(|(own, other)| own.is_like(other))
             && self.operations.is_like(&other.operations)
@@ -104,7 +97,6 @@ pub(crate) struct Section {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     pub(crate) rows: Vec<(Key, Row)>,
-    /// Only format 3 has these.
     pub(crate) patches: Vec<Patch>,
     /// `None` for a lock that is over.
     pub(crate) ranges: Vec<(LockName, Option<SavedRange>)>,
@@ -114,7 +106,7 @@ pub(crate) struct Changes {
 
 impl Changes {
     /// `None` if they are empty.
-    pub(super) fn boxed(self) -> Option<Box<Self>> {
+    pub(crate) fn boxed(self) -> Option<Box<Self>> {
         let is_empty = self.rows.is_empty()
             && self.patches.is_empty()
             && self.ranges.is_empty()
@@ -193,8 +185,8 @@ pub(crate) struct Listing {
     /// In a change: so many first steps of the lock in the image come before these.
     pub(crate) kept_steps: usize,
     pub(crate) steps: Steps,
-    /// In a change of format 3: so many first earlier tokens come before these. They are those of
-    /// the holder's lock on that key in the image, which may be the one that this replaces.
+    /// In a change: so many first earlier tokens come before these. They are those of the holder's
+    /// lock on that key in the image, which may be the one that this replaces.
     pub(crate) kept_tokens: usize,
     /// Its tokens from before upgrades, in their order.
     pub(crate) earlier: Vec<Token>,
@@ -267,23 +259,6 @@ impl HolderChange {
             released: vec![],
             prolonged: None,
         }
-    }
-
-    /// An end, in format 1. That needs a TTL, which matters only for a record with live locks.
-    pub(super) fn of_end(end: &End, until: Timestamp, ttl: Duration) -> Self {
-        let holder = Holder::of_transaction(end.id);
-        let header = Header::Transaction {
-            age: None,
-            phase: end.phase(),
-            renewed_until: Timestamp::ZERO,
-            undone: vec![],
-        };
-        let mut change = Self::new(holder, ttl, until, header);
-        if let Some(lock) = end.lost() {
-            change.listed.push((lock, Listing::default()));
-        }
-        change.released = end.notes();
-        change
     }
 }
 

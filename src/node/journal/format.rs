@@ -1,70 +1,63 @@
-//! The bytes of deltas and snapshots: formats 1 and 2. `format/third.rs` has format 3.
+//! The bytes of deltas and snapshots: format 3. `node/migrate/deltas.rs` reads the earlier ones.
 //!
-//! `node/bytes.rs` has the frame, whose magic is `tenureJD`, and the forms. `node/export.rs` has
-//! those of a span, a hold, a lock of a space, a phase and the numbers of holds. Times are
-//! readings of the leader's clock.
+//! `node/bytes.rs` has the compact frame, whose magic is `tenureJD`, and the forms.
+//! `node/export.rs` has those of a span, a hold, a lock of a space, a phase and the numbers of
+//! holds. Times are readings of the leader's clock.
 //!
 //! - fingerprint of the cluster: `u128`
-//! - the journal that has cut it, and the count of its cuts; zeros in a snapshot: two `u64`
-//! - its index in the log; zero in the snapshot of a span: `u64`
-//! - sections: list of: span, version, time of the cut, start, list of rows, list of locks in
-//!   spaces, list of holders
-//!   - version: epoch `u64`, number `u64`
-//!   - start: 0: the previous version; 1 and a list of bases; 2: nothing; 3: the span has left the
-//!     log
+//! - the journal that has cut it, and the count of its cuts; zeros in a snapshot: twice eight bytes
+//! - its index in the log; zero in the snapshot of a span: eight bytes
+//! - the sections and their operations (`format/sections.rs`)
+//!
+//! # The parts of a section
+//!
+//! - version: epoch `u64`, number `u64`
+//! - start: 0: the previous version; 1 and a list of bases; 2: nothing; 3: the span has left the
+//!   log
 //!   - a base: span, version, what is added to its times `i128`
-//!   - a row: 0 and a key that is free; 1, a hold and an option of its key's name; or 2, key,
-//!     list of holds, option of the end of its lock-delay or minimum hold, option of its name,
-//!     list of token `u64` and numbers of holds
-//!   - a lock in a space: 0 and a lock that is over; or 1 and the lock
-//!   - a holder: id, TTL, time until which it is remembered, header, list of locks that it has no
-//!     more, list of its new locks with their steps and a list of their earlier tokens `u64`, list
-//!     of released locks as in an export, option of the time of a heartbeat
+//! - a row: 0 and a key that is free; 1, a hold and an option of its key's name; or 2, key, list of
+//!   holds, option of the end of its lock-delay or minimum hold, option of its name, list of token
+//!   `u64` and numbers of holds
+//! - a lock in a space: 0 and a lock that is over; or 1 and the lock
+//! - a holder: head, list of locks that it has no more, list of its new locks, list of released
+//!   locks as in an export
+//!   - head: id, TTL, time until which it is remembered, header, option of the time of a heartbeat
 //!   - header: 0 for a transaction, option of age `u64`, phase, end of automatic renewal, list of
-//!     steps that were rolled back (two `u64` each); or 1 for a session (2 if it has an id), and
-//!     then 0 if it has expired, 1 and its deadline, or 2 if it was closed
-//!
-//! Format 2 is a compact frame, and differs in these parts:
-//!
-//! - A section ends with a list of grants, and a list of ends: the time until which it is
-//!   remembered, and the end.
-//!   - a grant: key; token and deadline in eight bytes each; step `u64`; option of its name, which
-//!     shares no bytes; its transaction
-//!   - that transaction: id, TTL, time until which it is remembered, option of age `u64`, 1 if it
-//!     is prepared or else 0
-//!   - an end: id; its kind; list of the fingerprints of its locks `u64`
+//!     steps that were newly rolled back (two `u64` each); or 1 for a session (2 if it has an id),
+//!     and then 0 if it has expired, 1 and its deadline, or 2 if it was closed
+//!   - a new lock: the number of its row in the section from 1, if that has nothing but this lease,
+//!     or else 0 and the lock; the number of its first steps that stay, and the other steps; the
+//!     number of its earlier tokens that stay, and a list of the others; an option of its span, if
+//!     it is lost
+//! - an end: id; its kind; list of the fingerprints of its locks, in eight bytes each
 //!   - that kind: 0 committed; 1 and the lock that its commit has found lost; 2 aborted and an
 //!     option of the owner that did it; or 3 committed, and a list of the released ranges that have
 //!     pieces left, as in a holder
-//! - An end is *shared*. So is the transaction of a grant, and the head of a holder: all up to its
-//!   header, and its heartbeat. A shared part is 0 and its bytes, or the number of an earlier one
-//!   of its kind, from 1. A head with steps that were rolled back gets no number.
-//! - In a portable snapshot, the number of sections ends with a needless byte of 0.
-//! - A header has only the steps that were newly rolled back.
-//! - A new lock of a holder is the number of its row in the section from 1, if that has nothing but
-//!   this lease; or else 0 and the lock. Its steps follow the number of its first steps that stay,
-//!   a `u64`. An option of a span follows its earlier tokens: that of a lock that is lost.
+//!
+//! An end is *shared*, and so is the head of a holder. A shared part is 0 and its bytes, or the
+//! number of an earlier one of its kind, from 1. A head with steps that were rolled back gets no
+//! number.
 
-mod third;
+mod sections;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
-use super::delta::operation::{Frees, Grant, Head, Names, Operation, Operations};
 use super::{
-    Base, Changes, Delta, FORMAT, FullRow, Header, Holder, HolderChange, Home, Listing, Log, Row,
-    Section, SessionState, Source, Start, Version,
+    Base, Changes, Delta, FullRow, Header, Holder, HolderChange, Home, Listing, Log, Row,
+    SessionState, Source, Start, Version,
 };
 use crate::checkpoint::SavedRange;
-use crate::node::ShardError;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::ended_transactions::{End, Ending};
 use crate::node::released_locks::{Released, Rest};
+use crate::node::{ShardError, migrate};
 use crate::queue::LockName;
-use crate::types::{FencingToken, Key, Mode, Timestamp, Token};
+use crate::types::{Key, Token};
 
+const FORMAT: u32 = 3;
 const FRAME: Frame = Frame {
     magic: *b"tenureJD",
     known: FORMAT,
@@ -76,21 +69,15 @@ pub(super) const HEAD: usize = 52;
 /// The shared parts that were written, each with its number.
 #[derive(Default)]
 struct Written<'d> {
-    /// The format is 3 or later.
-    keeps_tokens: bool,
     /// The last head of each holder.
     heads: HashMap<Holder, (u64, &'d HolderChange), RandomState>,
     head_count: u64,
-    /// By the index of their head.
-    grantees: HashMap<usize, u64, RandomState>,
     ends: HashMap<*const End, u64, RandomState>,
 }
 
 /// The shared parts that were read. The heads have no locks.
 #[derive(Default)]
-struct Known {
-    /// The format is 3 or later.
-    keeps_tokens: bool,
+pub(in crate::node) struct Known {
     heads: Vec<HolderChange>,
     ends: Vec<Arc<End>>,
 }
@@ -109,25 +96,13 @@ pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
         .filter_map(|section| section.changes.as_ref());
     let rows: usize = changes.map(|changes| changes.rows.len()).sum();
     let items = rows + delta.sections.len() + delta.operations.list.len();
-    let mut out = Writer::new(FRAME, delta.format, 256 + 80 * items);
+    let mut out = Writer::new(FRAME, FORMAT, 256 + 80 * items);
     out.put(fingerprint.to_le_bytes());
     for number in [delta.source.origin, delta.source.cut, delta.index] {
         out.put(number.to_le_bytes());
     }
     debug_assert_eq!(out.written(), HEAD, "the head identifies a delta");
-    if delta.format >= 3 {
-        third::write(&mut out, delta);
-        return out.finish();
-    }
-    let mut written = Written::default();
-    if delta.is_portable {
-        out.padded_number(delta.sections.len() as u64);
-    } else {
-        out.number(delta.sections.len() as u64);
-    }
-    for section in &delta.sections {
-        out.section(section, &delta.operations, &mut written);
-    }
+    sections::write(&mut out, delta);
     out.finish()
 }
 
@@ -202,39 +177,6 @@ impl Writer {
         }
     }
 
-    fn section<'d>(&mut self, section: &'d Section, all: &Operations, written: &mut Written<'d>) {
-        self.span(&section.span);
-        self.version(section.version);
-        self.timestamp(section.time);
-        self.start(&section.start);
-        match &section.changes {
-            Some(changes) => self.changes(changes, written),
-            None => (0..3).for_each(|_| self.number(0)),
-        }
-        let operations = all.of(section);
-        if !self.is_compact {
-            return debug_assert!(operations.is_empty(), "format 1 has none");
-        }
-        let grants = operations.partition_point(|own| matches!(own, Operation::Grant { .. }));
-        for list in [&operations[..grants], &operations[grants..]] {
-            self.list(list, |out, operation| match operation {
-                Operation::Grant { head, grant } => {
-                    out.grant(grant, &all.names);
-                    out.grantee(*head, &all.heads[*head], written);
-                }
-                Operation::End {
-                    frees: Frees::Named,
-                    until,
-                    end,
-                } => {
-                    out.timestamp(*until);
-                    out.end(end, written);
-                }
-                _ => debug_assert!(false, "format 2 has only grants and ends"),
-            });
-        }
-    }
-
     /// The lists of a section's rows, locks in spaces, and holders.
     #[inline(never)]
     fn changes<'d>(&mut self, changes: &'d Changes, written: &mut Written<'d>) {
@@ -249,29 +191,6 @@ impl Writer {
         for change in &changes.holders {
             self.holder(change, &changes.rows, written);
         }
-    }
-
-    #[inline]
-    fn grant(&mut self, grant: &Grant, names: &Names) {
-        self.key(grant.key);
-        self.put(grant.token.0.to_le_bytes());
-        self.put(grant.deadline.as_nanos().to_le_bytes());
-        self.number(grant.step);
-        self.option(names.get(grant.name), Self::whole_string);
-    }
-
-    fn grantee(&mut self, index: usize, to: &Head, written: &mut Written<'_>) {
-        let next = written.grantees.len() as u64 + 1;
-        let number = *written.grantees.entry(index).or_insert(next);
-        if number < next {
-            return self.number(number);
-        }
-        self.put([0]);
-        self.id(to.id);
-        self.nanos(to.ttl);
-        self.timestamp(to.kept_until);
-        self.option(to.age, Self::number);
-        self.put([u8::from(to.is_prepared)]);
     }
 
     #[inline]
@@ -344,25 +263,21 @@ impl Writer {
     }
 
     fn head<'d>(&mut self, change: &'d HolderChange, written: &mut Written<'d>) {
-        if self.is_compact {
-            let known = written.heads.get(&change.holder);
-            if let Some((number, _)) = known.filter(|(_, own)| has_same_head(own, change)) {
-                return self.number(*number);
-            }
-            self.put([0]);
-            // Otherwise a few bytes could stand for any amount of memory.
-            if !change.header.has_undone() {
-                written.head_count += 1;
-                (written.heads).insert(change.holder, (written.head_count, change));
-            }
+        let known = written.heads.get(&change.holder);
+        if let Some((number, _)) = known.filter(|(_, own)| has_same_head(own, change)) {
+            return self.number(*number);
+        }
+        self.put([0]);
+        // Otherwise a few bytes could stand for any amount of memory.
+        if !change.header.has_undone() {
+            written.head_count += 1;
+            (written.heads).insert(change.holder, (written.head_count, change));
         }
         self.id(change.holder.id);
         self.time(change.ttl);
         self.timestamp(change.kept_until);
         self.header(&change.header);
-        if self.is_compact {
-            self.option(change.prolonged, Self::timestamp);
-        }
+        self.option(change.prolonged, Self::timestamp);
     }
 
     fn holder<'d>(
@@ -375,34 +290,21 @@ impl Writer {
         self.list(&change.unlisted, |out, lock| out.lock(*lock));
         self.list(&change.listed, |out, (lock, listing)| {
             out.listed(*lock, rows);
-            debug_assert!(out.is_compact || listing.kept_steps == 0);
-            if out.is_compact {
-                out.number(listing.kept_steps as u64);
-            }
+            out.number(listing.kept_steps as u64);
             out.steps(&listing.steps);
-            debug_assert!(written.keeps_tokens || listing.kept_tokens == 0);
-            if written.keeps_tokens {
-                out.number(listing.kept_tokens as u64);
-            }
+            out.number(listing.kept_tokens as u64);
             out.list(&listing.earlier, |out, token| out.token(*token));
-            if out.is_compact {
-                out.option(listing.home.as_ref(), |out, home| out.span(&home.to_span()));
-            }
+            out.option(listing.home.as_ref(), |out, home| out.span(&home.to_span()));
         });
         self.released(&change.released);
-        if !self.is_compact {
-            self.option(change.prolonged, Self::timestamp);
-        }
     }
 
     fn listed(&mut self, lock @ (key, token): LockName, rows: &[(Key, Row)]) {
-        if self.is_compact {
-            let at = rows.binary_search_by_key(&key, |(own, _)| *own).ok();
-            if let Some(at) = at.filter(|&at| rows[at].1.only_token() == Some(token)) {
-                return self.number(at as u64 + 1);
-            }
-            self.put([0]);
+        let at = rows.binary_search_by_key(&key, |(own, _)| *own).ok();
+        if let Some(at) = at.filter(|&at| rows[at].1.only_token() == Some(token)) {
+            return self.number(at as u64 + 1);
         }
+        self.put([0]);
         self.lock(lock);
     }
 
@@ -441,7 +343,6 @@ impl Writer {
 impl Reader<'_> {
     fn delta(&mut self, format: u32, log: &Log) -> Option<Delta> {
         let mut delta = Delta {
-            format,
             source: Source {
                 origin: self.hash()?,
                 cut: self.hash()?,
@@ -449,18 +350,15 @@ impl Reader<'_> {
             index: self.hash()?,
             ..Delta::default()
         };
-        if format >= 3 {
-            third::read(self, &mut delta, log)?;
+        if format == FORMAT {
+            sections::read(self, &mut delta, log)?;
         } else {
-            let mut known = Known::default();
-            delta.is_portable = self.is_padded();
-            delta.sections =
-                self.list(|reader| reader.section(&mut delta.operations, &mut known))?;
+            migrate::deltas::read(self, format, &mut delta)?;
         }
         Some(delta)
     }
 
-    fn version(&mut self) -> Option<Version> {
+    pub(in crate::node) fn version(&mut self) -> Option<Version> {
         Version::checked(self.epoch()?, self.number()?)
     }
 
@@ -473,14 +371,14 @@ impl Reader<'_> {
     }
 
     /// A lock in a space, with `None` if it is over.
-    fn range_change(&mut self) -> Option<(LockName, Option<SavedRange>)> {
+    pub(in crate::node) fn range_change(&mut self) -> Option<(LockName, Option<SavedRange>)> {
         match self.option(Self::range)? {
             Some(range) => Some((range.name(), Some(range))),
             None => Some((self.lock()?, None)),
         }
     }
 
-    fn start(&mut self) -> Option<Start> {
+    pub(in crate::node) fn start(&mut self) -> Option<Start> {
         Some(match self.take()? {
             [0] => Start::Previous,
             [1] => Start::Bases(self.list(Self::base)?),
@@ -501,73 +399,15 @@ impl Reader<'_> {
         })
     }
 
-    fn section(&mut self, operations: &mut Operations, known: &mut Known) -> Option<Section> {
-        let mut section = Section::new(
-            self.span()?,
-            self.version()?,
-            self.timestamp()?,
-            self.start()?,
-        );
-        section.changes = self.changes(known)?.boxed();
-        let first = operations.list.len();
-        if self.is_compact {
-            for _ in 0..self.number()? {
-                operations.list.push(Operation::Grant {
-                    grant: self.grant(&mut operations.names)?,
-                    head: self.grantee(&mut operations.heads)?,
-                });
-            }
-            for _ in 0..self.number()? {
-                operations.list.push(Operation::End {
-                    frees: Frees::Named,
-                    until: self.timestamp()?,
-                    end: self.end(known)?,
-                });
-            }
-        }
-        section.operations = first..operations.list.len();
-        Some(section)
-    }
-
     /// The index of an earlier part or of a row. The inner `None` says that the bytes follow.
     #[expect(clippy::option_option, reason = "the outer one is the error")]
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn reference(&mut self) -> Option<Option<usize>> {
-        if !self.is_compact {
-            return Some(None);
-        }
+    pub(in crate::node) fn reference(&mut self) -> Option<Option<usize>> {
         Some(usize::try_from(self.number()?).ok()?.checked_sub(1))
     }
 
-    fn grant(&mut self, names: &mut Names) -> Option<Grant> {
-        Some(Grant {
-            key: self.key()?,
-            token: FencingToken::new(self.hash()?).ok()?.to_token(),
-            deadline: Timestamp::from_nanos(self.hash()?),
-            step: self.number()?,
-            name: names.add(self.option(Self::whole_string)?),
-            mode: Mode::Exclusive,
-        })
-    }
-
-    fn grantee(&mut self, heads: &mut Vec<Head>) -> Option<usize> {
-        if let Some(at) = self.reference()? {
-            return (at < heads.len()).then_some(at);
-        }
-        heads.push(Head {
-            id: self.id()?,
-            ttl: self.nanos()?,
-            kept_until: self.timestamp()?,
-            age: self.option(Self::number)?,
-            is_prepared: self.option(|_| Some(()))?.is_some(),
-            renewed_until: Timestamp::ZERO,
-            undone: 0..0,
-        });
-        Some(heads.len() - 1)
-    }
-
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn end(&mut self, known: &mut Known) -> Option<Arc<End>> {
+    pub(in crate::node) fn end(&mut self, known: &mut Known) -> Option<Arc<End>> {
         if let Some(at) = self.reference()? {
             return known.ends.get(at).cloned();
         }
@@ -588,11 +428,11 @@ impl Reader<'_> {
         Some(Arc::new(End::new(id, ending, self.hashes()?)))
     }
 
-    fn released(&mut self) -> Option<Vec<(u64, Rest)>> {
+    pub(in crate::node) fn released(&mut self) -> Option<Vec<(u64, Rest)>> {
         self.list(|reader| Some((reader.hash()?, reader.pieces()?)))
     }
 
-    fn row(&mut self) -> Option<(Key, Row)> {
+    pub(in crate::node) fn row(&mut self) -> Option<(Key, Row)> {
         match self.take()? {
             [0] => Some((self.key()?, Row::Free)),
             [1] => {
@@ -630,41 +470,40 @@ impl Reader<'_> {
         is_valid.then_some((key, row))
     }
 
-    fn head(&mut self, known: &mut Known) -> Option<HolderChange> {
+    pub(in crate::node) fn head(&mut self, known: &mut Known) -> Option<HolderChange> {
         if let Some(at) = self.reference()? {
             return known.heads.get(at).cloned();
         }
+        let mut head = self.head_to_header()?;
+        head.prolonged = self.option(Self::timestamp)?;
+        if !head.header.has_undone() {
+            known.heads.push(head.clone());
+        }
+        Some(head)
+    }
+
+    /// A head without its heartbeat.
+    pub(in crate::node) fn head_to_header(&mut self) -> Option<HolderChange> {
         let id = self.id()?;
         let ttl = self.time()?;
         let kept_until = self.timestamp()?;
         let header = self.header()?;
         let is_session = matches!(header, Header::Session { .. });
-        let mut head = HolderChange::new(Holder { id, is_session }, ttl, kept_until, header);
-        if self.is_compact {
-            head.prolonged = self.option(Self::timestamp)?;
-            if !head.header.has_undone() {
-                known.heads.push(head.clone());
-            }
-        }
-        Some(head)
+        let holder = Holder { id, is_session };
+        Some(HolderChange::new(holder, ttl, kept_until, header))
     }
 
     fn holder(&mut self, rows: &[(Key, Row)], known: &mut Known) -> Option<HolderChange> {
         let mut change = self.head(known)?;
         change.unlisted = self.list(Self::lock)?;
         for _ in 0..self.number()? {
-            change
-                .listed
-                .push((self.listed(rows)?, self.listing(known)?));
+            change.listed.push((self.listed(rows)?, self.listing()?));
         }
         change.released = self.released()?;
-        if !self.is_compact {
-            change.prolonged = self.option(Self::timestamp)?;
-        }
         Some(change)
     }
 
-    fn listed(&mut self, rows: &[(Key, Row)]) -> Option<LockName> {
+    pub(in crate::node) fn listed(&mut self, rows: &[(Key, Row)]) -> Option<LockName> {
         let Some(at) = self.reference()? else {
             return self.lock();
         };
@@ -672,25 +511,13 @@ impl Reader<'_> {
         Some((*key, row.only_token()?))
     }
 
-    fn listing(&mut self, known: &Known) -> Option<Listing> {
+    fn listing(&mut self) -> Option<Listing> {
         Some(Listing {
-            kept_steps: if self.is_compact {
-                self.number()?.try_into().ok()?
-            } else {
-                0
-            },
+            kept_steps: self.number()?.try_into().ok()?,
             steps: self.steps()?,
-            kept_tokens: if known.keeps_tokens {
-                self.number()?.try_into().ok()?
-            } else {
-                0
-            },
+            kept_tokens: self.number()?.try_into().ok()?,
             earlier: self.list(|reader| reader.number().map(Token))?,
-            home: if self.is_compact {
-                self.option(Self::span)?.map(Home::span)
-            } else {
-                None
-            },
+            home: self.option(Self::span)?.map(Home::span),
         })
     }
 

@@ -245,13 +245,6 @@ impl Image {
         rows.into_iter()
     }
 
-    /// The number of its leases and of its locks in spaces.
-    pub(super) fn count(&self) -> usize {
-        self.rows.values().map(Row::count).sum::<usize>()
-            + self.recent.held().count()
-            + self.ranges.len()
-    }
-
     /// The deadline of a lease, or of a lock in a space.
     pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Timestamp> {
         let of_lease = match self.recent.on(key).find(|(_, own)| own.token == token) {

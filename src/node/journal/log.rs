@@ -10,34 +10,24 @@
 //! | | something earlier | a gap |
 //! | nothing | | it replaces all that is earlier |
 
-use std::any::Any;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, atomic};
 use std::time::Duration;
 
 use super::delta::operation::{Operation, Operations};
-use super::delta::{Base, Delta, FORMAT, Section, Start, Version};
+use super::delta::{Base, Delta, Section, Start, Version};
 use super::image::{Image, has_key, range_within};
 use super::notes::Inbox;
 use super::sequence::{Edges, Sequence};
-use super::{JournalHandler, Led, Log, OldLogs, PORTABLE, Pins, State};
+use super::{JournalHandler, Led, Log, Pins, State};
 use crate::node::telemetry::BacklogProbe;
-use crate::routing::{Record, Router, ShardError, ShardJournal, Span, SpanMap};
+use crate::routing::{Record, Router, ShardError, Span, SpanMap};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::types::{Epoch, Key, Nanos, Timestamp};
 
 /// The holders without locks are forgotten no more often than this, unless deltas come.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The summary of a shard in a journal.
-#[derive(Debug)]
-pub(crate) struct Summary {
-    pub(crate) span: Span,
-    pub(crate) version: Version,
-    pub(crate) locks: usize,
-    pub(crate) is_led: bool,
-}
 
 /// A span that a journal has, or has forgotten.
 #[derive(Debug)]
@@ -72,29 +62,13 @@ impl Log {
             state: Mutex::new(State::default()),
             inbox: Mutex::new(Inbox::new(timeout)),
             is_cutting: AtomicBool::new(false),
-            writes_format_1: AtomicBool::new(false),
             probe: BacklogProbe::default(),
         })
     }
 
     /// The journal of a shard that is open or frozen.
     pub(crate) fn of(record: &Record) -> Option<Arc<Self>> {
-        let journal: Arc<dyn Any + Send + Sync> = record.journal.clone()?;
-        journal.downcast().ok()
-    }
-
-    pub(crate) fn summaries(&self) -> Vec<Summary> {
-        let state = self.state.lock();
-        let mut summaries = vec![];
-        for (span, image) in state.images.iter() {
-            summaries.push(Summary {
-                span: span.clone(),
-                version: image.version,
-                locks: image.count(),
-                is_led: state.led.overlaps(span),
-            });
-        }
-        summaries
+        record.journal.clone()?.downcast().ok()
     }
 
     pub(crate) fn known_spans(&self) -> SpanMap<KnownSpan> {
@@ -153,37 +127,9 @@ impl Log {
         self.is_cutting.load(Ordering::SeqCst)
     }
 
-    /// The format in which it writes.
-    pub(crate) fn format(&self) -> u32 {
-        self.state.lock().format.get()
-    }
-
-    pub(crate) fn choose_format(&self, format: u32) {
-        debug_assert!(
-            (1..=FORMAT).contains(&format),
-            "no reader knows that format"
-        );
-        let mut state = self.state.lock();
-        state.format.chosen = Some(format);
-        self.note_format(&state);
-    }
-
-    /// Called before its first entry, with the count of its node.
-    pub(crate) fn count_among(&self, old_logs: &OldLogs) {
-        self.state.lock().format.old_logs = old_logs.clone();
-    }
-
-    /// For the journal of a `LogReplica`, whose commands form a chain. Each release that has those
-    /// reads format 2.
-    pub(crate) fn set_chained(&self, least_format: u32) {
-        let mut state = self.state.lock();
-        state.is_chained = true;
-        state.format.least = least_format.min(PORTABLE);
-    }
-
-    fn note_format(&self, state: &State) {
-        self.writes_format_1
-            .store(state.format.get() == 1, Ordering::SeqCst);
+    /// For the journal of a `LogReplica`, whose commands form a chain.
+    pub(crate) fn set_chained(&self) {
+        self.state.lock().is_chained = true;
     }
 
     /// Called when the gate of a shard has closed, before its leases go.
@@ -203,12 +149,6 @@ impl Log {
     /// Whether it leads a part of the span.
     pub(crate) fn leads(&self, span: &Span) -> bool {
         self.state.lock().led.overlaps(span)
-    }
-}
-
-impl ShardJournal for Log {
-    fn writes_format_1(&self) -> bool {
-        self.writes_format_1.load(Ordering::SeqCst)
     }
 }
 
@@ -593,8 +533,6 @@ impl JournalHandler<'_> {
             return self.node.close_led(log, &led).and(Err(gap));
         }
         state.sequence.advance(delta.index);
-        state.format.note_entry(&delta);
-        log.note_format(&state);
         // A reading that lags would take time off the locks.
         let now = self.engine.time.precise_now();
         let made = now.signed() - i128::from(age.0);
@@ -763,8 +701,10 @@ impl JournalHandler<'_> {
             state.check_gaps(span)?;
         }
         state.images.values_mut().for_each(Image::file_recent);
-        let mut snapshot = state.format.snapshot(true);
-        snapshot.index = state.sequence.applied();
+        let mut snapshot = Delta {
+            index: state.sequence.applied(),
+            ..Delta::default()
+        };
         for (own, image) in state.images.iter() {
             image.add_to(&mut snapshot, own.clone(), now);
         }
@@ -787,7 +727,7 @@ impl JournalHandler<'_> {
         let now = self.engine.time.now();
         state.check_gaps(span)?;
         state.sequence.check_last_entry()?;
-        let mut snapshot = state.format.snapshot(false);
+        let mut snapshot = Delta::default();
         for (own, image) in state.filed_images(span) {
             let Some(part) = own.within(span) else {
                 continue;
@@ -835,9 +775,6 @@ impl JournalHandler<'_> {
         state.gaps = SpanMap::default();
         state.sequence = Sequence::default();
         state.sequence.advance(snapshot.index);
-        state.format.forget_entries();
-        state.format.note_entry(&snapshot);
-        log.note_format(&state);
         let now = self.engine.time.precise_now().signed();
         for mut section in snapshot.sections {
             let context = Context {

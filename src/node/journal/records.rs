@@ -24,7 +24,6 @@ const CHANGE_SIZE: usize = 150;
 /// The delta that a cut is making.
 #[derive(Default)]
 pub(super) struct Output {
-    pub(super) format: u32,
     pub(super) sections: Vec<Section>,
     pub(super) operations: Operations,
     /// The index of each holder's last head.
@@ -45,8 +44,6 @@ pub(crate) struct ShardCut<'c> {
     pub(super) output: &'c mut Output,
     /// The operations before this one are those of other shards.
     pub(super) first_operation: usize,
-    /// The format of the delta has ends.
-    pub(crate) has_ends: bool,
     /// Set by the records if they may have notes of other shards.
     pub(crate) is_new: bool,
     /// Set by the records if they have changes for a further delta.
@@ -206,9 +203,6 @@ impl ShardCut<'_> {
 
     /// The number of a lock's first steps that the change can leave out.
     pub(crate) fn known_steps(&self, id: HolderId, lock: LockName, steps: &[(u64, Mode)]) -> usize {
-        if !self.has_ends {
-            return 0;
-        }
         let Some(listing) = self.record(id).and_then(|record| record.locks.get(lock)) else {
             return 0;
         };
@@ -219,17 +213,14 @@ impl ShardCut<'_> {
     /// The same for its tokens from before upgrades.
     pub(crate) fn known_tokens(&self, id: HolderId, key: Key, earlier: &[Token]) -> usize {
         match self.listed(id, key).next() {
-            Some((_, known)) if self.has_all_operations() && earlier.starts_with(known) => {
-                known.len()
-            }
+            Some((_, known)) if earlier.starts_with(known) => known.len(),
             _ => 0,
         }
     }
 
     /// Takes out the rollbacks that the change can leave out.
     pub(crate) fn new_rollbacks(&self, id: HolderId, mut all: Vec<Range<u64>>) -> Vec<Range<u64>> {
-        if self.has_ends
-            && let Some(record) = self.record(id)
+        if let Some(record) = self.record(id)
             && let Header::Transaction { undone, .. } = &record.header
         {
             all.retain(|steps| {

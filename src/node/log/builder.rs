@@ -8,7 +8,6 @@ use super::proposal::TIMEOUT;
 use super::replica::Replica;
 use super::setup::Setup;
 use super::shared::Shared;
-use crate::node::journal::PORTABLE;
 use crate::node::{Journal, Node};
 use crate::routing::{ShardError, ShardState, Span};
 use crate::types::Epoch;
@@ -23,7 +22,6 @@ pub struct LogBuilder {
     base_timeout: Duration,
     after_index: u64,
     above_epoch: Option<Epoch>,
-    delta_format: Option<u32>,
     pub(super) token_reserve: u64,
 }
 
@@ -36,7 +34,6 @@ impl LogBuilder {
             base_timeout: Duration::from_secs(1),
             after_index: 0,
             above_epoch: None,
-            delta_format: None,
             token_reserve: node.token_reserve(),
         }
     }
@@ -87,18 +84,36 @@ impl LogBuilder {
     /// Lets the [shards](Self::shards) begin above that epoch, so that their tokens are above those
     /// from before this log. Pass the highest epoch that you have ever given one of them, or more.
     ///
-    /// A log with the deltas of a [`Journal`] needs it, since a leader may have granted tokens
-    /// without a commit.
+    /// # Logs of a bare journal
+    ///
+    /// Up to release 0.4.0, a program could fill its log by a `Journal`, without a replica. A
+    /// replica reads those snapshots and entries, and carries on with their locks and tokens:
+    ///
+    /// 1. Let the old program finish its moves. If it has called `forget` since its last snapshot,
+    ///    let it store another one: no entry says that a span has left. Then stop it on all nodes.
+    /// 2. Build each replica with this option, now and at each later start. Pass an epoch that no
+    ///    leader has exceeded, since one may have granted tokens without a commit. Without it, the
+    ///    replica fails with [`UnknownEpoch`](LogError::UnknownEpoch).
+    /// 3. [`install`](LogReplica::install) the stored snapshot at its index, and
+    ///    [`apply`](LogReplica::apply) the later entries. Your own entries count as empty ones.
+    ///
+    /// If the program has stored `RaftEpochs`, that epoch is their count plus the highest Raft term
+    /// of any node. They were stored as the number from `count()`, or by `serde` as a struct with
+    /// the one field `count: u64`. Add 1 for each `reshaped` of a later entry. After an entry with
+    /// `above(epoch)`, the count is 1 more than the higher of itself and that epoch.
+    ///
+    /// ```
+    /// use tenure::node::{LogError, LogReplica, Node};
+    ///
+    /// fn open(node: &Node, count: u64, term: u64, old: &[u8]) -> Result<LogReplica, LogError> {
+    ///     let builder = LogReplica::builder(node, 1).shards([0..16]);
+    ///     let replica = builder.above_epoch(count + term).build()?;
+    ///     replica.install(1_000, old)?; // this snapshot has replaced the entries up to that index
+    ///     Ok(replica)
+    /// }
+    /// ```
     pub fn above_epoch(mut self, epoch: u64) -> Self {
         self.above_epoch = Some(Epoch(epoch));
-        self
-    }
-
-    /// Lets the simulator run the deltas that a `Journal` writes beside release 0.2.0. No part of
-    /// what versions promise.
-    #[doc(hidden)]
-    pub fn delta_format(mut self, format: u32) -> Self {
-        self.delta_format = Some(format);
         self
     }
 
@@ -139,15 +154,10 @@ impl LogBuilder {
             }
         }
         let journal = Journal::new(&self.node);
-        journal
-            .log()
-            .set_chained(self.delta_format.unwrap_or(PORTABLE));
-        if let Some(format) = self.delta_format {
-            journal.set_format(format)?;
-        }
-        journal.set_timeout(self.base_timeout * TIMEOUT);
+        journal.log().set_chained();
+        journal.log().set_timeout(self.base_timeout * TIMEOUT);
         journal.log().let_flushes_commit();
-        journal.log().share_time_updates(self.base_timeout);
+        journal.log().set_least_pause(self.base_timeout);
         self.node.logs.add(self.id, &self.spans)?;
         self.node.start_coordinating();
         let setup = Setup {

@@ -196,7 +196,8 @@ impl Candidate {
 
 /// The shards that a claim adds to the log, and the epoch above which they begin.
 ///
-/// Before the first claim, the log may have the deltas of a `Journal`. Their shards come first.
+/// Before the first claim, the log may have the bare deltas of a journal. Their shards come
+/// first.
 fn new_shards(setup: &Setup, state: &State) -> Result<(Vec<Span>, Epoch), LogError> {
     let mut above = setup.above_epoch.unwrap_or(Epoch::NONE);
     let mut spans = vec![];

@@ -34,7 +34,7 @@ pub enum LogError {
     },
     /// The bytes are no entry of a `LogReplica`.
     NotAnEntry,
-    /// The bytes are no snapshot of a `LogReplica`, or of a [`Journal`](crate::node::Journal).
+    /// The bytes are no snapshot of a `LogReplica`, or of a bare journal.
     NotASnapshot,
     /// The entry or snapshot belongs to another log.
     #[non_exhaustive]
@@ -109,7 +109,7 @@ pub enum LogError {
         /// If so, the move continues by itself. Otherwise nothing has moved.
         has_left: bool,
     },
-    /// The log has the deltas of a [`Journal`](crate::node::Journal), and the replica was built
+    /// The log has the deltas of a bare journal, and the replica was built
     /// without [`above_epoch`](crate::node::LogBuilder::above_epoch).
     UnknownEpoch,
     /// The bytes are damaged or foreign, the node has refused a change of its shards, or a shard
@@ -222,7 +222,7 @@ impl fmt::Display for LogError {
                 if *has_left { "the move continues when it does" } else { "nothing has moved" }
             ),
             Self::UnknownEpoch => f.write_str(
-                "the log was led by `Journal::lead`: build the replica with `above_epoch`, and the highest epoch that \
+                "the log has the deltas of a bare journal: build the replica with `above_epoch`, and the highest epoch that \
                  you have given its shards",
             ),
             Self::Shard(error) => error.fmt(f),

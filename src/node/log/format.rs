@@ -1,8 +1,7 @@
 //! The bytes of the entries and snapshots of a log: format 101.
 //!
 //! They are compact frames (`node/bytes.rs`) with the magic of a journal's deltas, whose formats
-//! count from 1. So a replica that still calls `Journal::apply` does not take them for the
-//! embedder's own entries: it fails, and refuses to lead.
+//! count from 1. A log may begin with such deltas (`LogBuilder::above_epoch`).
 //!
 //! A frame has the fingerprint of the cluster `u128`, the id of the log `u64`, a kind `u8`, and:
 //!
@@ -28,13 +27,14 @@ use super::state::{Left, State};
 use super::transit::{Arrival, Departure};
 use crate::node::Node;
 use crate::node::bytes::{Frame, Reader, Writer};
-use crate::routing::{FIRST_LOG_FORMAT, Routing, ShardError, Span, SpanMap};
+use crate::routing::{Routing, ShardError, Span, SpanMap};
 use crate::types::{Epoch, Timestamp};
 
+const FORMAT: u32 = 101;
 const FRAME: Frame = Frame {
     magic: *b"tenureJD",
-    known: FIRST_LOG_FORMAT,
-    compact_from: FIRST_LOG_FORMAT,
+    known: FORMAT,
+    compact_from: FORMAT,
 };
 const SNAPSHOT: u8 = 4;
 /// Enough for the fields of a command, and the frame.
@@ -46,12 +46,12 @@ pub(super) struct Snapshot<'b> {
     pub(super) locks: &'b [u8],
 }
 
-/// Whether the bytes are those of a `Journal`.
+/// Whether the bytes are a bare delta or snapshot of a journal.
 pub(super) fn is_of_journal(bytes: &[u8]) -> bool {
     let format = bytes
         .strip_prefix(&FRAME.magic)
         .and_then(<[u8]>::first_chunk);
-    format.is_some_and(|format| u32::from_le_bytes(*format) < FIRST_LOG_FORMAT)
+    format.is_some_and(|format| u32::from_le_bytes(*format) < FORMAT)
 }
 
 /// The checksum at the end of a frame. It is zero for an entry without bytes.

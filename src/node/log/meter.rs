@@ -106,7 +106,8 @@ impl Meter {
         let before = self.timeout();
         change(&mut self.latency);
         if before.max(self.timeout()) > setup.base_timeout {
-            (setup.journal).set_timeout(time_limit(setup.base_timeout, self.timeout()));
+            let timeout = time_limit(setup.base_timeout, self.timeout());
+            setup.journal.log().set_timeout(timeout);
         }
     }
 }

@@ -35,7 +35,7 @@ pub(super) struct State {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Left {
-    /// The id of the target, unless a `Journal` has forgotten the span.
+    /// The id of the target, unless a bare journal has forgotten the span.
     pub(super) to: Option<u64>,
     /// Its last one here.
     pub(super) epoch: Epoch,

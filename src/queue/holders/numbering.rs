@@ -10,25 +10,6 @@ use crate::types::{Epoch, Mode, Tick, Token};
 /// [`MAX_HOLDS`].
 const PER_EPOCH: u64 = 1 << 39;
 
-/// Release 0.2.0 reads no number from this one on.
-const END_IN_FORMAT_1: u64 = 1 << 36;
-
-/// The node that leads the shard of a lease for a journal.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Lead {
-    pub(crate) epoch: Epoch,
-    pub(crate) writes_format_1: bool,
-}
-
-/// The first number of an epoch as release 0.2.0 chooses it. Epochs share 4,093 windows there.
-fn first_in_format_1(next: u64, epoch: Epoch) -> u64 {
-    const WINDOW: u64 = 1 << 16;
-    const WINDOWS: u64 = 4093;
-    let first = next / WINDOW + 2;
-    let window = first + (epoch.0 % WINDOWS + WINDOWS - first % WINDOWS) % WINDOWS;
-    window * WINDOW
-}
-
 /// The numbering of a lease's holds, as an export stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Numbering {
@@ -94,23 +75,15 @@ impl Holder {
     ///
     /// A takeover loses the holds that had not committed, but their guards live on. If a new
     /// hold had the number of one, the drop of its guard would end the new hold (I1).
-    pub(crate) fn skip_numbers(&mut self, lead: impl FnOnce() -> Option<Lead>) {
-        if self.numbers_end > END_IN_FORMAT_1 {
+    pub(crate) fn skip_numbers(&mut self, led_epoch: impl FnOnce() -> Option<Epoch>) {
+        if self.numbers_end > 0 {
             return;
         }
-        let is_first = self.numbers_end == 0;
-        self.numbers_end = match lead() {
+        self.numbers_end = match led_epoch() {
             None => MAX_HOLDS,
-            Some(lead) if lead.writes_format_1 => {
-                if is_first && self.next_number < END_IN_FORMAT_1 {
-                    let first = first_in_format_1(self.next_number, lead.epoch);
-                    self.next_number = first.min(END_IN_FORMAT_1 - 1);
-                }
-                END_IN_FORMAT_1
-            }
-            Some(lead) => {
-                self.next_number = self.next_number.max(lead.epoch.0 * PER_EPOCH);
-                (lead.epoch.0 + 1) * PER_EPOCH
+            Some(epoch) => {
+                self.next_number = self.next_number.max(epoch.0 * PER_EPOCH);
+                (epoch.0 + 1) * PER_EPOCH
             }
         };
     }

@@ -10,7 +10,6 @@ mod mistakes;
 mod ranges;
 mod replays;
 mod slow;
-mod strangers;
 mod threads;
 
 use std::time::Duration;

@@ -7,12 +7,11 @@ use std::task::Waker;
 use parking_lot::Mutex;
 
 use crate::node::cluster::SessionId;
-use crate::node::journal::LEAST_PAUSE;
 use crate::node::{Journal, Span};
 
 /// A member's journal, and the state that the worker and the writer share.
 pub(crate) struct Writer {
-    pub(crate) journal: Journal,
+    pub(in crate::node) journal: Journal,
     /// No other lock is taken under this one.
     pub(crate) control: Mutex<Control>,
 }
@@ -43,8 +42,7 @@ pub(crate) enum Command {
 }
 
 impl Writer {
-    pub(crate) fn new(journal: Journal) -> Self {
-        journal.log().share_time_updates(LEAST_PAUSE);
+    pub(in crate::node) fn new(journal: Journal) -> Self {
         Self {
             journal,
             control: Mutex::default(),

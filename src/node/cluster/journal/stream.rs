@@ -59,7 +59,7 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    pub(crate) fn base(journal: &Journal) -> Result<Self, ShardError> {
+    pub(in crate::node) fn base(journal: &Journal) -> Result<Self, ShardError> {
         let mut base = Self {
             is_base: true,
             ..Self::default()
@@ -214,7 +214,7 @@ fn lost(store: &dyn Store, session: SessionId) -> StoreError {
 
 /// Reads a stream into a new journal. The stream may grow meanwhile, and lose the records before a
 /// new base.
-pub(crate) fn replay(
+pub(in crate::node) fn replay(
     store: &dyn Store,
     node: &Node,
     session: SessionId,
@@ -223,7 +223,7 @@ pub(crate) fn replay(
     let Some(end) = changes.last().map(|change| change.time) else {
         return Err(damaged(session, &"records are missing"));
     };
-    let journal = Journal::in_format_1(node);
+    let journal = Journal::new(node);
     for change in changes {
         let age = end.nanos_since(change.time);
         execute(&journal, &change.operations, age).map_err(|error| damaged(session, &error))?;

@@ -1,7 +1,5 @@
 //! The bytes of a change of the map. `log.rs` puts them into entries.
 //!
-//! Parts marked (2) need format 2. A map without them is written in format 1.
-//!
 //! Numbers are the compact ones of `node/bytes.rs`: unsigned LEB128. Bytes are a number, and so
 //! many bytes.
 //!
@@ -9,9 +7,9 @@
 //!
 //! - settings: numbers for the cluster id, the fingerprint's low and high half, and the term in
 //!   nanoseconds
-//! - flags, one byte: 1 the spread is uneven, 2 the members follow, 4 the cluster has a journal (2)
+//! - flags, one byte: 1 the spread is uneven, 2 the members follow, 4 the cluster has a journal
 //! - members: their count; for each its session, the index at which it joined, flags (1 it is
-//!   leaving, 2 it only routes (2)), and its address
+//!   leaving, 2 it only routes), and its address
 //! - shards: records in rising order, to the end. Each replaces all shards that it overlaps
 //!
 //! A record begins with a byte of flags, and leaves out what the record before it implies:
@@ -24,10 +22,10 @@
 //! | 4 | the owner | as before |
 //! | 8 | the epoch | as before |
 //! | 16 | the phase | as before |
-//! | 32 | the pin (2): an address, or no bytes | as before; none for the first record |
+//! | 32 | the pin: an address, or no bytes | as before; none for the first record |
 //!
 //! The phases are 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the
-//! blob range, 5 offered and the target, 6 recovering and the stream (2), and 7 vacant (2).
+//! blob range, 5 offered and the target, 6 recovering and the stream, and 7 vacant.
 //!
 //! If a session is listed twice, its last listing counts. Stored entries may have such a first
 //! listing, whose address is a list of messages that no member reads.
@@ -55,18 +53,6 @@ const OWNER: u8 = 4;
 const EPOCH: u8 = 8;
 const PHASE: u8 = 16;
 const PIN: u8 = 32;
-
-/// The oldest format that can hold the map.
-pub(crate) fn format_of(map: &Map) -> u8 {
-    let needs_second = map.settings.has_journal
-        || map.members.values().any(|member| member.only_routes)
-        || map.shards.pinned().next().is_some()
-        || map
-            .shards
-            .unsettled()
-            .any(|record| record.phase == Phase::Vacant);
-    if needs_second { 2 } else { 1 }
-}
 
 /// The change from one map to the next. From an empty map, it is a snapshot.
 pub(crate) fn encode(base: &Map, next: &Map) -> Vec<u8> {

@@ -3,7 +3,7 @@
 //! | bytes | part of an entry |
 //! |---|---|
 //! | 8 | `tenureCL` |
-//! | 1 | the format: 1 or 2 |
+//! | 1 | the format, which is 2 |
 //! | 1 | flags: 1 a change begins, 2 it ends, 4 a snapshot; or alone, 8 a barrier, 16 a charter |
 //! | 8 | the checksum of the entry before, or 0 |
 //! | any | a change (`format.rs`), or a piece of it; the two numbers of a barrier or a charter |
@@ -29,18 +29,18 @@
 //! no link either. A member that has read a snapshot and then finds a charter is on another store.
 
 use std::hash::Hasher;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use siphasher::sip::SipHasher24;
 
 use super::Map;
-use super::format::{decode, encode, flag, format_of};
+use super::format::{decode, encode, flag};
 use crate::node::cluster::{Changes, ClusterError, MAX_VALUE, Store, StoreError};
 use crate::types::Epoch;
 
 const MAGIC: &[u8; 8] = b"tenureCL";
-const FORMATS: RangeInclusive<u8> = 1..=2;
+/// Format 1 only lacks some of its flags and phases, so it is read in the same way.
+const FORMAT: u8 = 2;
 const BEGINS: u8 = 1;
 const ENDS: u8 = 2;
 const SNAPSHOT: u8 = 4;
@@ -153,7 +153,7 @@ fn append_numbers(
 ) -> Result<(), StoreError> {
     let index = last.saturating_add(1);
     let piece = numbers.map(u64::to_le_bytes);
-    let (entry, _) = write_entry(index, 1, kind, 0, piece.as_flattened());
+    let (entry, _) = write_entry(index, kind, 0, piece.as_flattened());
     store.append(index, &entry, 0)
 }
 
@@ -335,7 +335,6 @@ impl Log {
         }
         let empty = Map::default();
         let change = encode(if is_snapshot { &empty } else { &self.map }, next);
-        let format = format_of(next);
         let first = self.last.saturating_add(1);
         let mut index = first;
         let mut previous = self.checksum;
@@ -344,7 +343,7 @@ impl Log {
             let ends = pieces.peek().is_none();
             let flags =
                 flag(BEGINS, index == first) | flag(ENDS, ends) | flag(SNAPSHOT, is_snapshot);
-            let (entry, sum) = write_entry(index, format, flags, previous, piece);
+            let (entry, sum) = write_entry(index, flags, previous, piece);
             let keep_from = if is_snapshot && ends { first } else { 0 };
             store.append(index, &entry, keep_from)?;
             previous = sum;
@@ -365,9 +364,9 @@ impl Log {
     }
 }
 
-/// An entry with that format and those flags, and its checksum.
-fn write_entry(index: u64, format: u8, flags: u8, previous: u64, piece: &[u8]) -> (Vec<u8>, u64) {
-    let mut entry = [MAGIC, &[format, flags][..], &previous.to_le_bytes(), piece].concat();
+/// An entry with those flags, and its checksum.
+fn write_entry(index: u64, flags: u8, previous: u64, piece: &[u8]) -> (Vec<u8>, u64) {
+    let mut entry = [MAGIC, &[FORMAT, flags][..], &previous.to_le_bytes(), piece].concat();
     let sum = checksum(index, &entry);
     entry.extend_from_slice(&sum.to_le_bytes());
     debug_assert!(entry.len() <= MAX_VALUE, "the entry is too long");
@@ -384,7 +383,7 @@ pub(crate) fn checksum(index: u64, bytes: &[u8]) -> u64 {
 fn parse(index: u64, bytes: &[u8]) -> Result<Entry<'_>, ClusterError> {
     // This comes first, since a later format may have another checksum.
     if let Some(&[found, ..]) = bytes.strip_prefix(MAGIC)
-        && !FORMATS.contains(&found)
+        && !(1..=FORMAT).contains(&found)
     {
         return Err(ClusterError::Format { found });
     }

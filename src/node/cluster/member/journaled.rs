@@ -152,14 +152,6 @@ impl Journaled {
         self.forget(&gone);
     }
 
-    /// Any member may have to read the stream. So it gets format 2 only when all agree.
-    pub(super) fn raise_format(&self, map: &Map) {
-        let mut sessions = map.members.keys();
-        if !map.members.is_empty() && sessions.all(|session| session.agrees_to_format_2()) {
-            self.writer.journal.raise_format();
-        }
-    }
-
     /// Whether a shard that has left is still in transit to a member.
     pub(super) fn is_handing_over(&self, map: &Map) -> bool {
         let mut records = self.departed.keys().filter_map(|span| map.shards.get(span));
@@ -286,7 +278,7 @@ fn read(
     let node = &shared.node;
     if let Some(blob_range) = source.blob_range {
         let bytes = blobs::fetch(store, blob_range)?;
-        let journal = Journal::in_format_1(node);
+        let journal = Journal::new(node);
         for item in blobs::items(&bytes) {
             // An empty item marks the end, so no snapshot is missing.
             if item.is_empty() {

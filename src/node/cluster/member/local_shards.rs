@@ -313,7 +313,6 @@ impl LocalShards {
         }
         if let Some(journaled) = &mut self.journaled {
             journaled.forget_departed(map, self.session);
-            journaled.raise_format(map);
         }
         Ok(())
     }

@@ -49,7 +49,6 @@ pub(crate) struct Shared {
     pub(crate) only_routes: bool,
     /// Set once, when the member has first read the store.
     pub(crate) journaling: OnceLock<Journaling>,
-    pub(crate) keeps_format_1: bool,
     pub(crate) stream_ends: StreamEnds,
     pub(crate) hooks: Option<Hooks>,
     pub(crate) term: Duration,
@@ -150,7 +149,7 @@ impl Shared {
             } else if self.only_routes {
                 Journaling::ByOthers
             } else {
-                Journaling::Writes(Arc::new(Writer::new(Journal::in_format_1(&self.node))))
+                Journaling::Writes(Arc::new(Writer::new(Journal::new(&self.node))))
             }
         });
         let Some(writer) = self.writer().cloned() else {

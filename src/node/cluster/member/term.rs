@@ -52,23 +52,9 @@ impl State {
     }
 }
 
-/// The low bits of a session whose member agrees to format 2 of journals. The map has no field for
-/// that which release 0.2.0 would keep, and a member of it draws these bits once in a million
-/// times.
-const FORMAT_2: u64 = 0x7e202;
-const FORMAT_BITS: u64 = (1 << 20) - 1;
-
-pub(crate) fn draw_session(agrees_to_format_2: bool) -> SessionId {
-    let tag = FORMAT_2 ^ u64::from(!agrees_to_format_2);
+pub(crate) fn draw_session() -> SessionId {
     let random = RandomState::new().hash_one(0_u8) >> 1;
-    let number = (random & !FORMAT_BITS) | tag;
-    SessionId::new(number).expect("it is in range")
-}
-
-impl SessionId {
-    pub(super) fn agrees_to_format_2(self) -> bool {
-        self.get() & FORMAT_BITS == FORMAT_2
-    }
+    SessionId::new(random.max(1)).expect("it is in range")
 }
 
 impl Shared {
@@ -96,7 +82,7 @@ impl Shared {
 
     /// Opens a session. Its term is withheld.
     pub(super) fn begin_term(&self, store: &dyn Store) -> Result<SessionId, StoreError> {
-        let session = draw_session(!self.keeps_format_1);
+        let session = draw_session();
         let renewed = self.node.precise_now();
         store.open_session(session, self.term)?;
         let term = Term {

@@ -17,9 +17,8 @@
 //! has two contents. An append that takes a term costs the member its session (`term.rs`), and one
 //! that finds records missing stops the member.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::mem;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
@@ -141,7 +140,8 @@ impl Writer {
         has_stream: bool,
         in_flight: &mut Option<Vec<u8>>,
     ) -> Task {
-        let mut next_delta = pin!(self.journal.next());
+        let log = self.journal.log();
+        let mut cutter = None;
         let task = poll_fn(|context| {
             let mut control = self.control.lock();
             control.waker = Some(context.waker().clone());
@@ -163,9 +163,16 @@ impl Writer {
                 return Poll::Ready(Task::Commands(mem::take(&mut control.commands)));
             }
             drop(control);
-            next_delta.as_mut().poll(context).map(Task::Delta)
+            // First, so that a change during the cut wakes the thread.
+            drop(log.add_cutter(&mut cutter, context.waker().clone()));
+            let delta = self.journal.cut();
+            delta.map_or(Poll::Pending, |delta| Poll::Ready(Task::Delta(delta)))
         });
-        block_on(task, None, None).unwrap_or(Task::End)
+        let task = block_on(task, None, None);
+        if let Some(number) = cutter {
+            drop(log.remove_cutter(number));
+        }
+        task.unwrap_or(Task::End)
     }
 
     /// Returns the flags of the adoptions.

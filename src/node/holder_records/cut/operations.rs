@@ -42,7 +42,7 @@ impl Book {
         if notes.recent.is_empty() && notes.released.is_empty() && notes.keys.is_empty() {
             return;
         }
-        if !cut.has_ends || cut.is_new || notes.keys.len() > MANY_KEYS {
+        if cut.is_new || notes.keys.len() > MANY_KEYS {
             notes.file_released();
             return notes.file_recent();
         }
@@ -90,14 +90,10 @@ impl Book {
             let Some(record) = self.records.get_mut(&id).filter(|own| own.is_changed) else {
                 continue;
             };
-            if shipper.cut.has_all_operations() {
-                record.is_changed = false;
-                let until = engine.time.start_of(std::mem::take(&mut record.prolonged));
-                let head = shipper.head(id, record);
-                shipper.cut.add_renewal(&head, until);
-            } else {
-                shipper.changed.push((id, None));
-            }
+            record.is_changed = false;
+            let until = engine.time.start_of(std::mem::take(&mut record.prolonged));
+            let head = shipper.head(id, record);
+            shipper.cut.add_renewal(&head, until);
         }
         notes.changed.clear();
     }

@@ -36,7 +36,7 @@ fn a_log_that_commits_nothing_gathers_notes_only_for_live_locks() {
         journal.lead(0, 1).unwrap();
         let _in_flight = journal.cut().unwrap();
         (0..20_000).for_each(|round| work(&node, round));
-        let notes = journal.0.log.notes();
+        let notes = journal.log.notes();
         assert!(notes < 5_000, "{index}: {notes}");
     }
 }

@@ -16,15 +16,14 @@ use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Operations {
     /// An operation names its head by the index here.
-    pub(in crate::node::journal) heads: Vec<Head>,
-    pub(in crate::node::journal) list: Vec<Operation>,
-    pub(in crate::node::journal) names: Names,
+    pub(in crate::node) heads: Vec<Head>,
+    pub(in crate::node) list: Vec<Operation>,
+    pub(in crate::node) names: Names,
 }
 
-/// Format 2 has only exclusive grants and ends, and format 1 has no operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(in crate::node::journal) enum Operation {
+pub(in crate::node) enum Operation {
     /// The holder has a new lock. An exclusive one replaces all that its key had.
     Grant { head: usize, grant: Grant },
     /// The holder has this head now, and all its locks last until then, or longer.
@@ -47,8 +46,8 @@ pub(in crate::node::journal) enum Operation {
 
 /// The leases that an end frees, among those that the image lists for its holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node::journal) enum Frees {
-    /// Those for whose release it [stands](End::stands_for_release). Format 2 has only this.
+pub(in crate::node) enum Frees {
+    /// Those for whose release it [stands](End::stands_for_release).
     Named,
     /// All that were taken by id, and its ranges too.
     All,
@@ -58,11 +57,11 @@ pub(in crate::node::journal) enum Frees {
 
 /// The names of some grants, in one allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::node::journal) struct Names(Vec<u8>);
+pub(in crate::node) struct Names(Vec<u8>);
 
 /// The place of a name in its [`Names`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node::journal) struct Name {
+pub(in crate::node) struct Name {
     start: usize,
     /// `usize::MAX` if the key has no name.
     end: usize,
@@ -70,15 +69,15 @@ pub(in crate::node::journal) struct Name {
 
 /// A plain lease that has answered one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node::journal) struct Grant {
-    pub(in crate::node::journal) key: Key,
-    pub(in crate::node::journal) token: Token,
-    pub(in crate::node::journal) deadline: Timestamp,
-    pub(in crate::node::journal) step: u64,
+pub(in crate::node) struct Grant {
+    pub(in crate::node) key: Key,
+    pub(in crate::node) token: Token,
+    pub(in crate::node) deadline: Timestamp,
+    pub(in crate::node) step: u64,
     /// No permit.
-    pub(in crate::node::journal) mode: Mode,
+    pub(in crate::node) mode: Mode,
     /// As in a row.
-    pub(in crate::node::journal) name: Name,
+    pub(in crate::node) name: Name,
 }
 
 /// The state of a transaction besides its locks; see [`HolderChange`](super::HolderChange).
@@ -96,7 +95,7 @@ pub(crate) struct Head {
 
 impl Operations {
     /// Whether both are equal but for heads and names that no operation uses.
-    pub(in crate::node::journal) fn is_like(&self, other: &Self) -> bool {
+    pub(in crate::node) fn is_like(&self, other: &Self) -> bool {
         let mut pairs = self.list.iter().zip(&other.list);
         self.list.len() == other.list.len()
             && pairs.all(|pair| match pair {
@@ -122,22 +121,22 @@ impl Operations {
     }
 
     #[inline]
-    pub(in crate::node::journal) fn of(&self, section: &Section) -> &[Operation] {
+    pub(in crate::node) fn of(&self, section: &Section) -> &[Operation] {
         &self.list[section.operations.clone()]
     }
 }
 
 impl Names {
-    pub(in crate::node::journal) fn reserve(&mut self, bytes: usize) {
+    pub(in crate::node) fn reserve(&mut self, bytes: usize) {
         self.0.reserve(bytes);
     }
 
-    pub(in crate::node::journal) fn len(&self) -> usize {
+    pub(in crate::node) fn len(&self) -> usize {
         self.0.len()
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(in crate::node::journal) fn add(&mut self, name: Option<&[u8]>) -> Name {
+    pub(in crate::node) fn add(&mut self, name: Option<&[u8]>) -> Name {
         let start = self.0.len();
         let mut end = usize::MAX;
         if let Some(name) = name {
@@ -148,21 +147,18 @@ impl Names {
     }
 
     #[inline]
-    pub(in crate::node::journal) fn get(&self, name: Name) -> Option<&[u8]> {
+    pub(in crate::node) fn get(&self, name: Name) -> Option<&[u8]> {
         self.0.get(name.start..name.end)
     }
 
     /// Drops that name, and all later ones.
     #[inline]
-    pub(in crate::node::journal) fn truncate(&mut self, name: Name) {
+    pub(in crate::node) fn truncate(&mut self, name: Name) {
         self.0.truncate(name.start);
     }
 
     /// Drops all names but these, which get new places.
-    pub(in crate::node::journal) fn keep_only<'n>(
-        &mut self,
-        names: impl Iterator<Item = &'n mut Name>,
-    ) {
+    pub(in crate::node) fn keep_only<'n>(&mut self, names: impl Iterator<Item = &'n mut Name>) {
         let old = std::mem::replace(self, Self(Vec::with_capacity(self.len())));
         for name in names {
             *name = self.add(old.get(*name));
@@ -172,14 +168,14 @@ impl Names {
 
 impl Grant {
     #[inline]
-    pub(in crate::node::journal) fn lock(&self) -> LockName {
+    pub(in crate::node) fn lock(&self) -> LockName {
         (self.key, self.token)
     }
 }
 
 impl Head {
     #[inline]
-    pub(in crate::node::journal) fn header(&self) -> Header {
+    pub(in crate::node) fn header(&self) -> Header {
         let mut undone = vec![];
         if !self.undone.is_empty() {
             undone.push(self.undone.clone());
@@ -198,12 +194,8 @@ impl Head {
 
     /// Whether it has all rollbacks of an earlier head, and so can take its place.
     #[inline]
-    pub(in crate::node::journal) fn covers(&self, earlier: &Self) -> bool {
+    pub(in crate::node) fn covers(&self, earlier: &Self) -> bool {
         earlier.undone.is_empty()
             || self.undone.start <= earlier.undone.start && earlier.undone.end <= self.undone.end
-    }
-
-    pub(in crate::node::journal) fn fits_format_2(&self) -> bool {
-        self.undone.is_empty() && self.renewed_until == Timestamp::ZERO
     }
 }

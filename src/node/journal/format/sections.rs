@@ -1,5 +1,4 @@
-//! The bytes of format 3, after the index. The parts that are not described here are those of
-//! format 2.
+//! The bytes of a delta after its index. `../format.rs` has the parts that are not described here.
 //!
 //! A *difference* is a signed number, which is added to the last value of its kind in the delta, or
 //! to 0. A field with a flag is left out unless that flag is set. A reader refuses the flags that
@@ -14,7 +13,6 @@
 //!   time of the cut; the lists of rows, locks in spaces, holders and patches; list of operations
 //!   - a position: the number of first bytes that it shares with the one before `u8`, and a string
 //!     of the others. The section continues the image that has this position.
-//!   - a new lock of a holder: its earlier tokens follow the number of those that stay, a `u64`
 //!   - a patch: a row of kind 2 without that byte, and a list of the tokens that have ended
 //!
 //! An operation begins with a `u64`, whose two lowest bits are its kind, and whose others are
@@ -103,10 +101,7 @@ pub(super) fn write(out: &mut Writer, delta: &Delta) {
     let mut encoder = Encoder {
         out,
         last: Last::default(),
-        written: Written {
-            keeps_tokens: true,
-            ..Written::default()
-        },
+        written: Written::default(),
     };
     encoder.out.put([delta.has_positions.into()]);
     encoder.out.number(delta.operations.heads.len() as u64);
@@ -270,10 +265,7 @@ pub(super) fn read(reader: &mut Reader<'_>, delta: &mut Delta, log: &Log) -> Opt
     let mut decoder = Decoder {
         reader,
         last: Last::default(),
-        known: Known {
-            keeps_tokens: true,
-            ..Known::default()
-        },
+        known: Known::default(),
     };
     let operations = &mut delta.operations;
     for _ in 0..decoder.reader.length_for(&mut operations.heads)? {

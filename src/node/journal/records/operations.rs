@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::{CHANGE_SIZE, Likely, NotedEnd, ShardCut, size_of_rest};
 use crate::node::ended_transactions::{End, Ending, fingerprint};
-use crate::node::journal::HolderChange;
 use crate::node::journal::delta::operation::{Frees, Grant, Head, Operation};
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, Timestamp};
@@ -45,12 +44,6 @@ fn without_locks(end: &End, locks: impl Iterator<Item = LockName>) -> Option<End
 }
 
 impl ShardCut<'_> {
-    /// Whether the format has operations for all plain leases.
-    #[inline]
-    pub(crate) fn has_all_operations(&self) -> bool {
-        self.output.format >= 3
-    }
-
     /// The index of a head, which the holder's operations in all shards share.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn index_of(&mut self, head: &Head) -> usize {
@@ -88,12 +81,7 @@ impl ShardCut<'_> {
         (step, mode): (u64, Mode),
     ) -> bool {
         let engine = self.journals.engine;
-        let fits_format = if self.has_all_operations() {
-            !matches!(mode, Mode::Permit { .. })
-        } else {
-            mode == Mode::Exclusive && head.fits_format_2()
-        };
-        let is_possible = fits_format
+        let is_possible = !matches!(mode, Mode::Permit { .. })
             && self.is_open_for(key)
             && (likely.name.is_some() || self.journals.needs_no_name(key))
             && self.image.takes_grant(head.id, key, mode);
@@ -129,7 +117,6 @@ impl ShardCut<'_> {
     /// Adds a holder's new head, and a heartbeat unless `until` is 0.
     #[inline]
     pub(crate) fn add_renewal(&mut self, head: &Head, until: Timestamp) {
-        debug_assert!(self.has_all_operations());
         let head = self.index_of(head);
         self.push(Operation::Renew { head, until });
     }
@@ -141,9 +128,7 @@ impl ShardCut<'_> {
         lock: LockName,
         is_remembered: bool,
     ) -> bool {
-        let is_possible = self.has_all_operations()
-            && self.is_open_for(lock.0)
-            && self.image.takes_release(id, lock);
+        let is_possible = self.is_open_for(lock.0) && self.image.takes_release(id, lock);
         if is_possible {
             self.push(Operation::Release {
                 id,
@@ -176,7 +161,7 @@ impl ShardCut<'_> {
             self.image.can_free(end.id, lock)
                 && row.is_none_or(|row| row.has_plain(token) || row.deadline(token).is_none())
         };
-        if !self.has_all_operations() || self.is_full() {
+        if self.is_full() {
             return None;
         }
         let mut ranges = vec![];
@@ -241,23 +226,11 @@ impl ShardCut<'_> {
             count += 1;
         }
         for NotedEnd { until, end, .. } in ends.drain(..count) {
-            if self.has_ends {
-                self.output.operations.list.push(Operation::End {
-                    frees: Frees::Named,
-                    until,
-                    end,
-                });
-            } else {
-                self.add_end_in_format_1(until, &end);
-            }
+            self.output.operations.list.push(Operation::End {
+                frees: Frees::Named,
+                until,
+                end,
+            });
         }
-    }
-
-    #[cold]
-    fn add_end_in_format_1(&mut self, until: Timestamp, end: &End) {
-        let left = until.nanos_since(self.journals.engine.time.now());
-        let ttl = self.record(end.id).map(|record| record.ttl);
-        let ttl = ttl.unwrap_or(left.to_duration());
-        (self.reading.changes).push(HolderChange::of_end(end, until, ttl));
     }
 }

@@ -139,7 +139,7 @@ impl Replica {
         Ok(())
     }
 
-    /// A delta that a `Journal` has cut. After the first claim it is that of a deposed leader.
+    /// A delta that a bare journal has cut. After the first claim it is that of a deposed leader.
     fn apply_bare_delta(&mut self, setup: &Setup, bytes: &[u8]) -> Result<(), ShardError> {
         if self.state.leads > 0 {
             // It may also be an entry whose format is damaged.

@@ -1,27 +1,48 @@
 //! A replica that replays an idle log gives no lock its TTL again, and shortens none.
 
-use tenure::{HolderId, Mode};
+use std::mem;
+
+use tenure::Mode;
+use tenure_test_support::task::Task;
 
 use super::*;
 
 const TTL: Duration = Duration::from_secs(30);
 
 /// Each holds [`KEY`] for the TTL.
-const HOLDERS: [fn(&Node); 4] = [
-    |node| _ = hold(node, KEY, 1, TTL),
-    |node| {
-        let part = node.transaction_by_id(HolderId::new(1, 1), TTL);
-        part.try_lock(KEY, Mode::Exclusive).unwrap();
+const HOLDERS: [fn(&mut Logs); 4] = [
+    |logs| _ = hold(&logs.node(0), KEY, 1, TTL),
+    hold_by_a_coordinator,
+    |logs| {
+        let node = logs.node(0);
+        let session = node.session(1, TTL).unwrap();
+        let _ = (session.id(), session.try_acquire(KEY).unwrap().detach());
+        mem::forget(session);
     },
-    |node| {
-        let session = node.session_by_id(HolderId::new(1, 1), TTL).unwrap();
-        let _ = session.try_acquire(KEY).unwrap().detach();
-    },
-    |node| {
+    |logs| {
+        let node = logs.node(0);
         let request = node.acquire(KEY, 1, SECOND).lock_delay(29 * SECOND);
         let _ = request.wait().unwrap().detach();
     },
 ];
+
+/// The coordinator of a transaction crashes.
+fn hold_by_a_coordinator(logs: &mut Logs) {
+    let client = Node::builder("test", Routing::Ranges).locks(on(&logs.clock));
+    let (client, server) = (client.coordinating().build().unwrap(), logs.node(0));
+    client.forward_with(HOUR, move |call| {
+        let bytes = call.bytes().to_vec();
+        let received = server.receive_with(&bytes, move |answer| call.answer(&answer).unwrap());
+        received.unwrap();
+    });
+    let mut work = client.transaction(1, TTL);
+    let mut request = Task::pending(work.lock(KEY, Mode::Exclusive));
+    logs.settle();
+    request.granted();
+    drop(request);
+    client.stop_forwarding();
+    mem::forget(work);
+}
 
 fn is_free(node: &Node) -> bool {
     assert!(node.holder(KEY).is_ok(), "the key is served");
@@ -33,7 +54,7 @@ fn a_replay_of_an_idle_log_gives_no_new_ttl() {
     for (kind, take) in HOLDERS.into_iter().enumerate() {
         for has_snapshot in [false, true] {
             let mut logs = Logs::new();
-            take(&logs.node(0));
+            take(&mut logs);
             logs.settle();
             let index = logs.replica(1).applied();
             let snapshot = logs.replica(1).snapshot().unwrap();

@@ -90,11 +90,7 @@ fn created(map: Map) -> (Log, Memory) {
 }
 
 #[test]
-fn format_1_stays() {
-    let (_, store) = created(slots());
-    let bytes = store.read(0).unwrap().entries.remove(0).1;
-    let hex: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    // Stores of all versions of this crate have to be read.
+fn an_entry_of_format_1_is_read_and_written_again_in_format_2() {
     let parts = [
         "74656e757265434c01070000000000000000", // the head
         "0702016403",                           // settings and flags
@@ -102,7 +98,17 @@ fn format_1_stays() {
         "1e000107c80100100201100302100403091206ac0204090305", // the shards
         "dfccb5621a7a8300",                     // the checksum
     ];
-    assert_eq!(hex.concat(), parts.concat());
+    let hex = parts.concat();
+    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+    let old: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
+    let (mut log, store) = (Log::default(), Memory::new());
+    store.append(1, &old, 1).unwrap();
+    log.follow(&store.read(0).unwrap()).unwrap();
+    assert_eq!(*log.map, slots());
+
+    let new = created(slots()).1.read(0).unwrap().entries.remove(0).1;
+    let content = 9..old.len() - 8;
+    assert_eq!((new[8], &new[content.clone()]), (2, &old[content]));
 }
 
 #[test]
@@ -222,7 +228,7 @@ fn a_log_that_was_rolled_back_is_refused_even_if_it_has_grown_again() {
 }
 
 #[test]
-fn only_a_journal_a_router_a_pin_or_a_vacant_shard_needs_format_2() {
+fn a_journal_a_router_a_pin_and_a_vacant_shard_are_stored() {
     let features: [fn(&mut Map); 5] = [
         |_| {},
         |map| {
@@ -239,12 +245,12 @@ fn only_a_journal_a_router_a_pin_or_a_vacant_shard_needs_format_2() {
         },
         |map| change_shard(map, 0, |record| record.phase = Phase::Vacant),
     ];
-    for (feature, format) in features.into_iter().zip([1, 2, 2, 2, 2]) {
+    for feature in features {
         let (store, mut log, mut map) = (Memory::new(), Log::default(), slots());
         feature(&mut map);
         log.propose(&store, &map).unwrap();
         let changes = store.read(0).unwrap();
         log.follow(&changes).unwrap();
-        assert_eq!((changes.entries[0].1[8], &*log.map), (format, &map));
+        assert_eq!(*log.map, map);
     }
 }

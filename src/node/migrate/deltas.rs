@@ -1,0 +1,151 @@
+//! Deltas and snapshots of formats 1 and 2. Their head and most of their parts are those of today
+//! (`journal/format.rs`).
+//!
+//! A list of sections follows the head. A section has: span, version, time of the cut, start, list
+//! of rows, list of locks in spaces, list of holders.
+//!
+//! # Format 1
+//!
+//! Its frame is not compact, and it shares no parts. The end of a transaction is a holder in its
+//! last phase.
+//!
+//! - a holder: its head up to the header, list of locks that it has no more, list of its new locks,
+//!   list of released locks, option of the time of a heartbeat
+//!   - a new lock: the lock, its steps, list of its earlier tokens
+//!
+//! # Format 2
+//!
+//! - A new lock of a holder has all its earlier tokens, without the number of those that stay.
+//! - A section ends with a list of exclusive grants, and a list of ends.
+//!   - a grant: key; token and deadline in eight bytes each; step `u64`; option of its name, which
+//!     shares no bytes; its transaction, which is a shared part
+//!   - that transaction: id, TTL, time until which it is remembered, option of age `u64`, 1 if it
+//!     is prepared or else 0
+//!   - an end follows the time until which it is remembered
+//! - In a snapshot, the number of sections may end with a needless byte of 0.
+
+use crate::node::bytes::Reader;
+use crate::node::journal::{
+    Changes, Delta, Frees, Grant, Head, HolderChange, Home, Known, Listing, Operation, Operations,
+    Row, Section,
+};
+use crate::types::{FencingToken, Key, Mode, Timestamp, Token};
+
+/// Fills in the content of a delta. Like the functions below, it returns `None` if the bytes end,
+/// or are not of that form.
+pub(in crate::node) fn read(reader: &mut Reader<'_>, format: u32, delta: &mut Delta) -> Option<()> {
+    let mut known = Known::default();
+    delta.sections = reader.list(|reader| {
+        let mut section = Section::new(
+            reader.span()?,
+            reader.version()?,
+            reader.timestamp()?,
+            reader.start()?,
+        );
+        section.changes = changes(reader, format, &mut known)?.boxed();
+        if format == 2 {
+            let first = delta.operations.list.len();
+            operations(reader, &mut delta.operations, &mut known)?;
+            section.operations = first..delta.operations.list.len();
+        }
+        Some(section)
+    })?;
+    Some(())
+}
+
+fn changes(reader: &mut Reader<'_>, format: u32, known: &mut Known) -> Option<Changes> {
+    let rows = reader.list(Reader::row)?;
+    Some(Changes {
+        ranges: reader.list(Reader::range_change)?,
+        holders: reader.list(|reader| match format {
+            1 => holder_of_format_1(reader),
+            _ => holder_of_format_2(reader, &rows, known),
+        })?,
+        rows,
+        patches: vec![],
+    })
+}
+
+fn holder_of_format_1(reader: &mut Reader<'_>) -> Option<HolderChange> {
+    let mut change = reader.head_to_header()?;
+    change.unlisted = reader.list(Reader::lock)?;
+    for _ in 0..reader.number()? {
+        let lock = reader.lock()?;
+        let listing = Listing {
+            steps: reader.steps()?,
+            earlier: earlier_tokens(reader)?,
+            ..Listing::default()
+        };
+        change.listed.push((lock, listing));
+    }
+    change.released = reader.released()?;
+    change.prolonged = reader.option(Reader::timestamp)?;
+    Some(change)
+}
+
+fn holder_of_format_2(
+    reader: &mut Reader<'_>,
+    rows: &[(Key, Row)],
+    known: &mut Known,
+) -> Option<HolderChange> {
+    let mut change = reader.head(known)?;
+    change.unlisted = reader.list(Reader::lock)?;
+    for _ in 0..reader.number()? {
+        let lock = reader.listed(rows)?;
+        let listing = Listing {
+            kept_steps: reader.number()?.try_into().ok()?,
+            steps: reader.steps()?,
+            kept_tokens: 0,
+            earlier: earlier_tokens(reader)?,
+            home: reader.option(Reader::span)?.map(Home::span),
+        };
+        change.listed.push((lock, listing));
+    }
+    change.released = reader.released()?;
+    Some(change)
+}
+
+fn earlier_tokens(reader: &mut Reader<'_>) -> Option<Vec<Token>> {
+    reader.list(|reader| reader.number().map(Token))
+}
+
+/// Adds the grants and the ends of one section.
+fn operations(reader: &mut Reader<'_>, all: &mut Operations, known: &mut Known) -> Option<()> {
+    for _ in 0..reader.number()? {
+        let grant = Grant {
+            key: reader.key()?,
+            token: FencingToken::new(reader.hash()?).ok()?.to_token(),
+            deadline: Timestamp::from_nanos(reader.hash()?),
+            step: reader.number()?,
+            name: all.names.add(reader.option(Reader::whole_string)?),
+            mode: Mode::Exclusive,
+        };
+        let head = grantee(reader, &mut all.heads)?;
+        all.list.push(Operation::Grant { head, grant });
+    }
+    for _ in 0..reader.number()? {
+        all.list.push(Operation::End {
+            frees: Frees::Named,
+            until: reader.timestamp()?,
+            end: reader.end(known)?,
+        });
+    }
+    Some(())
+}
+
+/// The index of a grant's transaction among the heads.
+fn grantee(reader: &mut Reader<'_>, heads: &mut Vec<Head>) -> Option<usize> {
+    if let Some(at) = reader.reference()? {
+        return (at < heads.len()).then_some(at);
+    }
+    heads.push(Head {
+        id: reader.id()?,
+        ttl: reader.nanos()?,
+        kept_until: reader.timestamp()?,
+        age: reader.option(Reader::number)?,
+        is_prepared: reader.option(|_| Some(()))?.is_some(),
+        renewed_until: Timestamp::ZERO,
+        undone: 0..0,
+    });
+    Some(heads.len() - 1)
+}
