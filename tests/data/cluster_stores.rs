@@ -24,7 +24,11 @@ fn takes_over<S: Store>(name: &str, store: impl Fn(&str) -> S) {
     ]
     .map(|(cluster, routing, spans)| {
         let builder = Cluster::builder(Node::builder(cluster, routing), store(cluster), "new");
-        (builder.term(Duration::from_secs(4)).join(), cluster, spans)
+        (
+            builder.own_transport().term(Duration::from_secs(4)).join(),
+            cluster,
+            spans,
+        )
     });
     for (joining, cluster, spans) in members {
         let member = joining.wait().unwrap();

@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 fn takes_over_the_locks(file: &str, setup: &Setup, store: impl Store) {
     let told = Told::read(&format!("{file}-{}", setup.name));
     let builder = Cluster::builder(setup.builder(LockManager::builder()), store, "new");
-    let member = builder.with_journal().term(TERM).join().wait().unwrap();
+    let member = builder.own_transport().term(TERM).join().wait().unwrap();
     wait_for_all_shards(&member);
 
     let pins = match setup.routing {
@@ -42,7 +42,6 @@ fn takes_over_the_locks(file: &str, setup: &Setup, store: impl Store) {
         node: member.node(),
         shard: member.node().shard(&setup.span),
         ttl: 3_600 * SECOND,
-        commit_deltas: &|| (),
     };
     holders.assert_all_go_on();
 }
@@ -51,8 +50,8 @@ fn takes_over_the_locks(file: &str, setup: &Setup, store: impl Store) {
 /// crashed.
 fn takes_over_the_vacant_shards(file: &str, store: impl Store) {
     let node = Node::builder("bank", Routing::Hashed { slots: 1024 });
-    let member = Cluster::builder(node, store, "new").term(TERM).join();
-    let member = member.wait().unwrap();
+    let member = Cluster::builder(node, store, "new").own_transport();
+    let member = member.term(TERM).join().wait().unwrap();
     wait_for_all_shards(&member);
     let pins: Vec<_> = member.routes().shards().map(|it| it.pinned_to).collect();
     assert_eq!(pins, [None, Some("a".to_owned())]);
@@ -63,8 +62,11 @@ fn takes_over_the_vacant_shards(file: &str, store: impl Store) {
 
 /// A recovery has skipped 1,000 epochs. A mark says that a second one has not ended.
 fn goes_on_after_a_recovery<S: Store>(is_marked: bool, store: impl Fn() -> S) {
-    let builder =
-        || Cluster::builder(Node::builder("bank", Routing::Ranges), store(), "new").term(TERM);
+    let builder = || {
+        Cluster::builder(Node::builder("bank", Routing::Ranges), store(), "new")
+            .own_transport()
+            .term(TERM)
+    };
     if is_marked {
         let refused = builder().join().wait().unwrap_err();
         assert!(
@@ -83,7 +85,7 @@ fn goes_on_after_a_recovery<S: Store>(is_marked: bool, store: impl Fn() -> S) {
     assert!(member.owner_of("alice").unwrap().epoch > 1_000, "I2");
 }
 
-fn wait_for_all_shards(member: &Cluster) {
+pub(crate) fn wait_for_all_shards(member: &Cluster) {
     let began = Instant::now();
     let is_served =
         |route: Route| route.is_settled && route.address.as_deref() == Some(member.address());

@@ -19,7 +19,6 @@ fn an_export_is_imported_with_its_transactions_and_sessions() {
         let (export, told) = read(&setup);
         assert_opened_whole(&setup, &told, |node| {
             node.import(&export, export.source_epoch() + 1).unwrap();
-            || ()
         });
     }
 }
@@ -35,7 +34,6 @@ fn its_holders_move_on_in_the_bytes_of_this_version() {
         assert_opened_whole(&setup, &told, |node| {
             node.import(&Export::from_bytes(&again).unwrap(), 6)
                 .unwrap();
-            || ()
         });
     }
 }

@@ -1,5 +1,7 @@
-//! The holders in the exports, logs and streams since 8bd0bbba, and what each of them has to find
-//! on its next node. `Scene` in `8bd0bbba/write.rs` has what they did before.
+//! The holders in the exports, logs and streams since 8bd0bbba, and what their next node has to
+//! keep of them. `Scene` in `8bd0bbba/write.rs` has what they did before.
+//!
+//! Many of them have called by id. Their locks go on by token, are resumed, or end at their time.
 
 mod since_0_3;
 mod since_0_4;
@@ -8,10 +10,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
+use tenure::node::inspect::{Lock, Query};
 use tenure::node::{Node, NodeBuilder, Routing, Span};
 use tenure::{
     AcquireError, Builder, FencingToken, HolderId, Key, KeyHash, LockManager, ManualClock, Mode,
-    OwnerId, Prevention, Shard, TransactionError, TransactionPart,
+    OwnerId, Prevention, Shard,
 };
 use tenure_test_support::task::Task;
 
@@ -81,7 +84,8 @@ impl Setup {
     pub(crate) fn builder(&self, locks: Builder) -> NodeBuilder {
         let locks = locks.key_hash(self.hash).introspection(true);
         let locks = locks.deadlock_prevention(Prevention::WoundWait);
-        Node::builder("bank", self.routing).locks(locks)
+        let node = Node::builder("bank", self.routing).locks(locks);
+        node.grant_before_durable()
     }
 
     pub(crate) fn node(&self, clock: &ManualClock) -> Node {
@@ -157,8 +161,6 @@ pub(crate) struct Holders<'a> {
     pub(crate) shard: Shard<'a>,
     /// The TTL that most of them have asked for.
     pub(crate) ttl: Duration,
-    /// Commits the changes of the node, if it has a journal that does not do that by itself.
-    pub(crate) commit_deltas: &'a dyn Fn(),
 }
 
 impl Holders<'_> {
@@ -168,31 +170,21 @@ impl Holders<'_> {
         self.assert_names_are_shown();
         self.assert_leases_are_held();
         self.assert_entries_are_counted();
-        self.assert_steps_are_undone();
+        self.assert_steps_are_kept();
         self.assert_ages_decide();
-        self.assert_losses_are_reported();
+        self.assert_losses_stay();
         self.assert_ranges_are_held();
         self.assert_guards_have_left_their_locks();
-        self.assert_sessions_go_on();
-        self.assert_ended_holders_stay_ended();
+        self.assert_sessions_are_whole();
+        for name in ["committed", "aborted", "closed"] {
+            self.assert_free(name);
+        }
         if !self.told.is_of(V0_2) {
             self.assert_those_of_0_3_go_on();
         }
         if self.told.is_of(V0_4) {
             self.assert_those_of_0_4_go_on();
         }
-    }
-
-    fn part(&self, owner: u64) -> TransactionPart<'_> {
-        self.shard.transaction_by_id(id(owner), self.ttl)
-    }
-
-    /// The owner and the mode of each lock of a key.
-    fn locks_of(&self, name: &str) -> Vec<(u64, Mode)> {
-        let holders = self.shard.holders(name).unwrap();
-        let mut locks: Vec<_> = holders.iter().map(|it| (it.owner.0, it.mode)).collect();
-        locks.sort_by_key(|(owner, _)| *owner);
-        locks
     }
 
     #[track_caller]
@@ -208,18 +200,59 @@ impl Holders<'_> {
         assert!(next.token() > self.told.token("released"), "{name}: I2");
     }
 
-    /// Prepares and commits a transaction that holds the keys with these names.
-    fn finish(&self, part: TransactionPart<'_>, names: &[&str]) {
-        let locks = || names.iter().map(|name| (name, self.told.token(name)));
-        let prepared = part.prepare(locks());
-        (self.commit_deltas)();
-        assert_eq!(prepared.wait(), Ok(()), "{names:?}");
+    #[track_caller]
+    fn assert_valid(&self, name: &str, label: &str, owner: u64, mode: Mode) {
+        let lock = self.shard.validate(name, self.told.token(label));
+        let lock = lock.expect(label);
+        assert_eq!((lock.owner, lock.mode), (OwnerId(owner), mode), "{label}");
+        self.assert_held(name);
+    }
+
+    #[track_caller]
+    fn assert_passed_on(&self, name: &str, label: &str) {
+        let next = self.shard.try_acquire(name, 99, self.ttl).expect(name);
+        assert!(next.token() > self.told.token(label), "{label}: I2");
+    }
+
+    fn listed(&self, owner: u64) -> Vec<Lock> {
+        let query = Query::new().owner(owner);
+        self.node.inspect().locks(query).wait().items
+    }
+
+    fn end(&self, id: HolderId) {
+        // The first poll frees its locks. With a journal, the answer needs a commit.
+        Task::new(self.node.inspect().force_end(id)).poll();
+    }
+
+    /// These locks have one holder, and end with it. Returns its id.
+    #[track_caller]
+    fn assert_end_together(&self, owner: u64, locks: &[(&str, Mode)]) -> HolderId {
+        for &(name, mode) in locks {
+            self.assert_valid(name, name, owner, mode);
+        }
+        let listed = self.listed(owner);
+        let id = listed[0].holder.expect("it has an id");
+        assert_eq!(listed.len(), locks.len(), "{listed:#?}");
+        assert!(listed.iter().all(|it| it.holder == Some(id)), "{listed:#?}");
+        self.end(id);
+        for (name, _) in locks {
+            self.assert_passed_on(name, name);
+        }
+        id
+    }
+
+    /// A new transaction of the owner resumes the locks with these names, and commits.
+    #[track_caller]
+    fn finish(&self, owner: u64, names: &[&str]) {
+        let mut work = self.shard.transaction(owner, self.ttl);
         for name in names {
             self.assert_held(name);
+            let lock = (self.shard.key(name), self.told.token(name));
+            work.resume([lock]).expect(name);
         }
-        assert_eq!(part.commit(locks()).wait(), Ok(()), "{names:?}");
+        work.commit().unwrap();
         for name in names {
-            self.assert_free(name);
+            self.assert_passed_on(name, name);
         }
     }
 
@@ -265,58 +298,36 @@ impl Holders<'_> {
     }
 
     /// Step 3 has upgraded the lock of step 1, and step 4 was rolled back.
-    fn assert_steps_are_undone(&self) {
-        let part = self.part(20);
-        let repeated = part.at_step(5).try_lock("steps/5", Mode::Exclusive);
-        assert_eq!(repeated, Ok(self.told.token("steps/5")));
-        let late = part.at_step(4).try_lock("steps/undone", Mode::Exclusive);
-        assert!(
-            matches!(late, Err(AcquireError::Aborted { .. })),
-            "{late:?}"
-        );
+    fn assert_steps_are_kept(&self) {
         self.assert_free("steps/undone");
-        assert_eq!(self.locks_of("steps/1"), [(20, Mode::Exclusive)]);
-        part.rollback(3..6).wait().unwrap();
-        assert_eq!(self.locks_of("steps/1"), [(20, Mode::Shared)]);
-        self.assert_free("steps/5");
-        self.finish(part, &["steps/2"]);
-        self.assert_free("steps/1");
+        let locks = ["steps/1", "steps/2", "steps/5"].map(|name| (name, Mode::Exclusive));
+        assert_eq!(self.assert_end_together(20, &locks), id(20));
     }
 
     /// Under wound-wait: 21 has the age 2,000 and is prepared, and 22 has the age 500.
     fn assert_ages_decide(&self) {
-        let ask = |owner, age, name| self.part(owner).with_age(age).lock(name, Mode::Exclusive);
-        drop(Task::pending(ask(90, 1, "prepared")));
-        let further = self.part(21).try_lock("further", Mode::Exclusive);
-        assert_eq!(further, Err(AcquireError::Prepared));
-        self.finish(self.part(21), &["prepared"]);
+        let aged = |age| self.shard.transaction(90, self.ttl).with_age(age);
+        drop(Task::pending(aged(1).lock("prepared", Mode::Exclusive)));
+        assert!(self.listed(21)[0].is_prepared);
+        self.finish(21, &["prepared"]);
 
-        drop(Task::pending(ask(91, 501, "aged")));
-        assert_eq!(self.part(22).keep_alive().wait(), Ok(()));
-        ask(92, 499, "aged").wait_timeout(60 * SECOND).unwrap();
-        let by = Some(OwnerId(92));
-        let wounded = self.part(22).keep_alive().wait();
-        assert_eq!(wounded, Err(TransactionError::Aborted { by }));
+        drop(Task::pending(aged(501).lock("aged", Mode::Exclusive)));
+        self.assert_valid("aged", "aged", 22, Mode::Exclusive);
+        let mut older = aged(499);
+        let request = older.lock("aged", Mode::Exclusive);
+        let token = request.wait_timeout(60 * SECOND).unwrap();
+        assert!(token > self.told.token("aged"), "I2");
     }
 
     /// A lock of 24 was revoked, and 29 has wounded 28.
-    fn assert_losses_are_reported(&self) {
-        let lost = Err(TransactionError::Lost {
-            key: self.shard.key("loser/lost"),
-            token: self.told.token("loser/lost"),
-        });
-        assert_eq!(self.part(24).keep_alive().wait(), lost);
-        self.assert_held("loser/kept");
-        self.part(24).abort().wait().unwrap();
-        self.assert_free("loser/kept");
-
-        let by = Some(OwnerId(29));
-        let wounded = self.part(28).keep_alive().wait();
-        assert_eq!(wounded, Err(TransactionError::Aborted { by }));
-        self.finish(self.part(29), &["fought for"]);
+    fn assert_losses_stay(&self) {
+        self.assert_free("loser/lost");
+        let kept = [("loser/kept", Mode::Exclusive)];
+        assert_eq!(self.assert_end_together(24, &kept), id(24));
+        assert_eq!(self.listed(28), []);
+        self.finish(29, &["fought for"]);
     }
 
-    /// The range `10..20` is of step 1, and the others of step 0.
     fn assert_ranges_are_held(&self) {
         let space = self.shard.space("index");
         let rival = || self.shard.transaction(99, self.ttl);
@@ -340,92 +351,52 @@ impl Holders<'_> {
         assert_eq!(names(), [true, false, false, true, true]);
         assert!(!is_held(rival().try_lock_at(&space, 15, Mode::Shared)));
 
-        let part = self.part(25);
-        part.rollback(1..2).wait().unwrap();
+        let mut work = self.shard.transaction(25, self.ttl);
+        let lock = (space.key(10..20), self.told.token("10..20"));
+        work.resume([lock]).unwrap();
+        work.commit().unwrap();
         assert_eq!(numbers(), [false, true, false, false, false, false]);
-        let locks = [(space.key(5..=5), self.told.token("5"))];
-        part.commit(locks).wait().unwrap();
+        self.end(id(25));
         assert_eq!((numbers(), names()), ([false; 6], [false; 5]));
     }
 
     /// The guard of 30 was detached after a savepoint. That of 31 has stayed on the old node.
     fn assert_guards_have_left_their_locks(&self) {
+        let locks = ["detached/0", "detached/1"].map(|name| (name, Mode::Exclusive));
         let id = HolderId::new(30, self.told.numbers["transaction 30"]);
-        let part = self.shard.transaction_by_id(id, self.ttl);
-        let step = self.told.numbers["savepoint"];
-        self.assert_held("detached/1");
-        part.rollback(step..step + 1).wait().unwrap();
-        self.assert_free("detached/1");
-        self.finish(part, &["detached/0"]);
-
-        self.assert_held("guarded");
-        let mut resumed = self.shard.transaction(31, self.ttl);
-        let lock = (self.shard.key("guarded"), self.told.token("guarded"));
-        resumed.resume([lock]).unwrap();
-        resumed.commit().unwrap();
-        self.assert_free("guarded");
+        assert_eq!(self.assert_end_together(30, &locks), id);
+        self.finish(31, &["guarded"]);
     }
 
-    fn assert_sessions_go_on(&self) {
-        let session = self.shard.session_by_id(id(40), self.ttl).unwrap();
-        session.keep_alive().unwrap();
+    fn assert_sessions_are_whole(&self) {
+        let listed = [self.listed(40), self.listed(43)].concat();
+        assert!(listed.iter().all(|lock| lock.in_session), "{listed:#?}");
         // It was entered twice.
         let token = self.told.token("session/entries");
         self.shard.release("session/entries", token).unwrap();
-        let again = session.acquire("session/entries").reentrant().try_now();
-        assert_eq!(again.unwrap().detach(), token);
-        let names = ["session/a", "session/b", "session/entries"];
-        for name in names {
-            self.assert_held(name);
-        }
-        session.close().unwrap();
-        for name in names {
-            self.assert_free(name);
-        }
+        let locks = [
+            ("session/a", Mode::Exclusive),
+            ("session/b", Mode::Shared),
+            ("session/entries", Mode::Exclusive),
+        ];
+        assert_eq!(self.assert_end_together(40, &locks), id(40));
 
-        self.assert_held("session/guarded");
+        let locks = [("session/guarded", Mode::Exclusive)];
         let id = HolderId::new(43, self.told.numbers["session 43"]);
-        let session = self.shard.session_by_id(id, self.ttl).unwrap();
-        session.close().unwrap();
-        self.assert_free("session/guarded");
+        assert_eq!(self.assert_end_together(43, &locks), id);
     }
 
-    /// A late request revives none of them.
-    fn assert_ended_holders_stay_ended(&self) {
-        for (owner, name) in [(26, "committed"), (27, "aborted")] {
-            let late = self.part(owner).try_lock(name, Mode::Exclusive);
-            assert!(
-                matches!(late, Err(AcquireError::Aborted { .. })),
-                "{late:?}"
-            );
-            self.assert_free(name);
-        }
-        let commit = |owner, name| self.part(owner).commit([(name, self.told.token(name))]);
-        assert_eq!(commit(26, "committed").wait(), Ok(()));
-        let aborted = Err(TransactionError::Aborted { by: None });
-        assert_eq!(commit(27, "aborted").wait(), aborted);
-        self.assert_session_is_over(41, "closed");
-    }
-
-    fn assert_session_is_over(&self, owner: u64, name: &str) {
-        let session = self.shard.session_by_id(id(owner), self.ttl);
-        let late = session.and_then(|session| session.try_acquire(name).map(drop));
-        assert_eq!(late, Err(AcquireError::SessionOver), "{name}");
-        self.assert_free(name);
-    }
-
-    /// Each lock ends at its time. They were stored 10 s after their grants, and only two holders
-    /// send a heartbeat.
+    /// Each lock ends at its time. They were stored 10 s after their grants.
     fn assert_all_end_in_time(&self, clock: &ManualClock) {
-        self.assert_session_is_over(42, "expired");
+        self.assert_free("expired");
         let mut names = vec![
             ("kept free", 20),
             ("plain", 50),
             ("entries", 50),
             ("detached/0", 50),
             ("session/guarded", 50),
-            ("steps/2", 90),
-            ("session/b", 90),
+            ("steps/2", 50),
+            ("session/b", 60),
             ("aged", 60),
             ("delayed", 80),
             ("prolonged", 90),
@@ -441,11 +412,6 @@ impl Holders<'_> {
         for second in 1..=120 {
             clock.advance(SECOND);
             self.node.advance();
-            if second == 30 {
-                self.part(20).keep_alive().wait().unwrap();
-                let session = self.shard.session_by_id(id(40), self.ttl).unwrap();
-                session.keep_alive().unwrap();
-            }
             for &(name, end) in names.iter().filter(|(_, end)| second != *end) {
                 let is_free = self.shard.try_acquire(name, 99, SECOND).is_ok();
                 let file = &self.told.name;
@@ -456,21 +422,20 @@ impl Holders<'_> {
     }
 }
 
-/// Checks each holder on a node that `open` gives the stored locks. It returns a function that
-/// commits the node's deltas.
-pub(crate) fn assert_opened_whole<F: Fn()>(setup: &Setup, told: &Told, open: impl Fn(&Node) -> F) {
+/// Checks each holder on a node that `open` gives the stored locks. Its result is kept
+/// meanwhile.
+pub(crate) fn assert_opened_whole<T>(setup: &Setup, told: &Told, open: impl Fn(&Node) -> T) {
     for holders_call in [true, false] {
         let clock = ManualClock::new();
         clock.advance(77 * SECOND);
         let node = setup.node(&clock);
-        let commit_deltas = open(&node);
+        let _replicas = open(&node);
         told.assert_listed_by(&node, SECOND / 10);
         let holders = Holders {
             told,
             node: &node,
             shard: node.shard(&setup.span),
             ttl: 60 * SECOND,
-            commit_deltas: &commit_deltas,
         };
         if holders_call {
             holders.assert_all_go_on();

@@ -1,13 +1,15 @@
-//! Deltas and snapshots under each routing: of format 1 by 8bd0bbba, of format 2 by d0c58f8f, and
-//! of format 3 by 62ec134f.
+//! The deltas and snapshots of a bare `Journal` under each routing: of format 1 by 8bd0bbba, of
+//! format 2 by d0c58f8f, and of format 3 by 62ec134f. A `LogReplica` opens them, as the reference
+//! of `LogBuilder::above_epoch` says.
 //!
 //! Each log has a split, a change of the leader to a node with another clock, and a merge at the
 //! epoch 4.
 
-use tenure::node::{Journal, LogReplica, Node, ShardError};
+use tenure::node::inspect::Query;
+use tenure::node::{LogError, LogReplica, Node, ShardError};
 use tenure::{Key, ManualClock, Mode};
 
-use crate::holders::{SECOND, Setup, Told, V0_3, V0_4, assert_opened_whole, id, setups, setups_of};
+use crate::holders::{SECOND, Setup, Told, V0_3, V0_4, assert_opened_whole, setups, setups_of};
 use crate::{bytes, json, token, unframed};
 
 fn file(setup: &Setup, kind: &str) -> Vec<u8> {
@@ -22,207 +24,230 @@ fn deltas(setup: &Setup) -> Vec<Vec<u8>> {
     unframed(&file(setup, "deltas"))
 }
 
-fn apply_all(journal: &Journal, entries: &[Vec<u8>]) {
+fn replica(setup: &Setup, node: &Node, above_epoch: u64) -> LogReplica {
+    let builder = LogReplica::builder(node, 1).shards([&setup.all]);
+    builder.above_epoch(above_epoch).build().unwrap()
+}
+
+fn append(replica: &LogReplica, entries: &[Vec<u8>]) {
     for entry in entries {
-        journal.apply(entry).unwrap();
+        replica.apply(replica.applied() + 1, entry).unwrap();
     }
 }
 
-fn commit_deltas(leader: &Journal, followers: &[&Journal]) {
-    while let Some(delta) = leader.cut() {
-        for journal in followers.iter().chain([&leader]) {
-            journal.apply(&delta).unwrap();
-        }
+/// Returns the new entries.
+fn commit(replica: &LogReplica) -> Vec<Vec<u8>> {
+    let mut entries = vec![];
+    while let Some(proposal) = replica.next_proposal().now() {
+        entries.push(proposal.into_bytes());
+        append(replica, &entries[entries.len() - 1..]);
     }
+    entries
+}
+
+fn lead(replica: &LogReplica) -> Vec<Vec<u8>> {
+    replica.elected(1);
+    commit(replica)
 }
 
 /// A replica gets the old entries by `fill`, and leads.
-fn assert_taken_over(fill: impl Fn(&Setup, &Journal)) {
+fn assert_taken_over(fill: impl Fn(&Setup, &LogReplica)) {
     for setup in setups() {
         assert_opened_whole(&setup, &told(&setup), |node| {
-            let journal = Journal::new(node);
-            fill(&setup, &journal);
-            journal.lead(&setup.all, 9).unwrap();
-            move || commit_deltas(&journal, &[])
+            let replica = replica(&setup, node, 4);
+            fill(&setup, &replica);
+            lead(&replica);
+            assert_eq!(replica.check(), Ok(()));
+            replica
         });
     }
 }
 
 #[test]
 fn a_replica_leads_with_all_holders_of_the_deltas() {
-    assert_taken_over(|setup, journal| apply_all(journal, &deltas(setup)));
+    assert_taken_over(|setup, replica| append(replica, &deltas(setup)));
 }
 
 #[test]
 fn a_replica_leads_with_all_holders_of_a_snapshot() {
-    assert_taken_over(|setup, journal| journal.install(&file(setup, "snapshot")).unwrap());
+    assert_taken_over(|setup, replica| replica.install(70, &file(setup, "snapshot")).unwrap());
 }
 
 #[test]
 fn a_replica_leads_with_all_holders_of_a_snapshot_and_the_later_deltas() {
-    assert_taken_over(|setup, journal| {
-        journal.install(&file(setup, "early.snapshot")).unwrap();
+    assert_taken_over(|setup, replica| {
         let compacted = told(setup).numbers["deltas in the early snapshot"];
-        apply_all(journal, &deltas(setup)[compacted as usize..]);
+        let snapshot = file(setup, "early.snapshot");
+        replica.install(compacted, &snapshot).unwrap();
+        append(replica, &deltas(setup)[compacted as usize..]);
     });
 }
 
 #[test]
 fn the_snapshots_of_two_spans_bring_all_holders_into_another_log() {
-    assert_taken_over(|setup, journal| {
+    assert_taken_over(|setup, replica| {
         let entries = ["left.snapshot", "right.snapshot"].map(|kind| file(setup, kind));
-        apply_all(journal, &entries);
+        append(replica, &entries);
     });
 }
 
-#[test]
-fn a_log_goes_on_with_the_deltas_and_snapshots_of_this_version() {
-    let continued = |setup: &Setup, follower: &Journal| {
-        let leader = Journal::new(&setup.node(&ManualClock::new()));
-        for journal in [&leader, follower] {
-            apply_all(journal, &deltas(setup));
-        }
-        leader.lead(&setup.all, 5).unwrap();
-        commit_deltas(&leader, &[follower]);
-    };
-    assert_taken_over(continued);
-    assert_taken_over(|setup, journal| {
-        let follower = Journal::new(&setup.node(&ManualClock::new()));
-        continued(setup, &follower);
-        journal.install(&follower.snapshot().unwrap()).unwrap();
-    });
+/// The formats of the deltas and snapshots of journals within these bytes.
+pub(crate) fn formats_in(bytes: &[u8]) -> Vec<u8> {
+    let heads = bytes.windows(9).filter(|it| it.starts_with(b"tenureJD"));
+    let mut formats: Vec<_> = heads.map(|head| head[8]).filter(|&it| it < 101).collect();
+    formats.dedup();
+    formats
 }
 
-/// Otherwise tokens would fall. (I2)
 #[test]
-fn a_leader_needs_a_higher_epoch_than_the_log_has() {
+fn a_log_goes_on_with_deltas_and_snapshots_in_the_format_of_this_version() {
+    for is_compacted in [false, true] {
+        assert_taken_over(|setup, follower| {
+            let leader = replica(setup, &setup.node(&ManualClock::new()), 4);
+            append(&leader, &deltas(setup));
+            let entries = lead(&leader);
+            let snapshot = leader.snapshot().unwrap();
+            assert_eq!(formats_in(&entries.concat()), [3]);
+            assert_eq!(formats_in(&snapshot), [3]);
+            if is_compacted {
+                follower.install(leader.applied(), &snapshot).unwrap();
+            } else {
+                append(follower, &[deltas(setup), entries].concat());
+            }
+        });
+    }
+}
+
+/// The writer's `RaftEpochs` had the count 2. A leader of the Raft term 7 has granted tokens at the
+/// epoch 9, and has committed nothing. (I2)
+#[test]
+fn shards_begin_above_the_given_epoch_and_above_that_of_the_log() {
+    let (count, term) = (2, 7);
     for setup in setups() {
-        let journal = Journal::new(&setup.node(&ManualClock::new()));
-        journal.install(&file(&setup, "snapshot")).unwrap();
-        let stale = journal.lead(&setup.all, 4);
-        assert!(matches!(stale, Err(ShardError::StaleEpoch { .. })));
+        for (given, highest) in [(0, 4), (count + term, 9)] {
+            let node = setup.node(&ManualClock::new());
+            let replica = replica(&setup, &node, given);
+            replica.install(70, &file(&setup, "snapshot")).unwrap();
+            lead(&replica);
+            assert!(node.shards()[0].epoch > highest);
+        }
+    }
+}
+
+#[test]
+fn a_replica_without_an_epoch_does_not_lead() {
+    for setup in setups() {
+        let node = setup.node(&ManualClock::new());
+        let replica = LogReplica::new(&node, 1, &setup.all).unwrap();
+        append(&replica, &deltas(&setup));
+        lead(&replica);
+        assert_eq!(replica.check(), Err(LogError::UnknownEpoch));
+        assert!(node.is_empty());
+    }
+}
+
+#[test]
+fn a_missing_delta_is_noticed() {
+    for setup in setups() {
+        let deltas = deltas(&setup);
+        for missing in 0..deltas.len() - 1 {
+            let node = setup.node(&ManualClock::new());
+            let replica = replica(&setup, &node, 4);
+            append(&replica, &deltas[..missing]);
+            let refused = replica.apply(replica.applied() + 1, &deltas[missing + 1]);
+            let is_gap = matches!(refused, Err(LogError::Shard(ShardError::Gap { .. })));
+            assert!(is_gap, "{missing}: {refused:?}");
+            lead(&replica);
+            assert!(replica.check().is_err() && node.is_empty(), "I1");
+        }
+    }
+}
+
+/// No later delta would show that it is missing.
+#[test]
+fn a_replica_leads_only_when_it_has_got_a_damaged_last_delta_again() {
+    for setup in setups() {
+        let deltas = deltas(&setup);
+        let (last, earlier) = deltas.split_last().unwrap();
+        let mut damaged = last.clone();
+        damaged[last.len() / 2] ^= 1;
+        for is_repeated in [false, true] {
+            let node = setup.node(&ManualClock::new());
+            let replica = replica(&setup, &node, 4);
+            append(&replica, earlier);
+            let refused = replica.apply(replica.applied() + 1, &damaged);
+            assert_eq!(refused, Err(ShardError::Damaged.into()));
+            append(&replica, &[if is_repeated { last.clone() } else { vec![] }]);
+            lead(&replica);
+            assert_eq!(replica.check().is_ok(), is_repeated);
+            assert_eq!(node.is_empty(), !is_repeated);
+        }
     }
 }
 
 #[test]
 fn a_span_that_has_left_the_log_stays_away() {
-    let keys = |node: &Node| {
-        let mut keys: Vec<Key> = node.iter().map(|lock| lock.key).collect();
-        keys.sort_unstable();
-        keys
-    };
     for setup in setups() {
-        let [left, right] = &setup.halves;
-        let [node, whole] = [(); 2].map(|()| setup.node(&ManualClock::new()));
-        let journal = Journal::new(&node);
-        journal
-            .install(&file(&setup, "forgotten.snapshot"))
-            .unwrap();
-        let spans: Vec<_> = journal.shards().into_iter().map(|it| it.span).collect();
-        assert_eq!(spans, std::slice::from_ref(left));
-        assert!(journal.lead(right, 4).is_err(), "I2");
-        journal.lead(left, 5).unwrap();
+        let left = &setup.halves[0];
+        let opened = |kind| {
+            let node = setup.node(&ManualClock::new());
+            let replica = replica(&setup, &node, 4);
+            replica.install(70, &file(&setup, kind)).unwrap();
+            lead(&replica);
+            assert_eq!(replica.check(), Ok(()));
+            (node, replica)
+        };
+        let keys = |node: &Node| {
+            let locks = node.inspect().within(left).locks(Query::new()).wait();
+            let mut keys: Vec<Key> = locks.items.iter().map(|lock| lock.key.key).collect();
+            keys.sort_unstable();
+            keys
+        };
+        let (node, replica) = opened("forgotten.snapshot");
+        assert_eq!(replica.shards(), std::slice::from_ref(left));
 
-        let other = Journal::new(&whole);
-        other.install(&file(&setup, "snapshot")).unwrap();
-        other.lead(left, 5).unwrap();
-        assert!(!whole.is_empty());
+        let (whole, other) = opened("snapshot");
+        let _split = other.split(left, &setup.halves[1]);
+        commit(&other);
+        assert!(!keys(&whole).is_empty());
         assert_eq!(keys(&node), keys(&whole));
     }
 }
 
-/// The range "k".."p" was divided at "m", and its transaction has committed on the left side.
+/// The range "k".."p" was divided at "m", and its transaction has committed on the left side. The
+/// other piece lasts until its deadline at most.
 #[test]
-fn a_commit_that_has_freed_one_piece_of_a_range_goes_on_with_the_other() {
-    finishes_the_commit(V0_3);
-    finishes_the_commit(V0_4);
+fn a_commit_that_has_freed_one_piece_of_a_range_leaves_the_other() {
+    leaves_the_other_piece(V0_3);
+    leaves_the_other_piece(V0_4);
 }
 
-fn finishes_the_commit(release: &'static str) {
+fn leaves_the_other_piece(release: &'static str) {
     let [.., setup] = setups_of(release);
     let file = |ending| format!("{release}/half-committed.{ending}");
     let old = token(json(&file("token.json")).as_u64().unwrap());
     for is_compacted in [false, true] {
-        for (half, position, is_held) in [(0, "k", false), (1, "o", true)] {
-            let (node, half) = (setup.node(&ManualClock::new()), &setup.halves[half]);
-            let journal = Journal::new(&node);
-            if is_compacted {
-                journal.install(&bytes(&file("snapshot"))).unwrap();
-            } else {
-                apply_all(&journal, &unframed(&bytes(&file("deltas"))));
-            }
-            journal.lead(half, 3).unwrap();
-            let space = node.space("index");
-            let rival = || {
-                node.transaction(2, SECOND)
-                    .try_lock_bytes(&space, position, Mode::Shared)
-            };
-            assert_eq!(rival().is_err(), is_held, "{position}: I1");
-            let part = node.transaction_by_id(id(1), 60 * SECOND).within(half);
-            assert_eq!(
-                part.commit([(space.byte_key("k".."p"), old)]).wait(),
-                Ok(())
-            );
-            assert!(rival().unwrap() > old, "I2");
+        let clock = ManualClock::new();
+        let node = setup.node(&clock);
+        let replica = replica(&setup, &node, 2);
+        if is_compacted {
+            replica.install(70, &bytes(&file("snapshot"))).unwrap();
+        } else {
+            append(&replica, &unframed(&bytes(&file("deltas"))));
         }
-    }
-}
-
-fn commit_proposals(replica: &LogReplica) {
-    while let Some(proposal) = replica.next_proposal().now() {
-        replica
-            .apply(replica.applied() + 1, proposal.bytes())
-            .unwrap();
-    }
-}
-
-/// A `LogReplica` that has got the snapshot of that name at that index, and these entries.
-fn claimed(
-    setup: &Setup,
-    node: &Node,
-    snapshot: Option<(&str, u64)>,
-    entries: &[Vec<u8>],
-) -> LogReplica {
-    let replica = LogReplica::builder(node, 1)
-        .shards([&setup.all])
-        .above_epoch(4)
-        .build()
-        .unwrap();
-    if let Some((kind, index)) = snapshot {
-        replica.install(index, &file(setup, kind)).unwrap();
-    }
-    for (index, entry) in (1..).zip(entries) {
-        replica.apply(index, entry).unwrap();
-    }
-    replica.elected(1);
-    commit_proposals(&replica);
-    replica
-}
-
-#[test]
-fn a_log_replica_carries_on_with_all_holders_of_deltas_and_snapshots() {
-    for setup in setups() {
-        let deltas = deltas(&setup);
-        let early = told(&setup).numbers["deltas in the early snapshot"];
-        for snapshot in [
-            None,
-            Some(("early.snapshot", early)),
-            Some(("snapshot", deltas.len() as u64)),
-        ] {
-            assert_opened_whole(&setup, &told(&setup), |node| {
-                let replica = claimed(&setup, node, snapshot, &deltas);
-                move || commit_proposals(&replica)
-            });
+        lead(&replica);
+        let space = node.space("index");
+        let rival = |position| {
+            let mut rival = node.transaction(2, SECOND);
+            rival.try_lock_bytes(&space, position, Mode::Shared)
+        };
+        assert!(rival("k").unwrap() > old, "I2");
+        assert!(rival("o").is_err(), "I1");
+        for _ in 0..61 {
+            clock.advance(SECOND);
+            node.advance();
+            commit(&replica);
         }
-    }
-}
-
-#[test]
-fn a_log_replica_does_not_claim_a_span_that_the_journal_has_forgotten() {
-    for setup in setups() {
-        let node = setup.node(&ManualClock::new());
-        let replica = claimed(&setup, &node, Some(("forgotten.snapshot", 70)), &[]);
-        assert_eq!(replica.shards(), setup.halves[..1]);
-        assert_eq!(replica.check(), Ok(()));
+        assert!(rival("o").unwrap() > old, "I2");
     }
 }

@@ -83,7 +83,8 @@ fn the_locks_of_a_log_keep_their_keys() {
         let entries = unframed(&bytes(&file("entries")));
         for is_compacted in [false, true] {
             let node = Node::builder("bank", Routing::Hashed { slots: 1024 });
-            let node = node.locks(builder().key_hash(hash)).build().unwrap();
+            let node = node.locks(builder().key_hash(hash));
+            let node = node.grant_before_durable().build().unwrap();
             let replica = LogReplica::new(&node, 1, 0..1024).unwrap();
             let append = |entry: &[u8]| replica.apply(replica.applied() + 1, entry).unwrap();
             if is_compacted {

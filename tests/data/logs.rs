@@ -166,7 +166,7 @@ fn new_leaders_finish_a_move_from_each_of_its_steps_with_all_holders() {
                 for late in history.entries.iter().take(stop.entries + 1) {
                     replicas.append(late.log, &late.bytes);
                 }
-                move || replicas.commit()
+                replicas
             });
         }
     }

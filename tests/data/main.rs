@@ -6,6 +6,8 @@
 //! test compares them.
 //! `tests/lock_server` opens the files of the lock server.
 
+#[cfg(feature = "node")]
+mod both_programs;
 mod checkpoint;
 mod checkpoint_formats;
 #[cfg(feature = "node")]

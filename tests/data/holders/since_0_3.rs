@@ -1,9 +1,9 @@
 //! The holders that the data has since d0c58f8f. `add_holders` in `d0c58f8f/write.rs` has what they
 //! did before.
 
-use tenure::{AcquireError, Mode, OwnerId, TransactionError};
+use tenure::{AcquireError, Mode, OwnerId};
 
-use super::{Holders, V0_3};
+use super::{Holders, V0_3, id};
 
 /// The locks of a coordinator that has crashed, with the seconds until each key is free.
 pub(super) const ENDS: [(&str, u32); 6] = [
@@ -23,40 +23,20 @@ pub(super) fn has_divided_range(owner: OwnerId) -> bool {
 impl Holders<'_> {
     pub(super) fn assert_those_of_0_3_go_on(&self) {
         self.assert_a_lock_stays_with_its_successor();
-        self.assert_each_kind_of_end_is_known();
+        for name in ["lost at commit", "brief"] {
+            self.assert_free(name);
+        }
+        assert!(self.listed(54)[0].is_prepared);
+        self.finish(54, &["quick"]);
         self.assert_divided_ranges_are_held();
         self.assert_a_coordinators_entries_are_counted();
     }
 
     /// 51 has taken the lock of 50 over.
     fn assert_a_lock_stays_with_its_successor(&self) {
-        self.part(50).abort().wait().unwrap();
-        self.finish(self.part(51), &["passed on"]);
-    }
-
-    fn assert_each_kind_of_end_is_known(&self) {
-        let commit = |owner, name| {
-            self.part(owner)
-                .commit([(name, self.told.token(name))])
-                .wait()
-        };
-        assert!(matches!(
-            commit(52, "lost at commit"),
-            Err(TransactionError::Lost { .. })
-        ));
-        assert_eq!(commit(53, "brief"), Ok(()));
-        for (owner, name) in [(52, "lost at commit"), (53, "brief"), (55, "overtaken")] {
-            let late = self.part(owner).try_lock(name, Mode::Exclusive);
-            assert!(
-                matches!(late, Err(AcquireError::Aborted { .. })),
-                "{name}: {late:?}"
-            );
-            self.assert_free(name);
-        }
-        self.assert_session_is_over(56, "overtaken");
-        let repeated = self.part(54).try_lock("quick", Mode::Exclusive);
-        assert_eq!(repeated, Ok(self.told.token("quick")));
-        self.finish(self.part(54), &["quick"]);
+        self.end(id(50));
+        self.assert_valid("passed on", "passed on", 51, Mode::Exclusive);
+        self.finish(51, &["passed on"]);
     }
 
     /// The letters around "k".."p" that a space has locked.
@@ -78,8 +58,9 @@ impl Holders<'_> {
         assert_eq!(self.held_letters("remote"), "klmno", "I1");
         assert_eq!(self.held_letters("divided"), "klmno", "I1");
         let key = self.shard.space("divided").byte_key("k".."p");
-        let committed = self.part(70).commit([(key, self.told.token("divided"))]);
-        assert_eq!(committed.wait(), Ok(()));
+        let mut work = self.shard.transaction(70, self.ttl);
+        work.resume([(key, self.told.token("divided"))]).unwrap();
+        work.commit().unwrap();
         assert_eq!(self.held_letters("divided"), "");
     }
 

@@ -1,9 +1,7 @@
 //! The holders that only the data of 62ec134f has: those of two coordinators that have crashed.
-//! `add_holders` in `62ec134f/write.rs` has what they did before. No call here is by id.
+//! `add_holders` in `62ec134f/write.rs` has what they did before.
 
-use tenure::node::inspect::{Lock, Query};
-use tenure::{AcquireError, Mode, OwnerId};
-use tenure_test_support::task::Task;
+use tenure::{AcquireError, Mode};
 
 use super::Holders;
 
@@ -46,25 +44,6 @@ impl Holders<'_> {
         assert!(matches!(refused, Err(AcquireError::Delayed { .. })));
     }
 
-    #[track_caller]
-    fn assert_valid(&self, name: &str, label: &str, owner: u64, mode: Mode) {
-        let lock = self.shard.validate(name, self.told.token(label));
-        let lock = lock.expect(label);
-        assert_eq!((lock.owner, lock.mode), (OwnerId(owner), mode), "{label}");
-        self.assert_held(name);
-    }
-
-    #[track_caller]
-    fn assert_passed_on(&self, name: &str, label: &str) {
-        let next = self.shard.try_acquire(name, 99, self.ttl).expect(name);
-        assert!(next.token() > self.told.token(label), "{label}: I2");
-    }
-
-    fn listed(&self, owner: u64) -> Vec<Lock> {
-        let query = Query::new().owner(owner);
-        self.node.inspect().locks(query).wait().items
-    }
-
     fn assert_remote_leases_go_on(&self) {
         let third = self.shard.acquire("pool", 99, self.ttl).permit(2).try_now();
         assert!(matches!(third, Err(AcquireError::Held { .. })), "I1");
@@ -98,22 +77,6 @@ impl Holders<'_> {
             self.shard.renew(name, token, self.ttl).expect(name);
             self.shard.release(name, token).expect(name);
             self.assert_valid(name, name, owner, Mode::Exclusive);
-        }
-    }
-
-    /// These locks have one holder, and end with it.
-    fn assert_end_together(&self, owner: u64, locks: &[(&str, Mode)]) {
-        for &(name, mode) in locks {
-            self.assert_valid(name, name, owner, mode);
-        }
-        let listed = self.listed(owner);
-        let id = listed[0].holder.expect("it has an id");
-        assert_eq!(listed.len(), locks.len(), "{listed:#?}");
-        assert!(listed.iter().all(|it| it.holder == Some(id)), "{listed:#?}");
-        // The first poll frees them. With a journal, the answer needs a clock that moves.
-        Task::new(self.node.inspect().force_end(id)).poll();
-        for (name, _) in locks {
-            self.assert_passed_on(name, name);
         }
     }
 
