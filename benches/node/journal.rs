@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tenure::node::{Journal, Routing, Span};
+use tenure::node::{LogReplica, Routing, Span};
 use tenure::{Mode, Node};
 use tenure_harness::measure::{Lane, Meter};
 use tenure_harness::nodes::{self, Long, Name, OWNER, SHARDS, TTL, shard_of, ten};
@@ -14,38 +14,57 @@ use tenure_harness::turns::quantile;
 
 use crate::footprint::usage;
 
-const BY_CALLER: Routing = Routing::Caller { slots: SHARDS };
 const BETWEEN_CUTS: Duration = Duration::from_millis(1);
 
-/// A node, and the journal of its replica.
+/// A node with local guards, and its replica of a log that commits at once.
 struct Replica {
     node: Node,
-    journal: Journal,
+    log: LogReplica,
 }
 
 impl Replica {
-    fn new(routing: Routing) -> Self {
-        let node = nodes::builder(routing).build().expect("valid options");
-        let journal = Journal::new(&node);
-        Self { node, journal }
+    fn new(routing: Routing, shards: impl IntoIterator<Item = impl Into<Span>>) -> Self {
+        let node = nodes::builder(routing).grant_before_durable();
+        let node = node.build().expect("valid options");
+        let log = LogReplica::builder(&node, 1).shards(shards);
+        // Its log stands still between two measurements.
+        let log = log.patience(Duration::MAX).build().expect("valid options");
+        Self { node, log }
     }
 
     /// It leads the shards of that node.
     fn like(node: &Node) -> Self {
-        let replica = Self::new(node.routing());
-        for shard in node.shards() {
-            replica.journal.lead(shard.span, 1).expect("closed");
-        }
+        let shards = node.shards().into_iter().map(|shard| shard.span);
+        let replica = Self::new(node.routing(), shards);
+        replica.lead();
         replica
     }
 
-    /// Cuts until nothing is left, and applies each delta here and on the others.
-    fn commit(&self, others: &[&Self]) {
-        while let Some(delta) = self.journal.cut() {
-            for replica in [self].iter().chain(others) {
-                replica.journal.apply(&delta).expect("in order");
-            }
-        }
+    fn lead(&self) {
+        self.log.elected(1);
+        self.commit();
+    }
+
+    /// False if it has no proposal.
+    fn commit_one(&self) -> bool {
+        let Some(proposal) = self.log.next_proposal().now() else {
+            return false;
+        };
+        let applied = self.log.apply(self.log.applied() + 1, proposal.bytes());
+        applied.expect("in order");
+        true
+    }
+
+    fn commit(&self) {
+        while self.commit_one() {}
+    }
+
+    fn snapshot(&self) -> (u64, Vec<u8>) {
+        (self.log.applied(), self.log.snapshot().expect("no gap"))
+    }
+
+    fn install(&self, (index, snapshot): &(u64, Vec<u8>)) {
+        self.log.install(*index, snapshot).expect("a snapshot");
     }
 }
 
@@ -62,30 +81,25 @@ pub(crate) fn weigh(plan: &Plan) -> impl Sized + use<> {
         Some(replica)
     };
     let leader = measure("on its leader", &|| {
-        let replica = Replica::new(routing);
+        let replica = Replica::new(routing, 0..SHARDS);
+        replica.lead();
         for shard in 0..SHARDS {
-            replica.journal.lead(shard, 1).expect("closed");
             let lease = replica.node.shard(shard).try_acquire(1, OWNER, TTL);
-            replica.commit(&[]);
+            replica.commit();
             drop(lease);
-            replica.commit(&[]);
+            replica.commit();
         }
-        assert_eq!(replica.journal.cut(), None, "an entry at rest");
         replica
     });
-    let snapshots =
-        (0..SHARDS).filter_map(|shard| leader.as_ref()?.journal.snapshot_of(shard).ok());
-    let log: Vec<_> = snapshots.collect();
-    let follower = leader.as_ref().and_then(|_| {
+    let snapshot = leader.as_ref().map(Replica::snapshot);
+    let follower = snapshot.as_ref().and_then(|snapshot| {
         measure("on a follower", &|| {
-            let replica = Replica::new(routing);
-            for entry in &log {
-                replica.journal.apply(entry).expect("a snapshot");
-            }
+            let replica = Replica::new(routing, 0..SHARDS);
+            replica.install(snapshot);
             replica
         })
     });
-    (leader, follower, log)
+    (leader, follower, snapshot)
 }
 
 pub(crate) fn run(plan: &Plan) {
@@ -124,14 +138,6 @@ fn pairs(plan: &Plan) {
         );
         row("ten locks, Caller", nodes::by_caller, &ten, Target::None);
     }
-    let name = "pair in a shard without one, beside one with it";
-    if table.wants(name) {
-        let (mixed, bare) = (Replica::new(BY_CALLER), nodes::by_caller(SHARDS));
-        mixed.journal.lead(0, 1).expect("closed");
-        mixed.node.open(1..SHARDS, 1).expect("closed");
-        let others = |node: &Node, key| nodes::pair_in(node, shard_of(key, SHARDS).max(1), key);
-        table.print(name, &others.compare(plan, 1, &mixed, &bare), Target::None);
-    }
 }
 
 /// A call for a random number. Each gets a loop of its own, in which it is inlined.
@@ -150,8 +156,8 @@ impl<F: Fn(&Node, u64) -> bool + Sync> Operation for F {
                 while !is_done.load(Ordering::Acquire) {
                     if running.load(Ordering::Acquire) == 0 {
                         thread::park();
-                    } else if let Some(delta) = leader.journal.cut() {
-                        leader.journal.apply(&delta).expect("in order");
+                    } else {
+                        leader.commit_one();
                     }
                     thread::sleep(BETWEEN_CUTS);
                 }
@@ -175,33 +181,35 @@ impl<F: Fn(&Node, u64) -> bool + Sync> Operation for F {
     }
 }
 
-/// From the call of `lead` until its first delta is applied, on a follower that has never led.
+/// From its election until its first delta is applied, on a follower that has never led.
 fn takeovers(plan: &Plan) {
     type Acquire = fn(&Node, u64);
     let mut table = Table::new(plan, "journal, takeover", &["longest, ms", "median, ms"]);
     let (all, target) = (Span::keys("", ""), Target::AtMost(50.0));
     let rows: [(&str, u64, Acquire, Target); 3] = [
-        ("10,000 leases, 40-byte keys", 10_000, lease, target),
-        ("10,000 locks of 1,000 transactions", 10_000, lock, target),
-        ("100,000 leases, 40-byte keys", 100_000, lease, Target::None),
+        ("10,000 leases, 40-byte keys", 10_000, leases, target),
+        ("10,000 locks of 1,000 transactions", 10_000, locks, target),
+        (
+            "100,000 leases, 40-byte keys",
+            100_000,
+            leases,
+            Target::None,
+        ),
     ];
+    let new = || Replica::new(Routing::Ranges, [&all]);
     for (name, count, acquire, target) in rows {
         if !table.wants(name) {
             continue;
         }
-        let (leader, count) = (Replica::new(Routing::Ranges), plan.size(count, 100));
-        leader.journal.lead(&all, 1).expect("closed");
-        (0..count).for_each(|number| acquire(&leader.node, number));
-        leader.commit(&[]);
+        let (leader, count) = (new(), plan.size(count, 100));
+        leader.lead();
+        acquire(&leader.node, count);
+        leader.commit();
         let take_over = |_| {
-            let follower = Replica::new(Routing::Ranges);
-            follower
-                .journal
-                .apply(&leader.journal.snapshot().expect("no gap"))
-                .expect("a snapshot");
+            let follower = new();
+            follower.install(&leader.snapshot());
             let start = Instant::now();
-            follower.journal.lead(&all, 2).expect("closed");
-            follower.commit(&[]);
+            follower.lead();
             let time = start.elapsed();
             assert_eq!(follower.node.len() as u64, count);
             time.as_secs_f64() * 1e3
@@ -215,13 +223,21 @@ fn takeovers(plan: &Plan) {
     }
 }
 
-fn lease(node: &Node, number: u64) {
-    let lease = node.try_acquire(format!("{number:040}"), OWNER, TTL);
-    let _ = lease.expect("free").detach();
+fn leases(node: &Node, count: u64) {
+    for number in 0..count {
+        let lease = node.try_acquire(format!("{number:040}"), OWNER, TTL);
+        let _ = lease.expect("free").detach();
+    }
 }
 
-fn lock(node: &Node, number: u64) {
-    let part = node.transaction_by_id(tenure::HolderId::new(number / 10, 1), TTL);
-    part.try_lock(format!("{number:040}"), Mode::Exclusive)
-        .expect("free");
+/// Ten in each transaction.
+fn locks(node: &Node, count: u64) {
+    for first in (0..count).step_by(10) {
+        let mut work = node.transaction(first, TTL);
+        for number in first..count.min(first + 10) {
+            let lock = work.try_lock(format!("{number:040}"), Mode::Exclusive);
+            lock.expect("free");
+        }
+        let _ = work.detach();
+    }
 }

@@ -1,6 +1,7 @@
-//! Any bytes, as the export of a shard: an export that parses is written back unchanged, and is
-//! imported or refused with a reason. A refused export changes nothing. An imported one has the
-//! leases that its records have not ended, can move again, and leaves other shards alone.
+//! Any bytes, as the export of a shard in each format: one that parses is written and read again
+//! unchanged, and is imported or refused with a reason. A refused export changes nothing. An
+//! imported one has the leases that its records have not ended, can move again, and leaves other
+//! shards alone.
 //!
 //! The first byte of an input chooses the node. The rest is an export, which gets that node's
 //! fingerprint and a checksum. An export of a release keeps its own kind of node.
@@ -40,7 +41,7 @@ fuzz_target!(|input: &[u8]| {
     let mut bytes = bytes.to_vec();
     // Building a node takes longer than reading, so read first.
     match Export::from_bytes(seal(&mut bytes)) {
-        Ok(export) => assert_eq!(export.to_bytes(), bytes, "equal exports are equal bytes"),
+        Ok(export) => assert_eq!(Export::from_bytes(&export.to_bytes()), Ok(export)),
         Err(error) => return assert!(unrepaired.is_err() && !error.to_string().is_empty()),
     }
     let clock = ManualClock::new();

@@ -1,6 +1,6 @@
-//! Any bytes, as the entries of a journal's log: each is applied, or refused with a reason. A
-//! snapshot has all that was applied. A takeover succeeds or leaves the node empty, and then its
-//! own deltas bring a follower to the same locks.
+//! Any bytes, as the bare deltas of a journal in a log, in each format: each is applied, or refused
+//! with a reason. A snapshot has all that was applied. A leader's own deltas bring a follower to
+//! the same shards, and revive no lock there.
 //!
 //! The first byte of an input chooses the node. Then come entries, each behind its length as a
 //! `u32`. They get that node's fingerprint and a checksum. A log of a release keeps its own kind of
@@ -10,11 +10,12 @@
 
 #![no_main]
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
 use siphasher::sip::SipHasher24;
-use tenure::node::{Journal, Routing, Span};
+use tenure::node::{LogReplica, Routing, ShardState, Span};
 use tenure::{KeyHash, ManualClock, Node};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -25,6 +26,8 @@ mod released;
 const CHECKSUM_BYTES: usize = 8;
 /// The position of the format's lowest byte.
 const FORMAT: usize = 8;
+/// The format of a replica's own entries. The target `log` changes those.
+const OF_REPLICAS: u8 = 101;
 
 fuzz_target!(|input: &[u8]| {
     let Some((&options, mut rest)) = input.split_first() else {
@@ -47,51 +50,81 @@ fuzz_target!(|input: &[u8]| {
     };
     let clock = ManualClock::new();
     let nodes = [(); 2].map(|()| {
-        let node = setup.builder(&clock).build();
+        let node = setup.builder(&clock).grant_before_durable().build();
         node.expect("these options are in order")
     });
-    let [leader, follower] = nodes.each_ref().map(Journal::new);
+    let [leader, follower] = nodes.each_ref().map(|node| {
+        let builder = LogReplica::builder(node, 1).shards([&all]).above_epoch(0);
+        builder.build().expect("these options are in order")
+    });
     while let Some((length, after)) = rest.split_first_chunk() {
         let entry;
         (entry, rest) = after.split_at(after.len().min(u32::from_le_bytes(*length) as usize));
-        if let Err(error) = leader.apply(&sealed(entry, &nodes[0])) {
+        if entry.get(FORMAT) != Some(&OF_REPLICAS)
+            && let Err(error) = leader.apply(leader.applied() + 1, &sealed(entry, &nodes[0]))
+        {
             assert!(!error.to_string().is_empty());
         }
     }
-    let versions = |journal: &Journal| {
-        let shards = journal.shards().into_iter();
-        shards
-            .map(|shard| (shard.span, shard.epoch, shard.number, shard.locks))
-            .collect::<Vec<_>>()
-    };
     let Ok(snapshot) = leader.snapshot() else {
-        return assert!(leader.lead(&all, nodes[0].max_epoch()).is_err(), "a gap");
+        leader.elected(0);
+        commit(&[&leader]);
+        return assert!(!serves(&nodes[0], &all), "a gap");
     };
-    assert_eq!(follower.install(&snapshot), Ok(()));
-    assert_eq!(versions(&follower), versions(&leader));
+    assert_eq!(follower.install(leader.applied(), &snapshot), Ok(()));
 
-    if options & 4 != 0 {
-        assert_eq!(leader.set_format(2 + u32::from(options >> 3 & 1)), Ok(()));
-    }
     clock.advance(Duration::from_secs(u64::from(options >> 2)));
-    if leader.lead(&all, nodes[0].max_epoch() - 1).is_err() {
-        return assert!(nodes[0].is_empty() && nodes[0].shards().is_empty());
+    leader.elected(0);
+    commit(&[&leader, &follower]);
+    if !serves(&nodes[0], &all) {
+        return;
     }
     if let Some(first) = nodes[0].iter().next() {
         let _ = nodes[0].revoke(first.key);
     }
-    while let Some(delta) = leader.cut() {
-        assert_eq!(
-            [leader.apply(&delta), follower.apply(&delta)],
-            [Ok(()), Ok(())]
-        );
-    }
-    assert_eq!(versions(&follower), versions(&leader));
-    assert_eq!(follower.lead(&all, nodes[1].max_epoch()), Ok(()));
+    let _flush = nodes[0].flush(&all);
+    commit(&[&leader, &follower]);
+    assert_eq!(follower.shards(), leader.shards());
+    let kept: BTreeSet<_> = nodes[0].iter().map(|it| (it.key, it.token)).collect();
+    let has_epochs = (nodes[0].shards().iter()).all(|it| it.epoch < nodes[0].max_epoch() / 2);
+
+    follower.elected(1);
+    commit(&[&follower, &leader]);
+    assert!(serves(&nodes[1], &all) || !has_epochs);
     for lease in nodes[1].iter() {
-        assert!(nodes[0].validate(lease.key, lease.token).is_ok(), "revived");
+        assert!(kept.contains(&(lease.key, lease.token)), "revived");
     }
 });
+
+/// Commits the proposals of the first replica.
+fn commit(replicas: &[&LogReplica]) {
+    while let Some(proposal) = replicas[0].next_proposal().now() {
+        let index = replicas[0].applied() + 1;
+        for replica in replicas {
+            assert_eq!(replica.apply(index, proposal.bytes()), Ok(()));
+        }
+    }
+}
+
+/// Whether the open shards of the node leave nothing of the span out.
+fn serves(node: &Node, span: &Span) -> bool {
+    let bounds = |span: &Span| match (span.as_slots(), span.as_keys()) {
+        (Some(slots), _) => [slots.start, slots.end].map(|slot| slot.to_be_bytes().to_vec()),
+        (_, keys) => <[_; 2]>::from(keys.expect("it has keys")).map(<[u8]>::to_vec),
+    };
+    let [mut reached, end] = bounds(span);
+    for shard in node.shards() {
+        let [start, next] = bounds(&shard.span);
+        if shard.state != ShardState::Open || start != reached {
+            return false;
+        }
+        if next == end {
+            return true;
+        }
+        reached = next;
+    }
+    false
+}
 
 fn sealed(entry: &[u8], node: &Node) -> Vec<u8> {
     let mut bytes = entry.to_vec();

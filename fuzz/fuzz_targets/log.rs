@@ -9,15 +9,19 @@
 
 #![no_main]
 
+use std::pin::Pin;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
 use tenure::node::{LogReplica, Routing, Span};
-use tenure::{FencingToken, HolderId, LockManager, ManualClock, Mode, Node};
+use tenure::{LockManager, ManualClock, Mode, Node};
 use xxhash_rust::xxh3::xxh3_64;
 
 const CHECKSUM_BYTES: usize = 8;
 const MAGIC: &[u8] = b"tenureJD";
+
+type Task<'c> = Pin<Box<dyn Future<Output = ()> + 'c>>;
 
 struct Script<'b>(&'b [u8]);
 
@@ -53,24 +57,35 @@ impl Script<'_> {
         seal(frame);
     }
 
-    /// Makes a call of a transaction by id.
-    fn call(&mut self, node: &Node) {
-        let id = HolderId::new(u64::from(self.byte() % 8), 1);
-        let step = u64::from(self.byte() % 8);
-        let part = node
-            .transaction_by_id(id, Duration::from_secs(30))
-            .at_step(step);
-        let key = (self.byte() % 10).to_string().repeat(20);
-        match self.byte() % 8 {
-            0 => drop(part.keep_alive()),
-            1 => drop(part.rollback(step..step + 1)),
-            2 => drop(part.commit(None::<(&str, FencingToken)>)),
-            3 => drop(part.abort()),
-            4 => drop(part.try_lock(key, Mode::Exclusive)),
-            5 => drop(part.try_lock(key, Mode::Permit { of: 4 })),
-            _ => drop(part.try_lock(key, Mode::Shared)),
-        }
+    /// A transaction of a coordinator, with a few calls. Its records make a delta's operations.
+    fn transaction<'c>(&mut self, client: &'c Node) -> Task<'c> {
+        let owner = u64::from(self.byte() % 8);
+        let calls = [(); 4].map(|()| (self.byte(), self.byte()));
+        Box::pin(async move {
+            let mut work = client.transaction(owner, Duration::from_secs(30));
+            for (call, key) in calls {
+                let key = (key % 10).to_string().repeat(20);
+                match call % 8 {
+                    0 => _ = work.keep_alive_async().await,
+                    1 => _ = work.unlock_async(key).await,
+                    2 => return drop(work.commit_async().await),
+                    3 => _ = work.prepare_async().await,
+                    4 => _ = work.lock(key, Mode::Exclusive).await,
+                    5 => _ = work.lock(key, Mode::Permit { of: 4 }).await,
+                    _ => _ = work.lock(key, Mode::Shared).await,
+                }
+            }
+        })
     }
+}
+
+/// Lets the client send all calls to that node.
+fn connect(client: &Node, server: &Node) {
+    let server = server.clone();
+    client.forward_with(Duration::from_secs(5), move |call| {
+        let bytes = call.bytes().to_vec();
+        let _ = server.receive_with(&bytes, move |answer| _ = call.answer(&answer));
+    });
 }
 
 fn seal(frame: &mut [u8]) {
@@ -104,12 +119,18 @@ fuzz_target!(|input: &[u8]| {
     let mut script = Script(input);
     let routing = [Routing::Ranges, Routing::Hashed { slots: 4 }][usize::from(script.byte() % 2)];
     let clock = ManualClock::new();
-    let nodes = [(); 2].map(|()| {
+    let builder = || {
         let locks = LockManager::builder().clock(clock.clone()).driver(false);
-        Node::builder("test", routing)
-            .locks(locks)
-            .build()
-            .expect("valid options")
+        Node::builder("test", routing).locks(locks)
+    };
+    let nodes = [(); 2].map(|()| {
+        let node = builder().grant_before_durable().build();
+        node.expect("valid options")
+    });
+    let clients = nodes.each_ref().map(|node| {
+        let client = builder().coordinating().build().expect("valid options");
+        connect(&client, node);
+        client
     });
     let logs = [0, 1].map(|id| {
         let builder =
@@ -120,7 +141,10 @@ fuzz_target!(|input: &[u8]| {
         replicas[0].elected(0);
         replicas
     });
+    let mut tasks = Vec::<Task<'_>>::new();
+    let mut context = Context::from_waker(Waker::noop());
     while !script.0.is_empty() {
+        tasks.retain_mut(|task| task.as_mut().poll(&mut context).is_pending());
         let choice = usize::from(script.byte());
         let log = &logs[choice & 1];
         let at = choice >> 1 & 1;
@@ -151,6 +175,7 @@ fuzz_target!(|input: &[u8]| {
             7 => {
                 clock.advance(Duration::from_millis(50) * script.byte().into());
                 nodes[at].advance();
+                clients[at].advance();
                 drop(replica.check());
             }
             8 => {
@@ -163,8 +188,7 @@ fuzz_target!(|input: &[u8]| {
                 script.change(&mut snapshot);
                 assert_eq!(log[0].install(0, &snapshot), log[1].install(0, &snapshot));
             }
-            10 if choice >> 6 == 3 => drop(replica.set_format(script.byte().into())),
-            10 => script.call(&nodes[at]),
+            10 => tasks.push(script.transaction(&clients[at])),
             kind => {
                 let Some(proposal) = replica.next_proposal().now() else {
                     continue;
@@ -180,4 +204,6 @@ fuzz_target!(|input: &[u8]| {
             }
         }
     }
+    drop(tasks);
+    clients.iter().for_each(Node::stop_forwarding);
 });
