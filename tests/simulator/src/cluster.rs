@@ -1,11 +1,9 @@
-//! The subject: a plain manager, or nodes with their shards, terms and network.
+//! The subject: a plain manager, or nodes with their shards and terms. No node calls another.
 
 use std::cell::RefCell;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
 
-use tenure::node::{Forwarded, Span};
-
+use tenure::node::Span;
 use tenure::{
     Builder, Events, HashSeed, KeyHash, LockManager, ManualClock, Node, Space, Timestamp,
 };
@@ -13,7 +11,7 @@ use tenure::{
 use super::Subject;
 use super::layout::{Layout, NODES, UNITS, ticks};
 use super::logs::Logs;
-use super::script::{Link, Setting, Terms};
+use super::script::{Setting, Terms};
 use super::spec::{State, Unit};
 use tenure_test_support::setup::ms;
 
@@ -41,7 +39,7 @@ pub(crate) enum Stage {
     Frozen,
     /// At that tick, with these bytes.
     Exported(u64, Vec<u8>),
-    /// Its journal has stopped its guards, and the next leader has yet to take over.
+    /// The leader of its log has stopped its guards, and the next leader has yet to take over.
     HandedOver,
     /// The old node has yet to close it.
     ImportedFrom(usize),
@@ -58,16 +56,6 @@ pub(crate) struct Shard {
     pub(crate) term: Term,
 }
 
-/// Carries forwarded messages, within the call that sends them.
-pub(crate) struct Network {
-    pub(crate) link: Link,
-    nodes: Vec<Node>,
-    /// The span of each unit, with its node.
-    routes: Vec<(Span, usize)>,
-    /// Each request with its sender and its unit.
-    pub(crate) sent: Vec<(usize, usize, Vec<u8>)>,
-}
-
 pub(crate) struct Cluster {
     setting: Setting,
     pub(crate) layout: Layout,
@@ -76,7 +64,6 @@ pub(crate) struct Cluster {
     pub(crate) epoch: u64,
     /// A `prepare` runs them while it waits.
     pub(crate) logs: Option<RefCell<Logs>>,
-    network: Arc<Mutex<Network>>,
     now: u64,
 }
 
@@ -112,7 +99,7 @@ fn start(setting: Setting, is_node: bool, at: usize) -> (LockManager, Option<Nod
     }
     // All clocks go at one rate, and the specification has exact deadlines.
     let builder = Node::builder("simulation", setting.routing).clock_drift(0.0);
-    let mut node = builder.locks(locks);
+    let mut node = builder.locks(locks).grant_before_durable();
     node = match setting.terms {
         Terms::None => node,
         Terms::OfNodes => node.with_term(),
@@ -128,49 +115,17 @@ fn start(setting: Setting, is_node: bool, at: usize) -> (LockManager, Option<Nod
     (LockManager::clone(&node), Some(node), clock)
 }
 
-/// Starts a node that needs no term, and is not in the network.
+/// Starts a node that needs no term, and has no callers.
 pub(crate) fn start_standby(setting: Setting, at: usize) -> (Node, ManualClock) {
     let terms = Terms::None;
     let (_, node, clock) = start(Setting { terms, ..setting }, true, at);
     (node.expect("it is a node"), clock)
 }
 
-fn deliver(network: &Mutex<Network>, from: usize, unit: usize, request: &[u8]) {
-    let (link, nodes, to) = {
-        let network = network.lock().unwrap();
-        (network.link, network.nodes.clone(), network.routes[unit].1)
-    };
-    let receivers = match link {
-        _ if nodes.is_empty() => vec![],
-        Link::Up | Link::LosesAnswers => vec![to],
-        Link::Duplicates => vec![to, to],
-        Link::Misroutes => vec![(to + 1) % nodes.len(), to],
-        Link::LosesRequests => vec![],
-    };
-    for receiver in receivers {
-        let answer = nodes[receiver]
-            .receive(request)
-            .unwrap()
-            .expect("a request has an answer");
-        if link != Link::LosesAnswers {
-            assert_eq!(nodes[from].receive(&answer).unwrap(), None);
-        }
-    }
-}
-
 impl Cluster {
     pub(crate) fn new(setting: Setting, subject: Subject) -> Self {
         let (locks, node, clock) = start(setting, subject != Subject::Manager, 0);
         let layout = Layout::new(setting.routing, &locks, node.as_ref());
-        let routes = (0..UNITS)
-            .map(|unit| (layout.span(&(unit..unit + 1)), 0))
-            .collect();
-        let network = Network {
-            link: Link::Up,
-            nodes: vec![],
-            routes,
-            sent: vec![],
-        };
         let shard = Shard {
             units: 0..UNITS,
             node: 0,
@@ -185,7 +140,6 @@ impl Cluster {
             shards: vec![shard],
             epoch: 1,
             logs: None,
-            network: Arc::new(Mutex::new(network)),
             now: 0,
         };
         cluster.install(0, (locks, node, clock));
@@ -193,11 +147,8 @@ impl Cluster {
             (1..NODES).for_each(|at| cluster.restart(at));
         }
         if setting.has_journals {
-            let logs = Logs::new(setting, &cluster.layout, &cluster.network().nodes);
-            logs.replicas[0][0]
-                .journal
-                .lead(cluster.span(0), 1)
-                .unwrap();
+            let mut logs = Logs::new(setting, &cluster.layout, &cluster.nodes());
+            logs.lead(0, 0);
             cluster.logs = Some(RefCell::new(logs));
         } else if let Some(node) = &cluster.hosts[0].node {
             node.open(cluster.span(0), 1).unwrap();
@@ -209,7 +160,6 @@ impl Cluster {
     /// Puts a new node in the place of that one.
     pub(crate) fn restart(&mut self, at: usize) {
         self.install(at, start(self.setting, true, at));
-        self.network().sent.retain(|&(from, ..)| from != at);
     }
 
     fn install(
@@ -217,20 +167,6 @@ impl Cluster {
         at: usize,
         (locks, node, clock): (LockManager, Option<Node>, ManualClock),
     ) {
-        if let Some(node) = node.as_ref().filter(|_| self.setting.forwards) {
-            let network = Arc::clone(&self.network);
-            node.forward_with(ms(0), move |message: Forwarded| {
-                let mut locked = network.lock().unwrap();
-                let unit = locked
-                    .routes
-                    .iter()
-                    .position(|(span, _)| span.overlaps(message.span()));
-                let unit = unit.expect("a message has the span of its key");
-                locked.sent.push((at, unit, message.bytes().to_vec()));
-                drop(locked);
-                deliver(&network, at, unit, message.bytes());
-            });
-        }
         let (space, events) = (
             locks.space(&self.layout.space),
             self.setting.has_subscriber.then(|| locks.events(256)),
@@ -244,33 +180,12 @@ impl Cluster {
             term: Term::default(),
         };
         let replaced = at..self.hosts.len().min(at + 1);
-        let old: Vec<_> = self.hosts.splice(replaced, [host]).collect();
-        self.network().nodes = self
-            .hosts
-            .iter()
-            .filter_map(|host| host.node.clone())
-            .collect();
-        drop(old);
+        self.hosts.splice(replaced, [host]);
     }
 
-    pub(crate) fn network(&self) -> MutexGuard<'_, Network> {
-        self.network.lock().unwrap()
-    }
-
-    /// Whether a forwarded call gets its answer.
-    pub(crate) fn is_connected(&self) -> bool {
-        self.setting.forwards
-            && !matches!(
-                self.network().link,
-                Link::LosesRequests | Link::LosesAnswers
-            )
-    }
-
-    /// Delivers an earlier request again. The newest is number 0.
-    pub(crate) fn replay(&self, number: usize) -> Option<()> {
-        let (from, unit, request) = self.network().sent.iter().rev().nth(number)?.clone();
-        deliver(&self.network, from, unit, &request);
-        Some(())
+    pub(crate) fn nodes(&self) -> Vec<Node> {
+        let hosts = self.hosts.iter();
+        hosts.filter_map(|host| host.node.clone()).collect()
     }
 
     pub(crate) fn node(&self, at: usize) -> &Node {
@@ -363,11 +278,10 @@ impl Cluster {
         self.now + ticks(time.saturating_duration_since(self.hosts[node].locks.now()))
     }
 
-    /// Tells the network where the units are, and returns that.
+    /// Where the units are, and in which state.
     pub(crate) fn publish(&self) -> [Unit; UNITS] {
         std::array::from_fn(|unit| {
             let shard = &self.shards[self.shard_of(unit)];
-            self.network().routes[unit].1 = shard.node;
             let state = match shard.stage {
                 Stage::Exported(at, _) => State::Exported(at),
                 Stage::HandedOver => State::Exported(self.now),
@@ -391,15 +305,8 @@ impl Cluster {
 
     /// The epoch at which its node has the shard, or 0.
     fn epoch_of(&self, shard: &Shard) -> u64 {
-        let node = self.network().nodes.get(shard.node).cloned();
+        let node = self.hosts[shard.node].node.as_ref();
         let info = node.and_then(|node| node.shard(self.layout.span(&shard.units)).info());
         info.map_or(0, |info| info.epoch)
-    }
-}
-
-impl Drop for Cluster {
-    /// The nodes and the network refer to each other.
-    fn drop(&mut self) {
-        self.network().nodes.clear();
     }
 }

@@ -1,7 +1,7 @@
 //! What a journal promises: the operations of its logs, the callers that wait for it, and trial
 //! takeovers.
 //!
-//! In a *trial* a new node takes over a shard from a replica's snapshot, and the run goes on
+//! In a *trial* a new node takes over a log from a replica's snapshot, and the run goes on
 //! without that node. It has to have the locks that the specification had at the last cut that has
 //! committed. They end no earlier, and later by no more than the lag of the replica. A trial also
 //! follows each acknowledgement, and has to have what was acknowledged.
@@ -10,18 +10,18 @@ use std::cell::RefMut;
 use std::ops::Range;
 use std::rc::Rc;
 
-use tenure::node::Journal;
-use tenure::{Durable, DurableError, FencingToken, Flush, HolderSnapshot, Node};
+use tenure::{Durable, DurableError, FencingToken, Flush, HolderSnapshot};
 
 use super::Subject;
-use super::cluster::{Shard, Stage, start_standby};
+use super::cluster::Stage;
 use super::groups::Handle;
 use super::layout::{KEYS, LOGS, POSITIONS, Target, ticks, ttl};
-use super::logs::{Committed, Logs, Moment, TIMEOUT, WITNESS};
+use super::logs::{Committed, Logs, Moment, Standby, TIMEOUT, WITNESS};
 use super::script::{Caller, LONG, LogOperation};
 use super::spec::{Kind, Lock};
 use super::waits::Answer;
 use super::world::World;
+use tenure_test_support::task::Task;
 
 enum Future {
     Locks(Durable),
@@ -39,15 +39,16 @@ pub(crate) struct Wait {
     highest: [u64; KEYS + POSITIONS],
     /// Its holder was in force then, on the node that served all its locks.
     is_sound: bool,
-    /// A shard of its locks was handed over then, so a guard has asked the next leader.
-    is_forwarded: bool,
+    /// A shard of its locks was handed over then, so its guard had ended.
+    is_handed_over: bool,
+    /// The most ticks without a commit that its node's replicas may have allowed.
+    timeout: u64,
 }
 
-/// A new node that has taken over one shard.
+/// A new node that has taken over one log.
 struct Trial {
-    node: Node,
-    journal: Journal,
-    units: Range<usize>,
+    standby: Standby,
+    units: Vec<usize>,
     /// Each lock with its deadline.
     locks: Vec<(Target, HolderSnapshot, u64)>,
     delays: [u64; KEYS],
@@ -96,9 +97,9 @@ impl World {
         match operation {
             LogOperation::Cut(unit) => {
                 let leader = self.leader(self.cluster.shard_of(unit));
-                self.logs().cut(&self.cluster, &self.moment(), leader);
+                self.logs().cut(&self.moment(), leader);
             }
-            LogOperation::Commit(number) => self.logs().commit(number)?,
+            LogOperation::Commit(number) => _ = self.logs().commit(number)?,
             LogOperation::Lose(number) => self.logs().lose(number)?,
             LogOperation::Duplicate(log, number) => self.logs().duplicate(log, number)?,
             LogOperation::Apply(log, node) => self.logs().apply(log, node)?,
@@ -133,11 +134,7 @@ impl World {
     /// Cuts, commits and applies until the leader of a shard has no change left.
     pub(crate) fn rest(&self, at: usize) {
         let (moment, leader) = (self.moment(), self.leader(at));
-        let is_at_rest = |_| {
-            self.logs()
-                .advance(&self.cluster, &moment, leader)
-                .is_none()
-        };
+        let is_at_rest = |_| self.logs().advance(&moment, leader).is_none();
         assert!((0..1000).any(is_at_rest), "a journal never comes to rest");
     }
 
@@ -150,7 +147,7 @@ impl World {
                     return answer;
                 }
                 let (moment, leader) = (moment.as_ref()?, self.leader(at));
-                if self.logs().advance(&self.cluster, moment, leader).is_none() {
+                if self.logs().advance(moment, leader).is_none() {
                     break;
                 }
             }
@@ -176,16 +173,10 @@ impl World {
                     Handle::Set(set) => set.durable(),
                     _ => return None,
                 };
-                // A session waits for its leases on its own node.
-                let group = &self.spec.groups[&client.group];
-                let members = group.members.iter();
-                let ids = members
-                    .filter(|member| {
-                        group.kind == Kind::Set || self.is_on(member.target, client.node)
-                    })
-                    .map(|member| member.id);
-                let has_stayed = self.placed.iter().all(|&placed| placed < client.since);
-                let is_live = has_stayed && self.standing(slot).0 == Some(true);
+                let members = self.spec.groups[&client.group].members.iter();
+                let ids = members.map(|member| member.id);
+                let is_live =
+                    !client.has_left.contains(&true) && self.standing(slot).0 == Some(true);
                 (future, client.node, ids.collect(), is_live)
             }
         };
@@ -211,10 +202,10 @@ impl World {
             future,
             node,
             since: (self.spec.now, self.spec.next_id()),
-            is_forwarded: self.spec.setting.forwards
-                && locks.iter().any(|lock| {
-                    self.cluster.shards[self.cluster.shard_of(lock.unit)].stage == Stage::HandedOver
-                }),
+            timeout: TIMEOUT,
+            is_handed_over: locks.iter().any(|lock| {
+                self.cluster.shards[self.cluster.shard_of(lock.unit)].stage == Stage::HandedOver
+            }),
             is_sound: is_live
                 && locks
                     .iter()
@@ -227,7 +218,7 @@ impl World {
 
     /// Checks the answers that the journals have given.
     pub(crate) fn poll_durables(&mut self) {
-        for wait in std::mem::take(&mut self.durables) {
+        for mut wait in std::mem::take(&mut self.durables) {
             let answer = match &wait.future {
                 Future::Locks(future) => future.now().map(|result| result.map(Some)),
                 Future::Flush(future, _) => future.now().map(|result| result.map(|()| None)),
@@ -242,7 +233,10 @@ impl World {
                     let commits =
                         (0..LOGS).map(|log| self.logs().replicas[log][wait.node].committed_at);
                     let since = commits.fold(wait.since.0, u64::max);
-                    let is_due = self.spec.now > since + TIMEOUT + 1 && !self.is_behind;
+                    let timeouts =
+                        (0..LOGS).map(|log| self.logs().replicas[log][wait.node].timeout());
+                    wait.timeout = timeouts.fold(wait.timeout, u64::max);
+                    let is_due = self.spec.now > since + wait.timeout + 1 && !self.is_behind;
                     assert!(!is_due, "a wait for a journal outlasts its timeout");
                     self.durables.push(wait);
                 }
@@ -262,7 +256,7 @@ impl World {
             return self.note_if(!wait.locks.is_empty(), "lock acknowledged");
         };
         let trial = self.trial(self.cluster.shard_of(units.start), WITNESS);
-        let slack = self.slack(units.start, WITNESS);
+        let slack = (units.clone()).fold(0, |most, unit| most.max(self.slack(unit, WITNESS)));
         for (target, holder, deadline) in &trial.locks {
             let (token, own) = (holder.token.get(), self.spec.units_of(*target).len() == 1);
             let was_there = |lock: &Lock| (lock.target, lock.token) == (*target, token);
@@ -278,17 +272,14 @@ impl World {
         self.note("flush acknowledged");
     }
 
-    /// Retries a `prepare` after a rest of the logs. It fails at once after a timeout, and a node
-    /// refuses a forwarded one until that is durable. Each shard of a range may do so in turn.
+    /// Retries a `prepare` after a rest of the logs, since it fails at once after a timeout.
     pub(crate) fn retry_prepare(&self, mut prepare: impl FnMut() -> Answer) -> Answer {
-        let (mut answer, shards) = (prepare(), 0..self.cluster.shards.len());
-        for _ in (0..=shards.end).filter(|_| self.spec.setting.has_journals) {
-            if answer == Answer::Unconfirmed {
-                shards.clone().for_each(|at| self.rest(at));
-                answer = prepare();
-            }
+        let answer = prepare();
+        if answer != Answer::Unconfirmed || !self.spec.setting.has_journals {
+            return answer;
         }
-        answer
+        (0..self.cluster.shards.len()).for_each(|at| self.rest(at));
+        prepare()
     }
 
     /// Checks that the locks of a transaction are durable after its `prepare`.
@@ -334,7 +325,7 @@ impl World {
                 (wait.locks.iter().any(is_lost), "wait for a lost lock")
             }
             DurableError::NotServed { .. } => {
-                (has_moved || wait.is_forwarded, "wait on a deposed leader")
+                (has_moved || wait.is_handed_over, "wait on a deposed leader")
             }
             // Further waits fail at once.
             DurableError::Stalled => {
@@ -354,20 +345,17 @@ impl World {
     /// By so many ticks a takeover from that replica may prolong the locks of a unit.
     fn slack(&self, unit: usize, node: usize) -> u64 {
         let (logs, (log, _)) = (self.logs(), self.leader(self.cluster.shard_of(unit)));
-        logs.committed[unit].added + logs.replicas[log][node].lag[unit]
+        logs.committed[unit].added + logs.replicas[log][node].lag[unit].most
     }
 
     fn trial(&self, at: usize, from: usize) -> Trial {
-        let Shard { units, log, .. } = self.cluster.shards[at].clone();
-        self.logs().catch_up(log, from);
-        let (node, _) = start_standby(self.spec.setting, WITNESS + 1);
-        let (journal, now) = (Journal::new(&node), self.spec.now);
-        let snapshot = self.logs().replicas[log][from].journal.snapshot().unwrap();
-        journal.apply(&snapshot).unwrap();
-        let epoch = self.cluster.epoch + 1;
-        journal.lead(self.cluster.span(at), epoch).unwrap();
+        let (log, now) = (self.leader(at).0, self.spec.now);
+        let (standby, units) = (
+            self.logs().standby(log, from),
+            self.units_in(&self.shards_in(log)),
+        );
         let (mut locks, mut delays) = (vec![], [now; KEYS]);
-        for key in node.snapshot() {
+        for key in standby.node.snapshot() {
             let target = self.cluster.layout.targets[&key.key];
             if let (Target::Key(at), Some(left)) = (target, key.delayed) {
                 delays[at] += ticks(left);
@@ -378,8 +366,7 @@ impl World {
             }
         }
         Trial {
-            node,
-            journal,
+            standby,
             units,
             locks,
             delays,
@@ -390,19 +377,9 @@ impl World {
     pub(crate) fn try_takeover(&mut self, at: usize, from: usize) {
         let (trial, now) = (self.trial(at, from), self.spec.now);
         let committed = self.logs().committed.clone();
-        for unit in trial.units.clone() {
+        for &unit in &trial.units {
             let moment = &committed[unit].moment;
-            // After a merge, an end that either half has committed frees the locks of both.
-            let has_ended = |lock: &Lock| {
-                let is_over = |id| {
-                    self.spec
-                        .groups
-                        .get(&id)
-                        .is_none_or(|group| group.has_ended)
-                };
-                trial.units.len() > 1 && lock.group.is_some_and(is_over)
-            };
-            for lock in moment.locks.iter().filter(|lock| !has_ended(lock)) {
+            for lock in &moment.locks {
                 let deadline = trial.find(lock).map_or(now, |(_, deadline)| deadline);
                 assert!(
                     lock.unit != unit || !is_certain(lock, now) || deadline >= lock.deadline(),
@@ -433,23 +410,21 @@ impl World {
                 *deadline <= moment.at + slack || moment.locks.iter().any(is_it)
             };
             assert!(
-                trial.units.clone().any(explains),
-                "a takeover has {holder:?} of {target:?} at tick {now}, and the log {:?}",
-                &committed[trial.units.clone()]
+                trial.units.iter().copied().any(explains),
+                "a takeover has {holder:?} of {target:?} at tick {now}, and the logs {committed:?}"
             );
         }
         self.note_if(!trial.locks.is_empty(), "trial takeover with locks");
         self.try_holders(&trial);
     }
 
-    /// A transaction by id prepares after a takeover just if all its locks are there. Its end, or a
-    /// session's, releases them.
+    /// A transaction resumes and prepares after a takeover just if all its locks are there. Its
+    /// commit releases them. The leases of a session or a set end by their tokens.
     fn try_holders(&mut self, trial: &Trial) {
         let (committed, mut events) = (self.logs().committed.clone(), vec![]);
+        let node = &trial.standby.node;
         for client in self.clients.iter().flatten() {
-            let (Some(id), group) = (client.id(), &self.spec.groups[&client.group]) else {
-                continue;
-            };
+            let group = &self.spec.groups[&client.group];
             let is_own =
                 |lock: &&Lock| lock.group == Some(client.group) && trial.units.contains(&lock.unit);
             let locks: Vec<_> = self.spec.locks.iter().filter(is_own).collect();
@@ -464,17 +439,20 @@ impl World {
                 let token = FencingToken::new(lock.token).unwrap();
                 (self.cluster.layout.keys[&lock.target], token)
             };
-            if group.kind == Kind::Session {
-                let session = trial.node.session_by_id(id, ttl(group.ttl));
-                drop(session.map(tenure::Session::close));
-                events.push("session closed after a trial");
-            } else {
-                let part = || trial.node.transaction_by_id(id, ttl(group.ttl));
-                let prepared = part().prepare(locks.iter().map(name));
-                while let Some(delta) = trial.journal.cut() {
-                    trial.journal.apply(&delta).unwrap();
-                }
-                let answer = prepared.now().map(Answer::of);
+            if group.kind == Kind::Transaction {
+                let mut names: Vec<_> = locks.iter().map(name).collect();
+                names.dedup();
+                let mut transaction = node.transaction(group.owner, ttl(group.ttl));
+                let mut task = Task::new(async {
+                    transaction.resume(names)?;
+                    transaction.prepare_async().await?;
+                    transaction.commit()
+                });
+                let result = task.poll().or_else(|| {
+                    trial.standby.rest();
+                    task.poll()
+                });
+                let is_done = result == Some(Ok(()));
                 let has_all = locks.iter().all(|lock| trial.find(lock).is_some());
                 let is_current = |unit: usize| {
                     let old = committed[unit].moment.locks.iter();
@@ -482,40 +460,42 @@ impl World {
                     let new = locks.iter().filter(|lock| lock.unit == unit);
                     old.map(|lock| lock.token).eq(new.map(|lock| lock.token))
                 };
-                let is_sound = trial.units.clone().all(is_current)
+                let is_sound = trial.units.iter().copied().all(is_current)
                     && !self.spec.is_over(client.group)
-                    && !group.may_be_over
-                    && !group.may_fail_prepare;
+                    && !group.may_be_over;
                 assert!(
                     if has_all {
-                        !is_sound || answer == Some(Answer::Done)
+                        !is_sound || is_done
                     } else {
-                        answer != Some(Answer::Done)
+                        !is_done
                     },
-                    "a prepare after a takeover is answered {:?} for {locks:?}",
-                    prepared.now()
+                    "a prepare after a takeover is answered {result:?} for {locks:?}"
                 );
                 events.push(if has_all {
                     "prepare after a trial"
                 } else {
                     "transaction told of a loss"
                 });
-                drop(part().abort());
+                if !is_done {
+                    continue;
+                }
+            } else {
+                for lock in &locks {
+                    let ((key, token), found) = (name(lock), trial.find(lock));
+                    let holds = found.map_or(0, |(holder, _)| holder.entries);
+                    (0..holds).for_each(|_| node.release(key, token).unwrap());
+                }
+                events.push("release by token after a trial");
             }
-            let left = trial.node.snapshot().into_iter();
+            let left = node.snapshot().into_iter();
             let mut left = left.flat_map(|key| {
                 key.holders
                     .into_iter()
                     .map(move |holder| (key.key, holder.token))
             });
-            // The lease of a session that has expired in the log is no longer its own.
-            let is_due = |lock: &&&Lock| {
-                let mut old = committed[lock.unit].moment.locks.iter();
-                old.any(|old| old.id == lock.id && is_certain(old, self.spec.now))
-            };
             assert!(
-                !left.any(|left| locks.iter().filter(is_due).map(name).any(|own| own == left)),
-                "a lock has lost its holder in a takeover: {locks:?}"
+                !left.any(|left| locks.iter().map(name).any(|own| own == left)),
+                "a lock outlasts its release after a takeover: {locks:?}"
             );
         }
         self.notes.extend(events);
@@ -534,10 +514,7 @@ impl World {
             );
             self.pass(4 * LONG);
         }
-        let shards: Vec<_> = shards
-            .map(|at| (self.leader(at).0, self.cluster.span(at)))
-            .collect();
-        self.logs().assert_empty(self.spec.setting, &shards);
+        self.logs().assert_empty();
         let notes = std::mem::take(&mut self.logs().notes);
         self.notes.extend(notes);
     }

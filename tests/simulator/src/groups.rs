@@ -1,18 +1,17 @@
-//! Callers that hold several locks together: sessions, transactions and `acquire_all`, by guard or
-//! by id.
+//! Callers that hold several locks together: sessions, transactions and `acquire_all`.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 
-use tenure::{Acquire, HolderId, MultiLease, Session, Transaction};
+use tenure::{Acquire, MultiLease, Prevention, Session, Transaction};
 
 use super::Subject;
-use super::layout::{Target, ttl};
+use super::layout::{Target, UNITS, ttl};
 use super::logs::WITNESS;
-use super::script::{Begin, Caller, GroupCall, SESSIONS, SET, TRANSACTIONS};
+use super::script::{Begin, Caller, GroupCall, Operation, SESSIONS, SET, TRANSACTIONS, Terms};
 use super::spec::{Group, Kind, Lock, State};
-use super::transactions::{Grant, Saved};
+use super::transactions::Saved;
 use super::waits::{Answer, Request};
 use super::world::{Call, Reach, World};
 use tenure_test_support::task::Task;
@@ -24,7 +23,6 @@ pub(crate) enum Handle {
     Set(MultiLease<'static>),
     /// An `acquire_all` that has not returned, with a slot for its result.
     Gathering(Rc<Cell<Option<MultiLease<'static>>>>),
-    Id(HolderId),
 }
 
 pub(crate) struct Client {
@@ -32,33 +30,15 @@ pub(crate) struct Client {
     pub(crate) untold: Option<Task<Call>>,
     pub(crate) group: u64,
     pub(crate) handle: Handle,
-    /// The node of its guard, and an id from before the guard's first lock.
     pub(crate) node: usize,
-    pub(crate) since: u64,
+    /// By unit: its shard has left or changed its leader since the guard has asked for a lock there.
+    pub(crate) has_left: [bool; UNITS],
     /// All that it has asked for.
     pub(crate) targets: Vec<Target>,
     pub(crate) savepoints: Vec<Saved>,
-    pub(crate) grants: Vec<Grant>,
-    /// Its calls by id go to the nodes that have granted its locks, not to those that have them
-    /// now.
-    pub(crate) calls_old_nodes: bool,
     /// It has waited since its last keep-alive, so its node may have renewed its locks.
     pub(crate) has_waited: bool,
     pub(crate) given_up: Option<Target>,
-}
-
-impl Client {
-    pub(crate) fn id(&self) -> Option<HolderId> {
-        match self.handle {
-            Handle::Id(id) => Some(id),
-            _ => None,
-        }
-    }
-}
-
-/// The answer of several nodes, as their caller has to take it.
-pub(crate) fn worst(answers: impl IntoIterator<Item = Answer>) -> Answer {
-    answers.into_iter().max().unwrap_or(Answer::Done)
 }
 
 impl World {
@@ -95,8 +75,7 @@ impl World {
                 },
             ),
         };
-        let age = (kind == Kind::Transaction && self.spec.setting.has_ages)
-            .then_some(begin.age << 32 | group);
+        let age = (self.age_of(group, begin)).filter(|_| kind == Kind::Transaction);
         let (owner, ttl) = (self.owner_of(at), begin.ttl);
         let state = Group {
             kind,
@@ -110,7 +89,7 @@ impl World {
             is_aborted: false,
             has_ended: false,
             may_be_over: false,
-            may_fail_prepare: false,
+            is_detached: false,
         };
         self.spec.groups.insert(group, state);
         self.clients[at] = Some(Client {
@@ -118,28 +97,16 @@ impl World {
             group,
             handle,
             node,
-            since: group,
+            has_left: [false; UNITS],
             targets: vec![],
             savepoints: vec![],
-            grants: vec![],
-            calls_old_nodes: begin.age % 2 == 1 && self.spec.setting.forwards,
             has_waited: false,
             given_up: None,
         });
     }
 
     pub(crate) fn reach_of_group(&self, client: &Client, targets: &[Target]) -> Reach {
-        if client.id().is_none() {
-            return self.reach(client.node, client.since, targets);
-        }
-        let may_confirm = targets.iter().all(|&target| self.spec.may_confirm(target));
-        let is_served = targets.iter().all(|&target| self.spec.must_confirm(target));
-        let has_lapse = self.cluster.has_lapsed(None);
-        let has_stayed = self.placed.iter().all(|&placed| placed < client.since);
-        Reach {
-            must_confirm: is_served && !has_lapse && (self.cluster.is_connected() || has_stayed),
-            may_confirm,
-        }
+        self.reach(client.node, |unit| !client.has_left[unit], targets)
     }
 
     /// Whether the group is in force, and how well its caller can learn that.
@@ -165,10 +132,7 @@ impl World {
             .filter(|lock| self.is_live(Some(lock)).is_some())
             .map(|lock| lock.target)
             .collect();
-        // No node may know a session whose records are lost.
-        let may_be_unknown = group.kind == Kind::Session && group.may_be_over;
-        let must_confirm =
-            !may_be_unknown && self.reach_of_group(client, &client.targets).must_confirm;
+        let must_confirm = self.reach_of_group(client, &client.targets).must_confirm;
         (
             is_live,
             Reach {
@@ -187,26 +151,9 @@ impl World {
             && !self.cluster.has_lapsed(None);
         (self.clients[at].is_none() && is_healthy).then_some(())?;
         let (group, node) = (self.spec.next_id(), self.node_of(Target::Key(key)));
-        let handle = if begin.by_id && self.subject != Subject::Manager {
-            let id = HolderId::new(self.owner_of(at), group);
-            (0..self.cluster.hosts.len()).for_each(|node| {
-                drop(
-                    self.cluster
-                        .node(node)
-                        .session_by_id(id, ttl(begin.ttl))
-                        .unwrap(),
-                );
-            });
-            Handle::Id(id)
-        } else {
-            Handle::Session(
-                self.cluster.hosts[node]
-                    .locks
-                    .session(self.owner_of(at), ttl(begin.ttl))
-                    .unwrap()
-                    .into_owned(),
-            )
-        };
+        let locks = &self.cluster.hosts[node].locks;
+        let session = locks.session(self.owner_of(at), ttl(begin.ttl)).unwrap();
+        let handle = Handle::Session(session.into_owned());
         self.add_client(at, (group, node), handle, begin);
         Some(())
     }
@@ -228,39 +175,10 @@ impl World {
         (request.owner, request.group) = (group.owner, Some(client.group));
         let acquire = match &client.handle {
             Handle::Session(session) if client.node == node => session.acquire(name).into_owned(),
-            &Handle::Id(id)
-                if group.until > self.spec.now && self.spec.is_served(request.target) =>
-            {
-                self.cluster
-                    .node(node)
-                    .session_by_id(id, ttl(group.ttl))
-                    .expect("the session is open")
-                    .acquire(name)
-                    .into_owned()
-            }
             _ => return None,
         };
         client.targets.push(request.target);
         Some(acquire)
-    }
-
-    /// Calls a session by its id on all nodes. Only those have to know it that serve a key for
-    /// which it has asked.
-    fn call_session(
-        &self,
-        at: usize,
-        id: HolderId,
-        length: u64,
-        call: impl Fn(Session<'_>) -> Answer,
-    ) -> Answer {
-        let client = self.clients[at].as_ref().expect("the slot is in use");
-        let answers = (0..self.cluster.hosts.len()).filter_map(|node| {
-            let session = self.cluster.node(node).session_by_id(id, ttl(length));
-            let answer = session.map_or_else(|error| Answer::of_grant(Err(error)), &call);
-            let was_asked = |&target: &Target| self.node_of(target) == node;
-            client.targets.iter().any(was_asked).then_some(answer)
-        });
-        worst(answers)
     }
 
     pub(crate) fn call_group(&mut self, at: usize, call: GroupCall) -> Option<()> {
@@ -281,6 +199,7 @@ impl World {
             }
             GroupCall::KeepAlive => self.keep_alive(at),
             GroupCall::Finish => self.finish_group(at, true),
+            GroupCall::Detach => self.detach_group(at)?,
             _ => return self.call_transaction(at, call),
         }
         Some(())
@@ -289,11 +208,7 @@ impl World {
     fn keep_alive(&mut self, at: usize) {
         let (mut is_live, reach) = self.standing(at);
         let client = self.clients[at].as_ref().expect("the slot is in use");
-        let (id, node, now) = (
-            client.group,
-            client.id().is_none().then_some(client.node),
-            self.spec.now,
-        );
+        let (id, node, now) = (client.group, client.node, self.spec.now);
         let Group {
             kind,
             ttl: length,
@@ -305,12 +220,6 @@ impl World {
             Handle::Session(guard) => Answer::of(guard.keep_alive()),
             Handle::Set(guard) => Answer::of(guard.renew(ttl(length))),
             Handle::Gathering(_) => return,
-            // A node may not know of a loss on another one, and would open the session anew.
-            Handle::Id(_) if is_live == Some(false) => return self.finish_group(at, true),
-            &Handle::Id(id) if kind == Kind::Session => {
-                self.call_session(at, id, length, |session| Answer::of(session.keep_alive()))
-            }
-            Handle::Id(_) => self.call_parts(at, true, |part, _| part.keep_alive()),
         };
         let has_lapse = client
             .targets
@@ -321,25 +230,19 @@ impl World {
         is_live = is_live.filter(|&is_live| !is_live || kind != Kind::Session || !has_lapse);
         self.judge(answer, is_live, reach);
         self.client(at).has_waited = false;
-        // A part that was forgotten with its expired locks may have begun anew.
-        let effect = if node.is_none() && is_live.is_none() {
-            Answer::Unconfirmed
-        } else {
-            answer
-        };
         for member in members {
-            let asked = node
-                .or(Some(self.node_of(member.target)))
-                .filter(|_| !has_lapse);
-            self.renew(asked, (member.id, None), length, effect);
-            let has_left = self.spec.lock(member.id).is_some_and(|lock| lock.has_moved)
-                && answer == Answer::Done;
+            let asked = Some(node).filter(|_| !has_lapse);
+            let has_left =
+                (self.spec.lock(member.id)).is_some_and(|lock| self.spec.has_left(lock, node));
+            if !has_left {
+                self.renew(asked, (member.id, None), length, answer);
+            }
             self.note_if(
-                has_left,
-                if kind == Kind::Session {
-                    "moved session kept alive"
-                } else {
-                    "moved transaction kept alive"
+                has_left && answer == Answer::Unconfirmed,
+                match kind {
+                    Kind::Session => "session told of a move",
+                    Kind::Transaction => "transaction told of a move",
+                    Kind::Set => "set told of a move",
                 },
             );
             let is_frozen = self
@@ -356,6 +259,56 @@ impl World {
             self.abandon(at);
         } else if kind == Kind::Session || kind == Kind::Set && answer == Answer::Done {
             self.spec.group(id).until = now + length;
+        }
+    }
+
+    /// Gives up the guard of a group, and leaves its locks in place.
+    fn detach_group(&mut self, at: usize) -> Option<()> {
+        let ((is_live, reach), id) = (self.standing(at), self.client(at).group);
+        (self.subject != Subject::Manager && is_live == Some(true) && reach.must_confirm)
+            .then_some(())?;
+        let group = &self.spec.groups[&id];
+        // A wound would end only its locks on one node.
+        let may_be_wounded = self.spec.setting.prevention == Some(Prevention::WoundWait)
+            && group.kind == Kind::Transaction
+            && !group.is_prepared;
+        (self.subject != Subject::Moves || !may_be_wounded).then_some(())?;
+        match self.clients[at].take()?.handle {
+            Handle::Transaction(guard) => {
+                _ = Rc::into_inner(guard)?.into_inner().detach();
+                self.note("transaction detached");
+            }
+            handle => self.detached.push(handle),
+        }
+        let group = self.spec.group(id);
+        (group.has_ended, group.is_detached) = (true, true);
+        Some(())
+    }
+
+    /// Detaches the groups that have asked for a lock in these units, or else aborts them.
+    pub(crate) fn detach_groups(&mut self, units: &[usize]) {
+        let routing = self.spec.setting.routing;
+        for at in 0..=SET {
+            let targets = self.clients[at].iter().flat_map(|client| &client.targets);
+            let mut asked = targets.flat_map(|target| target.units(routing));
+            if asked.any(|unit| units.contains(&unit)) {
+                self.apply(Operation::Cancel(Caller::Group(at)));
+                self.apply(Operation::Group(at, GroupCall::Detach));
+                self.apply(Operation::Group(at, GroupCall::Abort));
+            }
+        }
+    }
+
+    /// The guard of a group on that node releases these locks without a confirmation. Those that
+    /// have left live on.
+    pub(crate) fn give_up(&mut self, node: usize, which: impl Fn(&Lock) -> bool) {
+        for at in 0..self.spec.locks.len() {
+            let has_left = self.spec.has_left(&self.spec.locks[at], node);
+            let lock = &mut self.spec.locks[at];
+            if which(lock) {
+                lock.given_up_on = Some(node);
+                lock.doubt.may_end |= !has_left;
+            }
         }
     }
 
@@ -377,21 +330,9 @@ impl World {
         let (is_live, reach) = self.standing(at);
         self.client(at).untold = None;
         let id = self.client(at).group;
-        let Group {
-            kind,
-            ttl: length,
-            until,
-            ..
-        } = self.spec.groups[&id];
+        let Group { kind, until, .. } = self.spec.groups[&id];
         // A session or a set that is over on its own node releases nothing.
         let releases = kind == Kind::Transaction || until > self.spec.now;
-        let by_id = match self.client(at).id() {
-            Some(id) if kind == Kind::Session => {
-                Some(self.call_session(at, id, length, |session| Answer::of(session.close())))
-            }
-            Some(_) => Some(self.end_parts(at, asks)),
-            None => None,
-        };
         let client = self.clients[at].take().expect("the slot is in use");
         let is_certain =
             |lock: &Lock| releases && self.reach_of_group(&client, &[lock.target]).must_confirm;
@@ -404,12 +345,7 @@ impl World {
             })
             .map(|lock| (lock.id, lock.unit))
             .collect();
-        let now = self.spec.now;
-        let must_end = releases && self.spec.setting.forwards && by_id.is_none();
         let answer = match client.handle {
-            Handle::Id(_) => {
-                by_id.filter(|_| asks && (kind != Kind::Session || is_live != Some(false)))
-            }
             _ if !asks => {
                 drop(client.handle);
                 None
@@ -426,31 +362,20 @@ impl World {
             self.note_frozen("commit in a compared freeze", |lock| {
                 kind == Kind::Transaction && lock.group == Some(id)
             });
-            let has_moved =
-                self.spec.locks_of(id).any(|lock| lock.has_moved) && answer == Answer::Done;
-            self.note_if(
-                has_moved && kind == Kind::Transaction,
-                if by_id.is_some() {
-                    "commit by id after a move"
-                } else {
-                    "commit after a move"
-                },
-            );
+            let has_left =
+                |lock: &Lock| lock.group == Some(id) && self.spec.has_left(lock, client.node);
+            let has_left = self.spec.locks.iter().any(has_left);
+            self.note_if(has_left && kind == Kind::Transaction, "commit after a move");
         }
         self.spec
             .end(None, |lock| certain.contains(&(lock.id, lock.unit)));
-        for lock in self.spec.locks_of(id) {
-            (lock.doubt.may_end, lock.doubt.must_end) = (
-                true,
-                must_end && lock.known_until > now && (lock.doubt.must_end || !lock.doubt.may_end),
-            );
-        }
+        self.give_up(client.node, |lock| lock.group == Some(id));
         let group = self.spec.group(id);
         (group.has_ended, group.until) = (true, 0);
         self.settle(vec![]);
     }
 
-    /// A node renews the locks of a guard that waits. A coordinator sends heartbeats to all parts.
+    /// A node renews the locks of a guard that waits.
     pub(crate) fn keep_waiting_transactions_alive(&mut self) {
         for at in TRANSACTIONS {
             let (true, Some(client)) = (
@@ -461,13 +386,7 @@ impl World {
             };
             let (group, now, is_faulty) =
                 (client.group, self.spec.now, self.subject == Subject::Faults);
-            if client.id().is_some() {
-                self.keep_alive(at);
-                self.expect_renewals(at);
-                continue;
-            }
-            let has_stayed = self.placed.iter().all(|&placed| placed < client.since)
-                && self.standing(at).1.must_confirm;
+            let has_stayed = self.standing(at).1.must_confirm;
             let locks = self
                 .spec
                 .locks_of(group)
@@ -496,19 +415,13 @@ impl World {
     /// After a slow move or a crash, the parts of a group may have different deadlines, and later
     /// take the latest.
     pub(crate) fn loosen_groups(&mut self, units: &Range<usize>) {
-        let by_id = self
-            .clients
-            .iter()
-            .flatten()
-            .filter(|client| client.id().is_some())
-            .map(|client| client.group);
         let moved = self
             .spec
             .locks
             .iter()
             .filter(|lock| units.contains(&lock.unit))
             .filter_map(|lock| lock.group);
-        for id in by_id.chain(moved).collect::<Vec<_>>() {
+        for id in moved.collect::<Vec<_>>() {
             let ttl = self.spec.groups[&id].ttl;
             self.spec.group(id).renewal = ttl;
             self.spec
@@ -530,9 +443,7 @@ impl World {
                 self.waiters.contains_key(&Caller::Group(at)),
             );
             let is_over = self.spec.is_over(client.group);
-            if client.untold.is_some()
-                || is_over && (is_waiting || group.kind == Kind::Session && client.id().is_some())
-            {
+            if client.untold.is_some() || is_over && is_waiting {
                 self.abandon(at);
             } else if group.is_aborted {
                 self.finish_group(at, true);
@@ -544,25 +455,24 @@ impl World {
     }
 
     pub(crate) fn probe_groups(&mut self) {
-        if let Some(Client {
-            handle: Handle::Set(guard),
-            ..
-        }) = &self.clients[SET]
-        {
-            let (says, (is_live, reach)) = (guard.is_live(), self.standing(SET));
+        for at in SESSIONS.start..=SET {
+            let says = match self.clients[at].as_ref().map(|client| &client.handle) {
+                Some(Handle::Set(guard)) => guard.is_live(),
+                // It is not specified whether a session is live during a lapse.
+                Some(Handle::Session(guard)) if self.spec.setting.terms == Terms::None => {
+                    guard.is_live()
+                }
+                _ => continue,
+            };
+            let (is_live, reach) = self.standing(at);
             self.judge_liveness(says, is_live, reach);
         }
     }
 
     pub(crate) fn forget_groups_on(&mut self, node: usize) {
         for slot in &mut self.clients {
-            if let Some(client) =
-                slot.take_if(|client| client.id().is_none() && client.node == node)
-            {
+            if let Some(client) = slot.take_if(|client| client.node == node) {
                 self.spec.group(client.group).has_ended = true;
-            }
-            if let Some(client) = slot {
-                client.calls_old_nodes = false;
             }
         }
     }

@@ -1,7 +1,6 @@
 //! Callers that use single leases: by guard, by token and by key.
 
 use std::cell::RefCell;
-use std::ops::Range;
 use std::rc::Rc;
 
 use tenure::{Acquire, Durable, FencingToken, Lease, Lost, Mode};
@@ -85,7 +84,8 @@ impl World {
     }
 
     fn reach_of(&self, slot: &Slot) -> Reach {
-        self.reach(slot.node, slot.lock, &[Target::Key(slot.key)])
+        let has_stayed = |unit: usize| self.placed[unit] < slot.hold;
+        self.reach(slot.node, has_stayed, &[Target::Key(slot.key)])
     }
 
     /// The first slot from this one on that does not wait and that `accepts`.
@@ -249,14 +249,12 @@ impl World {
         Some(())
     }
 
+    /// A lease whose shard has left lives on.
     fn release_hold(&mut self, slot: &Slot, is_confirmed: bool) {
         if is_confirmed {
             self.spec.leave(slot.lock, slot.hold);
-        } else if self.lock_of(slot).is_some() {
-            let forwards = self.spec.setting.forwards;
-            self.spec
-                .pieces(slot.lock)
-                .for_each(|lock| (lock.doubt.may_end, lock.doubt.must_end) = (true, forwards));
+        } else if self.lock_of(slot).is_some() && self.reach_of(slot).is_local {
+            (self.spec.pieces(slot.lock)).for_each(|lock| lock.doubt.may_end = true);
         }
     }
 
@@ -276,8 +274,8 @@ impl World {
             .map_or(0, |group| self.spec.groups[&group].renewal);
         for lock in self.spec.pieces(id) {
             // A shard that is frozen or has no term does not confirm a renewal, but counts it.
-            let counts =
-                node == Some(units[lock.unit].node) && !lock.has_moved && lock.deadline() > now;
+            let is_local = node.is_none_or(|node| node == units[lock.unit].node);
+            let counts = is_local && node.is_some() && !lock.has_moved && lock.deadline() > now;
             if answer == Answer::Done || answer == Answer::Unconfirmed && counts {
                 let holds = lock
                     .holds
@@ -286,14 +284,11 @@ impl World {
                 holds.for_each(|hold| hold.extend(now + ttl));
                 lock.known_until = lock.known_until.max(now + ttl);
             }
-            // A forwarded renewal may arrive again.
-            let may_recur =
-                self.subject == Subject::Faults && (answer != Answer::Done || lock.has_moved);
-            lock.doubt.renewal = if may_recur {
-                lock.doubt.renewal.max(ttl)
-            } else {
-                usual
-            };
+            if answer == Answer::Done {
+                lock.doubt.renewal = usual;
+            } else if is_local && self.subject == Subject::Faults {
+                lock.doubt.renewal = lock.doubt.renewal.max(ttl);
+            }
         }
     }
 
@@ -314,8 +309,12 @@ impl World {
         let has = |test: fn(&Lock) -> bool| lock.as_ref().is_some_and(test);
         // The specification has no doubts about single holds.
         let has_holds = has(|lock| lock.holds.len() > 1);
-        (reach.must_confirm || !has_holds).then_some(())?;
+        (reach.must_confirm || !is_local || !has_holds).then_some(())?;
         match call {
+            GuardCall::Detach => {
+                drop(guard);
+                self.leases[at].as_mut()?.take_guard().map(Lease::detach);
+            }
             GuardCall::Release | GuardCall::Drop => {
                 drop(guard);
                 let mut slot = self.leases[at].take()?;
@@ -330,15 +329,13 @@ impl World {
                 self.note_frozen("release in a compared freeze", |lock| lock.id == ids.0);
                 self.release_hold(&slot, is_confirmed);
                 self.note_if(
-                    is_confirmed && !is_local && lock.is_some(),
-                    "guard releases a moved lease",
+                    !is_local && lock.is_some(),
+                    "moved lease outlives its guard",
                 );
                 self.leases[at] = Some(slot);
             }
             GuardCall::Renew(length) => {
-                let may_recur =
-                    has_holds && has(|lock| lock.has_moved) && self.subject == Subject::Faults;
-                (!slot.is_in_session && !may_recur).then_some(())?;
+                (!slot.is_in_session).then_some(())?;
                 let result = guard.borrow().renew(ttl(length));
                 let answer = Answer::of(result);
 
@@ -352,8 +349,8 @@ impl World {
                     self.check_deadline(lock, self.cluster.tick_of(node, deadline));
                 }
                 self.note_if(
-                    answer == Answer::Done && !is_local,
-                    "guard renews a moved lease",
+                    is_live == Some(true) && !is_local,
+                    "guard says that its shard has left",
                 );
             }
             _ if !is_local || !reach.must_confirm || has(Lock::is_in_doubt) => return None,
@@ -470,6 +467,7 @@ impl World {
         let reach = Reach {
             must_confirm: is_served,
             may_confirm: self.spec.may_confirm(target),
+            is_local: true,
         };
         if call == TokenCall::Release {
             self.judge_release(answer, self.is_live(lock.as_ref()), reach);
@@ -591,6 +589,31 @@ impl World {
         (0..LEASES).filter(has_resolved).collect()
     }
 
+    /// The node of these units has closed them, and opened them again.
+    pub(crate) fn end_watches(&mut self, units: &[usize]) {
+        for slot in self.leases.iter_mut().flatten() {
+            if let Some(mut watch) = slot.watch.take_if(|_| units.contains(&(slot.key / 2))) {
+                assert!(watch.poll().is_some(), "lost() outlasts a lead");
+            }
+        }
+    }
+
+    /// Gives up the guards of the leases in these units. They go on by token.
+    pub(crate) fn detach_leases(&mut self, units: &[usize]) {
+        for at in 0..LEASES {
+            match &self.leases[at] {
+                Some(slot) if !units.contains(&(slot.key / 2)) => {}
+                Some(slot) if slot.unpolled.is_some() => {
+                    self.apply(Operation::Cancel(Caller::Lease(at)));
+                }
+                Some(slot) if slot.guard.is_some() => {
+                    self.apply(Operation::Guard(at, GuardCall::Detach));
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// `lost()` resolves just when the guard's own node can no longer vouch for the lease (I8).
     pub(crate) fn check_watches(&mut self, resolved: &[usize]) {
         for (at, slot) in self.leases.iter().enumerate() {
@@ -672,7 +695,7 @@ impl World {
 
     /// Asks after each lease in these units that their new leader lacks. Its guard must not say
     /// that it is live.
-    pub(crate) fn ask_for_lost_leases(&self, units: &Range<usize>) -> Vec<(Target, Durable)> {
+    pub(crate) fn ask_for_lost_leases(&self, units: &[usize]) -> Vec<(Target, Durable)> {
         let ask = |slot: &Slot| {
             let (target, name) = (Target::Key(slot.key), &self.cluster.layout.names[slot.key]);
             let (node, token) = (self.cluster.node(self.node_of(target)), slot.token?);

@@ -11,11 +11,18 @@
 //! |---|---|
 //! | `script.rs`, `layout.rs` | the operations of a run; its keys and spans |
 //! | `spec.rs`, `waits.rs`, `shortages.rs` | the specification of locks, and of requests |
-//! | `cluster.rs`, `shards.rs` | the nodes and their network; the consensus |
+//! | `cluster.rs`, `shards.rs` | the nodes; the consensus |
 //! | `logs.rs`, `durability.rs`, `failovers.rs` | journals: logs, promises, changes of leaders |
+//! | `entries.rs` | what a `LogReplica` has proposed |
 //! | `world.rs`, `compare.rs` | time and waiters; the comparison with the specification |
 //! | `leases.rs`, `groups.rs`, `sets.rs`, `transactions.rs`, `wakers.rs` | the callers |
 //! | `replica.rs` | the operations that a `Replica` has commands for |
+//!
+//! # A guard whose shard leaves
+//!
+//! All guards are local. One whose shard has left confirms nothing more, and never says that a live
+//! lock is over. Its release, rollback or drop leaves that lock in place. The lock lives on with its
+//! token, holds and deadline, and the script goes on by token, or resumes it in a new transaction.
 //!
 //! # What a move excuses
 //!
@@ -26,12 +33,10 @@
 //! - No time passes between an export and its import or thaw. An import would add it to each lock.
 //! - A frozen shard refuses new requests and calls by token. They are left out of both runs.
 //! - A frozen shard answers no waiter. It is thawed in the tick in which one is due an answer.
-//! - A guard gets new locks, upgrades and downgrades only on its own node. A range is asked for
-//!   within one shard, and `acquire_all` on one node. Other such calls are left out of both runs,
-//!   and such waits are cancelled before the move.
-//! - A wait renews its transaction's range when a piece of it arrives. That renewal may have to be
-//!   retried after the old node has closed the shard, and so come late. Such a wait is cancelled
-//!   too.
+//! - A guard ends when its shard leaves. So both runs detach it before the move, and cancel its
+//!   wait. They abort a transaction that may be wounded: a wound ends its locks on one node only.
+//! - A guard gets new locks only on its own node. A range is waited for within one shard, and
+//!   `acquire_all` is called on one node. Other such calls are left out of both runs.
 //! - A waiter is told `NotServed` when the old node closes the shard. It asks the new node, in the
 //!   old order.
 //! - No node sees a cycle that spans several, and without ages the victim of a cycle is not
@@ -45,25 +50,23 @@
 //!
 //! - The time between export and import is added to each lock. The locks of a transaction or
 //!   session that has moved may last for up to a TTL from any later moment.
-//! - A call is unconfirmed only if a shard that it touches is exported, a term has lapsed, or
-//!   messages are lost. It may then take effect at any later time, and a forwarded release has to.
+//! - A call is unconfirmed only if a shard that it touches is exported or has left, or a term has
+//!   lapsed. It may then take effect on the locks that its node still has.
+//! - A guard need not find a lock that has come back to its node. One that a transaction or session
+//!   has given up meanwhile may end there.
 //! - A waiter of a shard that has moved, and is not closed yet, may make another request the victim
 //!   of a cycle.
-//! - A crash or a takeover ends the locks and delays of its shards. It also loses their memory of
-//!   rollbacks by id, so the node that has granted such a lock may report it as lost.
-//! - A transaction may be wounded for a lock whose release has not arrived.
+//! - A crash or a takeover ends the locks and delays of its shards.
+//! - A transaction may be wounded for a lock whose release was not confirmed.
 //!
 //! # What a journal excuses
 //!
-//! A failover after a flush counts as a move, and has the same excuses. These come on top:
+//! A failover after a flush counts as a move of all shards of the log, and has the same excuses.
+//! These come on top:
 //!
 //! - A takeover adds the lag of its replica to each lock and delay. In a run that is compared, no
 //!   time passes during a lag.
-//! - A lock that came and went between two cuts is in no delta. So after a failover the next leader
-//!   may grant a late call by id that the end of its transaction, or a rollback, should have
-//!   stopped.
-//! - A `prepare` by id may fail if a rollback has weakened a key after a takeover. The leader can't
-//!   know whether a lost request counts on the stronger mode.
+//! - On a slow log, a wait may last for 16 times its replica's last commit.
 //! - After a timeout, any later wait may fail at once. A `prepare` without an answer is retried
 //!   when the logs are at rest.
 //! - A wait for a journal may fail in any way if its holder was not in force, or was asked on a
@@ -72,9 +75,8 @@
 //! - A trial takeover need not have a lock that its node renews, or that may have been released. It
 //!   compares the mode only of a lock with one entry. A lock that had expired at the last cut may
 //!   last for the lag.
-//! - Nor need it have the lock of a holder that has ended since, if its shard may have merged.
 //! - The specification can't go back in time. So after a failover without a flush, the new leader
-//!   and the holders are checked, and the comparison starts that shard afresh. A transaction that
+//!   and the holders are checked, and the comparison starts that log afresh. A transaction that
 //!   has asked for a lock there may be over. The remote callers go on with what is left.
 //! - An `acquire_all` is cancelled before its node succeeds itself.
 
@@ -93,6 +95,7 @@ pub mod cases;
 mod cluster;
 mod compare;
 mod durability;
+mod entries;
 mod failovers;
 mod groups;
 pub mod layout;
@@ -121,16 +124,16 @@ pub enum Subject {
     /// A plain manager.
     Manager,
     Replica,
-    /// Three nodes with slow moves, lapsing terms, crashes and lost messages.
+    /// Three nodes with slow moves, lapsing terms and crashes.
     Faults,
     /// Three healthy nodes whose shards move, split and merge.
     Moves,
     /// One healthy node with one shard. It runs the operations that `Moves` has run.
     Still,
-    /// `Faults` with journals, whose logs are slow and lose, duplicate and damage deltas. Leaders
+    /// `Faults` with two logs, which are slow and lose, duplicate and damage entries. Leaders
     /// fail with and without a flush.
     JournaledFaults,
-    /// `Moves` with journals. Leaders fail after a flush.
+    /// `Moves` with two logs. Leaders fail after a flush.
     JournaledMoves,
 }
 
@@ -179,7 +182,6 @@ pub fn run(script: &Script, subject: Subject) -> Notes {
         Subject::Moves | Subject::JournaledMoves | Subject::Still => {
             // The limit of a shard depends on its span.
             let setting = Setting {
-                forwards: true,
                 max_leases: None,
                 ..setting
             };

@@ -1,20 +1,20 @@
-//! Remote callers on nodes with journals, judged only by what they were told.
+//! Remote callers on nodes with logs, judged only by what they were told.
 //!
-//! Coordinators run transactions by id on a bank, and other callers hold sessions and leases. Their
-//! requests and replies are lost, duplicated and late, and go to followers and former leaders.
-//! Nodes are killed, paused, cut off and elected again, and shards split, merge and move between
-//! logs. The run goes on after each failover, whatever that has lost. When the faults stop, all
-//! callers have to finish, and one transaction has to get every lock.
+//! Coordinators run transactions on a bank, and hold sessions and leases. Their requests and
+//! replies are lost, duplicated and late, and go to followers and former leaders. Nodes are killed,
+//! paused, cut off and elected again, and shards split, merge and move between logs. The run goes
+//! on after each failover, whatever that has lost. When the faults stop, all callers have to
+//! finish, and one transaction has to get every lock.
 //!
 //! | file | job |
 //! |---|---|
 //! | `plan.rs` | the options and faults of a run |
 //! | `ambush.rs` | faults at each stage of a coordinator's calls |
-//! | `wire.rs`, `network.rs` | requests and replies, and their way |
-//! | `callers.rs`, `client.rs` | the callers, and how they retry a request |
+//! | `raid.rs` | wounds by a deposed leader |
+//! | `network.rs` | the way of requests and replies |
+//! | `guards.rs`, `client.rs`, `holders.rs` | the callers; their choices; what they lock |
 //! | `checker.rs` | the rules |
-//! | `guards.rs` | callers that leave all that to the library's coordinator, and their rules |
-//! | `host.rs`, `server.rs`, `member.rs` | a process: its handlers, and its replica of each log |
+//! | `host.rs`, `server.rs`, `member.rs` | a process: its node, and its replica of each log |
 //! | `log.rs`, `arbiter.rs` | the interface of a log, and the simulator's own one |
 //! | `liar.rs` | the embedder's mistakes about the lead and the proposals |
 //!
@@ -22,25 +22,23 @@
 
 mod ambush;
 mod arbiter;
-mod callers;
 mod checker;
 mod client;
 mod guards;
+mod holders;
 mod host;
 mod liar;
 mod log;
 mod member;
 mod network;
 mod plan;
+mod raid;
 mod server;
-mod wire;
 
-use std::collections::BTreeSet;
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::Waker;
 
 use fastrand::Rng;
+use tenure::Prevention;
 use tenure::node::{Change, LogReplica, Span};
 
 pub use self::ambush::Aim;
@@ -49,15 +47,14 @@ pub use self::arbiter::Arbiter;
 use self::checker::Checker;
 use self::client::{Client, Shared};
 use self::guards::Guards;
+use self::holders::{Kind, POSITIONS, Tick};
 use self::host::Host;
 use self::liar::Liar;
 pub use self::log::{Committed, Links, Log};
 use self::network::{Message, Network};
 pub use self::plan::{Fault, Plan, Setting, Victim};
-use self::server::MAX_HOLD;
-use self::wire::Tick;
+use self::raid::Raid;
 use super::Notes;
-use tenure_test_support::task::poll_with;
 
 /// Each of these has to happen, or the runs show less than they claim.
 pub fn events() -> Vec<&'static str> {
@@ -84,16 +81,18 @@ const EVENTS: &[&str] = &[
     "split",
     "merge",
     "move to another log",
-    "call forwarded",
-    "coordinated write of several accounts",
-    "coordinated upgrade",
-    "coordinated session",
-    "coordinated re-entry",
-    "coordinated release by token",
-    "coordinated election",
-    "guard and caller by id write one account",
-    "held by a guard",
-    "wound by a guard",
+    "backwards range",
+    "wait given up",
+    "heartbeat of a transaction",
+    "upgrade of a lease",
+    "release in a session",
+    "session closed",
+    "re-entry",
+    "renewal by token",
+    "release by token",
+    "election",
+    "wound by a raid",
+    "straggler",
     "proposal of a false leader",
     "old proposal repeated",
 ];
@@ -101,7 +100,6 @@ const EVENTS: &[&str] = &[
 struct World<L> {
     setting: Setting,
     shared: Rc<Shared>,
-    callers: Vec<Pin<Box<dyn Future<Output = ()>>>>,
     hosts: Vec<Host>,
     /// By group.
     logs: Vec<Liar<L>>,
@@ -112,6 +110,7 @@ struct World<L> {
     /// Those that wait for a call.
     aims: Vec<Aim>,
     ambushes: Vec<Ambush>,
+    raid: Option<Raid>,
     rng: Rng,
 }
 
@@ -125,11 +124,9 @@ pub fn run<L: Log>(plan: &Plan) -> (Notes, u64) {
     }
     world.calm_down();
     world.finish("the callers do not finish after the faults");
-    let auditor = world.new_client();
-    world.callers.push(Box::pin(auditor.audit()));
-    world.finish("no transaction by id gets all locks after the faults");
-    let auditor = world.new_guards(plan.setting.nodes);
-    world.callers.push(Box::pin(auditor.audit()));
+    let client = plan.setting.nodes;
+    let auditor = world.new_guards(client);
+    world.hosts[client].guards.push(Box::pin(auditor.audit()));
     world.finish("no coordinator gets all locks after the faults");
     let mut checker = world.shared.checker.borrow_mut();
     for log in &mut world.logs {
@@ -150,7 +147,6 @@ impl<L: Log> World<L> {
         let mut world = Self {
             setting,
             shared: Rc::new(Shared::new(network, Checker::new(setting))),
-            callers: vec![],
             hosts: (0..=setting.nodes)
                 .map(|at| Host::start(setting, at, 0, &mut rng))
                 .collect(),
@@ -160,6 +156,7 @@ impl<L: Log> World<L> {
             changes: vec![],
             aims: vec![],
             ambushes: vec![],
+            raid: None,
             leaders: vec![vec![]; setting.groups],
             rng,
         };
@@ -167,21 +164,9 @@ impl<L: Log> World<L> {
             log.hides_depositions = setting.hides_depositions;
             log.mistakes = setting.mistakes;
         }
-        for _ in 0..setting.coordinators {
-            let client = world.new_client();
-            world.callers.push(Box::pin(client.coordinate()));
-        }
-        for _ in 0..setting.sessions {
-            let client = world.new_client();
-            world.callers.push(Box::pin(client.hold()));
-        }
         for at in 0..=setting.nodes {
             world.start_guards(at);
         }
-        let raider = world.new_client();
-        world.callers.push(Box::pin(raider.raid()));
-        let observer = world.new_client();
-        world.callers.push(Box::pin(observer.observe()));
         world
     }
 
@@ -194,13 +179,21 @@ impl<L: Log> World<L> {
     }
 
     fn start_guards(&mut self, at: usize) {
-        if !self.setting.coordinates(at) {
-            return;
+        use Kind::{Lease, Session, Transaction};
+        let setting = self.setting;
+        let mut callers: Vec<&[Kind]> = vec![];
+        if setting.has_callers(at) {
+            callers.push(&[Transaction, Transaction, Session, Lease, Lease]);
         }
-        let is_client = at == self.setting.nodes;
-        for _ in 0..if is_client { 3 } else { 1 } {
+        if at == setting.nodes {
+            callers.extend(vec![&[Transaction][..]; setting.transactions]);
+            callers.extend(vec![&[Session, Lease][..]; setting.sessions]);
+            let observer = self.new_guards(at);
+            self.hosts[at].guards.push(Box::pin(observer.observe()));
+        }
+        for kinds in callers {
             let guards = self.new_guards(at);
-            self.hosts[at].guards.push(Box::pin(guards.run()));
+            self.hosts[at].guards.push(Box::pin(guards.run(kinds)));
         }
     }
 
@@ -220,6 +213,8 @@ impl<L: Log> World<L> {
     }
 
     fn send(&self, message: &Message) {
+        let now = self.shared.now();
+        (self.shared.checker.borrow_mut()).note_message(now, message.from, message.to);
         self.shared.network.borrow_mut().send(message);
     }
 
@@ -229,13 +224,12 @@ impl<L: Log> World<L> {
             .filter(|&at| self.is_running(at))
             .collect();
         for &at in &running {
-            self.hosts[at].wake(self.shared.now());
+            self.hosts[at].server.wake(self.shared.now());
         }
         for message in messages {
             self.deliver(message);
         }
-        self.callers
-            .retain_mut(|caller| poll_with(caller, Waker::noop()).is_pending());
+        self.raid();
         for log in &mut self.logs {
             log.tick(&self.shared.network.borrow().links);
         }
@@ -252,48 +246,34 @@ impl<L: Log> World<L> {
                 None => self.changes.push((event, change)),
             }
         }
-        let mut leaders = self.shared.leaders.borrow_mut();
-        for (position, nodes) in leaders.iter_mut().enumerate() {
-            nodes.clear();
-            nodes.extend((0..self.hosts.len()).filter(|&at| self.hosts[at].server.has(position)));
-            if nodes.len() > 1 {
-                self.note("two nodes lead");
-            }
+        if (0..POSITIONS).any(|position| self.leaders_of(position).len() > 1) {
+            self.note("two nodes lead");
         }
     }
 
+    /// The nodes that take themselves for the leader of a position.
+    fn leaders_of(&self, position: usize) -> Vec<usize> {
+        let nodes = 0..self.setting.nodes;
+        (nodes.filter(|&at| self.hosts[at].server.has(position))).collect()
+    }
+
     fn deliver(&mut self, message: Message) {
-        match message {
-            Message::Request { to, .. } | Message::Forwarded { to, .. } if !self.is_running(to) => {
-            }
-            Message::Forwarded { from, to, .. } if self.is_delayed(from, to) => {
-                let next = self.shared.now() + 1;
-                self.shared.network.borrow_mut().send_late(message, next);
-            }
-            Message::Request { to, request } => self.hosts[to].receive(request),
-            Message::Reply(reply) => self.shared.deliver(reply),
-            Message::Forwarded {
-                from,
-                to,
-                bytes,
-                tag,
-            } => {
-                self.hosts[to].receive_bytes(from, &bytes, tag);
-                if let Some(tag) = tag {
-                    self.note_arrival(tag);
-                }
-                if !self.setting.coordinates(from) && !self.setting.coordinates(to) {
-                    self.note("call forwarded");
-                }
-            }
+        let Message { from, to, tag, .. } = message;
+        if !self.is_running(to) {
+            return;
+        }
+        if self.is_delayed(from, to) {
+            let next = self.shared.now() + 1;
+            return self.shared.network.borrow_mut().send_late(message, next);
+        }
+        self.hosts[to].receive_bytes(from, &message.bytes, tag);
+        if let Some(tag) = tag {
+            self.note_arrival(tag);
         }
     }
 
     fn work(&mut self, at: usize) {
         let mut requests = self.hosts[at].poll_guards(&self.shared);
-        for reply in self.hosts[at].serve(&mut self.rng) {
-            self.send(&Message::Reply(reply));
-        }
         let before = self.hosts[at].leads();
         self.hosts[at].replicate(&mut self.logs, &mut self.rng);
         for (group, leads) in self.hosts[at].leads().into_iter().enumerate() {
@@ -301,8 +281,6 @@ impl<L: Log> World<L> {
                 _ if leads == before[group] => {}
                 true => {
                     self.mention(format!("node {at} leads group {group}"));
-                    let now = self.shared.now();
-                    self.shared.checker.borrow_mut().note_takeover(now);
                     if self.leaders[group]
                         .iter()
                         .rev()
@@ -330,13 +308,30 @@ impl<L: Log> World<L> {
             let tag = call
                 .upgrade()
                 .and_then(|call| self.lay_ambush(&call, at, to));
-            self.send(&Message::Forwarded {
+            let message = Message {
                 from: at,
                 to,
                 bytes: request.into_bytes(),
                 tag,
-            });
+            };
+            self.send(&message);
+            self.send_straggler(message);
         }
+    }
+
+    /// Sends a further copy of some requests to any node, with almost the longest delay that the
+    /// manual allows. Its holder may have ended by then, and that node may lead.
+    fn send_straggler(&mut self, request: Message) {
+        // It could explain any wound for a TTL, and so would hide the false ones.
+        let wounds = self.setting.prevention == Some(Prevention::WoundWait);
+        if wounds || self.shared.is_calm.get() || self.rng.u8(..100) >= 15 {
+            return;
+        }
+        let (to, ttl) = (self.rng.usize(..self.setting.nodes), self.setting.ttl);
+        let arrival = self.shared.now() + ttl - 5 - self.rng.u64(..ttl / 2);
+        let tag = None;
+        (self.shared.network.borrow_mut()).send_late(Message { to, tag, ..request }, arrival);
+        self.note("straggler");
     }
 
     fn node_of(&self, victim: Victim) -> Option<usize> {
@@ -497,19 +492,14 @@ impl<L: Log> World<L> {
     /// Runs until no caller and no change is left. Callers may have to wait for the locks of one
     /// that has crashed.
     fn finish(&mut self, fault: &str) {
-        let limit: Tick = (MAX_HOLD + 9) * self.setting.ttl;
+        let limit: Tick = 12 * self.setting.ttl;
         for _ in 0..limit {
             let has_guards = self.hosts.iter().any(|host| !host.guards.is_empty());
-            if !has_guards && self.callers.is_empty() && self.changes.is_empty() {
+            if !has_guards && self.changes.is_empty() {
                 return;
             }
             self.tick();
         }
-        let checker = self.shared.checker.borrow();
-        let stuck: BTreeSet<_> = checker
-            .active_since(self.shared.now() - self.setting.ttl)
-            .into_iter()
-            .collect();
-        checker.fail(&Vec::from_iter(stuck), fault);
+        self.shared.checker.borrow().fail(fault);
     }
 }

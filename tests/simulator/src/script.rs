@@ -38,7 +38,6 @@ pub enum Terms {
 pub struct Setting {
     pub routing: Routing,
     pub terms: Terms,
-    pub forwards: bool,
     /// The subject decides this.
     pub has_journals: bool,
     pub prevention: Option<Prevention>,
@@ -89,7 +88,6 @@ pub struct Begin {
     pub ttl: u64,
     pub age: u64,
     pub max_hold: u64,
-    pub by_id: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -100,6 +98,8 @@ pub enum GuardCall {
     Upgrade(Mode, u64),
     Downgrade,
     Watch,
+    /// The lease goes on by token.
+    Detach,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -123,13 +123,15 @@ pub enum GroupCall {
     Save,
     RollBack(usize),
     Unlock(usize),
+    /// Gives the guard up. The locks stay until their deadlines.
     Detach,
     Resume,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Change {
-    /// So many of the four stages of a move: freeze, export, import, close.
+    /// So many of the four stages of a move: freeze, export, import, close. The hand-over of a log
+    /// has two.
     Move {
         to: usize,
         stages: usize,
@@ -148,12 +150,12 @@ pub enum Change {
     Crash,
 }
 
-/// How the leader of a shard with a journal gives way.
+/// How the leader of a log gives way.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Handing {
     Close,
     /// After a flush, it learns of its successor from the log. Without one, its last delta commits
-    /// after the takeover.
+    /// just before the successor's claim.
     Late,
     /// The shard goes into the other log.
     OtherLog,
@@ -192,16 +194,6 @@ pub enum LogOperation {
     Trial(usize, usize),
 }
 
-/// What the network does with forwarded messages.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Link {
-    Up,
-    Duplicates,
-    Misroutes,
-    LosesRequests,
-    LosesAnswers,
-}
-
 /// A slot whose call may wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Caller {
@@ -222,8 +214,6 @@ pub enum Operation {
     /// The last field says whether the call may wait.
     Lock(usize, Begin, Target, Mode, bool),
     Group(usize, GroupCall),
-    /// Retries a lock by id after its rollback, commit or abort.
-    LateLock,
     /// Asks all guards whether they are live.
     Probe,
     Pass(u64),
@@ -233,9 +223,6 @@ pub enum Operation {
     /// Only shards with a journal have these two.
     Log(LogOperation),
     FailOver(usize, Failover),
-    Link(Link),
-    /// Delivers an earlier message again.
-    Replay(usize),
     BadTtl(usize),
     /// Makes the table grow and shrink.
     Crowd,
@@ -417,7 +404,6 @@ impl Decoder<'_> {
                 Routing::Ranges,
             ]),
             terms: self.pick(&[Terms::None, Terms::OfNodes, Terms::OfShards]),
-            forwards: !self.one_in(5),
             has_journals: false,
             prevention,
             victim: self.pick(&[Victim::Requester, Victim::Youngest, Victim::FewestLocks]),
@@ -435,7 +421,6 @@ impl Decoder<'_> {
             ttl: self.ttl(),
             age: self.below(8) as u64,
             max_hold: self.option(),
-            by_id: self.one_in(2),
         }
     }
 
@@ -528,7 +513,7 @@ impl Decoder<'_> {
                     (first + self.pick(&[0, 0, 1, 1, 2, 4])).min(POSITIONS - 1),
                 )
             }
-            11 => return self.pick(&[Operation::Cancel(Caller::Group(slot)), Operation::LateLock]),
+            11 => return Operation::Cancel(Caller::Group(slot)),
             12..17 => {
                 let at = self.below(3);
                 return Operation::Group(
@@ -557,7 +542,7 @@ impl Decoder<'_> {
 
     fn shard_operation(&mut self) -> Operation {
         let (unit, to) = (self.below(UNITS), self.below(NODES));
-        let change = match self.below(32) {
+        let change = match self.below(26) {
             0..12 => Change::Move {
                 to,
                 stages: self.pick(&[4, 4, 4, 1, 2, 3]),
@@ -570,19 +555,7 @@ impl Decoder<'_> {
             21 => Change::RaiseEpoch,
             22..24 => Change::ToggleTerm,
             24 => Change::TakeOver { to },
-            25 => self.pick(&[Change::TakeOver { to }, Change::Crash]),
-            26..30 => {
-                use Link::{Duplicates, LosesAnswers, LosesRequests, Misroutes, Up};
-                return Operation::Link(self.pick(&[
-                    Up,
-                    Up,
-                    Duplicates,
-                    Misroutes,
-                    LosesRequests,
-                    LosesAnswers,
-                ]));
-            }
-            _ => return Operation::Replay(self.below(16)),
+            _ => self.pick(&[Change::TakeOver { to }, Change::Crash]),
         };
         Operation::Shard(unit, change)
     }

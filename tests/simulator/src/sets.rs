@@ -29,7 +29,6 @@ impl World {
             ttl: length,
             age: 0,
             max_hold: 0,
-            by_id: false,
         };
         self.add_client(
             SET,

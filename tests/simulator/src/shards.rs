@@ -8,9 +8,9 @@ use tenure::node::{Export, ShardError};
 use super::Subject;
 use super::cluster::{Shard, Stage, Term};
 use super::layout::{LOGS, NODES, Target, UNITS};
-use super::script::{Change, Failover, Handing, Link, Operation, Terms};
+use super::script::{Change, Failover, Handing, Operation, Terms};
 use super::sets::GATHERER;
-use super::spec::{Delay, Kind, Lock, State};
+use super::spec::{Delay, Lock, State};
 use super::waits::Request;
 use super::world::World;
 use tenure_test_support::setup::ms;
@@ -32,9 +32,14 @@ impl World {
         };
         let other = |to| if to == node { (to + 1) % NODES } else { to };
         match change {
-            Change::Move { stages: ..4, .. } if is_open && !is_faulty => self.move_on(at, node),
+            // The shards of a log are frozen only for a hand-over, which stops their guards.
+            Change::CallOff { .. } if has_journals && !is_faulty => return None,
+            Change::CallOff { .. } if has_journals => self.outwait_hand_over(at),
+            Change::Move { stages: ..4, .. } if is_open && !is_faulty && !has_journals => {
+                self.move_on(at, node);
+            }
             Change::Move { to, stages } => {
-                self.prepare_move(&units, other(to));
+                self.prepare_move(&self.companions(at));
                 self.note_frozen("move after a compared freeze", |lock| {
                     units.contains(&lock.unit)
                 });
@@ -62,10 +67,12 @@ impl World {
                     });
                 }
                 let (epoch, layout) = (self.cluster.next_epoch(), &self.cluster.layout);
-                self.cluster
-                    .node(node)
-                    .split(layout.span(&left), layout.span(&right), epoch)
-                    .unwrap();
+                let halves = (layout.span(&left), layout.span(&right));
+                if has_journals {
+                    (self.request_change(at, |log| log.split(halves.0, halves.1))).unwrap();
+                } else {
+                    (self.cluster.node(node).split(halves.0, halves.1, epoch)).unwrap();
+                }
                 self.cluster.shards[at].units = left;
                 let right = Shard {
                     units: right,
@@ -81,28 +88,26 @@ impl World {
                         && self.spec.units[right.units.start].state == State::Served
                 };
                 let right = self.cluster.shards.get(at + 1).filter(is_ready)?.clone();
-                let epoch = self.cluster.next_epoch();
-                let merged = self
-                    .cluster
-                    .node(node)
-                    .merge(span, self.cluster.span(at + 1), epoch);
-                if right.log != self.cluster.shards[at].log {
-                    assert!(matches!(merged, Err(ShardError::OtherJournal { .. })));
-                    return None;
+                let (epoch, other) = (self.cluster.next_epoch(), self.cluster.span(at + 1));
+                if has_journals {
+                    let merged = self.request_change(at, |log| log.merge(span, other));
+                    assert_eq!(merged.is_ok(), right.log == self.cluster.shards[at].log);
+                    merged.ok()?;
+                } else {
+                    self.cluster.node(node).merge(span, other, epoch).unwrap();
                 }
-                merged.unwrap();
                 self.cluster.shards.remove(at + 1);
                 self.cluster.shards[at].units.end = right.units.end;
                 self.cluster.merge_terms(at, right.term);
                 self.note("merge");
             }
-            Change::RaiseEpoch if is_open && has_journals && state == State::Lapsed => {
-                // It would end locks that are durable.
+            Change::RaiseEpoch if has_journals => {
+                // Only the log gives its shards their epochs.
                 let raised = self
                     .cluster
                     .node(node)
                     .raise_epoch(span, self.cluster.epoch + 2);
-                assert_eq!(raised, Err(ShardError::NoAuthority));
+                assert_eq!(raised, Err(ShardError::ManagedByLog));
             }
             Change::TakeOver { to } if has_journals && state == State::Lapsed => {
                 self.fail_over(at, unflushed(other(to), Handing::Close))?;
@@ -122,18 +127,33 @@ impl World {
         Some(())
     }
 
-    /// Cancels the waits whose answers a move to that node would change, in a run that is compared.
-    pub(crate) fn prepare_move(&mut self, units: &Range<usize>, to: usize) {
-        if self.subject != Subject::Faults {
+    /// In a run that is compared, gives up the waits and guards that a move of these shards would
+    /// end.
+    pub(crate) fn prepare_move(&mut self, shards: &[usize]) {
+        if self.subject == Subject::Faults {
+            return;
+        }
+        for &at in shards {
+            let units = &self.units_at(at);
             self.cancel_waiters(|world, request| {
                 world.is_in(request.target, units) && !world.can_follow(request.caller)
-                    || request.caller == GATHERER
-                        && world
-                            .wanted_keys()
-                            .iter()
-                            .any(|&key| world.is_in(key, units))
-                    || world.node_of(request.target) == to && world.has_range_across(request, units)
             });
+        }
+        let units = self.units_in(shards);
+        self.detach_groups(&units);
+        self.detach_leases(&units);
+    }
+
+    /// Begins a hand-over, and lets the time pass after which its leader takes it back.
+    fn outwait_hand_over(&mut self, at: usize) {
+        if self.cluster.shards[at].stage == Stage::Open {
+            self.move_on(at, self.leader(at).1);
+        }
+        for _ in 0..8 {
+            if self.take_hand_over_back(at).is_some() {
+                break;
+            }
+            self.pass(1);
         }
     }
 
@@ -160,7 +180,6 @@ impl World {
                 earliest: 0,
                 latest: u64::MAX,
             });
-            self.late = None;
             self.note("new epoch during a lapse");
         }
     }
@@ -169,15 +188,6 @@ impl World {
         target
             .units(self.spec.setting.routing)
             .any(|unit| units.contains(&unit))
-    }
-
-    /// Whether the request's transaction has a range that lies partly in these units.
-    fn has_range_across(&self, request: &Request, units: &Range<usize>) -> bool {
-        self.spec.locks.iter().any(|lock| {
-            lock.group == request.group
-                && self.is_in(lock.target, units)
-                && !units.contains(&lock.unit)
-        })
     }
 
     pub(crate) fn publish(&mut self) {
@@ -212,23 +222,11 @@ impl World {
         let (span, now) = (self.cluster.span(at), self.spec.now);
         self.revocations();
         match stage {
+            Stage::Open if self.spec.setting.has_journals => self.begin_hand_over(at),
+            Stage::HandedOver => self.end_hand_over(at, to),
             Stage::Open => {
                 self.cluster.node(node).freeze(span).unwrap();
                 self.cluster.shards[at].stage = Stage::Frozen;
-            }
-            Stage::Frozen if self.spec.setting.has_journals => {
-                self.cluster.next_epoch();
-                let journal = self.logs().replicas[self.leader(at).0][node]
-                    .journal
-                    .clone();
-                self.await_flush(journal.hand_over(span).unwrap(), node, units);
-                self.cluster.shards[at].stage = Stage::HandedOver;
-            }
-            Stage::HandedOver => {
-                self.restore_terms(at, to);
-                self.rest(at);
-                self.succeed(at, to, Handing::Close);
-                self.note("hand-over");
             }
             Stage::Frozen => {
                 let epoch = self.cluster.next_epoch();
@@ -251,7 +249,7 @@ impl World {
                         .is_err(),
                     "an export is imported twice"
                 );
-                self.place(at, to, Stage::ImportedFrom(node));
+                self.place(&[at], to, &Stage::ImportedFrom(node));
                 units
                     .clone()
                     .for_each(|unit| self.spec.import(unit, exported_at));
@@ -289,38 +287,46 @@ impl World {
             .count()
     }
 
-    pub(crate) fn place(&mut self, at: usize, node: usize, stage: Stage) {
-        let shard = &mut self.cluster.shards[at];
-        (shard.node, shard.stage, shard.term) = (node, stage, Term::default());
-        self.placed[shard.units.clone()].fill(self.spec.next_id());
+    pub(crate) fn place(&mut self, shards: &[usize], node: usize, stage: &Stage) {
+        for &at in shards {
+            let shard = &mut self.cluster.shards[at];
+            (shard.node, shard.stage, shard.term) = (node, stage.clone(), Term::default());
+        }
+        let (id, routing) = (self.spec.next_id(), self.spec.setting.routing);
+        for unit in self.units_in(shards) {
+            self.placed[unit] = id;
+            let is_there = |target: &Target| target.units(routing).contains(&unit);
+            for client in self.clients.iter_mut().flatten() {
+                client.has_left[unit] |= client.targets.iter().any(is_there);
+            }
+            // The node may remember that the guard has given it up.
+            for lock in &mut self.spec.locks {
+                lock.doubt.may_end |= is_there(&lock.target) && lock.given_up_on == Some(node);
+            }
+        }
         self.publish();
         self.cluster.renew_terms();
         self.publish();
     }
 
     fn thaw(&mut self, at: usize) -> Option<()> {
-        let Shard {
-            units, node, stage, ..
-        } = self.cluster.shards[at].clone();
-        matches!(
-            stage,
-            Stage::Frozen | Stage::Exported(..) | Stage::HandedOver
-        )
-        .then_some(())?;
+        let Shard { node, stage, .. } = self.cluster.shards[at].clone();
+        matches!(stage, Stage::Frozen | Stage::Exported(..)).then_some(())?;
         self.restore_terms(at, node);
         let epoch = self.cluster.next_epoch();
         self.cluster
             .node(node)
             .thaw(self.cluster.span(at), epoch)
             .unwrap();
-        self.cluster.shards[at].stage = Stage::Open;
-        let has_waiters = self
-            .spec
-            .requests
-            .iter()
-            .any(|request| self.is_in(request.target, &units));
-        self.note_if(has_waiters, "move with waiters called off");
+        self.note_thaw(at);
         Some(())
+    }
+
+    pub(crate) fn note_thaw(&mut self, at: usize) {
+        self.cluster.shards[at].stage = Stage::Open;
+        let mut requests = self.spec.requests.iter();
+        let has_waiters = requests.any(|request| self.is_in(request.target, &self.units_at(at)));
+        self.note_if(has_waiters, "move with waiters called off");
     }
 
     /// Calls off a move as soon as a waiter would have had its answer without the freeze.
@@ -377,23 +383,6 @@ impl World {
             .units
             .clone()
             .for_each(|unit| self.spec.wipe(unit));
-        self.late = None;
-        let (units, routing) = (&self.cluster.shards[at].units, self.spec.setting.routing);
-        for client in self
-            .clients
-            .iter()
-            .flatten()
-            .filter(|client| client.id().is_some())
-        {
-            let mut asked = client
-                .targets
-                .iter()
-                .flat_map(|target| target.units(routing));
-            let group = self.spec.group(client.group);
-            // A node does not know a session whose only records are lost.
-            let may_notice = group.kind == Kind::Session || !client.savepoints.is_empty();
-            group.may_be_over |= may_notice && asked.any(|unit| units.contains(&unit));
-        }
     }
 
     /// Opens a shard without its locks.
@@ -404,7 +393,7 @@ impl World {
             .node(to)
             .open(self.cluster.span(at), epoch)
             .unwrap();
-        self.place(at, to, Stage::Open);
+        self.place(&[at], to, &Stage::Open);
     }
 
     /// Another node opens a shard whose term is over. The old node learns of it later.
@@ -437,45 +426,35 @@ impl World {
             }
         }
         let has_journals = self.spec.setting.has_journals;
-        let is_at_rest = |at: usize| {
-            let is_led = has_journals && self.cluster.shards[at].node == node;
-            if is_led && failover.flushes {
+        let at_rest = std::array::from_fn(|log| {
+            let at = *self.shards_in(log).first()?;
+            (has_journals && self.leader(at).1 == node).then_some(())?;
+            if failover.flushes {
                 self.rest(at);
             }
-            is_led && self.is_at_rest(at)
-        };
-        let at_rest: Vec<_> = (0..self.cluster.shards.len()).map(is_at_rest).collect();
+            Some(self.is_at_rest(at))
+        });
         self.poll_durables();
         self.durables.retain(|wait| wait.node != node);
-        let link = std::mem::replace(&mut self.cluster.network().link, Link::LosesRequests);
-        let sent = self.cluster.network().sent.len();
         self.forget_leases_on(node);
         self.forget_groups_on(node);
-        self.cluster.network().sent.truncate(sent);
         self.cluster.restart(node);
         for log in (0..LOGS).filter(|_| has_journals) {
             self.restart_replica((log, node), 3 * failover.to);
         }
-        self.cluster.network().link = link;
-        self.spec
-            .locks
-            .iter_mut()
-            .for_each(|lock| lock.doubt.must_end = false);
         if has_journals {
-            self.succeed_crashed(node, failover, &at_rest);
+            self.succeed_crashed(failover.to, at_rest);
         }
         for at in (0..self.cluster.shards.len()).filter(|_| !has_journals) {
             if self.cluster.shards[at].node == node {
                 self.reopen(at, node);
             }
         }
-        self.loosen_groups(&(0..0));
         self.note("crash");
     }
 
     /// Ends all faults.
     pub(crate) fn heal(&mut self) {
-        self.cluster.network().link = Link::Up;
         self.cluster
             .hosts
             .iter_mut()

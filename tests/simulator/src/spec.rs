@@ -32,8 +32,6 @@ pub(crate) struct Hold {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Doubt {
     pub(crate) may_end: bool,
-    /// A node has the release, and has to deliver it at last.
-    pub(crate) must_end: bool,
     pub(crate) may_become: Option<Mode>,
     /// A renewal by so many ticks may arrive at any time.
     pub(crate) renewal: u64,
@@ -55,6 +53,8 @@ pub(crate) struct Lock {
     /// A node renews it, so the deadline that it reports is below the real end.
     pub(crate) is_automatic: bool,
     pub(crate) has_moved: bool,
+    /// The guard of its group has given it up on that node, after it had left.
+    pub(crate) given_up_on: Option<usize>,
     /// From then on only the time of a move keeps this range, and its old node may have forgotten
     /// it.
     pub(crate) known_until: u64,
@@ -75,7 +75,6 @@ pub(crate) enum Kind {
 pub(crate) struct Member {
     pub(crate) id: u64,
     pub(crate) target: Target,
-    pub(crate) token: u64,
     pub(crate) mode: Mode,
     pub(crate) is_lost: bool,
 }
@@ -98,10 +97,10 @@ pub(crate) struct Group {
     pub(crate) is_aborted: bool,
     /// Its caller has gone. Some of its locks may be left.
     pub(crate) has_ended: bool,
+    /// Its caller has left all of them in place.
+    pub(crate) is_detached: bool,
     /// A lock that it has given up may have cost it its life: see "What a fault excuses".
     pub(crate) may_be_over: bool,
-    /// A rollback has weakened a key after a takeover: see "What a journal excuses".
-    pub(crate) may_fail_prepare: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -295,6 +294,11 @@ impl Spec {
             .units_of(lock.target)
             .iter()
             .any(|unit| unit.is_kept_by(self.units[lock.unit].node))
+    }
+
+    /// Whether no guard on that node can reach the lock.
+    pub(crate) fn has_left(&self, lock: &Lock, node: usize) -> bool {
+        (self.units_of(lock.target).iter()).all(|unit| unit.node != node)
     }
 
     /// Whether a session is over, or another group has lost a lock.

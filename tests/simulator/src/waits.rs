@@ -444,7 +444,7 @@ impl Spec {
             .chain(before.iter().map(|other| other.group));
         let is_forbidden = |&group: &u64| {
             let other = &self.groups[&group];
-            (waits == Waits::Possible || !other.has_ended)
+            (waits == Waits::Possible || !other.has_ended || other.is_detached)
                 && other.age.is_some_and(|age| {
                     if rule == Prevention::WaitDie {
                         own > age
@@ -535,6 +535,7 @@ impl Spec {
                     delayed_until: 0,
                     is_automatic,
                     has_moved: false,
+                    given_up_on: None,
                     known_until: u64::MAX,
                     doubt: Doubt {
                         renewal: request.group.map_or(0, |group| self.groups[&group].renewal),
@@ -548,7 +549,6 @@ impl Spec {
             let member = Member {
                 id,
                 target,
-                token,
                 mode: request.mode,
                 is_lost: false,
             };

@@ -11,15 +11,12 @@ use tenure::{AcquireError, FencingToken, Holder, Lease, Mode};
 
 use super::cluster::Cluster;
 use super::durability::Wait;
-use super::groups::Client;
+use super::groups::{Client, Handle};
 use super::layout::{Target, UNITS};
 use super::leases::Slot;
-use super::script::{
-    Caller, GroupCall, GuardCall, LEASES, LONG, Link, Operation, SET, Setting, Style,
-};
+use super::script::{Caller, GroupCall, GuardCall, LEASES, LONG, Operation, SET, Setting, Style};
 use super::sets::GATHERER;
 use super::spec::Spec;
-use super::transactions::LateLock;
 use super::waits::{Answer, Event, Request};
 use super::wakers::with_panicking_waker;
 use super::{Notes, Subject};
@@ -65,13 +62,16 @@ pub(crate) struct Outcome {
 pub(crate) struct Reach {
     pub(crate) must_confirm: bool,
     pub(crate) may_confirm: bool,
+    /// None of them is on another node.
+    pub(crate) is_local: bool,
 }
 
 pub(crate) struct World {
     pub(crate) waiters: BTreeMap<Caller, Waiter>,
     pub(crate) leases: [Option<Slot>; LEASES],
     pub(crate) clients: [Option<Client>; SET + 1],
-    pub(crate) late: Option<LateLock>,
+    /// The guards of sessions and sets that were given up. Their drop would release the locks.
+    pub(crate) detached: Vec<Handle>,
     pub(crate) durables: Vec<Wait>,
     /// A wait for a journal has timed out.
     pub(crate) has_stalled: bool,
@@ -98,7 +98,7 @@ impl World {
             waiters: BTreeMap::new(),
             leases: Default::default(),
             clients: Default::default(),
-            late: None,
+            detached: vec![],
             durables: vec![],
             has_stalled: false,
             cluster: Cluster::new(setting, subject),
@@ -134,7 +134,6 @@ impl World {
 
     /// Returns `None`, and has changed nothing, if the operation does not apply.
     fn perform(&mut self, operation: Operation) -> Option<()> {
-        let is_faulty = self.subject == Subject::Faults;
         let has_journals = self.spec.setting.has_journals;
         match operation {
             Operation::Acquire(slot, acquisition) => return self.acquire(slot, acquisition),
@@ -150,7 +149,6 @@ impl World {
             Operation::OpenSession(slot, key, begin) => self.open_session(slot, key, begin)?,
             Operation::AcquireAll(keys, ttl) => self.acquire_all(keys, ttl)?,
             Operation::Group(slot, call) => self.call_group(slot, call)?,
-            Operation::LateLock => self.late_lock()?,
             Operation::Probe => self.probe(),
             Operation::Pass(ticks) => {
                 (0..ticks).for_each(|_| self.pass(1));
@@ -159,12 +157,6 @@ impl World {
             Operation::Leap(slot) => return self.leap(slot),
             Operation::Shard(unit, change) if self.subject.has_moves() => {
                 self.change(unit, change)?;
-            }
-            Operation::Link(Link::LosesRequests | Link::LosesAnswers) if !is_faulty => return None,
-            Operation::Link(link) => self.cluster.network().link = link,
-            Operation::Replay(number) if is_faulty => {
-                self.cluster.replay(number)?;
-                self.note("late message");
             }
             Operation::BadTtl(key) => self.bad_ttl(key)?,
             Operation::Crowd if self.subject == Subject::Manager => self.crowd()?,
@@ -184,7 +176,6 @@ impl World {
             Operation::Shard(..)
             | Operation::Log(_)
             | Operation::FailOver(..)
-            | Operation::Replay(_)
             | Operation::Crowd => {
                 return None;
             }
@@ -258,22 +249,31 @@ impl World {
             .all(|unit| unit.node == node)
     }
 
-    /// The reach of a node, for locks on these targets that were granted after the id `since`.
-    pub(crate) fn reach(&self, node: usize, since: u64, targets: &[Target]) -> Reach {
-        let is_connected = self.cluster.is_connected();
+    /// The reach of a guard on that node, for locks on these targets. `has_stayed` says whether a
+    /// unit has been there since the guard has asked for it.
+    pub(crate) fn reach(
+        &self,
+        node: usize,
+        has_stayed: impl Fn(usize) -> bool,
+        targets: &[Target],
+    ) -> Reach {
         let is_served = targets.iter().all(|&target| self.spec.must_confirm(target));
         let is_local = targets.iter().all(|&target| self.is_on(target, node));
         let mut units = targets
             .iter()
             .flat_map(|target| target.units(self.spec.setting.routing));
-        let has_stayed = is_local && units.all(|unit| self.placed[unit] < since);
         Reach {
             must_confirm: is_served
-                && (is_connected || has_stayed)
+                && is_local
+                && units.all(has_stayed)
                 && !self.cluster.has_lapsed(node),
-            may_confirm: targets.iter().all(|&target| self.spec.may_confirm(target))
-                && (is_connected || is_local),
+            may_confirm: is_local && targets.iter().all(|&target| self.spec.may_confirm(target)),
+            is_local,
         }
+    }
+
+    pub(crate) fn units_at(&self, shard: usize) -> Range<usize> {
+        self.cluster.shards[shard].units.clone()
     }
 
     /// Checks the answer to a release. During a lapse it may say that the locks were not in force.
@@ -286,7 +286,7 @@ impl World {
             answer,
             is_live,
             Reach {
-                may_confirm: true,
+                may_confirm: reach.is_local,
                 ..reach
             },
         );
@@ -520,15 +520,7 @@ impl World {
     /// Whether a waiter can ask another node.
     pub(crate) fn can_follow(&self, caller: Caller) -> bool {
         let request = &self.waiters[&caller].request;
-        match request.group {
-            _ if matches!(caller, Caller::Lease(_)) && request.upgrades.is_some() => false,
-            Some(group) => self
-                .clients
-                .iter()
-                .flatten()
-                .any(|client| client.group == group && client.id().is_some()),
-            None => true,
-        }
+        request.group.is_none() && request.upgrades.is_none()
     }
 
     /// Takes the waiters of these units out of the specification: another node serves them from now
@@ -679,7 +671,7 @@ impl World {
         Some(())
     }
 
-    /// Ends all faults and all callers. Nothing may be left behind, however long its TTL.
+    /// Ends all faults and all callers. Nothing may be left behind.
     fn finish(&mut self) {
         self.heal();
         while let Some(&caller) = self.waiters.keys().next() {
@@ -690,18 +682,7 @@ impl World {
             self.apply(Operation::Guard(slot, GuardCall::Drop));
         }
         (0..=SET).for_each(|slot| self.apply(Operation::Group(slot, GroupCall::Abort)));
-        // A node retries a request after a second at most.
-        for _ in 0..3 {
-            self.pass(1_000);
-        }
-        let left: Vec<_> = self
-            .spec
-            .locks
-            .iter()
-            .filter(|lock| lock.doubt.must_end)
-            .collect();
-        assert!(left.is_empty(), "a release has never arrived: {left:?}");
-        // An unconfirmed renewal has arrived by now.
+        self.pass(1_000);
         self.pass(2 * LONG);
         if self.spec.setting.has_journals {
             self.finish_logs();

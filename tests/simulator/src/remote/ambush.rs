@@ -15,8 +15,8 @@ use fastrand::Rng;
 use tenure::Mode;
 use tenure::node::{Change, LogReplica, Span};
 
+use super::holders::{POSITIONS, Tick};
 use super::network::Message;
-use super::wire::{POSITIONS, Tick};
 use super::{Fault, Log, Victim, World};
 use tenure_test_support::lock_modes::may_be_beside;
 
@@ -207,9 +207,7 @@ impl<L: Log> World<L> {
     /// Notes that a node has sent a reply. That of a wait may only say that it goes on.
     pub(super) fn note_reply(&mut self, reply: &Message) {
         for ambush in &mut self.ambushes {
-            if ambush.aim.0 != Operation::Wait
-                && matches!(*reply, Message::Forwarded { tag, .. } if tag == Some(ambush.tag))
-            {
+            if ambush.aim.0 != Operation::Wait && reply.tag == Some(ambush.tag) {
                 ambush.reached = Stage::Answered;
             }
         }

@@ -5,8 +5,8 @@
 
 use fastrand::Rng;
 
+use super::holders::Tick;
 use super::log::{Committed, Links, Log};
-use super::wire::Tick;
 
 /// A leader is replaced after so many ticks without a majority.
 const ELECTION_TIMEOUT: Tick = 8;

@@ -1,23 +1,19 @@
-//! A remote caller's connection. It retries each request until it has an answer, at the node that
-//! it takes for the leader or at any other one.
+//! What each caller has: its choices, its time, and the state that it shares with the others.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
-use std::ops::Range;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::task::Poll;
 
 use fastrand::Rng;
-use tenure::{Prevention, Remedy};
 
 use super::ambush::OpenCall;
 use super::checker::Checker;
 use super::guards::Bank;
-use super::network::{Message, Network};
+use super::holders::{Holder, Kind, Target, Tick};
+use super::network::Network;
 use super::plan::Setting;
-use super::wire::{Answer, Call, Holder, Kind, POSITIONS, Reply, Request, Tick};
 
 /// All that the callers share with each other and with the simulator.
 pub(super) struct Shared {
@@ -26,11 +22,7 @@ pub(super) struct Shared {
     pub(super) bank: Bank,
     /// The call that a guard has polled last.
     pub(super) polled: Cell<Weak<OpenCall>>,
-    /// By the number of each request that a caller waits for.
-    replies: RefCell<BTreeMap<u64, Vec<Reply>>>,
-    /// By position: the nodes that take themselves for its leader.
-    pub(super) leaders: RefCell<[Vec<usize>; POSITIONS]>,
-    /// The last number of a request or an owner.
+    /// The last owner, or tag of an ambush.
     serial: Cell<u64>,
     /// The faults have stopped. No caller begins another holder.
     pub(super) is_calm: Cell<bool>,
@@ -43,8 +35,6 @@ impl Shared {
             checker: checker.into(),
             bank: Bank::default(),
             polled: Cell::default(),
-            replies: RefCell::default(),
-            leaders: RefCell::default(),
             serial: Cell::new(0),
             is_calm: Cell::new(false),
         }
@@ -52,14 +42,6 @@ impl Shared {
 
     pub(super) fn now(&self) -> Tick {
         self.network.borrow().links.now
-    }
-
-    pub(super) fn deliver(&self, reply: Reply) {
-        if let Some(replies) = self.replies.borrow_mut().get_mut(&reply.number) {
-            // Each of these causes a retry at once. Without a limit, the copies would multiply.
-            replies.retain(|earlier| !matches!(earlier.answer, Answer::Unconfirmed));
-            replies.push(reply);
-        }
     }
 
     pub(super) fn next_serial(&self) -> u64 {
@@ -73,8 +55,6 @@ pub(super) struct Client {
     pub(super) setting: Setting,
     pub(super) shared: Rc<Shared>,
     rng: RefCell<Rng>,
-    /// By position: the node that it asks first.
-    routes: [Cell<usize>; POSITIONS],
 }
 
 impl Client {
@@ -83,7 +63,6 @@ impl Client {
             setting,
             shared: Rc::clone(shared),
             rng: rng.into(),
-            routes: Default::default(),
         }
     }
 
@@ -99,13 +78,25 @@ impl Client {
         choices[self.below(choices.len())]
     }
 
-    pub(super) fn new_holder(&self, kind: Kind, renews_itself: bool) -> Holder {
-        let owner = self.shared.next_serial();
-        Holder {
+    pub(super) fn new_holder(&self, kind: Kind) -> Holder {
+        let holder = Holder {
             kind,
-            owner,
-            age: self.below(1000) as u64,
-            renews_itself,
+            owner: self.shared.next_serial(),
+            // Only a raid has the age 0.
+            age: 1 + self.below(1000) as u64,
+        };
+        self.shared.checker.borrow_mut().admit(holder);
+        holder
+    }
+
+    pub(super) fn choose_target(&self, may_be_range: bool) -> Target {
+        // Far apart, so that few positions are in different logs too.
+        let position = [1, 2, 0, 3][self.below(self.setting.positions)];
+        let pair = position / 2 * 2;
+        match self.chance(self.setting.ranges) && may_be_range {
+            true if self.chance(50) => Target::Range(pair, pair + 2),
+            true => Target::Range(position, position + 1),
+            false => Target::Row(position),
         }
     }
 
@@ -120,146 +111,6 @@ impl Client {
         })
         .await;
     }
-
-    /// Returns the first answer that says neither to ask another node nor to try again. `None` if
-    /// there is none within `timeout` ticks.
-    pub(super) async fn call(&self, holder: Holder, call: Call, timeout: Tick) -> Option<Answer> {
-        let shared = &*self.shared;
-        let positions = call.positions(self.setting);
-        let asked = shared.now();
-        let mut request = Request {
-            number: shared.next_serial(),
-            holder,
-            call,
-            expires: 0,
-        };
-        let number = request.number;
-        shared.replies.borrow_mut().insert(number, vec![]);
-        scopeguard::defer! { shared.replies.borrow_mut().remove(&number); }
-        // A straggler could explain any wound for a TTL, and so would hide the false ones.
-        let may_straggle = matches!(request.call, Call::Lock(_))
-            && self.setting.prevention != Some(Prevention::WoundWait);
-        if may_straggle && !shared.is_calm.get() && self.chance(30) {
-            self.send_straggler(request.clone());
-        }
-        while shared.now() - asked < timeout {
-            let to = self.route(&positions);
-            let lifetime = self.pick(&[12, 20, self.setting.ttl / 2]);
-            request.expires = shared.now() + lifetime;
-            shared.checker.borrow_mut().sent(&request, to, shared.now());
-            shared.network.borrow_mut().send(&Message::Request {
-                to,
-                request: request.clone(),
-            });
-            let Some(reply) = self
-                .next_reply(number, self.pick(&[6, lifetime, lifetime]))
-                .await
-            else {
-                self.reroute(&positions);
-                continue;
-            };
-            shared
-                .checker
-                .borrow_mut()
-                .replied(&request, asked, &reply, shared.now());
-            match reply.answer {
-                Answer::Unconfirmed => self.reroute(&positions),
-                Answer::Refused(error)
-                    if matches!(error.remedy(), Remedy::Retry | Remedy::Elsewhere) =>
-                {
-                    self.sleep(self.below(4) as Tick).await;
-                }
-                answer => return Some(answer),
-            }
-        }
-        None
-    }
-
-    /// Sends one short-lived copy of a request, and waits for no reply.
-    pub(super) fn send_once(&self, to: usize, holder: Holder, call: Call) {
-        let now = self.shared.now();
-        let request = Request {
-            number: self.shared.next_serial(),
-            holder,
-            call,
-            expires: now + 3,
-        };
-        self.shared.checker.borrow_mut().sent(&request, to, now);
-        self.shared
-            .network
-            .borrow_mut()
-            .send(&Message::Request { to, request });
-    }
-
-    /// Sends a copy to any node, with almost the longest delay that the manual allows. Its holder
-    /// may have ended by then, and that node may lead.
-    fn send_straggler(&self, mut request: Request) {
-        let now = self.shared.now();
-        let to = self.below(self.setting.nodes);
-        request.expires =
-            now + self.setting.ttl - self.below(self.setting.ttl as usize / 2) as Tick;
-        self.shared.checker.borrow_mut().sent(&request, to, now);
-        let arrival = request.expires - 5;
-        self.shared
-            .network
-            .borrow_mut()
-            .send_late(Message::Request { to, request }, arrival);
-    }
-
-    async fn next_reply(&self, number: u64, timeout: Tick) -> Option<Reply> {
-        let end = self.shared.now() + timeout;
-        poll_fn(|_| {
-            match self
-                .shared
-                .replies
-                .borrow_mut()
-                .get_mut(&number)
-                .and_then(Vec::pop)
-            {
-                None if self.shared.now() < end => Poll::Pending,
-                reply => Poll::Ready(reply),
-            }
-        })
-        .await
-    }
-
-    fn route(&self, positions: &Range<usize>) -> usize {
-        if self.chance(self.setting.misroutes) {
-            self.below(self.setting.nodes)
-        } else {
-            self.routes[positions.start].get()
-        }
-    }
-
-    /// Asks a placement service, which may name a deposed leader.
-    fn reroute(&self, positions: &Range<usize>) {
-        let leaders = &self.shared.leaders.borrow()[positions.start];
-        if !leaders.is_empty() {
-            self.routes[positions.start].set(self.pick(leaders));
-        }
-    }
-}
-
-/// Runs all futures together.
-pub(super) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
-    let mut pending: Vec<Pin<Box<F>>> = futures.into_iter().map(Box::pin).collect();
-    let mut outputs = vec![];
-    poll_fn(|context| {
-        pending.retain_mut(|future| match future.as_mut().poll(context) {
-            Poll::Ready(output) => {
-                outputs.push(output);
-                false
-            }
-            Poll::Pending => true,
-        });
-        if pending.is_empty() {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
-    })
-    .await;
-    outputs
 }
 
 /// Runs two futures until one is ready.

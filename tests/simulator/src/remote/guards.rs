@@ -1,11 +1,12 @@
-//! Callers with guards on a node that coordinates, and their judge. They keep no duty but one: they
-//! count on a lock only after `prepare` or a grant of a lease, and only until its deadline.
+//! The callers, which hold guards on a node that coordinates. They keep no duty but one: they count
+//! on a lock only after `prepare` or a grant of a lease, and only until its deadline. The bank
+//! checks no token, so only exclusion protects it.
 //!
 //! The run fails if two of them count on locks that exclude each other, a token falls, an update is
-//! lost, or a lock is called lost before its deadline. In most runs they lock the keys of the other
-//! callers, and the checker's rules then apply to them too.
+//! lost, or a lock is called lost before its deadline. The checker's rules apply on top of that.
 
 mod leases;
+mod transactions;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,14 +15,13 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 
-use tenure::{AcquireError, FencingToken, Mode, Remedy, Space, Transaction};
+use tenure::{AcquireError, FencingToken, Mode, Remedy};
 
 use super::ambush::{OpenCall, Operation};
-use super::checker::GuardEvent;
+use super::checker::{Found, GuardEvent};
 use super::client::{Client, race};
-use super::plan::duration;
-use super::server::{Server, bounds, names};
-use super::wire::{Holder, Kind, POSITIONS, Target, Tick};
+use super::holders::{Holder, Kind, POSITIONS, Target, Tick};
+use super::server::Server;
 use tenure_test_support::lock_modes::may_be_beside;
 
 /// By [account](Target::accounts).
@@ -35,57 +35,32 @@ pub(super) struct Account {
     written: Option<FencingToken>,
 }
 
-/// A transaction's mode of an account, and what it has read there.
-#[derive(Clone, Copy)]
-struct Read {
-    mode: Mode,
-    written: Option<FencingToken>,
-    /// In the checker's bank.
-    balance: u64,
-}
-
-/// By account.
-type Reads = BTreeMap<usize, Read>;
-
 pub(super) struct Guards {
     client: Client,
     server: Rc<Server>,
-    rows: [String; POSITIONS],
-    index: Space,
 }
 
 impl Guards {
     pub(super) fn new(client: Client, server: &Rc<Server>) -> Self {
-        let separator = if client.setting.shares_keys { '/' } else { ':' };
-        let rows = names(client.setting, &server.node, separator);
-        Self {
-            index: server.node.space(&rows[0]),
-            rows,
-            client,
-            server: Rc::clone(server),
-        }
+        let server = Rc::clone(server);
+        Self { client, server }
     }
 
-    /// Runs holders until the faults stop. Some are cancelled, at any point. If the process is
-    /// killed, its claims last until their ends.
-    pub(super) async fn run(self) {
+    /// Runs holders of these kinds until the faults stop. Some are cancelled, at any point. If the
+    /// process is killed, its claims last until their ends.
+    pub(super) async fn run(self, kinds: &[Kind]) {
         let client = &self.client;
         while !client.shared.is_calm.get() {
-            let kind = client.pick(&[
-                Kind::Transaction,
-                Kind::Transaction,
-                Kind::Session,
-                Kind::Lease,
-                Kind::Lease,
-            ]);
-            let holder @ Holder { owner, .. } = self.new_holder(kind);
+            let kind = client.pick(kinds);
+            let holder @ Holder { owner, .. } = client.new_holder(kind);
             let work = async {
                 match kind {
                     Kind::Transaction => self.transaction(holder).await,
                     Kind::Session => self.session(owner).await,
-                    Kind::Lease => match client.below(3) {
+                    Kind::Lease => match client.below(4) {
                         0 => self.lease(owner).await,
                         1 => self.reentries(owner).await,
+                        2 => self.lease_by_token(owner).await,
                         _ => self.election(owner).await,
                     },
                 }
@@ -98,38 +73,8 @@ impl Guards {
             };
             race(work, cancellation).await;
             self.withdraw(owner);
-            client.sleep(client.pick(&[1, 10, 30])).await;
+            client.sleep(client.pick(&[1, 5, 20])).await;
         }
-    }
-
-    /// Writes all accounts in one transaction, however often it has to begin again.
-    pub(super) async fn audit(self) {
-        let rows = (0..POSITIONS).map(Target::Row).collect::<Vec<_>>();
-        loop {
-            let holder = self.new_holder(Kind::Transaction);
-            let attempt = async {
-                let mut transaction = self.begin(holder, true);
-                let mut reads = Reads::new();
-                for targets in [&rows[..], &[Target::Range(0, POSITIONS)]] {
-                    self.lock(&mut transaction, &mut reads, targets, Mode::Exclusive, 0)
-                        .await
-                        .ok()?;
-                }
-                self.write(transaction, &reads).await
-            };
-            if attempt.await.is_some() {
-                return;
-            }
-            self.client.sleep(5).await;
-        }
-    }
-
-    fn new_holder(&self, kind: Kind) -> Holder {
-        let holder = self.client.new_holder(kind, false);
-        if self.client.setting.shares_keys {
-            self.client.shared.checker.borrow_mut().admit(holder);
-        }
-        holder
     }
 
     fn enter(&self, owner: u64, event: GuardEvent) {
@@ -176,7 +121,11 @@ impl Guards {
         request: impl Future<Output = T>,
     ) -> T {
         let call = OpenCall {
-            row: self.rows.get(accounts[0]).map(|row| (row.clone(), mode)),
+            row: self
+                .server
+                .rows
+                .get(accounts[0])
+                .map(|row| (row.clone(), mode)),
             ..self.open_call(Operation::Wait, owner, accounts)
         };
         self.expose(call, request).await
@@ -197,13 +146,6 @@ impl Guards {
         self.enter(owner, GuardEvent::Granted { account, token });
     }
 
-    fn token(&self, transaction: &Transaction<'_>, account: usize) -> Option<FencingToken> {
-        match account.checked_sub(POSITIONS) {
-            Some(position) => transaction.token_at(&self.index, &self.rows[position]),
-            None => transaction.token(&self.rows[account]),
-        }
-    }
-
     fn mention(&self, owner: u64, event: &impl Debug) {
         let shared = &self.client.shared;
         shared
@@ -214,7 +156,7 @@ impl Guards {
 
     #[track_caller]
     fn fail(&self, fault: &str) -> ! {
-        self.client.shared.checker.borrow().fail(&[], fault)
+        self.client.shared.checker.borrow().fail(fault)
     }
 
     fn note(&self, event: &'static str) {
@@ -279,152 +221,42 @@ impl Guards {
         }
     }
 
-    fn begin(&self, holder: Holder, renews_itself: bool) -> Transaction<'_> {
-        let ttl = duration(self.client.setting.ttl);
-        let transaction = self
-            .server
-            .node
-            .transaction(holder.owner, ttl)
-            .with_age(holder.age);
-        // Far longer than a run, so that the locks of a crashed node would stop the audit.
-        if renews_itself {
-            transaction.auto_renew(1000 * ttl)
-        } else {
-            transaction
+    /// Judges the refusal of a request for these accounts, which was made at that tick.
+    fn judge_refusal(&self, owner: u64, error: &AcquireError, accounts: &[usize], asked: Tick) {
+        self.judge(owner, error, error.remedy(), 0);
+        let mut checker = self.client.shared.checker.borrow_mut();
+        match *error {
+            AcquireError::Held { owner, token, .. } => {
+                // A range may be refused for the lock that an earlier waiter waits for.
+                let within = match accounts[0] {
+                    row @ ..POSITIONS => row..row + 1,
+                    _ => POSITIONS..2 * POSITIONS,
+                };
+                // The answer does not say in which mode it is held.
+                let (owner, mode) = (owner.0, Mode::Shared);
+                checker.check_not_ended(within, Found { owner, token, mode }, asked);
+                checker.notes.insert("held");
+            }
+            AcquireError::Aborted { by: Some(by) } => checker.check_wound(owner, by.0),
+            _ => {}
         }
     }
 
-    /// Locks a range or some rows, and reads their accounts.
-    async fn lock(
-        &self,
-        transaction: &mut Transaction<'_>,
-        reads: &mut Reads,
-        targets: &[Target],
-        mode: Mode,
-        step: u64,
-    ) -> Result<(), AcquireError> {
-        let owner = transaction.owner().0;
-        let accounts: Vec<_> = targets
-            .iter()
-            .flat_map(|target| target.accounts())
-            .collect();
-        self.mention(owner, &("asks for", targets, mode));
-        for &at in &accounts {
-            self.asks(owner, at, mode, step);
-        }
-        scopeguard::defer! { self.enter(owner, GuardEvent::StoppedAsking); }
-        let result = match *targets {
-            [Target::Range(first, end)] => {
-                let request = transaction.lock_byte_range(&self.index, bounds(first, end), mode);
-                self.wait(owner, &accounts, mode, request).await.map(drop)
-            }
-            [Target::Row(row)] if self.client.chance(30) => transaction
-                .lock(&self.rows[row], mode)
-                .try_async()
-                .await
-                .map(drop),
-            [Target::Row(row)] => {
-                let request = transaction.lock(&self.rows[row], mode);
-                self.wait(owner, &accounts, mode, request).await.map(drop)
-            }
-            _ => {
-                let request =
-                    transaction.lock_all(accounts.iter().map(|&row| (&self.rows[row], mode)));
-                self.wait(owner, &accounts, mode, request).await.map(drop)
-            }
-        };
-        result.inspect_err(|error| self.judge(owner, error, error.remedy(), 0))?;
-        self.mention(owner, &"reads");
-        for at in accounts {
-            if let Some(token) = self.token(transaction, at) {
-                self.got(owner, at, token);
-            }
-            let read = reads.entry(at).or_insert(Read {
-                mode,
-                written: self.client.shared.bank.borrow()[at].written,
-                balance: self.client.shared.checker.borrow().balance(at),
-            });
-            if mode == Mode::Exclusive {
-                read.mode = mode;
-            }
-        }
-        Ok(())
-    }
-
-    async fn transaction(&self, holder: Holder) -> Option<()> {
-        let owner = holder.owner;
-        let client = &self.client;
-        let mut transaction = self.begin(holder, client.chance(50));
-        let mut reads = Reads::new();
-        for step in 0..client.pick(&[1, 2, 3]) {
-            let savepoint = transaction.savepoint();
-            let before = reads.clone();
-            let targets = match client.choose_target(true) {
-                row @ Target::Row(_) if client.chance(40) => vec![row, Target::Row(self.row())],
-                target => vec![target],
-            };
-            let locked = self
-                .lock(&mut transaction, &mut reads, &targets, self.mode(), step)
-                .await;
-            if locked.is_err_and(|error| error.remedy() == Remedy::Over) {
-                return None;
-            }
-            if client.chance(15) {
-                self.mention(owner, &"rolls back");
-                self.enter(owner, GuardEvent::RolledBack { step });
-                transaction.rollback_to(savepoint);
-                reads = before;
-            }
-            client.sleep(client.pick(&[0, 0, 10])).await;
-        }
-        self.write(transaction, &reads).await
-    }
-
-    /// Prepares, writes and commits.
-    async fn write(&self, mut transaction: Transaction<'_>, reads: &Reads) -> Option<()> {
-        let owner = transaction.owner().0;
-        let accounts: Vec<_> = reads.keys().copied().collect();
-        let call = |operation| self.open_call(operation, owner, &accounts);
-        let prepared = self
-            .expose(call(Operation::Prepare), transaction.prepare_async())
-            .await;
-        prepared
-            .inspect_err(|error| self.judge(owner, error, error.remedy(), 0))
-            .ok()?;
-        let until = self.server.tick_of(transaction.deadline()?);
-        if until <= self.client.shared.now() {
-            return None;
-        }
-        for (&at, &Read { mode, written, .. }) in reads {
-            if self.client.shared.bank.borrow()[at].written != written {
-                self.fail(&format!("an update is lost: of account {at}, by {owner}"));
-            }
-            let token = self.token(&transaction, at);
-            self.claim(owner, at, mode, token.expect("it has that lock"), until);
-        }
-        let balances = reads.iter().map(|(&at, read)| (at, read.balance)).collect();
-        let exclusive = reads
-            .keys()
-            .copied()
-            .filter(|at| reads[at].mode == Mode::Exclusive);
+    /// Asks for the holders of rows until the faults stop.
+    pub(super) async fn observe(self) {
         let shared = &self.client.shared;
-        shared.checker.borrow_mut().write_by_guard(
-            owner,
-            &balances,
-            &exclusive.collect(),
-            shared.now(),
-        );
-        if reads.len() > 1 && !self.client.shared.is_calm.get() {
-            self.note("coordinated write of several accounts");
+        while !shared.is_calm.get() {
+            let (row, asked) = (self.row(), shared.now());
+            if let Ok(holders) = self.server.node.holders_async(&self.server.rows[row]).await {
+                let found = |holder: &tenure::Holder| Found {
+                    owner: holder.owner.0,
+                    token: holder.token,
+                    mode: holder.mode,
+                };
+                let listed: Vec<_> = holders.iter().map(found).collect();
+                (shared.checker.borrow_mut()).check_query(row, &listed, asked..shared.now());
+            }
+            self.client.sleep(self.client.pick(&[1, 8])).await;
         }
-        self.client.sleep(self.client.pick(&[0, 5, 20])).await;
-        self.withdraw(owner);
-        let committed = self
-            .expose(call(Operation::Commit), transaction.commit_async())
-            .await;
-        committed
-            .inspect(|()| self.enter(owner, GuardEvent::Ended))
-            .inspect_err(|error| self.judge(owner, error, error.remedy(), until))
-            .ok()
     }
 }

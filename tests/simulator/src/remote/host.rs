@@ -1,4 +1,4 @@
-//! One process: a node, its replicas of all logs, and the requests that it works on.
+//! One process: a node, its replicas of all logs, and its callers.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -8,41 +8,25 @@ use std::task::Waker;
 
 use fastrand::Rng;
 use tenure::node::{Forwarded, LogReplica};
-use tenure::{HashSeed, ManualClock, Node};
 
 use super::ambush::OpenCall;
 use super::client::Shared;
+use super::holders::{POSITIONS, Tick};
 use super::log::Log;
 use super::member::Member;
 use super::network::Message;
-use super::plan::{Setting, TICK, duration};
-use super::server::Server;
-use super::wire::{Answer, POSITIONS, Reply, Request, Tick};
-use tenure_test_support::setup::on;
-use tenure_test_support::task::{Task, poll_with};
-
-/// A guard waits so many ticks for a forwarded call.
-const CALL_TIMEOUT: Tick = 20;
-
-struct Handler {
-    number: u64,
-    began: Tick,
-    expires: Tick,
-    task: Task<Pin<Box<dyn Future<Output = Answer>>>>,
-    /// The number of its wakes at its last poll.
-    seen: Option<usize>,
-}
+use super::plan::{Setting, duration};
+use super::server::{CALL_TIMEOUT, Server};
+use tenure_test_support::task::poll_with;
 
 pub(super) struct Host {
     at: usize,
     setting: Setting,
-    handlers: Vec<Handler>,
     /// Its own callers.
     pub(super) guards: Vec<Pin<Box<dyn Future<Output = ()>>>>,
     /// By group.
     pub(super) members: Vec<Member>,
     pub(super) server: Rc<Server>,
-    clock: ManualClock,
     forwarded: Receiver<Forwarded>,
     /// Those to other nodes' calls.
     pub(super) answers: (Sender<Message>, Receiver<Message>),
@@ -50,78 +34,41 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn start(setting: Setting, at: usize, now: Tick, rng: &mut Rng) -> Self {
-        let clock = ManualClock::new();
-        clock.advance(duration(rng.u64(..1_000_000)));
-        let mut locks = on(&clock)
-            .tick(TICK)
-            .hash_seed(HashSeed::new(setting.seed.into()));
-        if let Some(prevention) = setting.prevention {
-            locks = locks.deadlock_prevention(prevention);
-        }
-        let mut node = Node::builder("bank", setting.routing).locks(locks);
-        if setting.coordinates(at) {
-            node = node.coordinating();
-        }
-        let node = node.build().unwrap();
+        let server = Server::start(setting, setting.has_callers(at), now, rng);
+        let node = &server.node;
         let (transport, forwarded) = mpsc::channel();
-        if setting.forwards || setting.coordinates(at) {
+        if setting.has_callers(at) {
             node.forward_with(duration(CALL_TIMEOUT), move |call| _ = transport.send(call));
         }
         let member = |group: usize| {
             let share =
                 group * POSITIONS / setting.groups..(group + 1) * POSITIONS / setting.groups;
-            let replica = LogReplica::builder(&node, group as u64)
+            let replica = LogReplica::builder(node, group as u64)
                 .shards([setting.span(&share)])
-                .patience(duration(setting.timeout))
-                .delta_format(setting.format);
+                .patience(duration(setting.timeout));
             Member::new(at, replica.build().unwrap())
         };
         let members = (0..setting.groups)
             .filter(|_| at < setting.nodes)
             .map(member)
             .collect();
-        let server = Server::new(setting, node);
-        server.now.set(now);
         Self {
             at,
             setting,
-            handlers: vec![],
             guards: vec![],
             answers: mpsc::channel(),
             members,
             server: Rc::new(server),
-            clock,
             forwarded,
         }
     }
 
-    /// Sets the clock after a tick or a pause, and cancels the requests that have expired.
-    pub(super) fn wake(&mut self, now: Tick) {
-        self.clock
-            .advance(duration(now - self.server.now.replace(now)));
-        self.server.node.advance();
-        self.handlers.retain(|handler| handler.expires > now);
-    }
-
-    pub(super) fn receive(&mut self, request: Request) {
-        let server = Rc::clone(&self.server);
-        self.handlers.push(Handler {
-            number: request.number,
-            began: server.now.get(),
-            expires: request.expires,
-            task: Task::new(Box::pin(async move {
-                server.answer(request.holder, &request.call).await
-            })),
-            seen: None,
-        });
-    }
-
-    /// Takes a forwarded call, or its answer.
+    /// Takes a coordinator's request, or its answer.
     pub(super) fn receive_bytes(&self, sender: usize, bytes: &[u8], tag: Option<u64>) {
         let from = self.at;
         let answers = self.answers.0.clone();
         let reply = move |bytes| {
-            _ = answers.send(Message::Forwarded {
+            _ = answers.send(Message {
                 from,
                 to: sender,
                 bytes,
@@ -156,34 +103,6 @@ impl Host {
             .map(|request| (request, Weak::new()))
     }
 
-    /// Polls the new handlers, and some of those that were woken.
-    pub(super) fn serve(&mut self, rng: &mut Rng) -> Vec<Reply> {
-        let mut replies = vec![];
-        self.handlers.retain_mut(|handler| {
-            let wakes = handler.task.wakes();
-            if handler
-                .seen
-                .is_some_and(|seen| seen == wakes || rng.u8(..100) < self.setting.sloth)
-            {
-                return true;
-            }
-            handler.seen = Some(wakes);
-            let Some(answer) = handler.task.poll() else {
-                return true;
-            };
-            replies.push(Reply {
-                number: handler.number,
-                node: self.at,
-                began: handler.began,
-                sent: self.server.now.get(),
-                named: self.server.named_in(&answer),
-                answer,
-            });
-            false
-        });
-        replies
-    }
-
     /// Whether it leads each log.
     pub(super) fn leads(&self) -> Vec<bool> {
         self.members
@@ -194,18 +113,14 @@ impl Host {
 
     /// Applies what has committed, and proposes what is new.
     pub(super) fn replicate(&mut self, logs: &mut [impl Log], rng: &mut Rng) {
-        let leads = self.leads();
         for (member, log) in self.members.iter_mut().zip(&mut *logs) {
             member.follow(log);
             member.transfer_if_ready(log);
         }
         for member in &self.members {
-            if rng.u8(..100) >= self.setting.sloth / 2 {
+            if rng.u8(..100) >= self.setting.sloth {
                 member.propose(logs);
             }
-        }
-        if self.leads() != leads {
-            self.server.generation.set(self.server.generation.get() + 1);
         }
     }
 }

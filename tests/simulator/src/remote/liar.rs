@@ -5,8 +5,8 @@
 
 use fastrand::Rng;
 
+use super::holders::Tick;
 use super::log::{Committed, Links, Log};
-use super::wire::Tick;
 use crate::Notes;
 
 pub(super) struct Liar<L> {

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use super::wire::Tick;
+use super::holders::Tick;
 
 /// One log with a replica on each node. Time passes only by [`tick`](Self::tick).
 pub trait Log {

@@ -1,34 +1,27 @@
-//! The messages between callers and nodes, and the forwarded calls between nodes.
+//! The messages between coordinators and the nodes that serve them.
 
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
 
+use super::holders::Tick;
 use super::log::Links;
-use super::wire::{Reply, Request, Tick};
 
+/// A request, or its answer.
 #[derive(Clone)]
-pub(super) enum Message {
-    Request {
-        to: usize,
-        request: Request,
-    },
-    Reply(Reply),
-    /// A forwarded call, or its answer.
-    Forwarded {
-        from: usize,
-        to: usize,
-        bytes: Vec<u8>,
-        /// That of the ambush which follows it.
-        tag: Option<u64>,
-    },
+pub(super) struct Message {
+    pub(super) from: usize,
+    pub(super) to: usize,
+    pub(super) bytes: Vec<u8>,
+    /// That of the ambush which follows it.
+    pub(super) tag: Option<u64>,
 }
 
 pub(super) struct Network {
     pub(super) links: Links,
     /// By the tick of their arrival.
     under_way: BTreeMap<Tick, Vec<Message>>,
-    /// No copy of a message takes longer.
+    /// No duplicate takes longer.
     longest_delay: Tick,
     rng: Rng,
 }
@@ -66,18 +59,15 @@ impl Network {
     pub(super) fn tick(&mut self) -> Vec<Message> {
         self.links.now += 1;
         let links = &self.links;
-        // The last node has no log. Like any caller, it reaches the nodes that are cut off.
+        // The last node has no log. It reaches the nodes that are cut off.
         let client = links.stopped_until.len() - 1;
         let mut due = self.under_way.remove(&links.now).unwrap_or_default();
-        due.retain(|message| match *message {
-            Message::Request { to, ref request } => {
-                links.is_running(to) && request.expires > links.now
-            }
-            Message::Reply(_) => true,
-            Message::Forwarded { from, to, .. } if from == client || to == client => {
+        due.retain(|&Message { from, to, .. }| {
+            if from == client || to == client {
                 links.is_running(to) && links.cut_off_until[client] <= links.now
+            } else {
+                links.connects(from, to)
             }
-            Message::Forwarded { from, to, .. } => links.connects(from, to),
         });
         self.rng.shuffle(&mut due);
         due

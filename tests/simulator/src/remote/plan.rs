@@ -10,7 +10,7 @@ use tenure::Prevention;
 use tenure::node::{Routing, Span};
 
 use super::ambush::Aim;
-use super::wire::{POSITIONS, Target, Tick};
+use super::holders::{POSITIONS, Target, Tick};
 
 /// The length of a tick on the nodes' clocks.
 pub(super) const TICK: Duration = Duration::from_millis(250);
@@ -26,7 +26,6 @@ pub struct Plan {
 }
 
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Setting {
     /// For the callers, the network and the logs.
     pub seed: u64,
@@ -36,25 +35,21 @@ pub struct Setting {
     pub groups: usize,
     pub routing: Routing,
     pub prevention: Option<Prevention>,
-    pub forwards: bool,
-    /// The guards lock the keys of the other callers. On keys of their own, both get more grants.
-    pub shares_keys: bool,
+    /// Each node with logs has a caller too. Otherwise it only serves, with the default options.
+    pub servers_have_callers: bool,
     pub ttl: Tick,
-    pub coordinators: usize,
+    /// The number of the client's callers that run only transactions.
+    pub transactions: usize,
+    /// The number of those that hold only sessions and leases.
     pub sessions: usize,
     /// The callers ask for so many positions.
     pub positions: usize,
     /// The percentage of a transaction's locks that are ranges.
     pub ranges: u8,
-    /// The percentage of ticks in which a node leaves a task that was woken, or a cut, for later.
+    /// The percentage of ticks in which a node leaves its proposals for later.
     pub sloth: u8,
     /// The percentage of requests that go to any node.
     pub misroutes: u8,
-    /// Each call by id names its shards, and an upgrade its token, as the manual teaches. Otherwise
-    /// the callers are those of release 0.2.0.
-    pub names_spans: bool,
-    /// Of the journals. Half of those callers are in a cluster that has yet to raise it.
-    pub format: u32,
     /// Of the replicas.
     pub timeout: Tick,
     /// See `liar.rs` for these two.
@@ -84,7 +79,7 @@ pub enum Fault {
     /// The node restarts after so many ticks, with its logs only.
     Kill(Victim, Tick),
     Pause(Victim, Tick),
-    /// For so many ticks, the node reaches callers but no other node.
+    /// For so many ticks, the node reaches the client but no other node.
     CutOff(Victim, Tick),
     /// The percentage of messages that are lost, and of those that are duplicated or late.
     Weather {
@@ -148,17 +143,14 @@ impl Decoder<'_> {
             groups: self.pick(&[1, 2, 2, 3]),
             routing: self.pick(&[Routing::Ranges, Routing::Ranges, hashed]),
             prevention: self.pick(&[None, Some(Prevention::WaitDie), wounds, wounds]),
-            forwards: self.pick(&[false, sessions == 0, true]),
-            shares_keys: seed % 5 < 3,
+            servers_have_callers: self.pick(&[false, false, true]),
             ttl: self.pick(&[60, 120]),
-            coordinators: self.pick(&[2, 3, 4]),
+            transactions: self.pick(&[2, 3, 4]),
             sessions,
             positions: self.pick(&[1, 2, POSITIONS, POSITIONS]),
             ranges: self.pick(&[0, 0, 40, 100]),
-            sloth: self.pick(&[0, 30, 70]),
+            sloth: self.pick(&[0, 15, 35]),
             misroutes: self.pick(&[0, 2, 10]),
-            names_spans: seed % 3 > 0,
-            format: [1, 3, 3, 3, 3, 2][(seed % 6) as usize],
             timeout: self.pick(&[4, 12, 20]),
             hides_depositions: self.pick(&[false, false, true]),
             mistakes: self.pick(&[0, 3, 15]),
@@ -245,10 +237,8 @@ impl Plan {
 }
 
 impl Setting {
-    /// Whether that node has callers with guards. The handlers of sessions and leases need a node
-    /// whose guards are local.
-    pub(super) fn coordinates(self, node: usize) -> bool {
-        node == self.nodes || self.forwards && self.sessions == 0
+    pub(super) fn has_callers(self, node: usize) -> bool {
+        node == self.nodes || self.servers_have_callers
     }
 
     /// The bytes at which a position begins. The last one has no end.

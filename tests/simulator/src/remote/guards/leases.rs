@@ -1,15 +1,14 @@
 //! The callers with leases: single ones, re-entries, sessions and elections.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use tenure::recipes::{Election, Leader};
-use tenure::{AcquireError, Lease, Mode, ReleaseError};
+use tenure::{Acquire, AcquireError, Lease, Mode, ReleaseError};
 
 use super::Guards;
 use crate::remote::checker::GuardEvent;
+use crate::remote::holders::Tick;
 use crate::remote::plan::duration;
-use crate::remote::wire::Tick;
 
 impl Guards {
     /// Counts on a lease, and returns until when.
@@ -24,7 +23,7 @@ impl Guards {
         let row = self.row();
         let mode = self.mode();
         self.asks(owner, row, mode, 0);
-        let request = self.server.node.acquire(&self.rows[row], owner, ttl);
+        let request = self.server.node.acquire(&self.server.rows[row], owner, ttl);
         let lease = self.wait(owner, &[row], mode, request.mode(mode)).await;
         let mut lease = lease
             .inspect_err(|error| self.judge(owner, error, error.remedy(), 0))
@@ -41,7 +40,7 @@ impl Guards {
                 {
                     Ok(()) => {
                         self.got(owner, row, lease.token());
-                        self.note("coordinated upgrade");
+                        self.note("upgrade of a lease");
                     }
                     Err(AcquireError::Deadlock { .. }) => {}
                     Err(error) => self.judge(owner, &error, error.remedy(), until),
@@ -59,35 +58,104 @@ impl Guards {
             .ok()
     }
 
+    /// Gives the guard of a lease up, and goes on by its token.
+    pub(super) async fn lease_by_token(&self, owner: u64) -> Option<()> {
+        let (client, node) = (&self.client, &self.server.node);
+        let ttl = duration(client.setting.ttl);
+        let (row, mode) = (self.row(), self.mode());
+        let name = &self.server.rows[row];
+        let lease = self.take(row, mode, 0, owner, node.acquire(name, owner, ttl));
+        let lease = lease.await?;
+        let mut until = self.count_on(row, &lease);
+        let token = lease.detach();
+        for _ in 0..client.pick(&[0, 1, 3]) {
+            client.sleep(client.pick(&[3, 20])).await;
+            match node.renew_async(name, token, ttl).await {
+                Ok(deadline) => {
+                    until = self.server.tick_of(deadline);
+                    self.claim(owner, row, mode, token, until);
+                    self.note("renewal by token");
+                }
+                Err(error) => self.judge(owner, &error, error.remedy(), until),
+            }
+        }
+        self.withdraw(owner);
+        match node.release_async(name, token).await {
+            Ok(()) => self.enter(owner, GuardEvent::Ended),
+            Err(ReleaseError::InDoubt) => {}
+            Err(error) => self.judge(owner, &error, error.remedy(), until),
+        }
+        Some(())
+    }
+
+    /// Asks for a lease, with or without a wait.
+    async fn take<'m>(
+        &self,
+        row: usize,
+        mode: Mode,
+        step: u64,
+        owner: u64,
+        request: Acquire<'m>,
+    ) -> Option<Lease<'m>> {
+        let asked = self.client.shared.now();
+        self.asks(owner, row, mode, step);
+        let lease = if self.client.chance(50) {
+            request.mode(mode).try_async().await
+        } else {
+            self.wait(owner, &[row], mode, request.mode(mode)).await
+        };
+        lease
+            .inspect(|lease| self.got(owner, row, lease.token()))
+            .inspect_err(|error| self.judge_refusal(owner, error, &[row], asked))
+            .ok()
+    }
+
+    /// Takes and releases leases in a session, and closes it.
     pub(super) async fn session(&self, owner: u64) -> Option<()> {
+        let client = &self.client;
         let session = self
             .server
             .node
-            .session(owner, duration(self.client.setting.ttl))
-            .unwrap();
-        let mut leases = BTreeMap::new();
-        for _ in 0..self.client.pick(&[1, 3]) {
+            .session(owner, duration(client.setting.ttl));
+        let session = session.unwrap();
+        // By row: each with its step, and the end of its promise.
+        let mut leases = BTreeMap::<usize, (Lease<'_>, u64, Tick)>::new();
+        for step in 0..client.pick(&[1, 3, 6]) {
             let row = self.row();
-            if let Entry::Vacant(free) = leases.entry(row) {
-                let mode = self.mode();
-                self.asks(owner, row, mode, 0);
-                match session
-                    .acquire(&self.rows[row])
-                    .mode(mode)
-                    .try_async()
-                    .await
-                {
-                    Ok(lease) => self.got(owner, row, free.insert(lease).token()),
-                    Err(error) => self.judge(owner, &error, error.remedy(), 0),
+            if let Some((lease, step, until)) = leases.remove(&row) {
+                client.shared.bank.borrow_mut()[row].claims.remove(&owner);
+                self.enter(owner, GuardEvent::RolledBack { step });
+                if let Err(error) = lease.release_async().await {
+                    self.judge(owner, &error, error.remedy(), until);
+                    return None;
+                }
+                self.enter(owner, GuardEvent::Released { step });
+                self.note("release in a session");
+            } else {
+                let request = session.acquire(&self.server.rows[row]);
+                if let Some(lease) = self.take(row, self.mode(), step, owner, request).await {
+                    let until = self.count_on(row, &lease);
+                    leases.insert(row, (lease, step, until));
                 }
             }
-            self.client.sleep(self.client.pick(&[3, 20])).await;
-            session.keep_alive_async().await.ok()?;
-            for (&row, lease) in &leases {
-                self.count_on(row, lease);
-                self.note("coordinated session");
+            client.sleep(client.pick(&[3, 20])).await;
+            if let Err(error) = session.keep_alive_async().await {
+                let until = leases.values().map(|lease| lease.2).min();
+                self.judge(owner, &error, error.remedy(), until.unwrap_or(0));
+                return None;
+            }
+            for (&row, (lease, _, until)) in &mut leases {
+                *until = self.count_on(row, lease);
+                self.note("lease in a session");
             }
         }
+        self.withdraw(owner);
+        for (lease, ..) in leases.into_values() {
+            _ = lease.detach();
+        }
+        session.close_async().await.ok()?;
+        self.enter(owner, GuardEvent::Ended);
+        self.note("session closed");
         Some(())
     }
 
@@ -101,7 +169,7 @@ impl Guards {
         let mode = self.mode();
         let enter = || {
             self.asks(owner, row, mode, 0);
-            node.acquire(&self.rows[row], owner, ttl)
+            node.acquire(&self.server.rows[row], owner, ttl)
                 .mode(mode)
                 .reentrant()
         };
@@ -116,7 +184,7 @@ impl Guards {
             let is_promised = until > client.shared.now();
             match inner {
                 Ok(inner) if inner.token() == outer.token() => {
-                    self.note("coordinated re-entry");
+                    self.note("re-entry");
                     client.sleep(client.pick(&[0, 0, 5])).await;
                     self.leave(row, inner, until).await;
                 }
@@ -144,8 +212,9 @@ impl Guards {
         let left = if self.client.chance(50) {
             hold.release_async().await
         } else {
-            self.note("coordinated release by token");
-            node.release_async(&self.rows[row], hold.detach()).await
+            self.note("release by token");
+            node.release_async(&self.server.rows[row], hold.detach())
+                .await
         };
         match left {
             Ok(()) | Err(ReleaseError::InDoubt) => {}
@@ -157,7 +226,7 @@ impl Guards {
     pub(super) async fn election(&self, owner: u64) -> Option<()> {
         let client = &self.client;
         let row = self.row();
-        let election = Election::new(&self.server.node, &self.rows[row]);
+        let election = Election::new(&self.server.node, &self.server.rows[row]);
         self.asks(owner, row, Mode::Exclusive, 0);
         let campaign = election.campaign(owner, duration(client.setting.ttl));
         let leadership = self.wait(owner, &[row], Mode::Exclusive, campaign).await;
@@ -173,7 +242,7 @@ impl Guards {
             self.claim(owner, row, Mode::Exclusive, token, until);
             let seen = election.leader_async().await;
             if until > client.shared.now() {
-                self.note("coordinated election");
+                self.note("election");
                 let is_other = |seen: &Option<Leader>| seen.map(|own| own.token) != Some(token);
                 if seen.as_ref().is_ok_and(is_other) || lost.now().is_some() {
                     self.fail(&format!(
