@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tenure::node::cluster::{Cluster, ClusterBuilder, Memory, Store};
-use tenure::{AcquireError, Lease, Mode};
+use tenure::{AcquireError, Lease, LockManager, Mode};
 
 use super::switch::Switch;
 use super::{Fixture, LONG, SLOTS, coordinator, done, eventually, loads};
@@ -53,7 +53,7 @@ fn count_locks(members: &[&Cluster]) -> usize {
 }
 
 fn are_free(member: &Cluster, count: u64) -> bool {
-    (0..count).all(|key| member.node().holder(key) == Ok(None))
+    (0..count).all(|key| LockManager::holder(member.node(), key) == Ok(None))
 }
 
 pub fn a_commit_after_a_rebalance_frees_all_keys(fixture: &impl Fixture) {
@@ -128,6 +128,7 @@ pub fn guards_work_on_a_member_that_has_left(fixture: &impl Fixture) {
     transaction.commit().unwrap();
     drop(leases);
     eventually(|| are_free(&b, 20).then_some(()));
+    done(b.served());
     assert_eq!(b.routes().members().len(), 1);
 }
 
