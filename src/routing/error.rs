@@ -308,7 +308,7 @@ impl fmt::Display for ShardError {
             ),
             Self::Managed => f.write_str(
                 "a cluster manages the shards of this node: call `split`, `merge`, `move_shard` or `leave` of the \
-                 `Cluster`, and join `with_journal` for durable locks",
+                 `Cluster`",
             ),
             Self::ManagedByLog => f.write_str(
                 "a log manages the shards of this node: give the span to a `LogReplica`, and call its `split`, `merge`, \
