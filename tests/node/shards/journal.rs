@@ -4,15 +4,14 @@ mod deltas;
 mod deposed;
 mod divided;
 mod elections;
+mod group;
 mod holders;
 mod holds;
-mod inherited;
 mod lapses;
 mod operations;
 mod remote;
 mod reshaping;
 mod resumed;
-mod sessions;
 mod snapshots;
 mod spans;
 mod threads;
@@ -20,85 +19,110 @@ mod unfinished;
 mod verdicts;
 mod waits;
 
-use tenure::node::Journal;
-use tenure::{DurableError, FencingToken, HolderId, Remedy, TransactionError};
+use tenure::node::LogReplica;
+use tenure::{DurableError, FencingToken, Key, Prevention, Remedy, Transaction, TransactionError};
 
+use self::group::{Group, Route, commit_alone, lead_alone, local_node};
 use super::*;
 
 const ALL: std::ops::Range<u32> = 0..4;
 const HASHED: Routing = Routing::Hashed { slots: 4 };
 
-/// Three replicas of one log. The first leads at epoch 1.
-struct Group {
-    net: Net,
-    journals: [Journal; 3],
-    span: Span,
+fn all() -> Span {
+    Span::keys("", "")
 }
 
-impl Group {
-    fn new(routing: Routing, span: impl Into<Span>) -> Self {
-        Self::on(Net::closed(routing, |locks| locks), span.into())
-    }
-
-    fn on(net: Net, span: Span) -> Self {
-        Self::in_format(3, net, span)
-    }
-
-    fn in_format(format: u32, net: Net, span: Span) -> Self {
-        let journals = [0, 1, 2].map(|at| Journal::new(&net[at]));
-        journals[0].set_format(format).unwrap();
-        journals[0].lead(&span, 1).unwrap();
-        let group = Self {
-            net,
-            journals,
-            span,
-        };
-        group.commit(0);
-        group
-    }
-
-    fn of_each_routing() -> [Self; 2] {
-        [
-            Self::new(HASHED, ALL),
-            Self::new(Routing::Ranges, Span::keys("", "")),
-        ]
-    }
-
-    fn apply(&self, delta: &[u8]) {
-        for journal in &self.journals {
-            journal.apply(delta).unwrap();
-        }
-    }
-
-    /// Cuts and applies until nothing is left, and returns the deltas.
-    fn commit(&self, leader: usize) -> Vec<Vec<u8>> {
-        let deltas = std::iter::from_fn(|| self.journals[leader].cut());
-        deltas.inspect(|delta| self.apply(delta)).collect()
-    }
-
-    /// The old leader learns of it from the first delta of the new one.
-    fn take_over(&self, leader: usize, epoch: u64) {
-        self.journals[leader].lead(&self.span, epoch).unwrap();
-        self.commit(leader);
-    }
-
-    /// The locks in each journal.
-    fn counts(&self) -> [usize; 3] {
-        let count = |journal: &Journal| journal.shards().iter().map(|shard| shard.locks).sum();
-        self.journals.each_ref().map(count)
-    }
+/// The first one has [`LONG_NAME`].
+fn halves() -> [Span; 2] {
+    [Span::keys("", "m"), Span::keys("m", "")]
 }
 
-impl std::ops::Index<usize> for Group {
-    type Output = Node;
+/// The first log has all keys, and the second one none.
+fn with_empty_log() -> Group {
+    Group::with(Routing::Ranges, [vec![all()], vec![]], builder)
+}
 
-    fn index(&self, at: usize) -> &Node {
-        &self.net[at]
-    }
+/// Each half is in a log of its own, and older transactions wound younger ones.
+fn with_two_logs() -> Group {
+    Group::with(
+        Routing::Ranges,
+        halves().map(|half| vec![half]),
+        |routing, clock| {
+            let locks = LockManager::builder().clock(clock.clone());
+            Node::builder("test", routing).locks(locks.deadlock_prevention(Prevention::WoundWait))
+        },
+    )
 }
 
 fn take(node: &Node, key: impl tenure::ToKey) -> FencingToken {
     node.try_acquire(key, 1, TTL).unwrap().detach()
+}
+
+/// Polls a call once. A coordinator carries an end on after that.
+fn start<F: IntoFuture>(call: F) -> Option<F::Output> {
+    Task::new(call.into_future()).poll()
+}
+
+#[track_caller]
+fn assert_lost<T: std::fmt::Debug>(answer: &Result<T, TransactionError>) {
+    let is_lost = matches!(answer, Err(TransactionError::Lost { .. }));
+    assert!(is_lost, "{answer:?}");
+}
+
+/// The subject of a request: a key, or a range.
+#[derive(Clone, Copy, Debug)]
+enum Subject {
+    Key,
+    Range,
+}
+
+impl Subject {
+    async fn lock(
+        self,
+        node: &Node,
+        transaction: &mut Transaction<'_>,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        match self {
+            Self::Key => transaction.lock(LONG_NAME, mode).await,
+            Self::Range => {
+                let space = node.space("index");
+                transaction.lock_byte_range(&space, "p".."q", mode).await
+            }
+        }
+    }
+
+    /// Locks it by the coordinator. The grant does not commit.
+    #[track_caller]
+    fn grant(self, group: &Group, transaction: &mut Transaction<'_>, mode: Mode) -> FencingToken {
+        Task::new(self.lock(&group.client, transaction, mode)).granted()
+    }
+
+    fn key(self, node: &Node) -> Key {
+        match self {
+            Self::Key => node.key(LONG_NAME),
+            Self::Range => node.space("index").byte_key("p".."q"),
+        }
+    }
+
+    /// Whether a holder on that node excludes the mode.
+    fn refuses(self, node: &Node, mode: Mode) -> bool {
+        let mut rival = node.transaction(99, TTL);
+        let answer = match self {
+            Self::Key => rival.try_lock(LONG_NAME, mode),
+            Self::Range => rival.try_lock_byte_range(&node.space("index"), "p".."q", mode),
+        };
+        matches!(answer, Err(AcquireError::Held { .. }))
+    }
+}
+
+fn each_case(test: impl Fn(Subject, &Group)) {
+    for subject in [Subject::Key, Subject::Range] {
+        for group in Group::of_each_routing() {
+            println!("{subject:?}, {:?}", group.routing);
+            test(subject, &group);
+        }
+    }
 }
 
 #[test]
@@ -116,9 +140,9 @@ fn a_lease_of_each_mode_keeps_its_token_and_its_time_through_two_takeovers() {
         let acquire = |mode| group[0].acquire(name(mode), 1, TTL).mode(mode).wait();
         let tokens = modes.map(|mode| acquire(mode).unwrap().detach());
         group.commit(0);
-        for (leader, epoch) in [(1, 2), (2, 7)] {
-            group.net.pass(10, || ());
-            group.take_over(leader, epoch);
+        for leader in [1, 2] {
+            group.pass(10, || ());
+            group.take_over(leader);
             for (mode, token) in modes.into_iter().zip(tokens) {
                 assert_eq!(
                     group[leader].validate(name(mode), token).unwrap().mode,
@@ -127,11 +151,25 @@ fn a_lease_of_each_mode_keeps_its_token_and_its_time_through_two_takeovers() {
                 assert!(group[leader].try_acquire(name(mode), 2, TTL).is_err());
             }
         }
-        assert_eq!(group.net.lens(), [0, 0, 6]);
-        group.net.pass(11, || ());
+        assert_eq!(group.lens(), [0, 0, 6]);
+        group.pass(11, || ());
         assert!(take(&group[2], name(modes[0])) > tokens[5], "I2");
         group.commit(2);
-        assert_eq!(group.counts(), [1; 3], "the ends by expiry are in the log");
+        assert_eq!(group.counts(), [1; 3]);
+    }
+}
+
+#[test]
+fn the_end_of_a_lease_by_expiry_is_in_the_log() {
+    for group in Group::of_each_routing() {
+        let sizes = || [0, 1, 2].map(|at| group.snapshot(at).len());
+        (0..100_u64).for_each(|key| _ = take(&group[0], key));
+        group.commit(0);
+        group.take_over(1);
+        assert!(sizes().iter().all(|&size| size > 1_600));
+        group.pass(31, || ());
+        group.commit(1);
+        assert!(sizes().iter().all(|&size| size < 200), "{:?}", sizes());
     }
 }
 
@@ -170,7 +208,7 @@ fn each_change_of_a_lease_reaches_the_followers() {
             change(&group[0], lease);
             let before = group[0].holders(LONG_NAME).unwrap();
             assert_eq!(group.commit(0).len(), 1, "{name}");
-            group.take_over(1, 2);
+            group.take_over(1);
             assert_eq!(group[1].holders(LONG_NAME).unwrap(), before, "{name}");
         }
     }
@@ -200,7 +238,7 @@ fn each_sharer_of_a_crowd_and_each_waiter_that_is_served_reaches_the_followers()
             assert_eq!(group.commit(0).len(), 1);
             lease = waiter.granted();
         }
-        group.take_over(1, 2);
+        group.take_over(1);
         group[1].validate(LONG_NAME, lease.token()).unwrap();
     }
 }
@@ -219,28 +257,31 @@ fn a_lock_that_comes_and_goes_between_two_cuts_is_in_no_delta() {
                 .try_lock_range(&space, key..key + 9, Mode::Shared)
                 .unwrap();
         }
-        assert_eq!(group.journals[0].cut(), None);
+        assert_eq!(group.cut(0), None);
     }
 }
 
 #[test]
-fn a_guard_of_a_deposed_leader_follows_its_lock_or_is_told_that_it_is_lost() {
+fn the_guards_of_a_deposed_leader_end_and_a_committed_lease_lives_on_by_token() {
     for group in Group::of_each_routing() {
         let kept = group[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
         group.commit(0);
         let lost = group[0].try_acquire("late", 1, TTL).unwrap();
         let waiting = lost.durable();
-        group.take_over(1, 2);
+        group.take_over(1);
 
         assert_eq!(waiting.wait().unwrap_err().remedy(), Remedy::Elsewhere);
-        assert!(matches!(lost.renew(TTL), Err(RenewError::Expired { .. })));
+        for guard in [&kept, &lost] {
+            assert!(!guard.is_live());
+            assert_eq!(guard.renew(TTL).unwrap_err().remedy(), Remedy::Elsewhere);
+        }
         let asked = group[1].durable("late", lost.token());
         group.commit(1);
         assert!(matches!(asked.wait(), Err(DurableError::Lost { .. })));
-        kept.renew(TTL).unwrap();
+        group[1].renew(LONG_NAME, kept.token(), TTL).unwrap();
         group.commit(1);
 
-        group.take_over(0, 3);
+        group.take_over(0);
         assert!(kept.is_live() && !lost.is_live());
         kept.release().unwrap();
         group.commit(0);
@@ -249,33 +290,18 @@ fn a_guard_of_a_deposed_leader_follows_its_lock_or_is_told_that_it_is_lost() {
 }
 
 #[test]
-fn such_a_guard_also_follows_a_lock_whose_end_has_not_committed() {
+fn a_lease_whose_end_has_not_committed_is_back_on_the_next_leader() {
     for is_cut in [false, true] {
         for group in Group::of_each_routing() {
-            let lease = group[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
+            let token = take(&group[0], LONG_NAME);
             group.commit(0);
             group[0].revoke(LONG_NAME).unwrap();
-            assert!(!is_cut || group.journals[0].cut().is_some());
-            group.take_over(1, 2);
-            lease.renew(TTL).unwrap();
-            drop(lease);
+            assert!(!is_cut || group.cut(0).is_some());
+            group.take_over(1);
+            group[1].renew(LONG_NAME, token, TTL).unwrap();
+            group[1].release(LONG_NAME, token).unwrap();
             assert_eq!(group[1].len(), 0);
         }
-    }
-}
-
-#[test]
-fn the_abort_of_a_transaction_that_has_lost_its_lock_reaches_the_next_leader() {
-    for group in Group::of_each_routing() {
-        let mut transaction = group[0].transaction(1, TTL);
-        transaction.try_lock(LONG_NAME, Mode::Exclusive).unwrap();
-        drop(group[0].replace(LONG_NAME, 2, TTL).unwrap());
-        group.commit(0);
-        group.take_over(1, 2);
-        transaction.handle().abort();
-        let part = group[1].transaction_by_id(transaction.detach(), TTL);
-        let refusal = part.try_lock("other", Mode::Exclusive);
-        assert_eq!(refusal, Err(AcquireError::Aborted { by: None }));
     }
 }
 
@@ -285,26 +311,27 @@ fn a_lock_that_expires_without_a_leader_leaves_its_lock_delay_and_does_not_come_
     let lease = group[0].acquire("a", 1, TTL).lock_delay(10 * SECOND).wait();
     let token = lease.unwrap().detach();
     group.commit(0);
-    group.net.pass(35, || ());
-    group.take_over(1, 2);
+    group.pass(35, || ());
+    group.take_over(1);
     assert!(group[1].validate("a", token).is_err());
     let refused = group[1].try_acquire("a", 2, TTL);
     assert!(matches!(refused, Err(AcquireError::Delayed { .. })));
     assert_eq!(group.counts(), [0; 3]);
-    group.net.pass(6, || ());
+    group.pass(6, || ());
     assert!(take(&group[1], "a") > token);
 }
 
 #[test]
-fn dropping_a_journal_closes_its_shards_and_no_others() {
-    let node = node(BY_CALLER, &ManualClock::new());
-    let journal = Journal::new(&node);
-    journal.lead(0, 1).unwrap();
-    node.open(1, 1).unwrap();
+fn dropping_a_replica_closes_its_shards_and_no_others() {
+    let node = local_node(BY_CALLER, &ManualClock::new());
+    let replicas = [0_u32, 1].map(|slot| LogReplica::new(&node, slot.into(), slot).unwrap());
+    replicas.iter().for_each(lead_alone);
     let leases = [0, 1].map(|slot| node.shard(slot).try_acquire("a", 1, TTL).unwrap());
-    let waits = leases.each_ref().map(tenure::Lease::durable);
-    drop(journal);
-    let remedies = waits.map(|wait| wait.wait().unwrap_err().remedy());
-    assert_eq!(remedies, [Remedy::Elsewhere, Remedy::Fix]);
+    let [failed, durable] = leases.each_ref().map(tenure::Lease::durable);
+    let [dropped, kept] = replicas;
+    drop(dropped);
+    commit_alone(&kept);
+    assert_eq!(failed.wait().unwrap_err().remedy(), Remedy::Elsewhere);
+    durable.wait().unwrap();
     assert_eq!(leases.each_ref().map(tenure::Lease::is_live), [false, true]);
 }

@@ -1,9 +1,8 @@
-//! One transaction by id under random elections: three nodes, two logs, and deposed leaders that go
-//! on working and lead again.
+//! One transaction of a coordinator under random elections: three nodes, two logs, and deposed
+//! leaders that go on working and lead again.
 //!
-//! A node applies a log only when the script says so. Until then a deposed leader grants, wounds
-//! and revokes, and commits none of it. The transaction is *fully prepared* once the true leaders
-//! have confirmed a `prepare` of each lock. From then on, each operation checks I1:
+//! A deposed leader applies its log only when the script says so. Until then it grants, wounds and
+//! revokes, and commits none of it. Once `prepare` has succeeded, each operation checks I1:
 //!
 //! 1. Its locks are held until the deadline that its heartbeats were promised.
 //! 2. No rival has durably had one of its locks since that was granted.
@@ -11,19 +10,17 @@
 //! `TENURE_TEST_SEEDS=10000` sets the number of seeds. A failure prints its seed and its script.
 
 use std::ops::Range;
-use std::sync::mpsc;
 
 use fastrand::Rng;
-use tenure::node::Forwarded;
-use tenure::{Key, Prevention, TransactionPart};
+use tenure::Timestamp;
 use tenure_test_support::effort::sample;
 
 use super::*;
 
 const SEEDS: u64 = 300;
 /// A position is an index of a key. Each key lies between two bounds, at which shards may split.
-const KEYS: [&str; 4] = ["b", "d", "f", "h"];
-const BOUNDS: [&str; 5] = ["", "c", "e", "g", ""];
+const KEYS: [&str; 4] = ["b", "d", "p", "x"];
+const BOUNDS: [&str; 5] = ["", "c", "m", "t", ""];
 const SPACE: &str = "index";
 /// The owner of the transaction. Its rivals have lower numbers and are older, so they wound it.
 const OWNER: u64 = 1000;
@@ -59,10 +56,9 @@ enum Operation {
         node: usize,
         position: usize,
     },
-    Prepare(Range<usize>),
+    Prepare,
     PrepareUnanswered {
         node: usize,
-        position: usize,
     },
     Heartbeat,
     Flush {
@@ -77,7 +73,7 @@ enum Operation {
         node: usize,
         log: usize,
     },
-    /// A follower catches up, and resigns if it was deposed.
+    /// A follower catches up.
     Follow {
         node: usize,
         log: usize,
@@ -86,6 +82,7 @@ enum Operation {
     MergeBefore(usize),
     MoveToOtherLog(usize),
     Pass(Duration),
+    /// Late copies of the requests so far reach their leaders.
     Deliver,
 }
 
@@ -114,7 +111,7 @@ fn script(rng: &mut Rng) -> Vec<Operation> {
         let rival = request(single.clone(), Mode::Exclusive);
         let own = |mode| request(if is_range { pair } else { single.clone() }, mode);
         match kind {
-            0..=3 if is_preparing => Operation::Prepare(single),
+            0..=3 if is_preparing => Operation::PrepareUnanswered { node },
             0..=3 => Operation::Lock(own(rng.choice([Mode::Shared, Mode::Exclusive]).unwrap())),
             4 | 5 => Operation::LockUnanswered {
                 node,
@@ -126,7 +123,7 @@ fn script(rng: &mut Rng) -> Vec<Operation> {
             },
             9 | 10 => Operation::Steal(rival),
             11 => Operation::RevokeIfDeposed { node, position },
-            12 if is_preparing => Operation::PrepareUnanswered { node, position },
+            12 if is_preparing => Operation::Prepare,
             12 | 13 => Operation::Heartbeat,
             14..=16 => Operation::Flush { log },
             17..=24 => Operation::Elect { node, log },
@@ -156,7 +153,7 @@ fn script(rng: &mut Rng) -> Vec<Operation> {
             let kind = *rng.choice(&kinds).unwrap();
             operations.push(operation(rng, kind, is_preparing));
         }
-        operations.extend(is_preparing.then_some(Operation::Prepare(0..4)));
+        operations.extend(is_preparing.then_some(Operation::Prepare));
     }
     operations.push(Operation::Deliver);
     operations.extend([0, 1].map(|log| Operation::Elect {
@@ -172,336 +169,193 @@ fn script(rng: &mut Rng) -> Vec<Operation> {
     operations
 }
 
-enum Entry {
-    Delta(Vec<u8>),
-    Forget(Span),
-}
-
-struct Log {
-    entries: Vec<Entry>,
-    leader: usize,
-    journals: [Journal; 3],
-    applied: [usize; 3],
-}
-
-impl Log {
-    fn leading(&self) -> &Journal {
-        &self.journals[self.leader]
-    }
-
-    fn catch_up(&mut self, node: usize) {
-        for entry in &self.entries[self.applied[node]..] {
-            match entry {
-                Entry::Delta(delta) => self.journals[node].apply(delta).unwrap(),
-                Entry::Forget(span) => self.journals[node].forget(span).unwrap(),
-            }
-        }
-        self.applied[node] = self.entries.len();
-    }
-
-    fn append(&mut self, entry: Entry) {
-        self.entries.push(entry);
-        self.catch_up(self.leader);
-    }
-
-    fn flush(&mut self) {
-        while let Some(delta) = self.leading().cut() {
-            self.append(Entry::Delta(delta));
-        }
-    }
-}
-
-/// The nodes, their consensus, and what the coordinator knows.
-struct World {
-    clock: ManualClock,
-    now: Duration,
-    nodes: [Node; 3],
-    calls: mpsc::Receiver<(usize, Forwarded)>,
-    logs: [Log; 2],
+/// The nodes, and what the coordinator knows.
+struct World<'g> {
+    group: &'g Group,
+    transaction: Transaction<'g>,
     /// The positions and the log of each shard, in their order.
     shards: Vec<(Range<usize>, usize)>,
-    epoch: u64,
+    /// Each has one position.
     locks: Vec<(Request, FencingToken)>,
-    /// The durable locks of rivals, except those that came after both the first `prepare` and the
-    /// deadline.
+    /// The durable locks of rivals, except those that came after the deadline.
     stolen: Vec<(Request, FencingToken)>,
-    deadline: Duration,
-    is_preparing: bool,
-    prepared: [bool; 4],
+    /// Set once it is prepared.
+    deadline: Option<Timestamp>,
 }
 
-impl World {
-    fn new(forwards: bool) -> Self {
-        let (clock, (sender, calls)) = (ManualClock::new(), mpsc::channel());
-        let nodes = [0, 1, 2].map(|from| {
-            let locks = LockManager::builder().clock(clock.clone()).driver(false);
-            let locks = locks.deadlock_prevention(Prevention::WoundWait);
-            let builder = Node::builder("test", Routing::Ranges).locks(locks);
-            let (node, sender) = (builder.build().unwrap(), sender.clone());
-            if forwards {
-                node.forward_with(5 * SECOND, move |call| _ = sender.send((from, call)));
-            }
-            node
-        });
-        let logs = [(); 2].map(|()| Log {
-            entries: vec![],
-            leader: 0,
-            journals: nodes.each_ref().map(Journal::new),
-            applied: [0; 3],
-        });
-        let mut world = Self {
-            clock,
-            now: Duration::ZERO,
-            nodes,
-            calls,
-            logs,
-            shards: vec![(0..2, 0), (2..4, 1)],
-            epoch: 0,
-            locks: vec![],
-            stolen: vec![],
-            deadline: Duration::MAX,
-            is_preparing: false,
-            prepared: [false; 4],
-        };
-        for log in 0..2 {
-            world.elect(0, log);
-            world.logs[log].flush();
-        }
-        world
+async fn lock(
+    node: &Node,
+    transaction: &mut Transaction<'_>,
+    request: &Request,
+) -> Result<FencingToken, AcquireError> {
+    let (first, last) = (
+        KEYS[request.positions.start],
+        KEYS[request.positions.end - 1],
+    );
+    if request.is_range {
+        let space = node.space(SPACE);
+        transaction
+            .lock_byte_range(&space, first..=last, request.mode)
+            .await
+    } else {
+        transaction.lock(first, request.mode).await
     }
+}
 
+/// A rival with its token, unless the request has to wait for more than a wound.
+fn attack<'n>(
+    node: &'n Node,
+    owner: u64,
+    request: &Request,
+) -> (Transaction<'n>, Option<FencingToken>) {
+    let mut rival = node.transaction(owner, TTL).with_age(owner);
+    let mut call = Task::new(lock(node, &mut rival, request));
+    let token = call.poll().or_else(|| call.poll()).and_then(Result::ok);
+    drop(call);
+    (rival, token)
+}
+
+impl World<'_> {
     fn shard(&self, position: usize) -> usize {
         self.shards.partition_point(|shard| shard.0.end <= position)
     }
 
+    fn log(&self, position: usize) -> usize {
+        self.shards[self.shard(position)].1
+    }
+
     fn leader(&self, position: usize) -> usize {
-        self.logs[self.shards[self.shard(position)].1].leader
+        self.group.logs[self.log(position)].leader.get()
     }
 
-    fn lead(&mut self, positions: &Range<usize>, log: usize) {
-        let (node, span) = (self.logs[log].leader, span(positions));
-        // The node first has to learn that the shard has left the other log.
-        let other = &mut self.logs[1 - log];
-        let (known, mut served) = (other.journals[node].shards(), self.nodes[node].shards());
-        served.retain(|shard| shard.state != ShardState::Closed && shard.span.overlaps(&span));
-        if !served.is_empty() || known.iter().any(|shard| shard.span.overlaps(&span)) {
-            other.catch_up(node);
-        }
-        self.epoch += 1;
-        self.logs[log].leading().lead(span, self.epoch).unwrap();
+    fn is_before_deadline(&self) -> bool {
+        (self.deadline).is_none_or(|deadline| self.group.client.now() < deadline)
     }
 
-    fn elect(&mut self, node: usize, log: usize) {
-        self.logs[log].journals[node].resign();
-        self.logs[log].catch_up(node);
-        self.logs[log].leader = node;
-        for (positions, _) in self.shards.clone().iter().filter(|shard| shard.1 == log) {
-            self.lead(positions, log);
-        }
+    fn flush(&self, log: usize) {
+        let log = &self.group.logs[log];
+        log.commit(log.leader.get());
     }
 
     /// Splits, merges or moves the shard of that position, if it can.
     fn reshape(&mut self, operation: &Operation, position: usize) {
-        let (index, node) = (self.shard(position), &self.nodes[self.leader(position)]);
+        let (group, index) = (self.group, self.shard(position));
         let (positions, log) = self.shards[index].clone();
-        self.epoch += 1;
-        match operation {
+        let leader = group.logs[log].leading();
+        let change = match operation {
             Operation::SplitBefore(_) if positions.start < position => {
                 let (left, right) = (positions.start..position, position..positions.end);
-                node.split(span(&left), span(&right), self.epoch).unwrap();
+                let change = leader.split(span(&left), span(&right));
                 self.shards[index].0 = right;
                 self.shards.insert(index, (left, log));
+                change
             }
             Operation::MergeBefore(_)
                 if positions.start == position && self.shards[index - 1].1 == log =>
             {
                 let (left, _) = self.shards.remove(index - 1);
-                node.merge(span(&left), span(&positions), self.epoch)
-                    .unwrap();
                 self.shards[index - 1].0.start = left.start;
+                leader.merge(span(&left), span(&positions))
             }
             Operation::MoveToOtherLog(_) => {
-                self.logs[log].flush();
-                let snapshot = self.logs[log].leading().snapshot_of(span(&positions));
-                self.logs[log].append(Entry::Forget(span(&positions)));
-                self.logs[1 - log].append(Entry::Delta(snapshot.unwrap()));
+                // A node opens the shard only when it knows that it has left the other log.
+                (0..3).for_each(|node| group.logs[log].catch_up(node));
                 self.shards[index].1 = 1 - log;
-                self.lead(&positions, 1 - log);
+                return group.move_to(&span(&positions), log, 1 - log as u64);
             }
-            _ => {}
-        }
-    }
-
-    /// Takes forwarded calls to the true leaders. Their number is bounded, since each may cause
-    /// another.
-    fn deliver(&self) {
-        for (from, call) in self.calls.try_iter().take(60) {
-            let position =
-                (0..4).find(|&position| span(&(position..position + 1)).overlaps(call.span()));
-            let leader = &self.nodes[self.leader(position.unwrap())];
-            if let Some(answer) = leader.receive(call.bytes()).unwrap() {
-                self.nodes[from].receive(&answer).unwrap();
-            }
-        }
-    }
-
-    fn part(&self, node: usize, owner: u64) -> TransactionPart<'_> {
-        let id = HolderId::new(owner, 1);
-        self.nodes[node].transaction_by_id(id, TTL).with_age(owner)
-    }
-
-    /// Gives up if the request has to wait for more than a wound.
-    fn lock(&mut self, node: usize, owner: u64, request: &Request) -> Option<FencingToken> {
-        let token = {
-            let (part, space) = (self.part(node, owner), self.nodes[node].space(SPACE));
-            let (first, last) = (
-                KEYS[request.positions.start],
-                KEYS[request.positions.end - 1],
-            );
-            let call = if request.is_range {
-                part.lock_byte_range(&space, first..=last, request.mode)
-            } else {
-                part.lock(first, request.mode)
-            };
-            let mut call = Task::new(call);
-            call.poll().or_else(|| call.poll())?.ok()?
+            _ => return,
         };
-        if owner == OWNER {
-            self.deadline = self.deadline.min(self.now + TTL);
-        }
-        Some(token)
+        self.flush(log);
+        assert_eq!(change.now(), Some(Ok(())));
     }
 
-    /// The transaction's locks at the chosen positions, as a call to that node names them.
-    fn named(&self, node: usize, is_chosen: impl Fn(usize) -> bool) -> Vec<(Key, FencingToken)> {
-        let node = &self.nodes[node];
-        let name = |(lock, token): &(Request, FencingToken)| {
-            let (first, last) = (KEYS[lock.positions.start], KEYS[lock.positions.end - 1]);
-            let key = if lock.is_range {
-                node.space(SPACE).byte_key(first..=last)
-            } else {
-                node.key(first)
-            };
-            lock.positions
-                .clone()
-                .any(&is_chosen)
-                .then_some((key, *token))
-        };
-        self.locks.iter().filter_map(name).collect()
-    }
-
-    /// Prepares all locks of the node that leads that position.
-    fn prepare(&mut self, position: usize) {
-        let node = self.leader(position);
-        if self.prepared[position] || self.named(node, |other| other == position).is_empty() {
+    fn lock(&mut self, request: &Request) {
+        let client = &self.group.client;
+        let Ok(token) = self.group.run(lock(client, &mut self.transaction, request)) else {
             return;
-        }
-        self.is_preparing = true;
-        let locks = self.named(node, |position| self.leader(position) == node);
-        let answer = self.part(node, OWNER).prepare(locks);
-        let own = self.logs.iter_mut().filter(|log| log.leader == node);
-        own.for_each(Log::flush);
-        for _ in (0..3).take_while(|_| answer.now().is_none()) {
-            self.deliver();
-            self.logs.iter_mut().for_each(Log::flush);
-        }
-        for position in 0..4 {
-            self.prepared[position] |=
-                self.leader(position) == node && answer.now() == Some(Ok(()));
+        };
+        for position in request.positions.clone() {
+            let of_range = self
+                .transaction
+                .token_at(&client.space(SPACE), KEYS[position]);
+            let piece = Request {
+                positions: position..position + 1,
+                ..*request
+            };
+            self.locks.push((
+                piece,
+                of_range.filter(|_| request.is_range).unwrap_or(token),
+            ));
         }
     }
 
-    fn heartbeat(&mut self) {
-        let confirmed = self.logs.each_ref().map(|&Log { leader, .. }| {
-            let locks = self.named(leader, |position| self.leader(position) == leader);
-            self.part(leader, OWNER).keep_alive().now() == Some(Ok(())) || locks.is_empty()
-        });
-        if confirmed == [true; 2] && self.is_fully_prepared() && self.now < self.deadline {
-            self.logs.iter_mut().for_each(Log::flush);
-            self.deadline = self.now + TTL;
+    /// Takes the answer to a `prepare` or a heartbeat.
+    fn confirm(&mut self, answer: Result<(), TransactionError>, prepares: bool) {
+        let is_prepared = self.deadline.is_some();
+        if is_prepared && self.is_before_deadline() {
+            assert_eq!(answer, Ok(()), "I3");
+        }
+        if answer.is_ok() && (prepares || is_prepared) {
+            self.deadline = self.transaction.deadline();
         }
     }
 
     /// `rival` is an owner that no other operation has.
     fn take(&mut self, operation: &Operation, rival: u64) {
+        let group = self.group;
         match *operation {
-            Operation::LockUnanswered { .. } if self.is_preparing => {}
-            Operation::LockUnanswered { node, ref request } => _ = self.lock(node, OWNER, request),
-            Operation::Lock(ref request) => {
-                if let Some(token) = self.lock(self.leader(request.positions.start), OWNER, request)
-                {
-                    self.locks.push((request.clone(), token));
-                }
+            Operation::Lock(ref request) => self.lock(request),
+            Operation::LockUnanswered { node, ref request } => {
+                let call = lock(&group.client, &mut self.transaction, request);
+                group.give_up(Route::OneWayTo(node), call);
             }
-            Operation::Wound { node, ref request } => {
-                self.lock(node, rival, request);
-                drop(self.part(node, rival).abort());
-            }
+            Operation::Wound { node, ref request } => drop(attack(&group[node], rival, request)),
             Operation::Steal(ref request) => {
-                let log = self.shards[self.shard(request.positions.start)].1;
-                let token = self.lock(self.logs[log].leader, rival, request);
-                self.logs[log].flush();
-                if let Some(token) =
-                    token.filter(|_| !self.is_preparing || self.now < self.deadline)
-                {
+                let position = request.positions.start;
+                let (thief, token) = attack(&group[self.leader(position)], rival, request);
+                self.flush(self.log(position));
+                if let Some(token) = token.filter(|_| self.is_before_deadline()) {
                     self.stolen.push((request.clone(), token));
                 }
-                drop(self.part(self.logs[log].leader, rival).abort());
-                self.logs[log].flush();
+                drop(thief);
+                self.flush(self.log(position));
             }
             Operation::RevokeIfDeposed { node, position } if node == self.leader(position) => {}
-            Operation::RevokeIfDeposed { node, position } => {
-                _ = self.nodes[node].revoke(KEYS[position]);
+            Operation::RevokeIfDeposed { node, position } => _ = group[node].revoke(KEYS[position]),
+            Operation::Prepare => {
+                let answer = group.run(self.transaction.prepare_async());
+                self.confirm(answer, true);
             }
-            Operation::Prepare(ref positions) => positions
-                .clone()
-                .for_each(|position| self.prepare(position)),
-            Operation::PrepareUnanswered { node, position } => {
-                self.is_preparing = true;
-                let locks = self.named(node, |other| other == position);
-                drop(self.part(node, OWNER).prepare(locks));
+            Operation::PrepareUnanswered { node } => {
+                group.give_up(Route::OneWayTo(node), self.transaction.prepare_async());
             }
-            Operation::Heartbeat => self.heartbeat(),
-            Operation::Flush { log } => self.logs[log].flush(),
-            Operation::Elect { node, log } => self.elect(node, log),
+            Operation::Heartbeat => {
+                let answer = group.run(self.transaction.keep_alive_async());
+                self.confirm(answer.map(drop), false);
+            }
+            Operation::Flush { log } => self.flush(log),
+            Operation::Elect { node, log } => group.logs[log].usurp(node),
             Operation::HandOver { node, log } => {
-                for (positions, _) in self.shards.iter().filter(|shard| shard.1 == log) {
-                    drop(self.logs[log].leading().hand_over(span(positions)).unwrap());
-                }
-                self.logs[log].flush();
-                self.logs[log].leading().resign();
-                self.elect(node, log);
+                let change = group.logs[log].leading().hand_over();
+                self.flush(log);
+                assert_eq!(change.now(), Some(Ok(())));
+                group.logs[log].usurp(node);
             }
-            Operation::Follow { node, log } if node == self.logs[log].leader => {}
-            Operation::Follow { node, log } => {
-                self.logs[log].catch_up(node);
-                self.logs[log].journals[node].resign();
-            }
+            Operation::Follow { node, log } => group.logs[log].catch_up(node),
             Operation::SplitBefore(position)
             | Operation::MergeBefore(position)
             | Operation::MoveToOtherLog(position) => {
                 self.reshape(operation, position);
             }
-            Operation::Pass(time) => {
-                self.now += time;
-                self.clock.advance(time);
-                self.nodes.iter().for_each(|node| _ = node.advance());
-            }
-            Operation::Deliver => self.deliver(),
+            Operation::Pass(time) => group.advance(time),
+            Operation::Deliver => group.replay(Route::OneWay),
         }
     }
 
-    fn is_fully_prepared(&self) -> bool {
-        let mut positions = self
-            .locks
-            .iter()
-            .flat_map(|(lock, _)| lock.positions.clone());
-        !self.locks.is_empty() && positions.all(|position| self.prepared[position])
-    }
-
-    fn is_held(&self, lock: &Request, token: FencingToken, position: usize) -> bool {
+    fn is_held(&self, lock: &Request, token: FencingToken) -> bool {
+        let position = lock.positions.start;
         let (node, is_shared) = (
-            &self.nodes[self.leader(position)],
+            &self.group[self.leader(position)],
             lock.mode == Mode::Shared,
         );
         if lock.is_range {
@@ -511,7 +365,8 @@ impl World {
                 Mode::Shared
             };
             let (mut probe, space) = (node.transaction(OWNER + 1, SECOND), node.space(SPACE));
-            return probe.try_lock_bytes(&space, KEYS[position], mode).is_err();
+            let answer = probe.try_lock_bytes(&space, KEYS[position], mode);
+            return matches!(answer, Err(AcquireError::Held { .. }));
         }
         node.holders(KEYS[position]).unwrap().iter().any(|held| {
             held.owner.0 == OWNER && held.token >= token && (is_shared || held.mode == lock.mode)
@@ -520,28 +375,33 @@ impl World {
 
     fn check(&self) {
         for (lock, token) in &self.locks {
-            if self.now < self.deadline {
-                let is_held = |position| self.is_held(lock, *token, position);
-                assert!(lock.positions.clone().all(is_held), "I1: {lock:?} is free");
+            if self.is_before_deadline() {
+                assert!(self.is_held(lock, *token), "I1: {lock:?} is free");
             }
             for (rival, _) in self.stolen.iter().filter(|(_, other)| other > token) {
-                let conflicts = rival.is_range == lock.is_range
-                    && lock.positions.contains(&rival.positions.start);
+                let conflicts =
+                    rival.is_range == lock.is_range && rival.positions == lock.positions;
                 assert!(!conflicts, "I1: a rival has had {lock:?}");
             }
         }
     }
 }
 
-/// Returns whether the transaction was fully prepared.
+/// Returns whether the transaction was prepared.
 fn run(seed: u64) -> bool {
-    let mut rng = Rng::with_seed(seed);
-    let (forwards, operations) = (rng.bool(), script(&mut rng));
-    let mut world = World::new(forwards);
+    let (operations, group) = (script(&mut Rng::with_seed(seed)), with_two_logs());
+    let mut world = World {
+        group: &group,
+        transaction: group.begin(OWNER),
+        shards: vec![(0..2, 0), (2..4, 1)],
+        locks: vec![],
+        stolen: vec![],
+        deadline: None,
+    };
     for (index, operation) in operations.iter().enumerate() {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             world.take(operation, index as u64 + 1);
-            if world.is_fully_prepared() {
+            if world.deadline.is_some() {
                 world.check();
             }
         }));
@@ -549,10 +409,10 @@ fn run(seed: u64) -> bool {
             for operation in &operations[..=index] {
                 eprintln!("{operation:?}");
             }
-            panic!("seed {seed} fails at the last of these steps (forwarding: {forwards})");
+            panic!("seed {seed} fails at the last of these steps");
         }
     }
-    world.is_fully_prepared()
+    world.deadline.is_some()
 }
 
 #[test]

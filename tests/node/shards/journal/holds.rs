@@ -29,14 +29,13 @@ fn the_guard_of_a_hold_that_has_not_committed_changes_no_other() {
             let outer = enter(&group[0], TTL);
             group.commit(0);
             let inner = enter(&group[0], TTL);
-            group.journals[0].resign();
-            group.take_over(next, 2);
+            group.take_over(next);
             let _waiter = has_waiter
                 .then(|| Task::pending(group[next].acquire(LONG_NAME, 2, TTL).into_future()));
             let before = group[next].holder(LONG_NAME).unwrap();
             call(inner);
             assert_eq!(group[next].holder(LONG_NAME).unwrap(), before);
-            outer.release().unwrap();
+            group[next].release(LONG_NAME, outer.detach()).unwrap();
         }
     }
 }
@@ -53,8 +52,7 @@ fn the_guard_of_a_hold_that_has_not_committed_upgrades_nothing() {
         let outer = share();
         group.commit(0);
         let mut inner = share();
-        group.journals[0].resign();
-        group.take_over(next, 2);
+        group.take_over(next);
         assert!(inner.upgrade(TTL).wait().is_err());
         drop(inner);
         let holder = group[next].validate("a", outer.token()).unwrap();
@@ -62,37 +60,34 @@ fn the_guard_of_a_hold_that_has_not_committed_upgrades_nothing() {
     }
 }
 
-/// I1.
 #[test]
 fn a_wait_for_a_hold_that_has_not_survived_fails() {
-    for next in [0, 1] {
+    for (next, remedy) in [(0, Remedy::Over), (1, Remedy::Elsewhere)] {
         let group = Group::new(HASHED, ALL);
         let _outer = enter(&group[0], TTL);
         group.commit(0);
         let inner = enter(&group[0], TTL);
-        group.journals[0].resign();
-        group.take_over(next, 2);
-        let wait = inner.durable();
-        group.commit(next);
-        assert!(matches!(wait.now(), Some(Err(DurableError::Lost { .. }))));
+        group.take_over(next);
+        let error = group.run(inner.durable()).unwrap_err();
+        assert_eq!(error.remedy(), remedy, "I1");
     }
 }
 
 /// I1. Neither of the deposed leaders has committed its hold.
 #[test]
 fn no_leader_gives_a_hold_the_number_of_one_that_was_lost() {
-    for was_entered_before in [false, true] {
+    for (was_entered_before, last) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let group = Group::new(HASHED, ALL);
         let _outer = enter(&group[0], TTL);
         drop(was_entered_before.then(|| enter(&group[0], TTL)));
         group.commit(0);
         let lost = [0, 1].map(|leader| {
             let hold = enter(&group[leader], TTL);
-            group.journals[leader].resign();
-            group.take_over(leader + 1, leader as u64 + 2);
+            group.take_over(leader + 1);
             hold
         });
-        let long = enter(&group[2], 100 * TTL);
+        group.take_over(last);
+        let long = enter(&group[last], 100 * TTL);
         drop(lost);
         assert!(long.remaining() > 99 * TTL);
         long.release().unwrap();
@@ -102,29 +97,27 @@ fn no_leader_gives_a_hold_the_number_of_one_that_was_lost() {
 #[test]
 fn a_session_enters_its_lease_again_on_the_next_leader() {
     for (group, is_closed) in Group::of_each_routing().into_iter().zip([false, true]) {
-        let session = |at: usize| group[at].session_by_id(HolderId::new(1, 1), TTL).unwrap();
-        let enter = |at| {
-            let session = session(at);
-            let lease = session.acquire(LONG_NAME).reentrant().try_now();
-            lease.unwrap().detach()
-        };
-        let token = enter(0);
-        group.commit(0);
-        group.take_over(1, 2);
-        assert_eq!([enter(1), enter(1)], [token; 2]);
-        group.commit(1);
-        group.take_over(2, 3);
-        assert_eq!(enter(2), token);
+        let session = group.client.session(1, TTL).unwrap();
+        let enter = || group.run(session.acquire(LONG_NAME).reentrant()).unwrap();
+        let first = enter();
+        let token = first.token();
+        group.take_over(1);
+        let further = [enter(), enter()];
+        assert_eq!(further.each_ref().map(Lease::token), [token; 2]);
+        group.take_over(2);
+        let last = enter();
+        assert_eq!(last.token(), token);
         for _ in 0..3 {
-            group.net.pass(20, || ());
-            session(2).keep_alive().unwrap();
+            group.pass(20, || ());
+            group.run(session.keep_alive_async()).unwrap();
         }
-        group[2].release(LONG_NAME, token).unwrap();
+        group.run(last.release_async()).unwrap();
         assert!(group[2].validate(LONG_NAME, token).is_ok());
         if is_closed {
-            session(2).close().unwrap();
+            group.run(session.close_async()).unwrap();
         } else {
-            group.net.pass(31, || ());
+            group.route(Route::Nowhere);
+            group.pass(31, || ());
         }
         assert_eq!(group[2].holder(LONG_NAME), Ok(None));
     }
@@ -134,26 +127,24 @@ fn a_session_enters_its_lease_again_on_the_next_leader() {
 fn a_lease_is_entered_again_under_any_number_of_leaders() {
     let group = Group::new(HASHED, ALL);
     let outer = enter(&group[0], TTL);
-    for epoch in 2..600 {
-        let (last, next) = ((epoch - 2) % 3, (epoch - 1) % 3);
-        drop(enter(&group[last], TTL));
-        group.commit(last);
-        group.take_over(next, epoch as u64);
+    for lead in 0..600 {
+        drop(enter(&group[lead % 3], TTL));
+        group.commit(lead % 3);
+        group.take_over((lead + 1) % 3);
     }
     assert_eq!(outer.release(), Ok(()));
-    assert_eq!(group.net.lens(), [0; 3]);
+    assert_eq!(group.lens(), [0; 3]);
 }
 
 /// I1.
 #[test]
 fn no_count_of_holds_or_epochs_gives_a_lost_hold_the_number_of_a_new_one() {
-    for (holds, epoch) in [(70_000, 2), (1, 4_094), (1, 1_000_000)] {
+    for (holds, leads) in [(70_000, 1), (1, 70)] {
         let group = Group::new(HASHED, ALL);
         let _outer = enter(&group[0], TTL);
         group.commit(0);
         let lost: Vec<_> = (0..holds).map(|_| enter(&group[0], TTL)).collect();
-        group.journals[0].resign();
-        group.take_over(0, epoch);
+        (0..leads).for_each(|_| group.usurp(0));
         let long = enter(&group[0], 100 * TTL);
         drop(lost);
         assert!(long.remaining() > 99 * TTL);

@@ -1,161 +1,142 @@
 //! Splits, merges and planned moves of shards with a journal.
 
-use tenure::node::RaftEpochs;
-
 use super::*;
-
-fn halves() -> [Span; 2] {
-    [Span::keys("", "m"), Span::keys("m", "")]
-}
 
 #[test]
 fn a_range_survives_a_split_in_both_halves_and_is_one_lock_after_their_merge() {
-    let (group, [left, right]) = (Group::new(Routing::Ranges, Span::keys("", "")), halves());
-    let part = |at: usize, owner: u64| group[at].transaction_by_id(HolderId::new(owner, 1), TTL);
-    let lock = |at: usize, owner, range: std::ops::Range<&str>| {
-        part(at, owner).try_lock_byte_range(&group[at].space("index"), range, Mode::Exclusive)
+    let (group, [left, right]) = (with_empty_log(), halves());
+    let is_refused = |at: usize, range: std::ops::Range<&str>| {
+        let (mut rival, index) = (group[at].transaction(2, TTL), group[at].space("index"));
+        let answer = rival.try_lock_byte_range(&index, range, Mode::Exclusive);
+        matches!(answer, Err(AcquireError::Held { .. }))
     };
-    let token = lock(0, 1, "c".."t").unwrap();
-    let in_flight = group.journals[0].cut().unwrap();
-    group[0].split(&left, &right, 2).unwrap();
+    let (mut transaction, index) = (group.begin(1), group.client.space("index"));
+    let token = transaction.try_lock_byte_range(&index, "c".."t", Mode::Exclusive);
+    group.hurry(0);
+    let in_flight = group.cut(0).unwrap();
+    let split = group.leading().split(&left, &right);
     group.apply(&in_flight);
-    group.commit(0);
-    assert_eq!(group.counts(), [2; 3]);
+    group.run(split).unwrap();
 
-    for (at, half) in [(1, &left), (2, &right)] {
-        group.journals[at].lead(half, 3).unwrap();
-        group.commit(at);
-    }
-    assert!(lock(1, 2, "k".."l").is_err() && lock(2, 2, "s".."u").is_err());
-    group.take_over(0, 4);
-    assert_eq!((group.counts(), lock(0, 1, "c".."t")), ([1; 3], Ok(token)));
-    part(0, 1).abort().wait().unwrap();
+    group.move_to(&right, 0, 1);
+    group.take_over(1);
+    group.logs[1].take_over(2);
+    assert!(is_refused(1, "k".."l") && is_refused(2, "s".."u"));
+    group.move_to(&right, 1, 0);
+    group.run(group.leading().merge(&left, &right)).unwrap();
+    group.take_over(0);
+    assert_eq!(group.counts(), [1; 3]);
+    let key = group[0].space("index").byte_key("c".."t");
+    group[0].validate(key, token.unwrap()).unwrap();
+    drop(transaction);
     group.commit(0);
     assert_eq!(group.counts(), [0; 3]);
 }
 
 #[test]
 fn a_half_moves_into_another_log_while_a_delta_of_the_whole_is_in_flight() {
-    let (group, [left, right]) = (Group::new(Routing::Ranges, Span::keys("", "")), halves());
+    let (group, [_, right]) = (with_empty_log(), halves());
+    group.logs[1].take_over(1);
     let durable = ["a", "z"].map(|key| take(&group[0], key));
     group.commit(0);
     let waits = ["b", "y"].map(|key| group[0].durable(key, take(&group[0], key)));
-    let in_flight = group.journals[0].cut().unwrap();
+    let in_flight = group.cut(0).unwrap();
+    let moved = group.leading().move_to(&right, 1);
+    group.settle();
+    assert_eq!(moved.now(), None);
 
-    let epochs = RaftEpochs::default().reshaped();
-    group[0].split(&left, &right, epochs.at(1)).unwrap();
-    let others = [0, 1, 2].map(|at| Journal::new(&group[at]));
-    for (old, new) in group.journals.iter().zip(&others) {
-        new.apply(&old.snapshot_of(&right).unwrap()).unwrap();
-        old.forget(&right).unwrap();
-    }
     group.apply(&in_flight);
-    group.commit(0);
-    assert_eq!(waits.map(|wait| wait.wait().is_ok()), [true, false]);
-    assert_eq!(group.counts(), [2; 3]);
-
-    others[1]
-        .lead(&right, RaftEpochs::default().above(epochs.at(1)).at(1))
-        .unwrap();
+    group.run(moved).unwrap();
+    group.apply(&in_flight);
+    assert_eq!(waits.map(|wait| wait.wait().is_ok()), [true; 2]);
+    assert_eq!((group.counts(), group.lens()), ([2; 3], [2, 2, 0]));
     group[1].validate("z", durable[1]).unwrap();
-    let first = others[1].cut().unwrap();
-    for journal in &others {
-        journal.apply(&first).unwrap();
-    }
-    assert!(take(&group[1], "y") > take(&group[0], "c"));
+    assert!(take(&group[1], "x") > take(&group[0], "c"));
 }
 
 #[test]
 fn a_planned_move_keeps_the_locks_that_no_caller_has_waited_for() {
     for group in Group::of_each_routing() {
         let lease = group[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
-        let last = group.journals[0].hand_over(&group.span).unwrap();
+        let last = group.leading().hand_over();
         assert_eq!(last.now(), None);
-        group.commit(0);
-        last.wait().unwrap();
-        group[0].close(&group.span).unwrap();
-        group.take_over(1, 2);
-        assert_eq!(lease.release(), Ok(()));
-        assert_eq!(group.net.lens(), [0; 3]);
+        group.run(last).unwrap();
+        group.take_over(1);
+        assert_eq!(group[1].release(LONG_NAME, lease.detach()), Ok(()));
+        assert_eq!(group.lens(), [0; 3]);
     }
 }
 
 #[test]
 fn a_planned_move_keeps_the_end_of_a_transaction_that_no_delta_has_had() {
     let group = Group::new(HASHED, ALL);
-    let part = |at: usize| group[at].transaction_by_id(HolderId::new(1, 1), TTL);
-    let lock = ("a", part(0).try_lock("a", Mode::Exclusive).unwrap());
-    part(0).commit([lock]).wait().unwrap();
-    drop(group.journals[0].hand_over(ALL).unwrap());
+    // So the hand-over comes before the next cut.
+    take(&group[0], "b");
     group.commit(0);
-    group.take_over(1, 2);
-    assert_eq!(
-        part(1).try_lock("a", Mode::Exclusive),
-        Err(AcquireError::Aborted { by: None })
-    );
-    assert_eq!(part(1).commit([lock]).wait(), Ok(()));
+    let mut transaction = group.begin(1);
+    transaction.try_lock("a", Mode::Exclusive).unwrap();
+    let late = group.take_sent();
+    group.route(Route::OneWay);
+    let mut commit = Task::pending(transaction.commit_async());
+    group.run(group.leading().hand_over()).unwrap();
+    group.take_over(1);
+    group.deliver(&late);
+    assert_eq!(group[1].holder("a"), Ok(None));
+    group.route(Route::Leader);
+    assert_eq!(group.finish(&mut commit), Ok(()));
 }
 
 #[test]
 fn a_move_that_is_called_off_leaves_the_shard_its_journal() {
     let group = Group::new(HASHED, ALL);
-    drop(group.journals[0].hand_over(ALL).unwrap());
-    group[0].thaw(ALL, 3).unwrap();
-    take(&group[0], "a");
+    group.run(group.leading().hand_over()).unwrap();
+    group.pass(4, || _ = group.commit(0));
+    let token = take(&group[0], "a");
     group.commit(0);
-    assert_eq!(
-        (group.counts(), group.journals[2].shards()[0].epoch),
-        ([1; 3], 3)
-    );
+    assert_eq!((group.counts(), group[0].shards()[0].epoch), ([1; 3], 3));
+    group.take_over(2);
+    assert!(take(&group[2], "b") > token, "I2");
 }
 
 #[test]
 fn shards_of_two_logs_do_not_merge() {
-    let group = Group::new(BY_CALLER, 1);
-    let other = Journal::new(&group[0]);
-    other.lead(0, 1).unwrap();
-    group[0].open(2, 1).unwrap();
-    let is_refused = |result| matches!(result, Err(ShardError::OtherJournal { .. }));
-    assert!(is_refused(group[0].merge(0, 1, 2)) && is_refused(group[0].merge(1, 2, 2)));
-    assert!(is_refused(other.hand_over(1).map(drop)));
+    let (group, [left, right]) = (with_two_logs(), halves());
+    for log in &group.logs {
+        group.run(log.leading().merge(&left, &right)).unwrap_err();
+    }
+    assert_eq!(group[0].shards().len(), 2);
 }
 
 #[test]
 fn an_epoch_that_skips_one_during_a_lapse_ends_no_durable_lock() {
-    let clock = ManualClock::new();
-    let node = builder(HASHED, &clock).with_shard_terms().build().unwrap();
-    let journal = Journal::new(&node);
-    journal.lead(ALL, 1).unwrap();
-    node.extend_shard_term(ALL, node.now().saturating_add(SECOND))
-        .unwrap();
+    let with_terms = |routing, clock: &_| builder(routing, clock).with_shard_terms();
+    let group = Group::with(HASHED, [vec![ALL.into()]], with_terms);
+    let node = &group[0];
+    let extend = || node.extend_shard_term(ALL, node.now().saturating_add(SECOND));
+    extend().unwrap();
     let lease = node.try_acquire("a", 1, TTL).unwrap();
-    let durable = lease.durable();
-    while let Some(delta) = journal.cut() {
-        journal.apply(&delta).unwrap();
-    }
-    assert!(
-        durable.wait().unwrap() > lease.deadline(),
-        "it outlasts the term"
-    );
-    clock.advance(2 * SECOND);
-    assert_eq!(node.raise_epoch(ALL, 5), Err(ShardError::NoAuthority));
-    journal.resign();
-    journal.lead(ALL, 5).unwrap();
-    node.extend_shard_term(ALL, node.now().saturating_add(SECOND))
-        .unwrap();
+    let durable = group.run(lease.durable()).unwrap();
+    assert!(durable > lease.deadline(), "it outlasts the term");
+    group.advance(2 * SECOND);
+    group.usurp(1);
+    group.take_over(0);
+    extend().unwrap();
     assert!(lease.is_live());
 }
 
 #[test]
 fn a_range_that_has_expired_without_a_leader_leaves_both_halves() {
-    let (group, [left, right]) = (Group::new(Routing::Ranges, Span::keys("", "")), halves());
-    let part = group[0].transaction_by_id(HolderId::new(1, 1), TTL);
-    part.try_lock_byte_range(&group[0].space("index"), "a".."z", Mode::Shared)
+    let (group, [left, right]) = (Group::new(Routing::Ranges, all()), halves());
+    let mut transaction = group.begin(1);
+    let index = group.client.space("index");
+    transaction
+        .try_lock_byte_range(&index, "a".."z", Mode::Shared)
         .unwrap();
+    group.split(&left, &right);
     group.commit(0);
-    group.net.pass(40, || ());
-    group.journals[1].lead(left, 2).unwrap();
-    group.journals[1].lead(right, 2).unwrap();
-    group.commit(1);
-    assert_eq!(group.counts(), [0; 3]);
+    let size = group.snapshot(2).len();
+    group.pass(100, || ());
+    group.take_over(1);
+    assert_eq!(group.lens(), [0; 3]);
+    assert!(group.snapshot(2).len() + 64 < size, "the log has its end");
 }

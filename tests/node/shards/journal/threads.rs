@@ -9,23 +9,35 @@ use super::*;
 
 const KEYS: u64 = 24;
 
+/// Nodes on the system's clock, each with a replica of one log.
+fn replicas<const N: usize>(routing: Routing, span: &Span) -> ([Node; N], [LogReplica; N]) {
+    let node = || Node::builder("test", routing).grant_before_durable();
+    let nodes = [(); N].map(|()| node().build().unwrap());
+    let replica = |node| LogReplica::new(node, 0, span).unwrap();
+    let replicas = nodes.each_ref().map(replica);
+    (nodes, replicas)
+}
+
+fn apply(replicas: &[LogReplica], entry: &tenure::node::Proposal) {
+    for replica in replicas {
+        replica.apply(replica.applied() + 1, entry.bytes()).unwrap();
+    }
+}
+
 /// Threads that wait for nothing leave some locks. A follower has exactly those, so no change has
 /// missed its note.
 #[test]
 fn at_rest_a_follower_has_the_locks_of_its_leader() {
-    for (routing, span) in [
-        (HASHED, Span::from(ALL)),
-        (Routing::Ranges, Span::keys("", "")),
-    ] {
+    for (routing, span) in [(HASHED, Span::from(ALL)), (Routing::Ranges, all())] {
         for round in 0..5 {
-            let nodes = [(); 2].map(|()| Node::new("test", routing).unwrap());
-            let journals = nodes.each_ref().map(Journal::new);
-            let apply = |delta: Vec<u8>| {
-                for journal in &journals {
-                    journal.apply(&delta).unwrap();
+            let (nodes, replicas) = replicas::<2>(routing, &span);
+            let commit = || {
+                while let Some(proposal) = replicas[0].next_proposal().now() {
+                    apply(&replicas, &proposal);
                 }
             };
-            journals[0].lead(&span, 1).unwrap();
+            replicas[0].elected(0);
+            commit();
             let running = AtomicUsize::new(3);
             thread::scope(|scope| {
                 for owner in 0..3 {
@@ -36,11 +48,11 @@ fn at_rest_a_follower_has_the_locks_of_its_leader() {
                     });
                 }
                 while running.load(Ordering::Acquire) > 0 {
-                    journals[0].cut().map(apply);
+                    commit();
                 }
             });
-            std::iter::from_fn(|| journals[0].cut()).for_each(apply);
-            journals[1].lead(&span, 2).unwrap();
+            commit();
+            lead_alone(&replicas[1]);
             for key in (0..KEYS).map(name) {
                 let [ours, theirs] = nodes.each_ref().map(|node| node.holders(&key).unwrap());
                 assert_eq!(ours.len(), theirs.len(), "{key}");
@@ -82,8 +94,7 @@ fn churn(node: &Node, owner: u64, seed: u64) {
 /// I1 across leaders: each key has a flag, which only the holder of a durable lock sets.
 #[test]
 fn durable_locks_exclude_each_other_while_the_leader_changes_without_warning() {
-    let nodes = [(); 3].map(|()| Node::new("test", HASHED).unwrap());
-    let journals = nodes.each_ref().map(Journal::new);
+    let (nodes, replicas) = replicas::<3>(HASHED, &ALL.into());
     let (in_use, done) = ([const { AtomicBool::new(false) }; 4], AtomicUsize::new(0));
     let client = |owner: u64| {
         let (mut random, mut count) = (fastrand::Rng::with_seed(owner), 0);
@@ -129,22 +140,21 @@ fn durable_locks_exclude_each_other_while_the_leader_changes_without_warning() {
                 client(owner);
             });
         }
-        let (mut random, mut epoch, mut log) = (fastrand::Rng::with_seed(7), 0, vec![]);
+        let (mut random, mut elections, mut log) = (fastrand::Rng::with_seed(7), 0, vec![]);
         while done.load(Ordering::Acquire) < 3 {
-            let journal = &journals[random.usize(..3)];
-            if random.u8(..16) == 0 && journal.lead(ALL, epoch + 1).is_ok() {
-                epoch += 1;
+            let replica = &replicas[random.usize(..3)];
+            if random.u8(..16) == 0 {
+                replica.deposed();
+                replica.elected(elections);
+                elections += 1;
             }
-            log.extend(journal.cut());
-            // The deltas of rival leaders commit in any order.
+            log.extend(replica.next_proposal().now());
+            // The entries of rival leaders commit in any order.
             if !log.is_empty() && random.bool() {
-                let delta = log.swap_remove(random.usize(..log.len()));
-                for journal in &journals {
-                    journal.apply(&delta).unwrap();
-                }
+                apply(&replicas, &log.swap_remove(random.usize(..log.len())));
             }
             thread::yield_now();
         }
-        assert!(epoch > 3);
+        assert!(elections > 3);
     });
 }

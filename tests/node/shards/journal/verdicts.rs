@@ -1,125 +1,124 @@
-//! No call by id says `Ok` after a loss or a wound, and a durable error is the true leader's.
+//! No call of a coordinator says `Ok` after a loss or a wound, and an error is the true leader's.
 
-use tenure::{Confirmation, Prevention, TransactionPart};
-
-use super::remote::{NONE, groups, lock, part};
 use super::*;
 
-#[track_caller]
-fn assert_lost(call: &Confirmation) {
-    let is_lost = matches!(call.now(), Some(Err(TransactionError::Lost { .. })));
-    assert!(is_lost, "{call:?}");
+#[derive(Clone, Copy, Debug)]
+enum Call {
+    KeepAlive,
+    Prepare,
+    Commit,
 }
 
-#[test]
-fn a_loss_that_a_name_has_shown_fails_the_calls_without_names() {
-    for (prepares, is_upgrade) in [(true, false), (true, true), (false, false), (false, true)] {
-        for group in groups() {
-            if is_upgrade {
-                let shared = part(&group[0], 1).try_lock(LONG_NAME, Mode::Shared);
-                shared.unwrap();
-                group.commit(0);
-            }
-            let named = [(LONG_NAME, lock(&group[0], 1, 1).unwrap())];
-            group.take_over(1, 2);
-            let second = part(&group[1], 1);
-            second.try_lock("a", Mode::Exclusive).unwrap();
-            if prepares {
-                assert_lost(&second.prepare(named));
-                assert_lost(&second.keep_alive());
-                assert_lost(&second.prepare(NONE));
-            } else {
-                assert_lost(&second.commit(named));
-            }
-            assert_lost(&second.commit(NONE));
-            assert_lost(&second.within(&group.span).commit(NONE));
-            assert_eq!(group[1].len(), 0);
+const CALLS: [Call; 3] = [Call::KeepAlive, Call::Prepare, Call::Commit];
+
+impl Call {
+    async fn make(self, mut transaction: Transaction<'_>) -> Result<(), TransactionError> {
+        match self {
+            Self::KeepAlive => transaction.keep_alive_async().await.map(drop),
+            Self::Prepare => transaction.prepare_async().await,
+            Self::Commit => transaction.commit_async().await,
         }
     }
 }
 
 #[test]
-fn a_lost_range_that_a_prepare_has_named_fails_a_commit_without_names() {
-    for group in groups() {
-        let space = group[0].space("s");
-        let token = part(&group[0], 1).try_lock_byte_range(&space, "a".."z", Mode::Shared);
-        group.take_over(1, 2);
-        assert_lost(&part(&group[1], 1).prepare([(space.byte_key("a".."z"), token.unwrap())]));
-        assert_lost(&part(&group[1], 1).commit(NONE));
+fn each_call_finds_the_grant_or_upgrade_that_a_failover_has_lost() {
+    for (call, is_upgrade) in CALLS
+        .into_iter()
+        .flat_map(|call| [(call, false), (call, true)])
+    {
+        each_case(|subject, group| {
+            let mut transaction = group.begin(1);
+            if is_upgrade {
+                subject.grant(group, &mut transaction, Mode::Shared);
+                group.commit(0);
+            }
+            subject.grant(group, &mut transaction, Mode::Exclusive);
+            group.take_over(1);
+            transaction.try_lock("a", Mode::Exclusive).unwrap();
+            assert_lost(&group.run(call.make(transaction)));
+            assert_eq!(group[1].len(), 0);
+        });
     }
 }
 
 #[test]
 fn a_transaction_goes_on_once_it_has_rolled_back_the_step_of_a_lost_grant() {
-    for group in groups() {
-        let named = [(LONG_NAME, lock(&group[0], 1, 1).unwrap())];
-        group.take_over(1, 2);
-        assert_lost(&part(&group[1], 1).prepare(named));
-        part(&group[1], 1).rollback(1..2).wait().unwrap();
-        // A late copy.
-        assert_lost(&part(&group[1], 1).prepare(named));
-        assert_eq!(part(&group[1], 1).commit(NONE).now(), Some(Ok(())));
+    each_case(|subject, group| {
+        let mut transaction = group.begin(1);
+        transaction.try_lock("a", Mode::Exclusive).unwrap();
+        group.commit(0);
+        let savepoint = transaction.savepoint();
+        subject.grant(group, &mut transaction, Mode::Exclusive);
+        group.take_over(1);
+        assert_lost(&group.run(transaction.prepare_async()));
+        transaction.rollback_to(savepoint);
+        group.replay(Route::OneWay);
+        assert_eq!(group.run(transaction.commit_async()), Ok(()));
+        assert_eq!(group[1].len(), 0);
+    });
+}
+
+#[test]
+fn no_call_succeeds_after_a_wound_whose_shard_has_left() {
+    for call in CALLS {
+        let group = with_two_logs();
+        let mut younger = group.begin(9);
+        younger.try_lock("a", Mode::Exclusive).unwrap();
+        let mut older = group[0].transaction(2, TTL).with_age(1);
+        older.lock("a", Mode::Exclusive).wait().unwrap();
+        group.commit(0);
+        group.take_over(1);
+        group.run(younger.lock("z", Mode::Exclusive)).unwrap();
+        let by = Some(2.into());
+        assert_eq!(
+            group.run(call.make(younger)),
+            Err(TransactionError::Aborted { by })
+        );
     }
 }
 
 #[test]
-fn no_call_for_the_whole_node_succeeds_after_a_wound_whose_shard_has_left() {
-    let net = Net::closed(Routing::Ranges, |locks| {
-        locks.deadlock_prevention(Prevention::WoundWait)
-    });
-    let group = Group::on(net, Span::keys("", "m"));
-    let right = Span::keys("m", "");
-    group[0].open(&right, 1).unwrap();
-    let younger = part(&group[0], 1).with_age(9);
-    younger.try_lock("a", Mode::Exclusive).unwrap();
-    let older = part(&group[0], 2).with_age(1);
-    older.lock("a", Mode::Exclusive).wait().unwrap();
-    group.commit(0);
-    group.take_over(1, 2);
-
-    younger.try_lock("z", Mode::Exclusive).unwrap();
-    group.net.pass(100, || {
-        assert!(younger.keep_alive().wait().is_err());
-        assert_eq!(younger.within(&right).keep_alive().wait(), Ok(()));
-    });
-    assert!(younger.prepare(NONE).wait().is_err());
-    assert!(younger.commit(NONE).wait().is_err());
+fn an_error_waits_for_a_commit_of_the_log() {
+    for (call, is_cut_off) in CALLS
+        .into_iter()
+        .flat_map(|call| [(call, false), (call, true)])
+    {
+        for group in Group::of_each_routing() {
+            let mut transaction = group.begin(1);
+            transaction.try_lock(LONG_NAME, Mode::Exclusive).unwrap();
+            group.commit(0);
+            if is_cut_off {
+                group.usurp(1);
+            }
+            group[0].revoke(LONG_NAME).unwrap();
+            group.route(Route::Node(0));
+            let mut answer = Task::pending(call.make(transaction));
+            group.commit(0);
+            if is_cut_off {
+                group.catch_up(0);
+                assert_eq!(answer.poll(), None);
+                group.route(Route::Leader);
+                assert_eq!(group.finish(&mut answer), Ok(()));
+            } else {
+                assert_lost(&group.finish(&mut answer));
+            }
+        }
+    }
 }
 
 #[test]
-fn a_durable_error_waits_for_a_commit_of_the_log() {
-    let calls: [fn(TransactionPart<'_>) -> Confirmation; 3] = [
-        |part| part.commit(NONE),
-        |part| part.prepare(NONE),
-        |part| part.keep_alive(),
-    ];
-    for (is_cut_off, has_span) in [(true, true), (true, false), (false, true), (false, false)] {
-        for (call, group) in calls
-            .iter()
-            .flat_map(|call| groups().map(move |own| (call, own)))
-        {
-            let token = lock(&group[0], 1, 1).unwrap();
-            group.commit(0);
-            if is_cut_off {
-                group.journals[1].lead(&group.span, 2).unwrap();
-            }
-            group.net.pass(31, || drop(part(&group[1], 1).keep_alive()));
-            let mut first = part(&group[0], 1);
-            if has_span {
-                first = first.within(&group.span);
-            }
-            let answer = call(first).durable();
-            assert_eq!(answer.now(), None);
-            group.commit(usize::from(is_cut_off));
-            if is_cut_off {
-                assert_eq!(
-                    answer.now().unwrap().unwrap_err().remedy(),
-                    Remedy::Elsewhere
-                );
-                group[1].validate(LONG_NAME, token).unwrap();
-            } else {
-                assert_lost(&answer);
-            }
-        }
+fn a_leader_that_is_cut_off_does_not_call_a_session_over() {
+    for group in Group::of_each_routing() {
+        let session = group.client.session(1, TTL).unwrap();
+        let _lease = group.run(session.acquire("a")).unwrap();
+        group.usurp(1);
+        group.pass(31, || _ = group.run(session.keep_alive_async()).unwrap());
+        group.route(Route::Node(0));
+        let mut heartbeat = Task::pending(session.keep_alive_async());
+        group.catch_up(0);
+        assert_eq!(heartbeat.poll(), None);
+        group.route(Route::Leader);
+        group.finish(&mut heartbeat).unwrap();
     }
 }

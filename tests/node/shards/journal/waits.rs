@@ -7,14 +7,13 @@ use super::*;
 #[test]
 fn a_wait_ends_when_its_own_delta_is_applied_and_no_earlier() {
     let group = Group::new(HASHED, ALL);
-    let leader = &group.journals[0];
     let lease = group[0].try_acquire("a", 1, TTL).unwrap();
-    let first = leader.cut().unwrap();
+    let first = group.cut(0).unwrap();
     lease.renew(2 * TTL).unwrap();
     let deadline = promised(&group[0], 2 * TTL);
     let mut wait = Task::pending(lease.durable());
     group.apply(&first);
-    let second = leader.cut().unwrap();
+    let second = group.cut(0).unwrap();
     assert_eq!((wait.wakes(), wait.poll()), (0, None));
     group.apply(&second);
     assert_eq!((wait.wakes(), wait.poll()), (1, Some(Ok(deadline))));
@@ -26,7 +25,7 @@ fn a_wait_for_a_lock_that_is_durable_takes_no_entry() {
     let token = take(&group[0], "a");
     group.commit(0);
     let wait = group[0].durable("a", token);
-    assert_eq!(group.journals[0].cut(), None);
+    assert_eq!(group.cut(0), None);
     assert!(wait.now().unwrap().is_ok());
 }
 
@@ -34,12 +33,9 @@ fn a_wait_for_a_lock_that_is_durable_takes_no_entry() {
 fn a_stalled_log_fails_waits_until_it_commits_again() {
     let group = Group::new(HASHED, ALL);
     let token = take(&group[0], "a");
-    let (wait, stuck) = (
-        group[0].durable("a", token),
-        group.journals[0].cut().unwrap(),
-    );
-    group.net.pass(9, || assert_eq!(wait.now(), None));
-    group.net.pass(2, || ());
+    let (wait, stuck) = (group[0].durable("a", token), group.cut(0).unwrap());
+    group.pass(9, || assert_eq!(wait.now(), None));
+    group.pass(2, || ());
     assert_eq!(wait.now(), Some(Err(DurableError::Stalled)));
     let mut transaction = group[0].transaction(2, TTL);
     transaction.try_lock("b", Mode::Shared).unwrap();
@@ -57,8 +53,8 @@ fn a_slow_log_that_commits_has_not_stalled() {
     let take = |key: u64| hold(&group[0], key, 1, 100 * TTL);
     let tokens: Vec<_> = (0..10_000).map(take).collect();
     let (wait, mut deltas) = (group[0].durable(0_u64, tokens[0]), 0);
-    while let Some(delta) = group.journals[0].cut() {
-        group.net.pass(6, || ());
+    while let Some(delta) = group.cut(0) {
+        group.pass(6, || ());
         group.apply(&delta);
         deltas += 1;
     }
@@ -69,7 +65,7 @@ fn a_slow_log_that_commits_has_not_stalled() {
 #[test]
 fn a_leader_that_is_behind_does_not_take_the_lock_of_its_successor_for_lost() {
     let group = Group::new(HASHED, ALL);
-    group.journals[1].lead(ALL, 2).unwrap();
+    group.usurp(1);
     let asked = group[0].durable("a", take(&group[1], "a"));
     assert_eq!(asked.wait().unwrap_err().remedy(), Remedy::Elsewhere);
 }
@@ -77,11 +73,13 @@ fn a_leader_that_is_behind_does_not_take_the_lock_of_its_successor_for_lost() {
 #[test]
 fn a_wait_says_what_is_missing() {
     let group = Group::new(BY_CALLER, 0);
-    group[0].open(1, 1).unwrap();
     let remedy = |span: Span| group[0].flush(span).wait().unwrap_err().remedy();
-    assert_eq!(group[0].flush(0..2).wait(), Err(DurableError::NoJournal));
     assert_eq!(
-        [remedy(2.into()), remedy(Span::keys("", ""))],
+        two_shards().0.flush(0..2).wait(),
+        Err(DurableError::NoJournal)
+    );
+    assert_eq!(
+        [remedy(2.into()), remedy(all())],
         [Remedy::Elsewhere, Remedy::Fix]
     );
     let plain = LockManager::new();
@@ -110,16 +108,16 @@ fn the_next_delta_comes_for_each_kind_of_change() {
     ];
     // Too short for a time update.
     let pass = || {
-        group.net.clock.advance(SECOND / 100);
+        group.clock.advance(SECOND / 100);
         group[0].advance();
     };
     for change in changes {
         pass();
         pass();
-        let mut next = Task::pending(group.journals[0].next());
+        let mut next = Task::pending(group.leading().next_proposal());
         change();
         pass();
         assert!(next.wakes() > 0);
-        group.apply(&next.poll().unwrap());
+        group.apply(next.poll().unwrap().bytes());
     }
 }
