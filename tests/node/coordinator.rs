@@ -11,6 +11,7 @@ mod leases;
 mod limits;
 mod losses;
 mod messages;
+mod moves;
 mod order;
 mod programs;
 mod recipes;

@@ -2,7 +2,6 @@
 
 mod across;
 mod awaited;
-mod by_id;
 mod epochs;
 mod exports;
 mod following;
@@ -20,8 +19,6 @@ mod retries;
 mod routing;
 mod spaces;
 mod terms;
-mod unknown;
-mod unseen;
 
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use tenure::Mode::{Exclusive, Shared};
-use tenure::node::{Journal, Node, Routing, Span};
+use tenure::node::{LogReplica, Node, Routing, Span};
 use tenure::{HashSeed, LockManager, ManualClock, Prevention};
 
 const TTL: Duration = Duration::from_secs(1);
@@ -99,6 +99,14 @@ fn deliver(
     }
 }
 
+fn commit(logs: &[LogReplica]) {
+    for log in logs {
+        while let Some(proposal) = log.next_proposal().now() {
+            log.apply(log.applied() + 1, proposal.bytes()).unwrap();
+        }
+    }
+}
+
 /// Runs two callers, and returns the number of their commits. The low five bits of `variant` choose
 /// the routing, a journal, `receive` in place of `receive_with`, a second server, and wound-wait.
 pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
@@ -119,14 +127,18 @@ pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
     };
     let client = node().coordinating().build().unwrap();
     let servers = [(); 2].map(|()| node().build().unwrap());
-    let journals = has_journal.then(|| servers.each_ref().map(Journal::new));
     let server_of = |span: &Span| usize::from(has_two && shards[1].contains(span));
-    for (shard, epoch) in shards.iter().zip(1..) {
-        match &journals {
-            Some(journals) => journals[server_of(shard)].lead(shard, epoch).unwrap(),
-            None => servers[server_of(shard)].open(shard, epoch).unwrap(),
+    let mut logs = vec![];
+    for (shard, number) in shards.iter().zip(1..) {
+        let server = &servers[server_of(shard)];
+        if has_journal {
+            logs.push(LogReplica::new(server, number, shard).unwrap());
+        } else {
+            server.open(shard, number).unwrap();
         }
     }
+    logs.iter().for_each(|log| log.elected(0));
+    commit(&logs);
     let (transport, requests) = channel();
     let (responder, replies) = channel();
     client.forward_with(TTL, move |call| _ = transport.send(call));
@@ -158,17 +170,14 @@ pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
             let server = &servers[server_of(call.span())];
             deliver(server, call.bytes(), &mut change, polls, &responder);
         }
-        for journal in journals.iter().flatten() {
-            while let Some(delta) = journal.cut() {
-                journal.apply(&delta).unwrap();
-            }
-        }
+        commit(&logs);
         for reply in replies.try_iter() {
             deliver(&client, &reply, &mut change, polls, &responder);
         }
     }
     // A changed request may have locked a key for years. Without replies, each call has to end.
     assert!((0..ROUNDS).any(|_| pass(TTL)), "a caller hangs");
+    logs.iter().for_each(LogReplica::deposed);
     for server in &servers {
         for shard in server.shards() {
             server.close(shard.span).unwrap();

@@ -334,13 +334,3 @@ fn a_durable_deadline_allows_for_a_fast_successor() {
     world.relocate(1, 2);
     skewed.assert_held_until(durable.now().unwrap().unwrap());
 }
-
-#[test]
-fn the_deadline_of_a_moved_guard_allows_for_a_fast_next_node() {
-    let skewed = Skewed::new(false);
-    let world = &skewed.world;
-    world.network().is_instant = true;
-    let lease = world.nodes[1].try_acquire("k", 1, LONG_TTL).unwrap();
-    world.relocate(1, 2);
-    skewed.assert_held_until(lease.deadline());
-}

@@ -121,6 +121,8 @@ impl Timed {
                 Node::builder("bank", Routing::Ranges).locks(locks.hash_seed(HashSeed::new(7)));
             if at == 0 || at >= CLIENT {
                 node = node.coordinating();
+            } else {
+                node = node.grant_before_durable();
             }
             let node = node.build().unwrap();
             let transport = transport.clone();

@@ -128,12 +128,7 @@ fn savepoints_unlocks_and_restarts_reach_all_nodes() {
 
     transaction.restart();
     assert!(transaction.try_lock("a", Exclusive).unwrap() > write);
-    let id = transaction.detach();
-    world.nodes[0]
-        .transaction_by_id(id, TTL)
-        .abort()
-        .wait()
-        .unwrap();
+    assert!(transaction.handle().abort());
     assert_eq!(world.locks(), 0);
 }
 

@@ -78,7 +78,7 @@ impl World {
         Self::with(has_journals, |locks| locks)
     }
 
-    /// Node 1 serves without coordinating.
+    /// Node 1 does not coordinate, so its guards are local.
     pub(crate) fn with(has_journals: bool, options: impl Fn(Builder) -> Builder) -> Arc<Self> {
         let clock = ManualClock::new();
         let node = |at| {
@@ -89,9 +89,12 @@ impl World {
                     .hash_seed(HashSeed::new(7)),
             );
             let node = Node::builder("bank", Routing::Ranges).locks(locks);
-            if at == 1 { node } else { node.coordinating() }
-                .build()
-                .unwrap()
+            let node = if at == 1 {
+                node.grant_before_durable()
+            } else {
+                node.coordinating()
+            };
+            node.build().unwrap()
         };
         let nodes: Vec<_> = (0..4).map(node).collect();
         let mut journals: Vec<Vec<_>> = vec![];

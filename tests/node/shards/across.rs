@@ -1,6 +1,7 @@
 //! Transactions, sessions and `acquire_all` that span the shards of a node.
 
-use tenure::{SessionError, TransactionError};
+use tenure::{Prevention, SessionError, TransactionError};
+use tenure_test_support::setup::on;
 
 use super::*;
 
@@ -227,17 +228,22 @@ fn a_rollback_keeps_a_resumed_lock_and_a_second_resumption_is_refused() {
 
 #[test]
 fn a_prepared_transaction_is_not_wounded_before_or_after_its_resumption() {
-    let net = Net::with(BY_CALLER, 0, |locks| {
-        locks.deadlock_prevention(tenure::Prevention::WoundWait)
+    let [from, to] = [(); 2].map(|()| {
+        let locks = on(&ManualClock::new()).deadlock_prevention(Prevention::WoundWait);
+        Node::builder("test", BY_CALLER)
+            .locks(locks)
+            .build()
+            .unwrap()
     });
-    let key = net[0].shard(0).key("row");
-    let mut young = net[0].transaction(1, TTL).with_age(9);
+    from.open(0, 1).unwrap();
+    let key = from.shard(0).key("row");
+    let mut young = from.transaction(1, TTL).with_age(9);
     young.try_lock(key, Mode::Exclusive).unwrap();
     young.prepare().unwrap();
-    net.hand_over(0, 0, 1);
-    let mut old = net[1].transaction(2, TTL).with_age(1);
+    move_shard(&from, &to, 0, 2);
+    let mut old = to.transaction(2, TTL).with_age(1);
     let mut waiting = Task::pending(old.lock(key, Mode::Exclusive));
-    let mut after = net[1].transaction(1, TTL);
+    let mut after = to.transaction(1, TTL);
     after.resume(young.take_moved()).unwrap();
     assert!(waiting.poll().is_none());
     assert_eq!(after.commit(), Ok(()));

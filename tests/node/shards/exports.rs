@@ -206,3 +206,31 @@ fn shards_move_together_out_of_a_large_table() {
         assert_eq!(here.release(key, token), Ok(()));
     }
 }
+
+/// The file has each list of format 3. Its transactions and its session had no coordinator, so
+/// their locks end at their deadlines.
+#[test]
+fn an_export_of_format_3_is_read() {
+    let clock = ManualClock::new();
+    let locks = LockManager::builder().clock(clock.clone());
+    let node = Node::builder("test", Routing::Hashed { slots: 4 });
+    let node = node.locks(locks.introspection(true)).build().unwrap();
+    let export = Export::from_bytes(include_bytes!("format-3.export")).unwrap();
+    node.import(&export, 20).unwrap();
+    let held = ["a", "b", "c", "d", "e", LONG_NAME].map(|key| {
+        let holder = node.holder(key).unwrap();
+        holder.map(|holder| (holder.owner.0, holder.mode))
+    });
+    let expected = [
+        Some((1, Mode::Shared)),
+        None,
+        Some((1, Mode::Permit { of: 2 })),
+        None,
+        Some((3, Mode::Exclusive)),
+        Some((4, Mode::Exclusive)),
+    ];
+    assert_eq!(held, expected);
+    assert!(format!("{:?}", node.snapshot()).contains(LONG_NAME));
+    clock.advance(TTL + SECOND);
+    assert_eq!(node.iter().count(), 0);
+}

@@ -1,6 +1,6 @@
 //! The faster hash of names: stored data keeps its hash, and nodes that differ refuse each other.
 
-use tenure::node::Journal;
+use tenure::node::LogReplica;
 use tenure::{Checkpoint, HashSeed, Key, KeyHash, RestoreError, ToKey};
 
 use super::*;
@@ -67,11 +67,11 @@ fn a_shard_moves_between_nodes_with_the_same_hash_only() {
 }
 
 #[test]
-fn a_journal_refuses_the_deltas_of_a_node_with_another_hash() {
-    let [leader, other] = [KeyHash::Xxh3, KeyHash::SipHash].map(|hash| hashing(hash, BY_CALLER));
-    let journal = Journal::new(&leader);
-    journal.lead(3, 1).unwrap();
-    let refusal = Journal::new(&other).apply(&journal.cut().unwrap());
+fn a_replica_refuses_the_entries_of_a_node_with_another_hash() {
+    let [leader, other] = [KeyHash::Xxh3, KeyHash::SipHash]
+        .map(|hash| LogReplica::new(&hashing(hash, BY_CALLER), 0, 3).unwrap());
+    leader.elected(0);
+    let refusal = other.apply(1, leader.next_proposal().now().unwrap().bytes());
     assert!(refusal.unwrap_err().to_string().contains("`key_hash`"));
 }
 

@@ -7,7 +7,6 @@ mod formats;
 mod idle;
 mod leads;
 mod mistakes;
-mod ranges;
 mod replays;
 mod slow;
 mod threads;
@@ -33,9 +32,11 @@ fn right() -> Span {
     Span::keys("m", "")
 }
 
+/// Its guards are local, so a test decides when their changes commit.
 fn node(clock: &ManualClock) -> Node {
     Node::builder("test", Routing::Ranges)
         .locks(on(clock))
+        .grant_before_durable()
         .build()
         .unwrap()
 }

@@ -353,12 +353,15 @@ fn the_upgrade_of_a_lease_that_has_ended_with_its_name_says_that_it_is_over() {
 
 #[test]
 fn a_guard_whose_name_has_gone_does_not_call_its_moved_lease_expired() {
-    let net = Net::new(Routing::Ranges, all_keys());
-    let lease = net[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
-    net.hand_over(all_keys(), 0, 1);
-    net.pass(200, || {
-        net[1].renew(LONG_NAME, lease.token(), TTL).unwrap();
-    });
+    let clock = ManualClock::new();
+    let (from, to) = (large_node(&clock), node(Routing::Ranges, &clock));
+    let lease = from.try_acquire(LONG_NAME, 1, TTL).unwrap();
+    move_shard(&from, &to, all_keys(), 2);
+    for _ in 0..200 {
+        clock.advance(SECOND);
+        drive(&from);
+        to.renew(LONG_NAME, lease.token(), TTL).unwrap();
+    }
     assert_eq!(lease.renew(TTL).unwrap_err().remedy(), Remedy::Elsewhere);
     assert_eq!(lease.release().unwrap_err().remedy(), Remedy::Elsewhere);
 }

@@ -1,237 +1,173 @@
 //! The commit of a range whose pieces may have crashed, and move and merge between its calls.
 
+use std::sync::mpsc::{self, Receiver};
+
 use fastrand::Rng;
-use tenure::{FencingToken, HolderId, Key, Transaction, TransactionError, TransactionPart};
+use tenure::TransactionError;
+use tenure::node::Forwarded;
+use tenure_test_support::effort::sample;
+use tenure_test_support::setup::on;
 
 use super::*;
 
 const PIECES: usize = 4;
 const BOUNDS: [&str; PIECES + 1] = ["", "g", "m", "s", ""];
 
-fn part(node: &Node) -> TransactionPart<'_> {
-    node.transaction_by_id(HolderId::new(1, 1), TTL)
-}
-
 fn shard(piece: usize) -> Span {
     Span::keys(BOUNDS[piece], BOUNDS[piece + 1])
 }
 
-/// A range with a piece in each shard.
+/// Three nodes with a shard for each piece, and the calls of their client.
 struct Divided {
-    net: Net,
-    lock: (Key, FencingToken),
+    clock: ManualClock,
+    nodes: [Node; 3],
+    client: Node,
+    calls: Receiver<Forwarded>,
     epoch: u64,
-    nodes: [usize; PIECES],
-    /// The piece that has crashed before the commit.
-    lost: Option<usize>,
-    has_reported_loss: bool,
+    /// The node of each piece.
+    homes: [usize; PIECES],
     /// For the message of a failure.
     steps: Vec<String>,
 }
 
 impl Divided {
     fn new() -> Self {
-        let net = Net::closed(Routing::Ranges, |locks| locks);
+        let clock = ManualClock::new();
+        let builder = || Node::builder("test", Routing::Ranges).locks(on(&clock));
+        let nodes = [(); 3].map(|()| builder().build().unwrap());
         for piece in 0..PIECES {
-            net[0].open(shard(piece), 1).unwrap();
+            nodes[0].open(shard(piece), 1).unwrap();
         }
-        let space = net[0].space("names");
-        let part = part(&net[0]);
-        let token = part.try_lock_byte_range(&space, "c".."w", Mode::Exclusive);
+        let client = builder().coordinating().build().unwrap();
+        let (transport, calls) = mpsc::channel();
+        client.forward_with(TTL, move |call| _ = transport.send(call));
         Self {
-            lock: (space.byte_key("c".."w"), token.unwrap()),
-            net,
+            clock,
+            nodes,
+            client,
+            calls,
             epoch: 1,
-            nodes: [0; PIECES],
-            lost: None,
-            has_reported_loss: false,
+            homes: [0; PIECES],
             steps: vec![],
         }
     }
 
     fn move_to(&mut self, piece: usize, to: usize) {
-        let from = std::mem::replace(&mut self.nodes[piece], to);
+        let from = std::mem::replace(&mut self.homes[piece], to);
         if from != to {
             self.steps.push(format!("move {piece} to {to}"));
             self.epoch += 1;
-            move_shard(&self.net[from], &self.net[to], shard(piece), self.epoch);
+            move_shard(&self.nodes[from], &self.nodes[to], shard(piece), self.epoch);
         }
     }
 
-    /// The shard opens again without its locks.
-    fn crash(&mut self, piece: usize) {
-        self.steps.push(format!("crash {piece}"));
-        let node = &self.net[self.nodes[piece]];
+    /// The shard opens on that node, without its locks.
+    fn crash(&mut self, piece: usize, to: usize) {
+        self.steps.push(format!("crash {piece}, open on {to}"));
+        let from = std::mem::replace(&mut self.homes[piece], to);
         self.epoch += 1;
-        node.close(shard(piece)).unwrap();
-        node.open(shard(piece), self.epoch).unwrap();
-        self.lost = Some(piece);
+        self.nodes[from].close(shard(piece)).unwrap();
+        self.nodes[to].open(shard(piece), self.epoch).unwrap();
     }
 
     /// Merges a shard with the next one, runs `then`, and splits them again.
     fn merged(&mut self, piece: usize, then: impl FnOnce(&mut Self)) {
-        let (at, left, right) = (self.nodes[piece], shard(piece), shard(piece + 1));
+        let (at, left, right) = (self.homes[piece], shard(piece), shard(piece + 1));
         self.move_to(piece + 1, at);
         self.steps.push(format!("merge {piece}"));
         self.epoch += 2;
-        self.net[at].merge(&left, &right, self.epoch - 1).unwrap();
+        self.nodes[at].merge(&left, &right, self.epoch - 1).unwrap();
         then(self);
         self.steps.push("split".into());
-        self.net[at].split(&left, &right, self.epoch).unwrap();
+        self.nodes[at].split(&left, &right, self.epoch).unwrap();
     }
 
-    fn commit(&mut self, piece: usize) {
-        let (at, span) = (self.nodes[piece], shard(piece));
-        let part = part(&self.net[at]).within(&span);
-        let answer = part.commit([self.lock]).now();
-        self.steps.push(format!("commit {piece}: {answer:?}"));
-        let is_right = match answer {
-            Some(Ok(())) => self.lost != Some(piece) || self.has_reported_loss,
-            Some(Err(TransactionError::Lost { .. })) => {
-                self.has_reported_loss = true;
-                self.lost.is_some()
-            }
-            _ => false,
+    /// Takes the next call to the node of its first key. Without a call, time passes for a retry.
+    fn deliver(&mut self, is_answered: bool) {
+        let Ok(call) = self.calls.try_recv() else {
+            self.clock.advance(SECOND / 10);
+            self.client.advance();
+            return;
         };
-        assert!(is_right, "{:#?}", self.steps);
+        let (start, _) = call.span().as_keys().unwrap();
+        let piece = BOUNDS[1..PIECES].partition_point(|bound| bound.as_bytes() <= start);
+        self.steps.push(format!("call {piece}: {is_answered}"));
+        let answer = self.nodes[self.homes[piece]].receive(call.bytes());
+        if is_answered {
+            call.answer(&answer.unwrap().unwrap()).unwrap();
+        }
+    }
+
+    fn run<F: Future>(&mut self, mut task: Task<F>) -> F::Output {
+        loop {
+            if let Some(output) = task.poll() {
+                return output;
+            }
+            self.deliver(true);
+        }
     }
 }
 
 /// I1.
 #[test]
-fn some_commit_says_lost_if_and_only_if_a_piece_was_lost() {
-    for seed in 0..300 {
+fn a_commit_says_lost_if_and_only_if_a_piece_was_lost() {
+    for seed in 0..sample(1_000) {
         let mut rng = Rng::with_seed(seed);
         let mut range = Divided::new();
+        let client = range.client.clone();
+        let (mut scan, space) = (client.transaction(1, TTL), client.space("names"));
+        let lock = scan.lock_byte_range(&space, "c".."w", Mode::Exclusive);
+        range.run(Task::new(lock)).unwrap();
         for piece in 0..PIECES {
             range.move_to(piece, rng.usize(..3));
         }
-        if rng.bool() {
-            range.crash(rng.usize(..PIECES));
+        let is_lost = rng.bool();
+        if is_lost {
+            range.crash(rng.usize(..PIECES), rng.usize(..3));
         }
-        for _ in 0..8 {
+
+        let commit = Task::pending(scan.commit_async());
+        for _ in 0..16 {
             let piece = rng.usize(..PIECES);
             let left = piece.min(PIECES - 2);
-            match rng.u8(..4) {
+            match rng.u8(..5) {
                 0 => range.move_to(piece, rng.usize(..3)),
                 1 => range.merged(left, |_| ()),
-                2 => range.merged(left, |range| range.commit(left + rng.usize(..2))),
-                _ => range.commit(piece),
+                2 => range.merged(left, |range| range.deliver(rng.bool())),
+                _ => range.deliver(rng.bool()),
             }
         }
-        for piece in 0..PIECES {
-            range.commit(piece);
+        let answer = range.run(commit);
+        let is_right = match answer {
+            Ok(()) => !is_lost,
+            Err(TransactionError::Lost { .. }) => is_lost,
+            Err(_) => false,
+        };
+        assert!(is_right, "seed {seed}: {answer:?} {:#?}", range.steps);
+        for _ in 0..50 {
+            range.deliver(true);
         }
-        assert_eq!(range.net.lens(), [0; 3], "{:#?}", range.steps);
+        let is_free = range.nodes.iter().all(|node| node.is_empty());
+        assert!(is_free, "seed {seed}: {:#?}", range.steps);
     }
 }
 
+/// I1. The node can't know whether another one has that piece.
 #[test]
-fn a_commit_without_a_span_finds_a_lost_piece_beside_released_ones() {
-    let mut range = Divided::new();
-    range.move_to(3, 1);
-    range.crash(3);
-    range.commit(0);
-    range.move_to(3, 0);
-    let (key, token) = range.lock;
-    let commit = part(&range.net[0]).commit([range.lock]);
-    assert_eq!(
-        commit.now(),
-        Some(Err(TransactionError::Lost { key, token }))
-    );
-}
-
-#[test]
-fn a_forwarded_commit_finds_a_lost_piece_that_its_coordinator_has_not_named() {
-    let mut range = Divided::new();
-    for piece in 0..3 {
-        range.move_to(piece, 1);
-    }
-    range.move_to(3, 2);
-    range.crash(3);
-    for piece in 0..3 {
-        range.commit(piece);
-    }
-    range.move_to(3, 1);
-    let (key, token) = range.lock;
-    let commit = part(&range.net[0]).commit([range.lock; 0]);
-    assert_eq!(
-        commit.now(),
-        Some(Err(TransactionError::Lost { key, token }))
-    );
-}
-
-#[test]
-fn each_retry_of_a_commit_finds_a_piece_that_has_closed_without_an_export() {
-    for at in [0, 2] {
-        let mut range = Divided::new();
-        range.net[0].close(shard(3)).unwrap();
-        range.net[1].open(shard(3), 2).unwrap();
-        range.move_to(0, at);
-        let (key, token) = range.lock;
-        for _ in 0..2 {
-            let commit = part(&range.net[at]).commit([range.lock]);
-            assert_eq!(
-                commit.now(),
-                Some(Err(TransactionError::Lost { key, token }))
-            );
-        }
-    }
-}
-
-/// A guard on the first node with a range in its first two shards.
-fn guard(net: &Net) -> Transaction<'_> {
+fn a_local_guard_is_not_prepared_after_a_piece_has_closed_without_an_export() {
     for piece in 0..2 {
-        net[0].open(shard(piece), 1).unwrap();
+        let node = node(Routing::Ranges, &ManualClock::new());
+        node.open(shard(0), 1).unwrap();
+        node.open(shard(1), 1).unwrap();
+        let mut guard = node.transaction(1, TTL);
+        guard
+            .try_lock_byte_range(&node.space("names"), "c".."k", Mode::Exclusive)
+            .unwrap();
+        node.close(shard(piece)).unwrap();
+        let prepared = guard.prepare();
+        assert!(
+            matches!(prepared, Err(TransactionError::Moved { .. })),
+            "{prepared:?}"
+        );
     }
-    let mut guard = net[0].transaction(1, TTL);
-    let space = net[0].space("names");
-    guard
-        .try_lock_byte_range(&space, "c".."k", Mode::Exclusive)
-        .unwrap();
-    guard
-}
-
-/// I1.
-#[test]
-fn a_guard_is_not_prepared_after_a_piece_has_closed_without_an_export() {
-    for piece in 0..2 {
-        let net = Net::closed(Routing::Ranges, |locks| locks);
-        let mut guard = guard(&net);
-        net[0].close(shard(piece)).unwrap();
-        net[1].open(shard(piece), 2).unwrap();
-        assert!(matches!(
-            guard.prepare(),
-            Err(TransactionError::Lost { .. })
-        ));
-    }
-}
-
-#[test]
-fn the_commit_of_a_guard_finds_no_loss_in_a_piece_that_returns_meanwhile() {
-    let net = Net::closed(Routing::Ranges, |locks| locks);
-    let mut guard = guard(&net);
-    net.hand_over(shard(0), 0, 1);
-    guard.prepare().unwrap();
-    // From now on, the node waits for its calls, and all are lost.
-    net[0].stop_forwarding();
-    net[0].forward_with(TTL, drop);
-    let mut commit = Task::pending(guard.commit_async());
-    net.hand_over(shard(0), 1, 0);
-    net.pass(2, || ());
-    assert_eq!((commit.poll(), net.lens()), (Some(Ok(())), [0; 3]));
-}
-
-/// I1.
-#[test]
-fn a_guard_is_not_prepared_before_the_verdict_on_a_piece_that_it_has_unlocked() {
-    let net = Net::closed(Routing::Ranges, |locks| locks);
-    let mut guard = guard(&net);
-    net[0].close(shard(1)).unwrap();
-    net[1].open(shard(1), 2).unwrap();
-    net[0].stop_forwarding();
-    net[0].forward_with(TTL, drop);
-    let key = net[0].space("names").byte_key("c".."k");
-    drop(Task::pending(guard.unlock_async(key)));
-    assert_eq!(Task::new(guard.prepare_async()).poll(), None);
 }

@@ -1,6 +1,6 @@
 //! The term of a node, and those of its shards.
 
-use tenure::{HolderId, Loss, Remedy, SessionError, TransactionError, ValidateError};
+use tenure::{Loss, Remedy, SessionError, TransactionError, ValidateError};
 
 use super::*;
 
@@ -226,14 +226,12 @@ fn a_node_without_a_term_still_says_which_shards_and_locks_it_does_not_have() {
         node.close(&shard).unwrap();
         for _ in 0..2 {
             let (space, mut transaction) = (node.space("index"), node.transaction(2, TTL));
-            let part = node.transaction_by_id(HolderId::new(3, 1), TTL);
             let errors = [
                 node.try_acquire(LONG_NAME, 2, TTL).err(),
                 node.acquire(LONG_NAME, 2, TTL).wait().err(),
                 node.acquire_all([LONG_NAME, "b"], 2, TTL).wait().err(),
                 transaction.try_lock(LONG_NAME, Mode::Shared).err(),
                 transaction.try_lock_range(&space, 1..9, Mode::Shared).err(),
-                part.try_lock(LONG_NAME, Mode::Shared).err(),
             ];
             let closed = Some(not_served(ShardState::Closed, 1));
             assert!(errors.iter().all(|error| *error == closed), "{errors:?}");

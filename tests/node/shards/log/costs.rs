@@ -1,20 +1,84 @@
 //! An entry has what has changed, whatever else its keys, holders and shards have.
 
-use tenure::{FencingToken, HolderId, Mode, TransactionPart};
+use std::sync::mpsc::{self, Receiver};
+
+use tenure::node::Forwarded;
+use tenure::{Mode, Transaction};
+use tenure_test_support::task::Task;
 
 use super::*;
 
 const IX: Mode = Mode::IntentionExclusive;
+/// After this time, a grant is logged although no caller waits for that.
+const DEFERRAL: Duration = Duration::from_millis(100);
 
-fn part(node: &Node, owner: u64) -> TransactionPart<'_> {
-    node.transaction_by_id(HolderId::new(owner, 1), HOUR)
+/// A coordinator of the keys of log 0.
+struct Client {
+    node: Node,
+    calls: Receiver<Forwarded>,
+}
+
+impl Client {
+    fn of(logs: &Logs) -> Self {
+        let node = Node::builder("test", Routing::Ranges).locks(on(&logs.clock));
+        let node = node.coordinating().build().unwrap();
+        let (transport, calls) = mpsc::channel();
+        node.forward_with(HOUR, move |call| _ = transport.send(call));
+        Self { node, calls }
+    }
+
+    fn begin(&self, owner: u64) -> Transaction<'_> {
+        self.node.transaction(owner, HOUR)
+    }
+
+    /// Takes its calls to the leader, and commits nothing. False if there was none.
+    fn deliver(&self, logs: &Logs, is_answered: bool) -> bool {
+        let leader = logs.node(logs.servers(KEY)[0]);
+        let calls: Vec<_> = self.calls.try_iter().collect();
+        let has_calls = !calls.is_empty();
+        for call in calls {
+            let bytes = call.bytes().to_vec();
+            let reply = move |answer: Vec<u8>| {
+                if is_answered {
+                    call.answer(&answer).unwrap();
+                }
+            };
+            leader.receive_with(&bytes, reply).unwrap();
+        }
+        has_calls
+    }
+
+    /// Delivers and commits until the call has ended. Time passes only for a retry.
+    fn run<F: Future>(&self, logs: &mut Logs, call: F) -> F::Output {
+        self.finish(logs, Task::new(call))
+    }
+
+    fn finish<F: Future>(&self, logs: &mut Logs, mut task: Task<F>) -> F::Output {
+        loop {
+            if let Some(output) = task.poll() {
+                return output;
+            }
+            if !self.deliver(logs, true) {
+                logs.clock.advance(SECOND / 10);
+                self.node.advance();
+            }
+            logs.settle();
+        }
+    }
+
+    /// The bytes that a heartbeat logs, half a TTL from now.
+    fn later_heartbeat(&self, logs: &mut Logs, transaction: &Transaction<'_>) -> usize {
+        logs.clock.advance(HOUR / 2);
+        logs.bytes_of(|logs| _ = self.run(logs, transaction.keep_alive_async()).unwrap())
+    }
 }
 
 impl Logs {
-    /// Commits all changes, and returns the bytes of their entries.
-    fn bytes(&mut self) -> usize {
+    /// Commits all changes of the work, and returns the bytes of their entries.
+    fn bytes_of(&mut self, work: impl FnOnce(&mut Self)) -> usize {
         let before = self.entries[0].len();
-        self.settle();
+        work(self);
+        self.pass(DEFERRAL);
         self.entries[0][before..].iter().map(Vec::len).sum()
     }
 
@@ -29,53 +93,54 @@ impl Logs {
     }
 }
 
-/// Runs the scenario beside no holders of [`KEY`], and beside many. It returns its bytes.
+/// Compares the bytes of the scenario beside few holders of [`KEY`], and beside many.
 #[track_caller]
-fn assert_independent_of_others(scenario: impl Fn(&mut Logs, &Node) -> usize) {
-    let [alone, beside_some, beside_many] = [0, 100, 1000].map(|others| {
+fn assert_independent_of_others(scenario: impl Fn(&mut Logs, &Client)) {
+    let [few, some, many] = [20, 100, 400].map(|others| {
         let mut logs = Logs::new();
-        let node = logs.node(0);
+        let client = Client::of(&logs);
         for owner in 0..others {
-            part(&node, 10 + owner).try_lock(KEY, IX).unwrap();
+            let mut other = client.begin(10 + owner);
+            client.run(&mut logs, other.lock(KEY, IX)).unwrap();
+            let _ = other.detach();
         }
-        logs.settle();
-        let bytes = scenario(&mut logs, &node);
+        logs.pass(DEFERRAL);
+        let bytes = logs.bytes_of(|logs| scenario(logs, &client));
         logs.assert_replicated();
         bytes
     });
-    assert!(beside_some < alone + 80, "{beside_some}, {alone}");
-    assert!(beside_many < alone + 80, "{beside_many}, {alone}");
+    assert!(some < few + 80 && many < few + 80, "{few}, {some}, {many}");
 }
 
 #[test]
 fn a_transaction_logs_no_other_holder_of_its_table() {
     for ending in ["commit", "abort", "rollback"] {
-        assert_independent_of_others(|logs, node| {
-            let token = part(node, 1).at_step(1).try_lock(KEY, IX).unwrap();
-            let mut bytes = logs.bytes();
+        assert_independent_of_others(|logs, client| {
+            let mut transaction = client.begin(1);
+            client.run(logs, transaction.lock(KEY, IX)).unwrap();
             logs.clock.advance(SECOND / 100);
-            part(node, 1).keep_alive().wait().unwrap();
-            bytes += logs.bytes();
-            let end = match ending {
-                "commit" => part(node, 1).commit([(KEY, token)]),
-                "abort" => part(node, 1).abort(),
-                _ => part(node, 1).rollback(1..2),
-            };
-            end.wait().unwrap();
-            bytes + logs.bytes()
+            client.run(logs, transaction.keep_alive_async()).unwrap();
+            match ending {
+                "commit" => client.run(logs, transaction.commit_async()).unwrap(),
+                "abort" => drop(transaction),
+                _ => assert_eq!(client.run(logs, transaction.unlock_async(KEY)), Ok(true)),
+            }
+            client.deliver(logs, true);
+            let holders = logs.node(0).holders(KEY).unwrap();
+            assert!(holders.iter().all(|holder| holder.owner != 1.into()));
         });
     }
 }
 
 #[test]
 fn a_guard_with_options_logs_no_other_holder_of_its_key() {
-    assert_independent_of_others(|logs, node| {
+    assert_independent_of_others(|logs, _| {
+        let node = logs.node(0);
         let request = |owner: u64| node.acquire(KEY, owner, HOUR).mode(IX).lock_delay(SECOND);
         let lease = request(1).wait().unwrap();
-        let bytes = logs.bytes();
+        logs.settle();
         drop(lease);
         let _ = request(2).wait().unwrap().detach();
-        bytes + logs.bytes()
     });
 }
 
@@ -83,16 +148,12 @@ fn a_guard_with_options_logs_no_other_holder_of_its_key() {
 fn a_heartbeat_logs_no_lock_and_prolongs_all() {
     let [one, many] = [1, 1000].map(|count| {
         let mut logs = Logs::new();
-        let node = logs.node(0);
-        for key in 0..count {
-            part(&node, 1)
-                .try_lock(format!("{KEY}/{key}"), Mode::Shared)
-                .unwrap();
-        }
-        logs.settle();
-        logs.clock.advance(HOUR / 2);
-        part(&node, 1).keep_alive().wait().unwrap();
-        let bytes = logs.bytes();
+        let client = Client::of(&logs);
+        let mut transaction = client.begin(1);
+        let keys = (0..count).map(|key| (format!("{KEY}/{key}"), Mode::Shared));
+        client.run(&mut logs, transaction.lock_all(keys)).unwrap();
+        logs.pass(DEFERRAL);
+        let bytes = client.later_heartbeat(&mut logs, &transaction);
         logs.clock.advance(3 * HOUR / 4);
         logs.elect(1);
         assert_eq!(logs.node(1).len(), count, "I5");
@@ -101,35 +162,30 @@ fn a_heartbeat_logs_no_lock_and_prolongs_all() {
     assert!(many < one + 8, "{many}, {one}");
 }
 
-/// Durable locks of the transaction: rows that it has read and then written, and ranges. Returns
-/// the rows with their first tokens.
-fn read_and_write(logs: &mut Logs, node: &Node, count: u64) -> Vec<(String, FencingToken)> {
-    let space = node.space("names");
-    let mut rows = vec![];
+/// A transaction with durable locks: rows that it has read and then written, and ranges.
+fn read_and_write<'c>(logs: &mut Logs, client: &'c Client, count: u64) -> Transaction<'c> {
+    let (mut transaction, space) = (client.begin(1), client.node.space("names"));
     for at in 0..count {
         let row = format!("{KEY}/{at}");
-        let read = part(node, 1).at_step(3 * at).try_lock(&row, Mode::Shared);
-        logs.settle();
-        let write = part(node, 1).at_step(3 * at + 1);
-        write.try_lock(&row, Mode::Exclusive).unwrap();
-        let scan = part(node, 1).at_step(3 * at + 2);
+        for mode in [Mode::Shared, Mode::Exclusive] {
+            client.run(logs, transaction.lock(&row, mode)).unwrap();
+            logs.pass(DEFERRAL);
+        }
         let range = row.clone()..format!("{row}!");
-        let range = scan.lock_byte_range(&space, range, Mode::Shared);
-        range.wait().unwrap();
-        rows.push((row, read.unwrap()));
+        let scan = transaction.lock_byte_range(&space, range, Mode::Shared);
+        client.run(logs, scan).unwrap();
     }
-    logs.settle();
-    rows
+    logs.pass(DEFERRAL);
+    transaction
 }
 
 #[test]
 fn a_heartbeat_prolongs_ranges_and_upgrades_on_the_followers() {
     let mut logs = Logs::new();
-    let node = logs.node(0);
-    read_and_write(&mut logs, &node, 20);
-    logs.clock.advance(HOUR / 2);
-    part(&node, 1).keep_alive().wait().unwrap();
-    assert!(logs.bytes() < 200);
+    let client = Client::of(&logs);
+    let transaction = read_and_write(&mut logs, &client, 20);
+    let bytes = client.later_heartbeat(&mut logs, &transaction);
+    assert!(bytes < 200, "{bytes}");
     logs.clock.advance(3 * HOUR / 4);
     logs.elect(1);
     assert_eq!(logs.node(1).len(), 40, "I5");
@@ -138,14 +194,14 @@ fn a_heartbeat_prolongs_ranges_and_upgrades_on_the_followers() {
 #[test]
 fn a_heartbeat_of_ranges_survives_a_split_before_its_cut() {
     let mut logs = Logs::new();
-    let node = logs.node(0);
-    read_and_write(&mut logs, &node, 2);
+    let client = Client::of(&logs);
+    let transaction = read_and_write(&mut logs, &client, 2);
     logs.clock.advance(HOUR / 2);
     let _split = logs.replica(0).split(left(), right());
     let entry = logs.proposal(0);
-    part(&node, 1).keep_alive().wait().unwrap();
+    let _heartbeat = Task::pending(transaction.keep_alive_async());
+    assert!(client.deliver(&logs, false));
     logs.commit(entry);
-    logs.deliver();
     assert_eq!(logs.replica(0).shards(), [left(), right()]);
     logs.settle();
     logs.clock.advance(3 * HOUR / 4);
@@ -154,42 +210,40 @@ fn a_heartbeat_of_ranges_survives_a_split_before_its_cut() {
 }
 
 #[test]
-fn a_short_end_frees_ranges_and_upgrades_and_confirms_each_token_on_the_next_leader() {
+fn a_short_end_frees_ranges_and_upgrades_and_its_retry_succeeds_on_the_next_leader() {
     for count in [1, 20] {
         let mut logs = Logs::new();
-        let node = logs.node(0);
-        let rows = read_and_write(&mut logs, &node, count);
-        part(&node, 1).commit(rows.clone()).wait().unwrap();
-        assert!(logs.bytes() < 200);
+        let client = Client::of(&logs);
+        let commit = Task::pending(read_and_write(&mut logs, &client, count).commit_async());
+        let bytes = logs.bytes_of(|logs| assert!(client.deliver(logs, false)));
+        assert!(bytes < 200, "{bytes}");
         logs.restart_from_snapshot(1);
         logs.elect(1);
-        let next = logs.node(1);
-        assert_eq!(next.len(), 0);
-        part(&next, 1).commit(rows).wait().unwrap();
+        assert_eq!(logs.node(1).len(), 0);
+        client.finish(&mut logs, commit).unwrap();
     }
 }
 
 #[test]
-fn the_next_leader_knows_each_token_of_a_lock_that_was_upgraded_often() {
+fn the_next_leader_knows_a_lock_that_was_upgraded_and_rolled_back_often() {
     let mut logs = Logs::new();
-    let node = logs.node(0);
-    let mut tokens = vec![
-        part(&node, 1)
-            .at_step(1)
-            .try_lock(KEY, Mode::Shared)
-            .unwrap(),
-    ];
-    for step in 2..6 {
-        let write = part(&node, 1).at_step(step).try_lock(KEY, Mode::Exclusive);
-        tokens.push(write.unwrap());
-        logs.settle();
-        part(&node, 1).rollback(step..step + 1).wait().unwrap();
+    let client = Client::of(&logs);
+    let mut transaction = client.begin(1);
+    let read = transaction.lock(KEY, Mode::Shared);
+    client.run(&mut logs, read).unwrap();
+    for _ in 0..4 {
+        let savepoint = transaction.savepoint();
+        let write = transaction.lock(KEY, Mode::Exclusive);
+        client.run(&mut logs, write).unwrap();
+        logs.pass(DEFERRAL);
+        transaction.rollback_to(savepoint);
+        client.deliver(&logs, true);
     }
-    logs.settle();
-    logs.elect(1);
-    let next = logs.node(1);
-    let named = tokens.iter().map(|&token| (KEY, token));
-    part(&next, 1).commit(named).wait().unwrap();
+    logs.pass(DEFERRAL);
+    logs.assert_replicated();
+    let holder = logs.node(1).validate(KEY, transaction.token(KEY).unwrap());
+    assert_eq!(holder.unwrap().mode, Mode::Shared);
+    client.run(&mut logs, transaction.commit_async()).unwrap();
 }
 
 #[test]
@@ -199,8 +253,7 @@ fn an_entry_does_not_repeat_the_bounds_of_its_shard() {
         let (left, right) = all().split_at_key("m".repeat(length)).unwrap();
         let _split = logs.replica(0).split(left, right);
         logs.settle();
-        hold(&logs.node(0), KEY, 1, HOUR);
-        let bytes = logs.bytes();
+        let bytes = logs.bytes_of(|logs| _ = hold(&logs.node(0), KEY, 1, HOUR));
         logs.assert_replicated();
         bytes
     });
@@ -212,10 +265,12 @@ fn the_waiter_that_a_commit_serves_reaches_the_followers() {
     for mode in [Mode::Exclusive, IX] {
         let mut logs = Logs::new();
         let node = logs.node(0);
-        let token = part(&node, 1).try_lock(KEY, mode).unwrap();
-        let mut waiter = tenure_test_support::task::Task::pending(node.acquire(KEY, 2, HOUR));
-        logs.settle();
-        part(&node, 1).commit([(KEY, token)]).wait().unwrap();
+        let client = Client::of(&logs);
+        let mut transaction = client.begin(1);
+        client.run(&mut logs, transaction.lock(KEY, mode)).unwrap();
+        let mut waiter = Task::pending(node.acquire(KEY, 2, HOUR));
+        logs.pass(DEFERRAL);
+        client.run(&mut logs, transaction.commit_async()).unwrap();
         let _lease = waiter.granted();
         logs.assert_replicated();
     }
@@ -234,7 +289,9 @@ fn a_grant_in_place_of_an_expired_lease_takes_that_out_of_the_log() {
             .detach();
         logs.settle();
         logs.clock.advance(2 * SECOND);
-        part(&node, 1).try_lock(KEY, IX).unwrap();
+        let client = Client::of(&logs);
+        let mut transaction = client.begin(1);
+        client.run(&mut logs, transaction.lock(KEY, IX)).unwrap();
         logs.assert_replicated();
     }
 }

@@ -12,7 +12,11 @@ fn short() -> NodeBuilder {
 impl Logs {
     /// Restarts a host of log 0 as such a node, and lets it take over.
     fn fail_over(&mut self, at: usize, builder: NodeBuilder) {
-        let node = builder.locks(on(&self.clock)).build().unwrap();
+        let node = builder
+            .locks(on(&self.clock))
+            .grant_before_durable()
+            .build()
+            .unwrap();
         let replica = LogReplica::builder(&node, 0).shards([all()]);
         self.hosts[at].replica = replica.above_epoch(180).build().unwrap();
         self.hosts[at].node = node;

@@ -1,6 +1,6 @@
 //! Whatever the embedder says about the lead, a durable lock keeps its holder.
 
-use tenure::node::{Journal, ShardError};
+use tenure::node::ShardError;
 use tenure::{DurableError, RenewError};
 
 use super::*;
@@ -209,6 +209,7 @@ fn shards_open_once_the_node_has_its_term() {
     let mut logs = Logs::new();
     let token = logs.hold_durably(0);
     let node = Node::builder("test", Routing::Ranges)
+        .grant_before_durable()
         .locks(on(&logs.clock))
         .with_term()
         .build()
@@ -222,19 +223,19 @@ fn shards_open_once_the_node_has_its_term() {
     logs.assert_kept(1, token);
 }
 
+/// The file has two deltas of a journal without a `LogReplica`, each behind its length. They open
+/// all keys at epoch 3, and lock [`KEY`]. The third has not committed, and raises the epoch to 9.
 #[test]
-fn a_log_of_a_journal_needs_its_last_epoch_and_shuts_that_journal_out() {
+fn a_log_of_a_bare_journal_needs_its_last_epoch_and_shuts_that_journal_out() {
+    let epoch_of = |token: FencingToken| token.get() >> 43;
+    let mut rest = &include_bytes!("bare-journal.log")[..];
     let mut logs = Logs::without_leaders();
-    let old = node(&logs.clock);
-    let journal = Journal::new(&old);
-    journal.lead(all(), 3).unwrap();
-    let token = hold(&old, KEY, 1, HOUR);
-    while let Some(delta) = journal.cut() {
-        journal.apply(&delta).unwrap();
-        logs.entries[0].push(delta);
+    while let Some((length, after)) = rest.split_first_chunk() {
+        let delta;
+        (delta, rest) = after.split_at(u16::from_le_bytes(*length).into());
+        logs.entries[0].push(delta.to_vec());
     }
-    old.raise_epoch(all(), 9).unwrap();
-    let uncommitted = hold(&old, "alice", 1, HOUR);
+    let uncommitted = logs.entries[0].pop().unwrap();
     logs.elect(0);
     assert_eq!(logs.replica(0).check(), Err(LogError::UnknownEpoch));
     assert!(logs.servers(KEY).is_empty());
@@ -244,15 +245,13 @@ fn a_log_of_a_journal_needs_its_last_epoch_and_shuts_that_journal_out() {
         .above_epoch(9)
         .build()
         .unwrap();
-    logs.hosts[1].node = node;
+    logs.hosts[1].node = node.clone();
     logs.replica(0).deposed();
     logs.elect(1);
-    let refused = journal.apply(logs.entries[0].last().unwrap()).unwrap_err();
-    assert!(refused.to_string().contains("LogReplica"));
-    logs.entries[0].extend(journal.cut());
+    logs.entries[0].push(uncommitted);
     logs.settle();
-    journal.resign();
-    assert_eq!(journal.lead(all(), 10), Err(refused));
-    assert!(hold(&logs.node(1), "alice", 2, HOUR) > uncommitted, "I2");
+    assert!(epoch_of(hold(&node, "alice", 2, HOUR)) > 9, "I2");
+    let token = node.holder(KEY).unwrap().unwrap().token;
+    assert_eq!(epoch_of(token), 3);
     logs.assert_kept(1, token);
 }

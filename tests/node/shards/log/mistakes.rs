@@ -1,6 +1,6 @@
 //! Each duty of the embedder, left out on purpose: an error names it, or it is harmless.
 
-use tenure::node::{Journal, ShardError};
+use tenure::node::ShardError;
 
 use super::*;
 
@@ -222,7 +222,6 @@ fn shards_are_changed_behind_the_back_of_the_log() {
         leader.close(all()),
         logs.node(1).open(all(), 50),
         logs.node(2).open(all(), 50),
-        Journal::new(&logs.node(1)).lead(all(), 50),
     ] {
         assert_eq!(refused, Err(ShardError::ManagedByLog));
     }
