@@ -1,10 +1,12 @@
 //! The end of a transaction or session on all nodes.
 
+use std::sync::mpsc;
 use std::time::Duration;
 
 use tenure::node::inspect::Query;
 use tenure::node::{Node, Routing};
 use tenure::{AcquireError, HolderId, Loss, Mode, SessionError, TransactionError};
+use tenure_test_support::task::Task;
 
 use crate::world::{HASHED, TTL, WITH_NAMES, World, account, names, worlds};
 
@@ -72,18 +74,22 @@ fn its_wait_ends_and_a_node_without_its_locks_refuses_it_after_a_move() {
 #[test]
 fn an_end_is_remembered_beyond_a_short_ttl_and_then_forgotten() {
     let world = World::with(HASHED, vec![((0..48).into(), 0)], WITH_NAMES);
-    let id = HolderId::new(1, 5);
-    let lock = || {
-        world.servers[0]
-            .transaction_by_id(id, Duration::from_secs(1))
-            .try_lock("row", Mode::Shared)
+    let (client, (transport, calls)) = (world.client("worker"), mpsc::channel());
+    client.forward_with(TTL, move |call| _ = transport.send(call));
+    let mut transaction = client.transaction(1, Duration::from_secs(1));
+    let id = transaction.id();
+    let _request = Task::pending(transaction.lock("row", Mode::Shared));
+    let request = calls.try_recv().unwrap();
+    let grants_a_copy = || {
+        world.servers[0].receive(request.bytes()).unwrap();
+        !world.servers[0].is_empty()
     };
-    lock().unwrap();
+    assert!(grants_a_copy());
     assert_eq!(world.run(world.inspect().end(id)).locks, 1);
     world.pass(Duration::from_secs(290));
-    assert_eq!(lock(), Err(AcquireError::Aborted { by: None }));
+    assert!(!grants_a_copy());
     world.pass(Duration::from_secs(200));
-    lock().unwrap();
+    assert!(grants_a_copy());
 }
 
 #[test]
@@ -342,12 +348,10 @@ fn the_id_of_a_session_finds_it_on_a_node_that_coordinates_and_serves() {
     node.open(0..48, 1).unwrap();
     let session = node.session(1, TTL).unwrap();
     let id = session.id();
-    let found = node.session_by_id(id, 2 * TTL).unwrap();
-    assert_eq!((found.id(), found.ttl()), (id, TTL));
     let _lease = session.try_acquire("job").unwrap();
     let locks = node.inspect().locks(Query::new()).wait().items;
     assert_eq!(locks[0].holder, Some(id));
-    found.close().unwrap();
+    assert_eq!(node.inspect().end(id).wait().locks, 1);
     assert!(session.try_acquire("other").is_err());
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tenure::node::inspect::Query;
 use tenure::node::{Node, Routing, ShardError, Span};
-use tenure::{HolderId, LockManager, ManualClock, Mode};
+use tenure::{LockManager, ManualClock, Mode};
 
 const TTL: Duration = Duration::from_secs(30);
 const NAME: &str = "a name of forty bytes, which has a hash.";
@@ -39,8 +39,8 @@ pub(crate) fn run(has_ranges: bool, mut change: impl FnMut(&mut Vec<u8>)) -> usi
     server.open(&span, 1).unwrap();
 
     let context = &mut Context::from_waker(Waker::noop());
-    let ids = [1, 2].map(|owner| HolderId::new(owner, 1));
-    let [one, other] = ids.map(|id| server.transaction_by_id(id, TTL));
+    let [mut one, mut other] = [1, 2].map(|owner| server.transaction(owner, TTL));
+    let ids = [one.id(), other.id()];
     one.try_lock(NAME, Mode::Exclusive).unwrap();
     one.try_lock_range(&server.space("rows"), 1..9, Mode::Shared)
         .unwrap();

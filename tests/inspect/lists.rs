@@ -335,8 +335,9 @@ fn a_node_without_a_transport_lists_its_own_shards_at_once() {
     let key = (0..100)
         .find(|&key: &u64| node.slot_of(key).unwrap() < 24)
         .unwrap();
-    let part = node.transaction_by_id(HolderId::new(1, 5), TTL);
-    part.try_lock(key, Mode::Shared).unwrap();
+    let mut transaction = node.transaction(1, TTL);
+    let id = transaction.id();
+    transaction.try_lock(key, Mode::Shared).unwrap();
     let page = node
         .inspect()
         .timeout(Duration::MAX)
@@ -345,8 +346,8 @@ fn a_node_without_a_transport_lists_its_own_shards_at_once() {
     assert_eq!(page.unanswered, [(24..48).into()]);
     let lock = &page.items[0];
     assert_eq!(
-        (lock.holder, &lock.client),
-        (Some(HolderId::new(1, 5)), &None)
+        (lock.holder, lock.client.as_deref()),
+        (Some(id), Some("alone"))
     );
 }
 

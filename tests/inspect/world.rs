@@ -105,9 +105,10 @@ impl World {
         world
     }
 
-    /// Each shard has a log, with a replica on each server.
+    /// Each shard has a log, with a replica on each server. The guards of a server are local.
     pub(crate) fn with_logs(routing: Routing) -> Self {
-        let mut world = Self::with(routing, vec![], WITH_NAMES);
+        let options = |node, locks| WITH_NAMES(node, locks).grant_before_durable();
+        let mut world = Self::with(routing, vec![], options);
         for (log, (span, leader)) in (1..).zip(shards(routing)) {
             let replica = |server| LogReplica::new(server, log, &span).unwrap();
             let replicas: Vec<_> = world.servers.iter().map(replica).collect();

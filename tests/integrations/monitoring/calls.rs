@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use tenure::node::{Forwarded, Journal, Node, NodeBuilder};
+use tenure::node::{Forwarded, Node, NodeBuilder};
 use tenure::{AcquireError, Lease, Loss, Mode, Prevention, Transaction};
 use tenure_test_support::setup::{SECOND, hold, move_shard};
 use tenure_test_support::task::Task;
 
+use super::logs::leader_on;
 use super::observer::Observer;
 use super::world::{NOTHING, TTL, World};
 
@@ -357,8 +358,7 @@ fn a_stalled_journal_defers_calls_from_twice_the_limit_on() {
     let mut world = World::default();
     let options = |node: NodeBuilder| node.coordinating().max_pending_requests(1);
     let (node, observer) = world.node_with("deferred", options);
-    let journal = Journal::new(&node);
-    journal.lead(0..16, 1).unwrap();
+    let _replica = leader_on(&node);
     let mut transactions = [1, 2, 3].map(|owner| node.transaction(owner, TTL));
     for (key, transaction) in (0_u64..).zip(&mut transactions) {
         Task::new(transaction.lock(key, Mode::Exclusive)).granted();

@@ -5,8 +5,8 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use tenure::ManualClock;
-use tenure::node::{Journal, LogError, LogReplica, Node, Routing};
-use tenure_test_support::setup::{SECOND, hold, move_shard, on};
+use tenure::node::{LogError, LogReplica, Node, Routing};
+use tenure_test_support::setup::{HOUR, SECOND, hold, move_shard, on};
 use tenure_test_support::timeout::TIMEOUT;
 
 use super::observer::Observer;
@@ -27,7 +27,7 @@ fn commit(replicas: &[&LogReplica]) {
     }
 }
 
-fn leader_on(node: &Node) -> LogReplica {
+pub(super) fn leader_on(node: &Node) -> LogReplica {
     let replica = LogReplica::new(node, 7, 0..16).unwrap();
     replica.elected(0);
     commit(&[&replica]);
@@ -218,28 +218,33 @@ fn a_wait_for_a_proposal_that_is_never_taken_fails_the_check() {
 fn a_journal_has_a_lag_while_a_change_is_uncut_or_in_flight() {
     let mut world = World::default();
     let (node, observer) = world.node("journal");
-    let journal = Journal::new(&node);
-    journal.lead(0..16, 1).unwrap();
-    journal.apply(&journal.cut().unwrap()).unwrap();
+    let replica = LogReplica::builder(&node, 7).shards(Some(0..16));
+    let replica = replica.patience(HOUR).build().unwrap();
+    replica.elected(0);
+    commit(&[&replica]);
     world.pass(2_000);
-    assert_eq!(node.next_wakeup(), None, "a journal at rest sets no alarm");
+    let soon = node.now().saturating_add(TTL);
+    assert!(
+        node.next_wakeup().is_none_or(|due| due > soon),
+        "a journal at rest is not sampled"
+    );
 
     hold(&node, "alice", 1, TTL);
     world.pass(20_500);
     assert_eq!(observer.get(LAG), 19, "it counts from the first sample");
-    let delta = journal.cut().unwrap();
+    let proposal = replica.next_proposal().now().unwrap();
     world.pass(3_000);
     assert_eq!(observer.get(LAG), 22, "its cut does not make it younger");
-    journal.apply(&delta).unwrap();
+    apply(&[&replica], proposal.bytes());
     world.pass(1_100);
     assert_eq!(observer.values(LAG), [0.0]);
     assert_eq!(observer.values("tenure_node_commit_seconds"), [0.0, 3.0]);
 
     hold(&node, "bob", 1, TTL);
-    let _lost = journal.cut().unwrap();
+    let _lost = replica.next_proposal().now().unwrap();
     world.pass(3_000);
     assert!(observer.get(LAG) > 0);
-    drop((world, journal, node));
+    drop((world, replica, node));
     assert_eq!(observer.nonzero_gauges(), NOTHING);
 }
 
@@ -248,24 +253,19 @@ fn each_commit_is_recorded_without_a_further_registration() {
     let mut world = World::default();
     let (node, observer) = world.node("many");
     let registrations = observer.registrations();
-    let journal = Journal::new(&node);
-    journal.lead(0..16, 1).unwrap();
-    let mut commits = 0;
+    let replica = leader_on(&node);
     observer.build(|_| {
         for key in 0..1_100_u64 {
             hold(&node, key, 1, TTL);
-            while let Some(delta) = journal.cut() {
-                journal.apply(&delta).unwrap();
-                commits += 1;
-            }
+            commit(&[&replica]);
         }
     });
     let recorded = || observer.values("tenure_node_commit_seconds").len();
     assert_eq!(recorded(), 1024, "no more than these wait for a sample");
-    drop((world, journal, node));
+    drop((world, replica, node));
     assert_eq!(
         (recorded(), observer.registrations()),
-        (commits, registrations)
+        (1 + 1_100, registrations)
     );
 }
 

@@ -23,9 +23,9 @@ impl World {
         on(&self.clock)
     }
 
-    /// A node with 16 slots.
+    /// A node with 16 slots, whose guards are local.
     pub(super) fn node(&mut self, label: &str) -> (Node, Observer) {
-        self.node_with(label, |builder| builder)
+        self.node_with(label, NodeBuilder::grant_before_durable)
     }
 
     pub(super) fn node_with(
