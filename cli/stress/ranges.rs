@@ -4,7 +4,8 @@
 //! A lock has a claim on each of its rows, and a keep-alive confirms all of them. Beside the
 //! checker's:
 //!
-//! - *Causes*: no lock is lost before its time, unless it was aborted, or its node has crashed.
+//! - *Causes*: no lock is lost before its time, unless it was aborted, or the authority lease
+//!   of its node has ended.
 //! - *Aborts*: a commit fails after an abort that has returned `true`, and no lock outlives a
 //!   commit.
 //! - *Progress*: no wait lasts for [`STUCK`]. Half of the transactions are renewed without end, so
@@ -17,11 +18,14 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::seq::IndexedRandom;
-use tenure::{AcquireError, FencingToken, Key, Mode, OwnerId};
+use tenure::{
+    AcquireError, FencingToken, Key, LockManager, Mode, OwnerId, Space, Transaction,
+    TransactionHandle,
+};
 
 use super::args::{Args, TICK};
 use super::checker::modes::ALL;
-use super::checker::{self, Answer, CheckedKey, Claim, Clock, Lifetime, Request};
+use super::checker::{self, Answer, CheckedKey, Claim, Clock, Lifetime};
 use super::tally::{Count, Tally, Violation};
 use super::worker::hosts::{self, Job};
 use super::worker::{Control, Holder, Pace, Way, Worker};
@@ -35,7 +39,13 @@ pub(super) const BACKOFF: Duration = Duration::from_micros(100);
 pub(super) const MAX_HOLD: Duration = Duration::from_secs(3600);
 
 pub(super) type Outcome<T = ()> = Result<T, AcquireError>;
-pub(super) type Grant = (Key, FencingToken);
+
+/// A lock that was granted.
+pub(super) struct Grant {
+    pub(super) key: Key,
+    /// One for each row. `None` if the transaction has had the row under the same token.
+    pub(super) tokens: Vec<Option<FencingToken>>,
+}
 
 /// The transactions of one worker, one after the other.
 pub(super) trait Locks {
@@ -44,14 +54,13 @@ pub(super) trait Locks {
 
     fn begin(&mut self, age: Option<u64>, is_renewed: bool);
 
-    /// A handle for other workers, if there can be one yet.
-    fn handle(&mut self) -> Option<Box<dyn Handle>>;
+    /// A handle for other workers.
+    fn handle(&mut self) -> TransactionHandle;
 
-    /// Asks for a lock once, with a request for each row. `None` if the transaction has had it
-    /// under the same token.
-    fn ask(&mut self, lock: &Lock, rows: &[Request], tally: &mut Tally) -> Outcome<Option<Grant>>;
+    /// Asks for a lock once.
+    fn ask(&mut self, lock: &Lock, tally: &mut Tally) -> Outcome<Grant>;
 
-    /// Returns whether the answer proves that all locks are in force. After `prepare` it does.
+    /// Returns whether the answer proves that all locks are in force.
     fn keep_alive(&mut self, tally: &mut Tally) -> Outcome<bool>;
 
     fn prepare(&mut self) -> Outcome;
@@ -69,23 +78,10 @@ pub(super) trait Locks {
 
     /// Whether the loss of a lock would have a cause.
     fn may_have_lost_a_lock(&self) -> bool;
-
-    /// Whether it may have been idle for so long that a node has ended it.
-    fn may_be_forgotten(&self) -> bool {
-        false
-    }
-}
-
-/// The calls of other workers for a transaction.
-pub(super) trait Handle: Send {
-    fn keep_alive(&self);
-
-    /// Returns whether the transaction can no longer commit.
-    fn abort(&self) -> bool;
 }
 
 /// A worker's handle, and whether that has aborted its transaction.
-type HandleSlot = Mutex<(Option<Box<dyn Handle>>, bool)>;
+type HandleSlot = Mutex<(Option<TransactionHandle>, bool)>;
 
 /// The state that these workers share.
 pub(super) struct Table {
@@ -151,6 +147,38 @@ pub(super) struct Lock {
     pub(super) timeout: Option<Duration>,
 }
 
+impl Lock {
+    /// Its key. `name` is that of a lock outside the space.
+    pub(super) fn key(&self, manager: &LockManager, space: &Space, name: u64) -> Key {
+        match self.shape {
+            Shape::Key => manager.key(name),
+            Shape::Position | Shape::Range => space.key(self.range.clone()),
+        }
+    }
+
+    /// Makes the call of its shape.
+    pub(super) fn take(
+        &self,
+        transaction: &mut Transaction<'_>,
+        space: &Space,
+        name: u64,
+    ) -> Outcome<FencingToken> {
+        let (range, mode) = (self.range.clone(), self.mode);
+        match (self.shape, self.timeout) {
+            (Shape::Key, None) => transaction.try_lock(name, mode),
+            (Shape::Key, Some(timeout)) => transaction.lock(name, mode).wait_timeout(timeout),
+            (Shape::Position, None) => transaction.try_lock_at(space, range.start, mode),
+            (Shape::Position, Some(timeout)) => transaction
+                .lock_at(space, range.start, mode)
+                .wait_timeout(timeout),
+            (Shape::Range, None) => transaction.try_lock_range(space, range, mode),
+            (Shape::Range, Some(timeout)) => transaction
+                .lock_range(space, range, mode)
+                .wait_timeout(timeout),
+        }
+    }
+}
+
 struct Ranges<L> {
     table: &'static Table,
     owner: OwnerId,
@@ -205,7 +233,7 @@ impl<L: Locks> Ranges<L> {
         };
         let widest = if shape == Shape::Range { WIDEST } else { 1 };
         let stuck = STUCK + self.table.ttl * self.table.handles.len() as u32 * 4;
-        let mut lock = Lock {
+        let lock = Lock {
             shape,
             range: first..rows.min(first + rng.random_range(1..=widest)),
             mode: match rng.random_range(0..3) {
@@ -223,22 +251,13 @@ impl<L: Locks> Ranges<L> {
         let tally = &mut worker.tally;
         loop {
             match self.ask(&lock, holder, tally) {
-                Err(AcquireError::AcrossShards) if lock.range.end > first + 1 => {
-                    lock.range.end -= 1;
-                }
-                Err(AcquireError::Held { .. } | AcquireError::TimedOut)
+                Err(AcquireError::Held { .. } | AcquireError::Delayed { .. })
                     if lock.timeout.is_none() =>
                 {
                     tally[Count::Refusals] += 1;
                     return Ok(());
                 }
                 Err(AcquireError::TimedOut) if begun.elapsed() < stuck => {
-                    self.keep_alive(holder, tally)?;
-                }
-                Err(AcquireError::NotServed { .. } | AcquireError::AuthorityLost)
-                    if begun.elapsed() < stuck =>
-                {
-                    thread::sleep(TICK);
                     self.keep_alive(holder, tally)?;
                 }
                 answer => return answer,
@@ -260,14 +279,17 @@ impl<L: Locks> Ranges<L> {
         if self.is_exposed
             && let (handle @ None, _) = &mut *self.handle.lock()
         {
-            *handle = self.locks.handle();
+            *handle = Some(self.locks.handle());
         }
-        if let Some((key, token)) = self.locks.ask(lock, &requests, tally)? {
+        let Grant { key, tokens } = self.locks.ask(lock, tally)?;
+        if tokens.iter().any(Option::is_some) {
             tally[Count::Grants] += 1;
             tally[Count::Closed] += 1;
             tally[Count::PositionLocks] += u64::from(lock.shape == Shape::Position);
             tally[Count::RangeLocks] += u64::from(lock.shape == Shape::Range);
-            for request in requests {
+        }
+        for (request, token) in requests.into_iter().zip(tokens) {
+            if let Some(token) = token {
                 let claim = request.in_transaction().granted(token, tally);
                 holder.claims.push(claim);
                 holder.guard.keys.push(key);
@@ -308,7 +330,8 @@ impl<L: Locks> Ranges<L> {
             &mut *handles[worker.rng.random_range(0..handles.len())].lock()
         {
             if worker.rng.random() {
-                handle.keep_alive();
+                // Its worker finds any error again.
+                let _ = handle.keep_alive();
             } else if handle.abort() {
                 *is_aborted = true;
                 worker.tally[Count::AbortsByHandle] += 1;
@@ -340,9 +363,6 @@ impl<L: Locks> Ranges<L> {
                 return tally[Count::Deadlocks] += 1;
             }
             AcquireError::Aborted { by: None } if self.handle.lock().1 => return,
-            AcquireError::Aborted { by: None } if self.locks.may_be_forgotten() => {
-                return tally[Count::LostLocks] += 1;
-            }
             AcquireError::Lapsed { .. } if self.locks.may_have_lost_a_lock() => {
                 return tally[Count::LostLocks] += 1;
             }

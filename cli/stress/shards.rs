@@ -2,7 +2,7 @@
 //! crash.
 //!
 //! ```text
-//! cluster.rs      the nodes, and the directory by which workers and forwarded calls find them
+//! cluster.rs      the nodes, and the directory by which workers and their client find them
 //! placer.rs       the one thread that changes shards, in the role of a consensus
 //! leases.rs       the way of leases, sessions and transactions on one node at a time
 //! coordinator.rs  the calls of `../ranges.rs` across nodes, for `--mode transactions`

@@ -8,8 +8,7 @@ use tenure::{
 };
 
 use crate::stress::args::TICK;
-use crate::stress::checker::Request;
-use crate::stress::ranges::{Grant, Handle, Lock, Locks, MAX_HOLD, Outcome, Shape};
+use crate::stress::ranges::{Grant, Lock, Locks, MAX_HOLD, Outcome};
 use crate::stress::tally::{Count, Tally, Violation};
 
 pub(super) struct Guard<'m> {
@@ -58,37 +57,18 @@ impl Locks for Guard<'_> {
         };
     }
 
-    fn handle(&mut self) -> Option<Box<dyn Handle>> {
-        Some(Box::new(self.transaction.handle()))
+    fn handle(&mut self) -> TransactionHandle {
+        self.transaction.handle()
     }
 
-    fn ask(&mut self, lock: &Lock, _: &[Request], tally: &mut Tally) -> Outcome<Option<Grant>> {
+    fn ask(&mut self, lock: &Lock, tally: &mut Tally) -> Outcome<Grant> {
         let manager = self.manager;
-        let space = &self.space;
-        let transaction = &mut self.transaction;
-        let range = lock.range.clone();
-        let mode = lock.mode;
         // Other workers have the low numbers.
-        let name = range.start | 1 << 32;
-        let key = if lock.shape == Shape::Key {
-            manager.key(name)
-        } else {
-            space.key(range.clone())
-        };
-        let old = transaction.token(key);
+        let name = lock.range.start | 1 << 32;
+        let key = lock.key(manager, &self.space, name);
+        let old = self.transaction.token(key);
         let begun = Instant::now();
-        let answer = match (lock.shape, lock.timeout) {
-            (Shape::Key, None) => transaction.try_lock(name, mode),
-            (Shape::Key, Some(timeout)) => transaction.lock(name, mode).wait_timeout(timeout),
-            (Shape::Position, None) => transaction.try_lock_at(space, range.start, mode),
-            (Shape::Position, Some(timeout)) => transaction
-                .lock_at(space, range.start, mode)
-                .wait_timeout(timeout),
-            (Shape::Range, None) => transaction.try_lock_range(space, range, mode),
-            (Shape::Range, Some(timeout)) => transaction
-                .lock_range(space, range, mode)
-                .wait_timeout(timeout),
-        };
+        let answer = lock.take(&mut self.transaction, &self.space, name);
         // A grant may have come as the call failed, or have expired before this thread ran again.
         let ttls = begun.elapsed().as_nanos() / self.ttl.as_nanos();
         tally[Count::Unseen] += u64::from(answer.is_err()) + ttls as u64;
@@ -100,7 +80,9 @@ impl Locks for Guard<'_> {
             .validate(key, token)
             .map_or(Timestamp::ZERO, |holder| holder.deadline);
         self.promised = self.promised.into_iter().chain([deadline]).min();
-        Ok((old != Some(token)).then_some((key, token)))
+        let new = (old != Some(token)).then_some(token);
+        let tokens = lock.range.clone().map(|_| new).collect();
+        Ok(Grant { key, tokens })
     }
 
     fn keep_alive(&mut self, _: &mut Tally) -> Outcome<bool> {
@@ -149,16 +131,5 @@ impl Locks for Guard<'_> {
                 self.transaction.keep_alive(),
                 Err(TransactionError::Aborted { .. })
             )
-    }
-}
-
-impl Handle for TransactionHandle {
-    fn keep_alive(&self) {
-        // Its worker finds any error again.
-        let _ = Self::keep_alive(self);
-    }
-
-    fn abort(&self) -> bool {
-        Self::abort(self)
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use tenure::node::{Forwarded, Routing, Span};
+use tenure::node::{Forwarded, NodeBuilder, Routing, Span};
 use tenure::{BuildError, LockManager, Node, Prevention, Timestamp};
 
 use crate::stress::args::{Args, TICK};
@@ -25,59 +25,71 @@ const EPOCH_BITS: u32 = 24;
 #[derive(Debug)]
 pub(super) struct Cluster {
     nodes: Vec<ArcSwap<Node>>,
+    /// The coordinator of all transactions across nodes.
+    client: Node,
     /// For each slot, the number of its node.
     directory: Vec<AtomicUsize>,
     /// With transactions, shards are ranges of keys, and a slot stands for so many keys.
     width: Option<u32>,
-    prevention: Prevention,
+    options: Options,
+}
+
+/// The options that the nodes and the client share.
+#[derive(Debug)]
+struct Options {
+    routing: Routing,
+    prevention: Option<Prevention>,
+}
+
+impl Options {
+    fn builder(&self) -> NodeBuilder {
+        let mut locks = LockManager::builder().tick(TICK);
+        if let Some(prevention) = self.prevention {
+            locks = locks.deadlock_prevention(prevention);
+        }
+        let builder = Node::builder("stress", self.routing).locks(locks);
+        builder.epoch_bits(EPOCH_BITS)
+    }
+
+    fn start(&self) -> Result<Node, BuildError> {
+        self.builder().with_term().build()
+    }
 }
 
 impl Cluster {
     /// Nodes that have no shards yet.
     pub(super) fn new(args: &Args, shards: u32, seed: u64) -> Result<&'static Self, BuildError> {
         let slots = shards * SLOTS_PER_SHARD;
-        let mut cluster = Self {
-            nodes: vec![],
+        let prevention = [Prevention::WaitDie, Prevention::WoundWait][(seed % 2) as usize];
+        let options = Options {
+            routing: args
+                .mode
+                .map_or(Routing::Hashed { slots }, |_| Routing::Ranges),
+            prevention: args.mode.map(|_| prevention),
+        };
+        let start = |_| options.start().map(ArcSwap::from_pointee);
+        let cluster = &*Box::leak(Box::new(Self {
+            nodes: (0..NODES).map(start).collect::<Result<_, _>>()?,
+            client: options.builder().coordinating().build()?,
             directory: (0..slots).map(|_| AtomicUsize::new(0)).collect(),
             width: args.mode.map(|_| args.keys().div_ceil(slots).max(2)),
-            prevention: [Prevention::WaitDie, Prevention::WoundWait][(seed % 2) as usize],
-        };
-        for _ in 0..NODES {
-            cluster.nodes.push(ArcSwap::from_pointee(cluster.start()?));
-        }
-        let cluster = &*Box::leak(Box::new(cluster));
-        (0..NODES).for_each(|number| cluster.connect(&cluster.node(number)));
+            options,
+        }));
+        // The client retries a call that is lost.
+        let deliver = |call| _ = cluster.deliver(call);
+        cluster.client.forward_with(STUCK, deliver);
         Ok(cluster)
     }
 
-    /// Makes a node forward its calls to the node in the directory, on the caller's thread.
-    fn connect(&'static self, node: &Arc<Node>) {
-        let sender = Arc::downgrade(node);
-        let deliver = move |call: Forwarded| {
-            let slot = self.directory.get(self.first_slot(call.span())? as usize)?;
-            let answer = self.node(slot.load(SeqCst)).receive(call.bytes()).ok()??;
-            sender.upgrade()?.receive(&answer).ok()
-        };
-        // The node retries a call that is lost.
-        node.forward_with(STUCK, move |call| drop(deliver(call)));
-    }
-
-    fn first_slot(&self, span: &Span) -> Option<u32> {
-        let Some((start, _)) = span.as_keys() else {
-            return span.as_slots().map(|slots| slots.start);
-        };
-        Some(self.slot_of(u64::from_be_bytes(*start.first_chunk()?).try_into().ok()?))
-    }
-
-    fn start(&self) -> Result<Node, BuildError> {
-        let locks = LockManager::builder().tick(TICK);
-        let slots = self.slots();
-        let (routing, locks) = match self.width {
-            Some(_) => (Routing::Ranges, locks.deadlock_prevention(self.prevention)),
-            None => (Routing::Hashed { slots }, locks),
-        };
-        let builder = Node::builder("stress", routing).locks(locks);
-        builder.epoch_bits(EPOCH_BITS).with_term().build()
+    /// Takes a call of the client to the node in the directory, on the caller's thread.
+    fn deliver(&self, call: Forwarded) -> Option<()> {
+        let (start, _) = call.span().as_keys()?;
+        let row = u64::from_be_bytes(*start.first_chunk()?);
+        let slot = self.slot_of(row.try_into().ok()?);
+        let node = self.node(self.directory.get(slot as usize)?.load(SeqCst));
+        let bytes = call.bytes().to_vec();
+        let reply = move |answer: Vec<u8>| _ = call.answer(&answer);
+        node.receive_with(&bytes, reply).ok()
     }
 
     pub(super) fn span(&self, slots: &Range<u32>) -> Span {
@@ -94,6 +106,16 @@ impl Cluster {
 
     pub(super) fn node(&self, number: usize) -> Arc<Node> {
         self.nodes[number].load_full()
+    }
+
+    pub(super) fn client(&self) -> &Node {
+        &self.client
+    }
+
+    /// The time until the first authority lease ends.
+    pub(super) fn shortest_term(&self) -> Duration {
+        let left = |node: &ArcSwap<Node>| node.load().term_left().unwrap_or_default();
+        self.nodes.iter().map(left).min().unwrap_or_default()
     }
 
     pub(super) fn slot_of(&self, key: u32) -> u32 {
@@ -119,10 +141,8 @@ impl Cluster {
     }
 
     /// Replaces a node by one that knows nothing. Workers may still be calling the old one.
-    pub(super) fn restart(&'static self, number: usize) -> Result<(), BuildError> {
-        let node = Arc::new(self.start()?);
-        self.connect(&node);
-        self.nodes[number].store(node);
+    pub(super) fn restart(&self, number: usize) -> Result<(), BuildError> {
+        self.nodes[number].store(Arc::new(self.options.start()?));
         Ok(())
     }
 }
@@ -131,11 +151,11 @@ impl Cluster {
 impl Clock for Cluster {
     /// That of the clock that lags most. Besides, each node rounds a deadline to its own ticks.
     fn lag(&self, _: Option<Timestamp>, _: Instant) -> Duration {
-        let lag = |node: &ArcSwap<Node>| {
-            let node = node.load();
+        let lag = |node: &Node| {
             let lagging = node.now();
             node.precise_now().saturating_duration_since(lagging)
         };
-        self.nodes.iter().map(lag).max().unwrap_or_default() + 2 * TICK
+        let of_nodes = self.nodes.iter().map(|node| lag(&node.load()));
+        of_nodes.fold(lag(&self.client), Duration::max) + 2 * TICK
     }
 }

@@ -1,7 +1,8 @@
 //! Leases, sessions and transactions, each on one node at first.
 //!
-//! Half of the single leases are used by their guards, which follow them, and the others by their
-//! tokens, wherever the directory points. Any lease is confirmed by whichever node serves its key.
+//! Half of the single leases are used by their guards until their shard leaves, and then by their
+//! tokens. The others are used by their tokens from the start, wherever the directory points. Any
+//! lease is confirmed by whichever node serves its key.
 //!
 //! A worker goes on calling with the tokens that it has released. No node may accept one (I4). Nor
 //! may such a call end another lease (I6), or the holder of that one would see an early end.
@@ -51,6 +52,15 @@ enum Held {
     Lease(Lease<'static>),
     Session(#[expect(dead_code, reason = "its drop ends the leases")] Session<'static>),
     Transaction(Transaction<'static>),
+}
+
+impl Held {
+    /// Leaves a single lease in place, for calls by token.
+    fn detach(&mut self) {
+        if let Self::Lease(lease) = std::mem::replace(self, Self::ByToken) {
+            lease.detach();
+        }
+    }
 }
 
 impl Leases {
@@ -108,6 +118,13 @@ impl Leases {
                 answer => return answer,
             }
         }
+    }
+
+    /// Releases a lease whose guard has ended only its own node's copy. That copy counts if the
+    /// move is called off, so the lease may be over already.
+    fn release_moved(&self, claim: &Claim, worker: &mut Worker) {
+        let is_released = self.release_by_token(claim, worker).is_ok();
+        worker.tally[Count::Releases] += u64::from(is_released);
     }
 }
 
@@ -250,8 +267,8 @@ impl Way for Leases {
         };
         match answer {
             Ok(deadline) => claim.set_safe_until(not_after(&node, deadline)),
-            // A guard gives up after the TTL, if no node serves its shard for so long.
-            Err(RenewError::NotServed { .. } | RenewError::AuthorityLost) => return,
+            Err(RenewError::NotServed { .. }) => return guard.held.detach(),
+            Err(RenewError::AuthorityLost) => return,
             Err(_) => {}
         }
         let tally = &mut worker.tally;
@@ -271,7 +288,12 @@ impl Way for Leases {
             }
             held => {
                 let answer = match held {
-                    Held::Lease(lease) => lease.release(),
+                    Held::Lease(lease) => match lease.release() {
+                        Err(ReleaseError::NotServed { .. }) => {
+                            return self.release_moved(&claims[0], worker);
+                        }
+                        answer => answer,
+                    },
                     _ => self.release_by_token(&claims[0], worker),
                 };
                 // It has freed the key.
@@ -294,9 +316,7 @@ impl Way for Leases {
     }
 
     async fn abandon(&mut self, holder: &mut Holder<Guard>, _: &mut Worker) {
-        if let Held::Lease(lease) = std::mem::replace(&mut holder.guard.held, Held::ByToken) {
-            lease.detach();
-        }
+        holder.guard.held.detach();
     }
 
     /// Now and then calls with a token that it has released.
