@@ -17,8 +17,6 @@
 //! |---|---|
 //! | `call_…`, `shard_…` | `everyday` |
 //! | `hashed_…`, `caller_…`, `ranges_…` | `real node` |
-//! | those with `by_id` or `logged` | `transaction by id` |
-//! | `within_…` | the same, with one `prepare` and one commit for each shard |
 //! | `path_…` | `whole path` |
 
 mod waits;
@@ -31,12 +29,12 @@ use std::ops::RangeInclusive;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tenure::node::{Node, Routing};
+use tenure::node::{LogReplica, Node, Routing};
 use tenure::{
-    Acquire, FencingToken, HashSeed, KeyHash, Lease, LockManager, ManualClock, Mode, OwnerId,
+    Acquire, Builder, FencingToken, HashSeed, KeyHash, Lease, LockManager, ManualClock, Mode,
+    OwnerId,
 };
 
-use tenure_harness::by_id::{self, Coordinators, Leader, Spread, Within};
 use tenure_harness::calls::{Call, Locks};
 use tenure_harness::measure::{Meter, Numbers};
 use tenure_harness::nodes::{Long, Name};
@@ -113,15 +111,6 @@ const ROWS: [(&str, Row, u64, u64); 5] = [
     ("refusal", Row::Refusal, 10_000, SOMETIMES),
     ("renewal", Row::Renewal, 10_000, SOMETIMES),
     ("large_pair", Row::Pair, LARGE, SOMETIMES),
-];
-
-/// The transactions by id of the benchmark `node`, and whether they have a journal. Each is an
-/// operation `ROUTING_NAME`. `within_NAME` has the calls that name their shard, under `Ranges`.
-const BY_ID: [(&str, Spread, bool); 4] = [
-    ("by_id", Spread::TenShards, false),
-    ("by_id_one", Spread::OneShard, false),
-    ("logged", Spread::TenShards, true),
-    ("logged_one", Spread::OneShard, true),
 ];
 
 /// The everyday calls of the benchmark `node`. Each is two operations: `call_NAME` on a manager,
@@ -220,39 +209,8 @@ fn entries() -> impl Iterator<Item = Entry> {
             }),
         })
     });
-    let [hashed, _, ranges] = rows::ROUTINGS;
-    let by_id = [hashed, ranges].into_iter().flat_map(|(prefix, routing)| {
-        BY_ID.map(|(name, spread, has_journal)| Entry {
-            name: format!("{}_{name}", prefix.to_lowercase()),
-            repetitions: 20 * by_id::BATCH as u64,
-            baseline: 0,
-            run: Box::new(move |times| {
-                let (leader, clock) = leader(routing, has_journal);
-                transactions_by_id(&leader, &leader, &clock, spread, times)
-            }),
-        })
-    });
-    let within = BY_ID.map(|(name, spread, has_journal)| Entry {
-        name: format!("within_{name}"),
-        repetitions: 20 * by_id::BATCH as u64,
-        baseline: 0,
-        run: Box::new(move |times| {
-            let (leader, clock) = leader(Routing::Ranges, has_journal);
-            transactions_by_id(&Within::new(&leader), &leader, &clock, spread, times)
-        }),
-    });
-    let heartbeats = [("heartbeat_1k", false), ("heartbeat_1k_logged", true)];
-    let heartbeats = heartbeats.map(|(name, has_journal)| Entry {
-        name: name.to_owned(),
-        repetitions: RARELY / 10,
-        baseline: 0,
-        run: Box::new(move |times| heartbeats_by_id(has_journal, times)),
-    });
     headline
-        .chain(by_id)
-        .chain(within)
-        .chain(heartbeats)
-        .chain(replicated())
+        .chain(coordinated())
         .chain(whole_path::entries())
         .chain(operations)
         .chain(waits)
@@ -261,16 +219,15 @@ fn entries() -> impl Iterator<Item = Entry> {
         .chain(crowds)
 }
 
-/// The calls that the page on replication teaches.
-fn replicated() -> [Entry; 4] {
+/// The calls of a client on one server without a journal.
+fn coordinated() -> [Entry; 3] {
     let entry = |name: &str, run: fn(u64) -> Done| Entry {
         name: name.to_owned(),
-        repetitions: 20 * by_id::BATCH as u64,
+        repetitions: 1_280,
         baseline: 0,
         run: Box::new(run),
     };
     [
-        entry("replica_logged", transactions_on_a_replica),
         entry("coordinated_10", |times| coordinate(10, times)),
         entry("coordinated_pair", |times| coordinate(1, times)),
         entry("coordinated_reentry", enter_again),
@@ -389,45 +346,22 @@ fn on_real_node<const BY_CALLER: bool>(
     Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
 }
 
-/// A leader whose clock moves only when the caller says so. Otherwise its alarms would depend on
-/// the speed of the count.
-fn leader(routing: Routing, has_journal: bool) -> (Leader, ManualClock) {
-    let clock = ManualClock::new();
-    let locks = LockManager::builder().hash_seed(SEED).driver(false);
-    let leader = Leader::new(routing, locks.clock(clock.clone()), has_journal);
-    (leader, clock)
-}
-
-fn transactions_by_id(
-    table: &impl by_id::Table,
-    leader: &Leader,
-    clock: &ManualClock,
-    spread: Spread,
-    times: u64,
-) -> Done {
-    let mut coordinators = Coordinators::new(leader, spread, Numbers::new(0, 1));
-    let all_succeeded = Times(times / by_id::BATCH as u64).repeat(|| {
-        clock.advance(LATER);
-        coordinators.run(table)
-    });
-    Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
-}
-
-fn transactions_on_a_replica(times: u64) -> Done {
-    let clock = ManualClock::new();
-    let locks = LockManager::builder().hash_seed(SEED).driver(false);
-    let leader = Leader::with_replica(Routing::Ranges, locks.clock(clock.clone()));
-    transactions_by_id(&leader, &leader, &clock, Spread::TenShards, times)
-}
-
-fn heartbeats_by_id(has_journal: bool, times: u64) -> Done {
-    let (leader, clock) = leader(Routing::Ranges, has_journal);
-    let mut heartbeat = by_id::heartbeats(&leader, MANY as usize);
-    let all_succeeded = Times(times).repeat(|| {
-        clock.advance(LATER);
-        heartbeat()
-    });
-    Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
+/// A node with a term, 256 shards, and 10,000 leases. Its clock moves only when the caller says
+/// so. Otherwise its alarms would depend on the speed of the count.
+fn leader(locks: Builder) -> Result<Node, Box<dyn Error>> {
+    let builder = nodes::builder(Routing::Ranges).locks(locks).with_term();
+    let node = nodes::in_ranges::<Long>(builder, nodes::SHARDS);
+    node.extend_term(node.now().saturating_add(nodes::TTL));
+    let mut numbers = Numbers::new(0xFF, 0);
+    for _ in 0..10_000 {
+        let row = Long::of(numbers.draw());
+        node.try_acquire(row.as_slice(), nodes::OWNER, nodes::TTL)?
+            .detach();
+    }
+    while node.stats().resizing {
+        node.advance();
+    }
+    Ok(node)
 }
 
 /// A client takes and releases one lease, or runs a transaction of several keys. The count has the
@@ -471,17 +405,18 @@ fn enter_again(times: u64) -> Done {
 }
 
 fn client_of_a_leader() -> Result<(Node, ManualClock), Box<dyn Error>> {
-    let (leader, clock) = leader(Routing::Ranges, false);
-    let locks = LockManager::builder()
-        .hash_seed(SEED)
-        .key_hash(KeyHash::Xxh3);
-    let locks = locks.driver(false).clock(clock.clone());
+    let clock = ManualClock::new();
+    let locks = || {
+        let locks = LockManager::builder().clock(clock.clone()).driver(false);
+        locks.hash_seed(SEED).key_hash(KeyHash::Xxh3)
+    };
+    let leader = leader(locks())?;
     let client = nodes::builder(Routing::Ranges)
-        .locks(locks)
+        .locks(locks())
         .coordinating()
         .build()?;
     client.forward_with(TTL, move |call| {
-        if let Ok(Some(answer)) = leader.node.receive(call.bytes()) {
+        if let Ok(Some(answer)) = leader.receive(call.bytes()) {
             let _ = call.answer(&answer);
         }
     });
@@ -649,11 +584,13 @@ fn node_pair_hashed(times: u64) -> Done {
 
 /// The same in shards with a journal, without its cuts.
 fn node_pair_journaled(times: u64) -> Done {
-    let node = &node(Routing::Hashed { slots: SHARDS });
-    let spans: Vec<_> = node.shards().into_iter().map(|shard| shard.span).collect();
-    node.close_all(&spans)?;
-    let journal = tenure::node::Journal::new(node);
-    journal.lead(0..SHARDS, 2)?;
+    let builder = nodes::builder(Routing::Hashed { slots: SHARDS }).grant_before_durable();
+    let locks = LockManager::builder().hash_seed(SEED);
+    let node = &builder.locks(locks).build()?;
+    let log = LogReplica::builder(node, 1).shards(Some(0..SHARDS));
+    let log = log.patience(Duration::MAX).build()?;
+    log.elected(1);
+    nodes::commit(&log);
     wake_clock(node);
     let ttl = black_box(TTL);
     measured(move || {

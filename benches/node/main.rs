@@ -9,10 +9,7 @@
 //! |---|---|---|
 //! | `real node` | five calls, on a node as a database has it | the baseline |
 //! | `everyday` | each common call, on a manager and on 256 shards | the baseline |
-//! | `transaction by id` | 10 locks, prepared and committed | the baseline with a map of holders |
 //! | `whole path` | a client's transaction on three servers with logs | a hand-written service |
-//! | `heartbeat by id` | a session with 1,000 leases | |
-//! | `sustained run by id` | pauses, memory and bytes in the log | |
 //! | `transactions by size` | 2 to 100 exclusive locks on random keys | the baseline |
 //! | `hand-over between tasks` | from a release until the next holder runs | Tokio's `Semaphore` |
 //! | `one more among 100,000` | a range, position, waiter or upgrade | the same among 1,000 |
@@ -41,7 +38,6 @@
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss)]
 
-mod by_id;
 mod crowds;
 mod everyday;
 mod footprint;
@@ -82,8 +78,7 @@ fn main() {
     // First, while the process has no freed memory that would hide its growth.
     let weighed = journal::weigh(&plan);
     footprint::run(&plan);
-    let sustained = by_id::sustain(&plan);
-    drop((weighed, sustained));
+    drop(weighed);
     let panels = real::run_baseline(&plan);
     if let Some(path) = options.plot.filter(|_| !panels.is_empty())
         && let Err(error) = plot::write(&path, "the baseline's time over that of tenure", &panels)
@@ -91,7 +86,6 @@ fn main() {
         fail(format!("{} can't be written: {error}", path.display()));
     }
     whole_path::run(&plan);
-    by_id::run(&plan);
     everyday::run(&plan);
     hand_over::run(&plan);
     crowds::run(&plan);

@@ -42,7 +42,6 @@
 
 mod attempt;
 pub mod baseline;
-pub mod by_id;
 pub mod calls;
 pub mod check;
 mod contender;

@@ -3,7 +3,7 @@
 use std::hash::Hash;
 use std::time::Duration;
 
-use tenure::node::{NodeBuilder, Routing, Span};
+use tenure::node::{LogReplica, NodeBuilder, Routing, Span};
 use tenure::{AcquireError, Builder, Lease, Mode, Node, OwnerId};
 
 /// Longer than any run.
@@ -30,6 +30,14 @@ pub fn of_slots(builder: NodeBuilder, slots: u32) -> Node {
         node.open(slot, 1).expect("a new shard");
     }
     node
+}
+
+/// Commits all proposals of a log that has no other replica.
+pub fn commit(log: &LogReplica) {
+    while let Some(proposal) = log.next_proposal().now() {
+        let applied = log.apply(log.applied() + 1, proposal.bytes());
+        applied.expect("in order");
+    }
 }
 
 /// A node under `Routing::Caller`.

@@ -1,7 +1,7 @@
 //! A node hands over all its shards, 200 or 2,000, and gets them back. Ten times the shards should
 //! take ten times as long. Each shard has a space with one lock.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tenure::node::{Routing, Span};
 use tenure::{Mode, Node, Transaction};
@@ -55,9 +55,7 @@ impl Case {
         if self.is_indexed {
             builder = builder.index_shards();
         }
-        let node = builder.build().expect("valid settings");
-        node.forward_with(Duration::ZERO, drop);
-        node
+        builder.build().expect("valid settings")
     }
 
     fn span(self, shard: u32) -> Span {

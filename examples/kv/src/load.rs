@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use futures_util::future::try_join_all;
-use tenure::{HolderId, Mode};
+use tenure::Mode;
 
 use crate::client::Client;
 use crate::measure;
@@ -28,7 +28,7 @@ pub(crate) enum Caller {
 impl Caller {
     /// Returns the durable locks a second.
     pub(crate) async fn run(self, round: Round) -> Result<f64> {
-        let (Load::Together(count) | Load::InTurn(count) | Load::ById(count)) = round.load;
+        let (Load::Together(count) | Load::InTurn(count)) = round.load;
         let operation = move || {
             self.clone()
                 .lock(round, measure::keys(&["a"], count as usize))
@@ -40,9 +40,8 @@ impl Caller {
         match round.load {
             Load::Together(_) if round.has_journal => self.acquire(&keys).await,
             Load::InTurn(_) if round.has_journal => self.transact(&keys).await,
-            Load::ById(_) if round.has_journal => self.transact_by_id(&keys).await,
             Load::Together(_) => self.contend(&keys, keys.len()).await,
-            Load::InTurn(_) | Load::ById(_) => self.contend(&keys, 1).await,
+            Load::InTurn(_) => self.contend(&keys, 1).await,
         }
     }
 
@@ -68,20 +67,6 @@ impl Caller {
             transaction.lock(key, Mode::Exclusive).await?;
         }
         Ok(transaction.prepare_async().await?)
-    }
-
-    async fn transact_by_id(&self, keys: &[String]) -> Result<()> {
-        let Self::Task(store) = self else {
-            bail!("a client has no shards");
-        };
-        let id = HolderId::new(1, fastrand::u64(..));
-        let part = store.node.transaction_by_id(id, TTL);
-        let mut locks = Vec::new();
-        for (step, key) in (1..).zip(keys) {
-            locks.push((key, part.at_step(step).try_lock(key, Mode::Exclusive)?));
-        }
-        part.prepare(locks.clone()).await?;
-        Ok(part.commit(locks).await?)
     }
 
     async fn contend(&self, keys: &[String], at_once: usize) -> Result<()> {

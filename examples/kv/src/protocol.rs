@@ -191,8 +191,6 @@ pub(crate) enum Load {
     /// contender grants when it applies an entry, so it waits for each. The journal waits once, at
     /// `prepare`.
     InTurn(u32),
-    /// The same in a transaction by id, without a guard. Only for a task of the leader.
-    ById(u32),
 }
 
 /// One round of the benchmark. `load.rs` runs it.

@@ -35,7 +35,9 @@ pub(crate) async fn serve(options: Options<'_>) -> Result<()> {
         std::process::exit(0);
     });
     std::fs::create_dir_all(options.directory)?;
-    let node = locks::node().build()?;
+    // Only the benchmark's tasks take locks here, and they wait for the journal by themselves. A
+    // client's leases are durable when it gets them.
+    let node = locks::node().grant_before_durable().build()?;
     let mut groups = Vec::new();
     for number in 0..GROUPS {
         groups.push(Group::start(&node, number, options).await?);

@@ -63,11 +63,7 @@ async fn compare(cluster: &Cluster, rounds: usize, callers: usize, are_tasks: bo
         ("one lock", Load::Together(1)),
         ("10 in a message", Load::Together(10)),
         ("10 in a transaction", Load::InTurn(10)),
-        ("10 by id", Load::ById(10)),
     ] {
-        if matches!(load, Load::ById(_)) && !are_tasks {
-            continue;
-        }
         let mut journal = Spread::default();
         let mut entries = Spread::default();
         for _ in 0..rounds {
