@@ -150,9 +150,8 @@ pub enum AcquireError {
         /// The epoch of the shard.
         epoch: u64,
     },
-    /// An earlier lock of the transaction has left this [`Node`](crate::Node), and its next node
-    /// has not confirmed it: this one does not [forward](crate::Node::forward_with), or no answer
-    /// came in time.
+    /// An earlier lock of the transaction has left this [`Node`](crate::Node) with its shard, or is
+    /// about to.
     Moved {
         /// The token of that lock.
         token: FencingToken,
@@ -214,10 +213,6 @@ impl From<TransactionError> for AcquireError {
         match error {
             TransactionError::Lost { token, .. } => Self::Lapsed { token },
             TransactionError::Moved { token, .. } => Self::Moved { token },
-            TransactionError::Moving { .. } => Self::NotServed {
-                state: ShardState::Frozen,
-                epoch: 0,
-            },
             TransactionError::AuthorityLost => Self::AuthorityLost,
             TransactionError::OutOfMemory => Self::CapacityExceeded { capacity: 0 },
             TransactionError::Aborted { by } => Self::Aborted { by },
@@ -254,8 +249,7 @@ pub enum SessionError {
     AuthorityLost,
     /// Every handle of the manager was dropped.
     Closed,
-    /// A lease of the session has left this [`Node`](crate::Node), and its next node has not
-    /// answered: this one does not [forward](crate::Node::forward_with), or no answer came in time.
+    /// A lease of the session has left this [`Node`](crate::Node) with its shard, or is about to.
     /// The call has worked for all other leases.
     NotServed {
         /// The state of that shard on this node.
@@ -285,9 +279,8 @@ pub enum TransactionError {
     AuthorityLost,
     /// A lock could not be renewed: out of memory. The locks last until their deadlines.
     OutOfMemory,
-    /// A lock is not on this [`Node`](crate::Node), and the node that has it has not answered: this
-    /// one does not [forward](crate::Node::forward_with), or no answer came in time. Only that node
-    /// knows whether the lock is in force.
+    /// A lock has left this [`Node`](crate::Node) with its shard, or is about to. Only the next
+    /// node knows whether the lock is in force. It ends there at its deadline, or by its token.
     Moved {
         /// The key of the lock.
         key: Key,
@@ -303,16 +296,6 @@ pub enum TransactionError {
     Ended,
     /// Every handle of the manager was dropped, so the locks no longer protect their keys.
     Closed,
-    /// A lock is on its way from a node that [forwards](crate::Node::forward_with), and was not
-    /// confirmed in time. The move may be called off, or the next node does not serve the lock yet,
-    /// so try again here. A commit or a release goes on.
-    #[non_exhaustive]
-    Moving {
-        /// The key of the lock.
-        key: Key,
-        /// The fencing token of the lock.
-        token: FencingToken,
-    },
     /// The [journal](crate::node::Journal) of a lock has committed nothing for too long, so the
     /// transaction is prepared, but not durable. Its locks are unchanged.
     Stalled,
@@ -424,8 +407,7 @@ pub enum ReleaseError {
     /// The key's shard is not served by this [`Node`](crate::Node). Release the lease by its token
     /// where it is.
     ///
-    /// A release by token has changed nothing. That of a guard is still on its way, if the node
-    /// [forwards](crate::Node::forward_with).
+    /// A release by token has changed nothing. That of a guard counts only if the shard thaws.
     NotServed {
         /// The state of the shard on this node.
         state: ShardState,
@@ -659,8 +641,8 @@ impl fmt::Display for AcquireError {
             ),
             Self::Moved { token } => write!(
                 f,
-                "the lock of token {token} has left this node, and its next node has not confirmed it: try again \
-                 if the node forwards, or else pass the lock on with `take_moved`"
+                "the lock of token {token} has left this node with its shard: begin the transaction again on \
+                 the node that serves it, or pass the lock on with `take_moved`"
             ),
             &Self::Aborted { by } => aborted(f, by),
             Self::TooYoung { older } => write!(
@@ -732,7 +714,6 @@ impl fmt::Display for TransactionError {
                 "a coordinating node resumes no locks: keep the transaction that has them, which follows their shards",
             ),
             Self::Unanswered => unanswered(f),
-Self::Moving { token, .. } => write!(f, "the lock with token {token} is moving to another node: try again when the move has ended"),
             Self::Lost { key, token } => write!(
                 f,
                 "the lock of token {token} on key {key} was over: undo what the transaction has \

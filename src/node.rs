@@ -30,7 +30,6 @@
 //   holder_records      the records, one for each holder and shard, and their evaluator
 //   ended_transactions  what stays of a transaction after its end
 //   released_locks      the locks that a transaction has given up
-//   adapters            the calls of earlier releases: forwarded guards
 //   transport           the public methods that send and receive messages
 //   network             a transport over TCP
 // Operators
@@ -47,7 +46,6 @@
 //   bytes               the frames, numbers and strings of exports, messages, deltas and entries
 //   migrate             reads what earlier releases have stored
 
-pub(crate) mod adapters;
 mod builder;
 mod bytes;
 mod client;

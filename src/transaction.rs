@@ -18,7 +18,7 @@
 //!
 //! - **The list** is private, so a lock on a free key takes no mutex. It has the order of the
 //!   locks, for savepoints, and their handles, for a release without a lookup. Most transactions
-//!   have no other form. `RemoteLocks` (`checks.rs`) is an index of those that have left the node.
+//!   have no other form.
 //! - **The published locks** are a copy of the keys and tokens, behind a mutex. With it, the
 //!   deadlock detector finds the transaction of a lock, a timer renews the locks during a wait, and
 //!   an abort releases them. A guard publishes its locks before it waits. Once another thread may
@@ -44,15 +44,14 @@
 //! | `list.rs`, `spare.rs` | the list, and the reuse of its memory |
 //! | `savepoint.rs`, `handle.rs`, `resume.rs` | savepoints; other threads' calls; restores |
 //! | `handler.rs` | abort, renewal, and operations on one lock; transactions by id share these |
-//! | `moved.rs`, `checks.rs`, `request/distributed.rs` | on a node: moves, journals, coordinator |
+//! | `distributed.rs`, `request/distributed.rs` | on a node: moves, journals, coordinator |
 
 mod all;
-mod checks;
+mod distributed;
 mod handle;
 pub(crate) mod handler;
 mod keys;
 mod list;
-mod moved;
 mod request;
 mod resume;
 mod savepoint;
@@ -74,7 +73,7 @@ use self::spare::Recycled;
 use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::manager::engine_ref::EngineRef;
-use crate::manager::remote::{self, Wait, blocking};
+use crate::manager::remote::{Wait, blocking};
 use crate::manager::{LockManager, coordinated};
 use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
 
@@ -152,12 +151,12 @@ impl LockManager {
 /// [roll back](Self::rollback_to) to a savepoint from before that lock was taken.
 ///
 /// On a [coordinating](crate::node::NodeBuilder::coordinating) node it locks the keys of all nodes.
+/// Each call then blocks for its answer. In a task, await locks and the calls that end in `_async`,
+/// such as [`commit_async`](Self::commit_async). A drop never waits.
 ///
-/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the transaction follows
-/// its locks when their shards move. Each of its calls then asks their next nodes, and blocks for
-/// the answer. In a task, await locks and the calls that end in `_async`, such as
-/// [`commit_async`](Self::commit_async). A drop never waits. On another node these calls fail with
-/// `Moved`: pass the locks on with [`take_moved`](Self::take_moved) and [`resume`](Self::resume).
+/// On any other [`Node`](crate::Node), its calls fail with `Moved` once the shard of a lock has
+/// left. Drop it and begin again: that lock expires on the next node. Or pass the lock on with
+/// [`take_moved`](Self::take_moved) and [`resume`](Self::resume).
 ///
 /// # Cost
 ///
@@ -304,8 +303,8 @@ impl Transaction<'_> {
 
     /// Returns the key and the fencing token of each lock, in the order in which they were taken.
     ///
-    /// On a node that does not forward they are followed by the locks that a rollback could not
-    /// release, because their shards had left.
+    /// On a node they are followed by the locks that a rollback could not release, because their
+    /// shards had left.
     pub fn tokens(&self) -> impl Iterator<Item = (Key, FencingToken)> {
         let moved = self.state.unreleased().iter().copied();
         let all = self.state.locks.names().chain(moved);
@@ -333,8 +332,8 @@ impl Transaction<'_> {
         blocking(self.keep_alive_with(Wait::Block))
     }
 
-    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -357,12 +356,7 @@ impl Transaction<'_> {
         let renewed = engine
             .transactions()
             .renew_all(state.locks.names(), state.ttl, |_, _| true);
-        let first = if renewed.moved.is_empty() {
-            renewed.first_deadline
-        } else {
-            state.renew_moved(engine, renewed, wait).await
-        };
-        let first = first.map_err(|lost| state.explain(engine, lost))?;
+        let first = renewed.map_err(|lost| state.explain(engine, lost))?;
         Ok(first.map(|tick| engine.time.start_of(tick)))
     }
 
@@ -388,18 +382,11 @@ impl Transaction<'_> {
         if self.state.check_not_taken_over().is_err() {
             return Some(engine.time.start_of(current_tick));
         }
-        let (remote, here): (Vec<_>, Vec<_>) = self
-            .state
-            .locks
-            .names()
-            .partition(|&lock| transactions.is_exported(lock));
         let mut first = None;
-        if !remote.is_empty() {
-            let elsewhere = self.state.deadline_elsewhere(engine, &remote);
-            first = Some(elsewhere.unwrap_or(current_tick));
-        }
-        for (key, token) in here {
-            let deadline = transactions.deadline(key, token).unwrap_or(current_tick);
+        for lock @ (key, token) in self.state.locks.names() {
+            let here = transactions.deadline(key, token);
+            let deadline =
+                (here.filter(|_| !transactions.is_exported(lock))).unwrap_or(current_tick);
             let term_end = engine.authority().term_end(key, token);
             first = Some(earlier(first, deadline.min(term_end)));
         }
@@ -460,15 +447,15 @@ impl Transaction<'_> {
     ///
     /// # Errors
     ///
-    /// Those of [`commit`](Self::commit). Nothing changes then, with one exception. Locks that have
-    /// moved are checked in one round trip, and prepared in a second. If that one fails, the
-    /// transaction takes no further lock: call this again, or [`restart`](Self::restart).
+    /// Those of [`commit`](Self::commit). Nothing changes then, with one exception. If the wait
+    /// for a journal fails, or a shard leaves during the call, the transaction takes no further
+    /// lock: call this again, or [`restart`](Self::restart).
     pub fn prepare(&mut self) -> Result<(), TransactionError> {
         blocking(self.prepare_with(Wait::Block))
     }
 
-    /// Like [`prepare`](Self::prepare), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`prepare`](Self::prepare), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -504,17 +491,17 @@ impl Transaction<'_> {
     /// Reads and writes under it may be out of date: undo them, and begin again. A fenced resource
     /// has rejected such writes if another owner was faster. [`TransactionError::AuthorityLost`] if
     /// a term had lapsed, so that another manager may have granted a key. On a node,
-    /// [`TransactionError::Moved`] if no lock is known to be lost, but the next node of one has not
-    /// answered, or [`TransactionError::Moving`] during that move. The error names only one such
-    /// lock: without forwarding, copy [`tokens`](Self::tokens) before the call.
+    /// [`TransactionError::Moved`] if no lock is known to be lost, but one has left with its shard.
+    /// It stays on the next node until its deadline. The error names only one such lock: to release
+    /// them there, copy [`tokens`](Self::tokens) before the call.
     /// [`TransactionError::Closed`] if every handle of the manager was dropped.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn commit(mut self) -> Result<(), TransactionError> {
         self.state.end(self.engine.get(), Wait::Block)
     }
 
-    /// Like [`commit`](Self::commit), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`commit`](Self::commit), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -528,12 +515,7 @@ impl Transaction<'_> {
         if let Some(holder) = self.state.coordinated() {
             return coordinated::answer(engine, Wait::Yield, holder.commit()).await;
         }
-        let mut sent = vec![];
-        let released = self.state.end_with(engine, 0, |calls| {
-            sent = calls;
-            Ok(())
-        });
-        released.and(remote::confirm(engine, &sent, Wait::Yield).await)
+        self.state.end(engine, Wait::Skip)
     }
 }
 

@@ -1,7 +1,6 @@
-//! The messages between nodes, with any changes and a correct checksum: an export with transactions
-//! and sessions, the calls that their guards forward, and the answers. Each is taken or refused
-//! with a reason, and a close leaves nothing behind. The same for a coordinator's requests and
-//! replies, and for those of an inspection.
+//! The messages between nodes, with any changes and a correct checksum: a coordinator's requests
+//! and replies, those of an inspection, and an export with transactions and sessions. Each is taken
+//! or refused with a reason, and a close leaves nothing behind.
 //!
 //! Most inputs are changes of the messages of this version. An input that begins with an export of
 //! a release is that export and further messages, each behind its length as a `u32`. One that
@@ -11,7 +10,6 @@
 
 #![no_main]
 
-use std::sync::mpsc;
 use std::time::Duration;
 
 use arbitrary::{Arbitrary, Unstructured};
@@ -42,9 +40,9 @@ type Changes = Vec<(u16, Vec<u8>)>;
 #[derive(Arbitrary, Debug)]
 struct Input {
     has_ranges: bool,
-    /// The variant of a coordinator's exchange, which then runs in place of the guards.
+    /// The variant of a coordinator's exchange, which then runs in place of the move.
     coordinates: Option<u8>,
-    /// For the export, and then for each call and each answer.
+    /// For the export, or for each message.
     changes: Vec<Changes>,
 }
 
@@ -107,25 +105,20 @@ fn exchange(input: Input) {
         let locks = LockManager::builder().clock(clock.clone()).driver(false);
         Node::builder("fuzz", routing).locks(locks).build().unwrap()
     });
-    let (sender, calls) = mpsc::channel();
-    old.forward_with(Duration::ZERO, move |call| {
-        _ = sender.send(call.into_bytes());
-    });
     old.open(&span, 1).unwrap();
 
     let lease = old.try_acquire(LONG_NAME, 1, TTL).unwrap();
-    let session = old.session_by_id(HolderId::new(2, 1), TTL).unwrap();
+    let session = old.session(2, TTL).unwrap();
+    let _id = session.id();
     let _in_session = session.try_acquire("session").unwrap();
     let mut guard = old.transaction(3, TTL).with_age(3).auto_renew(5 * TTL);
     guard.try_lock("guard", Mode::Shared).unwrap();
-    let savepoint = guard.savepoint();
     guard.try_lock("guard", Mode::Exclusive).unwrap();
-    let part = old.transaction_by_id(HolderId::new(4, 1), TTL).with_age(4);
-    let token = part.try_lock("part", Mode::Exclusive).unwrap();
+    let mut detached = old.transaction(4, TTL).with_age(4);
+    detached.try_lock("detached", Mode::Exclusive).unwrap();
     let space = old.space("space");
-    part.at_step(1)
-        .try_lock_range(&space, 1..9, Mode::Shared)
-        .unwrap();
+    detached.try_lock_range(&space, 1..9, Mode::Shared).unwrap();
+    let _id = detached.detach();
 
     old.freeze(&span).unwrap();
     let bytes = change(old.export(&span, 2).unwrap().to_bytes(), changes.next());
@@ -135,22 +128,7 @@ fn exchange(input: Input) {
     }
     old.close(&span).unwrap();
 
-    // Nothing is answered yet, so each of these leaves its calls in the channel.
-    let _ = (lease.renew(TTL), session.keep_alive(), guard.keep_alive());
-    guard.rollback_to(savepoint);
-    let _pending = [
-        part.rollback(1..2),
-        part.prepare([("part", token)]),
-        part.commit([("part", token)]),
-    ];
-    let _ = (lease.release(), session.close(), guard.commit());
-    for call in calls.try_iter().take(64) {
-        match new.receive(&change(call, changes.next())) {
-            Ok(Some(answer)) => _ = old.receive(&change(answer, changes.next())),
-            Ok(None) => {}
-            Err(error) => assert!(!error.to_string().is_empty()),
-        }
-    }
+    assert!(lease.release().is_err() && session.close().is_err() && guard.commit().is_err());
     for _ in 0..3 {
         clock.advance(TTL / 2);
         old.advance();

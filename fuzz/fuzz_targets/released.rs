@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use tenure::node::{Node, NodeBuilder, Routing};
 use tenure::{KeyHash, LockManager, ManualClock};
 
-/// Where an export, a delta and a forwarded call have this field.
+/// Where an export and a delta have this field.
 pub(crate) const FINGERPRINT: Range<usize> = 12..28;
 const SLOTS: u32 = 1024;
 

@@ -144,7 +144,7 @@ impl<L: Layout> Base<L> {
     }
 
     /// Keeps the name of a key whose lease may last for so long on another node, so that its
-    /// holder's calls can be routed.
+    /// holder learns that it has left.
     #[inline(never)]
     pub(crate) fn keep_name(&self, key: Key, lasting: Duration) {
         if !self.table.needs_name(key) {

@@ -82,7 +82,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             now
         };
         if handle.is_in_session() && self.engine.sessions().release(handle, key, token, now) {
-            return self.confirm_release(key, token);
+            return self.confirm_release(key);
         }
         let mut state = thread_state::take(self.engine);
         if self.engine.observers.is_on()
@@ -92,7 +92,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
                 .release_observed(&mut state, handle, (key, token))
         {
             after_op::put(state);
-            return self.confirm_release(key, token);
+            return self.confirm_release(key);
         }
         let name = Name {
             hold: handle.hold(),
@@ -108,7 +108,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             self.or_queued(thread, &name, released, dropped)
         });
         if was_in_table {
-            self.confirm_release(key, token)
+            self.confirm_release(key)
         } else {
             released
         }
@@ -116,8 +116,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     /// The result of a release that the table has carried out. An export may have come before it.
     #[inline]
-    fn confirm_release(self, key: Key, token: Token) -> Result<(), Ended> {
-        if self.released_in_table(key, token) {
+    fn confirm_release(self, key: Key) -> Result<(), Ended> {
+        if self.released_in_table(key) {
             Ok(())
         } else {
             Err(Ended::Expired)
@@ -288,7 +288,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             }
             queues.release_if_owned(thread, name, dropped)
         });
-        released && (!was_in_table || self.released_in_table(name.key, name.token))
+        released && (!was_in_table || self.released_in_table(name.key))
     }
 
     /// Whether the request would enter a live lease of its owner if it were reentrant.

@@ -7,22 +7,22 @@
 //! | file | the core asks | without a node |
 //! |---|---|---|
 //! | `gates.rs` | Is this key served here? Has its lease left? | each key is served |
-//! | `forwarding.rs`, `answers.rs` | Take this call to where the lock is now. | no lock leaves |
+//! | `positions.rs` | In which span does this lock lie? | `None` |
 //! | `journaling.rs`, `commit.rs` | Note this change. Say when it is durable. | `None` |
 //! | `records.rs` | Let the record of a holder follow. | `None` |
-//! | `coordination.rs` | Take the locks of this guard on any node. | `None` |
+//! | `coordination.rs`, `op.rs` | Take these locks on any node. | `None` |
 //! | this file | A term has lapsed or is back. The engine closes. | `None` |
 //!
 //! The gates are data that the node writes, since each grant reads one. The others are traits,
 //! which no fast path calls. `node/seam.rs`, `node/holder_records/seam.rs` and
 //! `node/client/seam.rs` implement them.
 
-mod answers;
 mod commit;
 pub(crate) mod coordination;
-mod forwarding;
 mod gates;
 mod journaling;
+mod op;
+mod positions;
 mod records;
 
 use std::any::Any;
@@ -30,12 +30,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-pub(crate) use self::answers::{Answers, Failure, Member, Op, Outcome, Stamp};
 pub(crate) use self::commit::{Commit, CommitFailure};
 use self::coordination::Coordination;
-pub(crate) use self::forwarding::{Forwarding, Route};
 pub(crate) use self::gates::{ShardHandler, Shards};
 pub(crate) use self::journaling::{Core, Journaling, RangeChange, RangeNoted};
+pub(crate) use self::op::Op;
 pub(crate) use self::records::Records;
 use super::Engine;
 use crate::routing::Span;
@@ -47,8 +46,9 @@ use crate::types::Tick;
 pub(crate) const LONGEST_TOLD: usize = 160;
 
 /// The node of an engine.
-pub(crate) trait Host<L: Layout>: Forwarding<L> + Journaling<L> + Any + Send + Sync {
+pub(crate) trait Host<L: Layout>: Journaling<L> + Any + Send + Sync {
     fn coordination(&self) -> Option<&dyn Coordination>;
+    fn has_transport(&self) -> bool;
     /// Stops the gates of the shards whose terms are over at that tick. Returns whether there were
     /// any, and the next end of a term.
     fn stop_lapsed(&self, engine: &Engine<L>, tick: Tick) -> (bool, Tick);
@@ -102,6 +102,11 @@ impl<L: Layout> Engine<L> {
         self.coordinates.store(true, Ordering::SeqCst);
         self.begins_slowly.store(true, Ordering::SeqCst);
         self.observers.start_coordinating();
+    }
+
+    /// Whether the node can send messages to others.
+    pub(crate) fn has_transport(&self) -> bool {
+        self.host().is_some_and(Host::has_transport)
     }
 
     /// The coordinator, if the guards take their locks by it.

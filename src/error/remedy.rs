@@ -111,7 +111,7 @@ remedies!(AcquireError, NotServed:
 remedies!(SessionError, NotServed: Retry for AuthorityLost | Unanswered; Over for Over | Closed);
 remedies!(TransactionError, NotServed:
     Elsewhere for Moved;
-    Retry for AuthorityLost | OutOfMemory | Moving | Stalled | Unanswered;
+    Retry for AuthorityLost | OutOfMemory | Stalled | Unanswered;
     Over for Lost | Aborted | Ended | Closed;
     Fix for Coordinated);
 remedies!(RenewError, NotServed:

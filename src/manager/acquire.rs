@@ -1106,10 +1106,8 @@ impl<'m> Acquire<'m> {
         let tick = self.engine.get().time.tick();
         let lease = self.lease(acquired);
         let first = ttl.max(tick.saturating_mul(2));
-        match lease.renew_here(first) {
-            Some(Ok(_)) => {}
-            Some(Err(_)) => _ = lease.renew_here(ttl),
-            None => lease.renew_elsewhere(first),
+        if let Some(Err(_)) = lease.renew_here(first) {
+            _ = lease.renew_here(ttl);
         }
         lease.into_acquired()
     }

@@ -45,7 +45,7 @@ impl Named<'_> {
         let shards = engine.shards();
         let position = target.place.start();
         let is_sent = if shards.is_closed_at(position) {
-            reach.waits_for_journal || engine.forwarding().is_on()
+            reach.waits_for_journal || engine.has_transport()
         } else if shards.has_journal_at(position) {
             // This node may be deposed. Only a commit makes its answer true (I1).
             reach.waits_for_journal || coordinator.has_driven_logs()
@@ -224,7 +224,7 @@ impl LockManager {
         let target = named.target(engine, coordinator)?;
         let token = token.to_token();
         let is_watched = if engine.shards().is_closed_at(target.place.start()) {
-            engine.forwarding().is_on()
+            engine.has_transport()
         } else {
             let name = engine.name(named.key, token);
             engine.leases().validate(&name, engine.time.now()).is_ok()
@@ -242,7 +242,12 @@ impl LockManager {
         wait: Wait,
     ) -> Option<Result<Acquired, AcquireError>> {
         let engine = &*self.engine;
-        let (coordinator, target) = named.elsewhere(engine, Reach::of(KeyOp::Revoke, wait))?;
+        // Like any grant, it returns only a lease that is durable.
+        let reach = Reach {
+            waits_for_journal: true,
+            is_change: true,
+        };
+        let (coordinator, target) = named.elsewhere(engine, reach)?;
         let mut request = coordinated::lease_request(plain, Mode::Exclusive);
         request.conditions.replaces = true;
         Some(

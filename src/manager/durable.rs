@@ -10,7 +10,7 @@ use super::remote::{Wait, may_wait};
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{Answer, Confirmed};
-use crate::engine::seam::{Answers, Commit, CommitFailure, Failure, Member, Op, Outcome};
+use crate::engine::seam::{Commit, CommitFailure};
 use crate::error::{DurableError, TransactionError};
 use crate::queue::LockName;
 use crate::routing::{NotServed, ShardState, Span};
@@ -23,8 +23,7 @@ use crate::types::{FencingToken, Tick, Timestamp};
 /// clock.
 ///
 /// Made by [`Lease::durable`](crate::Lease::durable) and [`Node::durable`](crate::Node::durable),
-/// among others. It covers what was done before that call: after a renewal, wait again. A guard
-/// whose lease has moved asks the next node, if this one [forwards](crate::Node::forward_with).
+/// among others. It covers what was done before that call: after a renewal, wait again.
 ///
 /// # Cancel safety
 ///
@@ -35,25 +34,8 @@ pub struct Durable {
     commit: Result<Arc<Commit>, DurableError>,
     /// When the wait began.
     begun: Timestamp,
-    remote: Option<RemoteCalls>,
     /// On a coordinating node, this alone decides.
     coordinated: Option<Answer<Result<Confirmed, TransactionError>>>,
-}
-
-/// The calls for the leases that have left this node.
-struct RemoteCalls {
-    answers: Arc<Answers>,
-    /// No call was made after this tick.
-    asked: Tick,
-    losses: Losses,
-}
-
-/// How a wait treats a lease that has ended on another node.
-#[derive(Clone, Copy)]
-pub(super) enum Losses {
-    Fail,
-    /// A session continues without it.
-    AreSkipped,
 }
 
 /// Resolves when all changes are durable that were made in some shards before
@@ -128,48 +110,11 @@ impl Durable {
         Self::of(engine, commit)
     }
 
-    /// Waits for the leases of a guard, and asks the next node for those that have left.
-    pub(super) fn of_guard(
-        engine: &Engine,
-        leases: &[LockName],
-        spans: &[Span],
-        deadline: Tick,
-        member: Member,
-        losses: Losses,
-    ) -> Self {
-        let forward = engine.forwarding();
-        let mut remote = vec![];
-        let mut here = vec![];
-        for &(key, token) in leases {
-            if forward.is_on() && engine.shards().is_exported(key) {
-                remote.push((key, token));
-            } else {
-                here.push((key, token));
-            }
-        }
-        let mut durable = Self::new(engine, &here, spans, deadline);
-        if let Some(&first) = remote.first() {
-            let answers = forward.ask(remote, Op::Durable, member);
-            match forward.timeout() {
-                Duration::ZERO => answers.give_up(first),
-                timeout => forward.give_up_after(timeout, &answers, first),
-            }
-            let asked = engine.time.tick_of(engine.time.now());
-            durable.remote = Some(RemoteCalls {
-                answers,
-                asked,
-                losses,
-            });
-        }
-        durable
-    }
-
     pub(crate) fn of(engine: &Engine, commit: Result<Arc<Commit>, DurableError>) -> Self {
         Self {
             engine: engine.share(),
             commit,
             begun: engine.time.now(),
-            remote: None,
             coordinated: None,
         }
     }
@@ -191,10 +136,7 @@ impl Durable {
         if let Some(check) = &self.coordinated {
             return check.now().map(durable_until);
         }
-        match self.answer(
-            |commit| commit.now().map_or(Poll::Pending, Poll::Ready),
-            |answers| answers.outcome().map_or(Poll::Pending, Poll::Ready),
-        ) {
+        match self.answer(|commit| commit.now().map_or(Poll::Pending, Poll::Ready)) {
             Poll::Ready(answer) => Some(answer),
             Poll::Pending => None,
         }
@@ -203,14 +145,9 @@ impl Durable {
     fn answer(
         &self,
         here: impl FnOnce(&Commit) -> Poll<Result<Timestamp, CommitFailure>>,
-        elsewhere: impl FnOnce(&Answers) -> Poll<Outcome>,
     ) -> Poll<Result<Timestamp, DurableError>> {
         let committed = ready!(here(self.commit.as_ref().map_err(|error| *error)?));
-        let mut until = on_any_clock(&self.engine, self.begun, committed?);
-        if let Some(remote) = &self.remote {
-            until = until.min(remote.judge(&self.engine, ready!(elsewhere(&remote.answers)))?);
-        }
-        Poll::Ready(Ok(until))
+        Poll::Ready(Ok(on_any_clock(&self.engine, self.begun, committed?)))
     }
 
     /// Blocks the thread until the answer has come. Never call it on the thread that cuts or
@@ -242,10 +179,7 @@ impl Durable {
         if let Some(check) = &self.coordinated {
             return check.poll_ref(context).map(durable_until);
         }
-        self.answer(
-            |commit| commit.poll(context),
-            |answers| answers.poll(context),
-        )
+        self.answer(|commit| commit.poll(context))
     }
 }
 
@@ -266,27 +200,6 @@ fn durable_until(checked: Result<Confirmed, TransactionError>) -> Result<Timesta
         Err(TransactionError::Unanswered) => Err(DurableError::Unanswered),
         Err(TransactionError::Closed) => Err(DurableError::Closed),
         Err(_) => Err(DurableError::SessionOver),
-    }
-}
-
-impl RemoteCalls {
-    /// The reading until which its leases are safe.
-    fn judge(&self, engine: &Engine, mut outcome: Outcome) -> Result<Timestamp, DurableError> {
-        if let Losses::AreSkipped = self.losses {
-            outcome
-                .failed
-                .retain(|(_, failure)| *failure == Failure::Unanswered);
-        }
-        match outcome.result() {
-            Ok(until) if until <= self.asked => Err(DurableError::NoJournal),
-            Ok(until) => Ok(engine.time.start_of(until.min(engine.time.last_tick()))),
-            Err((lease, Failure::Unanswered)) => Err(CommitFailure::NotServed(
-                engine.forwarding().refusal(&outcome, lease.0),
-                None,
-            )
-            .into()),
-            Err((lease, _)) => Err(CommitFailure::Lost(lease).into()),
-        }
     }
 }
 

@@ -43,11 +43,12 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 /// [lock-delay](crate::Acquire::lock_delay) begins.
 ///
 /// On a [coordinating](crate::node::NodeBuilder::coordinating) node its key may be on any node.
+/// Its calls then block for the answer; a drop does not. In a task, call
+/// [`renew_async`](Self::renew_async) and [`release_async`](Self::release_async).
 ///
-/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the guard follows its
-/// lease when its shard moves. Its calls then block for the answer of the next node; a drop does
-/// not. In a task, call [`renew_async`](Self::renew_async) and
-/// [`release_async`](Self::release_async).
+/// On any other [`Node`](crate::Node), the guard ends when its shard leaves: [`lost`](Self::lost)
+/// resolves, and its calls fail with `NotServed`. The lease lives on until its deadline. To renew
+/// or release it on the next node, [`detach`](Self::detach) the guard and use the token.
 ///
 /// # Holds
 ///
@@ -206,7 +207,7 @@ impl<'m> Lease<'m> {
         }
         let time = &self.engine.get().time;
         let now = time.now();
-        let Some(deadline) = self.live_until(now, Wait::Block) else {
+        let Some(deadline) = self.live_until(now) else {
             return Duration::ZERO;
         };
         // The check may have waited for another node.
@@ -220,21 +221,13 @@ impl<'m> Lease<'m> {
 
     /// Returns `true` if the lease is in force: not expired, not released and not revoked.
     ///
-    /// It is `false` while the manager's term has lapsed, and after the export of its shard unless
-    /// the next node confirms it. Then it may become `true` again. On a coordinating node it
+    /// It is `false` while the manager's term has lapsed, and after the export of its shard. It
+    /// becomes `true` again if the term is back or the shard thaws. On a coordinating node it
     /// asks the shard, and waits for the answer until the [`deadline`](Self::deadline) at most.
     /// There, `false` is final.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.is_confirmed(Wait::Block)
-    }
-
-    /// [`is_live`](Self::is_live), for a caller that blocks for the next node or skips that wait.
-    pub(crate) fn is_confirmed(&self, wait: Wait) -> bool {
-        !self.engine.is_closed()
-            && self
-                .live_until(self.engine.get().time.now(), wait)
-                .is_some()
+        !self.engine.is_closed() && self.live_until(self.engine.get().time.now()).is_some()
     }
 
     /// Returns `true` if this manager has the lease, and would have it without its other holds.
@@ -251,9 +244,9 @@ impl<'m> Lease<'m> {
     }
 
     /// Returns the deadline of the lease if it is after `now` and the lease is in force.
-    fn live_until(&self, now: Timestamp, wait: Wait) -> Option<Tick> {
+    fn live_until(&self, now: Timestamp) -> Option<Tick> {
         if self.engine.get().time.is_distributed() {
-            return self.safe_until(self.member(), wait, &|| self.live_here(now));
+            return self.safe_until(&|| self.live_here(now));
         }
         self.live_here(now)
     }
@@ -537,8 +530,8 @@ impl<'m> Lease<'m> {
     /// Returns `true` if the lease is in force and covers that mode. The guard's own hold then
     /// gets that mode and its token too, if another hold had them, so that the lease keeps them
     /// for this guard.
-    pub(crate) fn covers(&mut self, mode: Mode, wait: Wait) -> bool {
-        if !self.mode().covers(mode) || !self.is_confirmed(wait) {
+    pub(crate) fn covers(&mut self, mode: Mode) -> bool {
+        if !self.mode().covers(mode) || !self.is_live() {
             return false;
         }
         if self.handle().queued_code().is_none() {

@@ -5,17 +5,17 @@ mod distributed;
 use std::fmt;
 use std::time::Duration;
 
-use super::durable::{Durable, Losses};
+use super::durable::Durable;
 use super::engine_ref::EngineRef;
 use super::lease::bad_ttl;
 use super::remote::{Wait, blocking};
 use super::{Lost, Session};
+use crate::engine::seam::Op;
 use crate::engine::seam::coordination::RemoteGuard;
-use crate::engine::seam::{Member, Op};
 use crate::error::{RenewError, SessionError};
 use crate::sync::Arc;
 use crate::sync::spare::{Spare, SpareList};
-use crate::table::{BY_TOKEN, InSession};
+use crate::table::InSession;
 use crate::types::{FencingToken, Key, OwnerId, Timestamp};
 
 thread_local!(pub(super) static SPARE: Spare<(Key, FencingToken)> = const { Spare::new() });
@@ -149,13 +149,11 @@ impl MultiLease<'_> {
             .iter()
             .map(|(key, token)| (*key, token.to_token()))
             .collect();
-        Durable::of_guard(
+        Durable::new(
             session.engine_ref().get(),
             &leases,
             &[],
             session.core().deadline(),
-            Member::Guard(BY_TOKEN),
-            Losses::Fail,
         )
     }
 
@@ -189,7 +187,7 @@ impl MultiLease<'_> {
         }
         let session = self.session();
         session.is_live()
-            && session.ask_moved_now(Op::Check).is_ok()
+            && session.apply_to_moved(Op::Check).is_ok()
             && lost_token(&session).is_none()
     }
 
@@ -206,8 +204,8 @@ impl MultiLease<'_> {
         blocking(self.renew_with(ttl, Wait::Block))
     }
 
-    /// Like [`renew`](Self::renew), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`renew`](Self::renew), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -287,8 +285,8 @@ impl MultiLease<'_> {
         blocking(self.release_slow(Wait::Block))
     }
 
-    /// Like [`release`](Self::release), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`release`](Self::release), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -320,7 +318,7 @@ impl MultiLease<'_> {
         let session = self.session();
         // After the end, a lease that is over could not be distinguished from one that has ended
         // with the session.
-        let checked = session.ask_moved(Op::Check, wait).await;
+        let checked = session.apply_to_moved(Op::Check);
         session.end(wait).await?;
         checked?;
         lost_token(&session).map_or(Ok(()), |_| Err(SessionError::Over))

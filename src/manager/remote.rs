@@ -1,10 +1,9 @@
-//! How a guard waits for the *verdicts*, the answers of the nodes that have its locks now.
+//! How a guard waits for the answer of its coordinator.
 //!
 //! Each such call is written once, as an `async fn` that takes a [`Wait`]. Its blocking form runs
 //! it with [`blocking`].
 
 use std::cell::Cell;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
@@ -12,18 +11,14 @@ use std::time::Instant;
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{Calling, Confirmed};
-use crate::engine::seam::{Answers, Failure, Member, Op, Outcome};
 use crate::error::{ReleaseError, RenewError, TransactionError};
-use crate::queue::LockName;
-use crate::routing::NotServed;
-use crate::sync::Arc;
-use crate::types::{FencingToken, Tick, Token};
+use crate::types::{FencingToken, Tick};
 
 thread_local! {
     static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
 }
 
-/// From now on, a guard's call on this thread waits for no verdict. For a thread that carries them,
+/// From now on, a guard's call on this thread waits for no answer. For a thread that carries them,
 /// and runs wakers.
 pub(crate) fn never_wait_on_this_thread() {
     MAY_WAIT.set(false);
@@ -34,14 +29,14 @@ pub(super) fn may_wait() -> bool {
     MAY_WAIT.get()
 }
 
-/// How the caller waits for a missing verdict.
+/// How the caller waits for a missing answer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Wait {
     /// The thread blocks, so the call is never pending.
     Block,
     /// The task yields. Its thread may be the one that carries the call.
     Yield,
-    /// The verdict counts as missing, so the call is never pending.
+    /// The answer counts as missing, so the call is never pending.
     Skip,
 }
 
@@ -86,52 +81,26 @@ fn real_time_limit(engine: &Engine) -> Option<Instant> {
     Instant::now().checked_add(coordinator.timeout())
 }
 
-/// The calls of one request that have been forwarded.
-#[derive(Clone, Debug)]
-pub(crate) struct Sent {
-    pub(crate) answers: Arc<Answers>,
-    /// A verdict that is missing counts against this lock.
-    pub(crate) lock: Option<LockName>,
-}
-
-/// A call of a lease's guard that is remote: its lease has moved, or a coordinator has it.
-pub(crate) enum RemoteCall {
-    Forwarded(Sent),
-    Coordinated(Calling<'static, Confirmed>),
-}
-
-/// Why such a call has failed.
+/// Why the call of a coordinated lease has failed.
 pub(crate) enum RemoteFailure {
     Over,
-    NotServed(NotServed),
     Unanswered,
     Closed,
 }
 
-impl RemoteCall {
-    /// The tick until which the lease is safe.
-    pub(crate) async fn result(self, engine: &Engine, wait: Wait) -> Result<Tick, RemoteFailure> {
-        match self {
-            Self::Forwarded(sent) => {
-                let outcome = sent.outcome(engine, wait).await;
-                outcome
-                    .result()
-                    .map_err(|((key, _), failure)| match failure {
-                        Failure::Unanswered => {
-                            RemoteFailure::NotServed(engine.forwarding().refusal(&outcome, key))
-                        }
-                        _ => RemoteFailure::Over,
-                    })
-            }
-            Self::Coordinated(call) => match answer(engine, wait, call).await {
-                Ok(Confirmed { until, .. }) => {
-                    Ok(until.map_or(Tick::ENDLESS, |until| engine.time.tick_of(until)))
-                }
-                Err(TransactionError::Unanswered) => Err(RemoteFailure::Unanswered),
-                Err(TransactionError::Closed) => Err(RemoteFailure::Closed),
-                Err(_) => Err(RemoteFailure::Over),
-            },
+/// Waits for the call of a coordinated lease. Returns the tick until which the lease is safe.
+pub(crate) async fn confirmed_until(
+    engine: &Engine,
+    wait: Wait,
+    call: Calling<'static, Confirmed>,
+) -> Result<Tick, RemoteFailure> {
+    match answer(engine, wait, call).await {
+        Ok(Confirmed { until, .. }) => {
+            Ok(until.map_or(Tick::ENDLESS, |until| engine.time.tick_of(until)))
         }
+        Err(TransactionError::Unanswered) => Err(RemoteFailure::Unanswered),
+        Err(TransactionError::Closed) => Err(RemoteFailure::Closed),
+        Err(_) => Err(RemoteFailure::Over),
     }
 }
 
@@ -139,7 +108,6 @@ impl RemoteFailure {
     pub(crate) fn of_renewal(self, token: FencingToken) -> RenewError {
         match self {
             Self::Over => RenewError::Expired { token },
-            Self::NotServed(refusal) => refusal.into(),
             Self::Unanswered => RenewError::Unanswered,
             Self::Closed => RenewError::Closed,
         }
@@ -148,77 +116,8 @@ impl RemoteFailure {
     pub(crate) fn of_release(self, token: FencingToken) -> ReleaseError {
         match self {
             Self::Over => ReleaseError::Expired { token },
-            Self::NotServed(refusal) => refusal.into(),
             Self::Unanswered => ReleaseError::Unanswered,
             Self::Closed => ReleaseError::Closed,
         }
-    }
-}
-
-/// Forwards a call for each of these locks.
-#[cold]
-pub(crate) fn send(engine: &Engine, locks: &[LockName], op: Op, member: Member) -> Sent {
-    Sent {
-        answers: engine.forwarding().ask(locks.iter().copied(), op, member),
-        lock: locks.first().copied(),
-    }
-}
-
-/// Whether the locks of all these calls were in force, with the errors of a transaction.
-pub(crate) async fn confirm(
-    engine: &Engine,
-    calls: &[Sent],
-    wait: Wait,
-) -> Result<(), TransactionError> {
-    for sent in calls {
-        let outcome = sent.outcome(engine, wait).await;
-        engine.forwarding().judge(&outcome)?;
-    }
-    Ok(())
-}
-
-/// Runs [`confirm`] for a caller that does not yield. Not inlined: the future would enlarge the
-/// frame of each commit.
-#[inline(never)]
-pub(crate) fn confirm_now(
-    engine: &Engine,
-    calls: &[Sent],
-    wait: Wait,
-) -> Result<(), TransactionError> {
-    blocking(confirm(engine, calls, wait))
-}
-
-impl Sent {
-    /// Waits for the verdicts until the timeout of forwarded calls.
-    pub(crate) async fn outcome(&self, engine: &Engine, wait: Wait) -> Outcome {
-        match self.begin_wait(engine, wait) {
-            Some(outcome) => outcome,
-            None => poll_fn(|context| self.answers.poll(context)).await,
-        }
-    }
-
-    /// Returns the outcome, or `None` if the task has to yield for it: the timeout is then set.
-    /// This is not part of the future, of which each caller has a copy.
-    #[inline(never)]
-    fn begin_wait(&self, engine: &Engine, wait: Wait) -> Option<Outcome> {
-        if let Some(outcome) = self.answers.outcome() {
-            return Some(outcome);
-        }
-        let lock = self.lock.unwrap_or((crate::Key::from_raw(0), Token(1)));
-        let timeout = engine.forwarding().timeout();
-        let outcome = match wait {
-            Wait::Block if may_wait() => {
-                let verdicts = poll_fn(|context| self.answers.poll(context));
-                block_on(verdicts, Instant::now().checked_add(timeout), Some(engine))
-            }
-            Wait::Yield if !timeout.is_zero() => {
-                engine
-                    .forwarding()
-                    .give_up_after(timeout, &self.answers, lock);
-                return None;
-            }
-            _ => None,
-        };
-        Some(outcome.unwrap_or_else(|| self.answers.outcome_so_far(lock)))
     }
 }

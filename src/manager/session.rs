@@ -53,11 +53,12 @@ impl LockManager {
 ///
 /// On a [coordinating](crate::node::NodeBuilder::coordinating) node its keys may be on any node,
 /// and a keep-alive sends one message to each.
+/// In a task, call [`keep_alive_async`](Self::keep_alive_async) and
+/// [`close_async`](Self::close_async).
 ///
-/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the session follows its
-/// leases when their shards move. A keep-alive then blocks for the answers of their next nodes, and
-/// takes time in the number of those leases. In a task, call
-/// [`keep_alive_async`](Self::keep_alive_async) and [`close_async`](Self::close_async).
+/// On any other [`Node`](crate::Node), the session stops vouching for its leases when the shard of
+/// one leaves: [`lost`](Self::lost) resolves, and its calls fail with `NotServed`. Drop it, or call
+/// [`take_moved`](Self::take_moved) to go on with the other leases.
 ///
 /// ZooKeeper and Consul call this a session too; etcd calls it a lease.
 ///
@@ -163,8 +164,8 @@ impl<'m> Session<'m> {
 
     /// Returns the deadline of the session on the manager's clock: when it ends unless it is kept
     /// alive, or when it was to end. Under an authority lease (a *term*) it is never beyond the end
-    /// of the term. For leases that have left a node, use the result of
-    /// [`keep_alive`](Self::keep_alive), which has the terms of their next nodes.
+    /// of the term. It is not in the future while a lease has [left](Self::take_moved) the
+    /// node.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         let engine = self.engine.get();
@@ -176,18 +177,24 @@ impl<'m> Session<'m> {
             .core
             .deadline()
             .min(engine.authority().term_end_of(&self.core));
+        if self.has_exported_lease() {
+            return engine
+                .time
+                .start_of(deadline.min(engine.time.tick_of(engine.time.now())));
+        }
         engine.time.start_of(deadline)
     }
 
     /// Returns `true` if the session is in force. It is `false` while the term of one of its leases
-    /// has lapsed. On a coordinating node it is `false` after the [`deadline`](Self::deadline), and
-    /// takes time in the number of leases.
+    /// has lapsed, or one has [left](Self::take_moved) the node. On a coordinating node it is
+    /// `false` after the [`deadline`](Self::deadline), and takes time in the number of leases.
     #[must_use]
     pub fn is_live(&self) -> bool {
         let time = &self.engine.get().time;
         !self.engine.is_closed()
             && !self.core.is_over(time.tick_of(time.now()))
             && self.confirm(Tick::ZERO).is_ok()
+            && !self.has_exported_lease()
             && (self.coordinator()).is_none_or(|own| time.now() < own.deadline_of(&self.core))
     }
 
@@ -231,8 +238,8 @@ impl<'m> Session<'m> {
     /// - [`SessionError::Over`] if the session is over. Open another one.
     /// - [`SessionError::AuthorityLost`] if the manager may not prolong leases at the moment.
     /// - [`SessionError::Closed`] if every handle of the manager was dropped.
-    /// - [`SessionError::NotServed`] if one of its leases has left the node, and the next one has
-    ///   not answered. The session and its other leases were kept alive all the same.
+    /// - [`SessionError::NotServed`] if one of its leases has left the node. The session and its
+    ///   other leases were kept alive all the same.
     pub fn keep_alive(&self) -> Result<Timestamp, SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
@@ -248,8 +255,8 @@ impl<'m> Session<'m> {
         }
     }
 
-    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -313,8 +320,8 @@ impl<'m> Session<'m> {
 
     /// Returns a future that resolves when the session is over, to the way in which it ended.
     ///
-    /// It also resolves when a term of its leases has lapsed, and on a coordinating node at its
-    /// [`deadline`](Self::deadline).
+    /// It also resolves when a term of its leases has lapsed, to [`Moved`](Loss::Moved) when the
+    /// shard of one is exported, and on a coordinating node at its [`deadline`](Self::deadline).
     pub fn lost(&self) -> Lost {
         let signal = Signal::new();
         let mut book = self.core.book.lock();
@@ -330,13 +337,9 @@ impl<'m> Session<'m> {
         } else {
             add_watch(&mut book.watches, Arc::downgrade(&signal), |watch| watch);
         }
-        let needed = book.is_sealed().then(|| book.moved.clone());
         drop(book);
         // After the signal is there: an export or the end of the term sets it, or is seen here.
-        let shards = self.engine.get().shards();
-        if let Some(needed) = &needed
-            && needed.iter().any(|lease| shards.is_exported(lease.0))
-        {
+        if self.has_exported_lease() {
             signal.set(Loss::Moved);
         } else if self.confirm(Tick::ZERO).is_err() {
             signal.set(Loss::SessionOver);
@@ -354,15 +357,15 @@ impl<'m> Session<'m> {
     /// # Errors
     ///
     /// [`SessionError::Over`] if the session was over before, and [`SessionError::Closed`] if every
-    /// handle of the manager was dropped. [`SessionError::NotServed`] if it is closed now, but the
-    /// next node of one of its leases has not answered. [`SessionError::AuthorityLost`] if it is
+    /// handle of the manager was dropped. [`SessionError::NotServed`] if it is closed now, but one
+    /// of its leases has left the node. [`SessionError::AuthorityLost`] if it is
     /// closed now, but its term had lapsed.
     pub fn close(self) -> Result<(), SessionError> {
         blocking(self.kept_open().end(Wait::Block))
     }
 
-    /// Like [`close`](Self::close), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`close`](Self::close), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -382,7 +385,7 @@ impl<'m> Session<'m> {
         self
     }
 
-    /// Closes the session, and releases its leases wherever they are.
+    /// Closes the session, and releases its leases.
     pub(super) async fn end(&self, wait: Wait) -> Result<(), SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
@@ -405,15 +408,8 @@ impl<'m> Session<'m> {
             let ended = coordinated::answer(engine, wait, ending).await;
             return ended.map(drop).map_err(coordinated::session_error);
         }
-        let has_all_left = self.has_moved_leases() && self.is_empty();
-        let confirmed = if has_all_left {
-            Ok(Tick::ZERO)
-        } else {
-            self.confirm(Tick::ZERO)
-        };
-        if let Some(answers) = engine.leases().end_session(&self.core, false)? {
-            self.wait_for(answers, false, wait).await?;
-        }
+        let confirmed = self.confirm(Tick::ZERO);
+        engine.leases().end_session(&self.core, false)?;
         confirmed.map(drop)
     }
 

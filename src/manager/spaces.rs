@@ -51,7 +51,7 @@ impl InSpace<'_> {
             return Some(call());
         };
         let generation = shards.generation();
-        let span = engine.forwarding().span_of(self.name());
+        let span = engine.span_of(self.name());
         let result = call();
         let span = match span {
             Some(span) if result.is_ok() && engine.journaling().is_some() => span,

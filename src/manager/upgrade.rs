@@ -11,7 +11,6 @@ use self::distributed::explain;
 use super::Lease;
 use super::acquire::State;
 use super::coordinated::Pending;
-use super::remote::Wait;
 use crate::engine::block_on::block_on;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Entered, PlainRequest, Request};
@@ -123,8 +122,6 @@ struct Upgrading {
     mode: Mode,
     ttl: Duration,
     state: State,
-    /// For the verdict on a lease that has left. Without one, the upgrade is not served.
-    wait: Wait,
     /// The request, on a coordinating node. The state stays `New` meanwhile.
     coordinated: Option<Pending<Acquired>>,
 }
@@ -164,7 +161,6 @@ impl<'a, 'm> Upgrade<'a, 'm> {
         {
             return self.upgrading.try_coordinated(self.lease);
         }
-        self.upgrading.wait = Wait::Block;
         let engine = self.lease.engine_ref().clone();
         let answer = block_on(self, deadline, Some(engine.get()));
         answer.unwrap_or(Err(AcquireError::TimedOut))
@@ -192,7 +188,6 @@ impl Upgrading {
             mode,
             ttl,
             state: State::New,
-            wait: Wait::Skip,
             coordinated: None,
         }
     }
@@ -206,7 +201,7 @@ impl Upgrading {
             if self.coordinated.is_some() || lease.is_coordinated() {
                 return self.poll_coordinated(lease, context);
             }
-            if lease.covers(self.mode, self.wait) {
+            if lease.covers(self.mode) {
                 self.state = State::Done;
                 return Poll::Ready(Ok(()));
             }
@@ -229,9 +224,7 @@ impl Upgrading {
         match waiter.poll(context) {
             Poll::Ready(answer) => {
                 self.state = State::Done;
-                Poll::Ready(
-                    take_answer(lease, answer, self.wait).map_err(|error| explain(lease, error)),
-                )
+                Poll::Ready(take_answer(lease, answer).map_err(|error| explain(lease, error)))
             }
             Poll::Pending => Poll::Pending,
         }
@@ -279,12 +272,11 @@ impl Upgrading {
 fn take_answer(
     lease: &mut Lease<'_>,
     answer: Result<Acquired, AcquireError>,
-    wait: Wait,
 ) -> Result<(), AcquireError> {
     let acquired = answer?;
     let old = lease.token();
     lease.become_upgraded(&acquired);
-    if lease.is_confirmed(wait) {
+    if lease.is_live() {
         Ok(())
     } else if lease.engine_ref().is_closed() {
         Err(AcquireError::Closed)

@@ -31,8 +31,7 @@
 //!   hold `u64`, list of its holds
 //!   - its holds: number `u64` (even if it is the first, or of a session), token `u64`, 1 if it
 //!     has a guard or else 0 `u8`, option of the mode if it has lapsed
-//! - receipts of forwarded releases, sorted: list of: position as a string, the caller's
-//!   node and the number of its call (two `u64`), remaining
+//! - an empty list (`migrate/receipts.rs`)
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -41,7 +40,6 @@ use std::sync::Arc;
 use super::bytes::{Frame, MODES, Reader, Writer, index_of};
 use super::ended_transactions::Ends;
 use super::export_content::{Epochs, Exported, SavedHolders, SavedSession, SavedTransaction};
-use super::wire::forwarded::Receipt;
 use super::{ShardError, Span, migrate};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::queue::{Numbered, Numbering, Phase};
@@ -102,7 +100,7 @@ const NUMERIC: u8 = 64;
 /// |---|---|---|---|
 /// | a new request, or a call by token | `NotServed` | `NotServed` | `NotServed` |
 /// | a waiter | waits | waits | `NotServed` |
-/// | a guard | is served | is [forwarded](crate::node::Forwarded) | is forwarded |
+/// | a local guard | is served | `NotServed` or `Moved` | `NotServed` or `Moved` |
 /// | automatic renewal | continues | continues | continues on the new node |
 /// | `lost` | is pending | resolves to `Moved` | |
 ///
@@ -272,12 +270,7 @@ impl Writer {
             out.lock(*lease);
             out.numbering(numbering);
         });
-        self.list(&holders.receipts, |out, (receipt, remaining)| {
-            out.string(&receipt.position);
-            out.number(receipt.origin);
-            out.number(receipt.number);
-            out.time(*remaining);
-        });
+        self.list(&[(); 0], |_, ()| ());
     }
 
     pub(super) fn numbering(&mut self, numbering: &Numbering) {
@@ -431,7 +424,7 @@ impl Reader<'_> {
     }
 
     fn holders(&mut self) -> Option<SavedHolders> {
-        Some(SavedHolders {
+        let holders = SavedHolders {
             ends: Ends::default(),
             homes: BTreeMap::new(),
             labels: self.list(Self::name)?,
@@ -445,15 +438,9 @@ impl Reader<'_> {
                 })
             })?,
             holds: self.list(|reader| Some((reader.lock()?, reader.numbering()?)))?,
-            receipts: self.list(|reader| {
-                let receipt = Receipt {
-                    position: reader.string()?.into(),
-                    origin: reader.number()?,
-                    number: reader.number()?,
-                };
-                Some((receipt, reader.time()?))
-            })?,
-        })
+        };
+        migrate::receipts::skip(self)?;
+        Some(holders)
     }
 
     pub(super) fn numbering(&mut self) -> Option<Numbering> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::ended_transactions::{End, Ends, fingerprint};
 use super::released_locks::{Released, Rest};
-use super::wire::forwarded::Receipt;
 use crate::checkpoint::Content;
 use crate::queue::{LockName, Numbering, Phase, Steps};
 use crate::routing::Span;
@@ -43,7 +42,6 @@ pub(crate) struct SavedHolders {
     pub(crate) sessions: Vec<SavedSession>,
     /// For the leases that were entered more than once.
     pub(crate) holds: Vec<(LockName, Numbering)>,
-    pub(crate) receipts: Vec<(Receipt, Duration)>,
     /// Only at a takeover, with times from now. An export has them among its transactions.
     pub(crate) ends: Ends,
     /// Only at a takeover: the smallest spans that had the locks that are lost.
@@ -130,7 +128,6 @@ impl SavedHolders {
             transactions,
             sessions,
             holds,
-            receipts,
             ends,
             homes,
         } = self;
@@ -138,7 +135,6 @@ impl SavedHolders {
             && transactions.is_empty()
             && sessions.is_empty()
             && holds.is_empty()
-            && receipts.is_empty()
             && ends.is_empty()
             && homes.is_empty()
     }
@@ -148,7 +144,6 @@ impl SavedHolders {
             && self.transactions.is_sorted_by(|one, next| one.id < next.id)
             && self.sessions.is_sorted_by(|one, next| one.id < next.id)
             && self.holds.is_sorted_by(|one, next| one.0 < next.0)
-            && self.receipts.is_sorted_by(|one, next| one.0 < next.0)
             && self
                 .transactions
                 .iter()

@@ -12,7 +12,7 @@
 //! | `request/waiting_lock.rs` | a request that may wait, as its task polls it |
 //! | `request/across.rs` | a request for a range that lies in several shards |
 //! | `verdicts.rs`, `waits.rs`, `queueing.rs` | its answers to a coordinator; the waits of one |
-//! | `adapters.rs` | calls by id and forwarded calls, above the evaluator |
+//! | `adapters.rs` | locks of which a failover may have lost a step |
 //! | `pieces.rs` | whether an absent piece of a range was released or lost |
 //! | `leases.rs`, `receipts.rs` | calls that go to a lease itself; what their retries find |
 //! | `reentries.rs` | the further holds of a lease, and its releases by token |
@@ -38,8 +38,8 @@
 //!    that from before it stops its book until it has marked its shard. An import and a thaw
 //!    write it from before they open their gate until their book serves. An import also writes it
 //!    while it adds its ranges.
-//! 4. *A record that has left is only an address.* Calls are forwarded to it, and the next node
-//!    answers from its own record.
+//! 4. *No call follows a record that has left.* Its coordinator asks the next node, which answers
+//!    from its own record. So an abort or a wound ends only the records here.
 //! 5. Each record is in a shard that the transaction's [`Holder`] leads to.
 //!
 //! # Locks

@@ -66,7 +66,7 @@ impl Node {
     /// It needs no option, and no shard on this node. Its messages take the way of
     /// [`forward_with`](Self::forward_with). Without that, only this node's shards answer.
     pub fn inspect(&self) -> Inspector {
-        let call_timeout = self.engine().node_state().outbox.call_timeout();
+        let call_timeout = self.engine().transport().map(|own| own.call_timeout);
         Inspector(Scope {
             node: self.clone(),
             spans: Spans::of([self.routing.whole()]),

@@ -5,4 +5,5 @@
 
 pub(super) mod deltas;
 pub(super) mod exports;
+pub(super) mod receipts;
 pub(super) mod tallies;

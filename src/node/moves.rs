@@ -177,7 +177,6 @@ impl NodeHandler<'_> {
                     self.put(span, &[span], self.open_gate(epoch), Epoch::NONE, journal);
                 });
             }
-            self.engine.outbox().retry_now(span);
             #[expect(
                 clippy::redundant_closure_for_method_calls,
                 reason = "the path has one lifetime only"
@@ -327,7 +326,6 @@ impl NodeHandler<'_> {
                 ends: Ends::default(),
                 homes: BTreeMap::new(),
                 holds,
-                receipts: engine.outbox().export_receipts(span),
             },
             content,
         }
@@ -417,7 +415,6 @@ impl NodeHandler<'_> {
         if let Some(log) = &journal {
             log.fail_waits_in(span, refusal);
         }
-        self.engine.outbox().retry_now(span);
     }
 
     fn evict(self, key: Key, loss: Loss) {
@@ -529,7 +526,6 @@ impl NodeHandler<'_> {
         // Any of these leases may be a transaction's on another node, which relies on the count
         // from now on.
         engine.interventions.begin_counting();
-        engine.outbox().import_receipts(&export.holders.receipts);
         let open = self.open_gate(export.epochs.next);
         let ids: Vec<_> = joined.iter().map(|(saved, _)| saved.id).collect();
         let arrival = Arrival {
@@ -556,7 +552,6 @@ impl NodeHandler<'_> {
         for (saved, core) in joined {
             sessions.settle_import(saved, &core);
         }
-        engine.outbox().retry_now(span);
         self.wake_awaiting(Some(span));
     }
 

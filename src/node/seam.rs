@@ -6,9 +6,7 @@
 use std::any::Any;
 use std::sync::OnceLock;
 use std::task::Waker;
-use std::time::Duration;
 
-use super::adapters::forwarding::Outbox;
 use super::client::Coordinator;
 use super::holder_records::Holders;
 use super::inspect::Inspections;
@@ -16,22 +14,22 @@ use super::journal::note_range;
 use super::moves::Moves;
 use super::readiness::awaiting::Awaiting;
 use super::telemetry::Telemetry;
+use super::transport::Transport;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Coordination;
-use crate::engine::seam::{
-    Answers, Commit, Core, Forwarding, Host, Journaling, Member, Op, RangeNoted,
-};
+use crate::engine::seam::{Commit, Core, Host, Journaling, RangeNoted};
 use crate::engine::thread_state::ThreadState;
-use crate::queue::{LockName, SessionCore, Steps};
+use crate::queue::{LockName, SessionCore};
 use crate::routing::{Router, Span};
-use crate::sync::Arc;
+use crate::sync::wake::discard;
+use crate::sync::{Arc, Mutex};
 use crate::table::Wide;
 use crate::types::{Tick, Timestamp};
 
 /// The state that a node adds to an engine.
 pub(super) struct NodeState {
     pub(super) moves: Moves,
-    pub(super) outbox: Outbox,
+    pub(super) transport: Mutex<Option<Arc<Transport>>>,
     pub(super) awaiting: Awaiting,
     pub(super) holders: Arc<Holders>,
     pub(super) inspections: Inspections,
@@ -47,7 +45,7 @@ pub(crate) fn attach(engine: &Engine, label: &str) -> Arc<Holders> {
     let holders = Arc::new(Holders::new(engine.node().routes.routing));
     let state = NodeState {
         moves: Moves::default(),
-        outbox: Outbox::default(),
+        transport: Mutex::new(None),
         awaiting: Awaiting::default(),
         holders: Arc::clone(&holders),
         inspections: Inspections::default(),
@@ -81,7 +79,19 @@ impl Engine {
     }
 }
 
+impl NodeState {
+    /// The former transport is the user's code, and so is dropped outside the lock.
+    pub(super) fn replace_transport(&self, new: Option<Transport>) {
+        let old = std::mem::replace(&mut *self.transport.lock(), new.map(Arc::new));
+        discard(Vec::from_iter(old));
+    }
+}
+
 impl Host<Wide> for NodeState {
+    fn has_transport(&self) -> bool {
+        self.transport.lock().is_some()
+    }
+
     fn coordination(&self) -> Option<&dyn Coordination> {
         Some(self.coordinator.get()?)
     }
@@ -99,25 +109,9 @@ impl Host<Wide> for NodeState {
         if let Some(coordinator) = self.coordinator.get() {
             coordinator.close();
         }
-        self.outbox.close();
+        self.replace_transport(None);
         self.telemetry.close();
         wakers
-    }
-}
-
-impl Forwarding<Wide> for NodeState {
-    fn timeout(&self) -> Option<Duration> {
-        self.outbox.call_timeout()
-    }
-
-    fn ask(
-        &self,
-        engine: &Engine,
-        locks: &mut dyn Iterator<Item = (LockName, Steps)>,
-        op: Op,
-        member: Member,
-    ) -> Arc<Answers> {
-        engine.outbox().ask(locks, op, member)
     }
 }
 

@@ -46,7 +46,6 @@ use self::proofs::Proofs;
 use self::rejoin_windows::RejoinWindows;
 use self::waits::Waits;
 use super::Routing;
-use super::adapters::forwarding::Packet;
 use super::client::{Coordinator, Host, Stamps};
 use super::holder_records::Holders;
 use super::log::Directory;
@@ -188,17 +187,12 @@ impl Host for Arc<Server> {
     }
 
     fn send(&self, place: Place, leader: Option<u64>, request: &Request<'_>) -> bool {
-        let Some(transport) = self
-            .engine
-            .upgrade()
-            .and_then(|engine| engine.outbox().transport())
-        else {
+        let Some(transport) = self.engine.upgrade().and_then(|engine| engine.transport()) else {
             return false;
         };
         let label = self.label.as_deref();
         let bytes = format::write_request(self.fingerprint, request, label);
-        let packet = Packet::Request(place, leader, bytes);
-        run_unless_postponed(move || catch_panic(|| (transport.send)(packet)));
+        run_unless_postponed(move || catch_panic(|| transport.send(place, leader, bytes)));
         true
     }
 

@@ -1,13 +1,10 @@
 //! The methods by which a node sends and receives its messages, over a *transport* that the
-//! embedder provides. It carries a coordinator's requests, an operator's questions and forwarded
-//! calls.
+//! embedder provides. It carries a coordinator's requests and an operator's questions.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
-use super::adapters::forwarding::{Packet, Transport};
-use super::wire::forwarded::format::{self as forwarded, Message};
 use super::wire::{Reply, Serve, format, frame};
 use super::{Node, Routing, ShardError, Span, inspect};
 use crate::engine::Engine;
@@ -15,7 +12,8 @@ use crate::engine::seam::coordination::Place;
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
-/// A call of a guard, for the node that has its lock; see [`Node::forward_with`].
+/// A call of a coordinator or an operator, for the node that serves its span;
+/// see [`Node::forward_with`].
 ///
 /// # Your own transport
 ///
@@ -41,34 +39,6 @@ use crate::types::Timestamp;
 /// client.try_acquire("alice", 1, Duration::from_secs(30))?.release()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-///
-/// # Forwarded guards
-///
-/// A node that does not [coordinate](super::NodeBuilder::coordinating) grants only its own keys.
-/// But a shard may move while your code holds a guard for one of them. The node then sends the
-/// guard's calls to the shard's new node. These calls block for their answer, and so does
-/// `deadline`. [`Node::forward_with`] has an example.
-///
-/// - No node answers while the shard is on its way. A heartbeat may then fail with `NotServed`,
-///   `Moving` or `Moved`. That is no loss: keep sending heartbeats, and they keep the locks through
-///   a move of any length.
-/// - A release, unlock or downgrade that times out still takes effect later.
-/// - New locks and upgrades are not forwarded. They fail with `NotServed`.
-/// - A session continues when one of its leases is lost on another node. Ask the lease, or use a
-///   transaction.
-/// - Automatic renewal continues on the new node up to its `max_hold`, even if the guard's node has
-///   crashed.
-/// - Under [`Ranges`](super::Routing::Ranges), the old node forgets a long name a minute after the
-///   last deadline that it knows. So if a moved lease is renewed only by its token, its guard says
-///   `NotServed` later.
-///
-/// Each moved lock takes one call, and all of them share a round trip. `prepare` takes two round
-/// trips. A further lock of the transaction takes one, to check the moved locks.
-///
-/// Without forwarding, the calls of such a guard fail with `NotServed` or `Moved`. To continue on
-/// the new node, `detach` a lease and use its token, or call
-/// [`Transaction::take_moved`](crate::Transaction::take_moved) or
-/// [`Session::take_moved`](crate::Session::take_moved).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
     address: Address,
@@ -195,13 +165,47 @@ impl Sender {
     }
 }
 
+/// The arguments of [`Node::forward_with`].
+pub(super) struct Transport {
+    pub(super) call_timeout: Duration,
+    sender: Arc<Sender>,
+    send: Box<dyn Fn(Forwarded) + Send + Sync>,
+}
+
+impl Transport {
+    /// Hands a call to the user's code, for the node that serves that place. The caller holds no
+    /// lock.
+    pub(super) fn send(&self, place: Place, leader: Option<u64>, bytes: Vec<u8>) {
+        (self.send)(Forwarded {
+            address: Address::new(place),
+            leader,
+            bytes,
+            sender: Arc::clone(&self.sender),
+        });
+    }
+}
+
+impl Engine {
+    pub(super) fn transport(&self) -> Option<Arc<Transport>> {
+        self.node_state().transport.lock().clone()
+    }
+
+    /// Without a transport, the calls that are pending are given up.
+    fn set_transport(&self, transport: Option<Transport>) {
+        if let Some(coordinator) = self.any_coordinator() {
+            coordinator.set_call_timeout(transport.as_ref().map(|own| own.call_timeout));
+        }
+        self.node_state().replace_transport(transport);
+    }
+}
+
 /// # Locks on other nodes
 ///
 /// A [cluster](super::cluster) sets this up by itself.
 impl Node {
     /// Lets a [coordinating](super::NodeBuilder::coordinating) node reach the others. On any node,
-    /// it lets guards, transactions and sessions continue after their locks have left. It
-    /// hands each of their calls to `send`, which takes its bytes to [`receive`](Self::receive) of
+    /// it carries the questions of [`inspect`](Self::inspect). A local guard sends nothing. It
+    /// hands each call to `send`, which takes its bytes to [`receive`](Self::receive) of
     /// the node that serves its span, and brings the answer back to `receive` of this one.
     ///
     /// Calls and answers may be lost, duplicated, late or sent to a wrong node, also to this one.
@@ -210,79 +214,30 @@ impl Node {
     /// once, but should not wait for a network. It must not own a clone of this node, which would
     /// then never be dropped: use [`Forwarded::answer`].
     ///
-    /// A call that returns a result waits for the answer: for one round trip, or until the move has
+    /// A call that returns a result waits for the answer: for one round trip, or until a move has
     /// ended. It blocks its thread, unless it is a form for tasks, such as
     /// [`commit_async`](crate::Transaction::commit_async). After `timeout` it fails with
-    /// `Unanswered` on a coordinating node, and elsewhere with
-    /// `NotServed`, `Moving` or `Moved`, and may still take effect. That is real time for a thread,
-    /// and the node's clock for a task. A renewal or keep-alive fails so after a third of its TTL,
-    /// so that the next one comes in time. A drop never waits.
+    /// `Unanswered`, and may still take effect. That is real time for a thread, and the node's
+    /// clock for a task. A renewal or keep-alive fails so after a third of its TTL, so that the
+    /// next one comes in time. A drop never waits.
     ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::sync::mpsc;
-    /// use std::time::Duration;
-    /// use tenure::Mode;
-    /// use tenure::node::{Node, Routing};
-    ///
-    /// let routing = Routing::Hashed { slots: 16 };
-    /// let (a, b) = (Node::new("bank", routing)?, Node::new("bank", routing)?);
-    /// let (network, calls) = mpsc::channel();
-    /// a.forward_with(Duration::from_secs(5), move |call| _ = network.send(call));
-    ///
-    /// a.open(0..16, 1)?;
-    /// let mut transfer = a.transaction(1, Duration::from_secs(30));
-    /// transfer.try_lock("alice", Mode::Exclusive)?;
-    /// a.freeze(0..16)?;
-    /// b.import(&a.export(0..16, 2)?, 2)?;
-    /// a.close(0..16)?;
-    ///
-    /// let (from, to) = (a.clone(), b.clone());
-    /// std::thread::spawn(move || {
-    ///     let call = calls.recv().ok()?;
-    ///     from.receive(&to.receive(call.bytes()).ok()??).ok()
-    /// });
-    /// transfer.commit()?;
-    /// assert!(b.is_empty());
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
+    /// [`Forwarded`](Forwarded#your-own-transport) has an example.
     pub fn forward_with(
         &self,
         timeout: Duration,
         send: impl Fn(Forwarded) + Send + Sync + 'static,
     ) {
-        let fingerprint = self.fingerprint;
-        let routing = self.routing;
-        let logs = Arc::clone(&self.logs);
-        let sender = Arc::new(Sender::of(self));
-        let send = Box::new(move |packet| {
-            let sender = Arc::clone(&sender);
-            send(match packet {
-                Packet::Call(call) => Forwarded {
-                    address: Address::new(Place::of(routing.span_at(&call.position))),
-                    leader: logs.leader_at(&call.position),
-                    bytes: forwarded::write_call(fingerprint, &call),
-                    sender,
-                },
-                Packet::Request(place, leader, bytes) => Forwarded {
-                    address: Address::new(place),
-                    leader,
-                    bytes,
-                    sender,
-                },
-            });
-        });
-        self.locks.engine().outbox().set_transport(Some(Transport {
+        self.locks.engine().set_transport(Some(Transport {
             call_timeout: timeout,
-            send,
+            sender: Arc::new(Sender::of(self)),
+            send: Box::new(send),
         }));
     }
 
     /// Drops the `send` of [`forward_with`](Self::forward_with). Calls that wait for an answer
     /// fail, and so do later ones.
     pub fn stop_forwarding(&self) {
-        self.locks.engine().outbox().set_transport(None);
+        self.locks.engine().set_transport(None);
     }
 
     /// Takes a [forwarded](Self::forward_with) call, and returns the answer for `receive` of its
@@ -363,23 +318,17 @@ impl Node {
 }
 
 impl Node {
-    /// Whether a drop, rollback, release or abort of this node still waits for its answer, be it
-    /// coordinated or forwarded. That may last for minutes, so give a wait for it a limit.
-    pub(crate) fn has_clean_ups(&self) -> bool {
-        self.has_clean_ups_begun_by(Timestamp::MAX)
-    }
-
-    /// The same for those that began by that time. A busy node may never be without later ones.
+    /// Whether a drop, rollback, release or abort of this node that began by that time still waits
+    /// for its answer. That may last for minutes, so give a wait for it a limit.
     pub(crate) fn has_clean_ups_begun_by(&self, time: Timestamp) -> bool {
         let engine = self.locks.engine();
         let coordinator = engine.any_coordinator();
         coordinator.is_some_and(|coordinator| coordinator.has_clean_ups_begun_by(time))
-            || engine.outbox().has_clean_ups_begun_by(time)
     }
 }
 
-/// Takes a message. A coordinator's request goes to `serve`. Returns the answer to a guard's call,
-/// or that of the `node` to an inspection.
+/// Takes a message. A coordinator's request goes to `serve`. Returns the answer of the `node` to
+/// an inspection.
 fn dispatch(
     engine: &Engine,
     node: Option<&Node>,
@@ -402,19 +351,9 @@ fn dispatch(
     if inspect::is_message(bytes) {
         return inspect::receive(engine, node, (fingerprint, routing), bytes);
     }
-    let outbox = engine.outbox();
-    Ok(match forwarded::read(fingerprint, bytes)? {
-        Message::Call(call) => {
-            let verdict = outbox.receive(&call);
-            Some(forwarded::write_answer(fingerprint, &call, &verdict))
-        }
-        Message::Answer {
-            origin,
-            number,
-            verdict,
-        } => {
-            outbox.answer(origin, number, verdict);
-            None
-        }
-    })
+    // Earlier protocols had these calls of guards.
+    if bytes.starts_with(b"tenureFW") {
+        return Err(ShardError::OtherProtocol);
+    }
+    Err(frame::UNKNOWN)
 }

@@ -8,7 +8,6 @@
 //! Their verdicts say which lock is lost, and where the others are.
 
 pub(super) mod format;
-pub(super) mod forwarded;
 pub(super) mod frame;
 pub(super) mod leases;
 pub(super) mod parts;

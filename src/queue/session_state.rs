@@ -107,16 +107,7 @@ impl Book {
     /// Notes that a lease is being exported. Returns the signals that the caller has to set.
     pub(crate) fn note_moved(&mut self, key: Key, token: Token) -> Vec<Weak<Signal>> {
         self.moved.insert((key, token));
-        if self.sealed {
-            std::mem::take(&mut self.watches)
-        } else {
-            vec![]
-        }
-    }
-
-    /// Whether its holder needs all its leases.
-    pub(crate) fn is_sealed(&self) -> bool {
-        self.sealed
+        std::mem::take(&mut self.watches)
     }
 
     pub(crate) fn keys(&self) -> Vec<Key> {

@@ -107,17 +107,12 @@ pub(crate) struct Published {
     /// Its last wait. The last reference to a waiter drops a waker, so upgrade it only to use it
     /// after this lock.
     pub(crate) waiter: Weak<Waiter>,
-    /// Alive while it waits for the verdicts of other nodes.
-    pub(crate) confirming: Weak<()>,
     /// The tick at which a third of the TTL has passed since it began or was last renewed by the
     /// manager.
     pub(crate) renew_at: Tick,
     /// The tick up to which the manager renews its locks even if it does not wait; 0 if it does
     /// not.
     pub(crate) renew_until: Tick,
-    /// Some of its locks may have left before that renewal began, so their next node does not renew
-    /// them.
-    pub(crate) forwards_renewals: bool,
     /// The last renewal ended at `renew_until`, so the locks may end before `renew_at`.
     pub(crate) was_cut_short: bool,
     /// The cell of its timer, which is set to `renew_at` or earlier.

@@ -3,16 +3,14 @@
 use std::fmt;
 
 use super::Transaction;
-use super::handler::earlier;
 use crate::engine::Engine;
-use crate::engine::seam::Failure;
 use crate::engine::seam::coordination::RemoteTransaction;
 use crate::error::TransactionError;
 use crate::manager::coordinated;
-use crate::manager::remote::{Sent, Wait, blocking};
+use crate::manager::remote::{Wait, blocking};
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
-use crate::types::{HolderId, OwnerId, Tick, Timestamp};
+use crate::types::{HolderId, OwnerId, Timestamp};
 
 impl Transaction<'_> {
     /// Returns the id that [lists](crate::Node::inspect) show for the transaction, and that
@@ -114,8 +112,8 @@ impl TransactionHandle {
         blocking(self.keep_alive_with(Wait::Block))
     }
 
-    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -136,27 +134,7 @@ impl TransactionHandle {
                 return coordinated::answer(engine, wait, holder.keep_alive()).await;
             }
         };
-        let (mut first, answers) = engine.transactions().keep_alive(core, core.ttl, true)?;
-        // A missing verdict counts against the first lock that has left.
-        let lock = if answers.outcome().is_none() {
-            core.locks()
-                .into_iter()
-                .find(|&lock| engine.transactions().is_exported(lock))
-        } else {
-            None
-        };
-        let mut outcome = Sent { answers, lock }.outcome(engine, wait).await;
-        // Meanwhile the transaction may have ended, or have given a lock up.
-        if !outcome.failed.is_empty() {
-            core.check_running()?;
-        }
-        outcome.failed.retain(|&((key, token), failure)| {
-            failure != Failure::Over || core.token_of(key) == Some(token)
-        });
-        let elsewhere = engine.forwarding().judge(&outcome)?;
-        if elsewhere != Tick::ENDLESS {
-            first = Some(earlier(first, elsewhere));
-        }
+        let first = engine.transactions().keep_alive(core, core.ttl)?;
         Ok(first.map(|tick| self.engine.time.start_of(tick)))
     }
 

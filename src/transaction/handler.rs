@@ -14,10 +14,10 @@ mod resumed;
 
 use std::time::Duration;
 
+pub(super) use self::locks::earlier;
 pub(crate) use self::locks::{Location, lost, moved};
-pub(super) use self::locks::{Renewed, earlier};
 use crate::engine::Engine;
-use crate::engine::seam::{Commit, Core, Member, Op};
+use crate::engine::seam::{Commit, Core};
 use crate::engine::thread_state::ThreadState;
 use crate::engine::transactions::{Hooks, Stripe};
 use crate::error::{AcquireError, TransactionError};
@@ -35,12 +35,8 @@ const ID_BITS: u32 = 48;
 #[derive(Clone, Copy)]
 pub(crate) struct TransactionHandler<'e> {
     pub(crate) engine: &'e Engine,
-    /// A range counts as far as this node has it: the call is a forwarded one, and goes on to its
-    /// other shards.
+    /// A range counts as far as this node has it: its coordinator asks the other shards.
     pub(crate) in_part: bool,
-    /// That call is for a lock in a space. If the node has dropped the space, the key says nothing
-    /// about the lock's shard.
-    pub(crate) in_space: bool,
     /// Its caller waits until the answer is durable. So the end of a term does not shorten that.
     pub(crate) is_durable: bool,
 }
@@ -51,7 +47,6 @@ impl Engine {
         TransactionHandler {
             engine: self,
             in_part: false,
-            in_space: false,
             is_durable: false,
         }
     }
@@ -203,12 +198,12 @@ impl TransactionHandler<'_> {
         }
     }
 
-    /// Links a lock in a space to its transaction. Unless the node forwards, one by id answers only
-    /// for the pieces on this node.
+    /// Links a lock in a space to its transaction. One by id answers only for the pieces on this
+    /// node.
     pub(crate) fn link(self, core: &TransactionCore, lock: LockName) {
         let spaces = self.engine.spaces();
         if let Some(space) = spaces.of(lock.0) {
-            let in_part = !self.engine.forwarding().is_on() && core.state.lock().is_by_id;
+            let in_part = core.state.lock().is_by_id;
             spaces.set_transaction(&space, lock, core.id, in_part);
         }
     }
@@ -293,18 +288,13 @@ impl TransactionHandler<'_> {
         for &(key, _) in &locks {
             self.engine.table.keep_name_of_lost(key);
         }
-        // Any other error says that the lock is over.
-        let whole = self.engine.transactions();
-        locks.retain(|&(key, token)| match whole.release(key, token) {
-            Err(TransactionError::Moved { .. }) => true,
-            released => released.is_err() && whole.has_rest((key, token)),
-        });
-        self.engine
-            .forwarding()
-            .ask(locks, Op::Abort(by), core.member());
+        for (key, token) in locks {
+            // An error says that the lock is over, or has left: it then ends on its next node.
+            let _ = self.engine.transactions().release(key, token);
+        }
         drop(call);
         if is_by_id {
-            self.follow_later(core, Op::Abort(by));
+            self.abort_records_later(core);
         }
         if let Some(watch) = watch {
             run_unless_postponed(move || watch.wake());
@@ -312,8 +302,8 @@ impl TransactionHandler<'_> {
         true
     }
 
-    /// Lets the records of a transaction by id follow, once the thread holds no lock.
-    fn follow_later(self, core: &TransactionCore, op: Op) {
+    /// Lets the records of a transaction follow its abort, once the thread holds no lock.
+    fn abort_records_later(self, core: &TransactionCore) {
         let engine = self.engine.weak_share();
         let owner = core.owner;
         let id = core.id;
@@ -322,7 +312,7 @@ impl TransactionHandler<'_> {
                 && let Some(core) = engine.transactions.get(owner, id)
                 && let Some(records) = engine.records()
             {
-                records.follow(&engine, &core, op);
+                records.follow_abort(&engine, &core);
             }
         });
     }
@@ -335,16 +325,6 @@ impl TransactionCore {
             Phase::Aborted(by) => Err(TransactionError::Aborted { by }),
             Phase::Ended => Err(TransactionError::Ended),
             Phase::Active | Phase::Prepared => Ok(()),
-        }
-    }
-
-    /// The description of the transaction in a call that it forwards.
-    pub(crate) fn member(&self) -> Member {
-        let state = self.state.lock();
-        Member::Transaction {
-            id: self.id_in(&state),
-            ttl: self.ttl,
-            age: state.age,
         }
     }
 }

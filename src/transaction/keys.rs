@@ -29,9 +29,9 @@ impl<'m> Transaction<'m> {
 
     /// Locks `key` now, or returns why that is not possible. Never waits for the key.
     ///
-    /// Returns the fencing token of the lock. If some of the transaction's locks have left a node
-    /// that [forwards](crate::Node::forward_with), it blocks until their next nodes have confirmed
-    /// them. In a task, call [`TransactionLock::try_async`].
+    /// Returns the fencing token of the lock. On a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node it blocks for the answer: in a
+    /// task, call [`TransactionLock::try_async`].
     ///
     /// # Errors
     ///
@@ -76,10 +76,7 @@ impl<'m> Transaction<'m> {
     ///
     /// # Errors
     ///
-    /// Those of [`commit`](Self::commit), for this lock. It then counts as lost. After `Moving` or
-    /// `Moved` on a node that [forwards](crate::Node::forward_with), the release continues and the
-    /// transaction no longer has the lock. A retried call, `prepare` and `commit` report whether
-    /// it was in force.
+    /// Those of [`commit`](Self::commit), for this lock. It then counts as lost.
     ///
     /// # Examples
     ///
@@ -98,8 +95,8 @@ impl<'m> Transaction<'m> {
         blocking(self.unlock_with(self.key_of(&key), Wait::Block))
     }
 
-    /// Like [`unlock`](Self::unlock), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`unlock`](Self::unlock), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -118,12 +115,9 @@ impl<'m> Transaction<'m> {
         }
 
         let Some(index) = self.state.locks.index_of(key) else {
-            return self
-                .state
-                .confirm_unlock(self.engine.get(), key, wait)
-                .await;
+            return Ok(false);
         };
-        self.state.unlock(self.engine.get(), index, wait).await?;
+        self.state.unlock(self.engine.get(), index)?;
         Ok(true)
     }
 }
@@ -168,8 +162,8 @@ impl TransactionLock<'_, '_> {
         self.0.wait(Some(timeout))
     }
 
-    /// Like [`Transaction::try_lock`], but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`Transaction::try_lock`], but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///

@@ -8,8 +8,6 @@
 //! | `New` | a coordinating node | `Coordinated`, and `Done` with its answer |
 //! | `Waiting` | no answer | `Waiting` |
 //! | `Waiting` | a grant or an error | `Done` |
-//! | `New`, `Waiting` | a grant, while other locks are on other nodes | `Confirming` |
-//! | `Confirming` | their verdicts | `Done`; `Confirming` if a stamp has changed (`checks.rs`) |
 //! | `Waiting` | the transaction's only lock, which is over by now | `New`, within the same poll |
 
 mod distributed;
@@ -21,12 +19,10 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::list::Lock;
-use super::moved::Asked;
-use super::state::{RELEASE, State};
+use super::state::State;
 use crate::engine::block_on::block_on;
-use crate::engine::seam::Op;
 use crate::engine::{Engine, SpaceCore, SpaceRequest};
-use crate::error::{AcquireError, TransactionError};
+use crate::error::AcquireError;
 use crate::manager::coordinated::{Pending, as_timeout};
 use crate::manager::remote::Wait;
 use crate::queue::{
@@ -120,18 +116,8 @@ pub(crate) fn enter_request(
 enum Stage {
     New,
     Waiting(Arc<Waiter>),
-    Confirming(Box<Confirming>),
     Coordinated(Pending<FencingToken>),
     Done,
-}
-
-/// A grant that counts only if the transaction's locks on other nodes are still in force.
-#[derive(Debug)]
-struct Confirming {
-    asked: Asked,
-    token: FencingToken,
-    /// The length of the list, with its holes, before the grant.
-    old_len: usize,
 }
 
 /// See the head of this file. Dropping it gives up the wait.
@@ -222,25 +208,18 @@ impl State {
         let lock = Lock::new(key, mode, acquired);
         if !self.push_and_check(engine, lock, acquired.deadline) {
             unlikely();
-            if let Err(error) = self.settle_short(engine)? {
+            if let Err(error) = self.settle_short(engine) {
                 return Some(Err(error));
             }
         }
         Some(Ok(FencingToken::granted(lock.token)))
     }
 
-    /// Completes a grant on a short path. If a lock is on another node, it undoes the grant and
-    /// returns `None`, for the path that can wait for other nodes.
+    /// Completes a grant on a short path.
     #[inline(never)]
-    fn settle_short(&mut self, engine: &Engine) -> Option<Result<(), Box<AcquireError>>> {
-        let index = self.locks.with_holes().len() - 1;
-        let added = self.add_slow(engine);
-        if added.is_ok() && self.has_remote() {
-            // The request is made again.
-            let _ = self.release_from(engine, index);
-            return None;
-        }
-        Some(added.map_err(|error| Box::new(error.into())))
+    fn settle_short(&mut self, engine: &Engine) -> Result<(), Box<AcquireError>> {
+        self.add_slow(engine)
+            .map_err(|error| Box::new(error.into()))
     }
 
     /// Locks any key that can be granted at once as a plain lease.
@@ -252,9 +231,10 @@ impl State {
         mode: Mode,
         is_buffered: bool,
     ) -> Option<Answer> {
-        let is_special = self.rare.as_ref().is_some_and(|rare| {
-            rare.is_prepared || !rare.remote.is_empty() || rare.coordinated.is_some()
-        });
+        let is_special = self
+            .rare
+            .as_ref()
+            .is_some_and(|rare| rare.is_prepared || rare.coordinated.is_some());
         // As in `lock_fast`, an exclusive lease is granted only if the transaction has none.
         let is_new = mode == Mode::Exclusive && self.is_simple() && key.space_of_lock().is_none();
         if is_special || !table_can_hold(mode) || !is_new && self.locks.has(key) {
@@ -274,7 +254,7 @@ impl State {
         {
             return Some(Ok(FencingToken::granted(acquired.token)));
         }
-        let settled = self.settle_short(engine)?.map_err(|error| *error);
+        let settled = self.settle_short(engine).map_err(|error| *error);
         Some(settled.map(|()| FencingToken::granted(acquired.token)))
     }
 
@@ -364,11 +344,7 @@ impl<'t> LockRequest<'t> {
         if self.state.coordinated().is_some() {
             return self.coordinate(false).block(self.engine);
         }
-        let (old_len, answer) = self.try_here()?;
-        if !self.state.has_remote() {
-            return answer;
-        }
-        self.confirm_now(old_len).and(answer)
+        self.try_here()
     }
 
     /// The answer without a wait for the key, in a task. A request that was polled before leaves
@@ -381,26 +357,19 @@ impl<'t> LockRequest<'t> {
                 .answer(self.engine, Wait::Yield)
                 .await;
         }
-        let (old_len, answer) = self.try_here()?;
-        let confirmed = self
-            .state
-            .confirm_remote(self.engine, Op::Check, Wait::Yield)
-            .await;
-        self.confirm(confirmed, old_len).and(answer)
+        self.try_here()
     }
 
-    /// The length of the list before the request, and the answer that holds if other nodes confirm
-    /// the earlier locks.
+    /// The answer of this manager without a wait.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn try_here(&mut self) -> Result<(usize, Answer), AcquireError> {
-        let old_len = self.state.locks.with_holes().len();
+    fn try_here(&mut self) -> Answer {
         let answer = self
             .begin(false)
             .and_then(|token| token.ok_or(AcquireError::TimedOut));
         if answer.is_err() {
             self.state.check(self.engine)?;
         }
-        Ok((old_len, answer))
+        answer
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -456,22 +425,6 @@ impl<'t> LockRequest<'t> {
         if self.state.coordinated().is_some() {
             return self.poll_coordinated(context);
         }
-        if !matches!(*self.stage, Stage::Confirming(_)) {
-            let old_len = self.state.locks.with_holes().len();
-            let token = std::task::ready!(self.poll_here(context))?;
-            let Some(asked) = self.state.ask_remote(self.engine, Op::Check) else {
-                return Poll::Ready(Ok(token));
-            };
-            *self.stage = Stage::Confirming(Box::new(Confirming {
-                asked,
-                token,
-                old_len,
-            }));
-        }
-        self.poll_confirming(context)
-    }
-
-    fn poll_here(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
             if let Stage::New = *self.stage {
                 *self.stage = Stage::Done;
@@ -717,11 +670,6 @@ impl<'t> LockRequest<'t> {
         let engine = self.engine;
         let waiter = match std::mem::replace(&mut *self.stage, Stage::Done) {
             Stage::Waiting(waiter) => waiter,
-            // No caller has its token.
-            Stage::Confirming(confirming) => {
-                let _ = self.state.release_from(engine, confirming.old_len);
-                return;
-            }
             Stage::New | Stage::Coordinated(_) | Stage::Done => return,
         };
         self.state.set_given_up(self.key, waiter.number());
@@ -736,14 +684,7 @@ impl<'t> LockRequest<'t> {
         match (waiter.take(), waiter.request.upgrade) {
             (Some(Ok(acquired)), Some(_)) => _ = self.take(&acquired),
             (Some(Ok(acquired)), None) => {
-                let released = engine.transactions().release(self.key, acquired.token);
-                if let Err(TransactionError::Moved { .. }) = released {
-                    engine.forwarding().ask(
-                        [(self.key, acquired.token)],
-                        RELEASE,
-                        self.state.member(),
-                    );
-                }
+                _ = engine.transactions().release(self.key, acquired.token);
             }
             _ => self.state.announce_upgrade(None),
         }

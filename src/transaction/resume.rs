@@ -93,7 +93,7 @@ impl Transaction<'_> {
     /// lost lock whose name the node has [forgotten](crate::node::Routing::Ranges) counts as one
     /// that has left in part, so that both transactions fail.
     ///
-    /// A node that [forwards](crate::Node::forward_with) needs neither call.
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node needs neither call.
     #[must_use]
     pub fn take_moved(&mut self) -> Vec<(Key, FencingToken)> {
         let engine = self.engine.get();
@@ -115,21 +115,6 @@ impl Transaction<'_> {
             .into_iter()
             .map(|(key, token)| (key, FencingToken::granted(token)))
             .collect()
-    }
-}
-
-impl Lock {
-    /// The result of its release after it was taken over. If it has left, the node that has it
-    /// decides: the abort that has taken it may not have committed.
-    #[cold]
-    pub(super) fn taken_over(&self, engine: &Engine) -> TransactionError {
-        let key = self.key;
-        let token = FencingToken::granted(self.token);
-        if engine.forwarding().is_on() && engine.transactions().is_exported(self.name()) {
-            TransactionError::Moved { key, token }
-        } else {
-            TransactionError::Lost { key, token }
-        }
     }
 }
 
@@ -210,11 +195,7 @@ impl State {
         }
         self.check(engine)?;
         let renewed = transactions.renew_all(new.iter().map(Lock::name), self.ttl, |_, _| true);
-        let first = renewed.first_deadline?.unwrap_or(Tick::ZERO);
-        if let Some(&(key, token)) = renewed.moved.first() {
-            let token = FencingToken::granted(token);
-            return Err(TransactionError::Moved { key, token });
-        }
+        let first = renewed?.unwrap_or(Tick::ZERO);
         let mut is_renewed_longer = false;
         for (part, _) in &parts {
             is_renewed_longer |= self.inherit(engine, part);

@@ -5,8 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::list::Lock;
 use super::state::State;
 use super::{SavepointState, Transaction};
-use crate::engine::seam::Op;
-use crate::error::TransactionError;
 use crate::queue::Steps;
 use crate::types::Mode;
 
@@ -139,15 +137,8 @@ impl Transaction<'_> {
             if state.is_taken_over(&lock) {
                 continue;
             }
-            let name = lock.name();
             match engine.transactions().weaken(key, lock.token, mode) {
                 Ok(handle) => state.locks.at(index).handle = handle,
-                Err(TransactionError::Moved { .. }) if engine.forwarding().is_on() => {
-                    // With an id, so that the next node can order it against later requests by that
-                    // id.
-                    let member = state.core(engine).member();
-                    engine.forwarding().ask([name], Op::Weaken(mode), member);
-                }
                 // The next call finds that the lock is lost, or has left.
                 Err(_) => continue,
             }

@@ -473,8 +473,8 @@ impl SpaceLock<'_> {
         self.0.block(Some(timeout))
     }
 
-    /// Like [`Transaction::try_lock_range`], but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`Transaction::try_lock_range`], but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///

@@ -16,21 +16,18 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::SavepointState;
-use super::checks::RemoteLocks;
+use super::handler::{lost, moved};
 use super::list::{FEW, Lock, LockList};
 use crate::engine::seam::coordination::RemoteTransaction;
-use crate::engine::seam::{Member, Op};
 use crate::engine::{Engine, KeyWatch};
 use crate::error::TransactionError;
-use crate::manager::remote::{self, Sent, Wait};
+use crate::manager::remote::Wait;
 use crate::queue::{Acquired, Age, LockName, Phase, TransactionCore};
 use crate::sync::{Arc, MODELLED};
 use crate::types::{Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// Up to so many locks are validated without a [`KeyWatch`].
 const UNWATCHED: usize = if MODELLED { 1 } else { FEW };
-
-pub(super) const RELEASE: Op = Op::Release { unclean: false };
 
 /// See the head of this file.
 #[derive(Debug, Default)]
@@ -42,8 +39,8 @@ pub(super) struct State {
     pub(super) name: Vec<u8>,
     /// The slot of its names, on a node whose callers route them.
     pub(super) slot: Option<u32>,
-    /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait,
-    /// and has no remote lock.
+    /// A new lock needs nothing but the check: it is not shared or prepared, and has given up no
+    /// wait.
     is_simple: bool,
     /// The version of its owner's interventions before all locks were last found in force.
     validated: u64,
@@ -76,12 +73,8 @@ pub(super) struct Rare {
     /// The keys of locks that were given a stronger mode since the first of these, and the modes
     /// before.
     pub(super) strengthened: Vec<(Key, Mode)>,
-    /// The locks that it could not release, because they had left and the node does not forward.
+    /// The locks that it could not release, because they had left.
     pub(super) moved: Vec<LockName>,
-    /// The locks that a check has found on other nodes (`moved.rs`).
-    pub(super) remote: RemoteLocks,
-    /// See [`State::unlocking`].
-    pub(super) unlocking: Vec<Sent>,
     /// The wait that it has given up, until it waits again or gets that key.
     pub(super) given_up: Option<GivenUp>,
     /// The number of ranges that it has locked. It may wrap.
@@ -322,7 +315,6 @@ impl State {
             return Err(TransactionError::Closed);
         }
         let owner = self.owner;
-        let forwards = engine.forwarding().is_on();
         if self.locks.len() > UNWATCHED {
             let watch = &mut self.rare().watch;
             watch.get_or_insert_with(|| engine.interventions.watch(owner));
@@ -346,12 +338,8 @@ impl State {
         };
         // After the counter: a horizon that falls later changes it.
         until = until.min(engine.time.horizon_tick());
-        let mut remote = vec![];
         for lock in self.locks.from(trusted) {
-            match engine.transactions().owned_until(lock.key, lock.token) {
-                Err(TransactionError::Moved { .. }) if forwards => remote.push(lock.name()),
-                safe => until = until.min(safe?),
-            }
+            until = until.min(engine.transactions().owned_until(lock.key, lock.token)?);
         }
         self.validated = version;
         self.valid_until = until;
@@ -360,15 +348,6 @@ impl State {
             if is_idle {
                 watch.covered = self.locks.with_holes().len();
             }
-        }
-        if trusted == 0
-            && let Some(rare) = &mut self.rare
-        {
-            rare.remote = RemoteLocks::default();
-        }
-        if !remote.is_empty() {
-            self.rare().remote.extend(remote);
-            self.is_simple = false;
         }
         Ok(())
     }
@@ -439,11 +418,7 @@ impl State {
         if let Some(rare) = &mut self.rare {
             rare.given_up.take_if(|given_up| given_up.key == key);
         }
-        let checked = self.check(engine);
-        if engine.shards().has_exported() {
-            self.forward_renewals_if_left(engine, (key, token));
-        }
-        checked?;
+        self.check(engine)?;
         self.prevent_waits_for(engine, (key, token))
     }
 
@@ -487,7 +462,7 @@ impl State {
         now: &mut Timestamp,
     ) -> Result<(), TransactionError> {
         if self.is_taken_over(lock) {
-            return Err(lock.taken_over(engine));
+            return Err(lost(lock.key, lock.token));
         }
         let _intervention = self
             .may_be_resumed(engine)
@@ -515,29 +490,8 @@ impl State {
 
     /// Releases the lock at that index. One that was not in force stays in the list, so that the
     /// transaction fails.
-    pub(super) async fn unlock(
-        &mut self,
-        engine: &Engine,
-        index: usize,
-        wait: Wait,
-    ) -> Result<(), TransactionError> {
-        match self.release_one(engine, index) {
-            Err(TransactionError::Moved { .. }) if engine.forwarding().is_on() => {
-                self.unlock_moved(engine, index, wait).await
-            }
-            released => self.finish_unlock(engine, index, released),
-        }
-    }
-
-    /// Takes the lock at that index out of the list if it was `released` in force. Otherwise the
-    /// next check finds it lost.
-    pub(super) fn finish_unlock(
-        &mut self,
-        engine: &Engine,
-        index: usize,
-        released: Result<(), TransactionError>,
-    ) -> Result<(), TransactionError> {
-        if let Err(lost) = released {
+    pub(super) fn unlock(&mut self, engine: &Engine, index: usize) -> Result<(), TransactionError> {
+        if let Err(lost) = self.release_one(engine, index) {
             self.valid_until = Tick::ZERO;
             return Err(self.explain(engine, lost));
         }
@@ -548,16 +502,14 @@ impl State {
     /// Releases the lock at that index on this node. It stays published if it fails for good.
     fn release_one(&mut self, engine: &Engine, index: usize) -> Result<(), TransactionError> {
         let lock = *self.locks.at(index);
-        let forwards = engine.forwarding().is_on();
         let _call = self.hold_imports(engine);
         // An import has to find a resumed lock that the guard will keep.
-        if forwards || !lock.is_resumed() || !engine.transactions().is_exported(lock.name()) {
+        if !lock.is_resumed() || !engine.transactions().is_exported(lock.name()) {
             self.unpublish(index);
         }
         let released = self.release(engine, &lock, &mut engine.time.now());
         match released {
             Ok(()) => {}
-            Err(TransactionError::Moved { .. }) if forwards => {}
             Err(TransactionError::Moved { .. }) => self.publish_again(index),
             Err(_) => self.publish_lost(index),
         }
@@ -575,7 +527,7 @@ impl State {
 
     /// Lets its handle find the lock lost, too. One that was resumed may be live for another
     /// transaction.
-    pub(super) fn publish_lost(&self, index: usize) {
+    fn publish_lost(&self, index: usize) {
         let lock = self.locks.with_holes()[index];
         if let Some(core) = &self.core
             && lock.is_resumed()
@@ -610,8 +562,7 @@ impl State {
         }
     }
 
-    /// Releases the locks from that index on. Fails if one is lost here. It does not wait for other
-    /// nodes.
+    /// Releases the locks from that index on. Fails if one is lost here.
     pub(super) fn release_from(
         &mut self,
         engine: &Engine,
@@ -625,7 +576,7 @@ impl State {
         }
         let (released, moved) = self.release_locks(engine, first);
         if !moved.is_empty() {
-            self.release_moved(engine, moved);
+            self.rare().moved.extend(moved);
         }
         self.locks.truncate(first);
         self.rewind(first);
@@ -709,10 +660,6 @@ impl State {
                     if matches!(released, Ok(()) | Err(TransactionError::AuthorityLost)) {
                         released = Err(lost);
                     }
-                    if engine.transactions().has_rest(lock.name()) || is_retried(engine, Err(lost))
-                    {
-                        moved.push(lock.name());
-                    }
                 }
             }
             index = self.release_unchanged(engine, index + 1, now);
@@ -727,10 +674,13 @@ impl State {
     }
 
     /// Ends the transaction, and releases all locks. Fails unless each was in force until now. The
-    /// caller blocks for other nodes, or skips that wait.
+    /// caller blocks for a coordinator, or skips that wait.
     #[inline]
     pub(super) fn end(&mut self, engine: &Engine, wait: Wait) -> Result<(), TransactionError> {
-        debug_assert!(!matches!(wait, Wait::Yield), "a task calls `end_with`");
+        debug_assert!(
+            !matches!(wait, Wait::Yield),
+            "a task awaits its coordinator"
+        );
         if self.core.is_some() || self.rare.is_some() || engine.is_closed() {
             return self.end_slow(engine, 0, wait);
         }
@@ -753,38 +703,20 @@ impl State {
         if self.coordinated().is_some() {
             return self.end_coordinated(engine, wait);
         }
-        self.end_with(engine, first, |sent| {
-            remote::confirm_now(engine, &sent, wait)
-        })
-    }
-
-    /// Ends the transaction, and releases the locks from that index on. `confirm` gets the calls to
-    /// other nodes, if there are any.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn end_with(
-        &mut self,
-        engine: &Engine,
-        first: usize,
-        confirm: impl FnOnce(Vec<Sent>) -> Result<(), TransactionError>,
-    ) -> Result<(), TransactionError> {
-        debug_assert!(self.coordinated().is_none(), "a coordinator ends its own");
         let call = self.hold_imports(engine);
         let phase = self
             .core
             .as_ref()
             .map(|core| engine.transactions().end(core));
-        let (mut released, moved) = match first {
+        let (mut released, left) = match first {
             0 => self.release_locks(engine, 0),
             _ => self.release_locks_slow(engine, first, engine.time.now()),
         };
         drop(call);
-        let core = self.core.take();
+        self.core = None;
         self.locks.clear();
-        if self.rare.is_some() || !moved.is_empty() {
-            let sent = self.end_rare(engine, core.as_deref(), moved);
-            if !sent.is_empty() && !is_retried(engine, released) {
-                released = released.and(confirm(sent));
-            }
+        if self.rare.is_some() || !left.is_empty() {
+            released = released.and(self.end_rare(engine, &left));
         }
         match phase {
             Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
@@ -792,28 +724,16 @@ impl State {
         }
     }
 
-    /// Drops the rare part, and forwards the commit of the locks that have `moved`. Returns all
-    /// calls that are in flight.
+    /// Drops the rare part. Fails if a lock has `left`, now or before a rollback.
     #[inline(never)]
-    fn end_rare(
-        &mut self,
-        engine: &Engine,
-        core: Option<&TransactionCore>,
-        mut moved: Vec<LockName>,
-    ) -> Vec<Sent> {
-        let mut sent = vec![];
-        if let Some(rare) = self.rare.take() {
-            sent = rare.unlocking;
-            moved.extend(rare.moved);
-            if let Some(watch) = &rare.watch {
-                engine.interventions.unwatch(watch);
-            }
+    fn end_rare(&mut self, engine: &Engine, left: &[LockName]) -> Result<(), TransactionError> {
+        let first = left.first().or(self.unreleased().first()).copied();
+        if let Some(rare) = self.rare.take()
+            && let Some(watch) = &rare.watch
+        {
+            engine.interventions.unwatch(watch);
         }
-        if !moved.is_empty() {
-            let member = core.map_or(Member::Owner, TransactionCore::member);
-            sent.push(remote::send(engine, &moved, Op::Commit, member));
-        }
-        sent
+        first.map_or(Ok(()), |(key, token)| Err(moved(key, token)))
     }
 
     /// Releases all locks, and leaves the transaction as new but for its age and its options.
@@ -841,11 +761,4 @@ impl State {
         self.valid_until = engine.time.horizon_tick();
         self.is_simple = !old.is_shared;
     }
-}
-
-/// Whether a release with that result is also forwarded. It has no answer before the lapse ends, so
-/// no caller waits for one.
-#[cold]
-fn is_retried(engine: &Engine, released: Result<(), TransactionError>) -> bool {
-    released == Err(TransactionError::AuthorityLost) && engine.forwarding().retries_lapsed()
 }

@@ -1,21 +1,18 @@
 //! Nodes with shards, under an embedder's own consensus.
 
 mod across;
-mod awaited;
+mod departed;
 mod epochs;
 mod exports;
-mod following;
 mod frozen;
 mod index;
 mod journal;
 mod key_hash;
 mod limits;
 mod log;
-mod losses;
 mod names;
 mod net;
 mod pieces;
-mod retries;
 mod routing;
 mod spaces;
 mod terms;

@@ -162,7 +162,7 @@ impl<L: Layout> Engine<L> {
                 && self.leases().is_sure(key, now)
                 && self.release_in_place(handle, token, now)
             {
-                if self.leases().released_in_table(key, token) {
+                if self.leases().released_in_table(key) {
                     return Ok(());
                 }
                 return Err(ReleaseFailure::Exported);
@@ -356,9 +356,7 @@ impl<L: Layout> Engine<L> {
     #[cold]
     #[inline(never)]
     fn drop_in_place_or_slow(&self, handle: Handle, key: Key, token: Token, now: Timestamp) {
-        if !self.leases().may_be_taken_over(key) && self.release_in_place(handle, token, now) {
-            self.leases().released_in_table(key, token);
-        } else {
+        if !self.release_in_place(handle, token, now) {
             self.drop_slow(handle, key, token, now);
         }
     }
@@ -399,7 +397,7 @@ impl<L: Layout> Engine<L> {
         dropped: bool,
     ) -> Result<(), ReleaseFailure> {
         let leases = self.leases();
-        if dropped && !leases.may_be_taken_over(key) || leases.is_sure(key, now) {
+        if dropped || leases.is_sure(key, now) {
             match leases.release_slow(handle, key, token, now, dropped) {
                 Err(_) if self.shards().has_exported() => {}
                 released => return released.map_err(ReleaseFailure::Ended),
@@ -420,7 +418,7 @@ impl<L: Layout> Engine<L> {
         let leases = self.leases();
         leases.is_sure(key, now)
             && self.release_in_place(handle, token, now)
-            && leases.released_in_table(key, token)
+            && leases.released_in_table(key)
     }
 
     /// Releases a live lease whose cell is as the handle saw it, anywhere in its bucket.

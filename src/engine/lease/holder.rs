@@ -4,18 +4,17 @@
 //! |---|---|---|
 //! | open | served | served |
 //! | frozen | served: the export will have the change | refused |
-//! | exported (frozen or closed) | forwarded, or refused | refused |
+//! | exported (frozen or closed) | changes only the copy, for a thaw, and fails | refused |
 //! | closed without an export | the lease is over | refused |
 //!
 //! An export marks its shard, *then* reads the leases. A holder changes its lease, *then* reads the
 //! mark. Both are sequentially consistent, so the change is in the export, or the holder finds the
-//! mark and forwards its call.
+//! mark and fails.
 //!
 //! A release by the word of its grant reads no mark. The freeze has changed that word, so such a
 //! release came before it.
 
 use super::LeaseHandler;
-use crate::engine::seam::{Member, Op};
 use crate::table::{Ended, FIRST_HOLD, Handle, Layout, Name};
 use crate::types::{Key, Timestamp, Token};
 
@@ -38,41 +37,14 @@ impl<L: Layout> LeaseHandler<'_, L> {
             && !engine.shards().is_exported(key)
     }
 
-    /// Whether another node may have the key's leases from a journal by now. Then a drop has to be
-    /// forwarded too.
+    /// Called after a holder has ended a lease in the table. False if an export may have read it
+    /// just before: then the release counts as failed.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn may_be_taken_over(self, key: Key) -> bool {
-        self.engine.table.has_journals() && self.has_lapsed(key)
+    pub(in crate::engine) fn released_in_table(self, key: Key) -> bool {
+        !self.engine.shards().is_exported(key)
     }
 
-    #[cold]
-    #[inline(never)]
-    fn has_lapsed(self, key: Key) -> bool {
-        self.engine.terms().has_lapsed(key)
-    }
-
-    /// Called after a holder has ended a lease in the table. An export may have read it just
-    /// before. False if no transport takes the release there: then it counts as failed.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(in crate::engine) fn released_in_table(self, key: Key, token: Token) -> bool {
-        if !self.engine.shards().is_exported(key) {
-            return true;
-        }
-        self.forward_release((key, token), FIRST_HOLD, false);
-        self.engine.forwarding().is_on()
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn forward_release(self, lease: (Key, Token), hold: u64, unclean: bool) {
-        let op = Op::Release { unclean };
-        self.engine
-            .forwarding()
-            .ask([lease], op, Member::Guard(hold));
-    }
-
-    /// Runs a holder's `release`, which changes nothing if it fails, unless the call has to be
-    /// forwarded.
+    /// Runs a holder's `release`, which changes nothing if it fails.
     pub(crate) fn release_here(
         self,
         key: Key,
@@ -83,10 +55,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
         loop {
             let before = shards.generation();
             if shards.is_exported(key) {
-                // Without a transport, the holder can't try again after a thaw.
-                if !engine.forwarding().is_on() {
-                    let _ = release();
-                }
+                // The copy ends, since the holder can't try again after a thaw.
+                let _ = release();
                 return Err(ReleaseFailure::Exported);
             }
             let has_lapsed = engine.terms().has_lapsed(key);
@@ -98,8 +68,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         }
     }
 
-    /// The release of a guard that is not [sure](Self::is_sure) of its lease. That of a dropped one
-    /// is forwarded.
+    /// The release of a guard that is not [sure](Self::is_sure) of its lease.
     #[cold]
     #[inline(never)]
     pub(super) fn release_in_doubt(
@@ -110,16 +79,9 @@ impl<L: Layout> LeaseHandler<'_, L> {
         dropped: bool,
     ) -> Result<(), ReleaseFailure> {
         let _pin = self.engine.shards().pin(key, &key);
-        let released = self.release_here(key, || {
+        self.release_here(key, || {
             self.release_slow(handle, key, token, self.engine.time.now(), dropped)
-        });
-        if dropped && released == Err(ReleaseFailure::Exported)
-            || released == Err(ReleaseFailure::Lapsed) && self.engine.forwarding().retries_lapsed()
-        {
-            let unclean = dropped && std::thread::panicking();
-            self.forward_release((key, token), handle.hold(), unclean);
-        }
-        released
+        })
     }
 
     /// See [`Records::release_hold`](crate::engine::seam::Records::release_hold).

@@ -1,7 +1,7 @@
 //! The leases that a session keeps by key and token, since they were exported (`session/parts.rs`).
 
 use super::LeaseHandler;
-use crate::engine::seam::{Answers, Op};
+use crate::engine::seam::Op;
 use crate::error::SessionError;
 use crate::queue::{LockName, SessionCore};
 use crate::sync::Arc;
@@ -9,14 +9,20 @@ use crate::table::{Ended, Layout, Name, RenewalFailure};
 use crate::types::{Key, Timestamp, Token};
 
 impl<L: Layout> LeaseHandler<'_, L> {
-    /// Renews, checks or ends the leases that have moved. The answers are for those that are on
-    /// other nodes.
-    pub(crate) fn apply_to_moved(self, core: &SessionCore, op: Op) -> Arc<Answers> {
-        let away = self.apply_to_arrived(core, op);
-        self.engine.forwarding().ask(away, op, core.member())
+    /// Like [`apply_to_arrived`](Self::apply_to_arrived), but fails if a lease is not here.
+    #[inline]
+    pub(crate) fn apply_to_moved(self, core: &SessionCore, op: Op) -> Result<(), SessionError> {
+        let shards = self.engine.shards();
+        if shards.has_exported()
+            && let Some(&(key, _)) = self.apply_to_arrived(core, op).last()
+        {
+            return Err(shards.departure(key).into());
+        }
+        Ok(())
     }
 
-    /// The same for those on this node. Returns the others.
+    /// Renews, checks or ends the leases that have moved, and are on this node. Returns the others.
+    #[inline(never)]
     pub(crate) fn apply_to_arrived(self, core: &SessionCore, op: Op) -> Vec<LockName> {
         let engine = self.engine;
         let mut away = vec![];
@@ -84,13 +90,12 @@ impl<L: Layout> LeaseHandler<'_, L> {
         in_session != Some(true)
     }
 
-    /// Ends a session, and its leases that have moved. Returns the answers for those, if any lease
-    /// ever has.
+    /// Ends a session, and its leases on this node. Fails if it was over, or a lease has left.
     pub(crate) fn end_session(
         self,
         core: &Arc<SessionCore>,
         unclean: bool,
-    ) -> Result<Option<Arc<Answers>>, SessionError> {
+    ) -> Result<(), SessionError> {
         let mut book = core.book.lock();
         let has_id = book.number.is_some();
         let tick = self.engine.time.current_tick();
@@ -105,9 +110,6 @@ impl<L: Layout> LeaseHandler<'_, L> {
         if !has_ended {
             return Err(SessionError::Over);
         }
-        if !self.engine.shards().has_exported() {
-            return Ok(None);
-        }
-        Ok(Some(self.apply_to_moved(core, Op::Close { unclean })))
+        self.apply_to_moved(core, Op::Close { unclean })
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! A keep-alive of a session takes no such lock. So the export first notes the lease in the
 //! session's book, *then* reads the session's deadline. A keep-alive changes the deadline, *then*
-//! reads the book. If the note comes first, the keep-alive goes on to the lease's next node. If the
+//! reads the book. If the note comes first, the keep-alive finds it and fails. If the
 //! keep-alive does, the export has the new deadline. The same holds for a close.
 //!
 //! Another node may end or transfer an exported lease. So an export is an intervention in each

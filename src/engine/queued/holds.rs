@@ -4,7 +4,7 @@
 use super::{LockedQueue, QueueHandler, RequestHandler};
 use crate::engine::grant::Denied;
 use crate::engine::lease_times;
-use crate::engine::seam::{Member, Op};
+use crate::engine::seam::Op;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, GuardedHolds, Holder, KeyQueue, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Handle, Layout, Name};
@@ -32,11 +32,6 @@ impl<L: Layout> RequestHandler<'_, L> {
             ..self.engine.name(key, token)
         };
         self.queues().unguard_hold(name);
-        if self.engine.shards().is_exported(key) {
-            self.engine
-                .forwarding()
-                .ask([(key, token)], Op::Detach, Member::Guard(name.hold));
-        }
     }
 }
 

@@ -68,11 +68,8 @@ impl<L: Layout> QueueHandler<'_, L> {
             if !self.engine.shards().is_exported(name.key) || name.hold == BY_TOKEN {
                 return queued.leave_hold(name, dropped);
             }
-            // Without a transport a guard can't try again after a thaw, so its hold ends. But the
-            // export has that hold.
-            if !self.engine.forwarding().is_on() {
-                queued.leave_hold(name, dropped);
-            }
+            // A guard can't try again after a thaw, so its hold ends. But the export has that hold.
+            queued.leave_hold(name, dropped);
             LeaveOutcome::Lapsed
         });
         match left {
@@ -95,9 +92,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let left = self.with_holder(thread, name, |queued| {
             let holder = queued.queue.holders.get(name.token);
             let is_exported = self.engine.shards().is_exported(name.key);
-            // As in `release`, an exported hold ends here only without a transport.
-            let stays = is_exported && self.engine.forwarding().is_on();
-            if stays || holder.is_none_or(|holder| holder.was_transferred) {
+            if holder.is_none_or(|holder| holder.was_transferred) {
                 return false;
             }
             queued.leave_hold(name, dropped) != LeaveOutcome::Lapsed && !is_exported

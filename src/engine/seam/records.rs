@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::Op;
 use crate::engine::Engine;
 use crate::queue::{LockName, Steps, TransactionCore};
 use crate::routing::Span;
@@ -11,11 +10,8 @@ use crate::types::{HolderId, Key, OwnerId};
 
 /// The calls of the engine into the records of its node.
 pub(crate) trait Records<L: Layout>: Send + Sync {
-    /// Retries an abort or a renewal for the records of a transaction. The engine has done it for
-    /// the locks that are published.
-    fn follow(&self, engine: &Engine<L>, core: &TransactionCore, op: Op);
-    /// Aborts a transaction as its coordinator would.
-    fn abort(&self, engine: &Engine<L>, id: HolderId);
+    /// Ends the records of a transaction whose published locks the engine has released by an abort.
+    fn follow_abort(&self, engine: &Engine<L>, core: &TransactionCore);
     /// Gives the locks of a guard to records.
     fn detach(&self, engine: &Engine<L>, core: &Arc<TransactionCore>, locks: &[(LockName, Steps)]);
     /// The transaction of that owner whose record has the lock.

@@ -2,9 +2,8 @@
 //! whose guard is on a coordinator or on another node, and is found by the session's id.
 //!
 //! A lease that has been exported has a deadline of its own from then on. Its session keeps its key
-//! and token in [`Book::moved`](crate::queue::SessionCore), and renews and ends it by those: on
-//! this node if it is here, and otherwise by a forwarded call. An import notes the leases of a
-//! session with an id in the same way.
+//! and token in [`Book::moved`](crate::queue::SessionCore), and renews and ends it by those if
+//! it is on this node. An import notes the leases of a session with an id in the same way.
 
 use std::ops::Bound;
 use std::sync::Weak;
@@ -12,7 +11,7 @@ use std::time::Duration;
 
 use super::SessionHandler;
 use crate::engine::Engine;
-use crate::engine::seam::{Core, Member};
+use crate::engine::seam::Core;
 use crate::engine::thread_state::set_signals;
 use crate::error::AcquireError;
 use crate::queue::{LockName, SessionCore, Signal};
@@ -20,15 +19,13 @@ use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
-use crate::table::{BY_TOKEN, Layout};
+use crate::table::Layout;
 use crate::types::{HolderId, Loss, OwnerId, Tick, Token};
 
 impl SessionCore {
-    pub(crate) fn member(&self) -> Member {
-        let number = self.book.lock().number;
-        number.map_or(Member::Guard(BY_TOKEN), |number| {
-            Member::Session(HolderId::new(self.owner, number))
-        })
+    /// Its id, if it has got one.
+    pub(crate) fn holder_id(&self) -> Option<HolderId> {
+        Some(HolderId::new(self.owner, self.book.lock().number?))
     }
 
     /// Whether it was closed, in time or after its expiry.
@@ -200,7 +197,7 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// Gives a session with an id a record in the shards of the span.
     pub(crate) fn record_in(self, core: &Arc<SessionCore>, span: &Span) {
-        let (Member::Session(id), Some(records)) = (core.member(), self.engine.records()) else {
+        let (Some(id), Some(records)) = (core.holder_id(), self.engine.records()) else {
             return;
         };
         let new = records.add_session(id, span);

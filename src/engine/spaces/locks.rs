@@ -244,35 +244,11 @@ impl<L: Layout> SpaceHandler<'_, L> {
     ) -> Result<(), Gone> {
         self.with_inlined(space, |locked| {
             let owned = locked.owned(name, in_part).map(drop);
-            // The forwarded call goes through all its shards, also those here.
-            if matches!(owned, Err(Gone::NotServed(_))) && self.engine.forwarding().is_on() {
-                return owned;
-            }
             let own = locked.state.table.get(name);
-            let Some(own) = own.filter(|lock| !lock.was_transferred) else {
-                return owned;
-            };
-
-            // A range that has lost one piece may have others on other nodes. Their release has to
-            // be routed.
-            if owned.is_err()
-                && !in_part
-                && self.engine.forwarding().is_on()
-                && locked.is_exported_in(&own.whole)
-            {
-                locked.leave_route(name, Loss::Released, own.deadline);
-            } else {
+            if own.is_some_and(|lock| !lock.was_transferred) {
                 locked.end(name, Loss::Released);
             }
             owned
-        })
-    }
-
-    /// Whether this node has no part of the lock.
-    #[inline(never)]
-    pub(crate) fn has_left(self, space: &SpaceCore, name: LockName) -> bool {
-        self.with(space, |locked| {
-            locked.get(name).is_some_and(RangeLock::has_left)
         })
     }
 

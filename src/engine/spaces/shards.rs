@@ -181,7 +181,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Where a forwarded call for the lock begins, with the span that it has to go through if the
+    /// Where the lock begins, with the span that it covers if the
     /// node routes by ranges.
     pub(in crate::engine) fn route_of(
         self,
@@ -482,7 +482,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Keeps the bounds of an exported lock whose copy has expired, while its transaction is here.
-    /// Its next node may have renewed it, and calls have to be routed. False for any other lock.
+    /// Its next node may have renewed it, so it counts as moved, not lost. False for any other lock.
     pub(super) fn keep_route(&mut self, name: LockName) -> bool {
         let until = self.base.time.after(self.thread.tick, ROUTE_CHECK);
         let is_needed = until > self.thread.tick
@@ -498,7 +498,7 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// Ends the local pieces of a lock, and keeps its bounds until that tick.
     #[inline(never)]
-    pub(super) fn leave_route(&mut self, name: LockName, loss: Loss, until: Tick) {
+    fn leave_route(&mut self, name: LockName, loss: Loss, until: Tick) {
         let Some(mut lock) = self.state.table.remove(name) else {
             return;
         };

@@ -87,7 +87,7 @@ impl<'m> Lease<'m> {
         };
         if first.engine.get().shards().has_exported() || first.engine.get().coordinator().is_some()
         {
-            Self::release_moved(iter::once(first).chain(leases), answers);
+            Self::release_on_node(iter::once(first).chain(leases), answers);
         } else if first.engine.is_closed() || !first.engine.get().gains_by_batches() {
             answers.push(first.release());
             for lease in leases {
@@ -98,32 +98,29 @@ impl<'m> Lease<'m> {
         }
     }
 
-    /// Some of the leases may have left their node. All calls are sent before the first wait, so
-    /// they share a round trip.
+    /// Some of the leases may be coordinated, or have left their node. All calls are sent before
+    /// the first wait, so they share a round trip.
     #[cold]
     #[inline(never)]
-    fn release_moved(
+    fn release_on_node(
         leases: impl Iterator<Item = Lease<'m>>,
         answers: &mut Vec<Result<(), ReleaseError>>,
     ) {
-        let mut forwarded = vec![];
+        let mut asked = vec![];
         for mut lease in leases {
             match lease.begin_release() {
                 Release::Done(answer) => answers.push(answer),
                 release @ Release::Remote(..) => {
-                    forwarded.push((answers.len(), release, lease));
+                    asked.push((answers.len(), release, lease));
                     answers.push(Ok(()));
                 }
             }
         }
         let mut wait = Wait::Block;
-        for (index, release, lease) in forwarded {
+        for (index, release, lease) in asked {
             answers[index] = release.result_now(lease.engine.get(), wait);
             // The other calls have had as much time.
-            if matches!(
-                answers[index],
-                Err(ReleaseError::NotServed { .. } | ReleaseError::Unanswered)
-            ) {
+            if answers[index] == Err(ReleaseError::Unanswered) {
                 wait = Wait::Skip;
             }
         }
@@ -197,6 +194,6 @@ impl<'m> Lease<'m> {
         let engine = self.engine.get();
         let released =
             engine.release_in_chunk(now, handle, self.engine.cell(), deadline, self.key(), token);
-        released.or_else(|why| unreleased(engine, (self.key(), token), why, self.member()))
+        released.map_err(|why| unreleased(engine, (self.key(), token), why))
     }
 }

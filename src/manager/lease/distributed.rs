@@ -4,21 +4,21 @@
 use std::time::Duration;
 
 use super::{Lease, bad_ttl, release_error, renew_error};
-use crate::engine::seam::coordination::{FIRST_GUARD, RemoteGuard};
-use crate::engine::seam::{Member, Op};
+use crate::engine::seam::Op;
+use crate::engine::seam::coordination::{Calling, Confirmed, FIRST_GUARD, RemoteGuard};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, ReleaseFailure};
 use crate::error::{DurableError, ReleaseError, RenewError};
 use crate::manager::coordinated;
-use crate::manager::durable::{Durable, Losses};
-use crate::manager::remote::{self, RemoteCall, Wait, blocking};
+use crate::manager::durable::Durable;
+use crate::manager::remote::{Wait, blocking, confirmed_until};
 use crate::queue::LockName;
 use crate::sync::Arc;
 use crate::table::{FIRST_HOLD, Handle, Wide};
 use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 impl Lease<'_> {
-    /// Whether a coordinator has the lease. Its guard is remote from its grant on.
+    /// Whether a coordinator has the lease. That never changes.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_coordinated(&self) -> bool {
         self.engine.get().coordinator().is_some() && self.hold() >= FIRST_GUARD
@@ -30,8 +30,8 @@ impl Lease<'_> {
         self.engine.get().coordinator()?.guard(self.hold())
     }
 
-    /// Runs a call on this node. `None` if the guard is remote. Then only the copy of a lease that
-    /// has moved may have changed.
+    /// Runs a call on this node. `None` if a coordinator has the lease, or if it is exported: then
+    /// only its copy may have changed.
     #[inline]
     fn locally<R>(&self, call: impl Fn() -> R) -> Option<R> {
         if self.is_coordinated() {
@@ -48,31 +48,17 @@ impl Lease<'_> {
         (self.key(), self.token)
     }
 
-    #[inline]
-    pub(super) fn member(&self) -> Member {
-        Member::Guard(self.hold())
-    }
-
-    /// Makes the call of a remote guard. Returns the tick until which the lease is safe.
-    async fn ask(&self, op: Op, member: Member, wait: Wait) -> Result<Tick, RenewError> {
+    /// Makes a call that this node has not [carried out](Self::locally). Returns the tick until
+    /// which the lease is safe.
+    async fn ask(&self, op: Op, wait: Wait) -> Result<Tick, RenewError> {
         let engine = self.engine.get();
-        let until = send(engine, self.lock_name(), op, member).result(engine, wait);
-        until.await.map_err(|why| why.of_renewal(self.token()))
-    }
-
-    /// Checks the lease on its next node, for a caller that does not yield.
-    #[inline(never)]
-    fn check_elsewhere(&self, member: Member, wait: Wait) -> Option<Tick> {
-        let engine = self.engine.get();
-        let sent = remote::send(engine, &[self.lock_name()], Op::Check, member);
-        // Later than that, only its next node knows a deadline.
-        let left = engine.time.until(self.known_deadline(), engine.time.now());
-        if sent.answers.outcome().is_none()
-            && (Duration::from_nanos(1)..engine.forwarding().timeout()).contains(&left)
-        {
-            (engine.forwarding()).give_up_after(left, &sent.answers, self.lock_name());
+        let token = self.token();
+        if !self.is_coordinated() {
+            return Err(engine.shards().departure(self.key()).into());
         }
-        blocking(RemoteCall::Forwarded(sent).result(engine, wait)).ok()
+        let guard = self.coordinated().ok_or(RenewError::Expired { token })?;
+        let until = confirmed_until(engine, wait, guard.call(op)).await;
+        until.map_err(|why| why.of_renewal(token))
     }
 
     /// Like [`is_live`](Self::is_live), but it may yield for the answer of a coordinator.
@@ -87,23 +73,14 @@ impl Lease<'_> {
     /// The tick until which the lease is safe, if it is in force. `here` finds its deadline on this
     /// node.
     #[cold]
-    pub(super) fn safe_until(
-        &self,
-        member: Member,
-        wait: Wait,
-        here: &dyn Fn() -> Option<Tick>,
-    ) -> Option<Tick> {
+    pub(super) fn safe_until(&self, here: &dyn Fn() -> Option<Tick>) -> Option<Tick> {
         let engine = self.engine.get();
         if let Some(guard) = self.coordinated() {
-            let until = blocking(coordinated::live_until(engine, &guard, wait));
+            let until = blocking(coordinated::live_until(engine, &guard, Wait::Block));
             return until.map(|until| self.tick_of(until));
         }
-        match engine.shards().for_holder(self.key(), here) {
-            Some(deadline) => engine.authority().confirm(self.lock_name(), deadline?),
-            // The answer may have taken longer than the time that it names.
-            None => (self.check_elsewhere(member, wait))
-                .filter(|&until| engine.time.current_tick() < until),
-        }
+        let deadline = engine.shards().for_holder(self.key(), here).flatten()?;
+        engine.authority().confirm(self.lock_name(), deadline)
     }
 
     #[cold]
@@ -117,9 +94,7 @@ impl Lease<'_> {
             let deadline = self.current_deadline().unwrap_or_else(|| self.ended_by());
             deadline.min(term)
         });
-        // The term of this node says nothing about the next one.
-        here.or_else(|| self.check_elsewhere(self.member(), Wait::Block))
-            .unwrap_or_else(|| self.ended_by())
+        here.unwrap_or_else(|| self.ended_by())
     }
 
     /// The deadline to report for a lease that is over. If it has ended early, its own deadline
@@ -167,12 +142,6 @@ impl Lease<'_> {
         })
     }
 
-    /// Renews an exported lease on its next node, and does not wait for the verdict.
-    pub(crate) fn renew_elsewhere(&self, ttl: Duration) {
-        let forward = self.engine.get().forwarding();
-        forward.ask([self.lock_name()], Op::Renew(ttl), self.member());
-    }
-
     /// Renews the lease on a node or under a term. Also for a TTL that is out of range.
     #[cold]
     #[inline(never)]
@@ -197,7 +166,7 @@ impl Lease<'_> {
         if is_in_session {
             return Err(RenewError::InSession { token });
         }
-        self.ask(Op::Renew(ttl), self.member(), wait).await
+        self.ask(Op::Renew(ttl), wait).await
     }
 
     pub(super) async fn downgrade_with(&mut self, wait: Wait) -> Result<(), RenewError> {
@@ -216,10 +185,7 @@ impl Lease<'_> {
                 self.known_deadline(),
                 Handle::queued(new.code(), self.hold()),
             );
-            return self
-                .ask(Op::Weaken(mode), self.member(), wait)
-                .await
-                .map(drop);
+            return self.ask(Op::Downgrade, wait).await.map(drop);
         };
         if weaker.is_err() {
             engine.check_traceable(self.key(), self.known_deadline())?;
@@ -231,7 +197,7 @@ impl Lease<'_> {
         Ok(())
     }
 
-    /// Releases the lease here, or forwards that. The guard that remains holds nothing.
+    /// Releases the lease here, or asks the coordinator. The guard that remains holds nothing.
     pub(super) fn begin_release(&mut self) -> Release {
         let engine = self.engine.get();
         let token = std::mem::take(&mut self.token);
@@ -239,23 +205,23 @@ impl Lease<'_> {
             return Release::Done(Err(ReleaseError::Closed));
         }
         if self.is_coordinated() {
-            let lease = (self.key(), token);
-            return Release::after(engine, lease, ReleaseFailure::Exported, self.member());
+            return Release::by_coordinator(engine, self.hold(), token);
         }
-        match engine.release_guarded(self.handle(), self.known_deadline(), self.key(), token) {
-            Ok(()) => Release::Done(Ok(())),
-            Err(why) => match engine.check_traceable(self.key(), self.known_deadline()) {
-                Ok(()) => Release::after(engine, (self.key(), token), why, self.member()),
-                Err(refusal) => Release::Done(Err(refusal.into())),
-            },
-        }
+        let deadline = self.known_deadline();
+        Release::Done(release_local(
+            engine,
+            self.handle(),
+            deadline,
+            self.key(),
+            token,
+        ))
     }
 }
 
 /// # In async code on a node
 impl Lease<'_> {
-    /// Like [`renew`](Self::renew), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`renew`](Self::renew), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -275,8 +241,8 @@ impl Lease<'_> {
         Ok(self.engine.get().time.start_of(until?))
     }
 
-    /// Like [`downgrade`](Self::downgrade), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`downgrade`](Self::downgrade), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -289,8 +255,8 @@ impl Lease<'_> {
         self.downgrade_with(Wait::Yield).await
     }
 
-    /// Like [`release`](Self::release), but awaits the answers for locks that have
-    /// [moved](crate::Node::forward_with).
+    /// Like [`release`](Self::release), but awaits the answer on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors
     ///
@@ -316,8 +282,7 @@ impl Lease<'_> {
             return Durable::coordinated(engine, guard.confirm());
         }
 
-        // One that is over or has left has no deadline here. The journal or the next node answers
-        // for it.
+        // One that is over or has left has no deadline here. The journal answers for it.
         let deadline = engine
             .shards()
             .for_holder(self.key(), || self.current_deadline());
@@ -327,35 +292,25 @@ impl Lease<'_> {
             return Durable::of(engine, Err(DurableError::Lost { token }));
         }
         let deadline = deadline.flatten().unwrap_or(Tick::ENDLESS);
-        Durable::of_guard(
-            engine,
-            &[self.lock_name()],
-            &[],
-            deadline,
-            self.member(),
-            Losses::Fail,
-        )
+        Durable::new(engine, &[self.lock_name()], &[], deadline)
     }
 }
 
 /// A holder's release that has begun.
 pub(super) enum Release {
     Done(Result<(), ReleaseError>),
-    Remote(RemoteCall, FencingToken),
+    Remote(Calling<'static, Confirmed>, FencingToken),
 }
 
 impl Release {
-    /// The next step of a release that has not found its lease in force here.
-    fn after(engine: &Engine, lease: LockName, why: ReleaseFailure, member: Member) -> Self {
-        Self::Done(Err(match why {
-            ReleaseFailure::Ended(ended) => release_error(ended, FencingToken::granted(lease.1)),
-            ReleaseFailure::Lapsed => ReleaseError::AuthorityLost,
-            ReleaseFailure::Exported => {
-                let op = Op::Release { unclean: false };
-                let token = FencingToken::granted(lease.1);
-                return Self::Remote(send(engine, lease, op, member), token);
-            }
-        }))
+    /// Begins the release of the coordinator's guard with that number.
+    #[cold]
+    fn by_coordinator(engine: &Engine, number: u64, token: Token) -> Self {
+        let token = FencingToken::granted(token);
+        match engine.coordinator().and_then(|own| own.guard(number)) {
+            Some(guard) => Self::Remote(guard.call(Op::Release { unclean: false }), token),
+            None => Self::Done(Err(ReleaseError::Expired { token })),
+        }
     }
 
     /// The [`result`](Self::result), for a caller that does not yield.
@@ -368,22 +323,11 @@ impl Release {
         match self {
             Self::Done(result) => result,
             Self::Remote(call, token) => {
-                let released = call.result(engine, wait).await;
+                let released = confirmed_until(engine, wait, call).await;
                 released.map(drop).map_err(|why| why.of_release(token))
             }
         }
     }
-}
-
-/// Begins the call of a remote guard.
-#[cold]
-fn send(engine: &Engine, lease: LockName, op: Op, member: Member) -> RemoteCall {
-    if let (Some(coordinator), Member::Guard(number)) = (engine.coordinator(), member)
-        && let Some(guard) = coordinator.guard(number)
-    {
-        return RemoteCall::Coordinated(guard.call(op));
-    }
-    RemoteCall::Forwarded(remote::send(engine, &[lease], op, member))
 }
 
 /// The release of a guard whose bucket has changed since its grant, or whose term has to be
@@ -397,15 +341,26 @@ pub(super) fn release_slow(
     key: Key,
     token: Token,
 ) -> Result<(), ReleaseError> {
-    let member = Member::Guard(handle.hold());
     if engine.coordinator().is_some() && handle.hold() >= FIRST_GUARD {
-        return unreleased(engine, (key, token), ReleaseFailure::Exported, member);
+        let release = Release::by_coordinator(engine, handle.hold(), token);
+        return release.result_now(engine, Wait::Block);
     }
+    release_local(engine, handle, deadline, key, token)
+}
+
+#[cfg_attr(not(debug_assertions), inline(always))]
+fn release_local(
+    engine: &Engine,
+    handle: Handle,
+    deadline: Tick,
+    key: Key,
+    token: Token,
+) -> Result<(), ReleaseError> {
     match engine.release_guarded(handle, deadline, key, token) {
         Ok(()) => Ok(()),
         Err(why) => {
             engine.check_traceable(key, deadline)?;
-            unreleased(engine, (key, token), why, member)
+            Err(unreleased(engine, (key, token), why))
         }
     }
 }
@@ -413,13 +368,13 @@ pub(super) fn release_slow(
 /// The error of a release that has not found its lease in force here.
 #[cold]
 #[inline(never)]
-pub(super) fn unreleased(
-    engine: &Engine,
-    lease: LockName,
-    why: ReleaseFailure,
-    member: Member,
-) -> Result<(), ReleaseError> {
-    Release::after(engine, lease, why, member).result_now(engine, Wait::Block)
+pub(super) fn unreleased(engine: &Engine, lease: LockName, why: ReleaseFailure) -> ReleaseError {
+    let (key, token) = lease;
+    match why {
+        ReleaseFailure::Ended(ended) => release_error(ended, FencingToken::granted(token)),
+        ReleaseFailure::Lapsed => ReleaseError::AuthorityLost,
+        ReleaseFailure::Exported => engine.shards().departure(key).into(),
+    }
 }
 
 /// Whether a lease with that deadline may have left with its shard. Only its holder could release

@@ -3,7 +3,6 @@
 use super::Lease;
 use super::distributed::unreleased;
 use crate::engine::ReleaseFailure;
-use crate::engine::seam::{Member, Op};
 use crate::error::ReleaseError;
 use crate::manager::remote::Wait;
 use crate::table::Ended;
@@ -12,9 +11,7 @@ use crate::types::{Tick, Token};
 impl Lease<'_> {
     /// A tick before which the lock does not expire. `None` if it is lost.
     pub(crate) fn owned_until(&self) -> Option<Tick> {
-        self.safe_until(Member::Owner, Wait::Block, &|| {
-            self.engine.get().leases().owned_until(&self.name())
-        })
+        self.safe_until(&|| self.engine.get().leases().owned_until(&self.name()))
     }
 
     /// Like [`release_lock`](Self::release_lock), but awaits the answer of a coordinator.
@@ -53,13 +50,8 @@ impl Lease<'_> {
             }
         });
         match released {
-            Err(ReleaseFailure::Exported) if dropped => {
-                engine
-                    .forwarding()
-                    .ask([lock], Op::Release { unclean: false }, Member::Owner);
-                Ok(())
-            }
-            released => released.or_else(|why| unreleased(engine, lock, why, Member::Owner)),
+            Err(ReleaseFailure::Exported) if dropped => Ok(()),
+            released => released.map_err(|why| unreleased(engine, lock, why)),
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::engine::seam::Op;
 use crate::error::{RenewError, SessionError};
 use crate::manager::durable::Durable;
 use crate::manager::lease::bad_ttl;
-use crate::manager::remote::{RemoteCall, Wait, blocking};
+use crate::manager::remote::{Wait, blocking, confirmed_until};
 use crate::manager::{Lost, Session, coordinated};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Tick, Timestamp};
@@ -41,8 +41,8 @@ impl CoordinatedSet<'_> {
             .time
             .renewal(engine.time.now(), ttl)
             .map_err(|bad| bad_ttl(ttl, bad))?;
-        let call = RemoteCall::Coordinated(Arc::clone(&self.holder).call(Op::Renew(ttl)));
-        let until = call.result(engine, wait).await;
+        let call = Arc::clone(&self.holder).call(Op::Renew(ttl));
+        let until = confirmed_until(engine, wait, call).await;
         Ok(match until.map_err(|why| why.of_renewal(token))? {
             // It has no key.
             Tick::ENDLESS => engine.time.precise_now().saturating_add(ttl),
@@ -63,17 +63,17 @@ impl CoordinatedSet<'_> {
 
 impl Drop for CoordinatedSet<'_> {
     fn drop(&mut self) {
-        drop(Arc::clone(&self.holder).call(Op::Abort(None)));
+        drop(Arc::clone(&self.holder).call(Op::Abort));
     }
 }
 
 /// The latest deadline that the set of this session may report. On a node, the deadline says how
-/// long all keys are safe. So it is not in the future if one is lost, or is not confirmed.
+/// long all keys are safe. So it is not in the future if one is lost, or has left.
 pub(super) fn limit_of_deadline(session: &Session<'_>) -> Timestamp {
     let time = &session.engine_ref().get().time;
-    let limit = match session.ask_moved_now(Op::Check) {
-        Ok(until) if !time.is_distributed() || lost_token(session).is_none() => until,
+    let limit = match session.apply_to_moved(Op::Check) {
+        Ok(()) if !time.is_distributed() || lost_token(session).is_none() => time.last_tick(),
         _ => time.tick_of(time.now()),
     };
-    time.start_of(limit.min(time.last_tick()))
+    time.start_of(limit)
 }

@@ -4,16 +4,14 @@
 use std::time::Duration;
 
 use super::Session;
+use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{Coordination, SessionOp};
-use crate::engine::seam::{Answers, Failure, Member, Op, Outcome};
 use crate::engine::ticks::BadTtl;
 use crate::error::{DurableError, SessionError};
 use crate::manager::coordinated;
-use crate::manager::durable::{Durable, Losses};
-use crate::manager::remote::{Sent, Wait, blocking};
+use crate::manager::durable::Durable;
+use crate::manager::remote::{Wait, blocking};
 use crate::routing::ShardState;
-use crate::sync::Arc;
-use crate::table::BY_TOKEN;
 use crate::types::{FencingToken, Key, Tick, Timestamp};
 
 /// # On a node
@@ -21,8 +19,7 @@ impl Session<'_> {
     /// Waits until the session's leases are durable in the [journals](crate::node::Journal) of
     /// their shards, with its last heartbeat. Takes time in their number.
     ///
-    /// A node that does not [forward](crate::Node::forward_with) can't answer for a lease that has
-    /// left, and fails.
+    /// Fails with `NotServed` if a lease has [left](Self::take_moved) the node.
     pub fn durable(&self) -> Durable {
         if let Some(coordinator) = self.coordinator() {
             return Durable::coordinated(
@@ -48,22 +45,16 @@ impl Session<'_> {
                     .is_some()
                 || engine.shards().is_exported(key)
         });
-        Durable::of_guard(
-            engine,
-            &leases,
-            &[],
-            self.core.deadline(),
-            Member::Guard(BY_TOKEN),
-            Losses::AreSkipped,
-        )
+        Durable::new(engine, &leases, &[], self.core.deadline())
     }
 
     /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node),
     /// and forgets them.
     ///
-    /// For a node that does not [forward](crate::Node::forward_with). Each is a lease of its own on
-    /// its next node, and lasts as long as the session did at the export. Renew and release it
-    /// there by its token. Until this call, [`keep_alive`](Self::keep_alive) reports them.
+    /// Each is a lease of its own on its next node, and lasts as long as the session did at the
+    /// export. Renew and release it there by its token. Until this call, the session is not
+    /// [live](Self::is_live), and [`keep_alive`](Self::keep_alive) fails. A
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node does not need this call.
     #[must_use]
     pub fn take_moved(&self) -> Vec<(Key, FencingToken)> {
         let shards = self.engine.get().shards();
@@ -84,8 +75,9 @@ impl Session<'_> {
 
 impl Session<'_> {
     #[inline]
-    pub(super) fn has_moved_leases(&self) -> bool {
-        !self.core.book.lock().moved.is_empty()
+    pub(super) fn has_exported_lease(&self) -> bool {
+        let shards = self.engine.get().shards();
+        shards.has_exported() && (self.core.moved().iter()).any(|&(key, _)| shards.is_exported(key))
     }
 
     /// The coordinator, if it has the session's leases.
@@ -118,18 +110,10 @@ impl Session<'_> {
         }
         let now = self.engine.get().time.now();
         let wanted = self.wanted(now, ttl).unwrap_or(Err(SessionError::Over))?;
-        let deadline = self.prolong_here(now, wanted)?;
-        // Most heartbeats need no future.
-        let elsewhere = if self.engine.get().shards().has_exported() {
-            self.ask_moved_now(Op::Renew(ttl))?
-        } else {
-            Tick::ENDLESS
-        };
-        self.safe_until(deadline, elsewhere)
+        self.prolong_here(now, wanted, ttl)
     }
 
-    /// Makes the session and its leases last for `ttl` from now, wherever they are. Fails outright
-    /// for a bad TTL.
+    /// Makes the session and its leases last for `ttl` from now. Fails outright for a bad TTL.
     pub(in crate::manager) async fn prolong(
         &self,
         ttl: Duration,
@@ -160,9 +144,7 @@ impl Session<'_> {
                 .until
                 .ok_or(SessionError::Over);
         }
-        let deadline = self.prolong_here(now, deadline)?;
-        let elsewhere = self.ask_moved(Op::Renew(ttl), wait).await?;
-        self.safe_until(deadline, elsewhere)
+        self.prolong_here(now, deadline, ttl)
     }
 
     /// The tick to which a heartbeat at that reading prolongs the session.
@@ -174,7 +156,7 @@ impl Session<'_> {
             Err(BadTtl::NoAuthority) if self.core.is_over(time.tick_of(now)) => {
                 return Ok(Err(SessionError::Over));
             }
-            // Leases that have left do not depend on the term of this node.
+            // The term may be back in time, and a lease that has left is the better explanation.
             Err(BadTtl::NoAuthority) if engine.shards().is_node() => time.deadline_of(now, ttl)?,
             Err(BadTtl::NoAuthority) => return Ok(Err(SessionError::AuthorityLost)),
             deadline => deadline?,
@@ -182,74 +164,26 @@ impl Session<'_> {
         Ok(Ok(deadline))
     }
 
-    /// Prolongs the session on this node, and returns its deadline.
+    /// Prolongs the session on this node. Returns the time until which all its leases are safe.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn prolong_here(&self, now: Timestamp, wanted: Tick) -> Result<Tick, SessionError> {
+    fn prolong_here(
+        &self,
+        now: Timestamp,
+        wanted: Tick,
+        ttl: Duration,
+    ) -> Result<Timestamp, SessionError> {
         let engine = self.engine.get();
         let deadline = self.core.keep_alive(engine.time.tick_of(now), wanted);
         let deadline = deadline.ok_or(SessionError::Over)?;
         engine.sessions().note(&self.core);
-        Ok(deadline)
+        self.apply_to_moved(Op::Renew(ttl))?;
+        Ok(engine.time.start_of(self.confirm(deadline)?))
     }
 
-    /// The time until which all its leases are safe, by their deadlines here and elsewhere.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn safe_until(&self, deadline: Tick, elsewhere: Tick) -> Result<Timestamp, SessionError> {
-        let has_all_left = elsewhere != Tick::ENDLESS && self.is_empty();
-        let here = if has_all_left {
-            deadline
-        } else {
-            self.confirm(deadline)?
-        };
-        Ok(self.engine.get().time.start_of(here.min(elsewhere)))
-    }
-
-    /// Renews or checks the leases that have moved, and drops those that are over. Returns the
-    /// first tick at which one may end on another node. The caller has changed the session before
-    /// (`engine/queued/frozen.rs`).
-    pub(in crate::manager) async fn ask_moved(
-        &self,
-        op: Op,
-        wait: Wait,
-    ) -> Result<Tick, SessionError> {
-        let engine = self.engine.get();
-        if !engine.shards().has_exported() {
-            return Ok(Tick::ENDLESS);
-        }
-        let answers = engine.leases().apply_to_moved(&self.core, op);
-        self.wait_for(answers, true, wait).await
-    }
-
-    /// Runs [`ask_moved`](Self::ask_moved), and blocks for the verdicts.
-    #[inline(never)]
-    pub(in crate::manager) fn ask_moved_now(&self, op: Op) -> Result<Tick, SessionError> {
-        blocking(self.ask_moved(op, Wait::Block))
-    }
-
-    pub(super) async fn wait_for(
-        &self,
-        answers: Arc<Answers>,
-        notes_losses: bool,
-        wait: Wait,
-    ) -> Result<Tick, SessionError> {
-        let engine = self.engine.get();
-        let lock = self.core.book.lock().moved.first().copied();
-        let outcome = Sent { answers, lock }.outcome(engine, wait).await;
-        self.judge(&outcome, notes_losses)
-    }
-
-    /// Fails if a verdict is missing. The session continues without the leases that are over.
-    #[inline(never)]
-    fn judge(&self, outcome: &Outcome, notes_losses: bool) -> Result<Tick, SessionError> {
-        let engine = self.engine.get();
-        let mut unanswered = None;
-        for &(lease, failure) in &outcome.failed {
-            if failure == Failure::Unanswered {
-                unanswered = Some(engine.forwarding().refusal(outcome, lease.0));
-            } else if notes_losses {
-                self.core.lose_moved(lease);
-            }
-        }
-        unanswered.map_or(Ok(outcome.until), |refusal| Err(refusal.into()))
+    /// Renews or checks the leases that were exported, and drops those that are over. Fails unless
+    /// the others are back. The caller has changed the session before (`engine/queued/frozen.rs`).
+    #[inline]
+    pub(in crate::manager) fn apply_to_moved(&self, op: Op) -> Result<(), SessionError> {
+        self.engine.get().leases().apply_to_moved(&self.core, op)
     }
 }

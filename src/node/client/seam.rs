@@ -148,7 +148,7 @@ impl RemoteGuard for Holder {
         match op {
             Op::Renew(ttl) => Box::pin(self.spawn_confirm(Some(ttl))),
             Op::Release { .. } => self.await_change(self.end()),
-            Op::Abort(_) => {
+            Op::Abort => {
                 self.abandon();
                 self.await_change(Err(TransactionError::Ended))
             }
@@ -185,7 +185,7 @@ impl RemoteGuard for Guard {
     fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed> {
         let ending = match op {
             Op::Release { unclean } => self.release(unclean),
-            Op::Weaken(_) => self.downgrade(),
+            Op::Downgrade => self.downgrade(),
             Op::Detach => {
                 self.detach();
                 Err(TransactionError::Ended)

@@ -2,11 +2,11 @@
 //!
 //! | state | calls for its records | becomes |
 //! |---|---|---|
-//! | arriving | are forwarded, and so wait for the import | serving |
+//! | arriving | wait for the import | serving |
 //! | serving: the shard is open or frozen | are carried out | exported, replaced, left |
-//! | exported | are forwarded; a heartbeat also prolongs the copies | serving, left |
+//! | exported | are put off; a heartbeat still prolongs the copies | serving, left |
 //! | replaced by a split or merge | go to the books that have replaced it | |
-//! | left | are forwarded. No directory has the book: it lives as long as a holder lists it | |
+//! | left | find none: the book is empty, and no directory has it | |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 

@@ -10,51 +10,16 @@ use super::queueing::Queueing;
 use super::record::{Lock, Record};
 use super::{Holder, Holders};
 use crate::engine::Engine;
-use crate::engine::seam::{Answers, Op, Route};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::ended_transactions::{End, Ending, Ends, Fingerprints};
 use crate::node::released_locks::{Released, Rest};
-use crate::queue::{LockName, Phase, Steps, TransactionCore};
+use crate::queue::{LockName, Phase, TransactionCore};
 use crate::routing::{ShardedLockReadGuard, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Ordering};
 use crate::transaction::handler::lost;
 use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Timestamp};
-
-/// A lock in a shard that is exported or has left.
-#[derive(Clone, Debug)]
-pub(super) struct MovedLock {
-    pub(super) lock: LockName,
-    pub(super) route: Route,
-    /// Its first request, unless the coordinator has named its token. If a failover has lost its
-    /// grant, the lock that a retry of that request has got takes its place.
-    pub(super) request: Steps,
-    /// Its record is in a shard that this node still has.
-    pub(super) is_leaving: bool,
-}
-
-impl MovedLock {
-    /// One that only this token can answer for.
-    pub(super) fn exactly(lock: LockName, route: Route) -> Self {
-        Self {
-            lock,
-            route,
-            request: Steps::new(),
-            is_leaving: false,
-        }
-    }
-
-    /// The next node knows a lock by its first token, whether an upgrade has survived or not.
-    fn of(lock: &Lock, route: Route) -> Self {
-        Self {
-            lock: lock.names().next().unwrap_or(lock.id()),
-            route,
-            request: lock.steps.first().copied().into_iter().collect(),
-            is_leaving: false,
-        }
-    }
-}
 
 /// Where the core of a transaction comes from, if the node does not know it.
 #[derive(Clone, Copy)]
@@ -93,24 +58,14 @@ pub(super) struct Call<'c> {
     pub(super) is_prepared: bool,
     /// The answer for the shard at hand waits for its journal. So it holds beyond the term.
     pub(super) is_durable: bool,
-    /// The locks for which the call has to be forwarded.
-    pub(super) moved: Vec<MovedLock>,
-    /// Set if it was forwarded to shards for which it waits in no journal.
-    pub(super) why_not_durable: Option<TransactionError>,
-    /// It is a rollback from a node that names no steps, as release 0.2.0 does. That node still
-    /// asks for the locks afterwards.
-    pub(super) keeps_tokens: bool,
-    /// It is a forwarded commit, which its sender retries until all locks are released. To forward
-    /// it again would bring it back to this shard without end.
-    pub(super) is_retried_by_sender: bool,
+    /// The positions of the locks that it has had to leave as they are, since a shard is exported.
+    pub(super) moved: Vec<Vec<u8>>,
     /// The options of the lock that a coordinator asks for.
     pub(super) queueing: Option<Box<Queueing>>,
     /// The ranges that it has released, of which other records may have pieces.
     divided: Vec<(LockName, Rest)>,
     /// See [`find_remainders`](Self::find_remainders). Each has the rest that its release leaves.
     pub(super) remainders: Released,
-    /// A forwarded call answers for a range from here on. Earlier pieces have calls of their own.
-    pub(super) first_position: Vec<u8>,
     /// Held from [`use_ranges`](Self::use_ranges) until the call ends.
     ranges: Option<ShardedLockReadGuard<'c, ()>>,
 }
@@ -223,13 +178,9 @@ impl<'c> Call<'c> {
             is_prepared: false,
             is_durable: false,
             moved: vec![],
-            why_not_durable: None,
-            keeps_tokens: false,
-            is_retried_by_sender: false,
             queueing: None,
             divided: vec![],
             remainders: Released::default(),
-            first_position: vec![],
             ranges: None,
         }
     }
@@ -273,7 +224,6 @@ impl<'c> Call<'c> {
     #[cold]
     pub(super) fn take_abort(&mut self, by: Option<OwnerId>) {
         self.abort_records(by, &[]);
-        self.forward(Op::Abort(by));
         self.holder.core.state.lock().phase = Phase::Active;
     }
 
@@ -420,9 +370,7 @@ impl<'c> Call<'c> {
         shards.retain(|listed| {
             let mut is_needed = false;
             listed.visit(|shard, book| {
-                // An address in a span that this node serves is stale.
-                let has_left = matches!(book.state, State::Left);
-                if span.is_some_and(|span| has_left || !span.overlaps(&shard.span)) {
+                if span.is_some_and(|span| !span.overlaps(&shard.span)) {
                     is_needed = true;
                 } else if book.records.contains_key(&self.id) {
                     book.catch_up(self.id);
@@ -443,54 +391,20 @@ impl<'c> Call<'c> {
         }
     }
 
-    /// Lists each book with a record once, and drops the addresses of locks that have come back.
+    /// Lists each book with a record once.
     #[cold]
     fn refresh(&mut self) {
         self.holder.generation = self.holders.generation.load(Ordering::SeqCst);
         let id = self.id;
         let mut shards = vec![];
-        let mut left = vec![];
         let mut visited = foldhash::HashSet::default();
         for listed in std::mem::take(&mut self.holder.shards) {
-            listed.visit(|shard, book| match book.state {
-                _ if !book.records.contains_key(&id) || !visited.insert(Arc::as_ptr(shard)) => {}
-                State::Left => left.push(Arc::clone(shard)),
-                _ => shards.push(Arc::clone(shard)),
+            listed.visit(|shard, book| {
+                if book.records.contains_key(&id) && visited.insert(Arc::as_ptr(shard)) {
+                    shards.push(Arc::clone(shard));
+                }
             });
         }
-        // A later address of a lock replaces an earlier one.
-        let mut seen = foldhash::HashSet::default();
-        for shard in left.into_iter().rev() {
-            // The directory comes before a book.
-            let here: Vec<_> = (self.holders.shards_in(&shard.span).iter())
-                .map(|own| own.span.clone())
-                .collect();
-            let mut book = shard.lock();
-            let Some(record) = book.record_mut(id) else {
-                continue;
-            };
-            let mut stale = vec![];
-            for lock in record.locks() {
-                let span = lock
-                    .span(self.engine)
-                    .and_then(|own| own.within(&shard.span));
-                let span = span.unwrap_or_else(|| shard.span.clone());
-                if span.without_all(&here).is_empty() || !seen.insert((lock.key, span)) {
-                    stale.push(lock.key);
-                }
-            }
-            for key in stale {
-                record.remove(key);
-            }
-            if record.locks().is_empty() {
-                book.records.remove(&id);
-            } else {
-                shards.push(Arc::clone(&shard));
-            }
-        }
-
-        // Earlier addresses stay before later ones.
-        shards.reverse();
         self.holder.shards = shards;
     }
 
@@ -503,100 +417,17 @@ impl<'c> Call<'c> {
         self.each_record(None, |call, _, book| {
             let record = &book.records[&call.id];
             let mut state = record.core.state.lock();
-            if !matches!(book.state, State::Left) {
-                state.locks.extend(record.locks().iter().map(Lock::id));
-            }
+            state.locks.extend(record.locks().iter().map(Lock::id));
         });
     }
 
-    /// Notes that the call has to be forwarded for this lock of a book.
+    /// Notes that the call can't change or confirm this lock of a book.
     pub(super) fn note_moved(&mut self, shard: &Shard, lock: &Lock) {
         let span = lock
             .span(self.engine)
             .and_then(|own| own.within(&shard.span));
         let position = span.as_ref().unwrap_or(&shard.span).start().to_vec();
-        let range = span.filter(|span| lock.extent().is_some() && span.as_keys().is_some());
-        self.moved.push(MovedLock {
-            is_leaving: !shard.is_gone(),
-            ..MovedLock::of(lock, (position, range))
-        });
-    }
-
-    /// Notes that the call has to be forwarded for the locks of a record. Only an end is forwarded
-    /// for those that are rolled back.
-    pub(super) fn note_all_moved(&mut self, shard: &Shard, record: &Record, op: Op) {
-        for lock in record.locks() {
-            let is_given_up = lock.is_rolled_back(&record.core.state.lock().undone);
-            if !is_given_up || matches!(op, Op::Commit | Op::Abort(_)) {
-                self.note_moved(shard, lock);
-                // This node may serve one of them by now, and have lost it.
-                for route in self.other_pieces(shard, lock) {
-                    self.moved.push(MovedLock::of(lock, route));
-                }
-            }
-        }
-    }
-
-    /// Notes that the call has to be forwarded for the pieces of a range outside of the shard. No
-    /// record here may know them.
-    #[inline(never)]
-    pub(super) fn note_other_pieces(&mut self, shard: &Shard, lock: &Lock) {
-        for route in self.other_pieces(shard, lock) {
-            self.moved.push(MovedLock::exactly(lock.id(), route));
-        }
-    }
-
-    /// The same for each lock of the record in that book.
-    #[inline]
-    pub(super) fn note_all_other_pieces(&mut self, shard: &Shard, book: &Book) {
-        if self.holder.has_ranges {
-            for lock in book.records[&self.id].locks() {
-                self.note_other_pieces(shard, lock);
-            }
-        }
-    }
-
-    /// The routes to the pieces of a range outside of the shard, if the node forwards.
-    fn other_pieces(&self, shard: &Shard, lock: &Lock) -> Vec<Route> {
-        let mut routes = vec![];
-        if let Some(extent) = lock.extent()
-            && is_divided(shard, extent)
-            && self.engine.forwarding().is_on()
-        {
-            for piece in extent.without(&shard.span) {
-                routes.push((piece.start().to_vec(), Some(piece)));
-            }
-        }
-        routes
-    }
-
-    /// Forwards the call for the locks that have moved, if there are any.
-    #[inline]
-    pub(super) fn forward(&mut self, op: Op) -> Option<Arc<Answers>> {
-        (!self.moved.is_empty()).then(|| self.forward_slow(op))
-    }
-
-    #[cold]
-    fn forward_slow(&mut self, op: Op) -> Arc<Answers> {
-        debug_assert!(
-            !self.is_retried_by_sender || matches!(op, Op::Commit | Op::Abort(_)),
-            "only an end is left to its sender"
-        );
-        let mut moved = std::mem::take(&mut self.moved);
-        if self.is_retried_by_sender {
-            moved.clear();
-        }
-        // Of two calls for a lock, the exact one stays.
-        moved.sort_by(|one, other| {
-            let order = (one.lock, &one.route).cmp(&(other.lock, &other.route));
-            order.then(one.request.len().cmp(&other.request.len()))
-        });
-        moved.dedup_by(|one, other| (one.lock, &one.route) == (other.lock, &other.route));
-        let routed = moved
-            .into_iter()
-            .map(|moved| (moved.lock, Some(moved.route), moved.request));
-        let member = self.holder.core.member();
-        (self.engine.outbox()).ask_routed(routed, op, member)
+        self.moved.push(position);
     }
 
     /// Releases a lock that its record no longer has. Fails unless it was in force.
@@ -651,10 +482,9 @@ impl<'c> Call<'c> {
         };
         let rest = self.rest_of(shard, &lock);
         let released = self.release(shard, book, &lock);
-        // After a rollback, the step answers a forwarded call, unless that is for another piece of
-        // a range. A coordinator that still names the token counts on a hold that was lost.
-        let is_forgotten =
-            !self.keeps_tokens && lock.is_rolled_back(&self.holder.core.state.lock().undone);
+        // After a rollback, only the other pieces of a range need a note. A coordinator that still
+        // names the token counts on a hold that was lost.
+        let is_forgotten = lock.is_rolled_back(&self.holder.core.state.lock().undone);
         if let Some(record) = book.record_mut(self.id) {
             if let Err(TransactionError::Moved { .. }) = released {
                 self.note_moved(shard, &lock);
@@ -772,10 +602,9 @@ impl<'c> Call<'c> {
         let new = Arc::new(End::new(self.id, Ending::Aborted(by), Fingerprints::new()));
         self.each_record(None, |call, shard, book| {
             if !book.is_serving() {
-                call.refuse_waiting(book, &|_| true);
-                return call.note_all_moved(shard, &book.records[&call.id], Op::Abort(by));
+                // Its locks end on their next node: by their coordinator, or at their deadlines.
+                return call.refuse_waiting(book, &|_| true);
             }
-            call.note_all_other_pieces(shard, book);
             if by.is_none() && call.holders.has_reentries.load(Ordering::SeqCst) {
                 call.refuse_waiting(book, &|_| true);
                 call.cancel_reentry(shard, book);

@@ -9,7 +9,6 @@ use super::book::{Book, Shard};
 use super::call::Call;
 use super::record::{Lock, Record};
 use crate::checkpoint::Bounds;
-use crate::engine::seam::Op;
 use crate::error::TransactionError;
 use crate::node::ended_transactions::{End, Ending, fingerprint};
 use crate::node::released_locks::Released;
@@ -157,41 +156,6 @@ impl Call<'_> {
         }
     }
 
-    /// Names each lost range by its last upgrade. If that has reached only some of the range's
-    /// logs, the other records have an earlier token, which may be durable. The caller holds no
-    /// book.
-    #[cold]
-    pub(super) fn blame_upgrades(
-        &mut self,
-        error: TransactionError,
-        drafts: &mut [Draft],
-    ) -> TransactionError {
-        let TransactionError::Lost { key, token } = error else {
-            return error;
-        };
-        for draft in drafts {
-            draft.lost = draft.lost.map(|lock| self.last_upgrade(lock));
-        }
-        let (key, token) = self.last_upgrade((key, token.to_token()));
-        lost(key, token)
-    }
-
-    /// The latest name that this node knows for a lost lock.
-    fn last_upgrade(&mut self, lock: LockName) -> LockName {
-        if lock.0.space_of_lock().is_none() {
-            return lock;
-        }
-        // The shard that has kept the upgrade may have committed already.
-        let ended = self.ends.iter().filter_map(|end| end.lost());
-        let mut last = ended.filter(|own| own.0 == lock.0).fold(lock, Ord::max);
-        self.each_record(None, |call, _, book| {
-            if let Some(piece) = book.records[&call.id].find(lock) {
-                last = last.max(piece.id());
-            }
-        });
-        last
-    }
-
     /// Whether an end of the transaction has released the lock while it was in force.
     pub(super) fn is_released_by_end(&self, lock: LockName) -> bool {
         let lock = fingerprint(lock);
@@ -231,8 +195,8 @@ impl Call<'_> {
                 listed.visit(|shard, book| {
                     if !book.is_serving() {
                         // It was exported since the validation.
-                        if let Some(record) = book.record(self.id) {
-                            self.note_all_moved(shard, record, Op::Commit);
+                        for lock in book.record(self.id).into_iter().flat_map(Record::locks) {
+                            self.note_moved(shard, lock);
                         }
                         is_whole = false;
                         return;

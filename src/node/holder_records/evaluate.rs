@@ -182,19 +182,15 @@ impl Call<'_> {
         // and be asked for both after a further one.
         let until = time.after(time.tick_of(self.now) + 1, core.ttl.saturating_mul(3));
         let mut state = core.state.lock();
-        let is_new = state.undone.insert(steps.clone());
+        state.undone.insert(steps.clone());
         state.kept_until = state.kept_until.max(until);
         drop(state);
-        if is_new {
-            self.forget_missed();
-        }
         self.each_record(None, |call, shard, book| {
             call.refuse_waiting(book, &|step| steps.contains(&step));
             for key in book.records[&call.id].keys_at(steps) {
                 match book.records[&call.id].get(key) {
                     Some(lock) if !book.is_serving() => call.note_moved(shard, lock),
-                    Some(lock) => {
-                        call.note_other_pieces(shard, lock);
+                    Some(_) => {
                         call.settle(shard, book, key);
                         book.note_changed(call.id);
                     }

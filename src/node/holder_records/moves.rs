@@ -13,7 +13,6 @@ use super::receipts;
 use super::record::{Lock, Record};
 use super::{Arrival, Departure, Holders, Leaving};
 use crate::engine::Engine;
-use crate::engine::seam::Op;
 use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::{End, Ending};
 use crate::node::export_content::SavedTransaction;
@@ -347,7 +346,7 @@ impl Holders {
         });
     }
 
-    /// Keeps the addresses of the locks that may live on, and drops all else.
+    /// Drops the records of the shards in the span. Their next node has its own.
     pub(in crate::node) fn close_book(&self, engine: &Engine, span: &Span) {
         for (_, shard) in self.change_directory(|directory| directory.remove(span)) {
             let mut book = shard.lock();
@@ -360,7 +359,7 @@ impl Holders {
             shard.set_gone();
             for (until, end) in old.ends.iter() {
                 let stays = match end.ending {
-                    // Its locks have left no address. With a journal, a failover may undo a wound.
+                    // With a journal, a failover may undo a wound.
                     Ending::Aborted(Some(_)) => shard.journal.is_none(),
                     _ => end.listings.load(Relaxed) == 1,
                 };
@@ -374,24 +373,16 @@ impl Holders {
                 if old.decided.contains_key(&id) {
                     receipts::forget(&mut record.core.state.lock().undone);
                 }
-                let mut address = Record::new(Arc::clone(&record.core));
                 for lock in record.locks() {
                     if !engine.spaces().has_piece_of(lock.id()) {
                         record.core.state.lock().unlist(lock.id());
                     }
-                    // A guard keeps track of its locks by itself.
-                    if matches!(old.state, State::Exported) && !lock.steps.is_empty() {
-                        address.insert(lock.clone()).pin = None;
-                    }
-                }
-                if !address.locks().is_empty() {
-                    book.records.insert_with(id, || address);
                 }
             }
         }
     }
 
-    /// Gives the locks of a guard to records. Those that have left get an address.
+    /// Gives the locks of a guard to records. Those that have left get none.
     pub(super) fn detach_guard(
         &self,
         engine: &Engine,
@@ -399,8 +390,7 @@ impl Holders {
         locks: &[(LockName, Steps)],
     ) {
         let id = core.id_in(&core.state.lock());
-        let left = Shard::new(engine, self.routing.whole(), None);
-        left.lock().state = State::Left;
+        let whole = self.routing.whole();
         // An abort is taken afterwards, when the records are there.
         let phase = std::mem::replace(&mut core.state.lock().phase, Phase::Prepared);
         self.call_with(engine, id, NewCore::OfGuard(core), None, &mut |call| {
@@ -412,16 +402,9 @@ impl Holders {
                 }
                 // A lock whose position is forgotten is lost. Any shard may have had it.
                 let span = lock.span(engine);
-                let mut shards = self.shards_in(span.as_ref().unwrap_or(&left.span));
-                let here = shards.iter().map(|shard| &shard.span);
-                let is_here = span
-                    .as_ref()
-                    .map_or(!shards.is_empty(), |own| own.without_all(here).is_empty());
+                let shards = self.shards_in(span.as_ref().unwrap_or(&whole));
                 if shards.is_empty() {
                     core.state.lock().unlist(*name);
-                }
-                if !is_here {
-                    shards.push(Arc::clone(&left));
                 }
                 for shard in shards {
                     shard.visit(|shard, book| {
@@ -452,7 +435,7 @@ impl Holders {
         lock: LockName,
     ) -> Option<Arc<TransactionCore>> {
         let mut found = None;
-        for shard in self.shards_in(&engine.forwarding().span_of(lock)?) {
+        for shard in self.shards_in(&engine.span_of(lock)?) {
             shard.visit(|_, book| {
                 let mut own = book
                     .records
@@ -561,8 +544,7 @@ impl Call<'_> {
         let Imported { mut locks, undone } = imported;
         self.spread_abort();
         for steps in &undone {
-            self.undo(steps);
-            self.forward(Op::Rollback(steps.start, steps.end));
+            self.roll_back_records(steps, &mut |call, _, book| book.note_changed(call.id));
         }
         if !self.holder.core.state.lock().undone.is_empty() {
             shard.visit(|shard, book| {
@@ -586,13 +568,12 @@ impl Call<'_> {
         };
         if self.check_not_aborted().is_err() && !self.holder.shards.is_empty() {
             self.abort_records(by, &[]);
-            self.forward(Op::Abort(by));
         }
     }
 
     /// Takes a lock out of the records without a release. False if none has it.
     pub(super) fn pass_on(&mut self, lock: LockName) -> bool {
-        let span = self.engine.forwarding().span_of(lock);
+        let span = self.engine.span_of(lock);
         let mut had_it = false;
         self.holder.core.state.lock().unlist(lock);
         self.each_record(

@@ -3,18 +3,15 @@
 //! To the engine both look alike: the piece's shard is served, and the piece is not there. The
 //! difference is in the notes of `node/released_locks.rs`, which records and ends have.
 
-use std::slice;
-
 use super::book::Shard;
-use super::call::{Call, MovedLock, Scope, is_divided};
+use super::call::{Call, Scope, is_divided};
 use super::ended::Ended;
 use super::record::{Lock, Record};
 use crate::checkpoint::Bounds;
 use crate::engine::Engine;
-use crate::engine::seam::Op;
 use crate::node::ended_transactions::fingerprint;
 use crate::node::released_locks::{Released, Rest, in_both};
-use crate::queue::{LockName, Steps};
+use crate::queue::LockName;
 use crate::routing::Span;
 use crate::types::HolderId;
 
@@ -50,67 +47,13 @@ impl Call<'_> {
         if rest.is_empty() {
             return false;
         }
-        self.absent(lock, rest).iter().map(span_of).any(|piece| {
-            let is_answered = !piece.end().is_empty() && piece.end() <= &self.first_position[..];
-            !is_answered
-                && match span {
-                    Some(span) => span.overlaps(&piece),
-                    None => self.engine.spaces().answers_for(&[piece.positions()]),
-                }
-        })
-    }
-
-    /// Notes that the retry of a commit has to ask for the same other pieces as the first call.
-    pub(super) fn note_rest_moved(&mut self, lock: LockName, rest: &[Bounds]) {
-        if self.engine.forwarding().is_on() {
-            for piece in rest.iter().map(span_of) {
-                self.moved.push(MovedLock::exactly(
-                    lock,
-                    (piece.start().to_vec(), Some(piece)),
-                ));
-            }
-        }
-    }
-
-    /// Lists the ranges that a guard's call will release in each shard that has a piece of them, so
-    /// that each gets a note. A piece has no record if it has stayed until its guard has ended.
-    pub(super) fn list_pieces_for(&mut self, shard: &Shard, op: Op, named: LockName) {
-        let book = shard.lock();
-        let locks = match (op, book.record(self.id)) {
-            (Op::Commit, Some(record)) => record.locks(),
-            (Op::Release { .. }, Some(record)) => {
-                record.find(named).map_or(&[][..], slice::from_ref)
-            }
-            _ => return,
-        };
-        let mut ranges = vec![];
-        for lock in locks.iter().filter(|lock| lock.steps.is_empty()) {
-            if let Some(extent) = lock.extent().filter(|own| is_divided(shard, own)) {
-                ranges.push((lock.id(), extent.clone()));
-            }
-        }
-        drop(book);
-        for (name, extent) in ranges {
-            self.list_pieces(name, &extent);
-        }
-    }
-
-    fn list_pieces(&mut self, name: LockName, extent: &Span) {
-        let Some(missing) = self.engine.spaces().missing_pieces(name) else {
-            return;
-        };
-        let missing: Vec<_> = missing.iter().map(span_of).collect();
-        let lock = Lock::adopted(self.engine, name, Steps::new());
-        for piece in extent.without_all(&missing) {
-            for other in self.holders.shards_in(&piece) {
-                other.visit(|other, book| {
-                    if book.is_serving() && other.span.overlaps(&piece) {
-                        self.add_lock(other, book, lock.clone());
-                        book.note(self.id, name.0);
-                    }
-                });
-            }
-        }
+        self.absent(lock, rest)
+            .iter()
+            .map(span_of)
+            .any(|piece| match span {
+                Some(span) => span.overlaps(&piece),
+                None => self.engine.spaces().answers_for(&[piece.positions()]),
+            })
     }
 
     /// The part of that rest that is not held on this node.
@@ -119,27 +62,6 @@ impl Call<'_> {
             Some(missing) => in_both(rest, &missing),
             None => rest.to_vec(),
         }
-    }
-
-    /// Whether the lock was released, except for a piece that is lost in the shard of that record.
-    pub(super) fn has_lost_rest(
-        &self,
-        lock: LockName,
-        shard: &Shard,
-        record: Option<&Record>,
-    ) -> bool {
-        let id = fingerprint(lock);
-        let mut notes = Released::default();
-        for end in self.ends.iter().filter(|end| !end.is_shardless) {
-            if end.released.contains(&id) {
-                notes.add(id, end.rest_of(id));
-            }
-        }
-        if let Some(rest) = record.and_then(|record| record.rest_of(lock)) {
-            notes.add(id, rest);
-        }
-        let rest = notes.rest_of(id).unwrap_or_default();
-        self.has_lost_piece(lock, rest, Some(&shard.span))
     }
 
     /// Finds the *remainders* in the scope: ranges that the engine takes for lost, although each

@@ -93,7 +93,7 @@ impl Lock {
         let mut lock = Self::new(key, &granted, steps);
         lock.is_shipped = true;
         if engine.spaces().of(key).is_some() {
-            lock.rare().extent = engine.forwarding().span_of(name);
+            lock.rare().extent = engine.span_of(name);
         } else {
             lock.name = engine.node().routes.name_of(key);
         }

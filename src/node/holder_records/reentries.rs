@@ -141,7 +141,7 @@ impl Holders {
         if !engine.queues().was_entered(&name) {
             return false;
         }
-        let Some(span) = engine.forwarding().span_of((key, token)) else {
+        let Some(span) = engine.span_of((key, token)) else {
             return false;
         };
         let _postponed = crate::sync::wake::postpone();

@@ -1,9 +1,8 @@
 //! The calls of the engine. [`Records`] describes them.
 
 use super::Holders;
-use super::book::State;
 use crate::engine::Engine;
-use crate::engine::seam::{Op, Records};
+use crate::engine::seam::Records;
 use crate::queue::{LockName, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -11,26 +10,10 @@ use crate::table::Wide;
 use crate::types::{HolderId, Key, OwnerId};
 
 impl Records<Wide> for Holders {
-    fn follow(&self, engine: &Engine, core: &TransactionCore, op: Op) {
+    fn follow_abort(&self, engine: &Engine, core: &TransactionCore) {
         let id = core.id_in(&core.state.lock());
         // Each call begins by taking an abort.
-        self.call_if_known(engine, id, |call| {
-            if let Op::Renew(_) = op {
-                call.each_record(None, |call, shard, book| {
-                    if matches!(book.state, State::Left) {
-                        call.note_all_moved(shard, &book.records[&id], op);
-                    }
-                });
-                call.forward(op);
-            }
-        });
-    }
-
-    fn abort(&self, engine: &Engine, id: HolderId) {
-        self.call_if_known(engine, id, |call| {
-            call.abort_records(None, &[]);
-            call.forward(Op::Abort(None));
-        });
+        self.call_if_known(engine, id, |_| ());
     }
 
     fn detach(&self, engine: &Engine, core: &Arc<TransactionCore>, locks: &[(LockName, Steps)]) {

@@ -548,8 +548,8 @@ impl Call<'_> {
         for shard in shards {
             let mut book = shard.lock();
             // A range stays as it is while one of its pieces is exported.
-            let mut kept = self.moved.iter().filter(|moved| moved.is_leaving);
-            if !book.is_serving() || kept.any(|moved| shard.span.has(&moved.route.0)) {
+            let mut kept = self.moved.iter();
+            if !book.is_serving() || kept.any(|position| shard.span.has(position)) {
                 unsettled.insert(Arc::as_ptr(shard));
             }
             book.note_changed(self.id);

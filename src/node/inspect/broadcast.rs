@@ -27,7 +27,6 @@ use super::spans::Spans;
 use super::{format, serve};
 use crate::engine::seam::coordination::Place;
 use crate::node::Node;
-use crate::node::adapters::forwarding::Packet;
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::wake::catch_panic;
@@ -146,12 +145,12 @@ impl Scope {
 
     /// Hands a request to the transport. False if there is none.
     fn send(&self, request: &Request, leader: Option<u64>) -> bool {
-        let Some(transport) = self.node.engine().outbox().transport() else {
+        let Some(transport) = self.node.engine().transport() else {
             return false;
         };
         let place = Place::of(self.node.routing.span_at(&request.position));
         let bytes = format::write_request(self.node.fingerprint, request);
-        catch_panic(|| (transport.send)(Packet::Request(place, leader, bytes)));
+        catch_panic(|| transport.send(place, leader, bytes));
         true
     }
 
@@ -207,7 +206,7 @@ impl<'s> Broadcast<'s> {
 
     /// Sends the requests that are due. Returns when the next one is, unless the broadcast is over.
     fn send(&mut self, now: Timestamp) -> Option<Timestamp> {
-        let has_transport = self.scope.node.engine().outbox().transport().is_some();
+        let has_transport = self.scope.node.engine().transport().is_some();
         if !self.gaps.is_empty() {
             let mut probes = self.probes.news(&self.gaps);
             if now >= self.next_round {

@@ -218,7 +218,7 @@ impl Node {
         if let Some(coordinator) = engine.coordinator()
             && let Some(target) = self.locks.named(&key).target(engine, coordinator)
             && engine.shards().is_closed_at(target.place.start())
-            && engine.forwarding().is_on()
+            && engine.has_transport()
         {
             let check = coordinator.confirm(target, token.to_token());
             return Durable::coordinated(engine, check);

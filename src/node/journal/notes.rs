@@ -292,7 +292,7 @@ impl JournalHandler<'_> {
 
     /// Notes a range in all its shards. The caller has postponed wakers.
     pub(super) fn note_in_all_shards(self, space: Key, lock: LockName) {
-        let Some(span) = self.engine.forwarding().span_of(lock) else {
+        let Some(span) = self.engine.span_of(lock) else {
             return;
         };
         for log in logs_in(self.node.routes, slice::from_ref(&span)) {

@@ -22,14 +22,14 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::delta::{Header, Holder, shifted};
+use super::delta::shifted;
 use super::image::Image;
 use super::{JournalHandler, Log, State};
-use crate::engine::seam::{Commit, CommitFailure, Op};
-use crate::queue::{LockName, Phase};
+use crate::engine::seam::{Commit, CommitFailure};
+use crate::queue::LockName;
 use crate::routing::{NotServed, Record, ShardMap, ShardState, Span};
 use crate::sync::wake::{discard, postpone, wake_all};
-use crate::types::{Epoch, HolderId, Key, Tick, Timestamp};
+use crate::types::{Epoch, Tick, Timestamp};
 
 /// The target of a wait. In a [`Wait`], it lies in one shard.
 #[derive(Debug)]
@@ -139,17 +139,6 @@ impl Wait {
     }
 }
 
-impl State {
-    /// The image at that position, once the first delta of its leader's epoch has committed. Before
-    /// that, its deadlines have this replica's lag, which the other replicas don't grant.
-    fn confirmed_image(&mut self, position: &[u8]) -> Option<&Image> {
-        let (_, led) = self.led.find(position)?;
-        let (_, image) = self.images.find_mut(position)?;
-        image.file_recent();
-        (image.version.epoch == led.epoch).then_some(image)
-    }
-}
-
 impl Log {
     pub(crate) fn set_timeout(&self, timeout: Duration) {
         let mut inbox = self.inbox.lock();
@@ -230,65 +219,10 @@ impl JournalHandler<'_> {
 
     /// `None` if the lock's position is forgotten.
     fn locate(self, lock: LockName) -> Option<Wanted> {
-        Some(match self.engine.forwarding().route_of(lock, Op::Check)? {
+        Some(match self.engine.route_of(lock)? {
             (position, None) => Wanted::At(position, lock),
             (_, Some(span)) => Wanted::In(span, Some(lock)),
         })
-    }
-
-    /// Whether the image at that position has the transaction's lock on the key as it is now, and
-    /// knows it as prepared. If not, the next cut reads both. For a caller on another node, which
-    /// asks again.
-    pub(crate) fn check_prepared(self, log: &Log, id: HolderId, key: Key, position: &[u8]) -> bool {
-        let transactions = self.engine.transactions();
-        let live = transactions.find_by_id(id, key).and_then(|core| {
-            let token = core.token_of(key)?;
-            Some((core, (key, token), transactions.deadline(key, token)?))
-        });
-        let Some((core, lock, deadline)) = live else {
-            // It has given the lock up, unless the shard has closed since the call was carried out.
-            return !self.engine.shards().is_closed_at(position);
-        };
-        let deadline = self.engine.time.start_of(deadline);
-        let is_active = core.state.lock().phase == Phase::Active;
-        let is_durable = log
-            .state
-            .lock()
-            .confirmed_image(position)
-            .is_some_and(|image| {
-                lasts(image, lock, deadline)
-                    && phase_in(image, id).is_some_and(|phase| is_active || phase != Phase::Active)
-            });
-        if !is_durable {
-            // The lock too: a takeover has rounded its deadline up.
-            let _postponed = postpone();
-            match self.engine.spaces().of(key) {
-                Some(space) => self.note_in_all_shards(space.name, lock),
-                None => log.inbox.lock().add_keys([key]),
-            }
-            transactions.note(&core, [lock]);
-            log.wake_cutters();
-        }
-        is_durable
-    }
-
-    /// Whether the image at that position has the lease until that tick. If not, the next cut reads
-    /// it. For a caller on another node, which asks again.
-    pub(crate) fn check_lease(
-        self,
-        log: &Log,
-        lease: LockName,
-        until: Tick,
-        position: &[u8],
-    ) -> bool {
-        let until = self.engine.time.start_of(until);
-        let is_durable = (log.state.lock().confirmed_image(position))
-            .is_some_and(|image| lasts(image, lease, until));
-        if !is_durable {
-            log.inbox.lock().add_keys([lease.0]);
-            log.wake_cutters();
-        }
-        is_durable
     }
 
     /// Waits for the changes that the records of these shards have noted, and for these locks.
@@ -570,22 +504,9 @@ impl JournalHandler<'_> {
     }
 }
 
-/// The phase of a transaction, if the image has its record.
-fn phase_in(image: &Image, id: HolderId) -> Option<Phase> {
-    match image.record(Holder::of_transaction(id))?.header {
-        Header::Transaction { phase, .. } => Some(phase),
-        Header::Session { .. } => None,
-    }
-}
-
 /// Whether the shard is open or frozen.
 fn is_here(record: &Record) -> bool {
     record.gate.state() != ShardState::Closed
-}
-
-fn lasts(image: &Image, lock: LockName, until: Timestamp) -> bool {
-    let deadline = image.deadline(lock);
-    deadline.is_some_and(|deadline| shifted(deadline, image.offset) >= until)
 }
 
 fn closed(epoch: Epoch, lock: Option<LockName>) -> CommitFailure {

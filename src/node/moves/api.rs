@@ -196,8 +196,7 @@ impl Node {
     /// [thaw](Self::thaw) it.
     ///
     /// Each call that has succeeded is in the export. From now on this node confirms nothing about
-    /// these locks: their guards [forward](Self::forward_with) their calls, or fail with
-    /// `NotServed` or `Moved`.
+    /// these locks: their local guards fail with `NotServed` or `Moved`.
     ///
     /// # Errors
     ///

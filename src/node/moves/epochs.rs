@@ -36,7 +36,6 @@ impl NodeHandler<'_> {
         self.open_records(arrival, &|| {
             self.put(span, &[span], self.open_gate(epoch), Epoch::NONE, journal);
         });
-        self.engine.outbox().retry_now(span);
         self.wake_awaiting(Some(span));
     }
 

@@ -1,10 +1,9 @@
-//! Sessions in exports and imports, and the calls that follow their leases to this node.
+//! Sessions in exports and imports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::checkpoint::{Content, Saved};
-use crate::engine::seam::{Member, Op};
 use crate::engine::session::SessionHandler;
 use crate::engine::ticks::nanos;
 use crate::node::export_content::{EXPIRED, SavedSession};
@@ -12,7 +11,7 @@ use crate::queue::{LockName, SessionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Wide;
-use crate::types::{HolderId, Tick};
+use crate::types::HolderId;
 
 impl SessionCore {
     /// Its leases in an export, sorted. Takes time in the number of those that have moved or of the
@@ -52,27 +51,6 @@ impl SessionHandler<'_, Wide> {
             .filter(|core| core.owner == id.owner())
     }
 
-    /// Lets this node's part of a session follow a call that another node has forwarded for one of
-    /// its leases.
-    pub(in crate::node) fn follow(self, id: HolderId, op: Op) {
-        let time = &self.engine.time;
-        let now = time.now();
-        match (self.engine.sessions.with_id(id), op) {
-            (Some(core), Op::Renew(ttl)) => {
-                core.keep_alive(
-                    time.tick_of(now),
-                    time.resumed(now, nanos(ttl)).unwrap_or(Tick::ZERO),
-                );
-                self.note(&core);
-            }
-            (Some(core), Op::Close { unclean }) if !core.was_closed() => {
-                // It may have expired here.
-                let _ = self.engine.leases().end_session(&core, unclean);
-            }
-            _ => {}
-        }
-    }
-
     /// The records of these sessions of exported leases, if they have ids, and of those that
     /// the shard has `recorded`.
     pub(in crate::node) fn export(
@@ -91,7 +69,7 @@ impl SessionHandler<'_, Wide> {
         }
         for core in seen {
             self.engine.sessions.note_exported(&core);
-            if let Member::Session(id) = core.member() {
+            if let Some(id) = core.holder_id() {
                 cores.insert(id, core);
             }
         }

@@ -7,11 +7,10 @@
 use std::time::Duration;
 
 use super::TransactionHandler;
-use crate::engine::seam::Op;
 use crate::engine::spaces::{Gone, SpaceCore};
 use crate::engine::{ReleaseFailure, Seen};
 use crate::error::TransactionError;
-use crate::queue::{LockName, TransactionCore};
+use crate::queue::LockName;
 use crate::routing::{NotServed, ShardState};
 use crate::table::{Ended, FIRST_HOLD, Handle, Name, RenewalFailure, Wanted};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
@@ -23,14 +22,6 @@ pub(crate) enum Location {
     Here,
     LeftInPart,
     Left,
-}
-
-/// The result of [`TransactionHandler::renew_all`].
-pub(crate) struct Renewed {
-    /// Of the locks on this node. `None` if there are none.
-    pub(crate) first_deadline: Result<Option<Tick>, TransactionError>,
-    /// The locks that have left this node.
-    pub(crate) moved: Vec<LockName>,
 }
 
 /// The earlier of a deadline and the first one so far.
@@ -77,16 +68,7 @@ impl TransactionHandler<'_> {
                 engine.spaces().owned(&space, (key, token), self.in_part),
                 Err(Gone::NotServed(_))
             ),
-            None => !self.in_space && engine.shards().is_exported(key),
-        }
-    }
-
-    /// The error for a key that is in no space here, and that routes to an exported shard.
-    fn left(self, key: Key, token: Token) -> TransactionError {
-        if self.in_space {
-            lost(key, token)
-        } else {
-            moved(key, token)
+            None => engine.shards().is_exported(key),
         }
     }
 
@@ -118,7 +100,7 @@ impl TransactionHandler<'_> {
         let until = engine
             .shards()
             .for_holder(key, || engine.leases().owned_until(&self.name(key, token)));
-        until.ok_or(self.left(key, token))?.ok_or(lost(key, token))
+        until.ok_or(moved(key, token))?.ok_or(lost(key, token))
     }
 
     /// The lock, if it is on this node as far as its shards are, and a transaction of that owner
@@ -209,17 +191,17 @@ impl TransactionHandler<'_> {
         Some(self.find(key, token)?.mode)
     }
 
-    /// Makes each lock last for `ttl` from now at least. A lock that is lost comes before other
-    /// errors. An error counts only if its lock `is_selected` afterwards.
+    /// Makes each lock last for `ttl` from now at least. Returns the first deadline, if there
+    /// are locks. `Lost` comes before other errors, and `Moved` after them. An error counts only if
+    /// its lock `is_selected` afterwards.
     pub(crate) fn renew_all(
         self,
         locks: impl IntoIterator<Item = LockName>,
         ttl: Duration,
         is_selected: impl Fn(LockName, &TransactionError) -> bool,
-    ) -> Renewed {
+    ) -> Result<Option<Tick>, TransactionError> {
         let mut first = None;
         let mut kept = Ok(());
-        let mut away = vec![];
         // With one deadline for all, a journal needs only one row for them.
         let now = self.engine.journaling().map(|_| self.engine.time.now());
         for (key, token) in locks {
@@ -230,15 +212,12 @@ impl TransactionHandler<'_> {
             ) {
                 Ok(deadline) => first = Some(earlier(first, deadline)),
                 Err(error) if !is_selected((key, token), &error) => {}
-                Err(TransactionError::Moved { .. }) => away.push((key, token)),
+                Err(TransactionError::Moved { .. }) if kept.is_err() => {}
                 Err(_) if matches!(kept, Err(TransactionError::Lost { .. })) => {}
                 Err(error) => kept = Err(error),
             }
         }
-        Renewed {
-            first_deadline: kept.map(|()| first),
-            moved: away,
-        }
+        kept.map(|()| first)
     }
 
     /// Also prolongs a lock whose term has lapsed, or the copy of an exported one. They may be back
@@ -272,7 +251,7 @@ impl TransactionHandler<'_> {
                     None => self.renew_slow(&name, deadline, now),
                 }
             });
-            renewed.unwrap_or(Err(self.left(key, token)))
+            renewed.unwrap_or(Err(moved(key, token)))
         };
         let until = self.confirm((key, token), renewed?)?;
         // A manager that has lost its reservation promises nothing new.
@@ -318,7 +297,7 @@ impl TransactionHandler<'_> {
             engine.leases().owned_until(&name)?;
             engine.leases().weaken(&name, mode).ok()
         });
-        weaker.ok_or(self.left(key, token))?.ok_or(lost(key, token))
+        weaker.ok_or(moved(key, token))?.ok_or(lost(key, token))
     }
 
     /// Releases a lock that no fast path has released. Fails unless it was in force until now.
@@ -340,16 +319,6 @@ impl TransactionHandler<'_> {
         released.map_err(gone(lock.0, lock.1)).and(confirmed)
     }
 
-    /// Whether a range that its release has found lost may have pieces on other nodes.
-    #[cold]
-    pub(crate) fn has_rest(self, lock: LockName) -> bool {
-        let spaces = self.engine.spaces();
-        self.engine.forwarding().is_on()
-            && spaces
-                .of(lock.0)
-                .is_some_and(|space| spaces.has_left(&space, lock))
-    }
-
     fn release_lease(self, key: Key, token: Token) -> Result<(), TransactionError> {
         let leases = self.engine.leases();
         let released = leases.release_here(key, || {
@@ -362,31 +331,7 @@ impl TransactionHandler<'_> {
         released.map_err(|unreleased| match unreleased {
             ReleaseFailure::Ended(_) => lost(key, token),
             ReleaseFailure::Lapsed => TransactionError::AuthorityLost,
-            ReleaseFailure::Exported => self.left(key, token),
+            ReleaseFailure::Exported => moved(key, token),
         })
-    }
-
-    /// Carries out a call for one lock of that transaction, or of one that this node does not know.
-    /// Returns the tick until which the lock is safe.
-    pub(crate) fn apply_to_lock(
-        self,
-        (key, token): LockName,
-        op: Op,
-        core: Option<&TransactionCore>,
-    ) -> Result<Tick, TransactionError> {
-        match op {
-            Op::Renew(ttl) => return self.renew((key, token), ttl, self.engine.time.now()),
-            Op::Weaken(_) | Op::Release { .. } | Op::Commit | Op::Abort(_)
-                if self.is_of_another(core, (key, token)) =>
-            {
-                return Err(lost(key, token));
-            }
-            Op::Weaken(mode) => _ = self.weaken(key, token, mode)?,
-            Op::Release { .. } | Op::Commit | Op::Abort(_) => {
-                return self.release(key, token).map(|()| Tick::ENDLESS);
-            }
-            _ => {}
-        }
-        self.owned_until(key, token)
     }
 }

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use super::{ID_BITS, TransactionHandler};
 use crate::engine::Engine;
-use crate::engine::seam::{Answers, Op};
 use crate::engine::thread_state::ThreadState;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter};
@@ -71,22 +70,12 @@ impl TransactionHandler<'_> {
         Ok(())
     }
 
-    /// Keeps the published locks alive as a wait does, for as long as the result lives.
-    pub(crate) fn begin_confirming(self, core: &TransactionCore) -> Arc<()> {
-        let confirming = Arc::new(());
-        core.state.lock().confirming = Arc::downgrade(&confirming);
-        self.set_timer(core);
-        confirming
-    }
-
-    /// Renews the published locks while the transaction goes on. Returns the first deadline here,
-    /// and the answers for the locks that have left if it `forwards` the call.
+    /// Renews the published locks while the transaction goes on. Returns the first deadline.
     pub(crate) fn keep_alive(
         self,
         core: &TransactionCore,
         ttl: Duration,
-        forwards: bool,
-    ) -> Result<(Option<Tick>, Arc<Answers>), TransactionError> {
+    ) -> Result<Option<Tick>, TransactionError> {
         if self.engine.is_closed() {
             return Err(TransactionError::Closed);
         }
@@ -98,8 +87,7 @@ impl TransactionHandler<'_> {
         if let Some(unseen) = unseen {
             locks.push(unseen);
         }
-        let mut renewed =
-            self.renew_all(locks, ttl, |lock, error| is_real_failure(core, lock, error));
+        let renewed = self.renew_all(locks, ttl, |lock, error| is_real_failure(core, lock, error));
         let state = core.state.lock();
         let phase = state.phase;
         let kept = state.check_not_taken_over();
@@ -109,27 +97,14 @@ impl TransactionHandler<'_> {
             Phase::Ended => return Err(TransactionError::Ended),
             Phase::Active | Phase::Prepared => {}
         }
-        for &(key, _) in &renewed.moved {
-            self.engine.keep_name(key, ttl);
-        }
-        if !forwards {
-            renewed.moved.clear();
-        }
-        let answers = self
-            .engine
-            .forwarding()
-            .ask(renewed.moved, Op::Renew(ttl), core.member());
-        Ok((kept.and(renewed.first_deadline)?, answers))
+        kept.and(renewed)
     }
 
     /// Makes the manager renew the transaction's locks for `max_hold` from now.
     pub(crate) fn renew_for(self, core: &TransactionCore, max_hold: Duration) {
         let time = &self.engine.time;
         let until = time.after(time.tick_of(time.now()) + 1, max_hold);
-        let mut state = core.state.lock();
-        state.renew_until = until;
-        state.forwards_renewals |= !state.locks.is_empty();
-        drop(state);
+        core.state.lock().renew_until = until;
         self.note_all(core);
         self.maintain(core);
     }
@@ -145,7 +120,7 @@ impl TransactionHandler<'_> {
     pub(crate) fn renew_arrived(self, core: &TransactionCore, locks: Vec<LockName>) {
         let waiter = core.waiter();
         let mut state = core.state.lock();
-        let waits = waiter.is_some() || state.confirming.strong_count() > 0;
+        let waits = waiter.is_some();
         let ttl = self.renewal_ttl(core, &state, waits, self.engine.time.now());
         let is_timed = state.timer.is_some();
         if ttl.is_none() && !locks.is_empty() && state.is_by_id {
@@ -214,15 +189,13 @@ impl TransactionHandler<'_> {
         // Read under the lock: a wait that begins later finds no timer, and takes one.
         let newest = state.waiter.upgrade();
         let waiter = newest.as_ref().filter(|waiter| !waiter.is_answered());
-        let waits = waiter.is_some() || state.confirming.strong_count() > 0;
+        let waits = waiter.is_some();
         let Some(ttl) = self.renewal_ttl(core, &state, waits, now) else {
             let timer = state.timer.take();
             drop(state);
             return self.stop_timer(timer);
         };
         let is_due = tick >= state.renew_at || waits && state.was_cut_short;
-        // The next node of a lock renews it by itself, but does not know of a wait here.
-        let forwards = state.forwards_renewals || waits;
         let has_far_guards = &self.engine.transactions.has_far_guards;
         let may_be_in_knot = state.has_permit || has_far_guards.load(Ordering::Relaxed);
         let is_by_id = state.is_by_id;
@@ -235,16 +208,7 @@ impl TransactionHandler<'_> {
         if !is_due {
             return;
         }
-        if forwards && is_by_id {
-            self.follow_later(core, Op::Renew(ttl));
-        }
-        let renewed = self.keep_alive(core, ttl, forwards);
-        let known = renewed.and_then(|(_, answers)| {
-            answers.outcome().map_or(Ok(Tick::ZERO), |outcome| {
-                self.engine.forwarding().judge(&outcome)
-            })
-        });
-        let lost = match known {
+        let lost = match self.keep_alive(core, ttl) {
             Err(TransactionError::Lost { token, .. }) => Some(AcquireError::Lapsed { token }),
             Err(TransactionError::Aborted { by }) => Some(AcquireError::Aborted { by }),
             // By id, the locks that have left are up to the coordinator.

@@ -8,8 +8,7 @@
 //! A record says nothing about the pieces of a range that are here already. A transaction that has
 //! resumed one of these keeps it, and gets those that arrive.
 //!
-//! An abort empties the list of a guard, so all its locks count as taken over. A forwarded
-//! call changes no lock that only another transaction lists.
+//! An abort empties the list of a guard, so all its locks count as taken over.
 //!
 //! A guard checks that a resumed lock is still its own, and changes it, inside one
 //! [call](crate::engine::seam::ShardHandler::calling). An import notes the locks that were taken
@@ -19,7 +18,7 @@
 use super::TransactionHandler;
 use super::locks::lost;
 use crate::error::TransactionError;
-use crate::queue::{LockName, Phase, Published, TransactionCore};
+use crate::queue::{LockName, Phase, Published};
 
 impl Published {
     /// Lets other threads see locks of a guard.
@@ -45,16 +44,5 @@ impl TransactionHandler<'_> {
         let _postponed = crate::sync::wake::postpone();
         let _resuming = self.engine.transactions.resuming.lock();
         resume()
-    }
-
-    /// Whether the lock is there, and a transaction other than that one lists it. Takes time in the
-    /// number of its owner's transactions.
-    pub(crate) fn is_of_another(self, core: Option<&TransactionCore>, lock: LockName) -> bool {
-        if core.is_some_and(|core| core.state.lock().lists(lock)) {
-            return false;
-        }
-        let seen = self.find(lock.0, lock.1);
-        let other = seen.and_then(|seen| self.publisher(seen.contents.owner, lock));
-        other.is_some_and(|other| other.state.lock().lists(lock))
     }
 }

@@ -1,64 +1,17 @@
-//! A request on a node: the stages `Confirming` and `Coordinated` of `request.rs`.
+//! A request on a coordinating node: the stage `Coordinated` of `request.rs`.
 
 use std::task::{Context, Poll};
 
 use super::{Answer, InSpace, LockRequest, Stage, Target};
 use crate::engine::Engine;
-use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{self, Bounds, Detail, Place};
-use crate::error::{AcquireError, TransactionError};
+use crate::error::AcquireError;
 use crate::manager::coordinated::{self, Pending};
-use crate::manager::remote::{Wait, blocking};
 use crate::sync::Arc;
 use crate::table::Given;
 use crate::types::{FencingToken, Key, Mode};
 
 impl LockRequest<'_> {
-    /// Takes a new lock back, unless the locks on other nodes are `confirmed`.
-    pub(super) fn confirm(
-        &mut self,
-        confirmed: Result<(), TransactionError>,
-        old_len: usize,
-    ) -> Result<(), AcquireError> {
-        if confirmed.is_err() {
-            // The caller gets the cause as the error.
-            let _ = self.state.release_from(self.engine, old_len);
-        }
-        Ok(confirmed?)
-    }
-
-    /// Blocks for the verdicts on the transaction's earlier locks.
-    #[cold]
-    #[inline(never)]
-    pub(super) fn confirm_now(&mut self, old_len: usize) -> Result<(), AcquireError> {
-        let verdicts = self
-            .state
-            .confirm_remote(self.engine, Op::Check, Wait::Block);
-        let confirmed = blocking(verdicts);
-        self.confirm(confirmed, old_len)
-    }
-
-    /// Polls for the verdicts on the transaction's earlier locks.
-    #[cold]
-    pub(super) fn poll_confirming(&mut self, context: &Context<'_>) -> Poll<Answer> {
-        while let Stage::Confirming(confirming) = &mut *self.stage {
-            let outcome = std::task::ready!(confirming.asked.sent.answers.poll(context));
-            match self
-                .state
-                .take_verdicts(self.engine, &confirming.asked, &outcome)
-            {
-                Ok(Some(next)) => confirming.asked = next,
-                confirmed => {
-                    let token = confirming.token;
-                    let old_len = confirming.old_len;
-                    *self.stage = Stage::Done;
-                    return Poll::Ready(self.confirm(confirmed.map(drop), old_len).map(|()| token));
-                }
-            }
-        }
-        Poll::Pending
-    }
-
     /// Makes the request for the coordinator.
     #[cold]
     #[inline(never)]

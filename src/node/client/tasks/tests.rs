@@ -18,11 +18,11 @@ fn a_clean_up_that_panics_has_ended_and_holds_up_no_shutdown() {
         own.sleep_until(due).await;
         panic!("a fault in a task");
     });
-    assert!(node.has_clean_ups());
+    assert!(node.has_clean_ups_begun_by(crate::Timestamp::MAX));
 
     clock.advance(Duration::from_secs(2));
     node.advance();
     assert_eq!(answer.now(), Some("closed"));
-    assert!(!node.has_clean_ups());
+    assert!(!node.has_clean_ups_begun_by(crate::Timestamp::MAX));
     assert!(coordinator.tasks.lock().is_empty());
 }

@@ -8,22 +8,16 @@
 //! |---|---|---|
 //! | before `prepare` | release the lock | `prepare` misses the token |
 //! | before `prepare` | weaken the lock | `prepare` fails |
-//! | after `prepare` | do either | the step [`PREPARED`] keeps the inherited mode |
+//! | after `prepare` | do either | the step `u64::MAX` keeps the inherited mode |
 //!
 //! A coordinating node names its steps, and needs none of this.
 
-use crate::error::TransactionError;
 use crate::node::ended_transactions::fingerprint;
-use crate::node::holder_records::book::{Book, Shard};
-use crate::node::holder_records::call::Call;
+use crate::node::holder_records::book::Shard;
 use crate::node::holder_records::record::{Lock, Record};
 use crate::queue::LockName;
 use crate::sync::Arc;
-use crate::transaction::handler::{lost, moved};
 use crate::types::{Key, Mode, Token};
-
-/// No range of steps has this one. Each format of exports and journals can store it.
-const PREPARED: u64 = u64::MAX;
 
 /// An export flags an inherited lock by a note that this name is released. No lock has its token.
 fn flag_name(key: Key) -> LockName {
@@ -46,10 +40,6 @@ impl Lock {
         self.rare()
             .earlier
             .extend(std::iter::repeat_n(old, 1 + usize::from(was_shared)));
-    }
-
-    fn was_shared(&self, token: Token) -> bool {
-        self.earlier().windows(2).any(|pair| pair == [token; 2])
     }
 }
 
@@ -84,84 +74,5 @@ impl Record {
                 self.add_note(fingerprint(flag_name(lock.key)), &[]);
             }
         }
-    }
-}
-
-impl Call<'_> {
-    /// Lets no rollback take the inherited mode of a lock. Fails if one has.
-    pub(in crate::node::holder_records) fn keep_inherited(
-        &self,
-        book: &mut Book,
-        named: LockName,
-    ) -> Result<(), TransactionError> {
-        let (key, token) = named;
-        if let Some(record) = book.record_mut(self.id)
-            && let Some(lock) = record.find(named)
-            && let Some(inherited) = lock.inherited()
-            && let Some(held) = self
-                .engine
-                .transactions()
-                .in_part()
-                .mode_of(key, lock.token)
-        {
-            let is_weakened = !held.covers(inherited);
-            let is_enough = lock.was_shared(token) && held.covers(Mode::Shared);
-            if is_weakened
-                && !is_enough
-                && lock.extent().is_none()
-                && self.may_lack_steps(lock, token)
-            {
-                return Err(lost(key, token));
-            }
-            let mode = if is_weakened { held } else { inherited };
-            if record.add_step(key, (PREPARED, mode)) {
-                book.note(self.id, key);
-            }
-        }
-        Ok(())
-    }
-
-    /// False if the lead that has granted the token has upgraded it too. All steps that have got it
-    /// came before that upgrade, and have survived with it.
-    fn may_lack_steps(&self, lock: &Lock, token: Token) -> bool {
-        let routes = self.engine.node().routes;
-        let mut tokens = lock.names().map(|name| name.1);
-        !tokens.any(|own| own > token && routes.epoch_of_token(own) == routes.epoch_of_token(token))
-    }
-
-    /// Fails until the step [`PREPARED`] of a lock is durable, if it has one. The sender of a
-    /// forwarded `prepare` asks again.
-    pub(in crate::node::holder_records) fn check_kept_durably(
-        &self,
-        shard: &Shard,
-        named: LockName,
-    ) -> Result<(), TransactionError> {
-        let (Some(journals), Some((log, span))) = (self.engine.journals(), shard.logged()) else {
-            return Ok(());
-        };
-        let (key, token) = named;
-        let book = shard.lock();
-        if !book.is_serving() {
-            return Err(moved(key, token));
-        }
-        let lock = book.record(self.id).and_then(|record| record.get(key));
-        let Some(lock) = lock.filter(|own| own.steps.last().is_some_and(|step| step.0 == PREPARED))
-        else {
-            return Ok(());
-        };
-        let wait = lock.rare.as_ref().and_then(|rare| rare.preparing.clone());
-        drop(book);
-        match wait.map(|wait| wait.now()) {
-            Some(Some(Ok(_))) => return Ok(()),
-            Some(None) => {}
-            Some(Some(Err(_))) | None => {
-                let wait = journals.wait_for_records([(log, span, None)].into_iter());
-                let mut book = shard.lock();
-                if let Some(lock) = book.record_mut(self.id).and_then(|own| own.get_mut(key)) {
-                    lock.rare().preparing = Some(wait);
-                }
-            }
-        }
-        Err(moved(key, token))
     }
 }
