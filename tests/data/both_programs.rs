@@ -82,7 +82,7 @@ fn assert_carried_on(node: &Node, directory: &Path) {
             }
             let id = listed[0].holder.expect("it has an id");
             let ended = node.inspect().force_end(id).wait();
-            assert!(ended.unanswered.is_empty(), "{ended:?}");
+            assert!(ended.is_complete(), "{ended:?}");
         }
         for (name, old) in locks {
             let next = node.try_acquire(name, 99, HOUR).expect(name);
