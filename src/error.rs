@@ -296,8 +296,8 @@ pub enum TransactionError {
     Ended,
     /// Every handle of the manager was dropped, so the locks no longer protect their keys.
     Closed,
-    /// The [journal](crate::node::Journal) of a lock has committed nothing for too long, so the
-    /// transaction is prepared, but not durable. Its locks are unchanged.
+    /// The journal of a lock has committed nothing for too long, so the transaction is prepared,
+    /// but not durable. Its locks are unchanged.
     Stalled,
     /// The call needs a shard that this node does not serve.
     NotServed {
@@ -415,8 +415,8 @@ pub enum ReleaseError {
         epoch: u64,
     },
     /// The lease is released, but the term of the manager had lapsed. Another manager may have
-    /// granted the key meanwhile. One that has taken the shard over from a
-    /// [journal](crate::node::Journal) still has the lease: release it there too.
+    /// granted the key meanwhile. One that has taken the shard over from a journal still has the
+    /// lease: release it there too.
     AuthorityLost,
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node has had no answer in time.
     /// The release of a guard goes on. That of a range by its token can be retried.

@@ -363,8 +363,8 @@ impl Transaction<'_> {
     /// Returns the time until which all its locks are safe, unless the transaction is
     /// [kept alive](Self::keep_alive) for longer. `None` if it has none.
     ///
-    /// With a [journal](crate::node::Journal) it promises only what is durable. So it is not in the
-    /// future between a grant and the next [`prepare`](Self::prepare). On a
+    /// With a journal it promises only what is durable. So it is not in the future between a grant
+    /// and the next [`prepare`](Self::prepare). On a
     /// [coordinating](crate::node::NodeBuilder::coordinating) node, a heartbeat makes the locks
     /// durable too.
     ///
@@ -442,8 +442,7 @@ impl Transaction<'_> {
     /// transaction, then write, then commit them. Its locks still expire, and its handle can still
     /// abort it.
     ///
-    /// In shards with a [journal](crate::node::Journal) it also waits until the locks are durable,
-    /// once for all of them.
+    /// In shards with a journal it also waits until the locks are durable, once for all of them.
     ///
     /// # Errors
     ///

@@ -263,10 +263,10 @@ impl NodeBuilder {
     /// Each takes effect once, however often the coordinator retries it: the shard keeps its result
     /// for twice the call's timeout. With a journal the answer is durable, also that of `holder`.
     ///
-    /// There is one exception, on the node whose [`LogReplica`](super::LogReplica) or `Journal`
-    /// leads the key. There the blocking forms of `holder`, `holders`, `revoke`,
-    /// `set_ttl`, `transfer` and `lift_delay` wait for no commit, since their thread may be that of
-    /// the log. Use the `_async` forms there. `replace` is a grant, and always waits.
+    /// There is one exception, on the node whose [`LogReplica`](super::LogReplica) leads the key.
+    /// There the blocking forms of `holder`, `holders`, `revoke`, `set_ttl`, `transfer` and
+    /// `lift_delay` wait for no commit, since their thread may be that of the log. Use the `_async`
+    /// forms there. `replace` is a grant, and always waits.
     ///
     /// # Waits and deadlocks
     ///

@@ -26,9 +26,9 @@ impl Transaction<'_> {
     /// Do not pass a lock that another guard still lists, on whichever node: its end releases the
     /// lock. `take_moved` takes a lock off the list.
     ///
-    /// In a shard with a [journal](crate::node::Journal), a resumption is durable once
-    /// [`prepare`](Self::prepare) has succeeded. A failover before that may leave the lock with the
-    /// former transaction. This one then fails with `Lost`, and a new one can resume the lock.
+    /// In a shard with a journal, a resumption is durable once [`prepare`](Self::prepare) has
+    /// succeeded. A failover before that may leave the lock with the former transaction. This one
+    /// then fails with `Lost`, and a new one can resume the lock.
     ///
     /// # Errors
     ///

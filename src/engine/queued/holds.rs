@@ -162,7 +162,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let deadline = self.base.terms().deadline(self.key, now, plain.ttl);
         let deadline = deadline.map_err(|bad| Denied::Other(plain.refused(Some(bad))))?;
         let has_capacity = self.queue.holders.change(token, |holder| {
-            holder.skip_numbers(|| self.base.shards().lead_of(self.key));
+            holder.skip_numbers(|| self.base.shards().led_epoch(self.key));
             holder.has_capacity()
         });
         if has_capacity == Some(false) {

@@ -58,7 +58,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     }
 
     /// The epoch of the key's shard, if that has a journal.
-    pub(crate) fn lead_of(self, key: Key) -> Option<Epoch> {
+    pub(crate) fn led_epoch(self, key: Key) -> Option<Epoch> {
         let routes = self.routes()?;
         if !self.table.has_journals() {
             return None;
@@ -155,7 +155,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             return Ok(());
         };
         let _pin = self.pin(key, named);
-        match self.lead_of(key) {
+        match self.led_epoch(key) {
             Some(epoch) if token > routes.last_token(epoch) => Err(NotServed {
                 state: ShardState::Closed,
                 epoch: epoch.0,

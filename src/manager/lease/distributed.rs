@@ -271,8 +271,7 @@ impl Lease<'_> {
             .await
     }
 
-    /// Waits until the lease is durable in the [journal](crate::node::Journal) of its shard, as it
-    /// is now.
+    /// Waits until the lease is durable in the journal of its shard, as it is now.
     ///
     /// Await the result, or call its `wait`. It gives the time until which the lease is safe,
     /// whichever node fails.

@@ -16,8 +16,8 @@ use crate::types::{FencingToken, Key, Tick, Timestamp};
 
 /// # On a node
 impl Session<'_> {
-    /// Waits until the session's leases are durable in the [journals](crate::node::Journal) of
-    /// their shards, with its last heartbeat. Takes time in their number.
+    /// Waits until the session's leases are durable in the journals of their shards, with its last
+    /// heartbeat. Takes time in their number.
     ///
     /// Fails with `NotServed` if a lease has [left](Self::take_moved) the node.
     pub fn durable(&self) -> Durable {

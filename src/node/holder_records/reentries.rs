@@ -130,7 +130,7 @@ impl Holders {
     pub(super) fn defer_release(&self, engine: &Engine, lock: LockName) -> bool {
         if self.uncounted.has(lock) {
             let name = engine.name(lock.0, lock.1);
-            return engine.leases().find(&name, engine.time.now()).is_some();
+            return engine.leases().validate(&name, engine.time.now()).is_ok();
         }
         self.has_reentries.load(Ordering::SeqCst) && self.defer_release_slow(engine, lock)
     }

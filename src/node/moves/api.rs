@@ -66,7 +66,7 @@ impl Node {
     }
 
     /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end,
-    /// unless it was exported or has a [journal](crate::node::Journal).
+    /// unless it was exported or has a journal.
     ///
     /// Reads the whole table, unless the shard is frozen or the node has an
     /// [index](crate::node::NodeBuilder::index_shards).
@@ -94,8 +94,8 @@ impl Node {
     ///
     /// While the shard's [term](Self::extend_term) has lapsed, an epoch that skips one ends its
     /// leases: another node may have had that epoch. The same holds for a split and a merge. With a
-    /// [journal](crate::node::Journal), the call fails with
-    /// [`NoAuthority`](ShardError::NoAuthority) instead: close the shard, and lead it again.
+    /// journal, the call fails with [`NoAuthority`](ShardError::NoAuthority) instead: close the
+    /// shard, and lead it again.
     ///
     /// # Errors
     ///
