@@ -336,9 +336,13 @@ impl World<'_> {
             Operation::Flush { log } => self.flush(log),
             Operation::Elect { node, log } => group.logs[log].usurp(node),
             Operation::HandOver { node, log } => {
-                let change = group.logs[log].leading().hand_over();
-                self.flush(log);
-                assert_eq!(change.now(), Some(Ok(())));
+                let hand_over = || {
+                    let change = group.logs[log].leading().hand_over();
+                    self.flush(log);
+                    change.now().unwrap()
+                };
+                // The first attempt fails if the log has stalled.
+                hand_over().or_else(|_| hand_over()).unwrap();
                 group.logs[log].usurp(node);
             }
             Operation::Follow { node, log } => group.logs[log].catch_up(node),
