@@ -24,15 +24,6 @@
 //!
 //! None of this is needed for safety: a shard has one owner at a time because of its lease alone
 //! (I1).
-//!
-//! # Members by the order of joining
-//!
-//! Earlier versions order members by the fencing tokens of their slots, so the first member to join
-//! had the remainder of every pool. If members with different orders shared a pool, the shares
-//! would not add up to `n`, and a shard could stay free forever. So a slot shows which order its
-//! member knows. It is a single permit for the order of rule 2, and an exclusive lease otherwise;
-//! both keep other members out. While a slot of the second kind is held, all members use the order
-//! of joining.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -44,8 +35,8 @@ use super::keys::{Pinned, RecipeKey, are_owned, holders_of, try_to_keep, try_wit
 use crate::manager::remote::{Wait, blocking};
 use crate::types::Token;
 use crate::{
-    AcquireError, FencingToken, Holder, Key, Lease, LockManager, Loss, Lost, Mode, OwnerId,
-    Session, SessionError, Timestamp, ToKey, ValidateError,
+    AcquireError, FencingToken, Holder, Key, Lease, LockManager, Loss, Lost, OwnerId, Session,
+    SessionError, Timestamp, ToKey, ValidateError,
 };
 
 /// The number of slots in a block; see [`ShardPool::slots`].
@@ -240,9 +231,7 @@ impl ShardPool {
         let mut above = last.and_then(|slot| slot.token.next());
         let mut number = 0;
         let slot = loop {
-            let slot = session
-                .acquire(self.derived("slot", number))
-                .permit(BY_WEIGHT);
+            let slot = session.acquire(self.derived("slot", number));
             let slot = match above {
                 Some(above) => slot.at_least(above),
                 None => slot,
@@ -298,7 +287,6 @@ impl ShardPool {
                     token: holder.token,
                     number,
                     worker: holder.owner,
-                    by_weight: holder.mode == Mode::Permit { of: BY_WEIGHT },
                 }));
             }
             if further.is_none() {
@@ -329,17 +317,12 @@ impl ShardPool {
     }
 }
 
-/// The number of permits of a slot, if its member orders members by weight.
-const BY_WEIGHT: u32 = 1;
-
 /// A member, as other members see it.
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     token: FencingToken,
     number: u64,
     worker: OwnerId,
-    /// The member orders members by weight, and not by the order of joining.
-    by_weight: bool,
 }
 
 impl Slot {
@@ -630,9 +613,7 @@ impl Member {
     /// Returns the number of shards that the member should have.
     async fn share(&self, wait: Wait) -> Result<usize, AcquireError> {
         let mut slots = self.pool.slots(wait).await?;
-        if slots.iter().all(|slot| slot.by_weight) {
-            slots.sort_by_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
-        }
+        slots.sort_by_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
         let rank = slots.iter().position(|slot| slot.join_order() == self.slot);
         // The slot is only missing if the session is over, or the slot was revoked.
         let rank = rank.ok_or(AcquireError::SessionOver)?;

@@ -142,12 +142,6 @@ impl ServerBuilder {
         self
     }
 
-    /// Has no effect, since every change is in the log. Zero is refused.
-    pub fn snapshot_every(mut self, interval: Duration) -> Self {
-        self.config.snapshot_every = interval.min(MAX_DURATION);
-        self
-    }
-
     /// The number of databases that `SELECT` accepts; 16 by default. A cluster always has one.
     pub fn databases(mut self, count: u32) -> Self {
         self.config.databases = count;

@@ -41,8 +41,8 @@ pub(super) enum Origin {
     Peer {
         /// The client's address.
         remote: Box<str>,
-        /// Their initial state. `None` if the other node has no pipes.
-        receipts: Option<Box<Receipts>>,
+        /// Their initial state.
+        receipts: Box<Receipts>,
     },
     Client {
         remote: Box<str>,

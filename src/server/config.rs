@@ -19,8 +19,6 @@ pub(super) struct Config {
     pub(super) credentials: Credentials,
     pub(super) is_open_to_anyone: bool,
     pub(super) redisson_semaphores: bool,
-    /// It has no effect, but zero is still refused.
-    pub(super) snapshot_every: Duration,
     /// Zero until [`fit`](Self::fit) has chosen the default.
     pub(super) max_memory: usize,
     /// Zero for the default, which follows `max_memory`.
@@ -48,7 +46,6 @@ impl Default for Config {
             credentials: Credentials::default(),
             is_open_to_anyone: false,
             redisson_semaphores: false,
-            snapshot_every: Duration::from_secs(10),
             max_memory: 0,
             client_memory: 0,
             databases: 16,
@@ -71,11 +68,6 @@ fn is_public(address: &SocketAddr) -> bool {
 impl Config {
     pub(super) fn check(&self) -> Result<(), ServerError> {
         for (is_zero, option, what) in [
-            (
-                self.snapshot_every.is_zero(),
-                "snapshot-every",
-                "the time between snapshots",
-            ),
             (
                 self.script_time.is_zero(),
                 "script-time-limit",
@@ -156,12 +148,12 @@ impl Config {
         ))
     }
 
-    /// Adapts the limits to those of the process. Each client takes `descriptors` file descriptors.
-    pub(super) fn fit(&mut self, descriptors: u64) {
+    /// Adapts the limits to those of the process. Each client takes one file descriptor.
+    pub(super) fn fit(&mut self) {
         if self.max_memory == 0 {
             self.max_memory = limits::default_memory();
         }
-        let possible = (limits::spare_descriptors() / descriptors).max(1);
+        let possible = limits::spare_descriptors().max(1);
         if possible < self.max_clients {
             tracing::warn!(
                 "the limit of open files allows only {possible} clients: raise it, or lower max-clients"

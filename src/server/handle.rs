@@ -53,7 +53,7 @@ impl Server {
             None => None,
         }
         .unzip();
-        config.fit(backend.descriptors());
+        config.fit();
         let shards = Arc::new(Shards::new(config.max_memory, config.clock_tokens, stats));
         let (signals, lifecycle) = lifecycle();
         let (placement, work) = backend

@@ -193,12 +193,6 @@ pub(super) enum Backend {
 pub(super) type Work = Pin<Box<dyn Future<Output = Result<(), ServerError>> + Send>>;
 
 impl Backend {
-    /// The most descriptors that a client takes. A node of a group needs a second one to forward
-    /// its commands to a leader without pipes.
-    pub(super) fn descriptors(&self) -> u64 {
-        1 + u64::from(matches!(self, Self::Group(_)))
-    }
-
     /// Opens the storage of a server that has bound `address`.
     #[cfg_attr(not(feature = "cluster"), expect(unused_variables))]
     pub(super) async fn open(

@@ -95,9 +95,7 @@ fn a_shutdown_frees_addresses_and_directory_for_a_restart() {
     let socket = directory.path().join("socket");
     let builder = builder(Storage::directory(&data))
         .unix_socket(&socket, None)
-        .metrics(([127, 0, 0, 1], 0))
-        // So that the shutdown meets a running snapshot.
-        .snapshot_every(Duration::from_millis(1));
+        .metrics(([127, 0, 0, 1], 0));
     let mut last = 0;
     for round in 0..5 {
         let server = runtime
@@ -320,8 +318,6 @@ fn a_bad_option_is_a_typed_error_that_says_what_to_do() {
     #[cfg(unix)]
     invalid(good().unix_socket("", None), "unix-socket", "name a file");
     invalid(good().max_argument(0), "max-argument", "raise it");
-    let no_interval = good().snapshot_every(Duration::ZERO);
-    invalid(no_interval, "snapshot-every", "raise it");
     let decimal_mode = good().unix_socket(&missing, Some(660));
     invalid(decimal_mode, "unix-socket-mode", "octal");
     invalid(builder(Storage::directory("")), "data", "empty");
@@ -374,7 +370,6 @@ fn a_bad_option_is_a_typed_error_that_says_what_to_do() {
 fn the_largest_limits_mean_no_limit() {
     let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
     let builder = builder(Storage::directory(directory.path()))
-        .snapshot_every(Duration::MAX)
         .idle_timeout(Duration::MAX)
         .max_argument(usize::MAX)
         .max_waiting(usize::MAX);

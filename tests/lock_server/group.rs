@@ -403,6 +403,21 @@ fn a_group_grows_to_five_and_loses_its_founders() {
     assert_error_has(&change(&group, 4, "REMOVE", 4), "no majority");
 }
 
+/// Release 0.4.0 has the version 2.
+#[test]
+fn a_node_of_another_version_is_refused_and_the_log_says_what_to_do() {
+    use std::io::{Read, Write};
+
+    let group = Group::founded();
+    for _ in 0..3 {
+        let mut socket = std::net::TcpStream::connect(&group.addresses[0]).expect("it listens");
+        socket.write_all(&[0xf7, 2]).expect("it reads");
+        assert_eq!(socket.read(&mut [0]).expect("it is closed"), 0);
+    }
+    let advice = "stop all nodes, and then start them all with one version";
+    assert_eq!(group.log(0).matches(advice).count(), 1);
+}
+
 #[test]
 fn a_node_with_another_secret_group_or_setting_is_refused() {
     let mut group = Group::founded();

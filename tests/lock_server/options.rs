@@ -445,8 +445,8 @@ fn connections_to_the_metrics_leave_descriptors_for_clients() {
 
 #[test]
 fn a_released_file_of_options_is_read_also_as_windows_saves_it() {
-    // A duration needs its unit since then.
-    let released = include_str!("options-e1a60a7.toml").replace("\"60\"", "'60s'");
+    // That option has gone since then.
+    let released = include_str!("options-e1a60a7.toml").replace("snapshot_every = \"60\"", "");
     for content in [
         &released,
         &format!("\u{feff}{}", released.replace('\n', "\r\n")),

@@ -11,7 +11,6 @@ mod shards;
 mod shards_model;
 mod shards_pools;
 mod shards_restarts;
-mod shards_versions;
 mod terms;
 
 use std::task::Poll;

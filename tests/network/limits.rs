@@ -170,3 +170,41 @@ fn a_call_for_many_long_keys_passes_the_queues() {
     batch.commit().unwrap();
     assert!(server.is_empty());
 }
+
+/// A frame of the handshake as release 0.4.0 writes it.
+fn frame_of_0_4(content: &[u8]) -> Vec<u8> {
+    let mut frame = [b"tenureNW", &1_u32.to_le_bytes()[..], content].concat();
+    frame.extend(xxhash_rust::xxh3::xxh3_64(&frame).to_le_bytes());
+    framed(&frame)
+}
+
+#[test]
+fn a_listener_refuses_the_hello_of_another_version() {
+    let (_server, listener) = server(&plain());
+    let mut socket = socket(&listener);
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.write_all(&frame_of_0_4(b"\0\x03old")).unwrap();
+    let mut answer = vec![];
+    socket.read_to_end(&mut answer).unwrap();
+    // The length, the magic, a later version, "refusal" and "protocol"; then only the checksum.
+    assert_eq!(
+        answer[..answer.len() - 8],
+        *b"\0\0\0\x16tenureNW\x03\0\0\0\x01\0"
+    );
+}
+
+#[test]
+fn a_client_says_what_to_do_about_a_listener_of_another_version() {
+    let old = std::net::TcpListener::bind(crate::ANY_PORT).unwrap();
+    let address = old.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        for mut socket in old.incoming().flatten() {
+            // It can't read the hello, and so refuses the protocol.
+            _ = socket.write_all(&frame_of_0_4(&[1, 0]));
+            _ = socket.read_to_end(&mut vec![]);
+        }
+    });
+    let error = plain().connect(node(), [address]).wait().unwrap_err();
+    assert!(matches!(error, NetworkError::Protocol { .. }), "{error}");
+    assert!(error.to_string().contains("stop all nodes and clients"));
+}

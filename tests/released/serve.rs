@@ -6,12 +6,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// Each flag that takes a value, its variable, and a value.
-const OPTIONS: [(&str, &str, &str); 22] = [
+const OPTIONS: [(&str, &str, &str); 21] = [
     ("--config", "TENURE_CONFIG", "options.toml"),
     ("--listen", "TENURE_LISTEN", "127.0.0.1:0"),
     ("--unix-socket", "TENURE_UNIX_SOCKET", "socket"),
     ("--data", "TENURE_DATA", "locks"),
-    ("--snapshot-every", "TENURE_SNAPSHOT_EVERY", "60s"),
     ("--tls-cert", "TENURE_TLS_CERT", "cert.pem"),
     ("--tls-key", "TENURE_TLS_KEY", "key.pem"),
     ("--metrics", "TENURE_METRICS", "127.0.0.1:0"),

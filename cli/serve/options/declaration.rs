@@ -87,15 +87,6 @@ pub(crate) struct Options {
     #[arg(long, value_name = "TOKEN")]
     #[serde(default, deserialize_with = "values::number::<_, _, 0, { u64::MAX }>")]
     pub(crate) tokens_above: Option<u64>,
-    /// Has no effect, since every change is in the log
-    #[arg(
-        long,
-        value_name = "DURATION",
-        env = "TENURE_SNAPSHOT_EVERY",
-        default_value = "10s"
-    )]
-    #[serde(deserialize_with = "values::seconds::<_, 1, { u64::MAX }>")]
-    snapshot_every: u64,
     /// Replicate the locks, as a node of the group of that name
     #[arg(long, value_name = "NAME", env = "TENURE_GROUP")]
     #[serde(default, deserialize_with = "group::name")]
@@ -528,7 +519,6 @@ impl Options {
     pub(crate) fn server(&self) -> ServerBuilder {
         let mut server = Server::builder(self.storage())
             .listen(self.listen)
-            .snapshot_every(Duration::from_secs(self.snapshot_every))
             .databases(self.databases)
             .max_clients(usize::try_from(self.max_clients).unwrap_or(usize::MAX))
             .max_memory(self.max_memory.unwrap_or(0))

@@ -1,6 +1,4 @@
-//! The calls between nodes. The messages have the forms of peer protocol 2.
-
-use std::collections::HashSet;
+//! The calls between nodes.
 
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
@@ -10,15 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use super::types::Types;
 use crate::server::keyspace::Query;
-use crate::server::log::Base;
+use crate::server::log::{Base, Known};
 
 /// The answer to each is the result of the method of that name.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
     Append(AppendEntriesRequest<Types>),
-    /// An append without entries, and the nodes that the leader can't reach. Its success says only
-    /// that the node follows this leader. The answer also says whether its disk is nearly full.
-    Heartbeat(AppendEntriesRequest<Types>, HashSet<u64>),
+    /// An append without entries, and the leader's gossip. Its success says only that the node
+    /// follows this leader. The answer also says whether its disk is nearly full.
+    Heartbeat(AppendEntriesRequest<Types>, Known),
     Vote(Ballot),
     PreVote(Ballot),
     Snapshot(VoteOf<Types>, Option<Base>),

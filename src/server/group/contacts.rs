@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::master::Naming;
+use super::master::{Naming, Service};
 use super::pipes::Pipes;
 use super::rejoin::LogEnd;
 use super::timing::Delays;
@@ -19,8 +19,7 @@ use super::timing::Delays;
 #[derive(Serialize, Deserialize)]
 pub(super) enum Control {
     Ping(Duration),
-    /// Its appendix is a [`Service`](super::master::Service).
-    Pong(Duration, Report),
+    Pong(Duration, Report, Service),
     Naming(Naming),
 }
 
@@ -42,13 +41,10 @@ pub(super) struct Report {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contact {
-    /// A node of peer protocol 2 without appendices sends no version, has no pipes, and sends no
-    /// report.
-    pub(super) version: Option<String>,
-    pub(super) pipes: Option<Arc<Pipes>>,
+    pub(super) version: String,
+    pub(super) pipes: Arc<Pipes>,
+    /// `None` before its first answer.
     pub(super) report: Option<Report>,
-    /// Its answers show that it takes a [`Naming`].
-    knows_masters: bool,
     /// When the connection was opened, and when the node has last answered a ping on it.
     opened: Option<Instant>,
     pub(super) answered: Option<Instant>,
@@ -79,7 +75,7 @@ pub(super) struct Contacts {
 }
 
 impl Contacts {
-    pub(super) fn add(&self, node: u64, version: Option<String>, pipes: Option<Arc<Pipes>>) {
+    pub(super) fn add(&self, node: u64, version: String, pipes: Arc<Pipes>) {
         let contact = Contact {
             version,
             pipes,
@@ -109,18 +105,11 @@ impl Contacts {
             .elapsed()
     }
 
-    pub(super) fn note_answer(
-        &self,
-        node: u64,
-        round_trip: Duration,
-        report: Option<Report>,
-        knows_masters: bool,
-    ) {
+    pub(super) fn note_answer(&self, node: u64, round_trip: Duration, report: Report) {
         self.online.send_if_modified(|contacts| {
             if let Some(contact) = contacts.get_mut(&node) {
-                contact.report = report;
+                contact.report = Some(report);
                 contact.answered = Some(Instant::now());
-                contact.knows_masters = knows_masters;
                 contact.round_trips.insert(0, round_trip);
                 contact.round_trips.truncate(5);
             }
@@ -128,22 +117,11 @@ impl Contacts {
         });
     }
 
-    /// False if a node is online that always names the leader as the master.
-    pub(super) fn all_know_masters(&self) -> bool {
-        let contacts = self.online.borrow();
-        contacts
-            .values()
-            .all(|contact| contact.knows_masters || contact.answered.is_none())
-    }
-
     /// Sends a control message to the nodes that are online.
     pub(super) fn broadcast(&self, message: &[u8]) {
         let contacts = self.online.borrow();
-        for pipes in contacts
-            .values()
-            .filter_map(|contact| contact.pipes.as_ref())
-        {
-            pipes.send_control(message);
+        for contact in contacts.values() {
+            contact.pipes.send_control(message);
         }
     }
 

@@ -13,11 +13,8 @@
 //! A request does not go to the next leader if its client has stopped sending: the client may have
 //! retried it elsewhere. A node that shuts down goes on forwarding, but withdraws the requests
 //! that wait for a lock. It closes their pipe, and so learns from the log what they have got.
-//!
-//! A leader without pipes takes a connection for each client, and logs no replies.
 
 use std::collections::VecDeque;
-use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -33,17 +30,15 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::node::{Group, Leader};
 use super::outcomes::Tunnel;
-use super::pipes::{Pipes, WINDOW};
+use super::pipes::{Pipe, Pipes, WINDOW};
 use super::timing::within;
 use super::tunnels::{NOT_SERVING, Opening, Task};
-use super::upstream::{Duplex, Request, Upstream, Watching, flush};
-use super::wire::{Purpose, encode};
+use super::upstream::{Request, Upstream, Watching, flush};
+use super::wire::encode;
 use crate::server::frames::Frame;
 use crate::server::resp::Replies;
 use crate::server::stats;
 
-/// How long a former leader without pipes has to answer the requests that it has got.
-const LAST_ANSWERS: Duration = Duration::from_millis(300);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node that shuts down tries to reach a leader. The other nodes may be ending too.
 const LAST_ATTEMPTS: Duration = Duration::from_secs(2);
@@ -171,11 +166,12 @@ struct Attempts {
     cause: Option<io::Error>,
 }
 
-/// A connection to a leader.
+/// A pipe to a leader.
 struct Route {
     leader: Leader,
-    stream: Box<dyn Duplex>,
-    tunnel: Option<(Tunnel, Arc<Pipes>)>,
+    stream: Pipe,
+    tunnel: Tunnel,
+    pipes: Arc<Pipes>,
 }
 
 impl Relay {
@@ -301,7 +297,7 @@ impl Relay {
             {
                 let open = async {
                     let _ = timeout(RETRY_INTERVAL, group.wait_for_pipes(&leader)).await;
-                    open(&group, leader, &self.client).await
+                    open(&group, leader, &self.client)
                 };
                 tokio::select! {
                     route = open => match route {
@@ -322,7 +318,7 @@ impl Relay {
     async fn relay(&mut self, route: Route) -> io::Result<()> {
         let group = Arc::clone(&self.group);
         let leader = &route.leader;
-        let tunnel = route.tunnel.as_ref().map(|(tunnel, _)| tunnel);
+        let tunnel = &route.tunnel;
         let (mut reader, mut writer) = tokio::io::split(route.stream);
         let mut upstream = Upstream::new(tunnel);
         let mut replaced = replaced(&group, leader, tunnel).boxed();
@@ -381,12 +377,10 @@ impl Relay {
         }
         let unknown =
             |cause: &dyn fmt::Display| io::Error::other(format!("{}: {cause}", leader.address));
-        match (ended, &route.tunnel) {
-            (None, _) => {}
-            (Some(error), Some((tunnel, pipes)))
-                if error.kind() == io::ErrorKind::UnexpectedEof =>
-            {
-                self.attempts.closings += u32::from(!pipes.is_closed());
+        match ended {
+            None => {}
+            Some(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                self.attempts.closings += u32::from(!route.pipes.is_closed());
                 if self.attempts.closings >= MAX_CLOSINGS {
                     return Err(unknown(&CLOSES));
                 }
@@ -396,7 +390,7 @@ impl Relay {
                 // A leader has just committed, so the wait for one begins anew.
                 self.attempts.failed = None;
             }
-            (Some(error), _) => return Err(unknown(&error)),
+            Some(error) => return Err(unknown(&error)),
         }
         let unanswered = upstream.recover(|frame| self.answer(frame));
         let unanswered = unanswered.ok_or_else(|| unknown(&"the log lacks a reply"))?;
@@ -446,33 +440,25 @@ async fn given_up(group: &Group, deadline: &mut Option<Instant>) {
     }
 }
 
-async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> {
-    let Some(pipes) = group.pipes_to(&leader)? else {
-        let _turn = group.dials.acquire().await;
-        let purpose = Purpose::Forward(leader.node);
-        let (stream, _) = group.dialer.connect(&leader.address, purpose).await?;
-        return Ok(Route {
-            leader,
-            stream: Box::new(stream),
-            tunnel: None,
-        });
-    };
+fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> {
+    let pipes = group.pipes_to(&leader)?;
     let term = leader.term;
     let task = Task::Serve(client.into());
     let tunnel = group.outcomes.begin_tunnel(term);
     Ok(Route {
         leader,
-        stream: Box::new(pipes.open(tunnel.number, &encode(&Opening { term, task }))),
-        tunnel: Some((tunnel, pipes)),
+        stream: pipes.open(tunnel.number, &encode(&Opening { term, task })),
+        tunnel,
+        pipes,
     })
 }
 
 /// Returns true when the tunnel is settled, or false when the leader has been away for too long.
-async fn replaced(group: &Group, leader: &Leader, tunnel: Option<&Tunnel>) -> bool {
+async fn replaced(group: &Group, leader: &Leader, tunnel: &Tunnel) -> bool {
     let mut view = group.leader.subscribe();
     let is_same =
         |current: &Option<Leader>| current.as_ref().is_some_and(|current| current.is(leader));
-    let limit = || tunnel.map_or(LAST_ANSWERS, |_| 2 * group.timing.failover());
+    let limit = || 2 * group.timing.failover();
     let away = async {
         while view.wait_for(|current| !is_same(current)).await.is_ok() {
             let back = async { view.wait_for(is_same).await.is_ok() };
@@ -481,15 +467,9 @@ async fn replaced(group: &Group, leader: &Leader, tunnel: Option<&Tunnel>) -> bo
             }
         }
     };
-    let settled = async {
-        match tunnel {
-            Some(tunnel) => tunnel.settled().await,
-            None => pending().await,
-        }
-    };
     tokio::select! {
         biased;
-        () = settled => true,
+        () = tunnel.settled() => true,
         () = away => false,
     }
 }
@@ -502,7 +482,7 @@ async fn settle(group: &Group, leader: &Leader, tunnel: &Tunnel) {
     let ask = async {
         loop {
             group.wait_for_pipes(leader).await;
-            if let Ok(Some(pipes)) = group.pipes_to(leader) {
+            if let Ok(pipes) = group.pipes_to(leader) {
                 // The leader closes it when it has done the work, or can't.
                 let _ = pipes
                     .open(group.outcomes.next_number(), &opening)

@@ -173,18 +173,12 @@ impl History {
         }
     }
 
-    /// Handles a node's greeting at the start of a connection. Earlier versions send none.
-    pub(super) async fn on_greeting(
-        &self,
-        founder: Option<u64>,
-        greeting: Option<Greeting>,
-    ) -> io::Result<()> {
+    /// Handles a node's greeting at the start of a connection.
+    pub(super) async fn on_greeting(&self, founder: Option<u64>, peer: Greeting) -> io::Result<()> {
         self.pin(founder).await?;
-        let Some(peer) =
-            greeting.filter(|peer| peer.node != self.node && founder == self.founder())
-        else {
+        if peer.node == self.node || founder != self.founder() {
             return Ok(());
-        };
+        }
         self.merge_gossip(&peer.known);
         match peer.account.as_ref().map(|account| account.standing) {
             Some(Standing::Behind) => self.warn_of(peer.node),

@@ -1,6 +1,7 @@
 //! The connections of other nodes.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,31 +19,26 @@ use super::pings::carry;
 use super::pipes::Pipes;
 use super::thread::adopt;
 use super::timing::within;
-use super::tunnels::{NOT_SERVING, wait_until_serving};
 use super::types::{from_vote, size, to_snapshot, to_vote};
 use super::wire::{Description, Hello, Introduction, PREAMBLE, Purpose, explain, receive, send};
-use crate::server::refusals::Limit;
 use crate::server::stats::Task;
 
 /// How long a heartbeat waits for the disk.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// Serves a connection that begins with the preamble. Returns it if it carries the commands of a
-/// client, which needs `has_capacity`. Any other connection gives up its `admission` once the other
+/// The nodes of other versions are logged at this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Serves a connection that begins with the preamble. It gives up its `admission` once the other
 /// side has proved to be a node.
-pub(crate) async fn accept<A>(
-    group: &Arc<Group>,
-    stream: TcpStream,
-    admission: A,
-    has_capacity: bool,
-) -> Option<(TlsStream<TcpStream>, A)> {
+pub(crate) async fn accept<A>(group: &Arc<Group>, stream: TcpStream, admission: A) -> Option<()> {
     let from = stream.peer_addr().ok()?.ip();
     let greeted = within(
         Instant::now(),
         || group.timing.connect(),
-        greet(group, stream),
+        greet(group, stream, from),
     );
-    let (mut stream, hello, introduction) = match greeted.await? {
+    let (mut stream, hello, caller) = match greeted.await? {
         Ok(greeted) => greeted,
         Err(error) => {
             group.shards.stats.failures(Task::Peer).add(1);
@@ -50,58 +46,38 @@ pub(crate) async fn accept<A>(
             return None;
         }
     };
-    let admission = matches!(hello.purpose, Purpose::Forward(_)).then_some(admission);
-    if admission.is_some() && !has_capacity {
-        let stats = &group.shards.stats;
-        stats.failures(Task::Accept).add(1);
-        let cause = "too many clients, with those of the other nodes: raise max-clients";
-        stats.refusals.add(Limit::Clients, cause);
-        let refusal = Err::<Description, _>(
-            "it has reached max-clients, which counts the clients of all nodes",
-        );
-        return send(&mut stream, &refusal).await.ok().and(None);
-    }
-    let caller = introduction
-        .as_ref()
-        .map(|caller| (caller.greeting.node, caller.pipes_of));
-    let answer = admit(group, &hello, introduction)
-        .await
-        .map(|()| Description {
-            node: group.node,
-            founder: group.history.founder(),
-            peers: group.peers.clone(),
-        });
+    drop(admission);
+    let (node, pipes_of) = (caller.greeting.node, caller.pipes_of);
+    let answer = admit(group, &hello, caller).await.map(|()| Description {
+        node: group.node,
+        founder: group.history.founder(),
+        peers: group.peers.clone(),
+    });
     // Before the answer: the caller then knows that the pipes of its last connection are closed.
-    let pipes = match (caller, &answer) {
-        (Some((node, Some(process))), Ok(_)) => Some((node, replace_pipes(group, process))),
-        _ => None,
-    };
-    if caller.is_some() {
-        let introduction = group.dialer.introduction(None);
-        send(&mut stream, &(&answer, introduction)).await.ok()?;
-    } else {
-        send(&mut stream, &answer).await.ok()?;
+    let pipes = pipes_of
+        .filter(|_| answer.is_ok())
+        .map(|process| (node, replace_pipes(group, process)));
+    let introduction = group.dialer.introduction(None);
+    send(&mut stream, &(&answer, introduction)).await.ok()?;
+    if let (Ok(_), Purpose::Raft(_)) = (answer, hello.purpose) {
+        // In a set, so that the task is cancelled with this future.
+        let mut task = JoinSet::new();
+        task.spawn_on(serve(Arc::clone(group), stream, pipes), &group.raft_runtime);
+        // An error means that the other node has disconnected, or this one has stopped.
+        task.join_next().await;
     }
-    match answer.ok().and(Some(hello.purpose))? {
-        Purpose::Describe => None,
-        Purpose::Raft(_) => {
-            // In a set, so that the task is cancelled with this future.
-            let mut task = JoinSet::new();
-            task.spawn_on(serve(Arc::clone(group), stream, pipes), &group.raft_runtime);
-            // An error means that the other node has disconnected, or this one has stopped.
-            task.join_next().await.and(None)
-        }
-        Purpose::Forward(_) => Some((stream, admission?)),
-    }
+    Some(())
 }
 
 async fn greet(
     group: &Group,
     mut stream: TcpStream,
-) -> io::Result<(TlsStream<TcpStream>, Hello, Option<Introduction>)> {
+    from: IpAddr,
+) -> io::Result<(TlsStream<TcpStream>, Hello, Introduction)> {
     let mut preamble = [0; 2];
     stream.read_exact(&mut preamble).await?;
     if preamble != PREAMBLE {
+        warn_of_version(group, from);
         return Err(io::Error::other("it has another version of the protocol"));
     }
     let mut stream = group.acceptor.accept(stream).await.map_err(explain)?;
@@ -109,16 +85,25 @@ async fn greet(
     Ok((stream, hello, introduction))
 }
 
-async fn admit(
-    group: &Group,
-    hello: &Hello,
-    introduction: Option<Introduction>,
-) -> Result<(), String> {
-    let (greeting, is_optional) = introduction
-        .map(|caller| (caller.greeting, caller.is_password_optional))
-        .unzip();
+/// The other side has proved nothing yet, so it must not fill the log.
+fn warn_of_version(group: &Group, from: IpAddr) {
+    let mut warned = group.warned_of_version.lock();
+    if warned.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
+        *warned = Some(Instant::now());
+        drop(warned);
+        tracing::warn!(
+            "refused a node at {from}, which has another version of the protocol: stop all nodes, \
+             and then start them all with one version"
+        );
+    }
+}
+
+async fn admit(group: &Group, hello: &Hello, caller: Introduction) -> Result<(), String> {
     // Also a node that is refused proves that its group exists.
-    let met = group.history.on_greeting(hello.founder, greeting).await;
+    let met = group
+        .history
+        .on_greeting(hello.founder, caller.greeting)
+        .await;
     met.map_err(|error| error.to_string())?;
     let is_of_group = group.history.founder() == hello.founder;
     if !is_of_group && matches!(hello.purpose, Purpose::Raft(_)) {
@@ -126,9 +111,9 @@ async fn admit(
     }
     group.dialer.settings.check(
         &hello.settings,
-        group.dialer.is_password_optional || is_optional == Some(true),
+        group.dialer.is_password_optional || caller.is_password_optional,
     )?;
-    let (Purpose::Raft(node) | Purpose::Forward(node)) = hello.purpose else {
+    let Purpose::Raft(node) = hello.purpose else {
         return Ok(());
     };
     if node != group.node {
@@ -139,11 +124,6 @@ async fn admit(
     }
     if !is_of_group {
         return Err("it is a node of another group of the same name".to_owned());
-    }
-    if matches!(hello.purpose, Purpose::Forward(_))
-        && wait_until_serving(group, None).await.is_none()
-    {
-        return Err(NOT_SERVING.to_owned());
     }
     Ok(())
 }
@@ -172,8 +152,10 @@ async fn serve(
     }
     let (mut reader, mut writer) = tokio::io::split(stream);
     loop {
-        let (call, gossip) = receive(&mut reader).await?;
-        group.history.merge_gossip(&gossip.unwrap_or_default());
+        let call = receive(&mut reader).await?;
+        if let Call::Heartbeat(_, gossip) = &call {
+            group.history.merge_gossip(gossip);
+        }
         tokio::select! {
             biased;
             answered = answer(&group, call, &mut writer) => answered?,

@@ -283,10 +283,7 @@ impl Link {
             return Err(refusal);
         }
         let exchange = async {
-            match call {
-                Call::Heartbeat(..) => send(&mut stream, &(call, history.gossip())).await?,
-                _ => send(&mut stream, call).await?,
-            }
+            send(&mut stream, call).await?;
             receive_bytes(&mut stream).await
         };
         let answer = within(Instant::now(), self.limit(call), exchange).await;

@@ -12,8 +12,7 @@
 //! - has been unable to serve for so long that it disconnects its clients;
 //! - was asked to yield, and its clients have paused.
 //!
-//! Nodes of earlier versions always name the leader, so all do while one of those is online. No
-//! lock depends on any of this: every node takes every command.
+//! No lock depends on any of this: every node takes every command.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -46,7 +45,7 @@ pub(super) enum Load {
     Busy,
 }
 
-/// The appendix of a node's answer to a ping.
+/// A part of a node's answer to a ping.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Service {
     pub(super) naming: Option<Naming>,

@@ -20,7 +20,7 @@ use super::call::{Appended, Call};
 use super::link::Links;
 use super::store::READ_SIZE;
 use super::types::{Types, from_snapshot, size};
-use super::wire::{decode, decode_with_appendix};
+use super::wire::decode;
 
 /// The size of an append adapts to the link, so that one takes about this time. A broken connection
 /// then loses little, and heartbeats do not wait long behind it.
@@ -95,14 +95,13 @@ impl Peer {
         &self,
         request: AppendEntriesRequest<Types>,
     ) -> Result<Appended, Unreachable<Types>> {
-        let offline = self.links.offline().collect();
+        let history = &self.links.shared.dialer.history;
         let answer = self
             .links
-            .call(self.node, Call::Heartbeat(request, offline));
-        let answer = answer.await.and_then(|bytes| decode_with_appendix(&bytes));
+            .call(self.node, Call::Heartbeat(request, history.gossip()));
+        let answer = answer.await.and_then(|bytes| decode(&bytes));
         let ((answer, is_low), gossip) = answer.map_err(|error| Unreachable::new(&error))?;
-        let history = &self.links.shared.dialer.history;
-        history.merge_gossip(&gossip.unwrap_or_default());
+        history.merge_gossip(&gossip);
         // A heartbeat names the last entry that the node has acknowledged.
         if matches!(answer, Appended::Conflict) {
             history.warn_of(self.node);

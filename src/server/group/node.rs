@@ -14,7 +14,7 @@ use openraft::type_config::alias::StoredMembershipOf;
 use openraft::{Raft, RaftMetrics};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -86,8 +86,8 @@ pub(crate) struct Group {
     /// The pipes that other nodes or this one have opened, each with its encoded purpose.
     pub(super) opened: mpsc::UnboundedSender<(Pipe, BytesMut)>,
     pub(super) incoming: tokio::sync::Mutex<mpsc::UnboundedReceiver<(Pipe, BytesMut)>>,
-    /// Limits the concurrent handshakes with a leader that has no pipes.
-    pub(super) dials: Semaphore,
+    /// When a node of another version was last logged.
+    pub(super) warned_of_version: Mutex<Option<Instant>>,
     pub(super) acceptor: TlsAcceptor,
     /// `None` while this node is in contact with no leader.
     pub(crate) leader: watch::Sender<Option<Leader>>,
@@ -156,10 +156,9 @@ impl Group {
         }
     }
 
-    /// `None` for a leader without pipes.
-    pub(super) fn pipes_to(&self, leader: &Leader) -> io::Result<Option<Arc<Pipes>>> {
+    pub(super) fn pipes_to(&self, leader: &Leader) -> io::Result<Arc<Pipes>> {
         if leader.node == self.node {
-            return Ok(Some(Arc::clone(&self.loopback)));
+            return Ok(Arc::clone(&self.loopback));
         }
         let contact = self.contacts.get(leader.node);
         let offline = || io::Error::other(format!("this node can't connect to {}", leader.address));
@@ -249,7 +248,7 @@ impl Group {
                 contact
                     .answered
                     .is_some_and(|answered| answered.elapsed() < self.timing.ready())
-                    && contact.report.is_none_or(|report| report.is_ready)
+                    && contact.report.is_some_and(|report| report.is_ready)
             }
             None => false,
         });

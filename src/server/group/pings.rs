@@ -14,15 +14,13 @@ use tokio::io::{AsyncRead, AsyncWrite, duplex};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::call::Call;
 use super::contacts::{Control, Report};
 use super::master::Service;
 use super::node::Group;
 use super::pipes::{Event, Pipes, WINDOW};
 use super::rejoin::log_end;
 use super::types::position;
-use super::wire::{Stream, decode_with_appendix, encode, receive_bytes, send};
-use crate::server::keyspace::{Query, Space};
+use super::wire::{Stream, decode, encode};
 use crate::server::stats::Task;
 
 /// The pauses after a refused connection, which is cheap, and after any other failure.
@@ -109,22 +107,14 @@ async fn keep_connected(group: Arc<Group>, node: u64) {
     }
 }
 
-async fn stay_connected(
-    group: &Group,
-    node: u64,
-    stream: Stream,
-    version: Option<String>,
-) -> io::Error {
-    let pipes = version.is_some().then(Arc::<Pipes>::default);
-    group.contacts.add(node, version, pipes.clone());
+async fn stay_connected(group: &Group, node: u64, stream: Stream, version: String) -> io::Error {
+    let pipes = Arc::<Pipes>::default();
+    group.contacts.add(node, version, Arc::clone(&pipes));
     scopeguard::defer! {
         let silence = group.contacts.remove(node);
         group.shards.channels.expect_resubscriptions(silence);
     }
-    match pipes {
-        Some(pipes) => carry(group, node, &pipes, stream, true).await,
-        None => ping_by_calls(group, node, stream).await,
-    }
+    carry(group, node, &pipes, stream, true).await
 }
 
 /// Runs one side of a connection with that node, until it ends.
@@ -138,27 +128,26 @@ pub(super) async fn carry(
     let start = Instant::now();
     let on_event = |event| match event {
         Event::Opened(pipe, purpose) => _ = group.opened.send((pipe, purpose)),
-        Event::Control(bytes) => match decode_with_appendix(&bytes) {
-            Ok((Control::Ping(sent), _)) => {
-                let pong = Control::Pong(sent, report(group, node));
-                pipes.send_control(&encode(&(pong, service(group))));
+        Event::Control(bytes) => match decode(&bytes) {
+            Ok(Control::Ping(sent)) => {
+                let pong = Control::Pong(sent, report(group, node), service(group));
+                pipes.send_control(&encode(&pong));
             }
-            Ok((Control::Pong(sent, report), service)) if has_dialed => {
+            Ok(Control::Pong(sent, report, service)) if has_dialed => {
                 let round_trip = start.elapsed().saturating_sub(sent);
-                measure(group, node, round_trip, Some(report), service);
-                if service.is_some_and(|service| service.vouches_for_tokens) {
+                measure(group, node, round_trip, report, service);
+                if service.vouches_for_tokens {
                     group
                         .history
                         .skip
                         .note_vouched(start + sent.min(start.elapsed()));
                 }
             }
-            Ok((Control::Naming(naming), _)) => {
+            Ok(Control::Naming(naming)) => {
                 group.masters.lock().merge(Some(naming));
                 group.has_news.notify_one();
             }
-            // A later version may have more control messages.
-            Ok((Control::Pong(..), _)) | Err(_) => {}
+            Ok(Control::Pong(..)) | Err(_) => {}
         },
     };
     let ping = async {
@@ -175,37 +164,9 @@ pub(super) async fn carry(
     }
 }
 
-/// Pings a node without pipes, by a call that it answers in any state.
-async fn ping_by_calls(group: &Group, node: u64, mut stream: Stream) -> io::Error {
-    let call = Call::Subscribers(Query::Named(Space::Channels, vec![]));
-    loop {
-        let start = Instant::now();
-        let exchange = async {
-            send(&mut stream, &call).await?;
-            receive_bytes(&mut stream).await
-        };
-        match timeout(group.timing.contact(), exchange).await {
-            Ok(Ok(_)) => measure(group, node, start.elapsed(), None, None),
-            Ok(Err(error)) => return error,
-            Err(elapsed) => return elapsed.into(),
-        }
-        sleep(group.timing.ping()).await;
-    }
-}
-
-fn measure(
-    group: &Group,
-    node: u64,
-    round_trip: Duration,
-    report: Option<Report>,
-    service: Option<Service>,
-) {
-    group
-        .contacts
-        .note_answer(node, round_trip, report, service.is_some());
-    if let Some(service) = service {
-        group.masters.lock().note(node, service);
-    }
+fn measure(group: &Group, node: u64, round_trip: Duration, report: Report, service: Service) {
+    group.contacts.note_answer(node, round_trip, report);
+    group.masters.lock().note(node, service);
     group.has_news.notify_one();
     if let Some(delays) = group.contacts.delays() {
         group.timing.set(delays);

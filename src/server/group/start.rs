@@ -39,10 +39,6 @@ use crate::server::recovery;
 use crate::server::standalone::close_log;
 use crate::server::stats::Stats;
 
-/// A leader without pipes takes a connection for each client. Their handshakes must leave the
-/// leader time for commands.
-const CONCURRENT_DIALS: usize = 8;
-
 const PURGE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A follower votes for no candidate for the longest election timeout after a heartbeat. That ends
@@ -150,7 +146,7 @@ pub(crate) async fn open(
         history,
         dialer,
         links,
-        dials: tokio::sync::Semaphore::new(CONCURRENT_DIALS),
+        warned_of_version: parking_lot::Mutex::default(),
         store,
         timing,
         contacts,

@@ -43,9 +43,7 @@ pub(crate) fn status(group: &Group) -> String {
     for (number, (node, at)) in nodes.into_iter().enumerate() {
         let version = match group.contacts.get(*node) {
             _ if *node == group.node => Some(own_version.to_owned()),
-            contact => {
-                contact.map(|contact| contact.version.unwrap_or_else(|| "earlier".to_owned()))
-            }
+            contact => contact.map(|contact| contact.version),
         };
         let is_voter = members.voter_ids().any(|voter| voter == *node);
         let [voter, online] = [is_voter, version.is_some()].map(u8::from);

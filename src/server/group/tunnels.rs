@@ -49,7 +49,7 @@ impl Opened {
     pub(crate) async fn accept(self, group: &Group) -> Option<(Pipe, Box<str>, Receipts)> {
         let mut pipe = self.0;
         let Opening { term, task } = decode(&self.1).ok()?;
-        let writer = wait_until_serving(group, Some(term)).await;
+        let writer = wait_until_serving(group, term).await;
         match (task, writer) {
             (Task::Serve(client), Some(writer)) => {
                 let receipts = Receipts::new(pipe.number, writer, Arc::clone(&pipe.is_open));
@@ -72,19 +72,18 @@ impl Opened {
     }
 }
 
-/// The writer ID of the keyspace of that Raft term, or of any. It waits while this node begins to
-/// serve, or hands over.
-pub(super) async fn wait_until_serving(group: &Group, term: Option<u64>) -> Option<u64> {
+/// The writer ID of the keyspace of that Raft term. It waits while this node begins to serve, or
+/// hands over.
+async fn wait_until_serving(group: &Group, term: u64) -> Option<u64> {
     let mut leader = group.leader.subscribe();
     let mut serving = group.serving.subscribe();
     let decided = async {
         tokio::select! {
             _ = serving.wait_for(Option::is_some) => {}
-            _ = leader.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.node != group.node && Some(leader.term) >= term)) => {}
+            _ = leader.wait_for(|leader| leader.as_ref().is_some_and(|leader| leader.node != group.node && leader.term >= term)) => {}
         }
     };
     within(Instant::now(), || group.timing.hand_over(), decided).await;
     let serving = (*group.serving.borrow())?;
-    term.is_none_or(|term| term == serving.term)
-        .then_some(serving.writer)
+    (term == serving.term).then_some(serving.writer)
 }

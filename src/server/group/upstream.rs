@@ -6,7 +6,7 @@ use std::io;
 use std::time::Instant;
 
 use bytes::BytesMut;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::outcomes::Tunnel;
 use crate::server::frames::{Frame, frame_size};
@@ -14,13 +14,9 @@ use crate::server::frames::{Frame, frame_size};
 /// A line with this word and a number of milliseconds says how long the next command has waited
 /// already. It has no reply.
 pub(crate) const WAITED: &str = "WAITED";
-/// In a pipe, a line with this word comes before each request. It has the number of frames that
-/// have arrived, and then 1 or 0 for `is_operator` and `needs_operator`.
+/// A line with this word comes before each request. It has the number of frames that have
+/// arrived, and then 1 or 0 for `is_operator` and `needs_operator`.
 pub(crate) const NEXT: &str = "NEXT";
-
-pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 /// How a request relates to the client's watches, which the leader has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,10 +47,8 @@ pub(crate) struct Request {
     pub(crate) is_in_doubt: bool,
 }
 
-#[derive(Default)]
 pub(super) struct Upstream<'s> {
-    /// `None` for a leader without pipes.
-    tunnel: Option<&'s Tunnel>,
+    tunnel: &'s Tunnel,
     pub(super) input: BytesMut,
     pub(super) output: BytesMut,
     /// For each request that was sent, the number of frames that are still to come.
@@ -66,10 +60,16 @@ pub(super) struct Upstream<'s> {
 }
 
 impl<'s> Upstream<'s> {
-    pub(super) fn new(tunnel: Option<&'s Tunnel>) -> Self {
+    pub(super) fn new(tunnel: &'s Tunnel) -> Self {
         Self {
             tunnel,
-            ..Self::default()
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            frames: VecDeque::new(),
+            received: 0,
+            db: 0,
+            is_resp3: false,
+            has_watches: false,
         }
     }
 
@@ -96,18 +96,16 @@ impl<'s> Upstream<'s> {
     pub(super) fn send(&mut self, request: &Request) {
         let output = &mut self.output;
         let mut frames = request.commands;
-        if let Some(tunnel) = self.tunnel {
-            if self.frames.is_empty() {
-                tunnel.begin_anew();
-            }
-            let _ = write!(
-                output,
-                "{NEXT} {} {} {}\r\n",
-                self.received,
-                u8::from(request.is_operator),
-                u8::from(request.needs_operator)
-            );
+        if self.frames.is_empty() {
+            self.tunnel.begin_anew();
         }
+        let _ = write!(
+            output,
+            "{NEXT} {} {} {}\r\n",
+            self.received,
+            u8::from(request.is_operator),
+            u8::from(request.needs_operator)
+        );
         if std::mem::replace(&mut self.db, request.db) != request.db {
             let _ = write!(output, "SELECT {}\r\n", request.db);
             frames += 1;
@@ -143,16 +141,14 @@ impl<'s> Upstream<'s> {
                 _ => return false,
             }
         }
-        if let Some(tunnel) = self.tunnel {
-            tunnel.note_received(self.received);
-        }
+        self.tunnel.note_received(self.received);
         true
     }
 
     /// Passes on the answers that the log has, once the tunnel is settled. Returns the number of
     /// requests that are left, or `None` if an answer is lost.
     pub(super) fn recover(mut self, mut answer: impl FnMut(Frame)) -> Option<usize> {
-        for (numbers, mut frames) in self.tunnel?.receipts()? {
+        for (numbers, mut frames) in self.tunnel.receipts()? {
             for _ in 0..self.received.checked_sub(numbers.start)? {
                 Frame::take(&mut frames);
             }

@@ -128,10 +128,7 @@ impl View<'_> {
             group.name_master(leader.term, group.node, false);
         }
         let masters = group.masters.lock();
-        let master = match masters.naming {
-            Some(naming) if group.contacts.all_know_masters() => naming.node,
-            _ => leader.node,
-        };
+        let master = masters.naming.map_or(leader.node, |naming| naming.node);
         let can_serve = if master == leader.node {
             true
         } else if master == group.node {
@@ -156,9 +153,7 @@ impl View<'_> {
             group.timing.contact() + group.timing.isolation()
         };
         naming.node == group.node
-            || group.contacts.all_know_masters()
-                && group.members().get_node(&naming.node).is_some()
-                && masters.stays(naming, timeout)
+            || group.members().get_node(&naming.node).is_some() && masters.stays(naming, timeout)
     }
 
     fn review_isolation(&mut self) {

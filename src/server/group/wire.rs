@@ -1,11 +1,9 @@
 //! The protocol between nodes. They connect to the port of the clients.
 //!
 //! After the [`PREAMBLE`] comes TLS. A message is its length in 4 bytes, and postcard. The first is
-//! a [`Hello`], and its answer is a [`Description`] or the reason for a refusal.
-//!
-//! A message may end with an *appendix*, which earlier versions neither send nor read. That of a
-//! `Hello` and of its answer is an [`Introduction`]. That of a heartbeat and of its answer is the
-//! node's [gossip](History::gossip).
+//! a [`Hello`], and its answer is a [`Description`] or the reason for a refusal. Each of the two
+//! ends with an [`Introduction`]. A heartbeat and its answer end with the node's
+//! [gossip](History::gossip).
 
 use std::io;
 use std::net::IpAddr;
@@ -26,8 +24,9 @@ use super::resolver::Resolver;
 use super::timing::{Timing, within};
 use crate::server::config::Config;
 
-/// A byte with which no request of a client begins, and the version of this protocol.
-pub(crate) const PREAMBLE: [u8; 2] = [0xf7, 2];
+/// A byte with which no request of a client begins, and the version of this protocol. Nodes of
+/// different versions refuse each other.
+pub(crate) const PREAMBLE: [u8; 2] = [0xf7, 3];
 
 pub(super) type Stream = client::TlsStream<TcpStream>;
 
@@ -76,9 +75,6 @@ pub(super) enum Purpose {
     Describe,
     /// [Calls](super::call::Call) for that node, or the pipes that the introduction asks for.
     Raft(u64),
-    /// The commands of one client, for that node as the leader. Only if one of the two has no
-    /// pipes.
-    Forward(u64),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -116,11 +112,10 @@ pub(super) async fn send(
     stream.flush().await
 }
 
-/// A message, and its appendix if it has one.
-pub(super) async fn receive<T: DeserializeOwned, A: DeserializeOwned>(
+pub(super) async fn receive<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
-) -> io::Result<(T, Option<A>)> {
-    decode_with_appendix(&receive_bytes(stream).await?)
+) -> io::Result<T> {
+    decode(&receive_bytes(stream).await?)
 }
 
 pub(super) async fn receive_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
@@ -138,14 +133,6 @@ pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     postcard::from_bytes(bytes).map_err(malformed)
-}
-
-pub(super) fn decode_with_appendix<T: DeserializeOwned, A: DeserializeOwned>(
-    bytes: &[u8],
-) -> io::Result<(T, Option<A>)> {
-    let (message, rest) = postcard::take_from_bytes(bytes).map_err(malformed)?;
-    let appendix = (!rest.is_empty()).then(|| decode(rest)).transpose()?;
-    Ok((message, appendix))
 }
 
 fn malformed(error: postcard::Error) -> io::Error {
@@ -189,13 +176,12 @@ impl Dialer {
         Ok((stream, peer))
     }
 
-    /// Also returns the node's version. If it sends none, it has no pipes, and the connection takes
-    /// calls.
+    /// Also returns the node's version.
     pub(super) async fn connect_pipes(
         &self,
         address: &str,
         node: u64,
-    ) -> io::Result<(Stream, Option<String>)> {
+    ) -> io::Result<(Stream, String)> {
         let connected = self.connect_in_time(address, Purpose::Raft(node), Some(self.process));
         connected
             .await
@@ -207,7 +193,7 @@ impl Dialer {
         address: &str,
         purpose: Purpose,
         pipes_of: Option<u64>,
-    ) -> io::Result<(Stream, Description, Option<String>)> {
+    ) -> io::Result<(Stream, Description, String)> {
         let connect = async {
             let mut stream = self.open(address).await?;
             let hello = Hello {
@@ -215,20 +201,14 @@ impl Dialer {
                 founder: self.history.founder(),
                 settings: self.settings.clone(),
             };
-            if let Purpose::Forward(_) = purpose {
-                send(&mut stream, &hello).await?;
-            } else {
-                let introduction = self.introduction(pipes_of);
-                send(&mut stream, &(hello, &introduction)).await?;
-            }
-            let (answer, introduction): (Result<Description, String>, Option<Introduction>) =
+            send(&mut stream, &(hello, self.introduction(pipes_of))).await?;
+            let (answer, introduction): (Result<Description, String>, Introduction) =
                 receive(&mut stream).await.map_err(explain)?;
             let peer = answer.map_err(io::Error::other)?;
-            let (greeting, version) = introduction
-                .map(|peer| (peer.greeting, peer.version))
-                .unzip();
-            self.history.on_greeting(peer.founder, greeting).await?;
-            Ok::<_, io::Error>((stream, peer, version))
+            self.history
+                .on_greeting(peer.founder, introduction.greeting)
+                .await?;
+            Ok::<_, io::Error>((stream, peer, introduction.version))
         };
         let connected = within(Instant::now(), || self.timing.connect(), Box::pin(connect)).await;
         let connected = connected.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));

@@ -218,7 +218,7 @@ async fn serve_pipe(pipe: Opened, node: Arc<Node>, mut shutdown: Shutdown) {
         _ = shutdown.wait_for(|is_due| *is_due) => None,
     };
     if let Some((pipe, remote, receipts)) = accepted {
-        let receipts = Some(Box::new(receipts));
+        let receipts = Box::new(receipts);
         serve(
             pipe,
             |_| {},
@@ -268,21 +268,9 @@ async fn serve_tcp(
             _ = shutdown.wait_for(|is_due| *is_due) => false,
         };
         if first[0] == PREAMBLE[0] {
-            let forwarded = tokio::select! {
-                forwarded = Box::pin(group::accept(group, stream, admission, !is_spare)) => forwarded,
-                _ = shutdown.wait_for(|is_due| *is_due) => None,
-            };
-            if let Some((stream, _admission)) = forwarded {
-                let remote = "another node".into();
-                let receipts = None;
-                Box::pin(serve(
-                    stream,
-                    |_| {},
-                    &node,
-                    shutdown,
-                    Origin::Peer { remote, receipts },
-                ))
-                .await;
+            tokio::select! {
+                _ = Box::pin(group::accept(group, stream, admission)) => {}
+                _ = shutdown.wait_for(|is_due| *is_due) => {}
             }
             return;
         } else if is_spare {

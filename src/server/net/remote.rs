@@ -9,8 +9,7 @@ use crate::server::keyspace::{Access, Receipts};
 use crate::server::resp::integer;
 
 pub(super) struct Remote {
-    /// `None` for a node without pipes.
-    receipts: Option<Receipts>,
+    receipts: Receipts,
     /// The time for which the next command has waited elsewhere.
     pub(super) waited: Duration,
     /// The keyspace's count of changes before the present command.
@@ -18,7 +17,7 @@ pub(super) struct Remote {
 }
 
 impl Remote {
-    pub(super) fn new(receipts: Option<Receipts>) -> Self {
+    pub(super) fn new(receipts: Receipts) -> Self {
         Self {
             receipts,
             waited: Duration::ZERO,
@@ -29,22 +28,18 @@ impl Remote {
     /// A pipe that is not read may fill up.
     pub(super) fn memory(&self, is_read: bool) -> usize {
         let unread = if is_read { 0 } else { WINDOW };
-        self.receipts
-            .as_ref()
-            .map_or(0, |receipts| receipts.memory() + unread)
+        self.receipts.memory() + unread
     }
 
     /// Handles a control line, which has no reply. False for a command.
     pub(super) fn take_line(&mut self, words: &[&[u8]], client: &mut Client) -> bool {
         let number = |word| integer(word).unwrap_or(0).unsigned_abs();
-        match (words, &mut self.receipts) {
-            ([word, millis], _) if *word == WAITED.as_bytes() => {
+        match words {
+            [word, millis] if *word == WAITED.as_bytes() => {
                 self.waited = Duration::from_millis(number(millis));
             }
-            ([word, received, is_operator, needs_operator], Some(receipts))
-                if *word == NEXT.as_bytes() =>
-            {
-                receipts.forget_before(number(received));
+            [word, received, is_operator, needs_operator] if *word == NEXT.as_bytes() => {
+                self.receipts.forget_before(number(received));
                 client.is_operator = *is_operator == b"1";
                 client.needs_operator |= *needs_operator == b"1";
             }
@@ -56,28 +51,23 @@ impl Remote {
     /// Call it before a command. False if the command must not run, since the tunnel may be
     /// settled by now.
     pub(super) fn begin(&mut self, access: &Access<'_>) -> bool {
-        let Some(receipts) = &self.receipts else {
-            return true;
-        };
         access.inspect().next().is_some_and(|keyspace| {
             self.changes = keyspace.changes();
-            receipts.may_run_in(keyspace.writer)
+            self.receipts.may_run_in(keyspace.writer)
         })
     }
 
     pub(super) fn note_reply(&mut self, frame: &[u8]) {
-        if let Some(receipts) = &mut self.receipts {
-            receipts.add(frame);
-        }
+        self.receipts.add(frame);
     }
 
     /// Call it after a command, in the same access. It makes the command's reply commit with its
     /// effects.
     pub(super) fn end(&mut self, access: &Access<'_>, next: &Next, db: u32, is_resp3: bool) {
-        let (Some(receipts), Some(mut keyspace)) = (&mut self.receipts, access.inspect().next())
-        else {
+        let Some(mut keyspace) = access.inspect().next() else {
             return;
         };
+        let receipts = &mut self.receipts;
         match next {
             Next::Wait(waiting) => waiting.wait.log_grant(receipts, db, is_resp3),
             Next::Publish(_, count) => {

@@ -92,9 +92,7 @@ pub(super) struct ConnectionState<'n> {
 impl<'n> ConnectionState<'n> {
     pub(super) fn new(node: &'n Arc<Node>, origin: Origin) -> Self {
         let remote = match &origin {
-            Origin::Peer { receipts, .. } => {
-                Some(Box::new(Remote::new(receipts.as_deref().cloned())))
-            }
+            Origin::Peer { receipts, .. } => Some(Box::new(Remote::new((**receipts).clone()))),
             Origin::Client { .. } => None,
         };
         let is_peer = remote.is_some();
