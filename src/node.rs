@@ -474,14 +474,6 @@ impl Node {
         self.locks
             .read_known(&key, || self.locks.all_holders(self.key(&key)))
     }
-
-    /// Does nothing, since a node has no reservation. It hides [`LockManager::resign`], so that the
-    /// compiler warns of a call that is meant to step down.
-    #[deprecated(note = "does nothing on a node: call `LogReplica::deposed`, \
-                         `LogReplica::deposed` or `Cluster::leave`")]
-    pub fn resign(&self) {
-        self.locks.resign();
-    }
 }
 
 impl Deref for Node {

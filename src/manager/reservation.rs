@@ -52,7 +52,8 @@ impl LockManager {
     /// Dropping the manager resigns too, if no lease is held. If one is, its holder may not know of
     /// the drop, so the authority is left to run out.
     ///
-    /// Takes time in the number of buckets. Does nothing without a reservation.
+    /// Takes time in the number of buckets. Does nothing without a reservation, and so on a node.
+    /// To step down there, call `LogReplica::deposed` or `Cluster::leave`.
     pub fn resign(&self) {
         if self.engine.authority().standing().is_some() {
             self.engine.authority().resign();

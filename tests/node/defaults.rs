@@ -106,3 +106,15 @@ fn the_fast_form_grants_at_once_and_only_its_own_keys() {
     let refused = log.nodes[1].try_acquire("bob", 1, HOUR);
     assert!(matches!(refused, Err(AcquireError::NotServed { .. })));
 }
+
+/// It is the manager's method, for a reservation.
+#[test]
+fn resign_changes_nothing_on_a_node() {
+    let node = Node::builder("test", Routing::Hashed { slots: 4 });
+    let node = node.locks(on(&ManualClock::new())).build().unwrap();
+    node.open(0..4, 1).unwrap();
+    let lease = node.try_acquire("a", 1, HOUR).unwrap();
+    node.resign();
+    lease.renew(HOUR).unwrap();
+    drop(node.try_acquire("b", 1, HOUR).unwrap());
+}

@@ -176,8 +176,8 @@ impl fmt::Display for NetworkError {
             Self::Closed { address } => write!(f, "{address} has shut down"),
             Self::Protocol { address } => write!(
                 f,
-                "{address} speaks another protocol, or another version of it: check the address, or \
-                 stop all nodes and clients, and then start them all with one version of tenure"
+                "{address} speaks another protocol, or another version of it: check the \
+                 address, or stop all nodes and clients, and then start them all with one version"
             ),
             Self::Undelivered => {
                 f.write_str("some releases had no answer in time; their locks end with their TTL")

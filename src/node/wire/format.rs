@@ -6,9 +6,9 @@
 //! A request is a compact frame (`bytes.rs`) whose magic is `tenureCO`.
 //!
 //! - head: fingerprint `u128`, the coordinator's origin in eight bytes, call, number
-//! - request: head, flags, \[expected node in eight bytes\], \[label\], operation, \[further options
-//!   of a lease\], \[turn\], \[list of rollbacks as two steps, list of aborted numbers\], list of
-//!   items or of summaries
+//! - request: head, flags, \[expected node in eight bytes\], \[label\], operation, \[further
+//!   options of a lease\], \[turn\], \[list of rollbacks as two steps, list of aborted numbers\],
+//!   list of items or of summaries
 //! - item: flags, \[holder\], key, place, \[detail\], step, \[mode\], \[token\]
 //! - summary: holder, last step, digest in eight bytes
 //! - holder: owner, its number XOR that of the holder before or half the origin, TTL
