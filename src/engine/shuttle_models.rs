@@ -68,13 +68,12 @@ use super::thread_state::ThreadState;
 use super::ticks::Timeline;
 use super::{Engine, Options};
 use crate::error::AcquireError;
-use crate::node::holder_records::Holders;
+use crate::node::holder_records::remote::Remote;
 use crate::routing::{Routes, Routing, Span};
 use crate::sync::Arc;
 use crate::types::{Key, Nanos};
 use crate::{
     Acquire, Clock, FencingToken, HolderId, Lease, LockManager, ManualClock, Mode, Timestamp,
-    TransactionPart,
 };
 
 const TICK: Duration = Duration::from_millis(1);
@@ -127,8 +126,6 @@ fn check_with_holder(ttl: Duration, model: fn(&Arc<World>, Lease<'static>)) {
 struct World {
     locks: LockManager,
     engine: Arc<Engine>,
-    /// Those of a node.
-    holders: Option<Arc<Holders>>,
     clock: ManualClock,
     visits: Arc<Visits>,
 }
@@ -210,7 +207,6 @@ impl World {
         Arc::new(Self {
             locks,
             engine,
-            holders: None,
             clock,
             visits: Arc::default(),
         })
@@ -221,12 +217,12 @@ impl World {
         let clock = ManualClock::new();
         let time = timeline(Arc::new(clock.clone()));
         let engine = Engine::new(options(Options::plain(time, either(4, 1)))).expect("memory");
+        let locks = LockManager::assemble(Arc::clone(&engine));
+        if engine.shards().is_node() {
+            crate::node::seam::attach(&engine, "model");
+        }
         Arc::new(Self {
-            locks: LockManager::assemble(Arc::clone(&engine)),
-            holders: engine
-                .shards()
-                .is_node()
-                .then(|| crate::node::seam::attach(&engine, "model")),
+            locks,
             engine,
             clock,
             visits: Arc::default(),
@@ -239,10 +235,9 @@ impl World {
         lease.expect("the key is free").into_owned()
     }
 
-    /// The transaction by id of that owner.
-    fn by_id(&self, owner: u64) -> TransactionPart<'_> {
-        let holders = self.holders.as_ref().expect("a node");
-        TransactionPart::new(&self.engine, holders, HolderId::new(owner, 1), LONG, None)
+    /// The transaction of that owner, whose coordinator is the model.
+    fn remote(&self, owner: u64) -> Remote<'_> {
+        Remote::new(&self.engine, HolderId::new(owner, 1), LONG)
     }
 
     /// A session of owner 1.

@@ -1,4 +1,4 @@
-//! The transactions by id that have ended. Books, exports and images store them in the same form.
+//! The recorded transactions that have ended. Books, exports and images store them in the same form.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -198,14 +198,6 @@ impl Ends {
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (Timestamp, &Arc<End>)> {
         let generations = self.0.iter();
         generations.flat_map(|(until, ends)| ends.iter().map(move |end| (*until, end)))
-    }
-
-    /// The newest end of that generation.
-    pub(crate) fn last(&self, until: Timestamp) -> Option<&Arc<End>> {
-        let at = self.0.partition_point(|(time, _)| *time <= until);
-        let (_, ends) = self.0[..at].last().filter(|(time, _)| *time == until)?;
-        debug_assert!(!ends.is_empty(), "no list of a generation is empty");
-        ends.last()
     }
 
     /// When the oldest generation goes.

@@ -1,4 +1,7 @@
-//! The records of transactions and sessions by id: one for each holder and shard.
+//! The records of transactions and sessions whose guards are elsewhere: one for each holder and
+//! shard. A coordinator's requests change them. A record without a coordinator has come with the
+//! locks of a local guard, or from stored data. No caller renews that one, so it ends with its
+//! locks.
 //!
 //! | file | job |
 //! |---|---|
@@ -12,7 +15,6 @@
 //! | `request/waiting_lock.rs` | a request that may wait, as its task polls it |
 //! | `request/across.rs` | a request for a range that lies in several shards |
 //! | `verdicts.rs`, `waits.rs`, `queueing.rs` | its answers to a coordinator; the waits of one |
-//! | `adapters.rs` | locks of which a failover may have lost a step |
 //! | `pieces.rs` | whether an absent piece of a range was released or lost |
 //! | `leases.rs`, `receipts.rs` | calls that go to a lease itself; what their retries find |
 //! | `reentries.rs` | the further holds of a lease, and its releases by token |
@@ -22,6 +24,7 @@
 //! | `cut.rs` | the changes for a journal |
 //! | `operators.rs` | the locks in an operator's lists; the end that one asks for |
 //! | `seam.rs` | the calls of the engine |
+//! | `remote.rs` | a coordinator's calls, for unit tests and models |
 //!
 //! # Invariants
 //!
@@ -31,7 +34,7 @@
 //!    rollbacks and ends. These are true whichever node leads, and any late copy of the call would
 //!    say the same. They are in the transaction's [`TransactionCore`], which its records share.
 //!    It also keeps the wound of a shard without a journal, since no failover undoes that.
-//! 3. *A lease by id and its record change together*, under the lock of the shard's book. So an
+//! 3. *A lease and its record change together*, under the lock of the shard's book. So an
 //!    export or a cut finds both or neither. Only a hand-over and a wound come from other threads:
 //!    each reader of a record first lets it [catch up](book::Book::catch_up) with those.
 //!    A range may have records in several books. So its calls read `ranges`, and an export writes
@@ -49,7 +52,6 @@
 //! under its own state, and no stripe of holders. A thread holds one book at a time, but for a
 //! split, a merge, or a range in several shards. Wakers are postponed throughout.
 
-mod adapters;
 mod book;
 mod call;
 mod commit;
@@ -67,7 +69,7 @@ mod receipts;
 mod record;
 mod record_map;
 mod reentries;
-#[cfg(test)]
+#[cfg(all(test, not(tenure_loom)))]
 pub(crate) mod remote;
 mod request;
 mod seam;
@@ -85,7 +87,6 @@ use crossbeam_utils::CachePadded;
 use foldhash::fast::{FixedState, RandomState};
 
 pub(super) use self::book::Shard;
-use self::book::State;
 pub(super) use self::call::Address;
 use self::ended::Ended;
 pub(super) use self::leases::{Change, Failure, Sighting, sight};
@@ -98,7 +99,7 @@ use super::export_content::{SavedHolders, SavedTransaction};
 use super::journal::Log;
 use crate::engine::Engine;
 use crate::queue::{TransactionCore, Waiter};
-use crate::routing::{NotServed, Routing, ShardState, ShardedLock, Span, SpanMap};
+use crate::routing::{Routing, ShardedLock, Span, SpanMap};
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, AtomicU64, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Tick, Timestamp};
@@ -131,7 +132,6 @@ pub(crate) struct Holders {
 
 /// A transaction in the index of the node.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Holder {
     core: Arc<TransactionCore>,
     /// Those with its records, or those that they have replaced.
@@ -141,25 +141,12 @@ struct Holder {
     /// Its locks are in its core, where waiters and timers find them. Most transactions never wait.
     is_published: bool,
     has_ranges: bool,
-    /// A `prepare` without a span has found no record.
-    is_empty_part: bool,
-    /// It may have given up a lock since a `prepare`, whose late copy still names that lock.
-    has_stale_names: bool,
     /// One request at a time asks for a lock. While one waits, these wait for their turn.
     turn: Option<Vec<Waker>>,
     /// A rollback has met a lock that it could not change, since a shard was exported.
     has_unsettled: bool,
     /// The last upgrade of a lease's guard that has waited.
     upgrade: Option<Arc<Waiter>>,
-}
-
-#[cold]
-fn not_served(engine: &Engine, span: &Span, state: ShardState) -> NotServed {
-    let epoch = engine.node().routes.map().epoch_of(span);
-    NotServed {
-        state,
-        epoch: epoch.0,
-    }
 }
 
 fn stripe_of(id: HolderId) -> usize {
@@ -222,37 +209,6 @@ impl Holders {
         let directory = self.directory();
         let shards = directory.overlapping(span);
         shards.map(|(_, shard)| Arc::clone(shard)).collect()
-    }
-
-    /// The shards of a span, if this node answers for all of it.
-    fn serving(&self, engine: &Engine, span: &Span) -> Result<Vec<Arc<Shard>>, NotServed> {
-        if self.routing.check(span).is_err() {
-            return Err(not_served(engine, span, ShardState::Unrouted));
-        }
-        let shards = self.shards_in(span);
-        let spans = shards.iter().map(|shard| &shard.span);
-        if !span.without_all(spans).is_empty() {
-            return Err(not_served(engine, span, ShardState::Closed));
-        }
-        if shards
-            .iter()
-            .any(|shard| matches!(shard.lock().state, State::Exported))
-        {
-            return Err(not_served(engine, span, ShardState::Frozen));
-        }
-        Ok(shards)
-    }
-
-    /// Fails if one of the shards, or one that has replaced it, is exported or has left.
-    fn check_stayed(engine: &Engine, shards: &[Arc<Shard>]) -> Result<(), NotServed> {
-        for shard in shards {
-            let mut is_serving = true;
-            shard.visit(|_, book| is_serving &= book.is_serving());
-            if !is_serving {
-                return Err(engine.shards().refusal_at(shard.span.start()));
-            }
-        }
-        Ok(())
     }
 
     /// Makes sure that a sweep runs at that tick.

@@ -148,9 +148,8 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
     check(|| {
         let (world, log) = journaled();
         let lock = |world: &World, step, mode| {
-            let part = world.by_id(1).at_step(step);
-            let space = world.locks.space(KEY);
-            part.try_lock_range(&space, 1..9, mode).expect("free");
+            let remote = world.remote(1).at_step(step);
+            remote.try_lock_range(1..9, mode).expect("free");
         };
         lock(&world, 1, Mode::Shared);
         world.commit(&log);
@@ -174,13 +173,13 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
 ///
 /// Has found: the cut does not let a record take a hand-over.
 #[test]
-fn shuttle_no_delta_has_a_lock_by_id_without_its_transaction() {
+fn shuttle_no_delta_has_a_recorded_lock_without_its_transaction() {
     check(|| {
         let (world, log) = journaled();
         let rival = toss().then(|| world.lease(KEY, LONG));
         let asker = world.spawn(|world| {
-            let part = world.by_id(7);
-            part.lock(KEY, Mode::Exclusive).wait().expect("its turn");
+            let lock = world.remote(7).lock(KEY, Mode::Exclusive);
+            shuttle::future::block_on(lock).expect("its turn");
         });
         let releaser = thread::spawn(move || drop(rival));
         world.cut_and_check_listings(&log, 7);
@@ -206,9 +205,9 @@ impl World {
         }
     }
 
-    /// Gives the key to a transaction by id.
-    fn lock_by_id(&self) -> FencingToken {
-        self.by_id(7).try_lock(KEY, Mode::Shared).expect("free")
+    /// Gives the key to the record of a transaction.
+    fn recorded_lock(&self) -> FencingToken {
+        self.remote(7).try_lock(KEY, Mode::Shared).expect("free").1
     }
 }
 
@@ -217,7 +216,7 @@ impl World {
 fn shuttle_no_delta_lists_a_resumed_lock_twice() {
     check(|| {
         let (world, log) = journaled();
-        let token = world.lock_by_id();
+        let token = world.recorded_lock();
         let resumer = world.spawn(move |world| {
             let mut guard = world.locks.transaction(7, LONG).into_owned();
             guard.resume([(KEY, token)]).expect("live");
@@ -246,7 +245,7 @@ fn shuttle_no_delta_lists_a_resumed_lock_twice() {
 fn shuttle_a_guard_changes_no_lock_that_a_takeover_gives_back() {
     check(|| {
         let (world, log) = journaled();
-        let token = world.lock_by_id();
+        let token = world.recorded_lock();
         world.commit(&log);
         let mut guard = world.locks.transaction(7, LONG).into_owned();
         guard.resume([(KEY, token)]).expect("live");

@@ -378,14 +378,13 @@ impl Book {
             }
             return self.add_reentry(id, (key, granted.token), granted.handle.hold());
         }
-        let is_logged = self.notes.is_some();
         let Some(record) = self.record_mut(id) else {
             return debug_assert!(false, "a request makes its record first");
         };
         match record.get_mut(key) {
             Some(lock) if lock.token >= granted.token => {}
             Some(lock) => {
-                lock.upgrade(granted.token, is_logged);
+                lock.upgrade(granted.token);
                 lock.handle = granted.handle;
                 lock.deadline = granted.deadline;
             }

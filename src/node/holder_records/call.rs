@@ -37,15 +37,7 @@ pub(in crate::node) struct Address<'a> {
     pub(in crate::node) ttl: Duration,
 }
 
-/// The span of a call, if it has one, and the shards there.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Scope<'s> {
-    pub(super) span: Option<&'s Span>,
-    pub(super) shards: &'s [Arc<Shard>],
-}
-
 /// See the head of this file.
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Call<'c> {
     pub(super) engine: &'c Engine,
     pub(super) holders: &'c Holders,
@@ -79,16 +71,13 @@ impl Holder {
             generation: holders.generation.load(Ordering::SeqCst),
             is_published: false,
             has_ranges: false,
-            is_empty_part: false,
-            has_stale_names: false,
             turn: None,
             has_unsettled: false,
             upgrade: None,
         }
     }
 
-    /// The tick until which it is kept after a call: a little more than a TTL, so that the fast
-    /// paths need not renew that.
+    /// The tick until which it is kept after a call: a little more than a TTL.
     #[inline]
     pub(super) fn kept_after_call(&self, engine: &Engine, now: Timestamp) -> Tick {
         let time = &engine.time;
@@ -243,7 +232,7 @@ impl<'c> Call<'c> {
         }
         let id = self.id;
         let divided = std::mem::take(&mut self.divided);
-        self.each_record(None, |_, _, book| {
+        self.each_record(|_, _, book| {
             if !book.is_serving() {
                 return;
             }
@@ -263,13 +252,8 @@ impl<'c> Call<'c> {
     fn is_needed(&self) -> bool {
         !self.holder.shards.is_empty()
             || self.holder.turn.is_some()
-            || self.ends.is_empty() && self.has_own_facts()
-    }
-
-    /// Whether the node knows something that no record says.
-    pub(super) fn has_own_facts(&self) -> bool {
-        let state = self.holder.core.state.lock();
-        self.holder.is_empty_part || !state.undone.is_empty() || !state.taken_over.is_empty()
+            // No record has its rollbacks.
+            || self.ends.is_empty() && !self.holder.core.state.lock().undone.is_empty()
     }
 
     /// Fails if the coordinator has aborted the transaction, or a wound before it was prepared.
@@ -321,14 +305,13 @@ impl<'c> Call<'c> {
             state.phase = Phase::Prepared;
         }
         let phase = state.phase;
-        let kept = state.check_not_taken_over();
         drop(state);
         if let Phase::Aborted(by) = phase {
             self.take_abort(by);
             return Err(TransactionError::Aborted { by });
         }
         self.is_prepared = true;
-        kept
+        Ok(())
     }
 
     /// Its record in that book, which is made if there is none.
@@ -348,31 +331,21 @@ impl<'c> Call<'c> {
         })
     }
 
-    /// Runs `f` on each book with a record of the transaction that overlaps the span. A book whose
-    /// record it removes is taken off the holder's list.
+    /// Runs `f` on each book with a record of the transaction. A book whose record it removes is
+    /// taken off the holder's list.
     #[inline]
-    pub(super) fn each_record(
-        &mut self,
-        span: Option<&Span>,
-        mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book),
-    ) {
-        self.each_record_dyn(span, &mut f);
+    pub(super) fn each_record(&mut self, mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book)) {
+        self.each_record_dyn(&mut f);
     }
 
     #[inline(never)]
-    fn each_record_dyn(
-        &mut self,
-        span: Option<&Span>,
-        f: &mut dyn FnMut(&mut Self, &Arc<Shard>, &mut Book),
-    ) {
+    fn each_record_dyn(&mut self, f: &mut dyn FnMut(&mut Self, &Arc<Shard>, &mut Book)) {
         self.refresh_if_stale();
         let mut shards = std::mem::take(&mut self.holder.shards);
         shards.retain(|listed| {
             let mut is_needed = false;
             listed.visit(|shard, book| {
-                if span.is_some_and(|span| !span.overlaps(&shard.span)) {
-                    is_needed = true;
-                } else if book.records.contains_key(&self.id) {
+                if book.records.contains_key(&self.id) {
                     book.catch_up(self.id);
                     f(self, shard, book);
                     is_needed |= book.records.contains_key(&self.id);
@@ -414,7 +387,7 @@ impl<'c> Call<'c> {
             return;
         }
         self.engine.transactions().enlist(&self.holder.core);
-        self.each_record(None, |call, _, book| {
+        self.each_record(|call, _, book| {
             let record = &book.records[&call.id];
             let mut state = record.core.state.lock();
             state.locks.extend(record.locks().iter().map(Lock::id));
@@ -600,7 +573,7 @@ impl<'c> Call<'c> {
         let until = self.generation_of_end();
         let mut shards = vec![];
         let new = Arc::new(End::new(self.id, Ending::Aborted(by), Fingerprints::new()));
-        self.each_record(None, |call, shard, book| {
+        self.each_record(|call, shard, book| {
             if !book.is_serving() {
                 // Its locks end on their next node: by their coordinator, or at their deadlines.
                 return call.refuse_waiting(book, &|_| true);
@@ -653,7 +626,7 @@ impl<'c> Call<'c> {
         }
         let mut has_locks = false;
         let reentry = self.reentry();
-        self.each_record(None, |call, _, book| {
+        self.each_record(|call, _, book| {
             if let Some(name) = &reentry
                 && book.is_serving()
                 && let Some(deadline) = call.deadline_of_reentry(name)
@@ -680,7 +653,7 @@ impl<'c> Call<'c> {
         if last > tick {
             return Some(if kept > tick { kept } else { last });
         }
-        self.each_record(None, |call, _, book| {
+        self.each_record(|call, _, book| {
             let record = book.records.remove(&call.id);
             for lock in record.iter().flat_map(Record::locks) {
                 book.note(call.id, lock.key);

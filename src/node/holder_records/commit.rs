@@ -14,7 +14,6 @@ use crate::node::ended_transactions::{End, Ending, fingerprint};
 use crate::node::released_locks::Released;
 use crate::queue::LockName;
 use crate::sync::Arc;
-use crate::transaction::handler::lost;
 use crate::types::{HolderId, Tick};
 
 pub(super) type Names = SmallVec<[LockName; 16]>;
@@ -23,9 +22,6 @@ pub(super) type Drafts = SmallVec<[Draft; 1]>;
 /// The locks that a call has found in the records that are served.
 #[derive(Default)]
 pub(super) struct Validation {
-    pub(super) has_record: bool,
-    /// The caller says on which locks it counts, whatever an earlier call has missed.
-    pub(super) has_names: bool,
     /// Under each token that they have had.
     pub(super) locks: Names,
     /// A loss comes before other errors.
@@ -33,28 +29,20 @@ pub(super) struct Validation {
 }
 
 impl Validation {
-    pub(super) fn fail(&mut self, error: TransactionError) {
+    fn fail(&mut self, error: TransactionError) {
         if !matches!(self.error, Some(TransactionError::Lost { .. })) {
             self.error = Some(error);
         }
     }
 
     #[inline]
-    pub(super) fn add(&mut self, record: &Record) {
-        self.has_record = true;
-        if let Some((key, token)) = self.missed_in(record) {
-            self.fail(lost(key, token));
-        }
+    fn add(&mut self, record: &Record) {
         for lock in record.locks() {
             for &token in lock.earlier() {
                 self.locks.push((lock.key, token));
             }
             self.locks.push(lock.id());
         }
-    }
-
-    fn missed_in(&self, record: &Record) -> Option<LockName> {
-        record.missed().filter(|_| !self.has_names)
     }
 }
 
@@ -125,7 +113,6 @@ impl Call<'_> {
                 draft.released.push(lock);
                 draft.notes.add(lock, rest);
             }
-            draft.lost = draft.lost.or(validation.missed_in(record));
         }
         validation.add(record);
         for lock in record.locks() {
@@ -254,7 +241,7 @@ impl Call<'_> {
         {
             self.holder.shards.retain(|own| !Arc::ptr_eq(own, only));
         } else {
-            self.each_record(None, |_, _, _| {});
+            self.each_record(|_, _, _| {});
         }
     }
 }

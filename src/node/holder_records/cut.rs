@@ -1,7 +1,7 @@
 //! The changes of a shard's records, for a cut of its journal.
 //!
 //! A call notes each key whose lock it changes, in the book. The cut reads such a key under the
-//! lock of the book, and writes the lock from its record. So a delta has a lease by id together
+//! lock of the book, and writes the lock from its record. So a delta has a recorded lease together
 //! with its record, and its release together with its end. The record has the name and the cell of
 //! the lease, so this needs no routing, and mostly no lock of a queue.
 //!
@@ -395,7 +395,7 @@ impl Holders {
         }
     }
 
-    /// Runs a step of a move, or a cut that reads spaces, while no call by id changes a range.
+    /// Runs a step of a move, or a cut that reads spaces, while no call for a record changes a range.
     pub(in crate::node) fn hold_ranges(&self, step: &mut dyn FnMut()) {
         let _ranges = self.ranges.write().unwrap_or_else(PoisonError::into_inner);
         step();

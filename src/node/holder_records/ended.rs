@@ -2,8 +2,7 @@
 //! lists, and the *shardless* ends: those that are in no shard here, and hold whichever node leads.
 //! These are those that the coordinator has asked for, and the wounds in shards without a journal.
 //!
-//! An end is kept for a TTL. The retry of a commit by id that names its span and its locks begins
-//! that time anew.
+//! An end is kept for a TTL.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::Ordering::Relaxed;

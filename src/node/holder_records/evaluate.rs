@@ -1,13 +1,13 @@
 //! The evaluator: what a call does to the record of one holder in one book.
 //!
 //! It says of each lock until when it is held, or that it is lost. It guesses nothing about other
-//! shards, and forwards only a wound. A lock that it can't answer for is listed as *moved*.
+//! shards. A lock that it can't answer for is listed as *moved*.
 //! `request.rs` has its grants, and `commit.rs` its commits.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use super::book::{Book, Shard, State};
+use super::book::{Book, Shard};
 use super::call::Call;
 use super::record::Lock;
 use crate::error::TransactionError;
@@ -152,15 +152,13 @@ impl Call<'_> {
     pub(super) fn renew_copies(&self, book: &Book, ttl: Duration) {
         debug_assert!(!book.is_serving(), "the locks have moved");
         for lock in book.records[&self.id].locks() {
-            self.renew_copy(book, lock, ttl);
+            self.renew_copy(lock, ttl);
         }
     }
 
-    pub(super) fn renew_copy(&self, book: &Book, lock: &Lock, ttl: Duration) {
-        if !matches!(book.state, State::Left) {
-            // Only its next node can confirm it.
-            let _ = self.engine.transactions().renew(lock.id(), ttl, self.now);
-        }
+    pub(super) fn renew_copy(&self, lock: &Lock, ttl: Duration) {
+        // Only its next node can confirm it.
+        let _ = self.engine.transactions().renew(lock.id(), ttl, self.now);
     }
 
     /// A wound may have released the lock just now.
@@ -178,14 +176,13 @@ impl Call<'_> {
     ) {
         let time = &self.engine.time;
         let core = &self.holder.core;
-        // A node that has had the lock may still ask for it: it may grant another lock a TTL later,
-        // and be asked for both after a further one.
+        // Longer than other calls: the late requests of these steps have to be refused.
         let until = time.after(time.tick_of(self.now) + 1, core.ttl.saturating_mul(3));
         let mut state = core.state.lock();
         state.undone.insert(steps.clone());
         state.kept_until = state.kept_until.max(until);
         drop(state);
-        self.each_record(None, |call, shard, book| {
+        self.each_record(|call, shard, book| {
             call.refuse_waiting(book, &|step| steps.contains(&step));
             for key in book.records[&call.id].keys_at(steps) {
                 match book.records[&call.id].get(key) {

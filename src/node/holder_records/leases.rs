@@ -382,7 +382,6 @@ impl Call<'_> {
         engine
             .sessions()
             .follow_upgrade(self.id.owner(), (name.key, old), name.token);
-        let is_logged = book.notes.is_some();
         let record = book.record_mut(self.id);
         if let Some(lock) = record.and_then(|record| record.get_mut(name.key))
             && lock.token < name.token
@@ -391,7 +390,7 @@ impl Call<'_> {
             if state.lists(lock.id()) {
                 state.locks.insert(name.key, name.token);
             }
-            lock.upgrade(name.token, is_logged);
+            lock.upgrade(name.token);
             lock.handle = Handle::queued(Mode::Exclusive.code(), FIRST_HOLD);
         }
     }

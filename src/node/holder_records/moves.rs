@@ -313,7 +313,6 @@ impl Holders {
                 for lock in record.locks_mut() {
                     lock.keep_name(engine);
                 }
-                record.flag_inherited();
                 saved.insert(id, save(engine, id, record, now));
             }
         }
@@ -504,11 +503,10 @@ impl Call<'_> {
         if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
             state.phase = Phase::Prepared;
         }
-        self.holder.has_stale_names |= saved.phase == Phase::Prepared && !saved.undone.is_empty();
     }
 
     /// Adds a lock that was granted elsewhere, and publishes it.
-    pub(super) fn add_lock(&mut self, shard: &Arc<Shard>, book: &mut Book, lock: Lock) {
+    fn add_lock(&mut self, shard: &Arc<Shard>, book: &mut Book, lock: Lock) {
         debug_assert!(
             lock.extent().is_none() || self.holder.has_ranges,
             "later calls have to keep out the cuts of spaces"
@@ -526,7 +524,6 @@ impl Call<'_> {
         record.insert(lock);
         transactions.link(&record.core, name);
         let mode = transactions.mode_of(name.0, name.1);
-        record.inherit(shard, name.0, mode);
         let mut state = record.core.state.lock();
         // The same key may be that of a lost range in another shard.
         if mode.is_some() || !state.locks.contains_key(&name.0) {
@@ -573,21 +570,17 @@ impl Call<'_> {
 
     /// Takes a lock out of the records without a release. False if none has it.
     pub(super) fn pass_on(&mut self, lock: LockName) -> bool {
-        let span = self.engine.span_of(lock);
         let mut had_it = false;
         self.holder.core.state.lock().unlist(lock);
-        self.each_record(
-            span.as_ref().filter(|span| !span.is_empty()),
-            |call, _, book| {
-                if let Some(record) = book.records.get_mut(&call.id)
-                    && record.get(lock.0).is_some_and(|own| own.id() == lock)
-                {
-                    record.remove(lock.0);
-                    book.note(call.id, lock.0);
-                    had_it = true;
-                }
-            },
-        );
+        self.each_record(|call, _, book| {
+            if let Some(record) = book.records.get_mut(&call.id)
+                && record.get(lock.0).is_some_and(|own| own.id() == lock)
+            {
+                record.remove(lock.0);
+                book.note(call.id, lock.0);
+                had_it = true;
+            }
+        });
         had_it
     }
 }

@@ -141,7 +141,7 @@ impl Holders {
         self.call(engine, id, engine.time.nearest_ttl(memory), |call| {
             let mut evicted = Evicted::default();
             if spares_prepared && call.is_prepared {
-                call.each_record(None, |_, _, book| {
+                call.each_record(|_, _, book| {
                     let has_locks = || !book.records[&id].locks().is_empty();
                     evicted.was_prepared |= book.is_serving() && has_locks();
                 });
@@ -149,7 +149,7 @@ impl Holders {
                     return evicted;
                 }
             }
-            call.each_record(None, |call, _, book| {
+            call.each_record(|call, _, book| {
                 if !book.is_serving() {
                     return;
                 }

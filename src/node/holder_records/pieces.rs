@@ -4,7 +4,7 @@
 //! difference is in the notes of `node/released_locks.rs`, which records and ends have.
 
 use super::book::Shard;
-use super::call::{Call, Scope, is_divided};
+use super::call::{Call, is_divided};
 use super::ended::Ended;
 use super::record::{Lock, Record};
 use crate::checkpoint::Bounds;
@@ -64,10 +64,10 @@ impl Call<'_> {
         }
     }
 
-    /// Finds the *remainders* in the scope: ranges that the engine takes for lost, although each
+    /// Finds the *remainders*: ranges that the engine takes for lost, although each
     /// piece that is absent here was released in force.
     #[inline(never)]
-    pub(super) fn find_remainders(&mut self, scope: Scope<'_>) {
+    pub(super) fn find_remainders(&mut self) {
         self.use_ranges();
         // A piece that was released elsewhere has come by an import.
         if !self.engine.shards().has_exported() {
@@ -75,7 +75,7 @@ impl Call<'_> {
         }
         let spaces = self.engine.spaces();
         let mut ranges = vec![];
-        self.each_record(scope.span, |call, _, book| {
+        self.each_record(|call, _, book| {
             for lock in book.records[&call.id].locks() {
                 if lock.extent().is_some() && spaces.is_lost_in_part(lock.id(), call.id.owner()) {
                     ranges.push(lock.id());
@@ -102,7 +102,7 @@ impl Call<'_> {
         for end in self.ends.iter().filter(|end| !end.is_shardless) {
             end.add_to(&mut notes);
         }
-        self.each_record(None, |call, _, book| {
+        self.each_record(|call, _, book| {
             for (lock, rest) in book.records[&call.id].released() {
                 // A note without a rest may be that of a rollback, which checks nothing.
                 if !rest.is_empty() {

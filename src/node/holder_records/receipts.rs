@@ -22,7 +22,8 @@ const PART_SHIFT: u32 = 50;
 const PART_BITS: u32 = 48;
 const PARTS: u64 = 16;
 
-/// The value of part 0. A transaction by id is unlikely to have a rollback of just that step.
+/// The value of part 0. A stored record of a program's own calls is unlikely
+/// to have a rollback of just that step.
 const SEAL: u64 = 0x7c5e_19a4_d36b;
 
 /// A fact about the guard of a hold. It is never taken back.

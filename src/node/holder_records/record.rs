@@ -7,7 +7,6 @@ use foldhash::fast::RandomState;
 
 use crate::checkpoint::Bounds;
 use crate::engine::Engine;
-use crate::engine::seam::Commit;
 use crate::node::ended_transactions::fingerprint;
 use crate::node::released_locks::Released;
 use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
@@ -33,8 +32,7 @@ pub(super) struct Lock {
     /// The identities of the requests that it has answered, in the order of their steps. A lock of
     /// a guard has none.
     pub(super) steps: Steps,
-    /// The bytes of a key that needs them to be routed. The table drops them with the lease. The
-    /// fast path copies them only for a journal.
+    /// The bytes of a key that needs them to be routed. The table drops them with the lease.
     pub(super) name: Option<Arc<[u8]>>,
     /// Its coordinator has told that name for operators. No routing needs it, so it is not shipped.
     pub(super) is_name_told: bool,
@@ -56,10 +54,6 @@ pub(super) struct RareLock {
     pub(super) extent: Option<Span>,
     /// For one that was lost before it arrived: the smallest span that had it.
     pub(super) home: Option<Span>,
-    /// The mode in which it has come from an earlier lead (`inherited.rs`).
-    pub(super) inherited: Option<Mode>,
-    /// The wait of a forwarded `prepare` for the step that keeps this mode.
-    pub(super) preparing: Option<Arc<Commit>>,
 }
 
 impl Lock {
@@ -107,6 +101,12 @@ impl Lock {
 
     pub(super) fn rare(&mut self) -> &mut RareLock {
         self.rare.get_or_insert_default()
+    }
+
+    /// Gives it a higher token.
+    pub(super) fn upgrade(&mut self, token: Token) {
+        let old = std::mem::replace(&mut self.token, token);
+        self.rare().earlier.push(old);
     }
 
     #[inline]
@@ -282,8 +282,6 @@ struct Rare {
     /// The locks that it has given up while they were in force.
     released: Released,
     waiting: Option<Arc<Waiting>>,
-    /// A lock that a `prepare` has named in vain. It is not exported or shipped.
-    missed: Option<LockName>,
 }
 
 #[derive(Debug, Default)]
@@ -440,19 +438,10 @@ impl Record {
         let steps = std::mem::take(&mut lock.steps).into_iter();
         let (dropped, standing): (Steps, Steps) = steps.partition(|step| undone.contains(step.0));
         lock.steps = standing;
-        // One stays if the lock loses its inherited mode, so that the next leader knows that mode.
-        let mode = lock.standing_mode(undone);
-        let lost_mode = lock
-            .inherited()
-            .filter(|&own| mode.is_some_and(|mode| !mode.covers(own)));
-        let witness = dropped.first().map(|step| step.0).zip(lost_mode);
         if let Some(index) = self.index() {
             for (step, _) in dropped {
                 index.by_step.remove(&(step, key));
             }
-        }
-        if let Some(step) = witness {
-            self.add_step(key, step);
         }
     }
 
@@ -533,16 +522,6 @@ impl Record {
         }
     }
 
-    pub(super) fn missed(&self) -> Option<LockName> {
-        self.rare.as_ref()?.missed
-    }
-
-    pub(super) fn set_missed(&mut self, lock: Option<LockName>) {
-        if lock.is_some() || self.rare.is_some() {
-            self.rare.get_or_insert_default().missed = lock;
-        }
-    }
-
     /// Adds the part of the same transaction's record that is in the span. A lock whose position is
     /// forgotten is lost, and counts for each part.
     pub(super) fn absorb(&mut self, engine: &Engine, other: &Self, span: &Span) {
@@ -562,7 +541,6 @@ impl Record {
         if let Some(waiting) = other.waiting().filter(|own| own.span.overlaps(span)) {
             self.set_waiting(Some(Arc::clone(waiting)));
         }
-        self.set_missed(self.missed().or(other.missed()));
         self.is_changed |= other.is_changed;
     }
 }

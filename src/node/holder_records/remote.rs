@@ -1,5 +1,9 @@
 //! For unit tests and models: the calls that the server makes for a coordinator's transaction.
 
+#[cfg(tenure_shuttle)]
+mod modelled;
+
+use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -62,7 +66,6 @@ impl<'a> Remote<'a> {
         range: Range<u64>,
         mode: Mode,
     ) -> Result<Held, AcquireError> {
-        use std::ops::Bound::{Excluded, Included};
         let engine = self.address.engine;
         let bounds = Bounds {
             space: "index".to_key(&engine.seed),
@@ -73,20 +76,17 @@ impl<'a> Remote<'a> {
         self.try_ask(&self.asked(key, Target::InSpace(place), mode))
     }
 
-    pub(crate) fn prepare(self, span: &Span, lock: Held) -> Result<(), TransactionError> {
-        self.call(&Op::Prepare, span, lock)
+    #[cfg(not(tenure_shuttle))]
+    pub(crate) fn prepare(self, locks: &[(&Span, Held)]) -> Result<(), TransactionError> {
+        self.call(&Op::Prepare, locks)
     }
 
-    pub(crate) fn abort(self, span: &Span, lock: Held) -> Result<(), TransactionError> {
-        self.call(&Op::Abort, span, lock)
+    pub(crate) fn abort(self, locks: &[(&Span, Held)]) -> Result<(), TransactionError> {
+        self.call(&Op::Abort, locks)
     }
 
-    /// Makes a call for the part of a lock that is in the span, which has to be in one shard.
-    /// `Moved` says that the coordinator would ask again.
-    fn call(self, op: &Op, span: &Span, lock: Held) -> Result<(), TransactionError> {
-        let (key, token) = (lock.0, lock.1.to_token());
-        let shard = self.address.holders.shard_at(span.start());
-        let item = Item {
+    fn item(self, span: &Span, (key, token): Held) -> Item {
+        Item {
             id: self.address.id,
             ttl: self.address.ttl,
             target: coordination::Target {
@@ -96,12 +96,21 @@ impl<'a> Remote<'a> {
             },
             step: self.step,
             mode: Mode::Exclusive,
-            token,
+            token: token.to_token(),
             needs_step: false,
             names_hold: false,
             is_by_token: false,
             seen: None,
-        };
+        }
+    }
+
+    /// Makes a call for the part of each lock that is in its span, which has to be in one shard.
+    /// `Moved` says that the coordinator would ask again.
+    fn call(self, op: &Op, locks: &[(&Span, Held)]) -> Result<(), TransactionError> {
+        let items: Vec<_> = locks
+            .iter()
+            .map(|&(span, lock)| self.item(span, lock))
+            .collect();
         let request = Request {
             id: RequestId {
                 origin: 0,
@@ -114,14 +123,22 @@ impl<'a> Remote<'a> {
             label: None,
             op,
             earlier: None,
-            items: &[&item],
+            items: &items.iter().collect::<Vec<_>>(),
             summaries: &[],
         };
-        let piece = Piece {
-            item: &item,
-            index: 0,
-            shard: shard.ok_or(moved(key, token))?,
-        };
-        self.address.by_name(&request, &[piece])[0].map(drop)
+        let mut pieces = vec![];
+        let mut routed = Ok(());
+        for (index, item) in items.iter().enumerate() {
+            match self.address.holders.shard_at(item.target.place.start()) {
+                Some(shard) => pieces.push(Piece { item, index, shard }),
+                None => routed = Err(moved(item.target.key, item.token)),
+            }
+        }
+        if !pieces.is_empty() {
+            for finding in self.address.by_name(&request, &pieces) {
+                finding?;
+            }
+        }
+        routed
     }
 }

@@ -349,7 +349,7 @@ impl Call<'_> {
         if self.engine.detector.prevents() {
             self.publish();
         }
-        self.each_record(None, |call, _, book| book.note_changed(call.id));
+        self.each_record(|call, _, book| book.note_changed(call.id));
     }
 
     #[inline]
@@ -555,7 +555,10 @@ impl Call<'_> {
                 !matches!(asked.target, Target::InSpace(_)) || record.has_step(key, step);
             // A record of release 0.2.0 may have the step of an upgrade that was still waiting.
             if is_newest && held.covers(asked.mode) {
-                self.add_step(book, key, step, held);
+                let record = book.record_mut(self.id);
+                if record.is_some_and(|record| record.add_step(key, step)) {
+                    book.note(self.id, key);
+                }
                 return Ok(Progress::Granted(FencingToken::granted(token)));
             }
             request.upgrade = Some(token);
@@ -567,16 +570,7 @@ impl Call<'_> {
         }
         self.check_further(further, &request)?;
         self.prepare_options(book, (key, asked.mode), may_wait)?;
-        let held = request
-            .upgrade
-            .and_then(|token| engine.transactions().mode_of(key, token));
         let entered = self.enter(request, asked, may_wait)?;
-        if let Some(held) = held {
-            self.keep_guarded_mode(book, key, held);
-            for (_, book) in &mut further.books {
-                self.keep_guarded_mode(book, key, held);
-            }
-        }
         let span = self.span_of(asked).unwrap_or_else(|| shard.span.clone());
         match entered {
             Entered::Granted(granted) => {
@@ -639,24 +633,6 @@ impl Call<'_> {
                 .spaces()
                 .extent_of(&place.space, &place.interval),
             _ => self.with_position(asked, |position| self.holders.routing.span_at(position)),
-        }
-    }
-
-    /// Lets a lock that is held in that mode answer a further step.
-    fn add_step(&self, book: &mut Book, key: Key, step: (u64, Mode), held: Mode) {
-        self.keep_guarded_mode(book, key, held);
-        let record = book.record_mut(self.id);
-        if record.is_some_and(|record| record.add_step(key, step)) {
-            book.note(self.id, key);
-        }
-    }
-
-    /// A guard has taken its locks before all steps.
-    fn keep_guarded_mode(&self, book: &mut Book, key: Key, held: Mode) {
-        if let Some(record) = book.record_mut(self.id)
-            && record.get(key).is_some_and(|lock| lock.steps.is_empty())
-        {
-            record.add_step(key, (0, held));
         }
     }
 

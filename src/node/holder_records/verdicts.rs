@@ -6,7 +6,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::book::{Book, Shard};
-use super::call::{Address, Call, Scope, is_divided};
+use super::call::{Address, Call, is_divided};
 use super::commit::{Drafts, Validation};
 use super::record::{Lock, Record};
 
@@ -271,7 +271,7 @@ impl Call<'_> {
 
     fn confirm_all(&mut self, ttl: Option<Duration>, found: &mut Comparison<'_>) -> Option<Tick> {
         let mut first = Some(Tick::ENDLESS);
-        self.each_record(None, |call, shard, book| {
+        self.each_record(|call, shard, book| {
             if book.is_serving() {
                 if found.summary.last_step == 1 && call.has_entered_lease(book) {
                     first = None;
@@ -292,13 +292,10 @@ impl Call<'_> {
         if self.check_not_aborted().is_err() || self.set_prepared().is_err() {
             return false;
         }
-        let mut validation = Validation {
-            has_names: true,
-            ..Validation::default()
-        };
+        let mut validation = Validation::default();
         let mut drafts = Drafts::new();
         let mut is_whole = true;
-        self.each_record(None, |call, shard, book| {
+        self.each_record(|call, shard, book| {
             call.refuse_waiting(book, &|_| true);
             is_whole &= book.is_serving();
             if book.is_serving() {
@@ -315,7 +312,7 @@ impl Call<'_> {
     }
 
     fn abort_all(&mut self, found: &mut Comparison<'_>) -> bool {
-        self.each_record(None, |call, shard, book| {
+        self.each_record(|call, shard, book| {
             if book.is_serving() {
                 call.compare(shard, &book.records[&call.id], found);
             }
@@ -389,7 +386,7 @@ impl Call<'_> {
             .and_then(|record| record.find(piece.lock()));
         if !book.is_serving() {
             if let (Some(lock), Some(ttl)) = (lock, ttl) {
-                self.renew_copy(book, lock, ttl);
+                self.renew_copy(lock, ttl);
             }
             return Err(piece.unsettled());
         }
@@ -433,9 +430,7 @@ impl Call<'_> {
                 None => of_node.get_or_insert_with(|| self.commits(None, named)),
             };
             let released = match (self.check_released(piece, commits), committed) {
-                (Err(_), Err(error)) | (_, Err(error @ TransactionError::Lost { .. })) => {
-                    Err(error)
-                }
+                (Err(_), Err(error)) => Err(error),
                 (released, _) => released,
             };
             // Last: a shard that has left has taken its ends along.
@@ -458,22 +453,16 @@ impl Call<'_> {
 
     fn commit_in(&mut self, shards: &[Arc<Shard>]) -> Result<(), TransactionError> {
         self.check_not_aborted()?;
-        let kept = self.set_prepared();
-        if let Err(TransactionError::Aborted { .. }) = kept {
-            return kept;
-        }
+        self.set_prepared()?;
         if self.holder.has_ranges
             || self
                 .ends
                 .iter()
                 .any(|end| matches!(end.ending, Ending::CommittedInPart(_)))
         {
-            self.find_remainders(Scope::default());
+            self.find_remainders();
         }
-        let mut validation = Validation {
-            has_names: true,
-            ..Validation::default()
-        };
+        let mut validation = Validation::default();
         let mut drafts = Drafts::new();
         for shard in shards {
             let mut book = shard.lock();
@@ -494,7 +483,7 @@ impl Call<'_> {
             return Err(TransactionError::AuthorityLost);
         }
         self.end_committed(&mut drafts, &validation.locks, false);
-        kept
+        Ok(())
     }
 
     /// Reads the holder's ends in one shard, or in all. The former takes time in the number of all

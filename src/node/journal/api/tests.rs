@@ -16,15 +16,15 @@ fn a_log_that_commits_nothing_gathers_notes_only_for_live_locks() {
             let range = remote
                 .try_lock_range(round..round + 1, Mode::Shared)
                 .unwrap();
-            remote.prepare(&Span::from(0), range).unwrap();
+            remote.prepare(&[(&Span::from(0), range)]).unwrap();
             drop(node.flush(0));
-            remote.abort(&Span::from(0), range).unwrap();
+            remote.abort(&[(&Span::from(0), range)]).unwrap();
         },
         |node, round| {
             let remote = Remote::new(node.engine(), HolderId::new(round % 2, 0), TTL);
             // A retry, but for the first two.
             let lock = remote.try_lock(7, Mode::Shared).unwrap();
-            remote.prepare(&Span::from(0), lock).unwrap();
+            remote.prepare(&[(&Span::from(0), lock)]).unwrap();
             drop(node.flush(0));
         },
     ];

@@ -1,3 +1,0 @@
-//! Locks of which a failover may have lost a step.
-
-mod inherited;
