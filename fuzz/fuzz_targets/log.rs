@@ -68,7 +68,10 @@ impl Script<'_> {
                 match call % 8 {
                     0 => _ = work.keep_alive_async().await,
                     1 => _ = work.unlock_async(key).await,
-                    2 => return drop(work.commit_async().await),
+                    2 => {
+                        _ = work.commit_async().await;
+                        return;
+                    }
                     3 => _ = work.prepare_async().await,
                     4 => _ = work.lock(key, Mode::Exclusive).await,
                     5 => _ = work.lock(key, Mode::Permit { of: 4 }).await,

@@ -36,10 +36,11 @@ fn hold_by_a_coordinator(logs: &mut Logs) {
         received.unwrap();
     });
     let mut work = client.transaction(1, TTL);
-    let mut request = Task::pending(work.lock(KEY, Mode::Exclusive));
+    work.try_lock(KEY, Mode::Exclusive).unwrap();
+    let mut prepared = Task::pending(work.prepare_async());
     logs.settle();
-    request.granted();
-    drop(request);
+    assert_eq!(prepared.poll(), Some(Ok(())));
+    drop(prepared);
     client.stop_forwarding();
     mem::forget(work);
 }
