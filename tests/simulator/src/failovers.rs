@@ -215,8 +215,8 @@ impl World {
             .for_each(|&at| self.strand(&self.units_at(at)));
         self.place(shards, to, &Stage::Open);
         for unit in self.units_in(shards) {
-            // Unlike an export, a hand-over has not stopped the time. A lock may have expired before
-            // any cut has read it.
+            // Unlike an export, a hand-over has not stopped the time. A lock may have expired
+            // before any cut has read it.
             for lock in self.spec.locks.iter_mut().filter(|lock| lock.unit == unit) {
                 lock.doubt.may_end |= lag[unit] > 0 && lock.deadline() <= now;
             }

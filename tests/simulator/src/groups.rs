@@ -31,7 +31,7 @@ pub(crate) struct Client {
     pub(crate) group: u64,
     pub(crate) handle: Handle,
     pub(crate) node: usize,
-    /// By unit: its shard has left or changed its leader since the guard has asked for a lock there.
+    /// By unit: its shard has moved or changed its leader since the guard has asked for it.
     pub(crate) has_left: [bool; UNITS],
     /// All that it has asked for.
     pub(crate) targets: Vec<Target>,

@@ -21,8 +21,8 @@
 //! # A guard whose shard leaves
 //!
 //! All guards are local. One whose shard has left confirms nothing more, and never says that a live
-//! lock is over. Its release, rollback or drop leaves that lock in place. The lock lives on with its
-//! token, holds and deadline, and the script goes on by token, or resumes it in a new transaction.
+//! lock is over. Its release, rollback or drop leaves that lock in place. The lock lives on with
+//! its token, holds and deadline. The script goes on by token, or resumes it in a new transaction.
 //!
 //! # What a move excuses
 //!

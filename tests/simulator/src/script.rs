@@ -324,36 +324,31 @@ impl Decoder<'_> {
         self.pick(&[Exclusive, Exclusive, Shared, Shared, rare])
     }
 
+    fn whole_move(&mut self, unit: usize) -> Operation {
+        let to = self.below(NODES);
+        Operation::Shard(unit, Change::Move { to, stages: 4 })
+    }
+
     /// Adds the operations without which this one would seldom matter.
     fn with_company(&mut self, operation: Operation) -> Vec<Operation> {
         match operation {
-            Operation::Acquire(
-                _,
-                Acquisition {
-                    session: Some(session),
-                    key,
-                    ..
-                },
-            ) => vec![
-                Operation::OpenSession(session, key, self.begin()),
-                operation,
-            ],
+            Operation::Acquire(slot, acquisition) => self.around_acquisition(slot, acquisition),
             Operation::AcquireAll(..) => vec![Operation::Group(SET, GroupCall::Finish), operation],
-            // Two transactions take a permit and another key in opposite orders.
             Operation::Lock(slot, begin, semaphore, permit @ Mode::Permit { .. }, _)
                 if self.one_in(4) =>
             {
-                let (other, key) = (
-                    (slot + 1) % TRANSACTIONS.len(),
-                    Target::Key(self.below(KEYS)),
-                );
-                let lock = |slot| Operation::Lock(slot, begin, key, Mode::Exclusive, true);
+                self.cycle_through(slot, begin, (semaphore, permit))
+            }
+            // A range lies in two shards, one of which may then leave.
+            Operation::Lock(slot, _, Target::Range(first, last), ..)
+                if first / 2 < last / 2 && self.one_in(3) =>
+            {
+                let (moved, probe) = (self.whole_move(last / 2), Operation::Probe);
                 vec![
+                    Operation::Group(slot, GroupCall::Finish),
+                    Operation::Shard(last / 2, Change::Split),
                     operation,
-                    lock(other),
-                    lock(slot),
-                    Operation::Lock(other, begin, semaphore, permit, true),
-                    Operation::Pass(11),
+                    self.pick(&[moved, probe]),
                 ]
             }
             Operation::Leap(slot) => {
@@ -376,22 +371,57 @@ impl Decoder<'_> {
                 let key = self.key();
                 let lock =
                     Operation::Lock(slot, self.begin(), Target::Key(key), self.mode(), false);
-                let moved = Operation::Shard(
-                    key / 2,
-                    Change::Move {
-                        to: self.below(NODES),
-                        stages: 4,
-                    },
-                );
-                vec![
-                    Operation::Group(slot, GroupCall::Save),
-                    lock,
-                    moved,
-                    operation,
-                ]
+                let save = Operation::Group(slot, GroupCall::Save);
+                vec![save, lock, self.whole_move(key / 2), operation]
             }
             _ => vec![operation],
         }
+    }
+
+    fn around_acquisition(&mut self, slot: usize, acquisition: Acquisition) -> Vec<Operation> {
+        let (key, operation) = (acquisition.key, Operation::Acquire(slot, acquisition));
+        if let Some(session) = acquisition.session {
+            let mut all = vec![
+                Operation::OpenSession(session, key, self.begin()),
+                operation,
+            ];
+            if self.one_in(5) {
+                let heartbeat = Operation::Group(session, GroupCall::KeepAlive);
+                all.extend([self.whole_move(key / 2), Operation::Probe, heartbeat]);
+            }
+            all
+        } else if acquisition.style == Style::Abandon && self.one_in(2) {
+            let cancel = Operation::Cancel(Caller::Lease(slot));
+            vec![
+                operation,
+                Operation::Revoke(key),
+                self.whole_move(key / 2),
+                cancel,
+            ]
+        } else {
+            vec![operation]
+        }
+    }
+
+    /// Two new transactions take a permit and another key in opposite orders.
+    fn cycle_through(
+        &mut self,
+        slot: usize,
+        begin: Begin,
+        (semaphore, permit): (Target, Mode),
+    ) -> Vec<Operation> {
+        let (other, key) = ((slot + 1) % TRANSACTIONS.len(), self.below(KEYS));
+        let lock = |slot| Operation::Lock(slot, begin, Target::Key(key), Mode::Exclusive, true);
+        let take_permit = |slot| Operation::Lock(slot, begin, semaphore, permit, true);
+        vec![
+            Operation::Group(slot, GroupCall::Abort),
+            Operation::Group(other, GroupCall::Abort),
+            take_permit(slot),
+            lock(other),
+            lock(slot),
+            take_permit(other),
+            Operation::Pass(12),
+        ]
     }
 
     fn setting(&mut self) -> Setting {

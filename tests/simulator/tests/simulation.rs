@@ -4,10 +4,14 @@
 //! `support/src/seeds.rs` says how to choose the seeds. The comparisons of journals with
 //! the specification take a part of them.
 
-use tenure_simulator::layout::{NODES, UNITS};
+use tenure::Mode;
+use tenure::node::Routing;
+use tenure_simulator::layout::{NODES, Target, UNITS};
 use tenure_simulator::remote::Arbiter;
-use tenure_simulator::script::{Failover, Handing, LogOperation, Operation, Script};
-use tenure_simulator::{self as simulator, SUBJECTS, Subject, cases};
+use tenure_simulator::script::{
+    Begin, Change, Failover, GroupCall, Handing, LogOperation, Operation, Script,
+};
+use tenure_simulator::{self as simulator, Notes, SUBJECTS, Subject, cases};
 use tenure_test_support::seeds;
 
 /// The bytes of a script, which make some 200 operations.
@@ -20,6 +24,7 @@ const EVENTS: &[&str] = &[
     "crowd",
     "acquire_all",
     "session told of a move",
+    "set told of a move",
     "transaction told of a move",
     "heartbeat during a freeze",
     "commit after a move",
@@ -175,22 +180,56 @@ fn short_scripts_leave_nothing_in_a_journal() {
     );
 }
 
-/// In both seeds, the shards of a range meet on one node after one of them has lost its piece.
+/// Runs the operations of a transaction that renews itself, after it has locked the target.
+fn run_transaction(subject: Subject, target: Target, operations: &[Operation]) -> Notes {
+    let mut script = Script::from_bytes(&[]);
+    script.setting.routing = Routing::Ranges;
+    let begin = Begin {
+        ttl: 12,
+        age: 0,
+        max_hold: 40,
+    };
+    let lock = Operation::Lock(0, begin, target, Mode::Exclusive, false);
+    script.operations = [&[lock], operations].concat();
+    simulator::run(&script, subject)
+}
+
+/// The shards of a range meet on one node after one of them has lost its piece.
 #[test]
 fn the_rest_of_a_range_that_is_lost_in_part_ends() {
-    for (seed, subject) in [(6505, Subject::Faults), (2739, Subject::JournaledFaults)] {
-        simulator::run(&Script::from_bytes(&seeds::bytes(seed, BYTES)), subject);
+    let move_to = |unit, to| Operation::Shard(unit, Change::Move { to, stages: 4 });
+    for meeting in [move_to(0, 1), move_to(1, 0)] {
+        let operations = [
+            Operation::Shard(1, Change::Split),
+            move_to(1, 1),
+            Operation::Shard(1, Change::Crash),
+            meeting,
+            Operation::Pass(20),
+            Operation::Group(0, GroupCall::KeepAlive),
+        ];
+        let notes = run_transaction(Subject::Faults, Target::Range(0, 3), &operations);
+        assert!(notes.contains("move with locks") && notes.contains("crash"));
     }
 }
 
-/// In both seeds, a guard releases a lock that has moved without its transaction, before any cut.
+/// A guard releases a lock that has moved without its transaction, before any cut.
 #[test]
 fn the_release_of_an_adopted_lock_is_logged() {
-    for (seed, subject) in [
-        (542, Subject::JournaledFaults),
-        (796, Subject::JournaledMoves),
-    ] {
-        simulator::run(&Script::from_bytes(&seeds::bytes(seed, BYTES)), subject);
+    let failover = Failover {
+        to: 1,
+        flushes: true,
+        handing: Handing::Close,
+    };
+    let operations = [
+        Operation::FailOver(0, failover),
+        Operation::Group(0, GroupCall::Resume),
+        Operation::Group(0, GroupCall::Finish),
+        Operation::Log(LogOperation::Rest(0)),
+        Operation::Log(LogOperation::Trial(0, 2)),
+    ];
+    for target in [Target::Key(0), Target::Range(0, 3)] {
+        let notes = run_transaction(Subject::JournaledFaults, target, &operations);
+        assert!(notes.contains("resume"));
     }
 }
 
