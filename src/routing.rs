@@ -393,10 +393,6 @@ impl Routes {
         })
     }
 
-    pub(crate) fn epoch_of_token(&self, token: Token) -> Epoch {
-        epochs::epoch_of(token, self.counter_bits)
-    }
-
     /// The highest token of that epoch.
     pub(crate) fn last_token(&self, epoch: Epoch) -> Token {
         epochs::first_token(epoch + 1, self.counter_bits) - 1

@@ -358,9 +358,3 @@ pub(crate) enum Found {
     /// That of a session's leases in the span of the item.
     Digest(Digest),
 }
-
-pub(super) mod format_1 {
-    pub(in crate::node) fn is_of_coordinator(bytes: &[u8]) -> bool {
-        bytes.starts_with(b"tenureCO")
-    }
-}

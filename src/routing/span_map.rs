@@ -223,10 +223,6 @@ impl<T> SpanMap<T> {
         Some(&self.entries[self.rank_at(position)?])
     }
 
-    pub(crate) fn find_mut(&mut self, position: &[u8]) -> Option<(&Span, &mut T)> {
-        Some(self.at_mut(self.rank_at(position)?))
-    }
-
     /// The entry with that [rank](Self::rank_of).
     pub(crate) fn at_mut(&mut self, rank: usize) -> (&Span, &mut T) {
         let (span, value) = &mut *self.entries[rank];

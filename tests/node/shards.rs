@@ -11,7 +11,6 @@ mod key_hash;
 mod limits;
 mod log;
 mod names;
-mod net;
 mod pieces;
 mod routing;
 mod spaces;
@@ -23,8 +22,6 @@ use tenure::node::{Export, Node, NodeBuilder, Routing, ShardError, Span};
 use tenure::{AcquireError, LockManager, ManualClock, Mode, ReleaseError, RenewError, ShardState};
 use tenure_test_support::setup::{SECOND, move_shard};
 use tenure_test_support::task::Task;
-
-use self::net::Net;
 
 const TTL: Duration = Duration::from_secs(30);
 const BY_CALLER: Routing = Routing::Caller { slots: 64 };
@@ -49,13 +46,4 @@ fn two_shards() -> (Node, ManualClock) {
 
 fn not_served(state: ShardState, epoch: u64) -> AcquireError {
     AcquireError::NotServed { state, epoch }
-}
-
-/// A shard for each routing that has all names.
-fn nets() -> [(Net, Span); 2] {
-    let shards = [
-        (Routing::Hashed { slots: 4 }, Span::from(0..4)),
-        (Routing::Ranges, Span::keys("", "")),
-    ];
-    shards.map(|(routing, shard)| (Net::new(routing, &shard), shard))
 }

@@ -38,8 +38,6 @@ enum Wanted {
     At(Vec<u8>, LockName),
     /// A lock with these positions, or else all changes there.
     In(Span, Option<LockName>),
-    /// A lock in the record of that shard. After a split, only some of its parts have the lock.
-    Recorded(Span, LockName),
 }
 
 /// The part of a wait that one journal answers.
@@ -96,7 +94,7 @@ impl ByLog {
 impl Wanted {
     fn lock(&self) -> Option<LockName> {
         match *self {
-            Self::At(_, lock) | Self::Recorded(_, lock) => Some(lock),
+            Self::At(_, lock) => Some(lock),
             Self::In(_, lock) => lock,
         }
     }
@@ -104,7 +102,7 @@ impl Wanted {
     fn overlaps(&self, span: &Span) -> bool {
         match self {
             Self::At(position, _) => span.has(position),
-            Self::In(own, _) | Self::Recorded(own, _) => own.overlaps(span),
+            Self::In(own, _) => own.overlaps(span),
         }
     }
 }
@@ -114,7 +112,7 @@ impl Wait {
     pub(super) fn spans(&self) -> impl Iterator<Item = &Span> {
         self.wanted.iter().filter_map(|wanted| match wanted {
             Wanted::At(..) => None,
-            Wanted::In(span, _) | Wanted::Recorded(span, _) => Some(span),
+            Wanted::In(span, _) => Some(span),
         })
     }
 
@@ -225,29 +223,6 @@ impl JournalHandler<'_> {
         })
     }
 
-    /// Waits for the changes that the records of these shards have noted, and for these locks.
-    /// Afterwards the caller checks that none of the shards has closed.
-    pub(crate) fn wait_for_records<'r>(
-        self,
-        wanted: impl Iterator<Item = (&'r Arc<Log>, &'r Span, Option<LockName>)>,
-    ) -> Arc<Commit> {
-        let _postponed = postpone();
-        let mut by_log = ByLog::default();
-        let mut expected = wanted.size_hint().0;
-        for (log, span, lock) in wanted {
-            let own = by_log.of(log);
-            // Most waits have one journal.
-            own.reserve_exact(std::mem::take(&mut expected));
-            own.push(match lock {
-                Some(lock) => Wanted::Recorded(span.clone(), lock),
-                None => Wanted::In(span.clone(), None),
-            });
-        }
-        let (commit, logs) = self.enter(by_log, Timestamp::MAX, Kind::Locks);
-        self.follow_waits(logs);
-        commit
-    }
-
     /// Waits for all changes in these shards of one journal, like a flush of each. Afterwards the
     /// caller checks that none of them has closed.
     ///
@@ -317,7 +292,7 @@ impl JournalHandler<'_> {
             }
             // An empty range excludes nothing, and is in no image.
             Wanted::In(span, _) if span.is_empty() => return Ok(()),
-            Wanted::In(span, _) | Wanted::Recorded(span, _) => span,
+            Wanted::In(span, _) => span,
         };
         let mut served = vec![];
         for record in map.overlapping(&span) {
@@ -537,7 +512,7 @@ fn durable_until(
             image
         }
         Wanted::In(span, None) if state.led.rank_of(span).is_some() => None,
-        Wanted::In(span, _) | Wanted::Recorded(span, _) => match state.images.get(span) {
+        Wanted::In(span, _) => match state.images.get(span) {
             Some(image) if state.led.rank_of(span).is_some() => Some(image),
             _ => deciding_image(state, span, wanted)?,
         },
@@ -566,15 +541,14 @@ fn deciding_image<'s>(
     let Some(lock) = wanted.lock() else {
         return Ok(None);
     };
-    let is_in_all = matches!(wanted, Wanted::In(..));
     let mut first = None;
     for image in images {
         match deadline_in(image, lock) {
-            None if is_in_all => return Ok(Some(image)),
+            None => return Ok(Some(image)),
             Some(deadline) if first.is_none_or(|(known, _)| deadline < known) => {
                 first = Some((deadline, image));
             }
-            _ => {}
+            Some(_) => {}
         }
     }
     Ok(first.map(|(_, image)| image))

@@ -1,9 +1,9 @@
 //! A local guard ends when its shard leaves, and its lease lives on by token.
 //!
-//! `across.rs` and `frozen.rs` have the single rules, and `log/leads.rs` the loss of a lead.
+//! `across.rs` and `frozen.rs` have further rules.
 
-use tenure::node::Forwarded;
-use tenure::{Loss, Remedy, SessionError, TransactionError};
+use tenure::node::{Forwarded, LogReplica};
+use tenure::{DurableError, Loss, Remedy, SessionError, TransactionError};
 
 use super::*;
 
@@ -155,6 +155,85 @@ fn guards_work_again_after_a_thaw_and_what_they_have_released_is_free() {
         assert_eq!((lease.release(), session.close()), (Ok(()), Ok(())));
         assert!(here.is_empty());
     }
+}
+
+/// Commits the proposals of the replicas of one log, until there are none.
+fn settle(replicas: &[&LogReplica]) {
+    while let Some(proposal) = replicas.iter().find_map(|own| own.next_proposal().now()) {
+        let (index, entry) = (replicas[0].applied() + 1, proposal.into_bytes());
+        for replica in replicas {
+            replica.apply(index, &entry).unwrap();
+        }
+    }
+}
+
+fn replica_of(node: &Node) -> LogReplica {
+    let builder = LogReplica::builder(node, 0).shards([Span::keys("", "")]);
+    builder.build().unwrap()
+}
+
+/// I1.
+#[test]
+fn guards_end_with_the_lead_of_their_log_and_durable_locks_live_on() {
+    let clock = ManualClock::new();
+    let fast = || builder(Routing::Ranges, &clock).grant_before_durable();
+    let [old, new] = [(); 2].map(|()| fast().build().unwrap());
+    let replicas = [&replica_of(&old), &replica_of(&new)];
+    replicas[0].elected(0);
+    settle(&replicas);
+    let lease = old.try_acquire(LONG_NAME, 1, TTL).unwrap();
+    let session = old.session(2, TTL).unwrap();
+    session.try_acquire("in a session").unwrap().detach();
+    let set = old.acquire_all(["a", "b"], 3, TTL).wait().unwrap();
+    let mut work = old.transaction(4, TTL);
+    work.try_lock("row", Mode::Exclusive).unwrap();
+    let (durable, lost) = (lease.durable(), [lease.lost(), session.lost(), set.lost()]);
+    settle(&replicas);
+    assert!(matches!(durable.now(), Some(Ok(_))));
+
+    replicas[1].elected(1);
+    settle(&replicas);
+    assert_eq!(lost.map(|lost| lost.now()), [Some(Loss::Moved); 3]);
+    assert!(!lease.is_live() && !session.is_live() && !set.is_live());
+    let remedies = [
+        lease.renew(TTL).unwrap_err().remedy(),
+        session.keep_alive().unwrap_err().remedy(),
+        set.renew(TTL).unwrap_err().remedy(),
+        work.prepare().unwrap_err().remedy(),
+        work.commit().unwrap_err().remedy(),
+    ];
+    assert_eq!(remedies, [Remedy::Elsewhere; 5]);
+    let late = lease.durable().now();
+    assert!(matches!(late, Some(Err(DurableError::NotServed { .. }))));
+    assert_eq!(new.release(LONG_NAME, lease.detach()), Ok(()));
+}
+
+/// I1: a failover must not undo it.
+#[test]
+fn a_blocking_replace_on_a_leader_returns_a_lease_that_is_durable() {
+    let clock = ManualClock::new();
+    let [old, new] = [(); 2].map(|()| node(Routing::Ranges, &clock));
+    let replicas = [&replica_of(&old), &replica_of(&new)];
+    replicas[0].elected(0);
+    settle(&replicas);
+    // On a manual clock, this is also the limit of the wait in real time.
+    old.forward_with(10 * TTL, drop);
+    let token = std::thread::scope(|scope| {
+        let caller = scope.spawn(|| old.replace("a", 1, TTL).unwrap().detach());
+        while old.is_empty() && !caller.is_finished() {
+            std::thread::yield_now();
+        }
+        std::thread::sleep(SECOND / 20);
+        assert!(!caller.is_finished(), "nothing has committed");
+        while !caller.is_finished() {
+            settle(&replicas);
+            std::thread::yield_now();
+        }
+        caller.join().unwrap()
+    });
+    replicas[1].elected(1);
+    settle(&replicas);
+    assert_eq!(new.holder("a").unwrap().map(|own| own.token), Some(token));
 }
 
 #[test]
