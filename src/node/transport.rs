@@ -204,8 +204,10 @@ impl Engine {
 /// A [cluster](super::cluster) sets this up by itself.
 impl Node {
     /// Lets a [coordinating](super::NodeBuilder::coordinating) node reach the others. On any node,
-    /// it carries the questions of [`inspect`](Self::inspect). A local guard sends nothing. It
-    /// hands each call to `send`, which takes its bytes to [`receive`](Self::receive) of
+    /// it carries the questions of [`inspect`](Self::inspect). A
+    /// [local guard](crate::manual::shards#local-guards) sends nothing.
+    ///
+    /// The node hands each call to `send`, which takes its bytes to [`receive`](Self::receive) of
     /// the node that serves its span, and brings the answer back to `receive` of this one.
     ///
     /// Calls and answers may be lost, duplicated, late or sent to a wrong node, also to this one.
@@ -254,6 +256,7 @@ impl Node {
     /// # Errors
     ///
     /// [`BadMessage`](ShardError::BadMessage) if the bytes are damaged, or are of another cluster.
+    /// [`OtherProtocol`](ShardError::OtherProtocol) if they are of another version.
     pub fn receive(&self, bytes: &[u8]) -> Result<Option<Vec<u8>>, ShardError> {
         let engine = self.locks.engine();
         let mut reply = None;

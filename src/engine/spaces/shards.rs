@@ -181,8 +181,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Where the lock begins, with the span that it covers if the
-    /// node routes by ranges.
+    /// Where the lock begins, with the span that it covers if the node routes by ranges.
     pub(in crate::engine) fn route_of(
         self,
         space: &SpaceCore,
@@ -482,7 +481,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Keeps the bounds of an exported lock whose copy has expired, while its transaction is here.
-    /// Its next node may have renewed it, so it counts as moved, not lost. False for any other lock.
+    /// Its next node may have renewed it, so it counts as moved. False for any other lock.
     pub(super) fn keep_route(&mut self, name: LockName) -> bool {
         let until = self.base.time.after(self.thread.tick, ROUTE_CHECK);
         let is_needed = until > self.thread.tick
