@@ -15,6 +15,7 @@ use fastrand::Rng;
 use tenure::Timestamp;
 use tenure_test_support::effort::sample;
 
+use super::group::Log;
 use super::*;
 
 const SEEDS: u64 = 300;
@@ -293,7 +294,12 @@ impl World<'_> {
     fn confirm(&mut self, answer: Result<(), TransactionError>, prepares: bool) {
         let is_prepared = self.deadline.is_some();
         if is_prepared && self.is_before_deadline() {
-            assert_eq!(answer, Ok(()), "I3");
+            // A deposed leader keeps a request until its wait for a commit fails.
+            let has_two_leaders =
+                |log: &Log| log.replicas.iter().filter(|own| own.is_leader()).count() > 1;
+            let may_be_silent = self.group.logs.iter().any(has_two_leaders);
+            let is_silent = may_be_silent && answer == Err(TransactionError::Unanswered);
+            assert!(answer.is_ok() || is_silent, "I3: {answer:?}");
         }
         if answer.is_ok() && (prepares || is_prepared) {
             self.deadline = self.transaction.deadline();
