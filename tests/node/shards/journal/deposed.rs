@@ -1,6 +1,8 @@
 //! What a leader does to a transaction after it was deposed, and what is left of that when it leads
 //! again.
 
+use tenure::node::inspect::Query;
+
 use super::*;
 
 /// A key of each log of [`with_two_logs`].
@@ -263,6 +265,9 @@ fn an_uncut_heartbeat_does_not_end_the_session_when_its_leader_returns() {
         group.pass(40, keep_alive);
         group.take_over(0);
         group.take_over(2);
+        // The next heartbeat would mend a loss of the session.
+        let of_session = group[2].inspect().locks(Query::new().holder(session.id()));
+        assert_eq!(group.run(of_session).items.len(), 1, "I5");
         group.pass(40, keep_alive);
         group[2].validate(LONG_NAME, lease.token()).unwrap();
     }
