@@ -10,6 +10,8 @@
 )]
 // Marks each item with the features that it needs.
 #![cfg_attr(docsrs, feature(doc_cfg))]
+// The reference of the core links to nodes. `.ci/run` checks the links with all features.
+#![cfg_attr(not(feature = "node"), allow(rustdoc::broken_intra_doc_links))]
 // Some functions of the core serve only a node. Without one, no code is generated for them.
 #![cfg_attr(
     not(feature = "node"),

@@ -80,7 +80,7 @@ pub(crate) use self::waiter::{Entered, Waiter};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::table::{BY_TOKEN, Contents, InSession, Pin, table_can_hold};
-use crate::types::{Key, Loss, Mode, OwnerId, Tick, Token};
+use crate::types::{Key, Loss, Mode, OwnerId, SharedSort, Tick, Token};
 
 const STRIPES: usize = if MODELLED { 4 } else { 64 };
 
@@ -387,7 +387,7 @@ impl KeyQueue {
                 None => self.has_lapsed_upgrader = false,
             }
         }
-        some.sort_by_key(|waiter| waiter.number());
+        some.order_by_key(|waiter| waiter.number());
         some
     }
 

@@ -26,7 +26,7 @@ mod shards;
 mod stored;
 mod waits;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fmt;
 use std::task::Waker;
 
@@ -50,7 +50,7 @@ use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Mutex, MutexGuard};
 use crate::table::{Contents, Due, Layout};
-use crate::types::{Key, Loss, OwnerId, Tick, Timestamp};
+use crate::types::{Key, Loss, OwnerId, SharedSort, SlabMap, Tick, Timestamp};
 
 /// Spaces are in this many maps.
 const STRIPES: usize = 16;
@@ -114,7 +114,7 @@ impl Spaces {
             for space in stripe.lock().by_number.values() {
                 all.push(Arc::clone(space));
             }
-            all[start..].sort_by_key(|space| space.number);
+            all[start..].order_by_key(|space| space.number);
         }
         all
     }
@@ -361,13 +361,13 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         for space in self.engine.spaces.all() {
             let table = std::mem::take(&mut space.state.lock().table);
             let waiters = table.waiters().map(|(waiter, _)| (waiter.number(), waiter));
-            for (_, waiter) in waiters.collect::<BTreeMap<_, _>>() {
+            for (_, waiter) in waiters.collect::<SlabMap<_, _>>() {
                 self.engine.queues.uncount_waiter();
                 if let Some(waker) = waiter.answer.give(Err(AcquireError::Closed)) {
                     wakes.push(waker);
                 }
             }
-            for (_, lock) in table.locks().collect::<BTreeMap<_, _>>() {
+            for (_, lock) in table.locks().collect::<SlabMap<_, _>>() {
                 set_signals(&lock.watches, Loss::Closed, &mut wakes);
             }
         }

@@ -12,7 +12,7 @@ use crate::error::AcquireError;
 use crate::queue::{HolderCache, LockName, TransactionCore, Waiter};
 use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard};
 use crate::table::Layout;
-use crate::types::OwnerId;
+use crate::types::{OwnerId, SharedSort};
 
 /// The events of the engine that a transaction has to act on.
 pub(crate) trait Hooks<L: Layout>: Sync {
@@ -130,7 +130,7 @@ impl HolderCache {
                     self.holders.push((held, Arc::clone(core)));
                 }
             }
-            self.holders.sort_by_key(|holder| holder.0);
+            self.holders.order_by_key(|holder| holder.0);
         }
         let index = self
             .holders

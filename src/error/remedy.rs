@@ -10,6 +10,7 @@ use crate::routing::{NotServed, ShardError, ShardState};
 /// method `remedy`.
 ///
 /// ```
+/// # #[cfg(feature = "node")] {
 /// use std::time::Duration;
 /// use tenure::Remedy;
 /// use tenure::node::{Node, Routing};
@@ -21,6 +22,7 @@ use crate::routing::{NotServed, ShardError, ShardState};
 /// node.open(0..16, 1)?;
 /// node.freeze(0..16)?;
 /// assert_eq!(remedy(), Some(Remedy::Retry));
+/// # }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -62,6 +64,7 @@ impl ShardError {
     /// After all other errors, the caller has to [fix](Remedy::Fix) something first.
     ///
     /// ```
+    /// # #[cfg(feature = "node")] {
     /// use tenure::Remedy;
     /// use tenure::node::{Node, Routing};
     ///
@@ -71,6 +74,7 @@ impl ShardError {
     ///
     /// let no_such_epoch = node.open(0..16, 0).unwrap_err();
     /// assert_eq!(no_such_epoch.remedy(), Remedy::Fix);
+    /// # }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]

@@ -33,7 +33,6 @@
 //!     has a guard or else 0 `u8`, option of the mode if it has lapsed
 //! - an empty list (`migrate/receipts.rs`)
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -43,7 +42,7 @@ use super::export_content::{Epochs, Exported, SavedHolders, SavedSession, SavedT
 use super::{ShardError, Span, migrate};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::queue::{Numbered, Numbering, Phase};
-use crate::types::{Key, OwnerId, Token};
+use crate::types::{Key, OwnerId, SlabMap, Token};
 
 const FRAME: Frame = Frame {
     magic: *b"tenureSX",
@@ -426,7 +425,7 @@ impl Reader<'_> {
     fn holders(&mut self) -> Option<SavedHolders> {
         let holders = SavedHolders {
             ends: Ends::default(),
-            homes: BTreeMap::new(),
+            homes: SlabMap::new(),
             labels: self.list(Self::name)?,
             transactions: self.list(Self::transaction)?,
             sessions: self.list(|reader| {

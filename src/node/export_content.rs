@@ -1,6 +1,5 @@
 //! The content of an export: the locks of a shard that moves, and the records of their holders.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use super::released_locks::{Released, Rest};
 use crate::checkpoint::Content;
 use crate::queue::{LockName, Numbering, Phase, Steps};
 use crate::routing::Span;
-use crate::types::{Epoch, HolderId, Key, Token};
+use crate::types::{Epoch, HolderId, Key, SlabMap, Token};
 
 /// The leases of a shard, on their way to another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +44,7 @@ pub(crate) struct SavedHolders {
     /// Only at a takeover, with times from now. An export has them among its transactions.
     pub(crate) ends: Ends,
     /// Only at a takeover: the smallest spans that had the locks that are lost.
-    pub(crate) homes: BTreeMap<LockName, Span>,
+    pub(crate) homes: SlabMap<LockName, Span>,
 }
 
 /// A session with an id, in an export.

@@ -102,7 +102,7 @@ use crate::queue::{TransactionCore, Waiter};
 use crate::routing::{Routing, ShardedLock, Span, SpanMap};
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, AtomicU64, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::types::{HolderId, Tick, Timestamp};
+use crate::types::{HolderId, SharedSort, Tick, Timestamp};
 
 const STRIPES: usize = if MODELLED { 1 } else { 64 };
 
@@ -239,7 +239,7 @@ impl Holders {
                 }
             }
         }
-        due.sort_unstable();
+        due.order();
         for id in due {
             let _postponed = crate::sync::wake::postpone();
             let mut stripe = self.stripe(id);

@@ -31,7 +31,7 @@ mod serve;
 mod spans;
 mod state;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -55,7 +55,7 @@ use super::{Node, Routing, ShardError, Span};
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::sync::Arc;
-use crate::types::HolderId;
+use crate::types::{HolderId, SlabMap};
 
 /// The timeout on a node without a transport.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -407,8 +407,8 @@ async fn describe(
     scope: &mut Scope,
     mut rows: BTreeSet<Row>,
     unanswered: &mut Spans,
-) -> BTreeMap<Row, Lock> {
-    let mut locks = BTreeMap::new();
+) -> SlabMap<Row, Lock> {
+    let mut locks = SlabMap::new();
     while !rows.is_empty() {
         scope.spans = scope.spans.without(unanswered);
         let some: Vec<_> = rows.iter().copied().take(MOST_ROWS).collect();

@@ -40,7 +40,6 @@ mod scan;
 mod sessions;
 mod transactions;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,7 +55,7 @@ use crate::engine::observe::Scanned;
 use crate::routing::{Gate, NotServed, ShardError, ShardMap, ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Mutex, Ordering};
-use crate::types::{Epoch, Key, Loss, Tick};
+use crate::types::{Epoch, Key, Loss, SharedSort, SlabMap, Tick};
 
 /// The keys that the freeze of a shard has found. No other key of it can get a lease or a queue.
 #[derive(Debug, Default)]
@@ -72,11 +71,11 @@ struct Frozen {
 
 /// The shards that are frozen. Its lock is held for every change of shards.
 #[derive(Debug, Default)]
-pub(super) struct Moves(Mutex<BTreeMap<Span, Frozen>>);
+pub(super) struct Moves(Mutex<SlabMap<Span, Frozen>>);
 
 impl NodeHandler<'_> {
     /// Runs a change of shards; see the head of this file.
-    fn change<R>(self, change: impl FnOnce(&mut BTreeMap<Span, Frozen>) -> R) -> R {
+    fn change<R>(self, change: impl FnOnce(&mut SlabMap<Span, Frozen>) -> R) -> R {
         let _postponed = postpone();
         change(&mut self.engine.node_state().moves.0.lock())
     }
@@ -135,7 +134,7 @@ impl NodeHandler<'_> {
     }
 
     /// Stops the grants of these frozen shards, and notes their keys.
-    fn find_keys(self, all: &mut BTreeMap<Span, Frozen>, spans: &[Span]) -> Result<(), ShardError> {
+    fn find_keys(self, all: &mut SlabMap<Span, Frozen>, spans: &[Span]) -> Result<(), ShardError> {
         if spans.is_empty() {
             return Ok(());
         }
@@ -260,7 +259,7 @@ impl NodeHandler<'_> {
         let time = &engine.time;
         let mut saver = Saver::new(engine, true);
         let mut names = vec![];
-        let mut sessions = BTreeMap::new();
+        let mut sessions = SlabMap::new();
         let mut labels = vec![];
         for key in self.fetching(&frozen.keys) {
             // Before the leases: a name is dropped only after them.
@@ -308,7 +307,7 @@ impl NodeHandler<'_> {
         let mut transactions = leaving.transactions;
         transactions.extend((engine.transactions()).export(&content, frozen.publishers.as_deref()));
         // A guard that is being detached may be in both lists. Its record counts.
-        transactions.sort_by_key(|saved| saved.id);
+        transactions.order_by_key(|saved| saved.id);
         transactions.dedup_by_key(|saved| saved.id);
         Exported {
             span: span.clone(),
@@ -324,7 +323,7 @@ impl NodeHandler<'_> {
                     sessions.into_values(),
                 ),
                 ends: Ends::default(),
-                homes: BTreeMap::new(),
+                homes: SlabMap::new(),
                 holds,
             },
             content,
@@ -338,7 +337,7 @@ impl NodeHandler<'_> {
     /// Closes shards that are open or frozen. Called during a change of shards.
     fn close_within(
         self,
-        all: &mut BTreeMap<Span, Frozen>,
+        all: &mut SlabMap<Span, Frozen>,
         spans: &[Span],
     ) -> Result<(), ShardError> {
         let spans = self.sorted(spans, &[ShardState::Open, ShardState::Frozen])?;
@@ -359,7 +358,7 @@ impl NodeHandler<'_> {
         Ok(())
     }
 
-    fn drop_leases(self, all: &mut BTreeMap<Span, Frozen>, span: &Span) {
+    fn drop_leases(self, all: &mut SlabMap<Span, Frozen>, span: &Span) {
         let map = self.routes.map();
         let record = map.find(span.start());
         let journal = record.and_then(Log::of);

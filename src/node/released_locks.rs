@@ -4,16 +4,15 @@
 //! release has a *rest*: the pieces that it has not covered. The note moves with its shard. After
 //! any moves and merges, a piece that is in the rest of all notes is either still held, or lost.
 
-use std::collections::BTreeMap;
-
 use crate::checkpoint::Bounds;
+use crate::types::SlabMap;
 
 /// The pieces of a range that a release has not covered, in their order. Other locks have none.
 pub(crate) type Rest = Vec<Bounds>;
 
 /// The rest of each lock, by its [`fingerprint`](super::ended_transactions::fingerprint).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Released(BTreeMap<u64, Rest>);
+pub(crate) struct Released(SlabMap<u64, Rest>);
 
 impl Released {
     /// Notes a release. If the lock has a note already, only what is in both rests remains.

@@ -35,7 +35,7 @@ use foldhash::fast::RandomState;
 use super::Light;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::types::{Key, Mode, Tick, Token};
+use crate::types::{Key, Mode, SharedSort, Tick, Token};
 
 const LANE_BITS: u32 = if MODELLED { 1 } else { 5 };
 const LANES: usize = 1 << LANE_BITS;
@@ -250,7 +250,7 @@ impl OpenLanes {
             }
             shrink(keys);
         }
-        leases.sort_by_key(|lease| lease.token);
+        leases.order_by_key(|lease| lease.token);
         leases
     }
 }

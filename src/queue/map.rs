@@ -6,7 +6,7 @@ use foldhash::fast::RandomState;
 
 use super::KeyQueue;
 use crate::sync::shrink::shrink;
-use crate::types::Key;
+use crate::types::{Key, SharedSort};
 
 /// Most stripes have one queue at most, which is found without hashing.
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ impl QueueMap {
     pub(super) fn take_all(&mut self) -> Vec<(Key, Box<KeyQueue>)> {
         let mut all: Vec<_> = self.others.drain().collect();
         all.extend(self.first_key.take().zip(self.first.take()));
-        all.sort_by_key(|(key, _)| *key);
+        all.order_by_key(|(key, _)| *key);
         all
     }
 

@@ -26,14 +26,13 @@
 //! (I1).
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use super::keys::{Pinned, RecipeKey, are_owned, holders_of, try_to_keep, try_with};
 use crate::manager::remote::{Wait, blocking};
-use crate::types::Token;
+use crate::types::{SharedSort, SlabMap, Token};
 use crate::{
     AcquireError, FencingToken, Holder, Key, Lease, LockManager, Loss, Lost, OwnerId, Session,
     SessionError, Timestamp, ToKey, ValidateError,
@@ -98,7 +97,7 @@ pub struct ShardPool {
     shards: usize,
     lock_delay: Duration,
     /// Keeps the names of its keys, on a node that routes by them.
-    names: Arc<Mutex<BTreeMap<Key, Pinned>>>,
+    names: Arc<Mutex<SlabMap<Key, Pinned>>>,
 }
 
 impl ShardPool {
@@ -264,7 +263,7 @@ impl ShardPool {
             guard,
             pool: self.clone(),
             slot: (token, number),
-            held: BTreeMap::new(),
+            held: SlabMap::new(),
             gained: 0,
         })
     }
@@ -293,7 +292,7 @@ impl ShardPool {
                 break;
             }
         }
-        slots.sort_by_key(Slot::join_order);
+        slots.order_by_key(Slot::join_order);
         Ok(slots)
     }
 
@@ -370,7 +369,7 @@ pub struct Member {
     pool: ShardPool,
     /// The member's position in the order of joining.
     slot: (FencingToken, u64),
-    held: BTreeMap<usize, Held>,
+    held: SlabMap<usize, Held>,
     /// The number of shards that it has gained so far.
     gained: u64,
 }
@@ -545,10 +544,10 @@ impl Member {
         });
         if self.held.len() > share {
             changes.lost.extend(self.give_up(self.held.len() - share));
-            changes.lost.sort_unstable();
+            changes.lost.order();
         } else if self.held.len() < share {
             let failed = self.take(share, &mut changes.gained, wait).await.err();
-            changes.gained.sort_unstable();
+            changes.gained.order();
             if let Some(error) = failed
                 && changes == Changes::default()
             {
@@ -613,7 +612,7 @@ impl Member {
     /// Returns the number of shards that the member should have.
     async fn share(&self, wait: Wait) -> Result<usize, AcquireError> {
         let mut slots = self.pool.slots(wait).await?;
-        slots.sort_by_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
+        slots.order_by_key(|slot| Reverse(self.pool.weight(slot.worker, None)));
         let rank = slots.iter().position(|slot| slot.join_order() == self.slot);
         // The slot is only missing if the session is over, or the slot was revoked.
         let rank = rank.ok_or(AcquireError::SessionOver)?;
@@ -623,7 +622,7 @@ impl Member {
     /// Marks `count` shards as surplus, starting with those that were gained last.
     fn give_up(&mut self, count: usize) -> Vec<usize> {
         let mut shards: Vec<usize> = self.held.keys().copied().collect();
-        shards.sort_by_key(|shard| Reverse(self.held.get(shard).map(|held| held.number)));
+        shards.order_by_key(|shard| Reverse(self.held.get(shard).map(|held| held.number)));
         shards.truncate(count);
         for shard in &shards {
             if let Some(held) = self.held.get_mut(shard) {
@@ -651,7 +650,7 @@ impl Member {
                 free.push((shard, self.pool.weight(worker, Some(shard))));
             }
         }
-        free.sort_by_key(|&(_, weight)| Reverse(weight));
+        free.order_by_key(|&(_, weight)| Reverse(weight));
         for (shard, _) in free {
             if self.held.len() >= share {
                 break;

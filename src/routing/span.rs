@@ -12,12 +12,14 @@ use crate::types::{Interval, Point};
 /// its slots.
 ///
 /// ```
+/// # #[cfg(feature = "node")] {
 /// use tenure::node::Span;
 ///
 /// let (left, right) = Span::keys("a", "").split_at_key("m").expect("it is inside");
 /// assert_eq!(left.to_string(), r#"keys "a".."m""#);
 /// assert_eq!(left.join(&right), Some(Span::keys("a", "")));
 /// assert_eq!(Span::from(7), Span::slots(7..8));
+/// # }
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span {

@@ -13,7 +13,7 @@ use super::local::Local;
 use super::release::Ended;
 use super::{BucketWord, Handle, Head, Name, Table, WALK_CHECK};
 use crate::Key;
-use crate::types::{Tick, Token};
+use crate::types::{SharedSort, Tick, Token};
 
 /// A lease found in its bucket. The bucket's word was the same before and after the walk. The
 /// deadline of the lease may have passed.
@@ -242,7 +242,7 @@ impl<L: Layout> Table<L> {
                 .iter()
                 .all(|lease| self.is_still_held(lease.cell, lease.state))
             {
-                all.sort_by_key(|lease| lease.contents.token);
+                all.order_by_key(|lease| lease.contents.token);
                 return (all, end.is_err_and(|end| end.marked));
             }
         }

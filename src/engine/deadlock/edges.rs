@@ -6,7 +6,7 @@ use crate::snapshot::WaitEdge;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
-use crate::types::{Key, Token};
+use crate::types::{Key, SharedSort, Token};
 
 /// A transaction in the way of a waiter.
 pub(crate) struct Obstacle {
@@ -49,7 +49,7 @@ impl<L: Layout> WaitHandler<'_, L> {
         let _postponed = postpone();
         let mut waiters = self.all();
         let mut edges = vec![];
-        waiters.sort_by_key(|waiter| waiter.number());
+        waiters.order_by_key(|waiter| waiter.number());
         let now = self.engine.time.now();
         for waiter in &waiters {
             let blockers = self.blockers(waiter, BlockerQuery::Edges, usize::MAX);
@@ -57,7 +57,7 @@ impl<L: Layout> WaitHandler<'_, L> {
             for blocker in &blockers.unwrap_or_default() {
                 owners.push(blocker.owner());
             }
-            owners.sort_unstable();
+            owners.order();
             owners.dedup();
             for owner in owners {
                 edges.push(WaitEdge {

@@ -8,7 +8,7 @@ use foldhash::fast::RandomState;
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
-use crate::types::OwnerId;
+use crate::types::{OwnerId, SharedSort};
 
 /// With fewer owners than this, the waiters that have ended are not swept.
 const FEW: usize = 16;
@@ -101,7 +101,7 @@ impl Owners {
         });
         self.several = several;
         // The order decides which cycle is found, so it has to be the same in each run.
-        others.sort_by_key(|other| other.number());
+        others.order_by_key(|other| other.number());
         others
     }
 }

@@ -1,27 +1,24 @@
 //! Snapshots of keys, with their holders and waiters.
 
-use std::collections::{BTreeMap, btree_map::Entry};
-
 use super::{Scan, Scanned};
 use crate::engine::lease_times;
 use crate::queue::KeyQueue;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, WaiterSnapshot};
 use crate::table::{Contents, Layout};
-use crate::types::{FencingToken, Key, Timestamp};
+use crate::types::{FencingToken, Key, SharedSort, SlabMap, Timestamp};
 
 impl<L: Layout> Scan<'_, L> {
     /// Snapshots of all keys that are held, waited for or under a lock-delay, in their order.
     pub(crate) fn snapshot(self) -> Vec<KeySnapshot> {
-        let mut keys: BTreeMap<Key, KeySnapshot> = BTreeMap::new();
+        let mut keys: SlabMap<Key, KeySnapshot> = SlabMap::new();
         self.all(&mut |part, now| {
             let found = match part {
                 Scanned::Lease(lease) => self.plain_snapshot(lease, now),
                 Scanned::Queue(key, queue) => self.queue_snapshot(key, queue, now),
             };
-            match keys.entry(found.key) {
-                Entry::Vacant(entry) => _ = entry.insert(found),
-                Entry::Occupied(entry) => {
-                    let key = entry.into_mut();
+            match keys.get_mut(&found.key) {
+                None => _ = keys.insert(found.key, found),
+                Some(key) => {
                     key.holders.extend(found.holders);
                     key.waiters.extend(found.waiters);
                     key.delayed = key.delayed.max(found.delayed);
@@ -32,7 +29,7 @@ impl<L: Layout> Scan<'_, L> {
         let mut keys: Vec<KeySnapshot> = keys.into_values().collect();
         keys.retain(|key| !key.is_empty());
         for key in &mut keys {
-            key.holders.sort_by_key(|holder| holder.token);
+            key.holders.order_by_key(|holder| holder.token);
         }
         keys
     }

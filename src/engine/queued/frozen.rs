@@ -25,7 +25,7 @@ use crate::routing::NotServed;
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
 use crate::table::Layout;
-use crate::types::{Key, Loss, Tick, Timestamp, Token};
+use crate::types::{Key, Loss, SharedSort, Tick, Timestamp, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Visits the leases of a key for a cut, and makes sure that their releases are noted
@@ -70,7 +70,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                     watched.push((key, signals));
                 }
             }
-            watched.sort_by_key(|(key, _)| *key);
+            watched.order_by_key(|(key, _)| *key);
             for (key, signals) in watched {
                 if is_selected(key) {
                     for signal in signals {

@@ -6,7 +6,7 @@ use crate::engine::Seen;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Holder, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Contents, Ended, Handle, Layout, Name, RenewalFailure};
-use crate::types::{Loss, Tick, Token};
+use crate::types::{Loss, SharedSort, Tick, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Runs `f` on a live lease that the queue holds, and then serves the queue. `None` if the
@@ -185,7 +185,7 @@ impl<L: Layout> LockedKey<'_, L> {
             for holder in queue.holders.iter() {
                 seen.push(Seen::reported(&base.time, key, holder));
             }
-            seen.sort_by_key(|seen| seen.contents.token);
+            seen.order_by_key(|seen| seen.contents.token);
         }
         seen
     }

@@ -15,7 +15,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::queue::{Request, Shortage};
 use crate::table::Layout;
-use crate::types::Token;
+use crate::types::{SharedSort, Token};
 
 impl Shortage {
     /// The shortage behind `error`, if it ends without any action of the caller.
@@ -117,7 +117,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 stripe.wants_authority = turns.len() > before;
             }
         }
-        turns.sort_unstable();
+        turns.order();
         for (_, key) in turns {
             self.serve_key(key);
         }

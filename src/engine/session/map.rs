@@ -13,7 +13,7 @@ use crate::engine::thread_state::set_signals;
 use crate::queue::SessionCore;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
-use crate::types::{HolderId, Loss, OwnerId};
+use crate::types::{HolderId, Loss, OwnerId, SharedSort};
 
 impl Sessions {
     pub(in crate::engine) fn new() -> Self {
@@ -123,7 +123,7 @@ impl Sessions {
                 all.push(Arc::clone(core));
             }
         }
-        all.sort_by_key(|core| core.id);
+        all.order_by_key(|core| core.id);
         all
     }
 
@@ -134,7 +134,7 @@ impl Sessions {
             let taken = std::mem::take(&mut *shard.lock());
             all.extend(taken.into_values());
         }
-        all.sort_by_key(|core| core.id);
+        all.order_by_key(|core| core.id);
         let mut wakes = vec![];
         for session in all {
             session.close();

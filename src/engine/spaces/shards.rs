@@ -20,7 +20,7 @@ use crate::queue::{LockName, RangeLock, Waiter};
 use crate::routing::{Gate, NotServed, Router, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
-use crate::types::{Epoch, Interval, Key, Loss, OwnerId, Tick};
+use crate::types::{Epoch, Interval, Key, Loss, OwnerId, SharedSort, Tick};
 
 /// How often the node asks whether a lock that has left still has its transaction here.
 const ROUTE_CHECK: std::time::Duration = std::time::Duration::from_secs(60);
@@ -519,7 +519,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             }
         }
         // In an order that is the same in each run.
-        waiters.sort_by_key(|waiter| waiter.number());
+        waiters.order_by_key(|waiter| waiter.number());
         waiters
     }
 

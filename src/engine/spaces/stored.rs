@@ -7,8 +7,6 @@
 //! *stray*. It moves into its space when that is first named. A range then covers the whole space,
 //! so that it excludes all that it did.
 
-use std::collections::BTreeMap;
-
 use super::shards::positions_of;
 use super::{LockedSpace, SpaceHandler, contents};
 use crate::checkpoint::{Bounds, SavedRange};
@@ -20,7 +18,7 @@ use crate::queue::{LockName, RangeLock};
 use crate::routing::Span;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, SpaceRange, WaiterSnapshot};
 use crate::table::Layout;
-use crate::types::{FencingToken, Interval, Key, Loss, Tick, Timestamp};
+use crate::types::{FencingToken, Interval, Key, Loss, SharedSort, SlabMap, Tick, Timestamp};
 
 impl<L: Layout> SpaceHandler<'_, L> {
     /// All live locks. Each space is read at one moment.
@@ -35,7 +33,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Adds a snapshot of each position and range that is locked or waited for.
-    pub(in crate::engine) fn snapshot(self, keys: &mut BTreeMap<Key, KeySnapshot>) {
+    pub(in crate::engine) fn snapshot(self, keys: &mut SlabMap<Key, KeySnapshot>) {
         self.with_each(&mut |locked| locked.snapshot(keys));
     }
 
@@ -47,7 +45,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 saved.push(locked.save(name, lock, now));
             }
         });
-        saved.sort_by_key(SavedRange::name);
+        saved.order_by_key(SavedRange::name);
         saved
     }
 
@@ -73,7 +71,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 saved.push(range);
             }
         });
-        saved.sort_by_key(SavedRange::name);
+        saved.order_by_key(SavedRange::name);
         saved
     }
 
@@ -151,7 +149,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 /// Adds another part of the same lock. Its holder was promised the deadline and the mode of each.
 fn join(lock: &mut RangeLock, other: &RangeLock) {
     let mut parts = [lock.intervals(), other.intervals()].concat();
-    parts.sort_unstable();
+    parts.order();
     lock.parts = Some(parts);
     if lock.missing().is_empty() && lock.whole == other.whole {
         lock.parts = None;
@@ -185,7 +183,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     #[inline(never)]
     fn snapshot_of<'k>(
         &self,
-        keys: &'k mut BTreeMap<Key, KeySnapshot>,
+        keys: &'k mut SlabMap<Key, KeySnapshot>,
         key: Key,
         interval: &Interval,
         is_numeric: bool,
@@ -200,7 +198,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         })
     }
 
-    fn snapshot(&self, keys: &mut BTreeMap<Key, KeySnapshot>) {
+    fn snapshot(&self, keys: &mut SlabMap<Key, KeySnapshot>) {
         for ((key, token), lock) in self.local_locks() {
             let found = self.snapshot_of(keys, key, &lock.whole, lock.is_numeric);
             found.holders.push(HolderSnapshot {
@@ -216,7 +214,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             });
         }
         let mut waiters: Vec<_> = self.state.table.waiters().collect();
-        waiters.sort_by_key(|(waiter, ask)| (!ask.passes, waiter.number()));
+        waiters.order_by_key(|(waiter, ask)| (!ask.passes, waiter.number()));
         for (waiter, ask) in waiters {
             let found = self.snapshot_of(keys, waiter.key(), &ask.interval, ask.is_numeric);
             found.waiters.push(WaiterSnapshot {

@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 
 use super::Coordinator;
 use crate::node::wire::{Digest, Indexes, Item, MOST_BYTES, MOST_ITEMS, Summary};
+use crate::types::SharedSort;
 
 /// How the items of a batch travel.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,7 +85,7 @@ impl Coordinator {
         }
         // An end by name would spoil a summary that comes after it. And other nodes work on their
         // requests while this one does.
-        batches.sort_by_key(|batch| (batch.form, batch.node == Some(self.origin)));
+        batches.order_by_key(|batch| (batch.form, batch.node == Some(self.origin)));
     }
 
     /// The node of an item that travels by its name.

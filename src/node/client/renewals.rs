@@ -20,7 +20,7 @@ use crate::engine::ticks::nanos;
 use crate::error::TransactionError;
 use crate::node::wire::Op;
 use crate::sync::Arc;
-use crate::types::{Nanos, Timestamp};
+use crate::types::{Nanos, SharedSort, Timestamp};
 
 /// A call comes early by this part of the time before it, at most.
 const EARLIEST: u64 = 8;
@@ -181,7 +181,7 @@ impl Coordinator {
         }
         // Origins are random, and a simulation has to replay.
         let mut groups: Vec<_> = groups.into_iter().collect();
-        groups.sort_by_key(|(_, holders)| holders[0].begun);
+        groups.order_by_key(|(_, holders)| holders[0].begun);
         for ((ttl, _), holders) in groups {
             let this = Arc::clone(&holders[0].coordinator);
             Arc::clone(&this).start(Box::pin(async move {

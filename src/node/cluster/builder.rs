@@ -22,7 +22,7 @@ use crate::manager::remote::never_wait_on_this_thread;
 use crate::node::network::{Bound, Network};
 use crate::node::telemetry::MemberProbe;
 use crate::node::{Node, NodeBuilder, Routing, Span};
-use crate::types::Epoch;
+use crate::types::{Epoch, SharedSort};
 
 const DEFAULT_SHARDS: u32 = 64;
 const SHORTEST_TERM: Duration = Duration::from_millis(10);
@@ -489,7 +489,7 @@ impl Shards {
             };
             require(fits, "all spans must fit the node's routing")?;
         }
-        spans.sort_by(|one, other| bounds(one).cmp(&bounds(other)));
+        spans.order_by(|one, other| bounds(one).cmp(&bounds(other)));
         require(
             are_in_order(&spans),
             "spans must not be empty, and must not overlap",

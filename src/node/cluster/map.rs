@@ -46,21 +46,20 @@ pub(super) mod records;
 pub(super) mod restarts;
 pub(super) mod spread;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::record::{Phase, Record, bounds};
 use self::records::Records;
 use super::{ClusterError, SessionId};
 use crate::node::cluster_id;
-use crate::types::Epoch;
+use crate::types::{Epoch, SlabMap};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Map {
     pub(crate) settings: Settings,
     /// The members have changed, and the shards have yet to be spread evenly.
     pub(crate) is_uneven: bool,
-    pub(crate) members: BTreeMap<SessionId, Membership>,
+    pub(crate) members: SlabMap<SessionId, Membership>,
     pub(crate) shards: Records,
 }
 

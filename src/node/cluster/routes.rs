@@ -6,6 +6,7 @@ use super::SessionId;
 use super::map::Map;
 use super::map::record::{Phase, Record};
 use crate::node::Span;
+use crate::types::SharedSort;
 
 /// The members and shards of a cluster, as one member last read them. Cheap to clone; it never
 /// changes.
@@ -102,7 +103,7 @@ impl Routes {
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         let mut members: Vec<_> = self.map.members.values().collect();
-        members.sort_by_key(|member| member.joined);
+        members.order_by_key(|member| member.joined);
         let members = members.into_iter().map(|member| Member {
             address: member.address.clone(),
             is_leaving: member.is_leaving,

@@ -1,6 +1,5 @@
 //! Records move with their shards. Locks also pass from a guard to records, and back.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -21,7 +20,7 @@ use crate::node::released_locks::Released;
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::{Arc, Ordering};
-use crate::types::{HolderId, Mode, OwnerId, Timestamp};
+use crate::types::{HolderId, Mode, OwnerId, SharedSort, SlabMap, Timestamp};
 
 /// The changes of a transaction that its record has brought to this node.
 #[derive(Default)]
@@ -141,7 +140,7 @@ impl Holders {
         engine: &Engine,
         shard: &Arc<Shard>,
         saved: &SavedTransaction,
-        homes: &BTreeMap<LockName, Span>,
+        homes: &SlabMap<LockName, Span>,
     ) -> Imported {
         let transactions = engine.transactions();
         let id = saved.id;
@@ -284,7 +283,7 @@ impl Holders {
                 wounded.push(id);
             }
         }
-        wounded.sort_unstable();
+        wounded.order();
         for id in wounded {
             self.call_if_known(engine, id, |_| ());
         }
@@ -303,8 +302,8 @@ impl Holders {
         let mut book = shard.lock();
         book.state = State::Exported;
         let mut ids: Vec<_> = book.records.iter().map(|(id, _)| id).collect();
-        let mut saved = BTreeMap::new();
-        ids.sort_unstable();
+        let mut saved = SlabMap::new();
+        ids.order();
         for id in ids {
             book.catch_up(id);
             // The next leader has to know it also without a lock, so that it refuses late steps.
@@ -459,7 +458,7 @@ fn is_live(engine: &Engine, lock: LockName) -> bool {
 
 fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> SavedTransaction {
     let mut locks: Vec<_> = record.locks().iter().collect();
-    locks.sort_by_key(|lock| lock.key);
+    locks.order_by_key(|lock| lock.key);
     let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());
     let time = &engine.time;
     let core = &record.core;

@@ -13,7 +13,7 @@ use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::{FIRST_HOLD, Handle, HeldName};
-use crate::types::{Key, Mode, Tick, Timestamp, Token};
+use crate::types::{Key, Mode, SharedSort, Tick, Timestamp, Token};
 
 /// A record with more locks has an index.
 const FEW: usize = 16;
@@ -78,7 +78,7 @@ impl Lock {
     /// One that was granted elsewhere. It is found by its token, and any image may have it.
     pub(super) fn adopted(engine: &Engine, name: LockName, mut steps: Steps) -> Self {
         let (key, token) = name;
-        steps.sort_by_key(|step| step.0);
+        steps.order_by_key(|step| step.0);
         let granted = Acquired {
             handle: Handle::queued(Mode::Exclusive.code(), FIRST_HOLD),
             token,
@@ -466,7 +466,7 @@ impl Record {
                 .filter(|lock| lock.steps.iter().any(|step| steps.contains(&step.0)))
                 .collect(),
         };
-        locks.sort_by_key(|lock| (lock.token, lock.key));
+        locks.order_by_key(|lock| (lock.token, lock.key));
         locks.dedup_by_key(|lock| lock.key);
         locks.into_iter().map(|lock| lock.key).collect()
     }

@@ -18,7 +18,7 @@ use crate::queue::{LockName, TransactionCore};
 use crate::sync::Arc;
 use crate::table::Name;
 use crate::transaction::handler::{lost, moved};
-use crate::types::{HolderId, Key, Tick, Token};
+use crate::types::{HolderId, Key, SharedSort, Tick, Token};
 
 /// A request renews so many locks for each one that it names, at most. A call for a large record
 /// takes many requests, and would otherwise take time in the square of its locks.
@@ -129,7 +129,7 @@ impl Address<'_> {
     ) -> Vec<Finding> {
         let op = request.op;
         let mut shards: Shards = pieces.iter().map(|own| Arc::clone(&own.shard)).collect();
-        shards.sort_by(|one, other| one.span.start().cmp(other.span.start()));
+        shards.order_by(|one, other| one.span.start().cmp(other.span.start()));
         shards.dedup_by_key(|shard| Arc::as_ptr(shard));
         self.evaluate(|call| match op {
             Op::Commit => call.commit_named(&shards, pieces),

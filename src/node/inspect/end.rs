@@ -4,7 +4,6 @@
 //! gets the end of both, as if their coordinator had sent it. Moves and journals then carry these
 //! ends like any others, and they refuse later requests.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::messages::{Counts, Ending, IfPrepared, SPAN_BYTES};
@@ -17,7 +16,7 @@ use crate::node::holder_records::Shard;
 use crate::queue::{Phase, SessionCore};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
-use crate::types::HolderId;
+use crate::types::{HolderId, SharedSort, SlabMap};
 
 /// A shard refuses the requests of the holder for so long at least.
 const MEMORY: Duration = Duration::from_secs(300);
@@ -52,7 +51,7 @@ pub(super) fn carry_out(
     // Afterwards: a shard that still serves was not exported without the ends.
     shards.retain(|shard| has_session_ended && shard.has_ended(id));
 
-    let mut by_journal = BTreeMap::<_, Vec<_>>::new();
+    let mut by_journal = SlabMap::<_, Vec<_>>::new();
     for shard in shards {
         let serial = shard.logged().map(|(log, _)| log.serial);
         by_journal.entry(serial).or_default().push(shard);
@@ -97,7 +96,7 @@ fn count_session(engine: &Engine, core: &SessionCore, counts: &mut Counts) {
     let mut leases = book.all_leases();
     let waiters = book.waiters.clone();
     drop(book);
-    leases.sort_unstable();
+    leases.order();
     leases.dedup();
     // It still lists those that have left with their shards.
     leases.retain(|&(key, token)| {

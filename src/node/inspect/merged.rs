@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry as Slot;
 
 use super::found::{Deadlock, HotKey, Lock, Row};
 use super::messages::{Census, Counts, Findings, Item, Question};
-use crate::types::Key;
+use crate::types::{Key, SharedSort, SlabMap};
 
 /// The most deadlocks of a list.
 const MOST_DEADLOCKS: usize = 64;
@@ -22,14 +22,14 @@ pub(super) struct Merged {
     pub(super) hot: Vec<HotKey>,
     /// The newest first.
     pub(super) deadlocks: Vec<Deadlock>,
-    pub(super) names: BTreeMap<Key, Vec<u8>>,
+    pub(super) names: SlabMap<Key, Vec<u8>>,
     /// By the numbers of their requests.
-    pub(super) counts: BTreeMap<u64, Counts>,
+    pub(super) counts: SlabMap<u64, Counts>,
 }
 
 /// Puts the hottest keys first.
 pub(super) fn sort_by_heat(keys: &mut [HotKey]) {
-    keys.sort_by_key(|hot| (Reverse((hot.waiters, hot.longest_wait)), hot.key.key));
+    keys.order_by_key(|hot| (Reverse((hot.waiters, hot.longest_wait)), hot.key.key));
 }
 
 impl Merged {
@@ -55,7 +55,7 @@ impl Merged {
                     }
                 }
                 self.deadlocks
-                    .sort_by_key(|own| (own.age, Reverse(own.identity)));
+                    .order_by_key(|own| (own.age, Reverse(own.identity)));
                 self.deadlocks.truncate(MOST_DEADLOCKS);
             }
             Question::Names(_) => self.names.extend(findings.names),

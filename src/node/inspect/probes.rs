@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use super::messages::{Hint, Located, MOST_HINTS};
 use super::spans::Spans;
 use crate::routing::Span;
+use crate::types::SharedSort;
 
 /// After an answer, so many gaps are tried at once.
 const FIRST_GAPS: usize = 4;
@@ -103,7 +104,7 @@ impl Probes {
             }
         }
         self.rounds += 1;
-        probes.sort_unstable();
+        probes.order();
         probes.dedup();
         probes
     }

@@ -14,7 +14,6 @@
 //! *slice*: parts until it has seen some 30,000 locks. It notes only their rows, and then describes
 //! the first of those. The asking node merges the slices, so this one keeps nothing between them.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::format::{size_of_item, size_of_key};
@@ -31,7 +30,7 @@ use crate::node::holder_records::{Holders, Recorded};
 use crate::queue::{LockName, Phase, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
-use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId, Token};
+use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId, SlabMap, Token};
 
 /// A slice ends after so many locks and empty parts.
 const SLICE: usize = 1 << 15;
@@ -278,7 +277,7 @@ fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Find
 /// The keys in these spans that have the most waiters.
 pub(super) fn hot_keys(node: &Node, spans: &Spans, limit: usize) -> Vec<HotKey> {
     let engine = node.engine();
-    let mut by_key = BTreeMap::<Key, Vec<Arc<Waiter>>>::new();
+    let mut by_key = SlabMap::<Key, Vec<Arc<Waiter>>>::new();
     for waiter in engine.waits().all() {
         by_key.entry(waiter.key()).or_default().push(waiter);
     }

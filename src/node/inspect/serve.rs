@@ -1,7 +1,5 @@
 //! A node's replies to inspections. Each takes a bounded time, and waits for nothing.
 
-use std::collections::BTreeMap;
-
 use super::found::{Deadlock, KeyName, LONGEST_NAME};
 use super::messages::{
     Body, Findings, Hint, ITEM_BYTES, Located, MOST_HINTS, MOST_WAITS, Question, Reply, Request,
@@ -13,7 +11,7 @@ use crate::node::Node;
 use crate::node::holder_records::Shard;
 use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
-use crate::types::Key;
+use crate::types::{Key, SlabMap};
 
 /// A node gets so many hints, in case some of its shards have moved.
 const HINTS_PER_NODE: usize = 3;
@@ -84,7 +82,7 @@ pub(super) fn locate(node: &Node, position: &[u8]) -> Located {
     let serves = spans_of(&shards);
     let mut hints = vec![];
     let mut add = |places: Vec<(Span, u64)>, names_leaders: bool| {
-        let mut by_node = BTreeMap::<u64, Vec<Span>>::new();
+        let mut by_node = SlabMap::<u64, Vec<Span>>::new();
         for (span, name) in places {
             if !serves.has(span.start()) && span.start().len() <= LONGEST_NAME {
                 by_node.entry(name).or_default().push(span);

@@ -1,6 +1,6 @@
 //! What a node keeps for inspections: the replies to its own, and the ends that it carries out.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
 use super::messages::{Counts, Reply, RequestId};
@@ -10,6 +10,7 @@ use crate::node::holder_records::Shard;
 use crate::routing::Span;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
+use crate::types::SlabMap;
 
 /// Further replies are dropped until the broadcast has taken these. Their requests are retried.
 const MOST_REPLIES: usize = 1024;
@@ -23,7 +24,7 @@ pub(in crate::node) type Atlas = Arc<dyn Fn() -> Vec<(Span, u64)> + Send + Sync>
 #[derive(Default)]
 pub(in crate::node) struct Inspections {
     /// By the numbers of their broadcasts.
-    inboxes: Mutex<BTreeMap<u64, Inbox>>,
+    inboxes: Mutex<SlabMap<u64, Inbox>>,
     ends: Mutex<VecDeque<(RequestId, Arc<End>)>>,
     pub(super) atlas: Mutex<Option<Atlas>>,
 }

@@ -16,7 +16,7 @@ use super::row::{Patch, Row};
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::queue::{LockName, Phase, Steps};
 use crate::routing::{Routing, Span};
-use crate::types::{Epoch, HolderId, Key, Nanos, Timestamp, Token};
+use crate::types::{Epoch, HolderId, Key, Nanos, SharedSort, Timestamp, Token};
 
 /// One entry of the log, or a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -292,7 +292,7 @@ impl Section {
 /// Leaves the steps in their order, and joins those that meet.
 fn add_undone(undone: &mut Vec<Range<u64>>, others: Vec<Range<u64>>) {
     undone.extend(others);
-    undone.sort_by_key(|steps| steps.start);
+    undone.order_by_key(|steps| steps.start);
     undone.dedup_by(|next, before| {
         let meets = next.start <= before.end;
         if meets {

@@ -4,7 +4,6 @@
 //! The replicas lag by different amounts. So of two logs that list a span, that with the higher
 //! epoch counts.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use super::error::LogError;
@@ -17,7 +16,7 @@ use super::shared::Shared;
 use super::state::State;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Mutex;
-use crate::types::{Epoch, Timestamp};
+use crate::types::{Epoch, SlabMap, Timestamp};
 
 /// No other lock is taken under this one.
 #[derive(Debug, Default)]
@@ -26,19 +25,19 @@ pub(in crate::node) struct Directory(Mutex<Logs>);
 #[derive(Debug, Default)]
 struct Logs {
     /// By the id of the log.
-    leaders: BTreeMap<u64, Option<u64>>,
+    leaders: SlabMap<u64, Option<u64>>,
     /// The spans that the replicas were built with, and the ids of their logs.
     given: SpanMap<u64>,
     owners: SpanMap<Owner>,
     liveness: Liveness,
     /// By the id of the log.
-    replicas: BTreeMap<u64, Weak<Shared>>,
+    replicas: SlabMap<u64, Weak<Shared>>,
     /// The identities of those that have applied a claim.
-    identities: BTreeMap<u64, u64>,
+    identities: SlabMap<u64, u64>,
     /// Counts the changes of `given` and `identities`.
     generation: u64,
     /// By the address of the peer.
-    announced: BTreeMap<String, Founders>,
+    announced: SlabMap<String, Founders>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -219,7 +218,7 @@ impl Directory {
         if before.iter().eq(founders.iter()) {
             return;
         }
-        let mut concerned = BTreeMap::new();
+        let mut concerned = SlabMap::new();
         for (span, other) in before.iter().chain(founders.iter()) {
             for (_, log) in logs.given.overlapping(span) {
                 // Only these: a replica that is applying an entry holds up the network's thread.

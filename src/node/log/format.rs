@@ -17,8 +17,6 @@
 //! are `u64`, a flag is a byte, a map is a sorted list of pairs, and bytes are a string that shares
 //! nothing.
 
-use std::collections::BTreeMap;
-
 use super::entry::{
     Action, Attempt, Body, Claim, Command, Entry, Message, Peer, Piece, Receipt, Tip,
 };
@@ -28,7 +26,7 @@ use super::transit::{Arrival, Departure};
 use crate::node::Node;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::routing::{Routing, ShardError, Span, SpanMap};
-use crate::types::{Epoch, Timestamp};
+use crate::types::{Epoch, SlabMap, Timestamp};
 
 const FORMAT: u32 = 101;
 const FRAME: Frame = Frame {
@@ -301,8 +299,8 @@ impl<'b> Parser<'b> {
         &mut self,
         key: impl Fn(&mut Self) -> Option<K>,
         value: impl Fn(&mut Self) -> Option<V>,
-    ) -> Option<BTreeMap<K, V>> {
-        let mut map = BTreeMap::new();
+    ) -> Option<SlabMap<K, V>> {
+        let mut map = SlabMap::new();
         for _ in 0..self.number()? {
             map.insert(key(self)?, value(self)?);
         }

@@ -13,15 +13,15 @@
 //! leader, and now and then in any case (`candidate.rs`). This only delays probes, so safety does
 //! not depend on it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::proposal::Timer;
-use crate::types::Timestamp;
+use crate::types::{SlabMap, Timestamp};
 
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
     /// By the name of the leader.
-    last: BTreeMap<u64, LastSeen>,
+    last: SlabMap<u64, LastSeen>,
     /// The logs whose leader a caller has looked for since it was last seen.
     wanted: BTreeSet<u64>,
 }
@@ -40,7 +40,7 @@ impl Liveness {
         log: u64,
         leader: u64,
         at: Timestamp,
-        leaders: &BTreeMap<u64, Option<u64>>,
+        leaders: &SlabMap<u64, Option<u64>>,
     ) {
         self.wanted.remove(&log);
         let last_seen = LastSeen {

@@ -1,17 +1,16 @@
 //! The leader's work on the shards that have left: it sends their pieces (`transit.rs`).
 
-use std::collections::BTreeMap;
-
 use super::change::Reply;
 use super::entry::{Message, Peer};
 use super::error::LogError;
 use super::proposal::{PendingProposal, Proposal, Timer};
 use super::setup::Setup;
 use super::state::State;
+use crate::types::SlabMap;
 
 /// One for each departure in the state, by its target.
 #[derive(Default)]
-pub(super) struct Shipments(BTreeMap<Peer, Shipment>);
+pub(super) struct Shipments(SlabMap<Peer, Shipment>);
 
 #[derive(Default)]
 struct Shipment {

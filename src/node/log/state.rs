@@ -1,13 +1,11 @@
 //! The replicated state of a log besides its locks. It follows from the entries alone.
 
-use std::collections::BTreeMap;
-
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::entry::{Action, Claim, Peer, Tip};
 use super::transit::{Arrival, Departure};
 use crate::routing::{Span, SpanMap};
-use crate::types::Epoch;
+use crate::types::{Epoch, SlabMap};
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -28,9 +26,9 @@ pub(super) struct State {
     /// The spans that have left, and have not come back.
     pub(super) left: SpanMap<Left>,
     /// By the target.
-    pub(super) departures: BTreeMap<Peer, Departure>,
+    pub(super) departures: SlabMap<Peer, Departure>,
     /// By the identity of the source.
-    pub(super) arrivals: BTreeMap<u64, Arrival>,
+    pub(super) arrivals: SlabMap<u64, Arrival>,
 }
 
 #[derive(Clone, Copy, Debug)]

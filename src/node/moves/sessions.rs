@@ -1,6 +1,5 @@
 //! Sessions in exports and imports.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::checkpoint::{Content, Saved};
@@ -11,7 +10,7 @@ use crate::queue::{LockName, SessionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Wide;
-use crate::types::HolderId;
+use crate::types::{HolderId, SlabMap};
 
 impl SessionCore {
     /// Its leases in an export, sorted. Takes time in the number of those that have moved or of the
@@ -61,7 +60,7 @@ impl SessionHandler<'_, Wide> {
     ) -> Vec<SavedSession> {
         let time = &self.engine.time;
         let now = time.now();
-        let mut cores = BTreeMap::new();
+        let mut cores = SlabMap::new();
         for &id in recorded {
             if let Some(core) = self.engine.sessions.with_id(id) {
                 cores.insert(id, core);

@@ -1,7 +1,7 @@
 //! The transactions of guards in exports. The next node makes a record of each. If the shard comes
 //! back, the guard takes its locks again.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
@@ -10,7 +10,7 @@ use crate::checkpoint::Content;
 use crate::node::export_content::{Exported, SavedTransaction};
 use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
 use crate::transaction::handler::TransactionHandler;
-use crate::types::{HolderId, OwnerId, Timestamp};
+use crate::types::{HolderId, OwnerId, SlabMap, Timestamp};
 
 impl TransactionHandler<'_> {
     /// The transactions whose guards have a lock in the content.
@@ -19,11 +19,11 @@ impl TransactionHandler<'_> {
         content: &Content,
         hints: Option<&Publishers>,
     ) -> Vec<SavedTransaction> {
-        let mut by_owner = BTreeMap::<OwnerId, Vec<LockName>>::new();
+        let mut by_owner = SlabMap::<OwnerId, Vec<LockName>>::new();
         for lease in content.by_lease().map(|holds| &holds[0]) {
             by_owner.entry(lease.owner).or_default().push(lease.name());
         }
-        let mut cores = BTreeMap::new();
+        let mut cores = SlabMap::new();
         for (&owner, leases) in &by_owner {
             for core in self.engine.transactions.publishers(owner, leases, hints) {
                 cores.insert(core.id, core);

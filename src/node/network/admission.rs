@@ -4,13 +4,15 @@
 //! client, nor the files that the process needs for its store. A handshake is never refused: at the
 //! limit, it ends the oldest one from the host that has the most.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
+
+use crate::types::SlabMap;
 
 const MOST_CONNECTIONS: usize = 10_000;
 const MOST_HANDSHAKES: usize = 512;
@@ -25,7 +27,7 @@ pub(super) struct Admission {
 struct Handshakes {
     count: u64,
     /// By their numbers.
-    open: BTreeMap<u64, (IpAddr, CancellationToken)>,
+    open: SlabMap<u64, (IpAddr, CancellationToken)>,
 }
 
 /// The place of one handshake.

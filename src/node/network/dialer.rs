@@ -13,7 +13,7 @@
 //! All changes are made under the lock of `links`, which then publishes a new [`Table`]. A call
 //! reads only that. The node is never called under the lock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,6 +39,7 @@ use crate::node::log::{Directory, Founders};
 use crate::node::pacing::{backoff, jitter};
 use crate::node::transport::Sender;
 use crate::node::{Forwarded, Node};
+use crate::types::SlabMap;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -80,7 +81,7 @@ pub(super) struct Dialer {
 
 #[derive(Default)]
 struct Links {
-    states: BTreeMap<Arc<str>, State>,
+    states: SlabMap<Arc<str>, State>,
     given: Vec<Arc<str>>,
     lineage: Lineage,
     known_logs: KnownLogs,

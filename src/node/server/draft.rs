@@ -12,6 +12,7 @@ use crate::engine::seam::Commit;
 use crate::node::holder_records::Shard;
 use crate::node::wire::{Reply, Request, Verdict};
 use crate::sync::Arc;
+use crate::types::SharedSort;
 
 /// A shard with a journal on which a verdict relies.
 pub(super) struct Reliance {
@@ -48,7 +49,7 @@ impl Draft {
         } = self;
         let serial = |reliance: &Reliance| reliance.shard.logged().map(|(log, _)| log.serial);
         if !reliances.is_sorted_by_key(serial) {
-            reliances.sort_unstable_by_key(serial);
+            reliances.order_by_key(serial);
         }
         let mut first = 0;
         for of_log in reliances.chunk_by(|one, next| serial(one) == serial(next)) {

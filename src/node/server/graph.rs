@@ -14,7 +14,7 @@ use crate::node::wire::waits::{Break, Edge, Graph, Question, Search, Stamp, Wait
 use crate::node::wire::{Found, Item};
 use crate::queue::{TransactionCore, Waiter};
 use crate::sync::Arc;
-use crate::types::HolderId;
+use crate::types::{HolderId, SharedSort};
 
 /// No less than the size of a wait or an edge in a message, besides its place.
 const WAIT_BYTES: usize = 96;
@@ -34,7 +34,7 @@ impl Serving<'_> {
         let server = self.server;
         server.stamps.observe(search.sent, self.arrived);
         // The order of ids is not the same in each run.
-        pieces.sort_by_key(|piece| piece.index);
+        pieces.order_by_key(|piece| piece.index);
         let mut listed = Listed::default();
         let mut holders = foldhash::HashSet::default();
         let mut of_items = pieces

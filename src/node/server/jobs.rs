@@ -35,7 +35,7 @@ use crate::node::wire::{Reply, Request, RequestId};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::catch_panic;
 use crate::sync::{Arc, AtomicBool, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::types::Timestamp;
+use crate::types::{SharedSort, Timestamp};
 
 /// A coordinator retries a request several times within this.
 const IDLE: Duration = Duration::from_secs(5);
@@ -122,7 +122,7 @@ impl Jobs {
             shrink(&mut stripe);
         }
         self.limit.remove(taken.len());
-        taken.sort_by_key(|(_, job)| job.number);
+        taken.order_by_key(|(_, job)| job.number);
         taken
     }
 }

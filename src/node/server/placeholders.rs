@@ -16,7 +16,7 @@ use crate::queue::{Order, Waiter};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::transaction::InSpace;
-use crate::types::{HolderId, Timestamp};
+use crate::types::{HolderId, SharedSort, Timestamp};
 
 /// See the head of this file. No waiter joins or leaves under its lock.
 #[derive(Default)]
@@ -97,7 +97,7 @@ impl Placeholders {
         self.is_used.store(!all.is_empty(), Ordering::SeqCst);
         drop(all);
         // In an order that is the same in each run.
-        idle.sort_by_key(|waiter| waiter.number());
+        idle.order_by_key(|waiter| waiter.number());
         for waiter in &idle {
             engine.waits().leave(waiter, None);
         }

@@ -15,7 +15,7 @@ use super::Server;
 use crate::engine::Engine;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
-use crate::types::Key;
+use crate::types::{Key, SharedSort};
 
 /// Enough for a few redirections within a data centre.
 const LENGTH: Duration = Duration::from_millis(20);
@@ -54,7 +54,7 @@ impl RejoinWindows {
     fn end(&self, key: Key) {
         let mut waits = self.open.lock().remove(&key).unwrap_or_default();
         self.count.fetch_sub(1, Ordering::Relaxed);
-        waits.sort_by_key(|&(number, _)| number);
+        waits.order_by_key(|&(number, _)| number);
         wake_all(
             waits
                 .into_iter()

@@ -4,6 +4,7 @@ use super::Server;
 use crate::engine::Engine;
 use crate::node::wire::{Borders, MOST_BYTES, MOST_ITEMS, Reply, Request, Routes};
 use crate::routing::Span;
+use crate::types::SharedSort;
 
 impl Server {
     /// Adds all routes if the request `is_misrouted`, or was meant for another node. `position` is
@@ -76,7 +77,7 @@ impl Server {
             .chain(logged.iter().map(|entry| &entry.0));
         let mut known: Vec<_> = spans.flat_map(|span| [span.start(), span.end()]).collect();
         known.retain(|&border| border > first && rest.has(border));
-        known.sort_unstable();
+        known.order();
         known.dedup();
         for border in known.into_iter().take(MOST_ITEMS - 1) {
             *room = room.saturating_sub(border.len() + 2);

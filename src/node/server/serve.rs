@@ -16,7 +16,7 @@ use crate::node::holder_records::{Address, Piece, Shard, Shards};
 use crate::node::wire::{Borders, Done, Found, Item, MOST_BYTES, Op, Request, Verdict};
 use crate::routing::Routing;
 use crate::sync::Arc;
-use crate::types::{Epoch, FencingToken, HolderId, Nanos, Tick, Timestamp, Token};
+use crate::types::{Epoch, FencingToken, HolderId, Nanos, SharedSort, Tick, Timestamp, Token};
 
 /// With more pieces of ranges, the coordinator asks again for the rest.
 const MOST_PIECES: usize = 1 << 14;
@@ -183,7 +183,7 @@ impl<'r> Serving<'r> {
             }
             deposed != Some(piece.index)
         });
-        pieces.sort_by_key(|piece| piece.item.id);
+        pieces.order_by_key(|piece| piece.item.id);
     }
 
     /// Whether the item has a token of a later epoch, which another leader has granted.

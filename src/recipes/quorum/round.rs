@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::{Claim, NodeError};
 use crate::sync::process::Process;
+use crate::types::SharedSort;
 use crate::{FencingToken, LockManager};
 
 /// The pauses, in milliseconds, before a node that says [`NodeError::NotYet`] is asked again.
@@ -42,7 +43,7 @@ pub(super) fn granted<T>(answers: &Answers<T>) -> impl Iterator<Item = &T> {
 /// The time until which a majority of the leases lasts; `None` if there are too few.
 pub(super) fn deadline(answers: &Answers<Grant>, majority: usize) -> Option<Instant> {
     let mut ends: Vec<Instant> = granted(answers).map(|grant| grant.until).collect();
-    ends.sort_unstable();
+    ends.order();
     ends.into_iter().nth_back(majority - 1)
 }
 

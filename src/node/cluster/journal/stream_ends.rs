@@ -9,16 +9,15 @@
 //! A takeover checks after it has read the dead member's stream. So it never serves less than this
 //! member has seen there.
 
-use std::collections::BTreeMap;
-
 use parking_lot::Mutex;
 
 use crate::node::cluster::map::Map;
 use crate::node::cluster::{SessionId, Store, StoreError};
+use crate::types::SlabMap;
 
 /// The number of each stream's last record. No other lock is taken under this one.
 #[derive(Default)]
-pub(crate) struct StreamEnds(Mutex<BTreeMap<SessionId, u64>>);
+pub(crate) struct StreamEnds(Mutex<SlabMap<SessionId, u64>>);
 
 /// The streams that had records, and have none now.
 pub(crate) struct Gone(Vec<SessionId>);

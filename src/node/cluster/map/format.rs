@@ -30,7 +30,6 @@
 //! If a session is listed twice, its last listing counts. Stored entries may have such a first
 //! listing, whose address is a list of messages that no member reads.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::record::{BlobRange, Bound, Phase, Record, are_in_order, bounds};
@@ -38,7 +37,7 @@ use super::{Map, Membership, Settings};
 use crate::node::Span;
 use crate::node::bytes::{Reader, Writer};
 use crate::node::cluster::SessionId;
-use crate::types::Epoch;
+use crate::types::{Epoch, SlabMap};
 
 const UNEVEN: u8 = 1;
 const MEMBERS: u8 = 2;
@@ -217,8 +216,8 @@ fn read_session(input: &mut Reader<'_>) -> Option<SessionId> {
     SessionId::new(input.number()?)
 }
 
-fn read_members(input: &mut Reader<'_>) -> Option<BTreeMap<SessionId, Membership>> {
-    let mut members = BTreeMap::new();
+fn read_members(input: &mut Reader<'_>) -> Option<SlabMap<SessionId, Membership>> {
+    let mut members = SlabMap::new();
     for _ in 0..input.number()? {
         let session = read_session(input)?;
         let joined = input.number()?;

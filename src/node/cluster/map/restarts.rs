@@ -8,18 +8,18 @@
 //! Each member counts that term on its own clock. Only the placement depends on it, and safety does
 //! not.
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
 use super::Map;
 use crate::Timestamp;
 use crate::node::cluster::SessionId;
+use crate::types::SlabMap;
 
 /// The active members that have a successor at their address, each with the time from which it
 /// counts as alive.
 #[derive(Default)]
-pub(crate) struct Restarts(BTreeMap<SessionId, Timestamp>);
+pub(crate) struct Restarts(SlabMap<SessionId, Timestamp>);
 
 /// Why a member is suspect. The one that is more likely to be alive comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,12 +28,12 @@ pub(crate) enum Suspicion {
     Replaced,
 }
 
-pub(crate) type Suspects = BTreeMap<SessionId, Suspicion>;
+pub(crate) type Suspects = SlabMap<SessionId, Suspicion>;
 
 impl Restarts {
     /// Notes the restarts that the map shows, and returns the members that are suspect now.
     pub(crate) fn suspects(&mut self, map: &Map, now: Timestamp, term: Duration) -> Suspects {
-        let mut last_joined = BTreeMap::new();
+        let mut last_joined = SlabMap::new();
         for member in map.members.values() {
             let joined = last_joined.entry(&member.address).or_insert(0);
             *joined = member.joined.max(*joined);

@@ -7,7 +7,7 @@ use super::Map;
 use super::record::{Phase, Record};
 use super::restarts::{Suspects, Suspicion};
 use crate::node::cluster::SessionId;
-use crate::types::Epoch;
+use crate::types::{Epoch, SharedSort};
 
 /// The number of shards that each active member has once all moves have ended.
 fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
@@ -183,7 +183,7 @@ pub(crate) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: Epoch) {
     let mut total = map.shards.len() - exhausted.count() - kept_by_suspects;
     // A member with more pinned shards than its share gets no quota, and the others divide the
     // rest.
-    candidates.sort_by_key(|candidate| candidate.pins);
+    candidates.order_by_key(|candidate| candidate.pins);
     while let [_, .., last] = &candidates[..]
         && last.pins > total / candidates.len()
     {
@@ -191,7 +191,7 @@ pub(crate) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: Epoch) {
         candidates.pop();
     }
     // The members with the most shards keep the remainder of the division.
-    candidates.sort_by_key(|candidate| Reverse(candidate.load));
+    candidates.order_by_key(|candidate| Reverse(candidate.load));
     let share = total / candidates.len();
     let remainder = total % candidates.len();
     let mut surplus = BTreeMap::new();

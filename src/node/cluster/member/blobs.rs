@@ -1,12 +1,11 @@
 //! Carries the locks of moving shards through the store. A list of items, each after its length, is
 //! cut into the blobs of a [`BlobRange`].
 
-use std::collections::BTreeMap;
-
 use crate::node::bytes::{Reader, append_string};
 use crate::node::cluster::map::record::BlobRange;
 use crate::node::cluster::{MAX_VALUE, SessionId, Store, StoreError};
 use crate::node::{Export, Span};
+use crate::types::SlabMap;
 
 /// The bytes of a blob range that has yet to be stored.
 #[derive(Default)]
@@ -112,9 +111,9 @@ pub(super) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub(super) fn fetch_exports(
     store: &dyn Store,
     blob_range: BlobRange,
-) -> Result<BTreeMap<Span, Export>, StoreError> {
+) -> Result<SlabMap<Span, Export>, StoreError> {
     let bytes = fetch(store, blob_range)?;
-    let mut exports = BTreeMap::new();
+    let mut exports = SlabMap::new();
     for item in items(&bytes) {
         if let Ok(export) = Export::from_bytes(item) {
             exports.insert(export.span().clone(), export);

@@ -7,7 +7,6 @@
 //! A store may lose a blob. So once in a term a member reads its own again, and those that it has
 //! not found.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,12 +15,13 @@ use parking_lot::Mutex;
 use crate::node::cluster::map::Map;
 use crate::node::cluster::{SessionId, Store, StoreError};
 use crate::node::network::Listener;
+use crate::types::SlabMap;
 
 /// The highest number of a blob. The others of a session are removed from the lowest up.
 const ADDRESS_BLOB: u64 = u64::MAX >> 1;
 
 /// `None` for a member that has published none.
-type Addresses = BTreeMap<SessionId, Option<Arc<str>>>;
+type Addresses = SlabMap<SessionId, Option<Arc<str>>>;
 
 pub(crate) struct Direct {
     pub(crate) listener: Listener,

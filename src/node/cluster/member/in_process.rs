@@ -6,7 +6,6 @@
 //! No step has to succeed, since the node retries a call until it is answered. No node is called
 //! under the lock of the list.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -14,10 +13,11 @@ use parking_lot::RwLock;
 use super::shared::Shared;
 use crate::node::cluster::{Memory, SessionId};
 use crate::node::{Forwarded, Span};
+use crate::types::SlabMap;
 
 /// The members that have a session.
 #[derive(Default)]
-pub(crate) struct Members(RwLock<BTreeMap<SessionId, Arc<Shared>>>);
+pub(crate) struct Members(RwLock<SlabMap<SessionId, Arc<Shared>>>);
 
 impl Members {
     pub(super) fn owner_of(&self, span: &Span) -> Option<Arc<Shared>> {

@@ -49,7 +49,6 @@
 //! owner's term for it, and that term is over before a takeover. A move loses no change. So a
 //! takeover need not wait for the sender's term.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -61,17 +60,17 @@ use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{BlobRange, Phase, Record};
 use crate::node::cluster::{SessionId, Store, StoreError};
 use crate::node::{Journal, ShardError, Span};
-use crate::types::Epoch;
+use crate::types::{Epoch, SlabMap};
 use crate::{DurableError, Flush};
 
 pub(super) struct Journaled {
     writer: Arc<Writer>,
     /// The shards that are arriving or recovering, and were given to the writer.
-    adopted: BTreeMap<Span, Adoption>,
+    adopted: SlabMap<Span, Adoption>,
     /// The shards that were handed over, each with the epoch of its next owner. The journal still
     /// has them.
-    departed: BTreeMap<Span, Epoch>,
-    flushes: BTreeMap<Span, LastFlush>,
+    departed: SlabMap<Span, Epoch>,
+    flushes: SlabMap<Span, LastFlush>,
 }
 
 /// The last changes of a shard that is departing at that epoch.
@@ -97,9 +96,9 @@ impl Journaled {
     pub(super) fn new(writer: Arc<Writer>) -> Self {
         Self {
             writer,
-            adopted: BTreeMap::new(),
-            departed: BTreeMap::new(),
-            flushes: BTreeMap::new(),
+            adopted: SlabMap::new(),
+            departed: SlabMap::new(),
+            flushes: SlabMap::new(),
         }
     }
 
@@ -166,7 +165,7 @@ impl Journaled {
         map: &Map,
         records: &[&Record],
     ) {
-        let mut sources = BTreeMap::<_, Vec<_>>::new();
+        let mut sources = SlabMap::<_, Vec<_>>::new();
         for &record in records {
             debug_assert!(record.is_incoming(), "only incoming shards are adopted");
             if self.adoption(record).is_none() {

@@ -19,8 +19,7 @@
 //! it in an entry of its own, as `Changing`. It closes each shard that another entry has taken
 //! first. Only then does the node get a term again.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +37,7 @@ use crate::node::cluster::map::record::{BlobRange, Phase, Record, bounds};
 use crate::node::cluster::{ClusterError, SessionId, Store};
 use crate::node::telemetry::Move;
 use crate::node::{Export, Node, ShardError, Span};
-use crate::types::Epoch;
+use crate::types::{Epoch, SlabMap};
 use crate::{DurableError, Flush, Timestamp};
 
 /// After so many failures in a row to store exports, their moves are cancelled.
@@ -59,15 +58,15 @@ pub(super) struct LocalShards {
     /// The last renewal of the node's term, if that term is lost.
     lost: Option<Timestamp>,
     /// The epoch of each shard that is open or frozen on the node.
-    held: BTreeMap<Span, Epoch>,
-    frozen: BTreeMap<Span, Stage>,
+    held: SlabMap<Span, Epoch>,
+    frozen: SlabMap<Span, Stage>,
     pacing: Pacing,
     /// The blob ranges that were read, with the exports that have yet to be imported. A shard
     /// without an export has lost its leases.
-    received: BTreeMap<BlobRange, BTreeMap<Span, Export>>,
+    received: SlabMap<BlobRange, SlabMap<Span, Export>>,
     pending_hooks: PendingHooks,
     /// The shards whose last hand-over has failed.
-    backoffs: BTreeMap<Span, Backoff>,
+    backoffs: SlabMap<Span, Backoff>,
     journaled: Option<Journaled>,
     /// The shards whose locks are in this session's stream, and whose hook is complete.
     ready: BTreeSet<Span>,
@@ -112,12 +111,12 @@ impl LocalShards {
             former: Vec::new(),
             is_withheld: true,
             lost: None,
-            held: BTreeMap::new(),
-            frozen: BTreeMap::new(),
+            held: SlabMap::new(),
+            frozen: SlabMap::new(),
             pacing: Pacing::default(),
-            received: BTreeMap::new(),
+            received: SlabMap::new(),
             pending_hooks: PendingHooks::default(),
-            backoffs: BTreeMap::new(),
+            backoffs: SlabMap::new(),
             journaled,
             ready: BTreeSet::new(),
             last_flushes: None,
@@ -482,7 +481,7 @@ impl LocalShards {
         if self.journaled.is_some() {
             return Ok(());
         }
-        let mut blob_ranges = BTreeMap::<_, Vec<_>>::new();
+        let mut blob_ranges = SlabMap::<_, Vec<_>>::new();
         for record in self.unsettled(map) {
             if let Some(blob_range) = record.blob_range()
                 && !self.is_on_node(record)
@@ -498,9 +497,9 @@ impl LocalShards {
             return Ok(());
         }
         for (&blob_range, records) in &blob_ranges {
-            if let Entry::Vacant(vacant) = self.received.entry(blob_range) {
+            if !self.received.contains_key(&blob_range) {
                 match blobs::fetch_exports(store, blob_range) {
-                    Ok(exports) => _ = vacant.insert(exports),
+                    Ok(exports) => _ = self.received.insert(blob_range, exports),
                     Err(error) => self.shared.report(error),
                 }
             }
@@ -587,7 +586,7 @@ impl LocalShards {
         blobs: &mut Blobs,
         map: &Map,
     ) -> Result<(), ShardError> {
-        let mut targets = BTreeMap::<_, Vec<_>>::new();
+        let mut targets = SlabMap::<_, Vec<_>>::new();
         for record in self.unsettled(map) {
             if let Some(target) = self.target_of(map, record)
                 && self.frozen.get(&record.span) == Some(&Stage::Frozen)

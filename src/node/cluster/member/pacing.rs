@@ -6,15 +6,13 @@
 //! Each freeze reads the node's whole table. So the bound grows with the node's locks: with a fixed
 //! one, a spread would take quadratic time.
 
-use std::collections::BTreeMap;
-
 use super::shared::Shared;
 use crate::Timestamp;
 use crate::node::cluster::SessionId;
 use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{Phase, Record};
 use crate::node::{Node, Span};
-use crate::types::Epoch;
+use crate::types::{Epoch, SlabMap};
 
 /// A batch may have the node's locks divided by this.
 const BATCHES_PER_NODE: usize = 30;
@@ -27,7 +25,7 @@ pub(super) struct Pacing {
     /// The most locks of the node since the moves began. Its table shrinks only later.
     node_locks: usize,
     /// The locks of the shards that are about to leave, when they were counted.
-    counts: BTreeMap<Span, usize>,
+    counts: SlabMap<Span, usize>,
     in_transit: Vec<Transit>,
 }
 

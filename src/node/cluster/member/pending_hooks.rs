@@ -1,6 +1,5 @@
 //! The hooks that the worker has asked for, and keeps waiting.
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -11,7 +10,7 @@ use crate::node::cluster::SessionId;
 use crate::node::cluster::hooks::{Answer, Hook, HookKind};
 use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{Phase, Record};
-use crate::types::Epoch;
+use crate::types::{Epoch, SlabMap};
 
 /// The pause before a hook is asked for again. It doubles with each try.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -21,10 +20,10 @@ const DOUBLINGS: u32 = 7;
 /// One for each shard at most.
 #[derive(Default)]
 pub(super) struct PendingHooks {
-    by_span: BTreeMap<Span, PendingHook>,
+    by_span: SlabMap<Span, PendingHook>,
     /// The addresses of the sessions that have handed a shard over, while it is in transit. An
     /// outage of the store ends a session, but its member still has the data.
-    senders: BTreeMap<SessionId, String>,
+    senders: SlabMap<SessionId, String>,
 }
 
 impl PendingHooks {
@@ -119,7 +118,7 @@ impl PendingHook {
     }
 }
 
-fn kind_of(map: &Map, senders: &BTreeMap<SessionId, String>, record: &Record) -> HookKind {
+fn kind_of(map: &Map, senders: &SlabMap<SessionId, String>, record: &Record) -> HookKind {
     match record.phase {
         Phase::Departing(target) => HookKind::HandOver {
             to: map.address_of(target).unwrap_or_default().to_owned(),
@@ -134,7 +133,7 @@ fn kind_of(map: &Map, senders: &BTreeMap<SessionId, String>, record: &Record) ->
 /// The address of the sender, if it is still a member, or is back there with another session.
 fn address_of_sender(
     map: &Map,
-    senders: &BTreeMap<SessionId, String>,
+    senders: &SlabMap<SessionId, String>,
     sender: SessionId,
 ) -> Option<String> {
     if let Some(address) = map.address_of(sender) {

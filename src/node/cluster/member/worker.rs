@@ -49,7 +49,6 @@
 //! barrier to the log (`map/log.rs`), and stops. It keeps its session and tries again until the
 //! barrier is stored.
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -71,7 +70,7 @@ use crate::node::cluster::map::{Map, Membership, spread};
 use crate::node::cluster::pending::Reply;
 use crate::node::cluster::{Cluster, ClusterError, Routes, SessionId, Store, StoreError};
 use crate::node::telemetry::MemberStatus;
-use crate::types::Epoch;
+use crate::types::{Epoch, SharedSort, SlabMap};
 
 /// The pause between rounds while shards are changing.
 const BUSY_POLL: Duration = Duration::from_millis(20);
@@ -106,13 +105,13 @@ pub(crate) struct Worker {
     /// The lost terms whose sessions the store may still have.
     former: Vec<Term>,
     /// When each owner that has gone may be taken over.
-    grace_periods: BTreeMap<SessionId, Timestamp>,
+    grace_periods: SlabMap<SessionId, Timestamp>,
     restarts: Restarts,
     requests: Vec<Request>,
     lookups: Vec<Lookup>,
     leave_replies: Vec<Reply<()>>,
     /// When this member first saw each blob range that is in the map.
-    blob_ranges: BTreeMap<BlobRange, Timestamp>,
+    blob_ranges: SlabMap<BlobRange, Timestamp>,
     /// The count of failures at the last read.
     failures: u64,
     last_entry_seen: Instant,
@@ -157,12 +156,12 @@ impl Worker {
             registration: None,
             retained: None,
             former: Vec::new(),
-            grace_periods: BTreeMap::new(),
+            grace_periods: SlabMap::new(),
             restarts: Restarts::default(),
             requests: Vec::new(),
             lookups: Vec::new(),
             leave_replies: Vec::new(),
-            blob_ranges: BTreeMap::new(),
+            blob_ranges: SlabMap::new(),
             failures: 0,
             last_entry_seen: Instant::now(),
             next_check: Instant::now(),
@@ -263,7 +262,7 @@ impl Worker {
                 return self.failed(error);
             }
         };
-        changes.sessions.sort_unstable();
+        changes.sessions.order();
         let before = self.log.last;
         self.log.follow(&changes)?;
         if let Some(joining) = &self.joining {

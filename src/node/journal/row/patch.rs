@@ -3,7 +3,7 @@
 use super::{FullRow, PlainLease, Row};
 use crate::checkpoint::Saved;
 use crate::queue::Numbering;
-use crate::types::{Key, Token};
+use crate::types::{Key, SharedSort, Token};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Patch {
@@ -95,7 +95,7 @@ impl Patch {
             .tokens()
             .filter(|own| self.ended.binary_search(own).is_err());
         let mut tokens: Vec<_> = staying.chain(self.changed.tokens()).collect();
-        tokens.sort();
+        tokens.order();
         tokens.dedup();
         let mut new = self.changed.emptied();
         for token in tokens {

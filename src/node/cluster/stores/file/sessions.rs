@@ -11,7 +11,6 @@
 //!
 //! So a process that is paused at any point blocks no other one.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -21,6 +20,7 @@ use parking_lot::Mutex;
 
 use super::{failed, if_found, names, parse_session};
 use crate::node::cluster::{SessionId, StoreError};
+use crate::types::SlabMap;
 
 /// A reader may remove a new directory before it has its file.
 const OPEN_TRIES: u32 = 8;
@@ -29,7 +29,7 @@ const OPEN_TRIES: u32 = 8;
 pub(super) struct Sessions {
     directory: PathBuf,
     /// Each session's heartbeat, and when this reader first saw that name.
-    seen: Mutex<BTreeMap<SessionId, (String, Instant)>>,
+    seen: Mutex<SlabMap<SessionId, (String, Instant)>>,
     /// Keeps the two threads of a member from renaming at once.
     renaming: Mutex<()>,
 }

@@ -28,7 +28,6 @@
 
 mod segment;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -41,6 +40,7 @@ use super::sessions::Sessions;
 use super::{failed, if_found, names, parse_session, sync_ancestors, sync_directory};
 use crate::node::cluster::{SessionId, StoreError};
 use crate::reservation::file::disk::beside;
+use crate::types::{SharedSort, SlabMap};
 
 const OPEN: &str = "open";
 const SEAL: &str = "end.";
@@ -60,7 +60,7 @@ pub(super) struct Streams {
     directory: PathBuf,
     /// For each session that this store appends to. `None` before the first append, and after an
     /// error.
-    writers: Mutex<BTreeMap<SessionId, Arc<Mutex<Option<Writer>>>>>,
+    writers: Mutex<SlabMap<SessionId, Arc<Mutex<Option<Writer>>>>>,
 }
 
 // An append takes its writer out, and puts it back only if it succeeds.
@@ -350,7 +350,7 @@ impl Stream {
                 listing.segments.push(Segment { serial, after });
             }
         }
-        listing.segments.sort_unstable();
+        listing.segments.order();
         Ok(listing)
     }
 
