@@ -172,7 +172,7 @@ fn contents_that_no_manager_can_have_are_refused() {
         ("/floor", json!((1_u64 << 63) - (1 << 54)), "floor"),
         ("/seed", json!(5), "hexadecimal"),
         ("/leases/0/key", key(9), "out of order"),
-        ("/leases/1/token", json!(1), "out of order"),
+        ("/leases/1/token", json!(1), "not of one lease"),
         ("/leases/0/token", json!(0), "token"),
         ("/leases/1/token", json!(floor + 1), "token"),
         ("/leases/1/mode", json!("exclusive"), "exclude"),
