@@ -12,17 +12,6 @@ pub(crate) fn reseal(message: &mut Vec<u8>, change: impl FnOnce(&mut Vec<u8>)) {
     message.extend(xxh3_64(message).to_le_bytes());
 }
 
-/// In LEB128.
-pub(crate) fn number(mut value: u64) -> Vec<u8> {
-    let mut bytes = vec![];
-    while value >= 0x80 {
-        bytes.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    bytes.push(value as u8);
-    bytes
-}
-
 fn end_of_number(bytes: &[u8], start: usize) -> usize {
     start + 1 + bytes[start..].iter().take_while(|&&it| it >= 0x80).count()
 }

@@ -3,11 +3,11 @@
 use std::pin::{Pin, pin};
 
 use tenure::Mode::{Exclusive, Shared};
-use tenure::{AcquireError, Mode, Space, Transaction, TransactionError};
+use tenure::{AcquireError, Mode, Space, Transaction};
 
 use crate::coordinator::timed::Place::{self, Key, Position};
 use crate::coordinator::timed::{Millis, QUIET, ROUND_TRIP, TTL, Target, Timed};
-use crate::coordinator::world::{World, poll};
+use crate::coordinator::world::poll;
 
 /// The delays of a message that is lost, late, very late, or duplicated.
 const FAULTS: [&[Millis]; 4] = [&[], &[10], &[300], &[1, 30]];

@@ -11,10 +11,21 @@ use tenure::node::ShardError;
 use tenure_test_support::effort::sample;
 
 use crate::coordinator::exchange;
-use crate::coordinator::messages::{change_content, number, reseal};
+use crate::coordinator::messages::{change_content, reseal};
 use crate::coordinator::world::{Message, TTL, World, poll};
 
 const MOST_ITEMS: usize = 2048;
+
+/// In LEB128.
+fn number(mut value: u64) -> Vec<u8> {
+    let mut bytes = vec![];
+    while value >= 0x80 {
+        bytes.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    bytes.push(value as u8);
+    bytes
+}
 
 fn change(random: &mut Rng, bytes: &mut Vec<u8>) {
     for _ in 0..random.usize(1..3) {
