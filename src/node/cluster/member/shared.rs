@@ -216,12 +216,14 @@ impl Shared {
         });
     }
 
-    #[cfg_attr(not(feature = "network"), expect(clippy::unused_self))]
+    #[cfg(feature = "network")]
     fn listens(&self) -> bool {
-        #[cfg(feature = "network")]
-        if self.direct.is_some() {
-            return true;
-        }
+        self.direct.is_some()
+    }
+
+    #[cfg(not(feature = "network"))]
+    #[expect(clippy::unused_self)]
+    fn listens(&self) -> bool {
         false
     }
 

@@ -310,7 +310,7 @@ impl Worker {
     /// the other settings.
     fn start_journal(&self, choice: Option<bool>) -> Result<(), ClusterError> {
         let has_journal = self.log.has_journal(choice);
-        // A member that only routes must not create a cluster that no member on this store can join.
+        // A member that only routes must not create a cluster that others can't join.
         let needs_streams = !self.shared.only_routes || !self.log.is_created();
         if has_journal && needs_streams && !self.store.keeps_journals() {
             return Err(ClusterError::NoJournals);
