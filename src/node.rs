@@ -78,7 +78,6 @@ mod wire;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub use self::builder::NodeBuilder;
@@ -254,9 +253,6 @@ impl Node {
 
     /// A handle of this node for the user of a cluster. It and its clones change no shard.
     fn managed(&self) -> Self {
-        if let Some(coordinator) = self.locks.engine().node_state().coordinator.get() {
-            coordinator.has_driven_logs.store(true, Ordering::Relaxed);
-        }
         Self {
             is_managed: true,
             ..self.clone()

@@ -45,10 +45,10 @@ impl Named<'_> {
         let shards = engine.shards();
         let position = target.place.start();
         let is_sent = if shards.is_closed_at(position) {
-            reach.waits_for_journal || engine.has_transport()
+            reach.needs_leader || engine.has_transport()
         } else if shards.has_journal_at(position) {
             // This node may be deposed. Only a commit makes its answer true (I1).
-            reach.waits_for_journal || coordinator.has_driven_logs()
+            true
         } else {
             // The guards on this node have to see the change. A refusal is the node's own.
             let _pin = shards.pin_given(self.key, Given::Bytes(position));
@@ -61,16 +61,16 @@ impl Named<'_> {
 /// How a call for a key of this node is carried out.
 #[derive(Clone, Copy)]
 struct Reach {
-    waits_for_journal: bool,
+    /// It asks the coordinator even on a node without a transport.
+    needs_leader: bool,
     is_change: bool,
 }
 
 impl Reach {
-    /// A program may make the other blocking calls on the thread that drives its log.
     fn of(op: KeyOp, wait: Wait) -> Self {
         let is_holders = matches!(op, KeyOp::Validate | KeyOp::Renew(_) | KeyOp::Release);
         Self {
-            waits_for_journal: is_holders || matches!(wait, Wait::Yield),
+            needs_leader: is_holders || matches!(wait, Wait::Yield),
             is_change: !matches!(op, KeyOp::Validate | KeyOp::Holder | KeyOp::Holders),
         }
     }
@@ -244,7 +244,7 @@ impl LockManager {
         let engine = &*self.engine;
         // Like any grant, it returns only a lease that is durable.
         let reach = Reach {
-            waits_for_journal: true,
+            needs_leader: true,
             is_change: true,
         };
         let (coordinator, target) = named.elsewhere(engine, reach)?;

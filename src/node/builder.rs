@@ -263,11 +263,6 @@ impl NodeBuilder {
     /// Each takes effect once, however often the coordinator retries it: the shard keeps its result
     /// for twice the call's timeout. With a journal the answer is durable, also that of `holder`.
     ///
-    /// There is one exception, on the node whose [`LogReplica`](super::LogReplica) leads the key.
-    /// There the blocking forms of `holder`, `holders`, `revoke`, `set_ttl`, `transfer` and
-    /// `lift_delay` wait for no commit, since their thread may be that of the log. Use the `_async`
-    /// forms there. `replace` is a grant, and always waits.
-    ///
     /// # Waits and deadlocks
     ///
     /// - After a move or a failover, the next node waits 20 to 270 ms for the waiters of a key, and

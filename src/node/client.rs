@@ -154,8 +154,6 @@ pub(crate) struct Coordinator {
     count: AtomicU64,
     /// Set before the tasks and timers are dropped. A new one is listed, *then* reads this.
     is_closed: AtomicBool,
-    /// Set before the user of a `Cluster` gets its node.
-    pub(crate) has_driven_logs: AtomicBool,
     tasks: Mutex<Tasks>,
     timers: Mutex<Timers>,
     inboxes: Mutex<Inboxes>,
@@ -198,7 +196,6 @@ impl Coordinator {
             peers: Mutex::default(),
             overdue: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
-            has_driven_logs: AtomicBool::new(false),
             leases: Mutex::default(),
             doubts: Mutex::default(),
             sessions: Mutex::default(),

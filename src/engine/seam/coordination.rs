@@ -31,9 +31,6 @@ pub(crate) trait Coordination: Send + Sync {
     /// How long a caller waits for an answer.
     fn timeout(&self) -> Duration;
 
-    /// Whether the node's logs have a thread of their own. Then any caller may block for a commit.
-    fn has_driven_logs(&self) -> bool;
-
     /// Begins a transaction.
     fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn RemoteTransaction>;
 

@@ -23,10 +23,6 @@ impl Coordination for Arc<Coordinator> {
         Coordinator::call_timeout(self)
     }
 
-    fn has_driven_logs(&self) -> bool {
-        self.has_driven_logs.load(Ordering::Relaxed)
-    }
-
     fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn RemoteTransaction> {
         self.holder(owner, ttl, Kind::Transaction)
     }

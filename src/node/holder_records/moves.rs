@@ -464,10 +464,11 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
     let core = &record.core;
     let state = core.state.lock();
     let kept_for = time.until(state.kept_until.saturating_sub(1), now);
-    let kept_for = if locks.is_empty() {
-        kept_for
-    } else {
+    // Locks that have ended get no new time, or frequent moves would keep their record for ever.
+    let kept_for = if locks.iter().any(|lock| is_live(engine, lock.id())) {
         kept_for.max(core.ttl)
+    } else {
+        kept_for
     };
     SavedTransaction {
         age: state.age,

@@ -193,7 +193,8 @@ fn moves_do_not_prolong_the_memory_of_what_has_ended() {
             transaction.try_lock("x", Shared).unwrap();
             transaction.commit().unwrap();
             let session = world.client().session(2, TTL).unwrap();
-            session.try_acquire("y").unwrap().release().unwrap();
+            session.try_acquire("y").unwrap().detach();
+            world.client().try_acquire("z", 3, TTL).unwrap().detach();
             session.close().unwrap();
         }
         for round in 0..36 {
