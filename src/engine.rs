@@ -68,14 +68,14 @@
 //! | operation | also takes |
 //! |---|---|
 //! | a lock of a transaction with an age | the transaction's mutex |
-//! | a call by id | one of 64 mutexes, the shards' read lock, and a mutex of each shard in it |
+//! | a call for a record | one of 64 mutexes, the shards' read lock, and a mutex of each shard |
 //! | renewal of the node's term | a mutex |
 //! | renewal of a shard's term, and a guard's calls under it | the shards' read lock |
 //! | a resize while a shard is frozen, closed or counted, without `index_shards` | a mutex |
 //! | grants with `index_shards` | one of 32 mutexes, chosen by the key |
 //! | grants and ends near `max_leases_per_shard` | the shard's mutex |
 //! | with a journal: every 256th grant, and other changes | a mutex, shared only with a cut |
-//! | with a journal: ranges, locks by id, heartbeats, `durable` | the journal's mutex |
+//! | with a journal: ranges, recorded locks, heartbeats, `durable` | the journal's mutex |
 //!
 //! Under `Routing::Ranges`, the first grant after a change of shards takes the shards' read lock. A
 //! grant takes one of the 64 mutexes of names (`table/pins.rs`) if it waits, if its name has over

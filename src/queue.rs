@@ -37,7 +37,7 @@
 //!    - a shard of the map of sessions;
 //!    - a lane.
 //!
-//! A thread holds at most one lock of each kind. On a node, the locks of a call by id come before
+//! A thread holds at most one lock of each kind. On a node, the locks of the records come before
 //! all of these (`node/holder_records.rs`).
 
 mod answer;

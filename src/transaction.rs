@@ -12,7 +12,7 @@
 //! |---|---|---|
 //! | the list | `LockList`, `transaction/list.rs` | the guard |
 //! | published | `Published`, `queue/transaction.rs` | other threads |
-//! | a record | `Record`, `node/holder_records/record.rs` | calls by id |
+//! | a record | `Record`, `node/holder_records/record.rs` | a coordinator's requests |
 //! | an export | `SavedTransaction`, `node/export_content.rs` | the next node of a shard |
 //! | an image | `Record`, `node/journal/image.rs` | the next leader of a shard |
 //!
@@ -23,7 +23,7 @@
 //!   deadlock detector finds the transaction of a lock, a timer renews the locks during a wait, and
 //!   an abort releases them. A guard publishes its locks before it waits. Once another thread may
 //!   renew or abort it at any time, it publishes each lock at its grant.
-//! - **A record** has the locks of a transaction by id in one shard. Such a transaction has no
+//! - **A record** has the locks in one shard of a transaction for which this node has no
 //!   guard to keep a list. Its locks are kept by shard, since shards split and move one by one.
 //! - **An export** has the locks in one shard as mere data. It has durations instead of deadlines,
 //!   since the next node has another clock. An import makes a record of it.
@@ -31,7 +31,7 @@
 //!   leader's memory may be ahead of that, so a takeover builds its records from the image.
 //!
 //! On a coordinating node the list stays empty. The guard passes each call to a holder of
-//! `node/client.rs`, which the shards know as a transaction by id.
+//! `node/client.rs`, of which the shards keep records.
 //!
 //! # The files
 //!
@@ -43,7 +43,7 @@
 //! | `state.rs` | how a lock is added, checked, published and released |
 //! | `list.rs`, `spare.rs` | the list, and the reuse of its memory |
 //! | `savepoint.rs`, `handle.rs`, `resume.rs` | savepoints; other threads' calls; restores |
-//! | `handler.rs` | abort, renewal, and operations on one lock; transactions by id share these |
+//! | `handler.rs` | abort, renewal, and operations on one lock; records share these |
 //! | `distributed.rs`, `request/distributed.rs` | on a node: moves, journals, coordinator |
 
 mod all;

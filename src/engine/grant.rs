@@ -363,8 +363,8 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// Grants an exclusive lock by id at that reading of the clock, if its key is free and the case
-    /// is simple. The caller notes the key in its records.
+    /// Grants a record's exclusive lock at that reading of the clock, if its key is free and the
+    /// case is simple. The caller notes the key in its records.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_recorded(
         &self,

@@ -410,7 +410,7 @@ impl NodeHandler<'_> {
             .node_state()
             .holders
             .close_book(self.engine, span);
-        // A wait of a call by id begins, *then* checks that its records are not closed.
+        // A coordinator's wait begins, *then* checks that its records are not closed.
         if let Some(log) = &journal {
             log.fail_waits_in(span, refusal);
         }
@@ -490,7 +490,7 @@ impl NodeHandler<'_> {
         let engine = self.engine;
         let mut added = import_keys(engine, &export.content);
         if added.is_ok() && !export.content.ranges.is_empty() {
-            // A piece joins the others of its range here. A call by id that has just checked those
+            // A piece joins the others of its range here. A request that has just checked those
             // would release it with them, before its record has arrived.
             let holders = &engine.node_state().holders;
             holders.hold_ranges(&mut || added = import_ranges(engine, &export.content));

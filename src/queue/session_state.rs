@@ -66,7 +66,7 @@ pub(crate) struct Book {
     /// The number of the id under which a coordinator sends its leases to their nodes.
     pub(crate) coordinated_number: Option<u64>,
     /// It is a part (`engine/session/parts.rs`), and has no guard on this node.
-    pub(crate) is_by_id: bool,
+    pub(crate) is_part: bool,
     /// The tick at which its coordinator has last closed it, if it was over before.
     pub(crate) closed_late: Option<Tick>,
     /// Its close is remembered for so long at least.

@@ -33,7 +33,7 @@ use super::{LockName, Order, Request, Waiter};
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Token, Victim};
 
-/// The steps at which a lock was asked for by id, each with its mode.
+/// The steps at which a coordinator has asked for a lock, each with its mode.
 pub(crate) type Steps = SmallVec<[(u64, Mode); 1]>;
 
 /// See the head of this file.
@@ -79,7 +79,7 @@ pub(crate) struct Published {
     /// Its id in the cluster, together with its owner. A restart changes it.
     pub(crate) number: u64,
     /// It has no guard on this node, and its locks are in records (`node/holder_records.rs`).
-    pub(crate) is_by_id: bool,
+    pub(crate) is_recorded: bool,
     /// One of its records has come with the lock of a guard.
     pub(crate) has_guard_elsewhere: bool,
     /// Its coordinator sends heartbeats while it waits, so a wait renews nothing.
@@ -255,7 +255,7 @@ impl TransactionCore {
     /// The number of its id, if a coordinator has its guard.
     pub(crate) fn number_on_coordinator(&self) -> Option<u64> {
         let state = self.state.lock();
-        (state.is_by_id && !state.has_guard_elsewhere).then_some(state.number)
+        (state.is_recorded && !state.has_guard_elsewhere).then_some(state.number)
     }
 
     /// Adds the lease of the holder with that number to [`Remote::own_leases`], if it is a sibling.

@@ -76,6 +76,7 @@ pub(crate) enum Checks<'r> {
     /// Like `Inlined`, with a call or a lock if necessary. Only such a grant labels its cell
     /// (rule P).
     All(Given<'r>),
-    /// Like `All`, for an exclusive lock by id. Its record knows the gate, and notes the key.
+    /// Like `All`, for a coordinator's exclusive lock. Its record knows the gate, and notes the
+    /// key.
     Recorded(Given<'r>, &'r KnownGate),
 }

@@ -9,7 +9,7 @@
 //! - A release by the word of its grant (rule G) notes nothing.
 //! - Any other change notes its key in the thread's list afterwards, under a mutex that only the
 //!   collector shares. The collector keeps the note.
-//! - A call by id notes its key in the records of its shard instead (`node/holder_records/cut.rs`).
+//! - A recorded lock is noted in the records of its shard instead (`node/holder_records/cut.rs`).
 //!   That covers its own lease, and no expiry or hand-over that the call causes.
 //!
 //! So a lease that begins and ends between two cuts costs a few stores and one load of its bucket.
@@ -98,7 +98,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Notes a key even during a call by id, whose record does not know of this change.
+    /// Notes a key even during the call of a record, which does not know of this change.
     #[cold]
     #[inline(never)]
     pub(crate) fn note_side_effect(&self, local: &mut Local, key: Key) {

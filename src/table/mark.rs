@@ -238,7 +238,7 @@ impl<L: Layout> Table<L> {
         local.observed || self.has_journals()
     }
 
-    /// A call by id notes only the release of its own lease.
+    /// A record notes only the release of its own lease.
     #[cold]
     #[inline(never)]
     fn note_end_for_journal(&self, local: &mut Local, key: Key, loss: Loss) {

@@ -12,7 +12,7 @@ use crate::engine::seam::Commit;
 use crate::error::TransactionError;
 use crate::manager::remote::{self, Wait};
 use crate::manager::{coordinated, durable};
-use crate::queue::{Acquired, LockName, Phase, Steps};
+use crate::queue::{Acquired, LockName, Phase};
 use crate::sync::Arc;
 use crate::table::{FIRST_HOLD, Handle};
 use crate::types::{HolderId, Key, Mode, Tick, Token};
@@ -93,7 +93,6 @@ impl State {
             return holder.detach();
         }
         let core = self.share(engine);
-        let steps = self.steps();
         let rare = self.rare();
         let age = rare.age.given;
         let is_prepared = rare.is_prepared;
@@ -105,12 +104,12 @@ impl State {
         let id = core.id_in(&published);
         // Without an abort, a lock that was taken over is that of another transaction.
         let is_aborted = matches!(published.phase, Phase::Aborted(_));
-        let mut locks: Vec<(LockName, Steps)> = Vec::with_capacity(steps.len());
-        for (lock, steps) in self.locks.with_holes().iter().zip(steps) {
+        let mut locks = vec![];
+        for lock in self.locks.with_holes() {
             if lock.token != Token::NONE
                 && (is_aborted || !published.taken_over.contains(&lock.name()))
             {
-                locks.push((lock.name(), steps));
+                locks.push((lock.name(), lock.mode()));
             }
         }
         drop(published);

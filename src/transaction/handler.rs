@@ -95,9 +95,9 @@ impl TransactionHandler<'_> {
         core
     }
 
-    /// Makes the shared part of a transaction by id. No other thread finds it before
+    /// Makes the shared part of a transaction without a guard. No other thread finds it before
     /// [`enlist`](Self::enlist).
-    pub(crate) fn core_by_id(
+    pub(crate) fn core_for_records(
         self,
         id: HolderId,
         ttl: Duration,
@@ -132,7 +132,7 @@ impl TransactionHandler<'_> {
             ttl,
             state: Mutex::new(Published {
                 number: number.unwrap_or(id ^ self.engine.origin),
-                is_by_id: number.is_some(),
+                is_recorded: number.is_some(),
                 renew_at: time.part(time.tick_of(begun), ttl, 3),
                 ..Published::default()
             }),
@@ -150,7 +150,7 @@ impl TransactionHandler<'_> {
         let own = self.id_of_guard(id);
         let core = self.engine.transactions.get(id.owner(), own)?;
         let state = core.state.lock();
-        let has_guard = state.number == id.number() && !state.is_by_id;
+        let has_guard = state.number == id.number() && !state.is_recorded;
         drop(state);
         has_guard.then_some(core)
     }
@@ -159,7 +159,7 @@ impl TransactionHandler<'_> {
     #[inline]
     pub(crate) fn note(self, core: &TransactionCore, locks: impl IntoIterator<Item = LockName>) {
         if let Some(journals) = self.engine.journaling()
-            && !core.state.lock().is_by_id
+            && !core.state.lock().is_recorded
             && let Some(shared) = self.engine.transactions.get(core.owner, core.id)
         {
             let _postponed = postpone();
@@ -198,12 +198,12 @@ impl TransactionHandler<'_> {
         }
     }
 
-    /// Links a lock in a space to its transaction. One by id answers only for the pieces on this
-    /// node.
+    /// Links a lock in a space to its transaction. A recorded one answers only for the pieces on
+    /// this node.
     pub(crate) fn link(self, core: &TransactionCore, lock: LockName) {
         let spaces = self.engine.spaces();
         if let Some(space) = spaces.of(lock.0) {
-            let in_part = core.state.lock().is_by_id;
+            let in_part = core.state.lock().is_recorded;
             spaces.set_transaction(&space, lock, core.id, in_part);
         }
     }
@@ -271,7 +271,7 @@ impl TransactionHandler<'_> {
             state.taken_over.extend(locks.iter().copied());
         }
         let waiter = state.waiter.upgrade();
-        let is_by_id = state.is_by_id;
+        let is_recorded = state.is_recorded;
         let watch = state.remote.as_mut().and_then(|remote| remote.watch.take());
         drop(state);
         locks.sort_unstable();
@@ -293,7 +293,7 @@ impl TransactionHandler<'_> {
             let _ = self.engine.transactions().release(key, token);
         }
         drop(call);
-        if is_by_id {
+        if is_recorded {
             self.abort_records_later(core);
         }
         if let Some(watch) = watch {

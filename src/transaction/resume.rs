@@ -184,7 +184,9 @@ impl State {
                 .publisher(self.owner, lock.name())
                 .or_else(|| engine.records()?.holder_of(engine, self.owner, lock.name()));
             match former.filter(|other| other.id != core.id) {
-                Some(former) if former.state.lock().is_by_id => parts.push((former, lock.name())),
+                Some(former) if former.state.lock().is_recorded => {
+                    parts.push((former, lock.name()))
+                }
                 Some(_) => return Err(TransactionError::Lost { key, token }),
                 None => {}
             }

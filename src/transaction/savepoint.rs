@@ -3,9 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::list::Lock;
-use super::state::State;
 use super::{SavepointState, Transaction};
-use crate::queue::Steps;
 use crate::types::Mode;
 
 /// A point in a transaction, made by [`Transaction::savepoint`].
@@ -13,38 +11,8 @@ use crate::types::Mode;
 pub struct Savepoint {
     /// Unique in the process.
     number: u64,
-    step: u64,
-}
-
-impl State {
-    /// The steps of each lock, as the savepoints divide them. They are at the index of their lock,
-    /// so the holes have some too.
-    pub(super) fn steps(&self) -> Vec<Steps> {
-        let rare = self.rare.as_deref();
-        let points = rare.map_or(&[][..], |rare| &rare.savepoints);
-        let strengthened = rare.map_or(&[][..], |rare| &rare.strengthened);
-        let mut all = Vec::with_capacity(self.locks.with_holes().len());
-        for (at, lock) in self.locks.with_holes().iter().enumerate() {
-            let step = if lock.is_resumed() {
-                0
-            } else {
-                points.partition_point(|point| point.locks <= at) as u64
-            };
-            all.push(Steps::from_elem((step, lock.mode()), 1));
-        }
-        // From the last upgrade back, so that the first step ends with the first mode.
-        for (at, &(key, before)) in strengthened.iter().enumerate().rev() {
-            let Some(index) = self.locks.index_of(key) else {
-                continue;
-            };
-            let steps = &mut all[index];
-            let (first_step, after) = steps[0];
-            let step = points.partition_point(|point| point.strengthened <= at) as u64;
-            steps[0] = (first_step, before);
-            steps.push((step.max(first_step), after));
-        }
-        all
-    }
+    /// That of the next request of a coordinated transaction.
+    step: Option<u64>,
 }
 
 impl Transaction<'_> {
@@ -58,13 +26,13 @@ impl Transaction<'_> {
         let strengthened = rare.strengthened.len();
         if let Some(last) = rare.savepoints.last()
             && (last.locks, last.strengthened) == (locks, strengthened)
-            && step.is_none_or(|step| step == last.savepoint.step)
+            && step == last.savepoint.step
         {
             return last.savepoint;
         }
         let savepoint = Savepoint {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
-            step: step.unwrap_or(rare.savepoints.len() as u64 + 1),
+            step,
         };
         rare.savepoints.push(SavepointState {
             savepoint,
@@ -112,8 +80,8 @@ impl Transaction<'_> {
         };
         let point = rare.savepoints[at];
         rare.savepoints.truncate(at + 1);
-        if let Some(holder) = &rare.coordinated {
-            holder.roll_back(savepoint.step);
+        if let (Some(holder), Some(step)) = (&rare.coordinated, savepoint.step) {
+            holder.roll_back(step);
             return;
         }
         let strengthened = rare.strengthened.split_off(point.strengthened);

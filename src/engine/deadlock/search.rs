@@ -339,8 +339,8 @@ impl<'e, L: Layout> Search<'e, L> {
                 .is_some_and(|core| core.state.lock().has_guard_elsewhere)
         {
             for other in &engine.transactions.of_owner(owner) {
-                let is_by_id = other.state.lock().is_by_id;
-                if !is_by_id && let Some(waiter) = other.waiter() {
+                let is_recorded = other.state.lock().is_recorded;
+                if !is_recorded && let Some(waiter) = other.waiter() {
                     next.push(waiter);
                 }
             }

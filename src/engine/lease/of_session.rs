@@ -99,7 +99,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         let mut book = core.book.lock();
         let has_id = book.number.is_some();
         let tick = self.engine.time.current_tick();
-        if book.is_by_id && core.is_over(tick) {
+        if book.is_part && core.is_over(tick) {
             book.closed_late = Some(tick);
         }
         drop(book);

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use crate::engine::Engine;
-use crate::queue::{LockName, Steps, TransactionCore};
+use crate::queue::{LockName, TransactionCore};
 use crate::routing::Span;
 use crate::table::Layout;
-use crate::types::{HolderId, Key, OwnerId};
+use crate::types::{HolderId, Key, Mode, OwnerId};
 
 /// The calls of the engine into the records of its node.
 pub(crate) trait Records<L: Layout>: Send + Sync {
     /// Ends the records of a transaction whose published locks the engine has released by an abort.
     fn follow_abort(&self, engine: &Engine<L>, core: &TransactionCore);
     /// Gives the locks of a guard to records.
-    fn detach(&self, engine: &Engine<L>, core: &Arc<TransactionCore>, locks: &[(LockName, Steps)]);
+    fn detach(&self, engine: &Engine<L>, core: &Arc<TransactionCore>, locks: &[(LockName, Mode)]);
     /// The transaction of that owner whose record has the lock.
     fn holder_of(
         &self,

@@ -29,7 +29,7 @@ impl SessionCore {
     }
 
     /// Whether it was closed, in time or after its expiry.
-    pub(crate) fn is_closed_by_id(&self) -> bool {
+    pub(crate) fn is_closed_for_good(&self) -> bool {
         self.was_closed() || self.book.lock().closed_late.is_some()
     }
 
@@ -70,12 +70,12 @@ impl<L: Layout> SessionHandler<'_, L> {
         let tick = self.engine.time.current_tick();
         let known = self.engine.sessions.with_id(id);
         if let Some(core) = &known
-            && (core.keep_alive(tick, deadline).is_some() || core.is_closed_by_id())
+            && (core.keep_alive(tick, deadline).is_some() || core.is_closed_for_good())
         {
             return Ok(Arc::clone(core));
         }
         let new = self.open_until(id.owner(), ttl, deadline.max(tick + 1), false)?;
-        new.book.lock().is_by_id = true;
+        new.book.lock().is_part = true;
         let core = self.give_id(id, &new, known.as_ref());
         // Another thread may have opened it first.
         core.keep_alive(tick, deadline);
@@ -88,7 +88,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let (Some(records), Some(number)) = (self.engine.records(), book.number) else {
             return true;
         };
-        if !book.is_by_id {
+        if !book.is_part {
             return true;
         }
         let id = HolderId::new(core.owner, number);
@@ -217,13 +217,13 @@ impl<L: Layout> SessionHandler<'_, L> {
         cores.any(|core| core.book.lock().moved.contains(&lease))
     }
 
-    /// The session by id with which the lease has arrived, if that lives.
+    /// The part with which the lease has arrived, if that lives.
     pub(crate) fn arrived_with(self, owner: OwnerId, lease: LockName) -> Option<Arc<SessionCore>> {
         let tick = self.engine.time.current_tick();
         let mut cores = self.engine.sessions.exported_of(owner).into_iter();
         cores.find(|core| {
             let book = core.book.lock();
-            book.is_by_id && book.moved.contains(&lease) && !core.is_over(tick)
+            book.is_part && book.moved.contains(&lease) && !core.is_over(tick)
         })
     }
 

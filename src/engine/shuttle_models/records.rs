@@ -346,7 +346,7 @@ fn shuttle_a_closed_session_is_not_opened_anew_during_its_import() {
         assert!(a.engine.sessions().close(&core));
         let late = b.spawn(move |b| {
             let is_served = b.locks.try_acquire(OTHER, 2, LONG).is_ok();
-            assert!(part(b).is_closed_by_id() || !is_served);
+            assert!(part(b).is_closed_for_good() || !is_served);
         });
         a.move_shard(&Span::from(0), &b, 2);
         join(late);

@@ -930,7 +930,7 @@ impl Holder {
             .give_up(Op::Abort, earlier, items, ttl, answered);
     }
 
-    /// Leaves the locks in place, for calls by id or by token.
+    /// Leaves the locks in place, for calls by token.
     pub(crate) fn detach(&self) -> HolderId {
         let mut state = self.state.lock();
         state.is_detached = true;

@@ -122,7 +122,7 @@ impl Holders {
             Entry::Occupied(known) => known,
             Entry::Vacant(vacant) => {
                 let core = match new {
-                    NewCore::WithTtl(ttl) => engine.transactions().core_by_id(id, ttl, now),
+                    NewCore::WithTtl(ttl) => engine.transactions().core_for_records(id, ttl, now),
                     NewCore::OfGuard(core) => Arc::clone(core),
                 };
                 vacant.insert_entry(Holder::new(self, core))

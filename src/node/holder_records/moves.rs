@@ -17,7 +17,7 @@ use crate::node::ended_transactions::{End, Ending};
 use crate::node::export_content::SavedTransaction;
 use crate::node::migrate::tallies;
 use crate::node::released_locks::Released;
-use crate::queue::{LockName, Phase, Steps, TransactionCore};
+use crate::queue::{LockName, Phase, TransactionCore};
 use crate::routing::Span;
 use crate::sync::{Arc, Ordering};
 use crate::types::{HolderId, Mode, OwnerId, SharedSort, SlabMap, Timestamp};
@@ -385,7 +385,7 @@ impl Holders {
         &self,
         engine: &Engine,
         core: &Arc<TransactionCore>,
-        locks: &[(LockName, Steps)],
+        locks: &[(LockName, Mode)],
     ) {
         let id = core.id_in(&core.state.lock());
         let whole = self.routing.whole();
@@ -393,8 +393,9 @@ impl Holders {
         let phase = std::mem::replace(&mut core.state.lock().phase, Phase::Prepared);
         self.call_with(engine, id, NewCore::OfGuard(core), None, &mut |call| {
             call.holder.is_published = true;
-            for (name, steps) in locks {
-                let lock = Lock::adopted(engine, *name, steps.clone());
+            for (name, mode) in locks {
+                // A lock without a step would count as that of a guard on another node.
+                let lock = Lock::adopted(engine, *name, smallvec![(0, *mode)]);
                 if lock.extent().is_some() {
                     call.use_ranges();
                 }
@@ -414,7 +415,7 @@ impl Holders {
                 }
             }
             // From now on, a cut leaves it to its records.
-            core.state.lock().is_by_id = true;
+            core.state.lock().is_recorded = true;
             let mut state = core.state.lock();
             if state.phase == Phase::Prepared {
                 state.phase = phase;

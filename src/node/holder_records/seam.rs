@@ -3,11 +3,11 @@
 use super::Holders;
 use crate::engine::Engine;
 use crate::engine::seam::Records;
-use crate::queue::{LockName, Steps, TransactionCore};
+use crate::queue::{LockName, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Wide;
-use crate::types::{HolderId, Key, OwnerId};
+use crate::types::{HolderId, Key, Mode, OwnerId};
 
 impl Records<Wide> for Holders {
     fn follow_abort(&self, engine: &Engine, core: &TransactionCore) {
@@ -16,7 +16,7 @@ impl Records<Wide> for Holders {
         self.call_if_known(engine, id, |_| ());
     }
 
-    fn detach(&self, engine: &Engine, core: &Arc<TransactionCore>, locks: &[(LockName, Steps)]) {
+    fn detach(&self, engine: &Engine, core: &Arc<TransactionCore>, locks: &[(LockName, Mode)]) {
         self.detach_guard(engine, core, locks);
     }
 

@@ -8,8 +8,8 @@
 //! are its notes taken. So a delta never has a lock without the end of one that blocked it, or the
 //! end of a lock without the upgrade that has replaced it.
 //!
-//! The records of a shard come last (`records.rs`). They read each key again that a call by id has
-//! changed, while no such call runs. So a delta has a lock by id together with its record.
+//! The records of a shard come last (`records.rs`). They read each key again that a coordinator has
+//! changed, while no such call runs. So a delta has a recorded lock together with its record.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;

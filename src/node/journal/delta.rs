@@ -198,7 +198,7 @@ pub(crate) struct Listing {
 impl Listing {
     /// False for the lock of a guard.
     #[inline]
-    pub(super) fn is_by_id(&self) -> bool {
+    pub(super) fn has_steps(&self) -> bool {
         !self.steps.is_empty()
     }
 }

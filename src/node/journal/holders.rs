@@ -1,4 +1,4 @@
-//! Sessions and the transactions of guards in a cut. Transactions by id write their own changes
+//! Sessions and the transactions of guards in a cut. Records write their own changes
 //! (`records.rs`).
 //!
 //! A holder is read after its locks, and only for the keys that the cut has read. So its cost does

@@ -86,7 +86,7 @@ impl Record {
     }
 
     /// Until when it is kept without a live lock. No change of the record comes with the expiry of
-    /// a lock by id, and a late call has to find that loss for a TTL.
+    /// a recorded lock, and a late call has to find that loss for a TTL.
     pub(super) fn remembered_until(&self) -> Timestamp {
         if self
             .locks
@@ -287,7 +287,7 @@ impl Image {
         next
     }
 
-    /// The deadline of the upgrade that has replaced a lock of a transaction by id.
+    /// The deadline of the upgrade that has replaced a lock of a recorded transaction.
     #[cold]
     pub(super) fn deadline_of_upgrade(&self, (key, token): LockName) -> Option<Timestamp> {
         for holder in self.holders_of(key) {

@@ -122,7 +122,7 @@ impl Listings {
 
 /// A set of pairs. Each is in one of the two collections.
 ///
-/// It lacks the locks that were taken by id and not upgraded: no cut or wait looks for their
+/// It lacks the locks that have steps and were not upgraded: no cut or wait looks for their
 /// holders.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Listed {

@@ -260,7 +260,7 @@ impl ShardCut<'_> {
     }
 
     /// Leaves these transactions to the records. The cut treats all others as those of guards.
-    pub(crate) fn claim(&mut self, is_by_id: impl Fn(Holder) -> bool) {
+    pub(crate) fn claim(&mut self, is_recorded: impl Fn(Holder) -> bool) {
         if self.reading.unwatched.is_empty() && self.reading.holders.is_empty() {
             return;
         }
@@ -272,17 +272,17 @@ impl ShardCut<'_> {
                 _ => None,
             })
             .collect();
-        let is_by_id = |holder| is_by_id(holder) || ended.contains(&holder);
+        let is_recorded = |holder| is_recorded(holder) || ended.contains(&holder);
         for key in std::mem::take(&mut self.reading.unwatched) {
             for holder in self.image.holders_of(key) {
-                if holder.is_session || !is_by_id(holder) {
+                if holder.is_session || !is_recorded(holder) {
                     let touched = self.reading.holders.entry(holder).or_default();
                     touched.keys.push(key);
                 }
             }
         }
         self.reading.holders.retain(|&holder, touched| {
-            touched.is_recorded = is_by_id(holder);
+            touched.is_recorded = is_recorded(holder);
             holder.is_session || !touched.is_recorded
         });
     }

@@ -78,7 +78,7 @@ impl SessionHandler<'_, Wide> {
             let leases = core.moved_among(content);
             let kept_for = time.until(self.remembered_until(&core), now);
             let (ttl, remaining, leases) = match remaining {
-                Duration::ZERO if core.is_closed_by_id() => (kept_for, remaining, leases),
+                Duration::ZERO if core.is_closed_for_good() => (kept_for, remaining, leases),
                 Duration::ZERO => (kept_for, EXPIRED, vec![]),
                 _ => (core.ttl, remaining, leases),
             };
@@ -119,7 +119,7 @@ impl SessionHandler<'_, Wide> {
         let overrules_expiry = is_takeover && !has_expired;
         let known = self.engine.sessions.with_id(saved.id);
         let staying = known.as_ref().filter(|core| {
-            core.is_closed_by_id()
+            core.is_closed_for_good()
                 || self.is_served(core)
                     && is_only_known
                     && !(overrules_expiry && core.is_over(tick))
@@ -131,7 +131,7 @@ impl SessionHandler<'_, Wide> {
             let new = self
                 .open_until(saved.id.owner(), ttl, deadline, false)
                 .ok()?;
-            new.book.lock().is_by_id = true;
+            new.book.lock().is_part = true;
             if has_expired {
                 self.end(&new, true);
             } else if let Some(expired) = &known
@@ -172,7 +172,7 @@ impl SessionHandler<'_, Wide> {
         for &(key, token) in &saved.leases {
             let name = engine.name(key, token);
             // An error says that the lease is over.
-            if core.is_closed_by_id() || saved.remaining.is_zero() {
+            if core.is_closed_for_good() || saved.remaining.is_zero() {
                 let _ = engine.leases().release_session_holds(&name, false);
             } else {
                 let _ = engine.leases().renew_by_key(&name, core.deadline(), now);

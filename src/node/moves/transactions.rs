@@ -73,7 +73,7 @@ impl TransactionHandler<'_> {
                 }
             }
         }
-        if locks.is_empty() || state.is_by_id {
+        if locks.is_empty() || state.is_recorded {
             return None;
         }
         locks.sort_unstable();
@@ -184,7 +184,7 @@ impl TransactionHandler<'_> {
             let recorded = self.recorded(export, owner);
             for core in self.engine.transactions.of_owner(owner) {
                 let mut state = core.state.lock();
-                if state.has_resumed && !state.is_by_id {
+                if state.has_resumed && !state.is_recorded {
                     state.yield_to(&recorded);
                 }
             }

@@ -1,5 +1,5 @@
 //! The verdicts on the calls of a coordinator's session. Each node has its part of the session in
-//! the engine, as a session by id, and each item names a span in which the session has leases.
+//! the engine, under its id, and each item names a span in which the session has leases.
 //!
 //! A heartbeat prolongs that part, *then* checks that the shard still serves. An export stops the
 //! shard, *then* reads the session's deadline. So a verdict holds on the next node too.
@@ -43,7 +43,7 @@ impl Serving<'_> {
         let before = self.engine.sessions.with_id(id).map(|core| core.deadline());
         let core = self.part_of_session(id, piece, session.lasts)?;
         // `SessionOver` would say that this part has expired, and the request would come again.
-        if core.is_closed_by_id() {
+        if core.is_closed_for_good() {
             return Err(AcquireError::Aborted { by: None });
         }
         sessions.record_in(&core, &piece.shard.span);
@@ -91,7 +91,7 @@ impl Serving<'_> {
                 (None, _) => Verdict::Later,
                 (Some(_), LeaseOp::EndSession { .. }) => done(Ok(digest)),
                 // An operator has ended it.
-                _ if core.is_closed_by_id() => done(Err(AcquireError::SessionOver)),
+                _ if core.is_closed_for_good() => done(Err(AcquireError::SessionOver)),
                 (Some(horizon), _) => {
                     Verdict::Done(self.safe_until(digest, core.until().min(horizon)))
                 }

@@ -123,7 +123,7 @@ impl TransactionHandler<'_> {
         let waits = waiter.is_some();
         let ttl = self.renewal_ttl(core, &state, waits, self.engine.time.now());
         let is_timed = state.timer.is_some();
-        if ttl.is_none() && !locks.is_empty() && state.is_by_id {
+        if ttl.is_none() && !locks.is_empty() && state.is_recorded {
             state.renew_at = Tick::ZERO;
         }
         state.was_cut_short |= ttl.is_some_and(|ttl| ttl < core.ttl);
@@ -198,7 +198,7 @@ impl TransactionHandler<'_> {
         let is_due = tick >= state.renew_at || waits && state.was_cut_short;
         let has_far_guards = &self.engine.transactions.has_far_guards;
         let may_be_in_knot = state.has_permit || has_far_guards.load(Ordering::Relaxed);
-        let is_by_id = state.is_by_id;
+        let is_recorded = state.is_recorded;
         if is_due {
             state.renew_at = time.part(tick, core.ttl, 3);
             state.was_cut_short = ttl < core.ttl;
@@ -211,9 +211,9 @@ impl TransactionHandler<'_> {
         let lost = match self.keep_alive(core, ttl) {
             Err(TransactionError::Lost { token, .. }) => Some(AcquireError::Lapsed { token }),
             Err(TransactionError::Aborted { by }) => Some(AcquireError::Aborted { by }),
-            // By id, the locks that have left are up to the coordinator.
+            // The locks that have left a record are up to its coordinator.
             Err(TransactionError::Moved { key, token })
-                if self.is_shard_closed(key) && !is_by_id =>
+                if self.is_shard_closed(key) && !is_recorded =>
             {
                 Some(AcquireError::Moved { token })
             }

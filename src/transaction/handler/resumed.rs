@@ -1,6 +1,6 @@
 //! A lock that was resumed has had two transactions. Only one may release it (I1).
 //!
-//! A record by id goes with its shard, and so lists only what is true. But a guard may have resumed
+//! A record goes with its shard, and so lists only what is true. But a guard may have resumed
 //! the lock under a lead that has ended before that was committed. So the record that arrives with
 //! the shard decides. If it is of another transaction, the lock was *taken over*, and the guard
 //! fails with `Lost`.

@@ -49,7 +49,7 @@ pub(in crate::node) enum Operation {
 pub(in crate::node) enum Frees {
     /// Those for whose release it [stands](End::stands_for_release).
     Named,
-    /// All that were taken by id, and its ranges too.
+    /// All that a coordinator has taken, and its ranges too.
     All,
     /// The same, and the image adds them to the end's released locks.
     AllAsReleased,

@@ -81,7 +81,7 @@ impl Image {
             let mut recent = self.recent.on(key);
             return recent.any(|(own, grant)| own == id && grant.token == token);
         };
-        record.locks.get(lock).is_some_and(Listing::is_by_id)
+        record.locks.get(lock).is_some_and(Listing::has_steps)
             && self.rows.get(&key).is_some_and(|row| row.has_plain(token))
     }
 
@@ -93,7 +93,7 @@ impl Image {
         let record = self.records.get(&Holder::of_transaction(id));
         let listed = record.into_iter().flat_map(|record| record.locks.iter());
         listed
-            .filter(|(lock, listing)| listing.is_by_id() && self.ranges.contains_key(lock))
+            .filter(|(lock, listing)| listing.has_steps() && self.ranges.contains_key(lock))
             .map(|(&lock, _)| lock)
     }
 
@@ -197,7 +197,7 @@ impl Image {
             for (&lock, listing) in record.locks.iter() {
                 let is_freed =
                     self.row(lock.0).has_plain(lock.1) || self.ranges.contains_key(&lock);
-                if listing.is_by_id() && (is_freed || self.deadline(lock).is_none()) {
+                if listing.has_steps() && (is_freed || self.deadline(lock).is_none()) {
                     released.extend(self.names_of(end.id, lock).map(fingerprint));
                 }
             }
@@ -246,7 +246,7 @@ impl Image {
             .locks
             .retain(|lock @ (key, token), listing| {
                 let is_released = if frees_all {
-                    listing.is_by_id()
+                    listing.has_steps()
                 } else {
                     end.stands_for_release(lock)
                 };

@@ -1,4 +1,4 @@
-//! The last grants of an image. Most locks by id end a few deltas after their grant, and only
+//! The last grants of an image. Most recorded locks end a few deltas after their grant, and only
 //! operations concern them. So they stay in a list as they have come, and take no allocation.
 //!
 //! To *file* a grant is to make a row and a record of it. All grants are filed before any change
