@@ -37,6 +37,7 @@
 //   telemetry           reports to the `metrics` and `tracing` facades
 // Replication
 //   journal             turns locks into deltas, deltas into images, and an image into a shard
+//   journal_handle      `Journal`: the bytes in and out of a journal, for a log or a member
 //   log                 `LogReplica`: a journal with a protocol that decides which replica leads
 //   cluster             nodes that share a map of shards in a store
 //   cluster_id          tells two clusters with one name apart
@@ -58,6 +59,7 @@ pub(crate) mod handler;
 pub(crate) mod holder_records;
 pub mod inspect;
 pub(crate) mod journal;
+mod journal_handle;
 mod label;
 mod log;
 mod migrate;
@@ -85,7 +87,7 @@ pub use self::export::Export;
 #[cfg(fuzzing)]
 pub use self::export::ended_locks;
 use self::handler::NodeHandler;
-use self::journal::Journal;
+use self::journal_handle::Journal;
 pub use self::log::{Change, LogBuilder, LogError, LogReplica, NextProposal, Proposal};
 use self::moves::ShardCounts;
 pub use self::readiness::Served;

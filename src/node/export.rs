@@ -189,12 +189,7 @@ impl Export {
     /// not write these bytes, or they have changed since.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ShardError> {
         let (format, mut reader) = Reader::new(bytes, FRAME)?;
-        let export = if format == FRAME.known {
-            reader.export(|reader| Some((reader.list(Reader::range)?, reader.holders()?)))
-        } else {
-            migrate::exports::read(&mut reader, format)
-        };
-        let export = export.filter(|_| reader.len() == 0);
+        let export = reader.export(format).filter(|_| reader.len() == 0);
         let export =
             export.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))?;
         let Exported {
@@ -374,11 +369,7 @@ impl Writer {
 }
 
 impl Reader<'_> {
-    /// `read_rest` reads all that follows the names.
-    pub(super) fn export(
-        &mut self,
-        read_rest: impl FnOnce(&mut Self) -> Option<(Vec<SavedRange>, SavedHolders)>,
-    ) -> Option<Export> {
+    fn export(&mut self, format: u32) -> Option<Export> {
         let fingerprint = u128::from_le_bytes(self.take()?);
         let span = self.span()?;
         let epochs = Epochs {
@@ -405,7 +396,11 @@ impl Reader<'_> {
             Some(SavedDelay { key, remaining })
         })?;
         let names = self.list(Self::name)?;
-        let (ranges, holders) = read_rest(self)?;
+        let (ranges, holders) = if format == FRAME.known {
+            (self.list(Self::range)?, self.holders()?)
+        } else {
+            migrate::exports::read_rest(self, format)?
+        };
         let content = Content::of_leases(leases, kept, ranges);
         let shard = Exported {
             span,

@@ -52,11 +52,10 @@
 //! holders; the locks of records (`node/holder_records.rs`); a queue or a space; the notes of all
 //! threads; the map of shards; a journal's inbox. No waker runs under any of them.
 
-mod api;
 mod backlog;
 mod cut;
 mod delta;
-mod format;
+pub(super) mod format;
 mod holders;
 mod image;
 mod listed;
@@ -73,7 +72,6 @@ mod waits;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
-pub(super) use self::api::Journal;
 use self::cut::Round;
 pub(crate) use self::delta::operation::Head;
 pub(super) use self::delta::operation::{Frees, Grant, Operation, Operations};

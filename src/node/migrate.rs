@@ -1,7 +1,7 @@
 //! Reads what earlier releases have stored. Old bytes come in, and today's values go out.
 //!
-//! The user owns a log and replays it at each start, so old entries can't be converted once. The
-//! reader of each format checks the frame, and passes older content here. Nothing writes an old
+//! The user owns a log and replays it at each start, so old entries can't be converted once. An
+//! export or a `Journal` checks the frame, and passes older content here. Nothing writes an old
 //! format.
 //!
 //! The entries of a `LogReplica` and the records of a member's stream have only ever had one

@@ -42,7 +42,7 @@ pub(crate) struct Source {
 
 impl Delta {
     /// Whether both have the same effect. The numbers of their heads may differ.
-    pub(super) fn is_like(&self, other: &Self) -> bool {
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
         let mut sections = self.sections.iter().zip(&other.sections);
         (self.source, self.index) == (other.source, other.index)
             && self.sections.len() == other.sections.len()

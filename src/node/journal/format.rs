@@ -38,7 +38,7 @@
 //! number of an earlier one of its kind, from 1. A head with steps that were rolled back gets no
 //! number.
 
-mod sections;
+pub(in crate::node) mod sections;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -46,25 +46,25 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 
 use super::{
-    Base, Changes, Delta, FullRow, Header, Holder, HolderChange, Home, Listing, Log, Row,
-    SessionState, Source, Start, Version,
+    Base, Changes, Delta, FullRow, Header, Holder, HolderChange, Home, Listing, Row, SessionState,
+    Source, Start, Version,
 };
 use crate::checkpoint::SavedRange;
+use crate::node::ShardError;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::ended_transactions::{End, Ending};
 use crate::node::released_locks::{Released, Rest};
-use crate::node::{ShardError, migrate};
 use crate::queue::LockName;
 use crate::types::{Key, Token};
 
-const FORMAT: u32 = 3;
+pub(in crate::node) const FORMAT: u32 = 3;
 const FRAME: Frame = Frame {
     magic: *b"tenureJD",
     known: FORMAT,
     compact_from: 2,
 };
 /// The bytes before the sections. No two deltas have the same.
-pub(super) const HEAD: usize = 52;
+pub(in crate::node) const HEAD: usize = 52;
 
 /// The shared parts that were written, each with its number.
 #[derive(Default)]
@@ -89,7 +89,7 @@ fn has_same_head(one: &HolderChange, other: &HolderChange) -> bool {
         && one.prolonged == other.prolonged
 }
 
-pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
+pub(in crate::node) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
     let changes = delta
         .sections
         .iter()
@@ -108,14 +108,14 @@ pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
 
 /// Whether the checksum of a delta has to be checked.
 #[derive(Clone, Copy)]
-pub(super) enum Framing {
+pub(in crate::node) enum Framing {
     Bare,
     /// It is part of an entry whose checksum was right.
     Enclosed,
 }
 
 /// Checks the frame of a delta, and returns its format and a reader for [`read`].
-pub(super) fn open(
+pub(in crate::node) fn open(
     fingerprint: u128,
     bytes: &[u8],
     framing: Framing,
@@ -138,9 +138,13 @@ pub(super) fn open(
     Ok((format, reader))
 }
 
-/// Time and memory are linear in the number of bytes.
-pub(super) fn read(format: u32, mut reader: Reader<'_>, log: &Log) -> Result<Delta, ShardError> {
-    match reader.delta(format, log) {
+/// `read_sections` reads all that follows the head. Time and memory are linear in the number of
+/// bytes.
+pub(in crate::node) fn read(
+    mut reader: Reader<'_>,
+    read_sections: impl FnOnce(&mut Reader<'_>, &mut Delta) -> Option<()>,
+) -> Result<Delta, ShardError> {
+    match reader.delta(read_sections) {
         Some(delta) if reader.len() == 0 => Ok(delta),
         _ => Err(ShardError::malformed("its fields do not fill its bytes")),
     }
@@ -341,7 +345,10 @@ impl Writer {
 }
 
 impl Reader<'_> {
-    fn delta(&mut self, format: u32, log: &Log) -> Option<Delta> {
+    fn delta(
+        &mut self,
+        read_sections: impl FnOnce(&mut Self, &mut Delta) -> Option<()>,
+    ) -> Option<Delta> {
         let mut delta = Delta {
             source: Source {
                 origin: self.hash()?,
@@ -350,11 +357,7 @@ impl Reader<'_> {
             index: self.hash()?,
             ..Delta::default()
         };
-        if format == FORMAT {
-            sections::read(self, &mut delta, log)?;
-        } else {
-            migrate::deltas::read(self, format, &mut delta)?;
-        }
+        read_sections(self, &mut delta)?;
         Some(delta)
     }
 

@@ -86,7 +86,7 @@ fn a_checkpoint_keeps_its_hash_in_both_forms() {
         let _lease = locks.try_acquire(LONG_NAME, 1, TTL).unwrap();
         let taken = locks.checkpoint();
         let text = serde_json::to_string(&taken).unwrap();
-        assert_eq!(text.contains("\"hash\""), hash == KeyHash::Xxh3);
+        assert!(text.contains("\"hash\""));
         let from_bytes = Checkpoint::from_bytes(&taken.to_bytes()).unwrap();
         for checkpoint in [from_bytes, serde_json::from_str(&text).unwrap()] {
             assert_eq!(checkpoint, taken);

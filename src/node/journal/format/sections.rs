@@ -259,7 +259,7 @@ impl<'d> Encoder<'_, 'd> {
 }
 
 /// Fills in the content of a delta. The images of `log` tell the shards of its positions.
-pub(super) fn read(reader: &mut Reader<'_>, delta: &mut Delta, log: &Log) -> Option<()> {
+pub(in crate::node) fn read(reader: &mut Reader<'_>, delta: &mut Delta, log: &Log) -> Option<()> {
     delta.has_positions = reader.option(|_| Some(()))?.is_some();
     let state = delta.has_positions.then(|| log.state.lock());
     let mut decoder = Decoder {

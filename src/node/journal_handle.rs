@@ -1,4 +1,4 @@
-//! The handle of a journal, and the waits of a node for it. `../journal.rs` has the protocol.
+//! The handle of a journal, and the waits of a node for it. `journal.rs` has the protocol.
 
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
@@ -6,11 +6,11 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::format::Framing;
-use super::{Delta, Edges, JournalHandler, Log, format};
+use super::journal::format::{self, FORMAT, Framing};
+use super::journal::{Delta, Edges, JournalHandler, Log};
+use super::{Node, NotServed, ShardError, ShardState, Span, migrate};
 use crate::error::DurableError;
 use crate::manager::{Durable, Flush};
-use crate::node::{Node, NotServed, ShardError, ShardState, Span};
 use crate::sync::Mutex;
 use crate::types::{Epoch, FencingToken, Nanos, Tick, ToKey};
 
@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// - To move a span, await [`hand_over`](Self::hand_over). Then take its
 ///   [`snapshot_of`](Self::snapshot_of), and apply that in the other journal. Never apply it there
 ///   again after a [`forget`](Self::forget): it would bring the span back.
-pub(in crate::node) struct Journal {
+pub(super) struct Journal {
     node: Node,
     log: Arc<Log>,
     /// The last delta that it has cut, with its bytes. The leader need not read these again.
@@ -46,7 +46,7 @@ impl Drop for Journal {
 }
 
 impl Journal {
-    pub(in crate::node) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &Node) -> Self {
         let log = Log::new(TIMEOUT);
         node.locks.engine().telemetry().add_source(&log);
         Self {
@@ -56,7 +56,7 @@ impl Journal {
         }
     }
 
-    pub(in crate::node) fn log(&self) -> &Arc<Log> {
+    pub(super) fn log(&self) -> &Arc<Log> {
         &self.log
     }
 
@@ -72,18 +72,18 @@ impl Journal {
     ///
     /// After bytes that it can't read, or after a gap, the journal refuses to lead and to make
     /// snapshots until it has got the missing entry.
-    pub(in crate::node) fn apply(&self, bytes: &[u8]) -> Result<(), ShardError> {
+    pub(super) fn apply(&self, bytes: &[u8]) -> Result<(), ShardError> {
         self.apply_aged(bytes, Nanos::ZERO)
     }
 
     /// Applies a delta or snapshot that was made at least `age` ago. That time is taken off its
     /// locks.
-    pub(in crate::node) fn apply_aged(&self, bytes: &[u8], age: Nanos) -> Result<(), ShardError> {
+    pub(super) fn apply_aged(&self, bytes: &[u8], age: Nanos) -> Result<(), ShardError> {
         self.apply_framed(bytes, Framing::Bare, age)
     }
 
     /// Applies a delta that the checksum of its entry has covered.
-    pub(in crate::node) fn apply_enclosed(&self, bytes: &[u8]) -> Result<(), ShardError> {
+    pub(super) fn apply_enclosed(&self, bytes: &[u8]) -> Result<(), ShardError> {
         self.apply_framed(bytes, Framing::Enclosed, Nanos::ZERO)
     }
 
@@ -100,22 +100,27 @@ impl Journal {
     }
 
     /// Stops the time of the locks in a span until it is led again, as of `age` nanoseconds ago.
-    pub(in crate::node) fn pause(&self, span: &Span, age: Nanos) {
+    pub(super) fn pause(&self, span: &Span, age: Nanos) {
         self.handler().pause(&self.log, span, age);
     }
 
     /// The spans that are paused. A snapshot does not say so.
-    pub(in crate::node) fn paused(&self) -> Vec<Span> {
+    pub(super) fn paused(&self) -> Vec<Span> {
         self.log.paused()
     }
 
-    pub(in crate::node) fn read(&self, bytes: &[u8]) -> Result<Delta, ShardError> {
+    pub(super) fn read(&self, bytes: &[u8]) -> Result<Delta, ShardError> {
         self.read_framed(bytes, Framing::Bare)
     }
 
     fn read_framed(&self, bytes: &[u8], framing: Framing) -> Result<Delta, ShardError> {
-        let (format, reader) = format::open(self.node.fingerprint, bytes, framing)?;
-        let parse = || format::read(format, reader, &self.log);
+        let (found, reader) = format::open(self.node.fingerprint, bytes, framing)?;
+        let parse = || {
+            format::read(reader, |reader, delta| match found {
+                FORMAT => format::sections::read(reader, delta, &self.log),
+                _ => migrate::deltas::read(reader, found, delta),
+            })
+        };
         let own = self.last_cut.lock().take_if(|(own, _)| own == bytes);
         if let Some((_, delta)) = own {
             debug_assert!(parse().is_ok_and(|read| read.is_like(&delta)), "{delta:?}");
@@ -133,18 +138,14 @@ impl Journal {
     /// that were applied there. The span need not be that of an earlier shard.
     ///
     /// The shard's splits, merges and further epochs go into the journal by themselves.
-    pub(in crate::node) fn lead(
-        &self,
-        span: impl Into<Span>,
-        epoch: u64,
-    ) -> Result<(), ShardError> {
+    pub(super) fn lead(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
         let span = &span.into();
         let changer = self.node.changer(std::slice::from_ref(span))?;
         changer.lead(&self.log, span, Epoch(epoch))
     }
 
     /// Closes all shards that the journal leads. Waits for them fail.
-    pub(in crate::node) fn resign(&self) {
+    pub(super) fn resign(&self) {
         // It fails only without memory for the sweep. The shards stay frozen then.
         let _ = self.handler().resign(&self.log);
     }
@@ -157,7 +158,7 @@ impl Journal {
     /// A delta stays below 512 KiB, unless one key, space or holder has more changes than that, or
     /// one shard replaces thousands.
     #[must_use = "no further delta comes until this one is applied"]
-    pub(in crate::node) fn cut(&self) -> Option<Vec<u8>> {
+    pub(super) fn cut(&self) -> Option<Vec<u8>> {
         let delta = self.handler().cut(&self.log)?;
         self.node.locks.engine().telemetry().sample_later();
         let bytes = format::write(self.node.fingerprint, &delta);
@@ -168,35 +169,32 @@ impl Journal {
     /// Returns all that was applied, for [`install`](Self::install). It replaces the deltas so far.
     ///
     /// It reads no lock on the node, and stops no grant.
-    pub(in crate::node) fn snapshot(&self) -> Result<Vec<u8>, ShardError> {
+    pub(super) fn snapshot(&self) -> Result<Vec<u8>, ShardError> {
         let snapshot = self.handler().snapshot(&self.log)?;
         Ok(format::write(self.node.fingerprint, &snapshot))
     }
 
     /// Puts a [snapshot](Self::snapshot) in place of all that was applied, and resigns.
-    pub(in crate::node) fn install(&self, snapshot: &[u8]) -> Result<(), ShardError> {
+    pub(super) fn install(&self, snapshot: &[u8]) -> Result<(), ShardError> {
         self.handler().install(&self.log, self.read(snapshot)?)
     }
 
     /// Returns what was applied in one span, to move it into another journal. There it is an entry
     /// for [`apply`](Self::apply), which replaces only what is earlier.
-    pub(in crate::node) fn snapshot_of(
-        &self,
-        span: impl Into<Span>,
-    ) -> Result<Vec<u8>, ShardError> {
+    pub(super) fn snapshot_of(&self, span: impl Into<Span>) -> Result<Vec<u8>, ShardError> {
         let snapshot = self.handler().snapshot_of(&self.log, &span.into())?;
         Ok(format::write(self.node.fingerprint, &snapshot))
     }
 
     /// Drops what was applied in a span that has left, and closes the shards that the journal leads
     /// there. Late deltas for the span are ignored, and a later lead needs a higher epoch.
-    pub(in crate::node) fn forget(&self, span: impl Into<Span>) -> Result<(), ShardError> {
+    pub(super) fn forget(&self, span: impl Into<Span>) -> Result<(), ShardError> {
         self.handler().forget(&self.log, &span.into())
     }
 
     /// Freezes a shard for a planned move, which keeps the locks that no caller has waited for,
     /// too. The result resolves when the last delta is applied.
-    pub(in crate::node) fn hand_over(&self, span: impl Into<Span>) -> Result<Flush, ShardError> {
+    pub(super) fn hand_over(&self, span: impl Into<Span>) -> Result<Flush, ShardError> {
         let span = span.into();
         self.node.handler().hand_over(&self.log, &span)?;
         Ok(self.node.flush(span))
