@@ -381,13 +381,19 @@ impl Decoder<'_> {
     fn around_acquisition(&mut self, slot: usize, acquisition: Acquisition) -> Vec<Operation> {
         let (key, operation) = (acquisition.key, Operation::Acquire(slot, acquisition));
         if let Some(session) = acquisition.session {
+            let heartbeat = Operation::Group(session, GroupCall::KeepAlive);
             let mut all = vec![
                 Operation::OpenSession(session, key, self.begin()),
                 operation,
             ];
-            if self.one_in(5) {
-                let heartbeat = Operation::Group(session, GroupCall::KeepAlive);
-                all.extend([self.whole_move(key / 2), Operation::Probe, heartbeat]);
+            // The old session may be over, or on another node.
+            if self.one_in(3) {
+                all.insert(0, Operation::Group(session, GroupCall::Finish));
+            }
+            match self.below(6) {
+                0 => all.extend([self.whole_move(key / 2), Operation::Probe, heartbeat]),
+                1 | 2 => all.extend([Operation::Pass(2), heartbeat]),
+                _ => {}
             }
             all
         } else if acquisition.style == Style::Abandon && self.one_in(2) {

@@ -133,15 +133,19 @@ impl World {
         if self.subject == Subject::Faults {
             return;
         }
+        let (units, before) = (self.units_in(shards), self.history.len());
         for &at in shards {
             let units = &self.units_at(at);
             self.cancel_waiters(|world, request| {
                 world.is_in(request.target, units) && !world.can_follow(request.caller)
             });
         }
-        let units = self.units_in(shards);
         self.detach_groups(&units);
         self.detach_leases(&units);
+        // That may have let a waiter in, which has a guard now.
+        if self.history.len() > before {
+            self.prepare_move(shards);
+        }
     }
 
     /// Begins a hand-over, and lets the time pass after which its leader takes it back.
