@@ -98,13 +98,12 @@ pub(crate) async fn outcome(
 }
 
 impl Durable {
-    /// Waits for locks on this node, which end at that tick at the latest, and for the changes in
-    /// these `spans`.
-    pub(crate) fn new(engine: &Engine, locks: &[LockName], spans: &[Span], deadline: Tick) -> Self {
+    /// Waits for locks on this node, which end at that tick at the latest.
+    pub(crate) fn new(engine: &Engine, locks: &[LockName], deadline: Tick) -> Self {
         let until = engine.time.start_of(deadline.min(engine.time.last_tick()));
         let commit = match engine.host() {
             _ if engine.is_closed() => Err(DurableError::Closed),
-            Some(host) => Ok(host.wait_for_all(engine, locks, spans, until)),
+            Some(host) => Ok(host.wait_for_all(engine, locks, until)),
             None => Err(DurableError::NoJournal),
         };
         Self::of(engine, commit)

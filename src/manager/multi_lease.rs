@@ -152,7 +152,6 @@ impl MultiLease<'_> {
         Durable::new(
             session.engine_ref().get(),
             &leases,
-            &[],
             session.core().deadline(),
         )
     }

@@ -4,7 +4,7 @@
 //! its key.
 //!
 //! 1. *Note* (`notes.rs`, `table/changes.rs`): a change of a key, a space or a holder is marked as
-//!    dirty before its call returns. The records of holders by id keep their own notes
+//!    dirty before its call returns. The holders' records keep their own notes
 //!    (`records.rs`).
 //! 2. *Cut* (`cut.rs`, `holders.rs`): the leader reads the noted state, compares it with the
 //!    *image* (the committed state of the shard), and makes a *delta* of the differences. The

@@ -231,7 +231,6 @@ impl Node {
         Durable::new(
             engine,
             &[(raw, token.to_token())],
-            &[],
             deadline.unwrap_or(Tick::ENDLESS),
         )
     }

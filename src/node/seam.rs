@@ -132,14 +132,8 @@ impl Journaling<Wide> for NodeState {
         engine.node().journals().follow_notes(thread);
     }
 
-    fn wait_for_all(
-        &self,
-        engine: &Engine,
-        locks: &[LockName],
-        spans: &[Span],
-        until: Timestamp,
-    ) -> Arc<Commit> {
-        engine.node().journals().wait_for_all(locks, spans, until)
+    fn wait_for_all(&self, engine: &Engine, locks: &[LockName], until: Timestamp) -> Arc<Commit> {
+        engine.node().journals().wait_for_all(locks, until)
     }
 
     fn wait_for_journaled(&self, engine: &Engine, locks: &[LockName]) -> Arc<Commit> {

@@ -25,15 +25,10 @@ pub(crate) trait Journaling<L: Layout> {
     /// The thread has left a note in the table that no alarm would take, or has very many.
     fn follow_notes(&self, engine: &Engine<L>, thread: &mut ThreadState);
 
-    /// Waits for locks, each of which needs a shard here with a journal, and for the changes in the
-    /// journals of these `spans`. The answer is no later than the reading `until`.
-    fn wait_for_all(
-        &self,
-        engine: &Engine<L>,
-        locks: &[LockName],
-        spans: &[Span],
-        until: Timestamp,
-    ) -> Arc<Commit>;
+    /// Waits for locks, each of which needs a shard here with a journal. The answer is no later
+    /// than the reading `until`.
+    fn wait_for_all(&self, engine: &Engine<L>, locks: &[LockName], until: Timestamp)
+    -> Arc<Commit>;
     /// Waits for those of the locks that are in shards with a journal.
     fn wait_for_journaled(&self, engine: &Engine<L>, locks: &[LockName]) -> Arc<Commit>;
     /// Waits for all changes that were made in the span.

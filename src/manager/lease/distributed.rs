@@ -291,7 +291,7 @@ impl Lease<'_> {
             return Durable::of(engine, Err(DurableError::Lost { token }));
         }
         let deadline = deadline.flatten().unwrap_or(Tick::ENDLESS);
-        Durable::new(engine, &[self.lock_name()], &[], deadline)
+        Durable::new(engine, &[self.lock_name()], deadline)
     }
 }
 

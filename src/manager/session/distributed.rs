@@ -45,7 +45,7 @@ impl Session<'_> {
                     .is_some()
                 || engine.shards().is_exported(key)
         });
-        Durable::new(engine, &leases, &[], self.core.deadline())
+        Durable::new(engine, &leases, self.core.deadline())
     }
 
     /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node),

@@ -169,14 +169,9 @@ impl Log {
 }
 
 impl JournalHandler<'_> {
-    /// Waits for locks, each of which needs a shard here with a journal, and for the changes in the
-    /// journals of these `spans`. The answer is no later than the reading `until`.
-    pub(crate) fn wait_for_all(
-        self,
-        locks: &[LockName],
-        spans: &[Span],
-        until: Timestamp,
-    ) -> Arc<Commit> {
+    /// Waits for locks, each of which needs a shard here with a journal. The answer is no later
+    /// than the reading `until`.
+    pub(crate) fn wait_for_all(self, locks: &[LockName], until: Timestamp) -> Arc<Commit> {
         let mut required = Vec::with_capacity(locks.len());
         for &lock in locks {
             match self.locate_or_fail(lock) {
@@ -184,8 +179,7 @@ impl JournalHandler<'_> {
                 Err(why) => return Commit::failed(why),
             }
         }
-        let changes = spans.iter().map(|span| Wanted::In(span.clone(), None));
-        self.wait(required, changes.collect(), until)
+        self.wait(required, vec![], until)
     }
 
     /// Finds the position of a lock, or that of the upgrade which has replaced it.
