@@ -1,6 +1,5 @@
 //! The calls of guards. `engine/seam/coordination.rs` describes them.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Coordinator;

@@ -460,7 +460,6 @@ fn is_live(engine: &Engine, lock: LockName) -> bool {
 fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> SavedTransaction {
     let mut locks: Vec<_> = record.locks().iter().collect();
     locks.order_by_key(|lock| lock.key);
-    let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());
     let time = &engine.time;
     let core = &record.core;
     let state = core.state.lock();
@@ -469,8 +468,14 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
     let kept_for = if locks.iter().any(|lock| is_live(engine, lock.id())) {
         kept_for.max(core.ttl)
     } else {
+        // The next node would keep them for a further TTL. A call that names one finds the loss
+        // without them.
+        if kept_for.is_zero() {
+            locks.clear();
+        }
         kept_for
     };
+    let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());
     SavedTransaction {
         age: state.age,
         phase: state.phase,

@@ -156,7 +156,7 @@ fn set_ttl_on_the_leader_stops_its_automatic_renewal() {
     let leader = &world.nodes[0];
     let request = leader.acquire("a", 1, TTL).auto_renew(100 * TTL);
     let token = world.run(request).unwrap().detach();
-    leader.set_ttl("a", token, TTL).unwrap();
+    world.run(leader.set_ttl_async("a", token, TTL)).unwrap();
     world.pass(TTL + 2 * STEP);
     assert_eq!(world.locks(), 0);
 }

@@ -345,7 +345,7 @@ fn no_call_stays_with_a_leader_that_is_cut_off_from_its_log() {
             world.run(lease.release_async()).unwrap();
             continue;
         }
-        world.nodes[2].revoke("k").unwrap();
+        world.run(world.nodes[2].revoke_async("k")).unwrap();
         let granted = if case % 3 == 1 {
             world.run(next)
         } else {
