@@ -40,3 +40,28 @@ fn a_log_that_commits_nothing_gathers_notes_only_for_live_locks() {
         assert!(notes < 5_000, "{index}: {notes}");
     }
 }
+
+/// I1. A `LogReplica` drops such a delta before its journal sees it.
+#[test]
+fn a_delta_of_an_earlier_epoch_changes_no_image() {
+    let nodes = [(); 2].map(|()| {
+        let locks = LockManager::builder().clock(ManualClock::new());
+        let node = Node::builder("test", Routing::Hashed { slots: 1 }).locks(locks);
+        node.build().unwrap()
+    });
+    let [deposed, next] = nodes.each_ref().map(Journal::new);
+    deposed.lead(0, 1).unwrap();
+    let first = deposed.cut().unwrap();
+    deposed.apply(&first).unwrap();
+    next.apply(&first).unwrap();
+    let _lease = nodes[0].try_acquire("a", 1, TTL).unwrap();
+    let late = deposed.cut().unwrap();
+
+    next.lead(0, 2).unwrap();
+    next.apply(&next.cut().unwrap()).unwrap();
+    next.apply(&late).unwrap();
+    drop(nodes[1].try_acquire("a", 2, TTL).unwrap());
+    next.resign();
+    next.lead(0, 3).unwrap();
+    assert!(nodes[1].is_empty());
+}
