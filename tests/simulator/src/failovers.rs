@@ -210,9 +210,9 @@ impl World {
             0,
             "a failover is reported as a revocation"
         );
-        shards
-            .iter()
-            .for_each(|&at| self.strand(&self.units_at(at)));
+        for &at in shards {
+            self.strand(&self.units_at(at));
+        }
         self.place(shards, to, &Stage::Open);
         for unit in self.units_in(shards) {
             // Unlike an export, a hand-over has not stopped the time. A lock may have expired
@@ -239,13 +239,13 @@ impl World {
 
     fn send_waiters_on(&mut self, shards: &[usize]) {
         if self.subject == Subject::Faults {
-            shards
-                .iter()
-                .for_each(|&at| self.loosen_groups(&self.units_at(at)));
+            for &at in shards {
+                self.loosen_groups(&self.units_at(at));
+            }
         }
-        shards
-            .iter()
-            .for_each(|&at| self.follow(&self.units_at(at)));
+        for &at in shards {
+            self.follow(&self.units_at(at));
+        }
     }
 
     /// The old leader learns of the new one from the log. Until then it grants, and nothing of that
@@ -289,9 +289,9 @@ impl World {
         self.try_takeover(first, to);
         self.logs().seat(to, &claim);
         self.logs().drain();
-        shards
-            .iter()
-            .for_each(|&at| self.strand(&self.units_at(at)));
+        for &at in &shards {
+            self.strand(&self.units_at(at));
+        }
         self.place(&shards, to, &Stage::Open);
         let lost = self.ask_for_lost_leases(&units);
         self.rest(first);
@@ -308,7 +308,9 @@ impl World {
         }
         let spans = shards.iter().map(|&at| self.cluster.span(at)).collect();
         self.logs().begin(log, &self.cluster.nodes(), spans);
-        shards.iter().for_each(|&at| self.wipe(at));
+        for &at in &shards {
+            self.wipe(at);
+        }
         let routing = self.spec.setting.routing;
         for client in self.clients.iter().flatten() {
             // The new leader may have had a lock that the transaction had given up.

@@ -452,6 +452,7 @@ impl Spec {
         for delay in &mut self.delays[2 * unit..2 * unit + 2] {
             (delay.earliest, delay.latest) = (shift(delay.earliest), shift(delay.latest));
         }
+        self.allow_passing_in_cycles();
     }
 
     /// Forgets all that the unit has, after a crash or a takeover.

@@ -400,11 +400,18 @@ impl Spec {
             request.passes = (has_to || stuck.is_empty()).then_some(has_to);
         }
         self.requests.push(request);
+        self.allow_passing_in_cycles();
+    }
+
+    /// A request in a space may pass the waiters if it is in a cycle, also in one that leads from a
+    /// moved lock to another transaction of its owner.
+    pub(crate) fn allow_passing_in_cycles(&mut self) {
         for at in 0..self.requests.len() {
             let other = &self.requests[at];
             if !other.target.is_key()
                 && other.passes == Some(false)
-                && self.is_in_cycle(other, Waits::Possible, |_| true)
+                && (self.is_in_cycle(other, Waits::Possible, |_| true)
+                    || self.is_in_cycle_of_owners(other, |_| true, |lock| lock.has_moved))
             {
                 self.requests[at].passes = None;
             }

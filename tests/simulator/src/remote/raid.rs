@@ -89,7 +89,7 @@ impl<L: Log> World<L> {
             }
         });
         assert!(poll_with(&mut attempt, Waker::noop()).is_pending());
-        self.hand_to(leader, &Vec::from_iter(sent.try_iter()));
+        self.hand_to(leader, &sent.try_iter().collect::<Vec<_>>());
         drop(attempt);
         server.wake(now + LENGTH);
         let abort = sent.try_iter().collect();
