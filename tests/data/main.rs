@@ -62,6 +62,7 @@ fn json(name: &str) -> Value {
 }
 
 /// The records of a file that has each behind its length.
+#[cfg(feature = "node")]
 fn unframed(mut rest: &[u8]) -> Vec<Vec<u8>> {
     let mut records = Vec::new();
     while let Some((length, after)) = rest.split_first_chunk() {
@@ -82,6 +83,7 @@ fn copies(names: &[&str]) -> TempDir {
     directory
 }
 
+#[cfg(feature = "node")]
 fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
