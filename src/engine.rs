@@ -209,7 +209,6 @@ impl<L: Layout> Deref for Engine<L> {
 
 /// The settings that an engine is built from.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Options {
     pub(crate) seed: HashSeed,
     pub(crate) time: Timeline,

@@ -12,7 +12,7 @@
 //! | `waiting.rs`, `turns.rs`, `stamps.rs` | a wait; its turn; the time of the cluster |
 //! | `retries.rs` | one request for a loop of short timeouts |
 //! | `deadlock.rs` | the search for a cycle across nodes |
-//! | `upkeep.rs`, `renewals.rs` | the heartbeats of one holder; those that many share |
+//! | `upkeep.rs`, `renewals.rs`, `chores.rs` | one holder's heartbeats; shared ones; their times |
 //! | `watches.rs` | the report of a loss |
 //! | `leases.rs`, `sessions.rs` | the guards of leases; sessions |
 //! | `keys.rs` | calls by key and by token |
@@ -59,6 +59,7 @@
 //! [`Host`] is called. `retries.rs` and `renewals.rs` have an exception each, and the drop of a
 //! holder takes the list of leases.
 
+mod chores;
 mod deadlock;
 mod delivery;
 mod doubts;

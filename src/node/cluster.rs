@@ -168,6 +168,7 @@ mod recovery;
 mod routes;
 mod store;
 mod stores;
+mod threads;
 
 use std::fmt;
 use std::sync::Arc;
@@ -271,7 +272,7 @@ impl Cluster {
         let charter = Charter::new(name, member::term::draw_session().get());
         let (reply, pending) = channel();
         let body = Box::new(move || founding::run(&store, charter, &reply));
-        match builder::spawn("tenure-founding", body) {
+        match threads::spawn("tenure-founding", body) {
             Ok(()) => pending,
             Err(error) => Pending::ready(Err(error)),
         }

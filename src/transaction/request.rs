@@ -169,7 +169,7 @@ impl State {
             return None;
         }
         match engine.grant_if_idle(self.plain(key), mode) {
-            Some((acquired, _)) => self.take_short(engine, key, mode, &acquired),
+            Some((acquired, _)) => Some(self.take_short(engine, key, mode, &acquired)),
             None if mode == Mode::Exclusive => None,
             None => self.lock_in_lane(engine, key, mode),
         }
@@ -182,7 +182,7 @@ impl State {
             return None;
         }
         let acquired = engine.grant_if_open(&self.plain(key), mode)?;
-        self.take_short(engine, key, mode, &acquired)
+        Some(self.take_short(engine, key, mode, &acquired))
     }
 
     /// Takes an exclusive lock on a free key, whose name is in [`State::name`].
@@ -192,7 +192,7 @@ impl State {
             return None;
         }
         let granted = engine.grant_named(&self.plain(key), Given::Bytes(&self.name))?;
-        self.take_short(engine, key, Mode::Exclusive, &granted.ok()?.0)
+        Some(self.take_short(engine, key, Mode::Exclusive, &granted.ok()?.0))
     }
 
     /// Makes the grant of a short path a lock of a simple transaction.
@@ -203,16 +203,14 @@ impl State {
         key: Key,
         mode: Mode,
         acquired: &Acquired,
-    ) -> Option<BoxedAnswer> {
+    ) -> BoxedAnswer {
         debug_assert!(self.is_simple(), "the lock needs nothing but the check");
         let lock = Lock::new(key, mode, acquired);
         if !self.push_and_check(engine, lock, acquired.deadline) {
             unlikely();
-            if let Err(error) = self.settle_short(engine) {
-                return Some(Err(error));
-            }
+            self.settle_short(engine)?;
         }
-        Some(Ok(FencingToken::granted(lock.token)))
+        Ok(FencingToken::granted(lock.token))
     }
 
     /// Completes a grant on a short path.

@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
 
+use super::chores::Chores;
 use super::delivery::{Newcomer, Outcome};
 use super::heartbeats::Caller;
 use super::locks::{Grant, Locks};
-use super::renewals::Chores;
 use super::tasks::Running;
 use super::turns::{Parking, Waited};
 use super::{Coordinator, NEVER};

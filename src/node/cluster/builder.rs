@@ -1,8 +1,8 @@
 //! The options of a member, and the start of its threads.
 
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use std::{fmt, thread};
 
 use super::journal::stream_ends::StreamEnds;
 use super::map::Settings;
@@ -16,8 +16,8 @@ use super::member::term;
 use super::member::worker::{Joining, Worker};
 use super::pending::channel;
 use super::recovery::Recovery;
+use super::threads::spawn;
 use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store};
-use crate::manager::remote::never_wait_on_this_thread;
 #[cfg(feature = "network")]
 use crate::node::network::{Bound, Network};
 use crate::node::telemetry::MemberProbe;
@@ -515,20 +515,6 @@ fn require(holds: bool, reason: &'static str) -> Result<(), ClusterError> {
         Ok(())
     } else {
         Err(ClusterError::BadOption { reason })
-    }
-}
-
-/// The body is boxed, so that the code that starts a thread is compiled once.
-pub(super) fn spawn(name: &str, body: Box<dyn FnOnce() + Send>) -> Result<(), ClusterError> {
-    let spawned = thread::Builder::new().name(name.to_owned()).spawn(|| {
-        // The thread runs wakers. If one waited for another member, it would delay the answer or
-        // the keep-alive.
-        never_wait_on_this_thread();
-        body();
-    });
-    match spawned {
-        Ok(_) => Ok(()),
-        Err(error) => Err(ClusterError::Thread(Arc::new(error))),
     }
 }
 

@@ -15,7 +15,7 @@
 //! | `request.rs` | a caller's move, split or merge, as a goal for the map |
 //! | `lookup.rs` | a caller that waits until a key is served |
 //! | `direct.rs` | the listener, and the addresses of the other members' listeners |
-//! | `in_process.rs` | carries calls between the members on one `Memory` |
+//! | `shared/in_process.rs` | carries calls between the members on one `Memory` |
 //! | `health.rs` | the health check, and the reports for metrics and events |
 //! | `blobs.rs` | cuts the locks of moving shards into the blobs of the store |
 //!
@@ -34,7 +34,6 @@ mod blobs;
 #[cfg(feature = "network")]
 pub(super) mod direct;
 mod health;
-pub(super) mod in_process;
 mod journaled;
 mod local_shards;
 pub(super) mod lookup;

@@ -114,7 +114,7 @@ impl<'r> Serving<'r> {
                 Op::Search(_) => break,
                 Op::Watch => return false,
                 Op::KeepPlace(since) => self.keep_place(own, *since),
-                _ if self.is_for_lease(own) && self.judge_hold(&own[0]) => {}
+                _ if Self::is_for_lease(own) && self.judge_hold(&own[0]) => {}
                 _ => {
                     self.judge_pieces(own);
                     if self.server.placeholders.is_used() {
@@ -212,7 +212,7 @@ impl<'r> Serving<'r> {
 
     /// Whether these pieces of one holder are a single lease.
     #[inline]
-    fn is_for_lease(&self, pieces: &[Piece<'_>]) -> bool {
+    fn is_for_lease(pieces: &[Piece<'_>]) -> bool {
         let [Piece { item, .. }] = pieces else {
             return false;
         };

@@ -137,7 +137,9 @@ pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
             server.open(shard, number).unwrap();
         }
     }
-    logs.iter().for_each(|log| log.elected(0));
+    for log in &logs {
+        log.elected(0);
+    }
     commit(&logs);
     let (transport, requests) = channel();
     let (responder, replies) = channel();

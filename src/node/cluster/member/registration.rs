@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use super::blobs::Blobs;
-use super::in_process::Listing;
 use super::local_shards::LocalShards;
 use super::shared::Shared;
+use super::shared::in_process::Listing;
 use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::Record;
 use crate::node::cluster::{SessionId, Store};

@@ -3,6 +3,8 @@
 //! No call of the store, no call of the node that changes it, and no waker runs under the lock of
 //! `state`.
 
+pub(super) mod in_process;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,17 +13,16 @@ use parking_lot::{Condvar, Mutex};
 
 #[cfg(feature = "network")]
 use super::direct::Direct;
-use super::in_process;
 use super::lookup::Lookup;
 use super::request::Request;
 use crate::Timestamp;
-use crate::node::cluster::builder::spawn;
 use crate::node::cluster::hooks::{Hooks, WakeMember};
 use crate::node::cluster::journal::commands::Writer;
 use crate::node::cluster::journal::stream_ends::StreamEnds;
 use crate::node::cluster::map::{Map, Settings};
 use crate::node::cluster::pending::Reply;
 use crate::node::cluster::routes::Viewer;
+use crate::node::cluster::threads::spawn;
 use crate::node::cluster::{ClusterError, Memory, Routes, SessionId, Store, StoreError};
 use crate::node::pacing::LastCommit;
 use crate::node::telemetry::MemberProbe;
@@ -230,7 +231,7 @@ impl Shared {
     /// Sends a call. Two members that listen use the network, even in one process.
     fn send(&self, call: Forwarded) {
         if let Some(memory) = &self.memory
-            && let Some(owner) = memory.members().owner_of(call.span())
+            && let Some(owner) = in_process::Members::of(memory).owner_of(call.span())
             && !(self.listens() && owner.listens())
         {
             in_process::deliver(call, self, &owner);

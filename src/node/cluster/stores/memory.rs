@@ -1,15 +1,15 @@
 //! A store in the memory of one process.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::node::cluster::member::in_process::Members;
 use crate::node::cluster::{Changes, SessionId, Store, StoreError};
 
 /// A [`Store`] for members in one process: for tests and examples. Nothing outlives the process,
@@ -38,7 +38,8 @@ pub struct Memory {
 struct Server {
     data: Mutex<Data>,
     appended: Condvar,
-    members: Members,
+    /// The members that call each other within the process. The store does not look into that.
+    members: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 #[derive(Default)]
@@ -102,7 +103,7 @@ impl Memory {
         self.is_cut_off.store(false, Ordering::SeqCst);
     }
 
-    pub(in crate::node::cluster) fn members(&self) -> &Members {
+    pub(in crate::node::cluster) fn members(&self) -> &OnceLock<Box<dyn Any + Send + Sync>> {
         &self.server.members
     }
 

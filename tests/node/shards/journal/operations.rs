@@ -101,7 +101,7 @@ fn a_malformed_delta_with_a_right_checksum_changes_nothing() {
                     .unwrap(),
                 // It now waits for the delta that this one has named.
                 Err(LogError::Shard(ShardError::Gap { .. })) => {
-                    assert_eq!(replica.applied(), index - 1)
+                    assert_eq!(replica.applied(), index - 1);
                 }
                 Err(_) => {
                     replica.apply(index, entry).unwrap();

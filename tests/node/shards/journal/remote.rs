@@ -197,7 +197,9 @@ fn a_request_that_is_retried_after_its_grant_was_lost_is_no_loss() {
             let lost = group[0].holder(LONG_NAME).unwrap().unwrap().token;
             group.hurry(0);
             assert!(!is_cut || group.cut(0).is_some());
-            leaders.iter().for_each(|&leader| group.take_over(leader));
+            for &leader in leaders {
+                group.take_over(leader);
+            }
             group.route(Route::Leader);
             assert!(group.finish(&mut request).unwrap() > lost, "I2");
             drop(request);

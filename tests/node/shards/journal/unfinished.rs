@@ -15,16 +15,16 @@ fn rival(subject: Subject, group: &Group, mode: Mode) -> Transaction<'_> {
 
 /// The owner 1 waits for an upgrade, since owner 2 shares the lock. Then the shard goes to node 1.
 fn check_upgrade_waits_again(subject: Subject, group: &Group, leave: impl Fn()) {
-    let [mut upgrader, mut sharer] = [1, 2].map(|owner| group.begin(owner));
+    let [mut upgrader, mut reader] = [1, 2].map(|owner| group.begin(owner));
     let shared = subject.grant(group, &mut upgrader, Mode::Shared);
-    subject.grant(group, &mut sharer, Mode::Shared);
+    subject.grant(group, &mut reader, Mode::Shared);
     let mut upgrade = Task::pending(subject.lock(&group.client, &mut upgrader, Mode::Exclusive));
     leave();
     group.pass(3, || {
         group.settle();
         assert_eq!(upgrade.poll(), None, "I1");
     });
-    drop(sharer);
+    drop(reader);
     assert!(group.finish(&mut upgrade).unwrap() > shared, "I2");
     assert!(subject.refuses(&group[1], Mode::Shared));
 }
@@ -53,10 +53,10 @@ fn the_next_leader_rolls_back_an_upgrade_that_its_coordinator_has_not_seen() {
     each_case(|subject, group| {
         let mut transaction = group.begin(1);
         subject.grant(group, &mut transaction, Mode::Shared);
-        let sharer = rival(subject, group, Mode::Shared);
+        let reader = rival(subject, group, Mode::Shared);
         group.route(Route::OneWay);
         let upgrade = Task::pending(subject.lock(&group.client, &mut transaction, Mode::Exclusive));
-        drop(sharer);
+        drop(reader);
         group.commit(0);
         group.take_over(1);
         assert!(subject.refuses(&group[1], Mode::Shared), "I1");
@@ -161,17 +161,17 @@ fn an_unseen_upgrade_that_its_leader_has_lost_does_not_replace_the_surviving_loc
     each_case(|subject, group| {
         let mut transaction = group.begin(1);
         let shared = subject.grant(group, &mut transaction, Mode::Shared);
-        let sharer = rival(subject, group, Mode::Shared);
+        let reader = rival(subject, group, Mode::Shared);
         group.route(Route::OneWay);
         let upgrade = Task::pending(subject.lock(&group.client, &mut transaction, Mode::Exclusive));
         group.commit(0);
-        drop(sharer);
+        drop(reader);
         group.take_over(0);
         group.route(Route::Leader);
         drop(upgrade);
         group[0].validate(subject.key(&group[0]), shared).unwrap();
         assert_eq!(group.run(transaction.commit_async()), Ok(()));
-        assert_eq!(group[0].len(), 1, "the sharer is back");
+        assert_eq!(group[0].len(), 1, "the reader is back");
     });
 }
 

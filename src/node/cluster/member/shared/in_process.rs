@@ -10,16 +10,21 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use super::shared::Shared;
+use super::Shared;
 use crate::node::cluster::{Memory, SessionId};
 use crate::node::{Forwarded, Span};
 use crate::types::SlabMap;
 
 /// The members that have a session.
 #[derive(Default)]
-pub(crate) struct Members(RwLock<SlabMap<SessionId, Arc<Shared>>>);
+pub(super) struct Members(RwLock<SlabMap<SessionId, Arc<Shared>>>);
 
 impl Members {
+    pub(super) fn of(memory: &Memory) -> &Self {
+        let members = memory.members().get_or_init(|| Box::new(Self::default()));
+        members.downcast_ref().expect("only this function sets it")
+    }
+
     pub(super) fn owner_of(&self, span: &Span) -> Option<Arc<Shared>> {
         let members = self.0.read();
         let routes = members.values().map(|member| member.routes.load_full());
@@ -29,16 +34,16 @@ impl Members {
 }
 
 /// Keeps a member among the [`Members`] of its store, if that has any, until it is dropped.
-pub(super) struct Listing {
+pub(crate) struct Listing {
     memory: Option<Memory>,
     session: SessionId,
 }
 
 impl Listing {
-    pub(super) fn new(member: &Arc<Shared>, session: SessionId) -> Self {
+    pub(crate) fn new(member: &Arc<Shared>, session: SessionId) -> Self {
         let memory = member.memory.clone();
         if let Some(memory) = &memory {
-            let members = memory.members();
+            let members = Members::of(memory);
             members.0.write().insert(session, Arc::clone(member));
         }
         Self { memory, session }
@@ -48,7 +53,7 @@ impl Listing {
 impl Drop for Listing {
     fn drop(&mut self) {
         if let Some(memory) = &self.memory {
-            memory.members().0.write().remove(&self.session);
+            Members::of(memory).0.write().remove(&self.session);
         }
     }
 }
