@@ -185,7 +185,7 @@ impl State {
                 .or_else(|| engine.records()?.holder_of(engine, self.owner, lock.name()));
             match former.filter(|other| other.id != core.id) {
                 Some(former) if former.state.lock().is_recorded => {
-                    parts.push((former, lock.name()))
+                    parts.push((former, lock.name()));
                 }
                 Some(_) => return Err(TransactionError::Lost { key, token }),
                 None => {}

@@ -11,7 +11,7 @@ fn no_duplicate_brings_back_a_span_that_has_left() {
     group.move_to(&all(), 0, 1);
     group.replicas[2].install(0, &group.snapshot(2)).unwrap();
     let entries = group.entries.borrow().clone();
-    for entry in entries {
+    for entry in &entries {
         group.apply(entry);
     }
     for leader in [0, 2] {
