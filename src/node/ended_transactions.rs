@@ -1,4 +1,4 @@
-//! The recorded transactions that have ended. Books, exports and images store them in the same form.
+//! The recorded transactions that have ended. Books, exports and images store them in one form.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;

@@ -47,7 +47,7 @@ impl Coordinator {
         }
     }
 
-    /// The earliest end of a lock that a call confirms from now on. A client allows for a clock that
+    /// The earliest end of a lock that is confirmed from now on. A client allows for a clock that
     /// is 1 % fast.
     fn promise(&self) -> Instant {
         let begun = Instant::now();
