@@ -395,7 +395,7 @@ impl Holders {
         }
     }
 
-    /// Runs a step of a move, or a cut that reads spaces, while no call of a record changes a range.
+    /// Runs a step of a move, or a cut that reads spaces, while no call changes a recorded range.
     pub(in crate::node) fn hold_ranges(&self, step: &mut dyn FnMut()) {
         let _ranges = self.ranges.write().unwrap_or_else(PoisonError::into_inner);
         step();
