@@ -403,9 +403,9 @@ impl NodeBuilder {
     ///
     /// A lock may expire on another clock than that of its holder. So the node takes this part off
     /// each time that it promises for another node: the deadlines of a
-    /// [coordinator](Self::coordinating), those of guards whose locks have moved, and the result of
-    /// [`durable`](crate::Lease::durable). With the default, a holder counts on 29.7 s of a TTL of
-    /// 30 s. The key stays locked for the whole TTL.
+    /// [coordinator](Self::coordinating), and the result of [`durable`](crate::Lease::durable).
+    /// With the default, a holder counts on 29.7 s of a TTL of 30 s. The key stays locked for the
+    /// whole TTL.
     ///
     /// ```
     /// use std::time::Duration;

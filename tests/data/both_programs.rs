@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use tenure::node::cluster::{Cluster, File, Store};
+use tenure::node::cluster::{Cluster, ClusterError, File, Store};
 use tenure::node::inspect::Query;
 use tenure::node::{LogReplica, Node, Routing, Span};
 use tenure::{AcquireError, FencingToken, OwnerId};
@@ -136,6 +136,37 @@ fn a_member_carries_on_with_all_locks_of_a_stopped_cluster() {
         assert!(!new.is_empty());
         assert!(new.into_iter().all(|session| stream(session) == [3]));
     });
+}
+
+#[test]
+#[ignore = "needs the old program"]
+fn members_of_both_releases_refuse_each_other() {
+    let program = env::var_os("TENURE_OLD_PROGRAM").expect("tests/released/both/run.sh sets it");
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = Command::new(&program);
+    command.arg("cluster").current_dir(&directory);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let join = || {
+        let store = File::new(directory.path().join("store"));
+        let builder = Cluster::builder(Node::builder("bank", ROUTING), store, "new");
+        builder.own_transport().term(4 * SECOND).join().wait()
+    };
+
+    let mut old = command.spawn().unwrap();
+    let said = BufReader::new(old.stdout.take().unwrap()).lines().next();
+    let refused = join();
+    old.kill().unwrap();
+    old.wait().unwrap();
+    assert_eq!(said.unwrap().unwrap(), "holding");
+    assert!(
+        matches!(refused, Err(ClusterError::OtherProtocol)),
+        "{refused:?}"
+    );
+
+    let _member = join().unwrap();
+    let old = command.stderr(Stdio::piped()).output().unwrap();
+    let said = String::from_utf8_lossy(&old.stderr);
+    assert!(said.contains("Format { found: 3 }"), "{said}");
 }
 
 /// Gives the replica the stored snapshot of its log, and all stored entries.

@@ -41,7 +41,7 @@ mod resources;
 mod tallies;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -84,7 +84,7 @@ fn copies(names: &[&str]) -> TempDir {
 }
 
 #[cfg(feature = "node")]
-fn copy_directory(from: &Path, to: &Path) {
+fn copy_directory(from: &std::path::Path, to: &std::path::Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();

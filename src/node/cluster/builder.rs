@@ -242,6 +242,8 @@ impl ClusterBuilder {
     /// - [`ClusterError::NotFounded`] at once if the store has no cluster. Nothing is written then.
     /// - [`ClusterError::OtherFingerprint`], [`ClusterError::OtherTerm`] or
     ///   [`ClusterError::OtherJournal`] if the member does not fit the cluster.
+    /// - [`ClusterError::OtherProtocol`] if members of an earlier release still run after two
+    ///   terms.
     /// - `ClusterError::Network` also if the members that listen refuse its secret or certificate.
     /// - [`ClusterError::Damaged`] or [`ClusterError::Format`] if it can't read the store's
     ///   entries.
@@ -429,6 +431,7 @@ impl ClusterBuilder {
                 node: shared.node.managed(),
             })),
             reply,
+            begun: Instant::now(),
             deadline: Instant::now().checked_add(self.join_timeout),
             has_journal: self.has_journal,
             spans,

@@ -48,6 +48,8 @@ pub enum ClusterError {
         /// Whether the cluster has one.
         has_journal: bool,
     },
+    /// Members of an earlier release are running. They can't work together with this one.
+    OtherProtocol,
     /// The cluster has a journal, as a new one does by default, but the member's store does not
     /// [keep journals](super::Store::keeps_journals).
     NoJournals,
@@ -153,7 +155,10 @@ impl fmt::Display for ClusterError {
                 f.write_str("the cluster has a journal: join without `lose_locks_on_crash`")
             }
             Self::OtherJournal { has_journal: false } => f.write_str(
-                "the cluster has no journal: join with `lose_locks_on_crash`, or found a new cluster on an empty store",
+                "the cluster has no journal: join with `lose_locks_on_crash`, or stop all members and call `recover` on an empty store",
+            ),
+            Self::OtherProtocol => f.write_str(
+                "members of an earlier release are running: stop all of them, and then start all with this release",
             ),
             Self::NoJournals => f.write_str(
                 "the store keeps no journals: implement `Store::keeps_journals` and the methods for streams. For a cluster \

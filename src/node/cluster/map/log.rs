@@ -3,7 +3,7 @@
 //! | bytes | part of an entry |
 //! |---|---|
 //! | 8 | `tenureCL` |
-//! | 1 | the format, which is 2 |
+//! | 1 | the format, which is 3 |
 //! | 1 | flags: 1 a change begins, 2 it ends, 4 a snapshot; or alone, 8 a barrier, 16 a charter |
 //! | 8 | the checksum of the entry before, or 0 |
 //! | any | a change (`format.rs`), or a piece of it; the two numbers of a barrier or a charter |
@@ -35,12 +35,13 @@ use siphasher::sip::SipHasher24;
 
 use super::Map;
 use super::format::{decode, encode, flag};
-use crate::node::cluster::{Changes, ClusterError, MAX_VALUE, Store, StoreError};
+use crate::node::cluster::{Changes, ClusterError, MAX_VALUE, SessionId, Store, StoreError};
 use crate::types::Epoch;
 
 const MAGIC: &[u8; 8] = b"tenureCL";
-/// Format 1 only lacks some of its flags and phases, so it is read in the same way.
-const FORMAT: u8 = 2;
+/// It also rises with the members' protocol, so that those of an earlier release refuse the log.
+/// Format 2 has the same layout, and format 1 only lacks some of its flags and phases.
+const FORMAT: u8 = 3;
 const BEGINS: u8 = 1;
 const ENDS: u8 = 2;
 const SNAPSHOT: u8 = 4;
@@ -66,6 +67,8 @@ pub(crate) struct Log {
     /// The index of the last entry that was read, and its checksum.
     pub(crate) last: u64,
     checksum: u64,
+    /// The format of the last change.
+    format: u8,
     /// The highest epoch in the barriers that were read before the cluster was created, or 0.
     barrier_epoch: Epoch,
     /// The charter that was read before the cluster was created.
@@ -78,6 +81,7 @@ pub(crate) struct Log {
 }
 
 struct Entry<'a> {
+    format: u8,
     flags: u8,
     previous: u64,
     piece: &'a [u8],
@@ -312,10 +316,18 @@ impl Log {
             }
             self.map = Arc::new(map);
             self.version = index;
+            self.format = entry.format;
         }
         self.last = index;
         self.checksum = entry.checksum;
         Ok(())
+    }
+
+    /// Whether members of an earlier release have one of these sessions. No member of this release
+    /// writes while they do.
+    pub(crate) fn has_earlier_members(&self, sessions: &[SessionId]) -> bool {
+        let is_member = |session| self.map.members.contains_key(session);
+        self.format < FORMAT && sessions.iter().any(is_member)
     }
 
     pub(crate) fn rolled_back(&self) -> ClusterError {
@@ -393,13 +405,14 @@ fn parse(index: u64, bytes: &[u8]) -> Result<Entry<'_>, ClusterError> {
 /// `None` if the entry is damaged.
 fn parse_known_format(index: u64, bytes: &[u8]) -> Option<Entry<'_>> {
     let (summed, sum) = bytes.split_last_chunk()?;
-    let (&[_, flags], rest) = summed.strip_prefix(MAGIC)?.split_first_chunk()?;
+    let (&[format, flags], rest) = summed.strip_prefix(MAGIC)?.split_first_chunk()?;
     let (previous, piece) = rest.split_first_chunk()?;
     let sum = u64::from_le_bytes(*sum);
     if sum != checksum(index, summed) || (flags > BARRIER && flags != CHARTER) {
         return None;
     }
     Some(Entry {
+        format,
         flags,
         previous: u64::from_le_bytes(*previous),
         piece,

@@ -85,6 +85,7 @@ const CHECKS_PER_TERM: u32 = 4;
 pub(crate) struct Joining {
     pub(crate) cluster: Cluster,
     pub(crate) reply: Reply<Cluster>,
+    pub(crate) begun: Instant,
     pub(crate) deadline: Option<Instant>,
     /// `None` if the user has not chosen.
     pub(crate) has_journal: Option<bool>,
@@ -271,6 +272,9 @@ impl Worker {
                 self.log.check_founded(self.shared.node.name())?;
             }
             self.log.check_first_epoch(joining.first_epoch)?;
+            if self.log.has_earlier_members(&changes.sessions) {
+                return joining.await_earlier_members(self.log.map.settings.term);
+            }
             if self.shared.journaling.get().is_none() {
                 self.start_journal(joining.has_journal)?;
             }
@@ -812,6 +816,15 @@ fn is_handing_over(registration: &Registration, map: &Map, max_epoch: Epoch) -> 
 }
 
 impl Joining {
+    /// Their sessions end within a term if they have crashed.
+    fn await_earlier_members(&self, term: Duration) -> Result<Next, ClusterError> {
+        if self.begun.elapsed() < term.saturating_mul(2) {
+            Ok(Next::Later)
+        } else {
+            Err(ClusterError::OtherProtocol)
+        }
+    }
+
     fn first_map(&self, shared: &Shared, session: SessionId) -> Map {
         let (owner, phase) = if shared.only_routes {
             (NO_OWNER, Phase::Vacant)

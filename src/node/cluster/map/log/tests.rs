@@ -148,8 +148,8 @@ fn an_entry_that_differs_in_a_bit_or_in_length_is_refused() {
             refusal(&|entry| entry[offset] ^= 1 << bit);
         }
     }
-    let newer = refusal(&|entry| entry[8] = 3);
-    assert!(matches!(newer, ClusterError::Format { found: 3 }));
+    let newer = refusal(&|entry| entry[8] = 4);
+    assert!(matches!(newer, ClusterError::Format { found: 4 }));
     let damaged = refusal(&|entry| entry[9] = 0);
     assert!(matches!(damaged, ClusterError::Damaged { index: 1 }));
 }
