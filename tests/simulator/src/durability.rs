@@ -398,7 +398,8 @@ impl World {
             let explains = |unit: usize| {
                 let (Committed { moment, .. }, slack) = (&committed[unit], self.slack(unit, from));
                 let is_it = |lock: &Lock| {
-                    let latest = lock.deadline().max(moment.at + lock.doubt.renewal);
+                    let deadline_at_most = lock.deadline().saturating_add(lock.may_outlast);
+                    let latest = deadline_at_most.max(moment.at + lock.doubt.renewal);
                     (lock.unit, lock.target, lock.token, lock.owner)
                         == (unit, *target, holder.token.get(), holder.owner.0)
                         && (holder.mode == lock.mode()

@@ -61,6 +61,8 @@ pub(crate) struct Lock {
     pub(crate) doubt: Doubt,
     /// The subject did not list it when it was last asked.
     pub(crate) is_missing: bool,
+    /// The ticks that its moves and takeovers may have added, beyond its deadline here.
+    pub(crate) may_outlast: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -440,6 +442,7 @@ impl Spec {
             // The renewal of a transaction that is on the new node already ends when it was to end.
             let is_transaction = |group| self.groups[&group].kind == Kind::Transaction;
             let stays = lock.is_automatic && lock.group.is_some_and(is_transaction);
+            lock.may_outlast += if stays { transit } else { 0 };
             let shift = |tick| if stays { tick } else { shift(tick) };
             for hold in &mut lock.holds {
                 (hold.deadline, hold.cap, hold.held_until) = (

@@ -549,6 +549,7 @@ impl Spec {
                         ..Doubt::default()
                     },
                     is_missing: false,
+                    may_outlast: 0,
                 });
             }
         }
