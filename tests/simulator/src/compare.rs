@@ -178,12 +178,12 @@ impl World {
     }
 
     /// A node does not list a range while a piece of it is not served. Only a snapshot shows a
-    /// renewal of the others.
-    fn follow_hidden_renewals(&mut self) {
+    /// renewal of the others, or their release.
+    fn follow_hidden_pieces(&mut self) {
         for at in 0..self.spec.locks.len() {
             let lock = &self.spec.locks[at];
             let unit = self.spec.units[lock.unit];
-            if !unit.serves_holders() || lock.doubt.renewal == 0 || self.spec.is_listed(lock) {
+            if !unit.serves_holders() || !lock.is_in_doubt() || self.spec.is_listed(lock) {
                 continue;
             }
             let keys = self.cluster.hosts[unit.node].locks.snapshot().into_iter();
@@ -191,19 +191,21 @@ impl World {
             let own = own
                 .flat_map(|key| key.holders)
                 .find(|holder| holder.token.get() == lock.token);
+            let is_released = own.is_none() && lock.doubt.may_end;
             let left = own
                 .map(|holder| ticks(holder.remaining))
                 .filter(|&left| left <= lock.doubt.renewal);
             if let Some(left) = left {
                 self.spec.locks[at].holds[0].extend(self.spec.now + left);
             }
+            self.spec.locks[at].is_missing |= is_released;
         }
     }
 
     /// Takes over what unconfirmed calls have done, as far as their doubts allow, and ends what has
     /// expired.
     fn resolve_doubts(&mut self, seen: &Seen) {
-        self.follow_hidden_renewals();
+        self.follow_hidden_pieces();
         let (now, units) = (self.spec.now, self.spec.units);
         let listed: Vec<_> = self
             .spec
@@ -246,15 +248,21 @@ impl World {
         };
         let wounded = self.spec.locks.iter().filter(is_unexplained);
         let wounded: Vec<_> = wounded.map(|lock| lock.group).collect();
-        // If it has no other lock, nothing shows whether the wound or the release has come first.
+        // If it has no other lock on that node, nothing shows whether the wound or the release has
+        // come first. A wound ends its other locks when their shards get there.
         let gone = self
             .spec
             .locks
             .iter()
             .filter(|lock| lock.is_missing && lock.doubt.may_end);
-        for group in gone.filter_map(|lock| lock.group).collect::<Vec<_>>() {
+        let gone = gone.filter_map(|lock| Some((lock.group?, units[lock.unit].node)));
+        for (group, node) in gone.collect::<Vec<_>>() {
             if self.subject == Subject::Faults && self.spec.may_be_wounded(group) {
                 self.spec.group(group).may_be_over = true;
+                for lock in self.spec.locks_of(group) {
+                    let unit = units[lock.unit];
+                    lock.doubt.may_end |= unit.node != node || !unit.serves_holders();
+                }
             }
         }
         self.spec.end(None, |lock| {

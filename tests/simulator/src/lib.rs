@@ -57,7 +57,9 @@
 //! - A waiter of a shard that has moved, and is not closed yet, may make another request the victim
 //!   of a cycle.
 //! - A crash or a takeover ends the locks and delays of its shards.
-//! - A transaction may be wounded for a lock whose release was not confirmed.
+//! - A transaction may be wounded for a lock whose release was not confirmed. Its locks on other
+//!   nodes may then end too.
+//! - A lock that a transaction has given up need not count as part of a cycle.
 //!
 //! # What a journal excuses
 //!

@@ -10,7 +10,7 @@ use super::cluster::{Shard, Stage, Term};
 use super::layout::{LOGS, NODES, Target, UNITS};
 use super::script::{Change, Failover, Handing, Operation, Terms};
 use super::sets::GATHERER;
-use super::spec::{Delay, Lock, State};
+use super::spec::{Delay, Kind, Lock, State};
 use super::waits::Request;
 use super::world::World;
 use tenure_test_support::setup::ms;
@@ -302,6 +302,14 @@ impl World {
             let is_there = |target: &Target| target.units(routing).contains(&unit);
             for client in self.clients.iter_mut().flatten() {
                 client.has_left[unit] |= client.targets.iter().any(is_there);
+            }
+            // A transaction gets no further lock once one has left.
+            for request in &mut self.spec.requests {
+                let group = request.group.map(|group| &self.spec.groups[&group]);
+                request.may_be_unconfirmed |= group.is_some_and(|group| {
+                    group.kind == Kind::Transaction
+                        && group.members.iter().any(|member| is_there(&member.target))
+                });
             }
             // The node may remember that the guard has given it up.
             for lock in &mut self.spec.locks {

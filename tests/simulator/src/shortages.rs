@@ -44,7 +44,7 @@ impl Spec {
             .filter(|request| counts(request))
             .collect();
         while let Some(free) = stuck.iter().position(|request| {
-            let is_stuck = |lock| stuck.iter().any(|other| self.holds(other, lock));
+            let is_stuck = |lock| stuck.iter().any(|other| self.keeps(other, lock, waits));
             let (excluding, permits): (Vec<_>, Vec<_>) = self
                 .holders_against(request)
                 .into_iter()

@@ -11,7 +11,7 @@ use tenure::Mode;
 use super::layout::{KEYS, POSITIONS, Target, UNITS};
 use super::script::{LONG, Options, Setting};
 use super::waits::Request;
-use tenure_test_support::lock_modes::both;
+use tenure_test_support::lock_modes::{both, covers};
 
 /// What one acquisition asks of the lock that it has entered.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +48,8 @@ pub(crate) struct Lock {
     pub(crate) group: Option<u64>,
     pub(crate) token: u64,
     pub(crate) holds: Vec<Hold>,
+    /// Holds that have expired before the lock. The upgrade of one may still be granted.
+    pub(crate) lapsed: Vec<Hold>,
     /// Holds that have gone delay the next grant until then.
     pub(crate) delayed_until: u64,
     /// A node renews it, so the deadline that it reports is below the real end.
@@ -202,6 +204,21 @@ impl Lock {
             .unwrap_or_default()
     }
 
+    /// Until when the holds that were left or have expired delay the next grant.
+    fn delay_of_former_holds(&self) -> u64 {
+        let lapsed = self.lapsed.iter();
+        let delays = lapsed.map(|hold| hold.delays_until(Some(hold.deadline)));
+        delays.fold(self.delayed_until, u64::max)
+    }
+
+    /// Takes back a hold that has expired, if the others cover its mode and its `max_hold` is not
+    /// over.
+    pub(crate) fn revive(&mut self, id: u64, now: u64) {
+        let mode = self.mode();
+        let is_good = |hold: &mut Hold| hold.id == id && hold.cap > now && covers(mode, hold.mode);
+        self.holds.extend(self.lapsed.extract_if(.., is_good));
+    }
+
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.doubt != Doubt::default()
     }
@@ -348,7 +365,7 @@ impl Spec {
             if let Target::Key(key) = lock.target {
                 let until = |end: &dyn Fn(&Hold) -> Option<u64>| {
                     let holds = lock.holds.iter().map(|hold| hold.delays_until(end(hold)));
-                    holds.fold(lock.delayed_until, u64::max)
+                    holds.fold(lock.delay_of_former_holds(), u64::max)
                 };
                 let earliest = until(&|hold| unclean.map(|end| end.min(hold.deadline)));
                 let latest = if lock.is_in_doubt() {
@@ -398,11 +415,8 @@ impl Spec {
             .iter_mut()
             .filter(|lock| is_running(lock) && lock.deadline() > now)
         {
-            for over in lock.holds.extract_if(.., |hold| hold.deadline <= now) {
-                lock.delayed_until = lock
-                    .delayed_until
-                    .max(over.delays_until(Some(over.deadline)));
-            }
+            let over = lock.holds.extract_if(.., |hold| hold.deadline <= now);
+            lock.lapsed.extend(over);
         }
         self.end(Some(now), |lock| {
             is_running(lock) && lock.deadline() <= now && !lock.doubt.may_end
@@ -435,7 +449,8 @@ impl Spec {
             }
         };
         for lock in self.locks.iter_mut().filter(|lock| lock.unit == unit) {
-            (lock.has_moved, lock.delayed_until) = (true, shift(lock.delayed_until));
+            (lock.has_moved, lock.delayed_until) = (true, shift(lock.delay_of_former_holds()));
+            lock.lapsed.clear();
             if transit > 0 && !lock.target.is_key() {
                 lock.known_until = lock.known_until.min(lock.holds[0].exported);
             }

@@ -205,6 +205,12 @@ impl Spec {
             || self.keeps_locks(request) && lock.group == request.group
     }
 
+    /// Whether the end of a lock waits for the request. A transaction does not renew a lock that it
+    /// has given up, but the node may still take that for one of its locks.
+    pub(crate) fn keeps(&self, request: &Request, lock: &Lock, waits: Waits) -> bool {
+        self.holds(request, lock) && (waits == Waits::Possible || lock.given_up_on.is_none())
+    }
+
     /// Whether the locks of its group last as long as the request waits.
     fn keeps_locks(&self, request: &Request) -> bool {
         self.transaction(request.group).is_some() || request.caller == GATHERER
@@ -306,7 +312,8 @@ impl Spec {
         waits: Waits,
         counts: impl Fn(&Request) -> bool,
     ) -> bool {
-        self.is_in_cycle_by(start, waits, counts, |other, lock| self.holds(other, lock))
+        let leads = |other: &Request, lock: &Lock| self.keeps(other, lock, waits);
+        self.is_in_cycle_by(start, waits, counts, leads)
     }
 
     /// The same if the cycle needs the rule that a lock which `has_left` its guard also waits for
@@ -511,7 +518,9 @@ impl Spec {
         let id = request.upgrades.map_or(request.id, |(id, _)| id);
         if let Some((_, upgraded)) = request.upgrades {
             self.lock(id)?;
+            let now = self.now;
             for lock in self.pieces(id) {
+                lock.revive(upgraded, now);
                 let mode = both(lock.mode(), request.mode);
                 let own = lock.holds.iter_mut().find(|hold| hold.id == upgraded)?;
                 own.mode = mode;
@@ -539,6 +548,7 @@ impl Spec {
                     group: request.group,
                     token,
                     holds: vec![hold],
+                    lapsed: vec![],
                     delayed_until: 0,
                     is_automatic,
                     has_moved: false,
