@@ -37,7 +37,11 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn new(setting: &Setting, clock: &ManualClock) -> Self {
-        let node = setting.node(clock).build().unwrap();
+        let mut node = setting.node(clock);
+        if setting.grants_before_durable {
+            node = node.grant_before_durable();
+        }
+        let node = node.build().unwrap();
         let replicas: Vec<_> = (0..setting.logs())
             .map(|log| LogReplica::new(&node, log as u64, setting.span(log)).unwrap())
             .collect();

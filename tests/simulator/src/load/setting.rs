@@ -6,12 +6,15 @@ use tenure::{HashSeed, LockManager, ManualClock, Prevention, Victim};
 use super::{Millis, SECOND};
 
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Setting {
     pub servers: usize,
     /// They are dealt to the servers in turn.
     pub shards: usize,
     /// Each shard begins in a log with its number, which has a replica on each server.
     pub has_logs: bool,
+    /// The servers grant their own keys lock-free.
+    pub grants_before_durable: bool,
     /// The number of coordinating nodes. They have no shards.
     pub clients: usize,
     /// The time of a message on the network.
@@ -44,6 +47,7 @@ impl Setting {
             servers,
             shards: servers,
             has_logs: true,
+            grants_before_durable: false,
             clients,
             latency: 1,
             message_time: 0,

@@ -14,6 +14,7 @@ const TTL: Duration = Duration::from_secs(30);
 fn share_a_slow_disk(lock: impl AsyncFn(&World, String) -> bool + Copy + 'static) {
     let setting = Setting {
         shards: LOGS,
+        grants_before_durable: true,
         ..Setting::new(1, 1)
     };
     setting.run(async move |world| {
