@@ -90,7 +90,7 @@ fn created(map: Map) -> (Log, Memory) {
 }
 
 #[test]
-fn an_entry_of_format_1_is_read_and_written_again_in_format_2() {
+fn an_entry_of_format_1_is_read_and_written_again_in_format_3() {
     let parts = [
         "74656e757265434c01070000000000000000", // the head
         "0702016403",                           // settings and flags
@@ -108,7 +108,7 @@ fn an_entry_of_format_1_is_read_and_written_again_in_format_2() {
 
     let new = created(slots()).1.read(0).unwrap().entries.remove(0).1;
     let content = 9..old.len() - 8;
-    assert_eq!((new[8], &new[content.clone()]), (2, &old[content]));
+    assert_eq!((new[8], &new[content.clone()]), (3, &old[content]));
 }
 
 #[test]
