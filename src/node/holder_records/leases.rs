@@ -21,6 +21,7 @@ use super::verdicts::Piece;
 use crate::engine::ticks::nanos;
 use crate::engine::{Engine, Seen};
 use crate::error::AcquireError;
+use crate::node::ended_transactions::Ending;
 use crate::node::wire::Digest;
 use crate::node::wire::leases::{LeaseOp, RELEASE_MEMORY, Refusal};
 use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
@@ -213,7 +214,7 @@ impl Address<'_> {
                 return Err(Failure::Later);
             }
             // A late copy. The guard is gone, and so is its record.
-            if !call.ends.is_empty() {
+            if call.has_lasting_end() {
                 return Err(Failure::Over);
             }
             call.record_in(&piece.shard, &mut book);
@@ -232,7 +233,7 @@ impl Address<'_> {
             && self.evaluate(|call| {
                 let book = piece.shard.lock();
                 let listed = book.record(call.id).and_then(|record| record.get(lock.0));
-                !call.ends.is_empty() || listed.is_some_and(|own| own.id() == lock)
+                call.has_lasting_end() || listed.is_some_and(|own| own.id() == lock)
             })
     }
 
@@ -358,6 +359,12 @@ impl Address<'_> {
 }
 
 impl Call<'_> {
+    /// Whether the holder has ended. A commit that has left with its shard does not count: a
+    /// failover may have undone it, together with the adoption of the token that its retry names.
+    fn has_lasting_end(&self) -> bool {
+        (self.ends.iter()).any(|end| !end.is_shardless || end.ending != Ending::Committed)
+    }
+
     fn has_fact(&self, fact: Fact) -> bool {
         fact.is_in(&self.holder.core.state.lock().undone)
     }

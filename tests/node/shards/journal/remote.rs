@@ -356,6 +356,27 @@ fn a_shared_lock_is_prepared_after_the_rollback_of_an_upgrade_between_two_failov
     }
 }
 
+/// The first leader loses the release, and the adoption of the new token. Then it leads again.
+#[test]
+fn the_release_of_an_upgraded_lease_succeeds_on_the_leader_that_has_lost_it() {
+    for leaders in [&[0][..], &[1, 0]] {
+        for group in Group::of_each_routing() {
+            let request = group.client.acquire(LONG_NAME, 1, TTL).shared();
+            let mut lease = group.run(request).unwrap();
+            group.run(lease.upgrade(TTL)).unwrap();
+            let mut release = Task::pending(lease.release_async());
+            group.route(Route::Nowhere);
+            for &leader in leaders {
+                group.take_over(leader);
+            }
+            assert_eq!(mode(&group[0]), Some(Mode::Exclusive));
+            group.route(Route::Leader);
+            assert_eq!(group.finish(&mut release), Ok(()));
+            assert_eq!(group.lens(), [0; 3]);
+        }
+    }
+}
+
 /// From a few records and grants in a shard, which are kept in lists, to more than a delta takes.
 #[test]
 fn any_number_of_transactions_in_a_shard_keep_their_own_locks_through_a_failover() {
