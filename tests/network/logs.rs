@@ -6,9 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tenure::Mode;
 use tenure::node::network::{Listener, NetworkError};
 use tenure::node::{LogError, LogReplica, Node};
+use tenure::{Mode, ReleaseError};
 use tenure_test_support::timeout::eventually;
 
 use crate::proxy::Proxy;
@@ -160,17 +160,23 @@ fn a_call_goes_to_the_node_of_its_key_and_to_no_other() {
 }
 
 #[test]
-fn a_guard_of_a_node_that_does_not_coordinate_follows_its_lock() {
+fn a_client_releases_the_lock_of_a_local_guard_whose_shard_has_left() {
     let nodes = [(); 2].map(|()| node().build().unwrap());
-    let _listeners = listen_all(&nodes);
+    let listeners = listen_all(&nodes);
     let [a, b] = &nodes;
     a.open(0..SLOTS, 1).unwrap();
     let lease = a.try_acquire("alice", 1, LONG).unwrap();
     a.freeze(0..SLOTS).unwrap();
     b.import(&a.export(0..SLOTS, 2).unwrap(), 2).unwrap();
     a.close(0..SLOTS).unwrap();
+    let token = lease.token();
+    assert!(matches!(
+        lease.release(),
+        Err(ReleaseError::NotServed { .. })
+    ));
     assert_eq!(b.len(), 1);
-    lease.release().unwrap();
+    let client = connect(&plain(), listeners[0].address());
+    client.release("alice", token).unwrap();
     assert!(b.is_empty());
 }
 

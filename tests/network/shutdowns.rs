@@ -89,9 +89,8 @@ fn a_listener_that_shuts_down_answers_the_calls_that_it_has() {
             commit_all();
             call.is_finished()
         });
-        server
-            .validate("alice", call.join().unwrap().unwrap())
-            .unwrap();
+        let holder = server.holder("alice").unwrap().unwrap();
+        assert_eq!(holder.token, call.join().unwrap().unwrap());
         shutdown.wait().unwrap();
     });
 }
