@@ -460,7 +460,7 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
         given: Given<'_>,
     ) -> Result<Acquired, Conflict> {
-        let Some(mut state) = self.take_for(plain, self.observers.recorded_id()) else {
+        let Some(mut state) = self.take_for(plain, self.observers.fast_id()) else {
             return self.grant_general(plain, mode, given);
         };
         let hash = self.table.hash(plain.key);

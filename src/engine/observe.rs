@@ -40,7 +40,7 @@ pub(crate) struct Observers {
     has_streams: AtomicBool,
     /// The id that the fast paths look for in the thread's state.
     fast_id: AtomicU64,
-    /// Replaces `fast_id` on the paths that records take. A coordinating node has only these.
+    /// Replaces `fast_id` for the locks of records. A coordinating node has only these fast paths.
     recorded_id: AtomicU64,
     /// `recorded_id` while the engine is not observed.
     unobserved_id: u64,
