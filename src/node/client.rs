@@ -59,6 +59,7 @@
 //! [`Host`] is called. `retries.rs` and `renewals.rs` have an exception each, and the drop of a
 //! holder takes the list of leases.
 
+mod background;
 mod chores;
 mod deadlock;
 mod delivery;
@@ -156,6 +157,7 @@ pub(crate) struct Coordinator {
     /// Set before the tasks and timers are dropped. A new one is listed, *then* reads this.
     is_closed: AtomicBool,
     tasks: Mutex<Tasks>,
+    background: Mutex<background::Background>,
     timers: Mutex<Timers>,
     inboxes: Mutex<Inboxes>,
     routes: Mutex<Routes>,
@@ -191,6 +193,7 @@ impl Coordinator {
             call_timeout: AtomicU64::new(nanos(LOCAL_CALL_TIMEOUT).0),
             count: AtomicU64::new(1),
             tasks: Mutex::default(),
+            background: Mutex::default(),
             timers: Mutex::default(),
             inboxes: Mutex::default(),
             routes: Mutex::default(),

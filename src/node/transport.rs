@@ -330,6 +330,37 @@ impl Node {
     }
 }
 
+/// A connection of the network to this node. Its drop ends the waits that came over it.
+#[cfg(feature = "network")]
+pub(super) struct Connection {
+    node: Node,
+    send: Arc<dyn Fn(Vec<u8>) + Send + Sync>,
+}
+
+#[cfg(feature = "network")]
+impl Connection {
+    /// The node passes its answers to `send`, at any time and outside all locks.
+    pub(super) fn new(node: &Node, send: impl Fn(Vec<u8>) + Send + Sync + 'static) -> Self {
+        Self {
+            node: node.clone(),
+            send: Arc::new(send),
+        }
+    }
+
+    /// Like [`Node::receive_with`], for the messages of one read.
+    pub(super) fn receive<'m>(
+        &mut self,
+        messages: impl IntoIterator<Item = &'m [u8]>,
+    ) -> Result<(), ShardError> {
+        let mut result = Ok(());
+        for bytes in messages {
+            let send = Arc::clone(&self.send);
+            result = result.and(self.node.receive_with(bytes, move |answer| send(answer)));
+        }
+        result
+    }
+}
+
 /// Takes a message. A coordinator's request goes to `serve`. Returns the answer of the `node` to
 /// an inspection.
 fn dispatch(

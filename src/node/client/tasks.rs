@@ -95,7 +95,7 @@ impl Wake for Task {
 }
 
 /// Dropping it cancels a task.
-pub(crate) struct Running(Arc<Task>);
+pub(crate) struct Running(pub(super) Arc<Task>);
 
 impl Running {
     pub(crate) fn waker(&self) -> Waker {
@@ -118,7 +118,7 @@ impl Coordinator {
         self.start_task(future, NEVER)
     }
 
-    fn start_task(
+    pub(super) fn start_task(
         self: &Arc<Self>,
         future: Pin<Box<dyn Future<Output = ()> + Send>>,
         cleans_up_since: Timestamp,
