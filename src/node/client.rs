@@ -60,6 +60,7 @@
 //! holder takes the list of leases.
 
 mod background;
+mod caller;
 mod chores;
 mod deadlock;
 mod delivery;
@@ -162,8 +163,6 @@ pub(crate) struct Coordinator {
     inboxes: Mutex<Inboxes>,
     routes: Mutex<Routes>,
     peers: Mutex<Peers>,
-    /// The number of clean-ups that have outlasted the call timeout.
-    overdue: AtomicU64,
     leases: Mutex<Leases>,
     doubts: Mutex<Doubts>,
     sessions: Mutex<Sessions>,
@@ -198,7 +197,6 @@ impl Coordinator {
             inboxes: Mutex::default(),
             routes: Mutex::default(),
             peers: Mutex::default(),
-            overdue: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             leases: Mutex::default(),
             doubts: Mutex::default(),

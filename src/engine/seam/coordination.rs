@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::pin::Pin;
 use std::time::Duration;
 
-pub(crate) use self::answer::Answer;
+pub(crate) use self::answer::{Answer, Slot};
 use super::Op;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{Acquired, SessionCore, Signal};

@@ -1,16 +1,15 @@
 //! One holder, and the calls for all its locks.
 
-use std::future::poll_fn;
 use std::mem;
 use std::ops::Range;
 use std::sync::Weak;
-use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
 
+use super::background::Order;
+use super::caller::Caller;
 use super::chores::Chores;
 use super::delivery::{Newcomer, Outcome};
-use super::heartbeats::Caller;
 use super::locks::{Grant, Locks};
 use super::tasks::Running;
 use super::turns::{Parking, Waited};
@@ -29,8 +28,6 @@ use crate::types::{FencingToken, HolderId, Interval, Key, Loss, OwnerId, Timesta
 
 /// An end or a rollback is retried for so long at most.
 const LONGEST_ENDING: Duration = Duration::from_secs(300);
-/// So many of them go on beyond the call timeout. The locks of further ones are left to expire.
-const MOST_OVERDUE: u64 = 1 << 16;
 
 #[derive(Debug)]
 pub(crate) enum Kind {
@@ -259,53 +256,63 @@ impl Coordinator {
         ttl: Duration,
         answered: impl FnOnce() + Send + 'static,
     ) -> Ending {
+        let (ending, mut caller) = Caller::new();
+        self.give_up_then(op, earlier, items, ttl, move |_, ended| {
+            caller.tell(ended.map(|()| answered()));
+        });
+        ending
+    }
+
+    /// The same, with a sequel for the result. That is dropped if the node is dropped first.
+    pub(super) fn give_up_then(
+        self: &Arc<Self>,
+        op: Op,
+        earlier: Option<Arc<Earlier>>,
+        items: Vec<Item>,
+        ttl: Duration,
+        then: impl FnOnce(&Arc<Self>, Result<(), TransactionError>) + Send + 'static,
+    ) {
         debug_assert!(!op.waits(), "an end waits in no queue");
-        let coordinator = Arc::clone(self);
-        let call_timeout = self.call_timeout();
-        let limit = self.persistence(ttl);
-        self.spawn_clean_up(Err(TransactionError::Closed), move || async move {
-            let start = coordinator.now();
-            let is_release = matches!(op, Op::Commit);
-            let mut call = coordinator.call(op, earlier, &items, limit);
-            let overdue = start.saturating_add(call_timeout);
-            let outcomes = if let Some(outcomes) =
-                poll_fn(|context| call.poll_until(overdue, context)).await
-            {
-                outcomes
-            } else {
-                let count = scopeguard::guard(&coordinator.overdue, |count| {
-                    count.fetch_sub(1, Ordering::Relaxed);
-                });
-                if count.fetch_add(1, Ordering::Relaxed) >= MOST_OVERDUE {
-                    return Err(TransactionError::Unanswered);
-                }
-                (&mut call).await
-            };
-            match worst(&items, &outcomes) {
-                // A shard remembers an end for the TTL. A later retry finds its locks gone.
-                Err(TransactionError::Lost { .. })
-                    if start.saturating_add(items[0].ttl) <= coordinator.now() =>
-                {
-                    Err(TransactionError::Unanswered)
-                }
-                Err(lost @ TransactionError::Lost { key, token })
-                    if is_release && items[0].token != Token::NONE =>
-                {
-                    (coordinator.telemetry).lost_at_release(items[0].id.owner(), key, token);
-                    Err(lost)
-                }
-                Err(aborted @ TransactionError::Aborted { by: None }) if is_release => {
-                    let Item {
-                        id, target, token, ..
-                    } = &items[0];
-                    if let Ok(token) = FencingToken::new(token.0) {
-                        coordinator.telemetry.revoked(id.owner(), target.key, token);
-                    }
-                    Err(aborted)
-                }
-                ended => ended.map(|()| answered()),
+        let start = self.now();
+        let is_release = matches!(op, Op::Commit);
+        let order = Order {
+            op,
+            earlier,
+            items,
+            timeout: self.persistence(ttl),
+            cleans_up_since: Some(start),
+        };
+        self.begin_call(order, move |this, items, outcomes| {
+            let ended = worst(&items, &outcomes)
+                .map_err(|error| this.explain_end(error, &items[0], start, is_release));
+            then(this, ended);
+        });
+    }
+
+    /// The error for the caller of an end that has failed. It reports a loss that a release finds.
+    #[cold]
+    fn explain_end(
+        &self,
+        error: TransactionError,
+        first: &Item,
+        start: Timestamp,
+        is_release: bool,
+    ) -> TransactionError {
+        let owner = first.id.owner();
+        match (error, FencingToken::new(first.token.0)) {
+            // A shard remembers an end for the TTL. A later retry finds its locks gone.
+            (TransactionError::Lost { .. }, _) if start.saturating_add(first.ttl) <= self.now() => {
+                return TransactionError::Unanswered;
             }
-        })
+            (TransactionError::Lost { key, token }, Ok(_)) if is_release => {
+                self.telemetry.lost_at_release(owner, key, token);
+            }
+            (TransactionError::Aborted { by: None }, Ok(token)) if is_release => {
+                self.telemetry.revoked(owner, first.target.key, token);
+            }
+            _ => {}
+        }
+        error
     }
 
     /// For how long an end is retried, for locks with that TTL.
@@ -318,12 +325,6 @@ impl Coordinator {
     pub(crate) async fn await_ending(&self, ending: Ending) -> Result<(), TransactionError> {
         let ended = self.within(self.call_timeout(), ending).await;
         ended.unwrap_or(Err(TransactionError::Unanswered))
-    }
-
-    /// How long the caller of that operation waits. A heartbeat has to leave time for the next one.
-    pub(super) fn timeout_for(&self, op: &Op) -> Duration {
-        let third = op.renewal().map_or(Duration::MAX, |ttl| ttl / 3);
-        self.call_timeout().min(third)
     }
 }
 
@@ -503,24 +504,6 @@ impl Holder {
         self.ask_all(self.coordinator.timeout_for(&op), op).await
     }
 
-    /// Like [`confirm`](Self::confirm), but in the background, where a late answer still counts.
-    pub(crate) fn spawn_confirm(
-        self: &Arc<Self>,
-        ttl: Option<Duration>,
-    ) -> Answer<Result<Confirmed, TransactionError>> {
-        let holder = Arc::clone(self);
-        let (answer, mut caller) = Caller::new();
-        self.coordinator.start(Box::pin(async move {
-            let op = Op::Confirm(ttl);
-            let call_timeout = holder.coordinator.timeout_for(&op);
-            let confirmed = holder
-                .ask_until_safe(call_timeout, &op, Some(&mut caller))
-                .await;
-            caller.tell(confirmed);
-        }));
-        answer
-    }
-
     pub(crate) async fn keep_alive(
         self: &Arc<Self>,
     ) -> Result<Option<Timestamp>, TransactionError> {
@@ -531,7 +514,7 @@ impl Holder {
         self.check()?;
         // Also if an error follows: some shards may be prepared.
         self.state.lock().is_prepared = true;
-        self.ask_until_safe(self.coordinator.call_timeout(), &Op::Prepare, None)
+        self.ask_until_safe(self.coordinator.call_timeout(), &Op::Prepare)
             .await
             .map(drop)
     }
@@ -545,43 +528,48 @@ impl Holder {
             matches!(op, Op::Confirm(_) | Op::Prepare),
             "the call keeps the locks"
         );
-        Box::pin(async move { self.ask_until_safe(call_timeout, &op, None).await })
+        Box::pin(async move { self.ask_until_safe(call_timeout, &op).await })
     }
 
-    /// A `caller` is told when the call timeout has passed, and the call then listens on.
     async fn ask_until_safe(
         &self,
         call_timeout: Duration,
         op: &Op,
-        mut caller: Option<&mut Caller>,
     ) -> Result<Confirmed, TransactionError> {
         let coordinator = &self.coordinator;
-        let end = coordinator.now().saturating_add(call_timeout);
+        let mut start = coordinator.now();
+        let end = start.saturating_add(call_timeout);
         loop {
             let items = self.begin_call(op)?;
-            let start = coordinator.now();
             let left = end.saturating_duration_since(start);
-            let mut call = coordinator.call(op.clone(), self.earlier(), &items, left);
-            let outcomes = match &mut caller {
-                Some(caller) => {
-                    let overdue = |early: &[Outcome]| caller.tell(self.end_call(op, &items, early));
-                    coordinator.await_heartbeat(&mut call, op, overdue).await
-                }
-                None => (&mut call).await,
-            };
-            let confirmed = self.end_call(op, &items, &outcomes)?;
-            let is_safe =
-                |until: Option<Timestamp>| until.is_none_or(|own| own > coordinator.now());
-            if is_safe(confirmed.until) || is_safe(self.deadline_of_whole()) {
-                return Ok(confirmed);
+            let outcomes = (coordinator.call(op.clone(), self.earlier(), &items, left)).await;
+            if let Some(result) = self.conclude(op, &items, &outcomes, end) {
+                return result;
             }
-            if end <= coordinator.now() {
-                return Err(TransactionError::Unanswered);
-            }
-            coordinator
-                .sleep_until(start.saturating_add(coordinator.tick))
-                .await;
+            (coordinator.sleep_until(start.saturating_add(coordinator.tick))).await;
+            start = coordinator.now();
         }
+    }
+
+    /// The result of a call for all locks. `None` if its answers are so old that the locks may be
+    /// over, and there is time until the `end` to ask again.
+    pub(super) fn conclude(
+        &self,
+        op: &Op,
+        items: &[Item],
+        outcomes: &[Outcome],
+        end: Timestamp,
+    ) -> Option<Result<Confirmed, TransactionError>> {
+        let confirmed = match self.end_call(op, items, outcomes) {
+            Ok(confirmed) => confirmed,
+            Err(error) => return Some(Err(error)),
+        };
+        let now = self.coordinator.now();
+        let is_safe = |until: Option<Timestamp>| until.is_none_or(|own| own > now);
+        if is_safe(confirmed.until) || is_safe(self.deadline_of_whole()) {
+            return Some(Ok(confirmed));
+        }
+        (end <= now).then_some(Err(TransactionError::Unanswered))
     }
 
     /// The items of a call for all locks.

@@ -1,24 +1,65 @@
 //! The calls by key and by token. Each has an id of its own, under which its shard keeps the
 //! receipt (`holder_records/leases.rs`).
+//!
+//! A call runs in the background. When an item has its result, the guards of its lease on this node
+//! are checked, so that they see what the call has done. The caller has its results when all that
+//! is over: then the last reference to its [`Results`] is dropped.
 
+use std::mem;
 use std::time::Duration;
 
 use super::Coordinator;
+use super::background::Order;
 use super::delivery::Outcome;
 use super::holder::Holder as GuardHolder;
 use super::upkeep::LONGEST_PAUSE;
-use crate::engine::seam::coordination::{KeyFailure, KeyOp, KeyReply, KeyResult, Target};
+use crate::engine::seam::coordination::{
+    Answer, KeyFailure, KeyOp, KeyReply, KeyResult, Slot, Target,
+};
 use crate::engine::ticks::nanos;
-use crate::error::AcquireError;
+use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::{LeaseOp, LeaseState, MOST_LEASES, Refusal};
 use crate::node::wire::{Digest, Found, Item, Op};
 use crate::snapshot::Holder;
-use crate::sync::Arc;
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::table::{BY_TOKEN, FIRST_HOLD};
 use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp, Token};
 
 /// A shard keeps a receipt for twice the call timeout, and for so long at least.
 const SHORTEST_MEMORY: Duration = Duration::from_secs(10);
+
+/// The results of a call. Its drop gives them to the caller.
+struct Results {
+    op: KeyOp,
+    /// One for each item. It stays `Closed` if the node is dropped first.
+    each: Mutex<Vec<KeyResult>>,
+    caller: Option<Slot<Vec<KeyResult>>>,
+}
+
+impl Drop for Results {
+    fn drop(&mut self) {
+        let each = mem::take(&mut *self.each.lock());
+        if let Some(caller) = self.caller.take() {
+            caller.fill(each);
+        }
+    }
+}
+
+type AfterChecks = Box<dyn FnOnce(bool) + Send + Sync>;
+
+/// The checks of some guards. Its drop tells whether all have had an answer.
+struct Checks {
+    is_answered: AtomicBool,
+    then: Option<AfterChecks>,
+}
+
+impl Drop for Checks {
+    fn drop(&mut self) {
+        if let Some(then) = self.then.take() {
+            then(self.is_answered.load(Ordering::Relaxed));
+        }
+    }
+}
 
 impl Coordinator {
     /// The item of a call that names a lease by its token, or only a key.
@@ -50,41 +91,79 @@ impl Coordinator {
     }
 
     /// Makes the call for each item.
-    pub(super) async fn on_keys(self: Arc<Self>, op: KeyOp, items: Vec<Item>) -> Vec<KeyResult> {
-        let together = match op {
-            KeyOp::Validate | KeyOp::ValidateOwn => Some(Op::Confirm(None)),
-            KeyOp::Renew(ttl) => Some(Op::Confirm(Some(ttl))),
-            KeyOp::ReleaseOwn => Some(Op::Commit),
-            KeyOp::Holder => Some(Op::Lease(LeaseOp::Holder)),
-            _ => None,
-        };
-        let mut results = Vec::with_capacity(items.len());
-        if let Some(wire) = together {
-            let outcomes = self.call(wire, None, &items, self.call_timeout()).await;
-            let answered = items.iter().zip(&outcomes);
-            results.extend(answered.map(|(item, outcome)| self.reply(item, outcome)));
-        } else {
-            for item in &items {
-                results.push(self.on_key(op, item).await);
+    pub(super) fn on_keys(self: &Arc<Self>, op: KeyOp, items: Vec<Item>) -> Answer<Vec<KeyResult>> {
+        let (answer, caller) = Answer::with_slot();
+        let results = Arc::new(Results {
+            op,
+            each: Mutex::new(vec![Err(KeyFailure::Closed); items.len()]),
+            caller: Some(caller),
+        });
+        if let KeyOp::Release = op {
+            // Each has a digest of its own.
+            for (at, item) in items.into_iter().enumerate() {
+                self.ask_for_keys(Arc::clone(&results), at, vec![item]);
             }
+        } else if !items.is_empty() {
+            self.ask_for_keys(results, 0, items);
         }
-        for (item, result) in items.iter().zip(&results) {
-            self.tell_guards(op, item, result).await;
-        }
-        results
+        answer
     }
 
-    async fn on_key(&self, op: KeyOp, item: &Item) -> KeyResult {
-        let op = match op {
-            KeyOp::Release => LeaseOp::Release(self.guarded_holds(item)),
-            KeyOp::Holders => return self.holders(item.clone()).await,
-            KeyOp::SetTtl(ttl) => LeaseOp::SetTtl(nanos(ttl)),
-            KeyOp::Transfer(owner) => LeaseOp::Transfer(owner),
-            KeyOp::Revoke => LeaseOp::Revoke,
-            KeyOp::LiftDelay => LeaseOp::LiftDelay,
-            _ => unreachable!("the other calls travel together"),
+    /// Begins one call for the items from that index on.
+    fn ask_for_keys(self: &Arc<Self>, results: Arc<Results>, first: usize, items: Vec<Item>) {
+        let op = match results.op {
+            KeyOp::Validate | KeyOp::ValidateOwn => Op::Confirm(None),
+            KeyOp::Renew(ttl) => Op::Confirm(Some(ttl)),
+            KeyOp::ReleaseOwn => Op::Commit,
+            KeyOp::Holder => Op::Lease(LeaseOp::Holder),
+            KeyOp::Holders => Op::Lease(LeaseOp::Holders),
+            KeyOp::Release => Op::Lease(LeaseOp::Release(self.guarded_holds(&items[0]))),
+            KeyOp::SetTtl(ttl) => Op::Lease(LeaseOp::SetTtl(nanos(ttl))),
+            KeyOp::Transfer(owner) => Op::Lease(LeaseOp::Transfer(owner)),
+            KeyOp::Revoke => Op::Lease(LeaseOp::Revoke),
+            KeyOp::LiftDelay => Op::Lease(LeaseOp::LiftDelay),
         };
-        self.reply(item, &self.ask_one(Op::Lease(op), item).await)
+        let frees = matches!(
+            results.op,
+            KeyOp::Release | KeyOp::ReleaseOwn | KeyOp::Revoke
+        );
+        let order = Order {
+            op,
+            earlier: None,
+            items,
+            timeout: self.call_timeout(),
+            cleans_up_since: frees.then(|| self.now()),
+        };
+        self.begin_call(order, move |this, items, outcomes| {
+            for (at, (item, outcome)) in (first..).zip(items.into_iter().zip(&outcomes)) {
+                let result = this.reply(&item, outcome);
+                this.take_result(&results, at, item, result);
+            }
+        });
+    }
+
+    fn take_result(
+        self: &Arc<Self>,
+        results: &Arc<Results>,
+        at: usize,
+        item: Item,
+        mut result: KeyResult,
+    ) {
+        let mut next_page = None;
+        // The leases of a key may take several replies.
+        if let (KeyOp::Holders, Ok(reply)) = (results.op, &mut result) {
+            next_page = reply.leases.get(MOST_LEASES - 1).map(|last| last.token);
+            if let Ok(before) = &mut results.each.lock()[at] {
+                before.leases.append(&mut reply.leases);
+                mem::swap(&mut before.leases, &mut reply.leases);
+            }
+        }
+        self.tell_guards(results, &item, &result);
+        results.each.lock()[at] = result;
+        if let Some(last) = next_page {
+            let token = last.to_token();
+            self.ask_for_keys(Arc::clone(results), at, vec![Item { token, ..item }]);
+        }
     }
 
     /// The digest of the lease's further holds whose guards are on this node.
@@ -93,26 +172,6 @@ impl Coordinator {
         let guards = self.guards_of(key, Some(item.token));
         let holds = guards.iter().filter_map(|own| own.guarded_reentry());
         Digest::of_holds(key, holds)
-    }
-
-    /// Reads all leases of a key, in as many replies as they take.
-    async fn holders(&self, mut item: Item) -> KeyResult {
-        let mut all = vec![];
-        loop {
-            let outcome = self.ask_one(Op::Lease(LeaseOp::Holders), &item).await;
-            let mut reply = self.reply(&item, &outcome)?;
-            let is_full = reply.leases.len() == MOST_LEASES;
-            all.append(&mut reply.leases);
-            match all.last() {
-                Some(last) if is_full => item.token = last.token.to_token(),
-                _ => {
-                    return Ok(KeyReply {
-                        leases: all,
-                        ..reply
-                    });
-                }
-            }
-        }
     }
 
     /// Waits until the longest lease of the key is not that of this token and owner, and returns
@@ -185,28 +244,36 @@ impl Coordinator {
     }
 
     /// Lets the guards of this node see what a call has done to their leases.
-    async fn tell_guards(&self, op: KeyOp, item: &Item, result: &KeyResult) {
+    fn tell_guards(&self, results: &Arc<Results>, item: &Item, result: &KeyResult) {
         let key = item.target.key;
-        match (op, result) {
-            (KeyOp::Revoke, Ok(_)) => self.refresh_guards(key, None).await,
+        let kept = Arc::clone(results);
+        let done = move || drop(kept);
+        match (results.op, result) {
+            (KeyOp::Revoke, Ok(_)) => self.refresh_guards(key, None, done),
             (KeyOp::Release, Ok(_) | Err(KeyFailure::Unanswered)) => {
-                self.note_release(key, item.token, result.is_ok()).await;
+                self.note_release(key, item.token, result.is_ok(), done);
             }
             (KeyOp::SetTtl(_), Ok(_) | Err(KeyFailure::Unanswered)) => {
                 for guard in self.guards_of(key, Some(item.token)) {
                     guard.stop_renewing();
                 }
-                self.refresh_guards(key, Some(item.token)).await;
+                self.refresh_guards(key, Some(item.token), done);
             }
             (KeyOp::Renew(_) | KeyOp::Transfer(_) | KeyOp::ReleaseOwn, Ok(_)) => {
-                self.refresh_guards(key, Some(item.token)).await;
+                self.refresh_guards(key, Some(item.token), done);
             }
             _ => {}
         }
     }
 
     /// Lets the guards of a lease see a release by token, which may have had no answer.
-    async fn note_release(&self, key: Key, token: Token, is_answered: bool) {
+    fn note_release(
+        &self,
+        key: Key,
+        token: Token,
+        is_answered: bool,
+        done: impl FnOnce() + Send + Sync + 'static,
+    ) {
         let guards = self.guards_of(key, Some(token));
         let mut is_for_other = false;
         for guard in &guards {
@@ -214,34 +281,53 @@ impl Coordinator {
             is_for_other |= state.detached_others > 0;
             state.detached_others = state.detached_others.saturating_sub(1);
         }
-        let is_checked = is_answered && self.confirm_as(&guards, Loss::Released).await;
-        if let ([only], false) = (&guards[..], is_checked || is_for_other) {
-            // The release may have freed the key (I1).
-            only.lose(Loss::Released);
+        let only = (guards.first().cloned()).filter(|_| guards.len() == 1 && !is_for_other);
+        let conclude = move |is_checked: bool| {
+            if let (Some(only), false) = (only, is_checked) {
+                // The release may have freed the key (I1).
+                only.lose(Loss::Released);
+            }
+            done();
+        };
+        if is_answered {
+            self.confirm_as(guards, Loss::Released, Box::new(conclude));
+        } else {
+            conclude(false);
         }
     }
 
     /// Checks this node's leases on the key that have that token, or any.
-    pub(super) async fn refresh_guards(&self, key: Key, token: Option<Token>) {
+    pub(super) fn refresh_guards(
+        &self,
+        key: Key,
+        token: Option<Token>,
+        done: impl FnOnce() + Send + Sync + 'static,
+    ) {
         let mut guards = self.guards_of(key, token);
         guards.extend(token.and_then(|token| self.watcher_of((key, token))));
-        self.confirm_as(&guards, Loss::Revoked).await;
+        self.confirm_as(guards, Loss::Revoked, Box::new(|_| done()));
     }
 
-    /// Checks these leases. One that is over before its deadline has ended in that way. False if
-    /// their node does not answer soon: the caller has its result, and must not wait for that.
-    async fn confirm_as(&self, guards: &[Arc<GuardHolder>], loss: Loss) -> bool {
-        if guards.is_empty() {
-            return true;
-        }
+    /// Checks these leases. One that is over before its deadline has ended in that way. Their node
+    /// has to answer soon: the caller has its result, and must not wait long for this.
+    fn confirm_as(&self, guards: Vec<Arc<GuardHolder>>, loss: Loss, then: AfterChecks) {
+        let checks = Arc::new(Checks {
+            is_answered: AtomicBool::new(true),
+            then: Some(then),
+        });
         for guard in guards {
             guard.state.lock().early_loss = loss;
+            let checks = Arc::clone(&checks);
+            Arc::clone(&guard).confirm_then(None, self.call_timeout() / 4, move |checked| {
+                guard.state.lock().early_loss = Loss::Revoked;
+                match checked {
+                    Ok(_) => {}
+                    Err(TransactionError::Unanswered | TransactionError::Closed) => {
+                        checks.is_answered.store(false, Ordering::Relaxed);
+                    }
+                    Err(_) => guard.leave_session(),
+                }
+            });
         }
-        let check = Box::pin(self.confirm_each(guards, None, || ()));
-        let checked = self.within(self.call_timeout() / 4, check).await;
-        for guard in guards {
-            guard.state.lock().early_loss = Loss::Revoked;
-        }
-        matches!(checked, Some(Ok(_)))
     }
 }

@@ -14,6 +14,8 @@ use std::{ptr, slice};
 
 use scopeguard::{ScopeGuard, guard};
 
+use super::background::Order;
+use super::caller::Caller;
 use super::delivery::Outcome;
 use super::holder::{Holder, Kind, State};
 use super::upkeep::Watch;
@@ -131,10 +133,7 @@ impl Coordinator {
             guard.holder.renew_until_limit(max_hold);
         }
         if request.conditions.replaces {
-            let this = Arc::clone(&self);
-            self.start(Box::pin(async move {
-                this.refresh_guards(listing.0, None).await;
-            }));
+            self.refresh_guards(listing.0, None, || ());
         }
         guard.acquired().ok_or(AcquireError::SessionOver)
     }
@@ -354,7 +353,7 @@ impl Guard {
     }
 
     /// Makes its hold a shared one. That goes on in the background.
-    pub(super) fn downgrade(self: &Arc<Self>) -> Result<Ending, TransactionError> {
+    pub(super) fn downgrade(&self) -> Result<Ending, TransactionError> {
         self.withdraw_from_others();
         let holder = &self.holder;
         // Before the call: cancelled or unanswered, it continues (I1).
@@ -365,25 +364,27 @@ impl Guard {
         }
         let (order, mut item) = holder.begin_change()?;
         item.mode = Mode::Shared;
-        let this = Arc::clone(self);
-        let downgrade = move || async move {
-            let holder = &this.holder;
-            let items = [item];
-            let op = Op::Lease(LeaseOp::Weaken { order });
-            let coordinator = &holder.coordinator;
-            let persistence = coordinator.persistence(holder.ttl);
-            let outcomes = coordinator
-                .call(op.clone(), None, &items, persistence)
-                .await;
-            // A later upgrade may have replaced the token.
-            if holder.state.lock().changes > order {
-                return Ok(());
-            }
-            holder.end_call(&op, &items, &outcomes).map(drop)
+        let coordinator = &holder.coordinator;
+        let op = Op::Lease(LeaseOp::Weaken { order });
+        let call = Order {
+            op: op.clone(),
+            earlier: None,
+            items: vec![item],
+            timeout: coordinator.persistence(holder.ttl),
+            cleans_up_since: Some(coordinator.now()),
         };
-        Ok(holder
-            .coordinator
-            .spawn_clean_up(Err(TransactionError::Closed), downgrade))
+        let (ending, mut caller) = Caller::new();
+        let holder = Arc::clone(holder);
+        coordinator.begin_call(call, move |_, items, outcomes| {
+            // A later upgrade may have replaced the token.
+            let is_outdated = holder.state.lock().changes > order;
+            caller.tell(if is_outdated {
+                Ok(())
+            } else {
+                holder.end_call(&op, &items, &outcomes).map(drop)
+            });
+        });
+        Ok(ending)
     }
 
     /// Gives its hold a stronger mode.

@@ -141,10 +141,7 @@ impl Holder {
         let holder = guard(self.share(), move |holder| {
             holder.parking.give_up(Some(number));
         });
-        drop(self.coordinator.spawn_clean_up((), move || async move {
-            let holder = holder;
-            holder.coordinator.sleep_until(end).await;
-        }));
+        self.coordinator.set_timer(end, move |_| drop(holder));
     }
 
     /// The holder, without a parked request.

@@ -8,8 +8,8 @@ use super::holder::{Holder, Kind};
 use super::leases::Guard;
 use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{
-    Asking, Boxed, Calling, Confirmation, Confirmed, Coordination, Ending, KeyCall, KeyFailure,
-    KeyOp, KeyResult, Known, LeaseRequest, RemoteGuard, RemoteTransaction, SessionOp, Target,
+    Asking, Boxed, Calling, Confirmation, Confirmed, Coordination, Ending, KeyCall, KeyOp,
+    KeyResult, Known, LeaseRequest, RemoteGuard, RemoteTransaction, SessionOp, Target,
 };
 use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::STEPS_OF_SETS;
@@ -55,16 +55,9 @@ impl Coordination for Arc<Coordinator> {
     }
 
     fn on_keys(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> KeyCall {
-        let closed = vec![Err(KeyFailure::Closed); leases.len()];
         let mut items = self.items_of(op, leases);
         let releases = matches!(op, KeyOp::Release).then(|| Releases::begin(self, &mut items));
-        let call = Coordinator::on_keys(Arc::clone(self), op, items);
-        let call = match op {
-            KeyOp::Release | KeyOp::ReleaseOwn | KeyOp::Revoke => {
-                self.spawn_clean_up(closed, move || call)
-            }
-            _ => self.spawn(closed, move || call),
-        };
+        let call = Coordinator::on_keys(self, op, items);
         match releases {
             Some(releases) => Box::pin(async move { releases.end(call.await) }),
             None => Box::pin(call),

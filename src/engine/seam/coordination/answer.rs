@@ -1,4 +1,4 @@
-//! The result of a coordinator's background task.
+//! The result of a coordinator's background work.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use crate::sync::wake::wake_one;
 use crate::sync::{Arc, Mutex};
 
-/// The result of a task, which goes on if this is dropped.
+/// The result of some work, which goes on if this is dropped.
 pub(crate) struct Answer<T>(Arc<Mutex<State<T>>>);
 
 struct State<T> {
@@ -24,19 +24,32 @@ impl<T> Answer<T> {
 
     /// An answer that has yet to come, and the function that gives it.
     pub(crate) fn pending() -> (Self, impl FnOnce(T)) {
+        let (answer, slot) = Self::with_slot();
+        (answer, move |result| slot.fill(result))
+    }
+
+    /// The same, for a giver that has to name its type.
+    pub(crate) fn with_slot() -> (Self, Slot<T>) {
         let shared = Arc::new(Mutex::new(State {
             result: None,
             waker: None,
         }));
-        (Self(Arc::clone(&shared)), move |result| {
-            let mut state = shared.lock();
-            state.result = Some(result);
-            let waker = state.waker.take();
-            drop(state);
-            if let Some(waker) = waker {
-                wake_one(waker);
-            }
-        })
+        (Self(Arc::clone(&shared)), Slot(shared))
+    }
+}
+
+/// The place for the result of an [`Answer`].
+pub(crate) struct Slot<T>(Arc<Mutex<State<T>>>);
+
+impl<T> Slot<T> {
+    pub(crate) fn fill(self, result: T) {
+        let mut state = self.0.lock();
+        state.result = Some(result);
+        let waker = state.waker.take();
+        drop(state);
+        if let Some(waker) = waker {
+            wake_one(waker);
+        }
     }
 }
 
