@@ -72,6 +72,7 @@ mod released_locks;
 pub(crate) mod seam;
 mod server;
 mod shard;
+mod stored_record;
 mod telemetry;
 mod terms;
 mod transport;

@@ -62,6 +62,12 @@ pub(super) fn index_of(mode: Mode) -> u8 {
         .count() as u8
 }
 
+/// That bit of some flags, if it is set.
+#[inline]
+pub(super) fn flag(bit: u64, is_set: bool) -> u64 {
+    if is_set { bit } else { 0 }
+}
+
 /// A kind of frame.
 #[derive(Clone, Copy)]
 pub(super) struct Frame {
@@ -548,6 +554,28 @@ impl<'b> Reader<'b> {
             [0] => Some(None),
             [1] => read(self).map(Some),
             _ => None,
+        }
+    }
+
+    /// A byte of flags, none of which is above the `last` one.
+    #[inline]
+    pub(super) fn flags_up_to(&mut self, last: u64) -> Option<u64> {
+        let [flags] = self.take()?;
+        Some(u64::from(flags)).filter(|&flags| flags < 2 * last)
+    }
+
+    /// A field that is left out if its `flag` is 0.
+    #[expect(clippy::option_option, reason = "the outer one is the error")]
+    #[inline]
+    pub(super) fn if_flagged<T>(
+        &mut self,
+        flag: u64,
+        read: impl FnOnce(&mut Self) -> Option<T>,
+    ) -> Option<Option<T>> {
+        if flag == 0 {
+            Some(None)
+        } else {
+            read(self).map(Some)
         }
     }
 

@@ -1,6 +1,6 @@
 //! The export of a shard, and its bytes.
 //!
-//! This is format 3. `migrate/exports.rs` reads the earlier ones. Times count from the export.
+//! This is format 4. `migrate/exports.rs` reads the earlier ones. Times count from the export.
 //! `bytes.rs` has the frame, whose magic is `tenureSX`, and the forms.
 //!
 //! - fingerprint of the cluster: `u128`
@@ -18,41 +18,44 @@
 //!   remaining `u64`, bounds, list of the bounds of its parts in the shard (none for all of it)
 //!   - bounds: the first string, option of the first string behind
 //! - display names, by key: as the other names
-//! - transactions, by id: list of: id, TTL, option of age `u64`, phase, time of automatic
+//! - records, by id, and the sessions last: list of: tag (`stored_record.rs`), and its fields
+//! - the fields of any record but a session: id, TTL, option of age `u64`, phase, time of automatic
 //!   renewal, time for which it is remembered, list of its locks, list of the steps that were
-//!   rolled back (two `u64` each), list of its released locks
+//!   rolled back (two `u64` each), list of its released locks. If 128 is added to its tag, a list
+//!   of lock and details follows
 //!   - phase: 0 active, 1 prepared, 2 aborted and an option of the owner that did it, 3 ended
 //!   - its locks: lock, steps. One that the export lacks is lost
 //!   - a released lock: its fingerprint `u64`, list of the bounds of its pieces that may be left
-//! - sessions, by id: list of: id, TTL, remaining, list of locks. If it was closed: id,
+//! - those of a session: id, TTL, remaining, list of locks. If it was closed: id,
 //!   time for which it is remembered, 0, list of locks. If it has expired: the same with 1 and no
 //!   lock
 //! - leases that were entered more than once, sorted: list of: lock, number of the next
 //!   hold `u64`, list of its holds
 //!   - its holds: number `u64` (even if it is the first, or of a session), token `u64`, 1 if it
 //!     has a guard or else 0 `u8`, option of the mode if it has lapsed
-//! - an empty list (`migrate/receipts.rs`)
 
 use std::fmt;
 use std::sync::Arc;
 
 use super::bytes::{Frame, MODES, Reader, Writer, index_of};
-use super::ended_transactions::Ends;
-use super::export_content::{Epochs, Exported, SavedHolders, SavedSession, SavedTransaction};
+use super::export_content::{Epochs, Exported, SavedHolders, SavedRecord, SavedSession};
+use super::stored_record::SESSION;
 use super::{ShardError, Span, migrate};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
-use crate::queue::{Numbered, Numbering, Phase};
-use crate::types::{Key, OwnerId, SlabMap, Token};
+use crate::queue::{LockName, Numbered, Numbering, Phase};
+use crate::types::{Key, OwnerId, Token};
 
 const FRAME: Frame = Frame {
     magic: *b"tenureSX",
-    known: 3,
+    known: 4,
     compact_from: u32::MAX,
 };
 /// The length of a hold without options.
 const PLAIN_BYTES: usize = 50;
 const TRANSFERRED: u8 = 128;
 const NUMERIC: u8 = 64;
+/// A flag in the tag of a record.
+const HAS_DETAILS: u8 = 128;
 
 /// The locks of a frozen shard with their transactions and sessions, made by
 /// [`Node::export`](crate::Node::export) for [`Node::import`](crate::Node::import).
@@ -209,7 +212,6 @@ impl Export {
     }
 }
 
-/// Omits the leases, of which there may be millions.
 /// The number of locks that an import may release: their session is closed, or their transaction
 /// has rolled one of their steps back.
 #[cfg(fuzzing)]
@@ -220,7 +222,7 @@ pub fn ended_locks(export: &Export) -> usize {
             count += saved.leases.len();
         }
     }
-    for saved in &export.shard.holders.transactions {
+    for saved in &export.shard.holders.records {
         let is_undone = |step| saved.undone.iter().any(|steps| steps.contains(step));
         for (_, steps) in &saved.locks {
             count += usize::from(steps.iter().any(|(step, _)| is_undone(step)));
@@ -229,6 +231,7 @@ pub fn ended_locks(export: &Export) -> usize {
     count
 }
 
+/// Omits the leases, of which there may be millions.
 impl fmt::Debug for Export {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Export")
@@ -253,18 +256,21 @@ impl Writer {
             "only a takeover has ends and homes"
         );
         self.list(&holders.labels, Self::name);
-        self.list(&holders.transactions, Self::transaction);
-        self.list(&holders.sessions, |out, session| {
-            out.id(session.id);
-            out.time(session.ttl);
-            out.time(session.remaining);
-            out.list(&session.leases, |out, lease| out.lock(*lease));
-        });
+        self.number((holders.records.len() + holders.sessions.len()) as u64);
+        for saved in &holders.records {
+            self.saved_record(saved);
+        }
+        for session in &holders.sessions {
+            self.put([SESSION]);
+            self.id(session.id);
+            self.time(session.ttl);
+            self.time(session.remaining);
+            self.list(&session.leases, |out, lease| out.lock(*lease));
+        }
         self.list(&holders.holds, |out, (lease, numbering)| {
             out.lock(*lease);
             out.numbering(numbering);
         });
-        self.list(&[(); 0], |_, ()| ());
     }
 
     pub(super) fn numbering(&mut self, numbering: &Numbering) {
@@ -302,11 +308,13 @@ impl Writer {
     }
 
     #[cold]
-    fn transaction(&mut self, saved: &SavedTransaction) {
+    fn saved_record(&mut self, saved: &SavedRecord) {
         debug_assert!(
             saved.earlier.is_empty(),
             "an export has settled its upgrades"
         );
+        let has_details = !saved.details.is_empty();
+        self.role(&saved.role, u8::from(has_details) * HAS_DETAILS);
         self.id(saved.id);
         self.time(saved.ttl);
         self.option(saved.age, Self::number);
@@ -325,6 +333,12 @@ impl Writer {
             out.number(*lock);
             out.list(rest, Self::bounds);
         });
+        if has_details {
+            self.list(&saved.details, |out, (lock, details)| {
+                out.lock(*lock);
+                out.details(details);
+            });
+        }
     }
 
     pub(super) fn bounds(&mut self, bounds: &Bounds) {
@@ -413,28 +427,36 @@ impl Reader<'_> {
         Some(Export { fingerprint, shard })
     }
 
-    fn name(&mut self) -> Option<(Key, Arc<[u8]>)> {
+    pub(super) fn name(&mut self) -> Option<(Key, Arc<[u8]>)> {
         Some((self.key()?, self.string()?.into()))
     }
 
     fn holders(&mut self) -> Option<SavedHolders> {
-        let holders = SavedHolders {
-            ends: Ends::default(),
-            homes: SlabMap::new(),
+        let mut holders = SavedHolders {
             labels: self.list(Self::name)?,
-            transactions: self.list(Self::transaction)?,
-            sessions: self.list(|reader| {
-                Some(SavedSession {
-                    id: reader.id()?,
-                    ttl: reader.time()?,
-                    remaining: reader.time()?,
-                    leases: reader.list(Self::lock)?,
-                })
-            })?,
-            holds: self.list(|reader| Some((reader.lock()?, reader.numbering()?)))?,
+            ..SavedHolders::default()
         };
-        migrate::receipts::skip(self)?;
+        for _ in 0..self.number()? {
+            match self.take()? {
+                [SESSION] => holders.sessions.push(self.saved_session()?),
+                [tag] => holders.records.push(self.saved_record(tag)?),
+            }
+        }
+        holders.holds = self.list(Self::numbered_lease)?;
         Some(holders)
+    }
+
+    pub(super) fn saved_session(&mut self) -> Option<SavedSession> {
+        Some(SavedSession {
+            id: self.id()?,
+            ttl: self.time()?,
+            remaining: self.time()?,
+            leases: self.list(Self::lock)?,
+        })
+    }
+
+    pub(super) fn numbered_lease(&mut self) -> Option<(LockName, Numbering)> {
+        Some((self.lock()?, self.numbering()?))
     }
 
     pub(super) fn numbering(&mut self) -> Option<Numbering> {
@@ -471,8 +493,10 @@ impl Reader<'_> {
         }
     }
 
-    fn transaction(&mut self) -> Option<SavedTransaction> {
-        Some(SavedTransaction {
+    /// The rest of a record whose tag was read.
+    pub(super) fn saved_record(&mut self, tag: u8) -> Option<SavedRecord> {
+        Some(SavedRecord {
+            role: self.role(tag & !HAS_DETAILS)?,
             earlier: vec![],
             id: self.id()?,
             ttl: self.time()?,
@@ -483,6 +507,10 @@ impl Reader<'_> {
             locks: self.list(|reader| Some((reader.lock()?, reader.steps()?)))?,
             undone: self.list(|reader| Some(reader.number()?..reader.number()?))?,
             released: self.list(|reader| Some((reader.number()?, reader.pieces()?)))?,
+            details: match tag & HAS_DETAILS {
+                0 => vec![],
+                _ => self.list(|reader| Some((reader.lock()?, reader.details()?)))?,
+            },
         })
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::ended_transactions::{End, Ends, fingerprint};
 use super::released_locks::{Released, Rest};
+use super::stored_record::{Details, Role};
 use crate::checkpoint::Content;
 use crate::queue::{LockName, Numbering, Phase, Steps};
 use crate::routing::Span;
@@ -37,11 +38,11 @@ pub(crate) struct Epochs {
 pub(crate) struct SavedHolders {
     /// The names that introspection shows, of the keys that need none to be routed.
     pub(crate) labels: Vec<(Key, Arc<[u8]>)>,
-    pub(crate) transactions: Vec<SavedTransaction>,
+    pub(crate) records: Vec<SavedRecord>,
     pub(crate) sessions: Vec<SavedSession>,
     /// For the leases that were entered more than once.
     pub(crate) holds: Vec<(LockName, Numbering)>,
-    /// Only at a takeover, with times from now. An export has them among its transactions.
+    /// Only at a takeover, with times from now. An export has them among its records.
     pub(crate) ends: Ends,
     /// Only at a takeover: the smallest spans that had the locks that are lost.
     pub(crate) homes: SlabMap<LockName, Span>,
@@ -59,10 +60,11 @@ pub(crate) struct SavedSession {
     pub(crate) leases: Vec<LockName>,
 }
 
-/// A transaction in an export.
+/// The record of a transaction, a set, a lease or a call in an export.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SavedTransaction {
+pub(crate) struct SavedRecord {
     pub(crate) id: HolderId,
+    pub(crate) role: Role,
     pub(crate) ttl: Duration,
     pub(crate) age: Option<u64>,
     pub(crate) phase: Phase,
@@ -78,13 +80,16 @@ pub(crate) struct SavedTransaction {
     /// The tokens that its locks had before upgrades, sorted. The bytes of an export have them
     /// among the released ones.
     pub(crate) earlier: Vec<(LockName, Vec<Token>)>,
+    /// Those of its locks that have any, sorted.
+    pub(crate) details: Vec<(LockName, Box<Details>)>,
 }
 
-impl SavedTransaction {
+impl SavedRecord {
     /// One without locks.
     pub(crate) fn new(id: HolderId, ttl: Duration, kept_for: Duration) -> Self {
         Self {
             id,
+            role: Role::Transaction,
             ttl,
             age: None,
             phase: Phase::Active,
@@ -94,6 +99,7 @@ impl SavedTransaction {
             undone: vec![],
             released: vec![],
             earlier: vec![],
+            details: vec![],
         }
     }
 
@@ -124,14 +130,14 @@ impl SavedHolders {
     pub(super) fn is_empty(&self) -> bool {
         let Self {
             labels,
-            transactions,
+            records,
             sessions,
             holds,
             ends,
             homes,
         } = self;
         labels.is_empty()
-            && transactions.is_empty()
+            && records.is_empty()
             && sessions.is_empty()
             && holds.is_empty()
             && ends.is_empty()
@@ -140,13 +146,13 @@ impl SavedHolders {
 
     pub(crate) fn is_sorted(&self) -> bool {
         self.labels.is_sorted_by(|one, next| one.0 < next.0)
-            && self.transactions.is_sorted_by(|one, next| one.id < next.id)
+            && self.records.is_sorted_by(|one, next| one.id < next.id)
             && self.sessions.is_sorted_by(|one, next| one.id < next.id)
             && self.holds.is_sorted_by(|one, next| one.0 < next.0)
-            && self
-                .transactions
-                .iter()
-                .all(|saved| saved.locks.is_sorted_by(|one, next| one.0.0 < next.0.0))
+            && self.records.iter().all(|saved| {
+                saved.locks.is_sorted_by(|one, next| one.0.0 < next.0.0)
+                    && saved.details.is_sorted_by(|one, next| one.0 < next.0)
+            })
             && self.sessions.iter().all(|saved| saved.leases.is_sorted())
     }
 }

@@ -1,7 +1,7 @@
-//! The records of transactions and sessions whose guards are elsewhere: one for each holder and
-//! shard. A coordinator's requests change them. A record without a coordinator has come with the
-//! locks of a local guard, or from stored data. No caller renews that one, so it ends with its
-//! locks.
+//! The records of the holders whose guards are elsewhere: one for each holder and shard. A holder
+//! is a transaction, a set, a lease, a call or a session (`stored_record.rs`), and a coordinator's
+//! requests change its records. A record without a coordinator has come with the locks of a local
+//! guard, or from stored data. No caller renews that one, so it ends with its locks.
 //!
 //! | file | job |
 //! |---|---|
@@ -16,7 +16,7 @@
 //! | `request/across.rs` | a request for a range that lies in several shards |
 //! | `verdicts.rs`, `waits.rs`, `queueing.rs` | its answers to a coordinator; the waits of one |
 //! | `pieces.rs` | whether an absent piece of a range was released or lost |
-//! | `leases.rs`, `receipts.rs` | calls that go to a lease itself; what their retries find |
+//! | `leases.rs` | calls that go to a lease itself, and what their retries find |
 //! | `reentries.rs` | the further holds of a lease, and its releases by token |
 //! | `owners.rs` | the coordinator to which the owner of a lease belongs |
 //! | `lease_groups.rs` | the leases that belong to a set, or to a session that has moved |
@@ -28,8 +28,9 @@
 //!
 //! # Invariants
 //!
-//! 1. *A record has only what its shard has decided*: grants, losses and wounds. It goes when the
-//!    shard closes. An import builds it from its bytes alone. So a deposed leader keeps no opinion.
+//! 1. *A record has only what its shard has decided*: grants, losses, wounds, facts and receipts. It
+//!    goes when the shard closes. An import builds it from its bytes alone. So a deposed leader
+//!    keeps no opinion.
 //! 2. *The node keeps only what a coordinator has said*: age, TTL, automatic renewal, `prepare`,
 //!    rollbacks and ends. These are true whichever node leads, and any late copy of the call would
 //!    say the same. They are in the transaction's [`TransactionCore`], which its records share.
@@ -65,7 +66,6 @@ mod operators;
 mod owners;
 mod pieces;
 mod queueing;
-mod receipts;
 mod record;
 mod record_map;
 mod reentries;
@@ -95,7 +95,7 @@ pub(super) use self::queueing::Queueing;
 use self::reentries::Uncounted;
 pub(super) use self::request::{Asked, Target, WaitingLock};
 pub(super) use self::verdicts::{Piece, Shards};
-use super::export_content::{SavedHolders, SavedTransaction};
+use super::export_content::{SavedHolders, SavedRecord};
 use super::journal::Log;
 use crate::engine::Engine;
 use crate::queue::{TransactionCore, Waiter};
@@ -326,6 +326,6 @@ pub(crate) enum Departure {
 /// The records of a shard that is exported.
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
-    pub(crate) transactions: Vec<SavedTransaction>,
+    pub(crate) records: Vec<SavedRecord>,
     pub(crate) sessions: Vec<HolderId>,
 }

@@ -118,7 +118,7 @@ impl Journal {
         let parse = || {
             format::read(reader, |reader, delta| match found {
                 FORMAT => format::sections::read(reader, delta, &self.log),
-                _ => migrate::deltas::read(reader, found, delta),
+                _ => migrate::deltas::read(reader, found, delta, &self.log),
             })
         };
         let own = self.last_cut.lock().take_if(|(own, _)| own == bytes);

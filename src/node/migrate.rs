@@ -10,5 +10,4 @@
 
 pub(super) mod deltas;
 pub(super) mod exports;
-pub(super) mod receipts;
-pub(super) mod tallies;
+mod records;

@@ -191,7 +191,7 @@ impl NodeHandler<'_> {
 
     pub(crate) fn export(self, span: &Span, epoch: Epoch) -> Result<Exported, ShardError> {
         let mut export = self.read_frozen(span, epoch)?;
-        for saved in &mut export.holders.transactions {
+        for saved in &mut export.holders.records {
             saved.settle_upgrades();
         }
         Ok(export)
@@ -304,11 +304,11 @@ impl NodeHandler<'_> {
         let transferred = std::mem::take(&mut saver.transferred);
         let holds = std::mem::take(&mut saver.numberings);
         let content = saver.finish();
-        let mut transactions = leaving.transactions;
-        transactions.extend((engine.transactions()).export(&content, frozen.publishers.as_deref()));
+        let mut records = leaving.records;
+        records.extend((engine.transactions()).export(&content, frozen.publishers.as_deref()));
         // A guard that is being detached may be in both lists. Its record counts.
-        transactions.order_by_key(|saved| saved.id);
-        transactions.dedup_by_key(|saved| saved.id);
+        records.order_by_key(|saved| saved.id);
+        records.dedup_by_key(|saved| saved.id);
         Exported {
             span: span.clone(),
             epochs,
@@ -316,7 +316,7 @@ impl NodeHandler<'_> {
             transferred,
             holders: SavedHolders {
                 labels,
-                transactions,
+                records,
                 sessions: engine.sessions().export(
                     &leaving.sessions,
                     &content,

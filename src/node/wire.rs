@@ -21,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::leases::{AskOptions, Hold, LeaseOp, LeaseState, Refusal};
 use self::waits::{Graph, Queued, Search, Turn};
+use super::stored_record::HolderKind;
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::error::AcquireError;
 use crate::queue::LockName;
@@ -43,6 +44,7 @@ pub(crate) type Borders = Box<[Box<[u8]>]>;
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub(crate) id: HolderId,
+    pub(crate) kind: HolderKind,
     pub(crate) ttl: Duration,
     pub(crate) target: Target,
     pub(crate) step: u64,
@@ -131,6 +133,12 @@ fn bytes_of(span: &Span) -> usize {
 }
 
 impl Item {
+    /// Whether it is a lease, alone or in a set. Its grant is durable before the reply.
+    #[inline]
+    pub(super) fn is_lease(&self) -> bool {
+        self.kind != HolderKind::Transaction
+    }
+
     /// No less than its size in a message.
     pub(super) fn size(&self) -> usize {
         let detail = match &self.target.detail {

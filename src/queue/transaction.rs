@@ -178,18 +178,6 @@ impl Undone {
         self.0.clone()
     }
 
-    /// The length of the range that begins at that step, or 0.
-    pub(crate) fn length_from(&self, start: u64) -> u64 {
-        let found = self.0.binary_search_by_key(&start, |own| own.start);
-        found.map_or(0, |at| self.0[at].end - start)
-    }
-
-    /// Forgets the ranges that lie within this one.
-    pub(crate) fn remove_within(&mut self, steps: &Range<u64>) {
-        self.0
-            .retain(|own| own.start < steps.start || steps.end < own.end);
-    }
-
     /// False if it had all of these steps.
     pub(crate) fn insert(&mut self, mut steps: Range<u64>) -> bool {
         if steps.is_empty() {

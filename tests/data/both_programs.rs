@@ -134,7 +134,7 @@ fn a_member_carries_on_with_all_locks_of_a_stopped_cluster() {
         let mut new = store().streams().unwrap();
         new.retain(|session| !old.contains(session));
         assert!(!new.is_empty());
-        assert!(new.into_iter().all(|session| stream(session) == [3]));
+        assert!(new.into_iter().all(|session| stream(session) == [4]));
     });
 }
 
@@ -210,7 +210,7 @@ fn assert_logs_carry_on(node: &Node, replicas: &[LogReplica], directory: &Path) 
         let checked = checks.join();
         is_over.store(true, Ordering::SeqCst);
         checked.unwrap();
-        assert_eq!(formats_in(&log.join().unwrap()), [3]);
+        assert_eq!(formats_in(&log.join().unwrap()), [4]);
     });
 }
 

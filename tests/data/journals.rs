@@ -107,8 +107,8 @@ fn a_log_goes_on_with_deltas_and_snapshots_in_the_format_of_this_version() {
             append(&leader, &deltas(setup));
             let entries = lead(&leader);
             let snapshot = leader.snapshot().unwrap();
-            assert_eq!(formats_in(&entries.concat()), [3]);
-            assert_eq!(formats_in(&snapshot), [3]);
+            assert_eq!(formats_in(&entries.concat()), [4]);
+            assert_eq!(formats_in(&snapshot), [4]);
             if is_compacted {
                 follower.install(leader.applied(), &snapshot).unwrap();
             } else {

@@ -19,6 +19,7 @@ use crate::engine::seam::coordination::{
 };
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
+use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{AskOptions, LeaseOp};
 use crate::node::wire::{Earlier, Found, Item, MOST_ITEMS, Op};
 use crate::queue::{SessionCore, Signal};
@@ -34,9 +35,20 @@ pub(crate) enum Kind {
     Transaction,
     /// One lease, or those of an `acquire_all`.
     Lease {
+        kind: HolderKind,
         options: Option<Arc<AskOptions>>,
         session: Option<Arc<SessionCore>>,
     },
+}
+
+impl Kind {
+    /// What its items say of it.
+    pub(super) fn on_shard(&self) -> HolderKind {
+        match *self {
+            Self::Transaction => HolderKind::Transaction,
+            Self::Lease { kind, .. } => kind,
+        }
+    }
 }
 
 /// A transaction, a lease or a set of leases.

@@ -18,6 +18,7 @@ use crate::engine::seam::coordination::{
 };
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
+use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{LeaseOp, LeaseState, MOST_LEASES, Refusal};
 use crate::node::wire::{Digest, Found, Item, Op};
 use crate::snapshot::Holder;
@@ -67,6 +68,7 @@ impl Coordinator {
         Item {
             id: self.new_id(OwnerId::default()),
             ttl: self.call_timeout().saturating_mul(2).max(SHORTEST_MEMORY),
+            kind: HolderKind::Call,
             target,
             step: hold,
             mode: Mode::Exclusive,

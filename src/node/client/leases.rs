@@ -24,6 +24,7 @@ use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::{Ending, FIRST_GUARD, LeaseRequest, Target};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
+use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{AskOptions, LeaseOp};
 use crate::node::wire::{Found, Item, Op};
 use crate::queue::{Acquired, LockName};
@@ -57,7 +58,7 @@ impl Coordinator {
         self: &Arc<Self>,
         targets: &[Target],
         request: &LeaseRequest,
-        first_step: u64,
+        kind: HolderKind,
     ) -> Result<(Arc<Holder>, Vec<FencingToken>), AcquireError> {
         let longest_wait = if request.is_persistent {
             Duration::MAX
@@ -69,13 +70,13 @@ impl Coordinator {
             let opened = request.session.as_ref().map(|core| self.open_session(core));
             let (session, heartbeats) = opened.unzip();
             let kind = Kind::Lease {
+                kind,
                 options: AskOptions::of(request.conditions, session),
                 session: request.session.clone(),
             };
             let holder = guard(self.holder(request.owner, request.ttl, kind), |holder| {
                 _ = holder.end();
             });
-            holder.state.lock().next_step = first_step;
             holder.join_session(targets);
             let wanted = targets.iter().map(|target| (target.clone(), request.mode));
             let mut tokens = holder.lock(wanted.collect(), longest_wait).await;
@@ -113,7 +114,7 @@ impl Coordinator {
             request.conditions.enters = own.map(|own| own.first_holder());
         }
         let (holder, _) = self
-            .acquire_all(slice::from_ref(&target), &request, 1)
+            .acquire_all(slice::from_ref(&target), &request, HolderKind::Lease)
             .await?;
         let number = FIRST_GUARD + self.next_number();
         let listing = (target.key, holder.owner, number);

@@ -27,6 +27,7 @@ use crate::engine::ticks::nanos;
 
 use crate::engine::seam::coordination::{Bounds, Detail, Place, Target};
 use crate::error::{AcquireError, TransactionError};
+use crate::node::stored_record::HolderKind;
 use crate::node::wire::{Ask, Found, Item, Op, Seen};
 use crate::routing::Span;
 use crate::sync::wake::wake_all;
@@ -121,9 +122,9 @@ impl Holder {
             state.locks.reserve(wanted.len());
             state.next_step
         };
-        let unfinished = guard((), |()| match self.kind {
+        let unfinished = guard((), |()| match self.kind.on_shard() {
             // An end takes less memory on its shard than a rollback.
-            Kind::Lease { .. } if first == 1 => _ = self.end(),
+            HolderKind::Lease => _ = self.end(),
             _ => {
                 self.parking.is_used.store(true, Ordering::Relaxed);
                 drop(self.roll_back(first));
@@ -149,11 +150,7 @@ impl Holder {
                 NEVER
             };
             let mut locking = pin!(request.lock_in_order());
-            let mut watch = Watch::new(
-                self,
-                matches!(self.kind, Kind::Transaction) || first == 1,
-                woken_by,
-            );
+            let mut watch = Watch::new(self, self.kind.on_shard() != HolderKind::Set, woken_by);
             poll_fn(|context| match locking.as_mut().poll(context) {
                 Poll::Pending => watch.poll(context).map(|error| Err(error.into())),
                 ready @ Poll::Ready(_) => ready,
@@ -321,6 +318,7 @@ impl<'h> Locking<'h> {
             };
             items.push(Item {
                 id: state.id,
+                kind: holder.kind.on_shard(),
                 ttl: holder.ttl,
                 target,
                 step: state.next_step,

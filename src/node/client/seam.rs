@@ -12,7 +12,7 @@ use crate::engine::seam::coordination::{
     KeyResult, Known, LeaseRequest, RemoteGuard, RemoteTransaction, SessionOp, Target,
 };
 use crate::error::{AcquireError, TransactionError};
-use crate::node::wire::leases::STEPS_OF_SETS;
+use crate::node::stored_record::HolderKind;
 use crate::queue::{Acquired, SessionCore, Signal};
 use crate::sync::Arc;
 use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Timestamp, Token};
@@ -37,9 +37,8 @@ impl Coordination for Arc<Coordinator> {
     ) -> Asking<(Arc<dyn RemoteGuard>, Vec<FencingToken>)> {
         let coordinator = Arc::clone(self);
         Box::pin(async move {
-            let first = STEPS_OF_SETS.start;
             let (holder, tokens) =
-                Coordinator::acquire_all(&coordinator, &targets, &request, first).await?;
+                Coordinator::acquire_all(&coordinator, &targets, &request, HolderKind::Set).await?;
             Ok((holder as _, tokens))
         })
     }

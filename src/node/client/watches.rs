@@ -39,6 +39,7 @@ impl Coordinator {
     pub(super) fn holder_by_token(self: &Arc<Self>, target: Target, token: Token) -> Arc<Holder> {
         let mut item = self.item_of(target, token, BY_TOKEN);
         let kind = Kind::Lease {
+            kind: item.kind,
             options: None,
             session: None,
         };

@@ -64,16 +64,11 @@ pub(super) struct Book {
     pub(super) waiting: BTreeSet<(Key, HolderId)>,
     /// The holders of further holds in leases (`reentries.rs`). Some may have ended.
     pub(super) reentries: BTreeSet<(Key, HolderId)>,
-    /// The holders whose receipts were written here (`receipts.rs`). Some may have ended.
-    pub(super) decided: BTreeMap<HolderId, NamedKey>,
     /// The holders of sets that have asked for each key (`lease_groups.rs`). Some may have ended.
     pub(super) sets: BTreeSet<(Key, HolderId)>,
     /// `None` without a journal.
     pub(super) notes: Option<Box<Notes>>,
 }
-
-/// A key, with the bytes of its name if it needs them to be routed.
-type NamedKey = (Key, Option<Arc<[u8]>>);
 
 /// What tells the position of a new lock.
 pub(super) enum Place<'s> {
@@ -373,9 +368,6 @@ impl Book {
         place: Place<'_>,
     ) {
         if granted.handle.queued_code().is_some() && granted.handle.hold() != FIRST_HOLD {
-            if let Place::Key(name) = place {
-                self.decided.insert(id, (key, name));
-            }
             return self.add_reentry(id, (key, granted.token), granted.handle.hold());
         }
         let Some(record) = self.record_mut(id) else {
@@ -538,7 +530,6 @@ impl Book {
         let records = &self.records;
         self.reentries.retain(|(_, id)| records.contains_key(id));
         self.sets.retain(|(_, id)| records.contains_key(id));
-        self.decided.retain(|id, _| records.contains_key(id));
         self.records.shrink();
         self.ends.first_due()
     }
@@ -585,12 +576,6 @@ impl Book {
         }
         self.reentries.extend(&old.reentries);
         self.sets.extend(&old.sets);
-        let routes = engine.node().routes;
-        for (&id, (key, name)) in &old.decided {
-            if routes.at(*key, name.as_deref(), |position| span.has(position)) != Some(false) {
-                self.decided.insert(id, (*key, name.clone()));
-            }
-        }
         for (&id, spans) in &old.sessions {
             for known in spans.iter().filter(|known| known.overlaps(span)) {
                 let own = self.sessions.entry(id).or_default();

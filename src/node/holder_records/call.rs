@@ -549,6 +549,7 @@ impl<'c> Call<'c> {
                 let rest = book
                     .records
                     .get_or_insert_with(self.id, || Record::new(Arc::clone(&record.core)));
+                rest.role.join(&record.role);
                 rest.insert(lock.clone());
             }
         }
@@ -625,11 +626,9 @@ impl<'c> Call<'c> {
             return Some(time.after(tick + 1, core.ttl));
         }
         let mut has_locks = false;
-        let reentry = self.reentry();
         self.each_record(|call, _, book| {
-            if let Some(name) = &reentry
-                && book.is_serving()
-                && let Some(deadline) = call.deadline_of_reentry(name)
+            if book.is_serving()
+                && let Some(deadline) = book.deadline_of_reentry(call.engine, call.id)
             {
                 kept = kept.max(time.after(deadline + 1, core.ttl));
                 book.note_changed(call.id);

@@ -243,7 +243,8 @@ impl Book {
         };
         let time = &engine.time;
         let state = record.core.state.lock();
-        let header = Header::Transaction {
+        let header = Header::Caller {
+            role: record.role.clone(),
             age: state.age,
             // Its end follows, if a wound has taken it.
             phase: match state.phase {
@@ -285,6 +286,7 @@ impl Book {
                     kept_steps,
                     steps: lock.steps[kept_steps..].into(),
                     kept_tokens,
+                    details: lock.details(),
                     earlier: lock.earlier()[kept_tokens..].to_vec(),
                     home: if is_lost(engine, lock) {
                         lock.span(engine).map(Home::span)

@@ -6,7 +6,7 @@ use super::book::Book;
 use super::call::Call;
 use crate::engine::Engine;
 use crate::error::{AcquireError, Cycle};
-use crate::node::wire::leases::STEPS_OF_SETS;
+use crate::node::stored_record::HolderKind;
 use crate::queue::{LockName, SessionCore};
 use crate::sync::Arc;
 use crate::types::{HolderId, Key, Mode, OwnerId};
@@ -18,10 +18,10 @@ pub(super) enum LeaseGroup {
 }
 
 impl Book {
-    /// Notes a request or a lock, if its step is that of a set.
+    /// Notes a request or a lock, if its holder is a set.
     #[inline]
-    pub(super) fn note_step(&mut self, id: HolderId, key: Key, step: u64) {
-        if STEPS_OF_SETS.contains(&step) {
+    pub(super) fn note_kind(&mut self, id: HolderId, key: Key, kind: HolderKind) {
+        if kind == HolderKind::Set {
             self.note_set(id, key);
         }
     }

@@ -2,7 +2,8 @@
 //! those by key or token. The engine carries them out, as it does without a node.
 //!
 //! Each runs under the lock of the shard's book, so an export has all of it or nothing. One that
-//! must not take effect twice leaves a fact or a receipt in the record of its id (`receipts.rs`).
+//! must not take effect twice leaves a fact or a receipt in the record of its id.
+//! A cut writes that with the row of the key.
 //!
 //! | call | a retry, or a late copy |
 //! |---|---|
@@ -16,19 +17,19 @@ use std::time::Duration;
 
 use super::book::{Book, State};
 use super::call::{Address, Call};
-use super::receipts::{self, Fact, Receipt};
 use super::verdicts::Piece;
 use crate::engine::ticks::nanos;
 use crate::engine::{Engine, Seen};
 use crate::error::AcquireError;
 use crate::node::ended_transactions::Ending;
+use crate::node::stored_record::{Facts, Receipt};
 use crate::node::wire::Digest;
 use crate::node::wire::leases::{LeaseOp, RELEASE_MEMORY, Refusal};
 use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::{BY_TOKEN, FIRST_HOLD, Handle, Name, RenewalFailure};
-use crate::types::{Key, Mode, Nanos, OwnerId, Tick, Token};
+use crate::types::{HolderId, Key, Mode, Nanos, OwnerId, Tick, Token};
 
 /// Why a call has no result.
 #[derive(Debug)]
@@ -126,7 +127,31 @@ fn renew(engine: &Engine, book: &Book, name: &Name, ttl: Duration) -> Result<(),
     }
 }
 
+impl Book {
+    #[inline]
+    pub(super) fn facts(&self, id: HolderId) -> Option<&Facts> {
+        self.record(id)?.role.facts()
+    }
+
+    /// The caller notes the key.
+    pub(super) fn add_facts(&mut self, id: HolderId, facts: &Facts) {
+        if let Some(record) = self.record_mut(id) {
+            record.role.add_facts(facts);
+        }
+    }
+
+    fn has_passed(&self, id: HolderId, order: u64) -> bool {
+        self.facts(id).is_some_and(|facts| facts.has_passed(order))
+    }
+}
+
 impl Piece<'_> {
+    /// The name of its holder's further hold in the lease, if it has got one.
+    pub(in crate::node) fn reentry(&self, engine: &Engine) -> Option<Name> {
+        self.with_book(|book| Ok(book.reentry(engine, self.item.id)))
+            .ok()?
+    }
+
     /// The hold that its item names.
     pub(in crate::node) fn name(&self, engine: &Engine) -> Name {
         let key = self.item.target.key;
@@ -217,10 +242,11 @@ impl Address<'_> {
             if call.has_lasting_end() {
                 return Err(Failure::Over);
             }
-            call.record_in(&piece.shard, &mut book);
+            let record = call.record_in(&piece.shard, &mut book);
+            record.role.add_kind(piece.item.kind);
             book.catch_up(call.id);
             let result = f(call, &mut book);
-            book.note_decision(call.engine, call.id, piece.item.target.key);
+            book.note(call.id, piece.item.target.key);
             result
         })
     }
@@ -245,16 +271,23 @@ impl Address<'_> {
     ) -> Result<Change, Failure> {
         let name = piece.name(self.engine);
         self.in_book(piece, |call, book| {
-            if call.has_fact(Fact::Released) {
+            let facts = book.facts(call.id).copied().unwrap_or_default();
+            if facts.is_released {
                 return Ok(Change::Made);
             }
-            call.pass(u64::MAX);
+            call.pass(book, u64::MAX);
             sight(call.engine, &name)?;
             let leases = call.engine.leases();
             let left = leases.release_remote(&name, unclean);
             left.map_err(|_| Failure::Over)?;
-            Fact::Released.add_to(&mut call.holder.core.state.lock().undone);
-            if call.has_fact(Fact::DefersRelease) {
+            book.add_facts(
+                call.id,
+                &Facts {
+                    is_released: true,
+                    ..facts
+                },
+            );
+            if facts.defers_release {
                 let by_token = call.engine.name(name.key, name.token);
                 // The lease may have ended with this hold.
                 let _ = call.release_by_token(book, &by_token, Digest::default());
@@ -274,10 +307,10 @@ impl Address<'_> {
         match op {
             LeaseOp::Fail => self.leave_hold(piece, true),
             LeaseOp::Withdraw => self.evaluate(|call| call.withdraw(piece)),
-            LeaseOp::Weaken { order } => self.in_book(piece, |call, _| {
+            LeaseOp::Weaken { order } => self.in_book(piece, |call, book| {
                 sight(engine, &name)?;
                 // A permit has no upgrade to give up.
-                if call.pass(order) && !matches!(piece.item.mode, Mode::Permit { .. }) {
+                if call.pass(book, order) && !matches!(piece.item.mode, Mode::Permit { .. }) {
                     engine.leases().weaken(&name, piece.item.mode)?;
                 }
                 sight(engine, &name).map(Change::Lease)
@@ -289,9 +322,9 @@ impl Address<'_> {
                 engine.waits().break_cycles_of(lease.owner);
                 Ok(Change::Lease(lease))
             }),
-            LeaseOp::Detach => self.in_book(piece, |call, _| {
+            LeaseOp::Detach => self.in_book(piece, |call, book| {
                 engine.queues().unguard_hold(&name);
-                if call.has_fact(Fact::DefersRelease) {
+                if book.facts(call.id).is_some_and(|own| own.defers_release) {
                     // A retry finds the hold gone.
                     let _ = engine.leases().release_remote(&name, false);
                 }
@@ -312,10 +345,10 @@ impl Address<'_> {
         let name = piece.name(engine);
         let mode = piece.item.mode;
         self.in_book(piece, |call, book| {
-            if receipts::has_passed(&call.holder.core.state.lock().undone, order) {
+            if book.has_passed(call.id, order) {
                 return Err(Failure::Denied(AcquireError::TimedOut));
             }
-            call.pass(order.saturating_sub(1));
+            call.pass(book, order.saturating_sub(1));
             let lease = sight(engine, &name)?;
             // A lease in the table has one hold, which has that mode already.
             if lease.mode.covers(mode) {
@@ -365,16 +398,14 @@ impl Call<'_> {
         (self.ends.iter()).any(|end| !end.is_shardless || end.ending != Ending::Committed)
     }
 
-    fn has_fact(&self, fact: Fact) -> bool {
-        fact.is_in(&self.holder.core.state.lock().undone)
-    }
-
     /// Gives up the guard's changes of its mode up to that one. False if it had before.
-    fn pass(&mut self, order: u64) -> bool {
-        let mut state = self.holder.core.state.lock();
-        let is_new = !receipts::has_passed(&state.undone, order);
-        receipts::pass(&mut state.undone, order);
-        drop(state);
+    fn pass(&mut self, book: &mut Book, order: u64) -> bool {
+        let is_new = !book.has_passed(self.id, order);
+        let passed = Facts {
+            last_change: Some(order),
+            ..Facts::default()
+        };
+        book.add_facts(self.id, &passed);
         if is_new && let Some(waiter) = self.holder.upgrade.take() {
             let given_up = Some(AcquireError::TimedOut);
             self.engine.queues().leave_queue(&waiter, given_up);
@@ -454,15 +485,17 @@ impl Call<'_> {
         name: &Name,
         op: LeaseOp,
     ) -> Result<Change, Failure> {
-        let known = Receipt::read(&self.holder.core.state.lock().undone);
+        let known = book.record(self.id).and_then(|own| own.role.receipt());
         let receipt = if let Some(receipt) = known {
             receipt
         } else {
             let receipt = self.change(book, name, op)?;
-            receipt.write(&mut self.holder.core.state.lock().undone);
+            if let Some(record) = book.record_mut(self.id) {
+                record.role.add_receipt(receipt);
+            }
             receipt
         };
-        let time = Nanos(receipt.number);
+        let time = receipt.left;
         match op {
             _ if receipt.token == Token::NONE => Err(Failure::Over),
             LeaseOp::SetTtl(_) => sight(self.engine, name).map(Change::Lease),
@@ -498,7 +531,7 @@ impl Call<'_> {
                 engine.leases().set_deadline(name, deadline)?;
             }
             LeaseOp::LiftDelay => match engine.queues().lift_delay(name.key) {
-                Some(left) => receipt.number = nanos(left).0,
+                Some(left) => receipt.left = nanos(left),
                 None => receipt.token = Token::NONE,
             },
             LeaseOp::Revoke => {
@@ -507,8 +540,7 @@ impl Call<'_> {
                     token: first.contents.token,
                     owner: first.contents.owner,
                     mode: first.mode,
-                    number: engine.time.nanos_until(first.contents.deadline, self.now).0,
-                    key: None,
+                    left: engine.time.nanos_until(first.contents.deadline, self.now),
                 });
             }
             _ => return Err(Failure::Over),

@@ -8,14 +8,12 @@ use smallvec::smallvec;
 
 use super::book::{Book, Shard, State};
 use super::call::{Call, NewCore};
-use super::receipts;
 use super::record::{Lock, Record};
 use super::{Arrival, Departure, Holders, Leaving};
 use crate::engine::Engine;
 use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::{End, Ending};
-use crate::node::export_content::SavedTransaction;
-use crate::node::migrate::tallies;
+use crate::node::export_content::SavedRecord;
 use crate::node::released_locks::Released;
 use crate::queue::{LockName, Phase, TransactionCore};
 use crate::routing::Span;
@@ -62,7 +60,7 @@ impl Holders {
         drop(book);
         let mut guards = vec![];
         let mut arrived = vec![];
-        for saved in &arrival.holders.transactions {
+        for saved in &arrival.holders.records {
             if let Some(core) = transactions.with_guard(saved.id) {
                 guards.push((transactions.return_to_guard(&core, saved), core));
             } else {
@@ -139,7 +137,7 @@ impl Holders {
         &self,
         engine: &Engine,
         shard: &Arc<Shard>,
-        saved: &SavedTransaction,
+        saved: &SavedRecord,
         homes: &SlabMap<LockName, Span>,
     ) -> Imported {
         let transactions = engine.transactions();
@@ -170,8 +168,9 @@ impl Holders {
             }
         }
         let mut undone = saved.undone.clone();
+        let facts = saved.role.facts().copied().unwrap_or_default();
         // A release by token may come as soon as the gate opens.
-        if tallies::decode(&mut undone) {
+        if facts.is_uncounted {
             self.uncounted.add(locks.iter().map(|(lock, _)| *lock));
         }
         let new = NewCore::WithTtl(saved.ttl);
@@ -190,14 +189,15 @@ impl Holders {
                 matches!(book.state, State::Arriving),
                 "records arrive before their book serves"
             );
-            if let Some(name) = call.reentry() {
+            if let Some(entry) = facts.entry {
                 self.has_reentries.store(true, Ordering::SeqCst);
-                book.reentries.insert((name.key, id));
+                book.reentries.insert((entry.lease.0, id));
             }
-            for ((key, _), steps) in &locks {
-                book.note_step(id, *key, steps.first().map_or(0, |step| step.0));
+            for ((key, _), _) in &locks {
+                book.note_kind(id, *key, saved.role.kind());
             }
             let record = call.record_in(shard, &mut book);
+            record.role.join(&saved.role);
             for (lock, rest) in &saved.released {
                 record.add_note(*lock, rest);
                 call.holder.has_ranges |= !rest.is_empty();
@@ -209,6 +209,9 @@ impl Holders {
                 }
                 if let Ok(at) = saved.earlier.binary_search_by_key(name, |(own, _)| *own) {
                     lock.rare().earlier.clone_from(&saved.earlier[at].1);
+                }
+                if let Ok(at) = saved.details.binary_search_by_key(name, |(own, _)| *own) {
+                    lock.rare().details = Some(saved.details[at].1.clone());
                 }
                 // No cut reads this shard yet.
                 call.holder.has_ranges |= lock.extent().is_some();
@@ -322,13 +325,13 @@ impl Holders {
                 if !left.is_zero() {
                     saved
                         .entry(end.id)
-                        .or_insert_with(|| SavedTransaction::new(end.id, left, left))
+                        .or_insert_with(|| SavedRecord::new(end.id, left, left))
                         .add_end(end, left);
                 }
             }
         }
         Leaving {
-            transactions: saved.into_values().collect(),
+            records: saved.into_values().collect(),
             sessions: book.sessions.keys().copied().collect(),
         }
     }
@@ -367,10 +370,7 @@ impl Holders {
                 }
                 self.ended.unlist(end);
             }
-            for (id, record) in old.records.iter() {
-                if old.decided.contains_key(&id) {
-                    receipts::forget(&mut record.core.state.lock().undone);
-                }
+            for (_, record) in old.records.iter() {
                 for lock in record.locks() {
                     if !engine.spaces().has_piece_of(lock.id()) {
                         record.core.state.lock().unlist(lock.id());
@@ -457,7 +457,7 @@ fn is_live(engine: &Engine, lock: LockName) -> bool {
     engine.transactions().deadline(key, token).is_some() || engine.spaces().is_present(lock)
 }
 
-fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> SavedTransaction {
+fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> SavedRecord {
     let mut locks: Vec<_> = record.locks().iter().collect();
     locks.order_by_key(|lock| lock.key);
     let time = &engine.time;
@@ -476,7 +476,11 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
         kept_for
     };
     let upgraded = locks.iter().filter(|lock| !lock.earlier().is_empty());
-    SavedTransaction {
+    SavedRecord {
+        role: record.role.clone(),
+        details: (locks.iter())
+            .filter_map(|lock| Some((lock.id(), lock.details()?)))
+            .collect(),
         age: state.age,
         phase: state.phase,
         renewed_for: time.until(state.renew_until, now),
@@ -492,13 +496,13 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
         earlier: upgraded
             .map(|lock| (lock.id(), lock.earlier().to_vec()))
             .collect(),
-        ..SavedTransaction::new(id, core.ttl, kept_for)
+        ..SavedRecord::new(id, core.ttl, kept_for)
     }
 }
 
 impl Call<'_> {
     /// Adds what the coordinator has told another node.
-    fn join(&mut self, saved: &SavedTransaction) {
+    fn join(&mut self, saved: &SavedRecord) {
         let time = &self.engine.time;
         let mut state = self.holder.core.state.lock();
         state.age = state.age.or(saved.age);

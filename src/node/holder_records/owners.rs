@@ -17,7 +17,6 @@ use std::ops::RangeInclusive;
 use super::Holders;
 use super::book::{Book, State};
 use super::call::Call;
-use super::receipts::{self, Fact, Receipt};
 use super::record::Record;
 use crate::engine::Engine;
 use crate::queue::TransactionCore;
@@ -91,23 +90,21 @@ impl Book {
         }
         let further = self.reentries.range(of_owner(lease.key, owner));
         let further = further.filter_map(|&(_, id)| {
-            let state = self.record(id)?.core.state.lock();
-            let receipt = Receipt::read(&state.undone)?;
-            let has_changed =
-                receipts::has_passed(&state.undone, 0) && !Fact::Released.is_in(&state.undone);
-            Some((id, receipt, has_changed))
+            let facts = self.facts(id)?;
+            Some((id, facts.entry?, facts.has_changed() && !facts.is_released))
         });
-        // After an upgrade, a receipt has a token that names nothing. An earlier lease may have had
-        // a hold with the same number, so such a receipt counts last, and only the newest one.
+        // After an upgrade, an entry has a token that names nothing. An earlier lease may have had
+        // a hold with the same number, so such an entry counts last, and only the newest one.
         let mut upgraded = None;
-        for (id, receipt, has_changed) in further {
-            let hold = receipt.number;
-            match present(receipt.token) {
+        for (id, entry, has_changed) in further {
+            let hold = entry.hold;
+            let entered = entry.lease.1;
+            match present(entered) {
                 Some(token) if token == lease.token => return Some(id),
                 None if has_changed
                     && (engine.queues().hold_deadline(&Name { hold, ..*lease })).is_some() =>
                 {
-                    upgraded = upgraded.max(Some((receipt.token, id)));
+                    upgraded = upgraded.max(Some((entered, id)));
                 }
                 _ => {}
             }

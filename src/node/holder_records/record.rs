@@ -1,4 +1,4 @@
-//! The record of one transaction in one shard.
+//! The record of one holder in one shard.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -9,6 +9,7 @@ use crate::checkpoint::Bounds;
 use crate::engine::Engine;
 use crate::node::ended_transactions::fingerprint;
 use crate::node::released_locks::Released;
+use crate::node::stored_record::{Details, Role};
 use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -54,6 +55,7 @@ pub(super) struct RareLock {
     pub(super) extent: Option<Span>,
     /// For one that was lost before it arrived: the smallest span that had it.
     pub(super) home: Option<Span>,
+    pub(super) details: Option<Box<Details>>,
 }
 
 impl Lock {
@@ -117,6 +119,10 @@ impl Lock {
     #[inline]
     pub(super) fn extent(&self) -> Option<&Span> {
         self.rare.as_ref()?.extent.as_ref()
+    }
+
+    pub(super) fn details(&self) -> Option<Box<Details>> {
+        self.rare.as_ref()?.details.clone()
     }
 
     /// Whether it is in force, and unchanged in its cell. If not, it may be in force all the same.
@@ -204,6 +210,7 @@ pub(super) struct Waiting {
 #[derive(Debug)]
 pub(super) struct Record {
     pub(super) core: Arc<TransactionCore>,
+    pub(super) role: Role,
     locks: Locks,
     /// The journal has yet to get a heartbeat that has made all locks last until this tick, or 0.
     pub(super) prolonged: Tick,
@@ -304,6 +311,7 @@ impl Record {
     pub(super) fn new(core: Arc<TransactionCore>) -> Self {
         Self {
             core,
+            role: Role::Transaction,
             locks: Locks::Many(vec![]),
             prolonged: Tick::ZERO,
             is_changed: false,
@@ -475,9 +483,11 @@ impl Record {
         self.rare.iter().flat_map(|rare| rare.released.iter())
     }
 
-    /// Whether it has given up a lock, or its transaction a step.
+    /// Whether it has facts or a receipt, or has given up a lock or a step.
     pub(super) fn has_past(&self) -> bool {
-        self.released().next().is_some() || !self.core.state.lock().undone.is_empty()
+        self.role.has_decisions()
+            || self.released().next().is_some()
+            || !self.core.state.lock().undone.is_empty()
     }
 
     pub(super) fn has_released(&self, lock: LockName) -> bool {
@@ -541,6 +551,7 @@ impl Record {
         if let Some(waiting) = other.waiting().filter(|own| own.span.overlaps(span)) {
             self.set_waiting(Some(Arc::clone(waiting)));
         }
+        self.role.join(&other.role);
         self.is_changed |= other.is_changed;
     }
 }

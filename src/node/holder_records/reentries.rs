@@ -1,6 +1,6 @@
 //! The further holds that coordinators have made in a lease.
 //!
-//! Each is a hold of the engine. Its holder has a record without a lock, whose receipt names the
+//! Each is a hold of the engine. Its holder has a record without a lock, whose facts name the
 //! hold. So a retry of its request gets the same one.
 //!
 //! # A release by token
@@ -24,8 +24,8 @@ use std::sync::OnceLock;
 use super::Holders;
 use super::book::{Book, Shard};
 use super::call::Call;
-use super::receipts::{self, Fact, Receipt};
 use crate::engine::Engine;
+use crate::node::stored_record::{Entry, Facts};
 use crate::node::wire::Digest;
 use crate::queue::LockName;
 use crate::sync::{Mutex, Ordering};
@@ -33,7 +33,7 @@ use crate::table::Name;
 use crate::types::{HolderId, Key, Tick, Token};
 
 /// The leases whose number of holds is unknown, so that no release by token may end them (I1). Only
-/// stored data has such leases (`migrate/tallies.rs`). No token comes twice, so none is taken out.
+/// stored data has such leases (`migrate/records.rs`). No token comes twice, so none is taken out.
 #[derive(Debug, Default)]
 pub(super) struct Uncounted(OnceLock<Mutex<BTreeSet<LockName>>>);
 
@@ -52,18 +52,44 @@ impl Uncounted {
 impl Book {
     /// Notes that the holder's request has got that further hold.
     #[cold]
-    pub(super) fn add_reentry(&mut self, id: HolderId, (key, token): LockName, hold: u64) {
-        let receipt = Receipt {
-            token,
-            number: hold,
-            key: Some(key),
-            ..Receipt::default()
+    pub(super) fn add_reentry(&mut self, id: HolderId, lease: LockName, hold: u64) {
+        let entered = Facts {
+            entry: Some(Entry { lease, hold }),
+            ..Facts::default()
         };
-        if let Some(record) = self.record(id) {
-            receipt.write(&mut record.core.state.lock().undone);
+        self.add_facts(id, &entered);
+        self.reentries.insert((lease.0, id));
+        self.note(id, lease.0);
+    }
+
+    /// The name of the holder's further hold, if it has got one.
+    #[inline]
+    pub(super) fn reentry(&self, engine: &Engine, id: HolderId) -> Option<Name> {
+        let Entry { lease, hold } = self.facts(id)?.entry?;
+        Some(Name {
+            hold,
+            ..engine.name(lease.0, lease.1)
+        })
+    }
+
+    /// The deadline of the lease of that hold, while the hold is there. Its record has to last as
+    /// long.
+    pub(super) fn deadline_of_reentry(&self, engine: &Engine, id: HolderId) -> Option<Tick> {
+        let name = self.reentry(engine, id)?;
+        let leases = engine.leases();
+        let now = engine.time.now();
+        let mut found = leases.find(&name, now);
+        if found.is_none() && self.facts(id).is_some_and(Facts::has_changed) {
+            let all = leases.all_live(name.key, now).into_iter();
+            found = all
+                .map(|seen| seen.contents)
+                .filter(|lease| lease.owner == id.owner() && lease.token > name.token)
+                .find_map(|lease| {
+                    let token = lease.token;
+                    leases.find(&Name { token, ..name }, now)
+                });
         }
-        self.reentries.insert((key, id));
-        self.note(id, key);
+        Some(found?.contents.deadline)
     }
 
     /// Defers a release by token if it has to. `known` is the digest of the further holds whose
@@ -87,38 +113,42 @@ impl Book {
         // An earlier lease of the owner may have had the same numbers.
         let mut newest: Option<(Token, HolderId)> = None;
         for &(_, id) in self.reentries.range(of_key) {
-            let Some(record) = self.record(id).filter(|_| id.owner() == lease.owner) else {
-                continue;
-            };
-            let undone = &record.core.state.lock().undone;
-            if let Some(receipt) = Receipt::read(undone)
-                && guarded.rivals.binary_search(&receipt.number).is_ok()
-                && is_of_lease(engine, &receipt, name, receipts::has_passed(undone, 0))
-                && !Fact::DefersRelease.is_in(undone)
-                && !Fact::Released.is_in(undone)
+            if let Some(facts) = self.facts(id).filter(|_| id.owner() == lease.owner)
+                && let Some(Entry {
+                    lease: (_, token),
+                    hold,
+                }) = facts.entry
+                && guarded.rivals.binary_search(&hold).is_ok()
+                && is_of_lease(engine, token, name, facts.has_changed())
+                && !facts.defers_release
+                && !facts.is_released
             {
-                newest = newest.max(Some((receipt.token, id)));
+                newest = newest.max(Some((token, id)));
             }
         }
-        let Some((id, record)) = newest.and_then(|(_, id)| Some((id, self.record(id)?))) else {
+        let Some((_, id)) = newest else {
             return false;
         };
-        Fact::DefersRelease.add_to(&mut record.core.state.lock().undone);
-        self.note_decision(engine, id, key);
+        let deferring = Facts {
+            defers_release: true,
+            ..Facts::default()
+        };
+        self.add_facts(id, &deferring);
+        self.note(id, key);
         true
     }
 }
 
-/// Whether a receipt is for that lease. The token in it is out of date if its guard has changed its
+/// Whether a further hold is in that lease. The token in it is out of date if its guard has changed its
 /// mode.
-fn is_of_lease(engine: &Engine, receipt: &Receipt, name: &Name, has_changed: bool) -> bool {
+fn is_of_lease(engine: &Engine, entered: Token, name: &Name, has_changed: bool) -> bool {
     let present = |token| {
         let found = engine
             .leases()
             .find(&Name { token, ..*name }, engine.time.now());
         found.map(|seen| seen.contents.token)
     };
-    match present(receipt.token) {
+    match present(entered) {
         None => has_changed,
         own => own == present(name.token),
     }
@@ -158,21 +188,11 @@ impl Holders {
 }
 
 impl Call<'_> {
-    /// The name of the holder's further hold, if it has got one.
-    #[inline]
-    pub(super) fn reentry(&self) -> Option<Name> {
-        let receipt = Receipt::read(&self.holder.core.state.lock().undone)?;
-        Some(Name {
-            hold: receipt.number,
-            ..self.engine.name(receipt.key?, receipt.token)
-        })
-    }
-
     /// Takes back the further hold of a holder that is aborted, since no guard has got it.
     #[inline(never)]
     pub(super) fn cancel_reentry(&mut self, shard: &Shard, book: &mut Book) {
         book.catch_up(self.id);
-        if let Some(name) = self.reentry()
+        if let Some(name) = book.reentry(self.engine, self.id)
             && self
                 .engine
                 .node()
@@ -183,26 +203,6 @@ impl Call<'_> {
             self.engine.queues().cancel_hold(&name);
             book.note(self.id, name.key);
         }
-    }
-
-    /// The deadline of the lease of that hold, while the hold is there. Its record has to last as
-    /// long.
-    #[cold]
-    pub(super) fn deadline_of_reentry(&self, name: &Name) -> Option<Tick> {
-        let leases = self.engine.leases();
-        let now = self.engine.time.now();
-        let mut found = leases.find(name, now);
-        if found.is_none() && receipts::has_passed(&self.holder.core.state.lock().undone, 0) {
-            let all = leases.all_live(name.key, now).into_iter();
-            found = all
-                .map(|seen| seen.contents)
-                .filter(|lease| lease.owner == self.id.owner() && lease.token > name.token)
-                .find_map(|lease| {
-                    let token = lease.token;
-                    leases.find(&Name { token, ..*name }, now)
-                });
-        }
-        Some(found?.contents.deadline)
     }
 }
 

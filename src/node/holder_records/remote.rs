@@ -11,6 +11,7 @@ use super::{Address, Asked, Piece, Queueing, Target};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{self, Bounds, Detail, Place};
 use crate::error::{AcquireError, TransactionError};
+use crate::node::stored_record::HolderKind;
 use crate::node::wire::{Item, Op, Request, RequestId};
 use crate::routing::Span;
 use crate::transaction::InSpace;
@@ -47,7 +48,8 @@ impl<'a> Remote<'a> {
             step: self.step,
             age: None,
             upgrades: None,
-            is_provisional: false,
+            // Unlike that of a transaction, its grant is in the next delta.
+            kind: HolderKind::Set,
         }
     }
 
@@ -88,6 +90,7 @@ impl<'a> Remote<'a> {
     fn item(self, span: &Span, (key, token): Held) -> Item {
         Item {
             id: self.address.id,
+            kind: HolderKind::Transaction,
             ttl: self.address.ttl,
             target: coordination::Target {
                 key,

@@ -19,11 +19,11 @@ pub(in crate::node) use self::waiting_lock::WaitingLock;
 use super::book::{Book, Place, Shard, State};
 use super::call::{Address, Call};
 use super::queueing::Queueing;
-use super::receipts;
 use super::record::{Lock, Record, Waiting};
 use super::verdicts::Piece;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
+use crate::node::stored_record::{Facts, HolderKind};
 use crate::node::wire::leases::AskOptions;
 use crate::queue::{
     Acquired, Age, Entered, PlainRequest, Request, TransactionCore, WaitPolicy, Waiter, Work,
@@ -53,6 +53,7 @@ pub(in crate::node) enum Target {
 /// The arguments of a request.
 #[derive(Debug)]
 pub(in crate::node) struct Asked {
+    pub(in crate::node) kind: HolderKind,
     pub(in crate::node) key: Key,
     pub(in crate::node) target: Target,
     pub(in crate::node) mode: Mode,
@@ -60,8 +61,6 @@ pub(in crate::node) struct Asked {
     pub(in crate::node) age: Option<u64>,
     /// The token under which the coordinator holds the lock already.
     pub(in crate::node) upgrades: Option<FencingToken>,
-    /// Its holder counts on it only after a heartbeat or `prepare`, so the journal may get it then.
-    pub(in crate::node) is_provisional: bool,
 }
 
 /// A request that has the turn of its transaction, and waits.
@@ -98,6 +97,13 @@ impl Pending {
 }
 
 impl Asked {
+    /// Whether its holder counts on it only after a heartbeat or `prepare`. The journal may get it
+    /// then.
+    #[inline]
+    fn is_provisional(&self) -> bool {
+        self.kind == HolderKind::Transaction
+    }
+
     #[inline]
     fn name(&self) -> Option<&[u8]> {
         match &self.target {
@@ -271,7 +277,7 @@ impl Call<'_> {
     #[inline(never)]
     pub(super) fn check_request(&self, step: u64) -> Result<(), AcquireError> {
         self.check_not_aborted()?;
-        if self.has_committed() || receipts::refuses(&self.holder.core.state.lock().undone, step) {
+        if self.has_committed() || self.holder.core.state.lock().undone.contains(step) {
             return Err(AcquireError::Aborted { by: None });
         }
         Ok(())
@@ -393,14 +399,16 @@ impl Call<'_> {
         let engine = self.engine;
         let key = asked.key;
         let mode = asked.mode;
-        book.note_step(self.id, key, asked.step);
+        book.note_kind(self.id, key, asked.kind);
         book.gate.refresh(&*engine.shards().routes()?, &shard.span);
         let core = &self.holder.core;
         let record = book.records.get_or_insert_with(self.id, || {
             self.holder.shards.push(Arc::clone(shard));
             Record::new(Arc::clone(core))
         });
+        record.role.add_kind(asked.kind);
         let is_special = self.is_prepared
+            || record.role.has_decisions()
             || asked.upgrades.is_some()
             || !table_can_hold(mode)
             || (self.queueing.as_ref()).is_some_and(|own| own.options.is_some());
@@ -423,7 +431,7 @@ impl Call<'_> {
             if matches!(mode, Mode::Permit { .. }) {
                 core.state.lock().has_permit = true;
             }
-            if asked.is_provisional {
+            if asked.is_provisional() {
                 book.note_later(engine, self.id, key);
             } else {
                 book.note(self.id, key);
@@ -445,7 +453,7 @@ impl Call<'_> {
         let granted = self.ask_table(shard, &mut book, asked)?;
         drop(book);
         self.answer(asked.key, granted.token, asked.step).ok()?;
-        self.is_durable = !asked.is_provisional && shard.journal.is_some();
+        self.is_durable = !asked.is_provisional() && shard.journal.is_some();
         let until = self.within_term((asked.key, granted.token), granted.deadline);
         Some((granted.token, until.ok()?))
     }
@@ -519,8 +527,12 @@ impl Call<'_> {
     ) -> Attempt {
         let engine = self.engine;
         let step = (asked.step, asked.mode);
+        // A late copy would undo what its guard has done since.
+        if book.facts(self.id).is_some_and(Facts::has_changed) {
+            return Err(AcquireError::Aborted { by: None });
+        }
         // The server checks that the hold of a retry is still there.
-        if let Some(name) = self.reentry() {
+        if let Some(name) = book.reentry(engine, self.id) {
             return Ok(Progress::Granted(FencingToken::granted(name.token)));
         }
         // A range that a split has divided is found by the key of its bounds.
@@ -756,12 +768,14 @@ impl Call<'_> {
         let id = self.id;
         let key = waiter.key();
         let mut answer = None;
+        let mut reentry = None;
         for listed in &pending.shards {
             listed.visit(|shard, book| {
                 let own = book.record(id).and_then(|record| record.waiting());
                 if own.is_some_and(|own| Arc::ptr_eq(own, waiting)) {
                     book.stop_waiting(id, waiting);
                 }
+                reentry = book.reentry(self.engine, id).or(reentry.take());
                 if !book.is_serving() {
                     return;
                 }
@@ -785,7 +799,7 @@ impl Call<'_> {
         }
         // The record has it now, or has given it up.
         let refusal = waiter.take().and_then(Result::err);
-        if let Some(name) = self.reentry() {
+        if let Some(name) = reentry {
             answer = Some(Ok(Some(name.token)));
         }
         let error = match (answer, refusal) {

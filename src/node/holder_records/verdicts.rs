@@ -13,10 +13,10 @@ use super::record::{Lock, Record};
 use crate::error::TransactionError;
 use crate::node::ended_transactions::{Ending, fingerprint};
 use crate::node::released_locks::Released;
+use crate::node::stored_record::HolderKind;
 use crate::node::wire::{Digest, Earlier, Item, Op, Request, Summary};
 use crate::queue::{LockName, TransactionCore};
 use crate::sync::Arc;
-use crate::table::Name;
 use crate::transaction::handler::{lost, moved};
 use crate::types::{HolderId, Key, SharedSort, Tick, Token};
 
@@ -142,11 +142,6 @@ impl Address<'_> {
         })
     }
 
-    /// The name of the holder's further hold in a lease, if it has got one.
-    pub(in crate::node) fn reentry(self) -> Option<Name> {
-        self.evaluate(|call| call.reentry())
-    }
-
     pub(super) fn core(self) -> Option<Arc<TransactionCore>> {
         Some(Arc::clone(
             &self.holders.stripe(self.id).get(&self.id)?.core,
@@ -261,19 +256,21 @@ impl Call<'_> {
     /// call has to name its own (`server/leases.rs`).
     fn has_entered_lease(&self, book: &Book) -> bool {
         let engine = self.engine;
-        book.records[&self.id].locks().iter().any(|lock| {
-            !lock.is_in_place(engine, self.now)
-                && engine
-                    .queues()
-                    .was_entered(&engine.name(lock.key, lock.token))
-        })
+        let record = &book.records[&self.id];
+        record.role.kind() == HolderKind::Lease
+            && record.locks().iter().any(|lock| {
+                !lock.is_in_place(engine, self.now)
+                    && engine
+                        .queues()
+                        .was_entered(&engine.name(lock.key, lock.token))
+            })
     }
 
     fn confirm_all(&mut self, ttl: Option<Duration>, found: &mut Comparison<'_>) -> Option<Tick> {
         let mut first = Some(Tick::ENDLESS);
         self.each_record(|call, shard, book| {
             if book.is_serving() {
-                if found.summary.last_step == 1 && call.has_entered_lease(book) {
+                if call.has_entered_lease(book) {
                     first = None;
                     return;
                 }

@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use self::operation::Operations;
 use super::row::{Patch, Row};
 use crate::checkpoint::{Bounds, SavedRange};
+use crate::node::stored_record::{Details, Role};
 use crate::queue::{LockName, Phase, Steps};
 use crate::routing::{Routing, Span};
 use crate::types::{Epoch, HolderId, Key, Nanos, SharedSort, Timestamp, Token};
@@ -137,7 +138,7 @@ pub(crate) struct Base {
     pub(crate) shift: i128,
 }
 
-/// A transaction or a session.
+/// Names a record in an image. A session may have the id of another holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Holder {
     pub(crate) id: HolderId,
@@ -146,7 +147,7 @@ pub(crate) struct Holder {
 
 impl Holder {
     #[inline]
-    pub(super) fn of_transaction(id: HolderId) -> Self {
+    pub(crate) fn of_caller(id: HolderId) -> Self {
         Self {
             id,
             is_session: false,
@@ -157,7 +158,9 @@ impl Holder {
 /// The state of a holder besides its locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Header {
-    Transaction {
+    /// A transaction, a set, a lease or a call.
+    Caller {
+        role: Role,
         age: Option<u64>,
         phase: Phase,
         /// Until when the manager renews its locks.
@@ -193,6 +196,7 @@ pub(crate) struct Listing {
     /// Its key may not say where it is, and a split has to give its loss to the right half. A delta
     /// has this only for a lock that is lost. An image takes it from the row or range otherwise.
     pub(crate) home: Option<Home>,
+    pub(crate) details: Option<Box<Details>>,
 }
 
 impl Listing {
@@ -235,7 +239,7 @@ pub(crate) struct HolderChange {
     pub(crate) unlisted: Vec<LockName>,
     /// A listed lock that the image lacks is lost.
     pub(crate) listed: SmallVec<[(LockName, Listing); 1]>,
-    /// See [`SavedTransaction::released`](crate::node::export_content::SavedTransaction).
+    /// See [`SavedRecord::released`](crate::node::export_content::SavedRecord).
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
     /// A heartbeat: all its locks last until then, or longer.
     pub(crate) prolonged: Option<Timestamp>,
@@ -319,27 +323,38 @@ pub(super) fn shifted(time: Timestamp, shift: i128) -> Timestamp {
 impl Header {
     /// Whether it has steps that were rolled back.
     pub(crate) fn has_undone(&self) -> bool {
-        matches!(self, Self::Transaction { undone, .. } if !undone.is_empty())
+        matches!(self, Self::Caller { undone, .. } if !undone.is_empty())
     }
 
-    /// Replaces it by a later one. No rollback is ever taken back, so a change can leave it out.
+    /// Whether it has rollbacks, facts or a receipt.
+    pub(super) fn has_past(&self) -> bool {
+        self.has_undone() || matches!(self, Self::Caller { role, .. } if role.has_decisions())
+    }
+
+    /// Replaces it by a later one. No rollback, fact or receipt is ever taken back, so a change can
+    /// leave them out.
     #[inline]
     pub(super) fn update(&mut self, later: Self) {
         if let (
-            Self::Transaction {
-                undone: earlier, ..
+            Self::Caller {
+                role: mut joined,
+                undone: earlier,
+                ..
             },
-            Self::Transaction { undone, .. },
+            Self::Caller { role, undone, .. },
         ) = (std::mem::replace(self, later), self)
-            && !(undone.is_empty() && earlier.is_empty())
         {
-            add_undone(undone, earlier);
+            joined.join(role);
+            *role = joined;
+            if !(undone.is_empty() && earlier.is_empty()) {
+                add_undone(undone, earlier);
+            }
         }
     }
 
     pub(super) fn shift(&mut self, shift: i128) {
         match self {
-            Self::Transaction {
+            Self::Caller {
                 renewed_until: time,
                 ..
             }
@@ -355,19 +370,22 @@ impl Header {
     pub(super) fn join(&mut self, other: Self) {
         match (self, other) {
             (
-                Self::Transaction {
+                Self::Caller {
+                    role,
                     age,
                     phase,
                     renewed_until,
                     undone,
                 },
-                Self::Transaction {
+                Self::Caller {
+                    role: other_role,
                     age: other_age,
                     phase: other_phase,
                     renewed_until: other_until,
                     undone: other_undone,
                 },
             ) => {
+                role.join(&other_role);
                 *age = age.or(other_age);
                 *phase = phase.later(other_phase);
                 *renewed_until = other_until.max(*renewed_until);

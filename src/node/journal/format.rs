@@ -1,4 +1,4 @@
-//! The bytes of deltas and snapshots: format 3. `node/migrate/deltas.rs` reads the earlier ones.
+//! The bytes of deltas and snapshots: format 4. `node/migrate/deltas.rs` reads the earlier ones.
 //!
 //! `node/bytes.rs` has the compact frame, whose magic is `tenureJD`, and the forms.
 //! `node/export.rs` has those of a span, a hold, a lock of a space, a phase and the numbers of
@@ -22,13 +22,13 @@
 //! - a holder: head, list of locks that it has no more, list of its new locks, list of released
 //!   locks as in an export
 //!   - head: id, TTL, time until which it is remembered, header, option of the time of a heartbeat
-//!   - header: 0 for a transaction, option of age `u64`, phase, end of automatic renewal, list of
-//!     steps that were newly rolled back (two `u64` each); or 1 for a session (2 if it has an id),
-//!     and then 0 if it has expired, 1 and its deadline, or 2 if it was closed
+//!   - header: its tag (`node/stored_record.rs`). A session goes on with 0 if it has expired, 1 and
+//!     its deadline, or 2 if it was closed. Any other record has an option of age `u64`, phase, end
+//!     of automatic renewal, list of steps that were newly rolled back (two `u64` each)
 //!   - a new lock: the number of its row in the section from 1, if that has nothing but this lease,
 //!     or else 0 and the lock; the number of its first steps that stay, and the other steps; the
-//!     number of its earlier tokens that stay, and a list of the others; an option of its span, if
-//!     it is lost
+//!     number of its earlier tokens that stay, and a list of the others; flags `u8`; with flag 1
+//!     the span of a lock that is lost; with flag 2 its details
 //! - an end: id; its kind; list of the fingerprints of its locks, in eight bytes each
 //!   - that kind: 0 committed; 1 and the lock that its commit has found lost; 2 aborted and an
 //!     option of the owner that did it; or 3 committed, and a list of the released ranges that have
@@ -51,13 +51,14 @@ use super::{
 };
 use crate::checkpoint::SavedRange;
 use crate::node::ShardError;
-use crate::node::bytes::{Frame, Reader, Writer};
+use crate::node::bytes::{Frame, Reader, Writer, flag};
 use crate::node::ended_transactions::{End, Ending};
 use crate::node::released_locks::{Released, Rest};
+use crate::node::stored_record::{LOCAL_SESSION, SESSION};
 use crate::queue::LockName;
 use crate::types::{Key, Token};
 
-pub(in crate::node) const FORMAT: u32 = 3;
+pub(in crate::node) const FORMAT: u32 = 4;
 const FRAME: Frame = Frame {
     magic: *b"tenureJD",
     known: FORMAT,
@@ -65,6 +66,10 @@ const FRAME: Frame = Frame {
 };
 /// The bytes before the sections. No two deltas have the same.
 pub(in crate::node) const HEAD: usize = 52;
+
+// The flags of a new lock.
+const HAS_HOME: u64 = 1;
+const HAS_DETAILS: u64 = 2;
 
 /// The shared parts that were written, each with its number.
 #[derive(Default)]
@@ -298,7 +303,15 @@ impl Writer {
             out.steps(&listing.steps);
             out.number(listing.kept_tokens as u64);
             out.list(&listing.earlier, |out, token| out.token(*token));
-            out.option(listing.home.as_ref(), |out, home| out.span(&home.to_span()));
+            let flags = flag(HAS_HOME, listing.home.is_some())
+                | flag(HAS_DETAILS, listing.details.is_some());
+            out.put([flags as u8]);
+            if let Some(home) = &listing.home {
+                out.span(&home.to_span());
+            }
+            if let Some(details) = &listing.details {
+                out.details(details);
+            }
         });
         self.released(&change.released);
     }
@@ -314,13 +327,14 @@ impl Writer {
 
     fn header(&mut self, header: &Header) {
         match *header {
-            Header::Transaction {
+            Header::Caller {
+                ref role,
                 age,
                 phase,
                 renewed_until,
                 ref undone,
             } => {
-                self.put([0]);
+                self.role(role, 0);
                 self.option(age, Self::number);
                 self.phase(phase);
                 self.timestamp(renewed_until);
@@ -330,7 +344,7 @@ impl Writer {
                 });
             }
             Header::Session { has_id, state } => {
-                self.put([1 + u8::from(has_id)]);
+                self.put([if has_id { SESSION } else { LOCAL_SESSION }]);
                 match state {
                     SessionState::Expired => self.put([0]),
                     SessionState::Live(deadline) => {
@@ -515,25 +529,25 @@ impl Reader<'_> {
     }
 
     fn listing(&mut self) -> Option<Listing> {
-        Some(Listing {
+        let mut listing = Listing {
             kept_steps: self.number()?.try_into().ok()?,
             steps: self.steps()?,
             kept_tokens: self.number()?.try_into().ok()?,
             earlier: self.list(|reader| reader.number().map(Token))?,
-            home: self.option(Self::span)?.map(Home::span),
-        })
+            ..Listing::default()
+        };
+        let flags = self.flags_up_to(HAS_DETAILS)?;
+        listing.home = self
+            .if_flagged(flags & HAS_HOME, Self::span)?
+            .map(Home::span);
+        listing.details = self.if_flagged(flags & HAS_DETAILS, Self::details)?;
+        Some(listing)
     }
 
     fn header(&mut self) -> Option<Header> {
         match self.take()? {
-            [0] => Some(Header::Transaction {
-                age: self.option(Self::number)?,
-                phase: self.phase()?,
-                renewed_until: self.timestamp()?,
-                undone: self.list(|reader| Some(reader.number()?..reader.number()?))?,
-            }),
-            [kind @ (1 | 2)] => Some(Header::Session {
-                has_id: kind == 2,
+            [tag @ (LOCAL_SESSION | SESSION)] => Some(Header::Session {
+                has_id: tag == SESSION,
                 state: match self.take()? {
                     [0] => SessionState::Expired,
                     [1] => SessionState::Live(self.timestamp()?),
@@ -541,7 +555,13 @@ impl Reader<'_> {
                     _ => return None,
                 },
             }),
-            _ => None,
+            [tag] => Some(Header::Caller {
+                role: self.role(tag)?,
+                age: self.option(Self::number)?,
+                phase: self.phase()?,
+                renewed_until: self.timestamp()?,
+                undone: self.list(|reader| Some(reader.number()?..reader.number()?))?,
+            }),
         }
     }
 }

@@ -23,6 +23,7 @@ use super::listed::Listings;
 use super::reading::{Reading, Touched};
 use crate::engine::seam::Core;
 use crate::engine::ticks::nanos;
+use crate::node::stored_record::Role;
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
 use crate::routing::Span;
 use crate::types::{HolderId, Tick, Timestamp, Token};
@@ -157,10 +158,8 @@ impl JournalHandler<'_> {
         }
         change.prolonged = match change.header {
             Header::Session { state, .. } => heartbeat_of_session(state, old),
-            Header::Transaction { .. } if count == read.len() => {
-                heartbeat_of(&read, image, reading)
-            }
-            Header::Transaction { .. } => None,
+            Header::Caller { .. } if count == read.len() => heartbeat_of(&read, image, reading),
+            Header::Caller { .. } => None,
         };
         let is_same = old.is_some_and(|old| old.header == change.header)
             && change.listed.is_empty()
@@ -190,7 +189,8 @@ impl JournalHandler<'_> {
         if state.number != holder.id.number() {
             return None;
         }
-        let header = Header::Transaction {
+        let header = Header::Caller {
+            role: Role::Transaction,
             age: state.age,
             phase: state.phase,
             renewed_until: time.start_of(state.renew_until),

@@ -545,7 +545,7 @@ impl Image {
                     None => Self::home_of(lock, listing, routes)
                         .is_none_or(|home| span.has(home.start()) || home.overlaps(span)),
                 });
-            let has_past = record.released.is_some() || record.header.has_undone();
+            let has_past = record.released.is_some() || record.header.has_past();
             // A session may have asked in each part, and sends its heartbeats there.
             let is_named_session = matches!(record.header, Header::Session { has_id: true, .. });
             if !had_locks || !record.locks.is_empty() || has_past || is_named_session {

@@ -165,7 +165,7 @@ impl Listed {
     }
 
     pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = Holder> {
-        let lowest = Holder::of_transaction(HolderId::new(0, 0));
+        let lowest = Holder::of_caller(HolderId::new(0, 0));
         let later = self.others.range((key, lowest)..);
         let others = later.map_while(move |&(own, holder)| (own == key).then_some(holder));
         self.first.get(&key).copied().into_iter().chain(others)

@@ -186,7 +186,7 @@ impl ShardCut<'_> {
     }
 
     fn record(&self, id: HolderId) -> Option<&Record> {
-        self.image.record(Holder::of_transaction(id))
+        self.image.record(Holder::of_caller(id))
     }
 
     /// The locks on that key that the image lists for the transaction, each with its tokens from
@@ -221,7 +221,7 @@ impl ShardCut<'_> {
     /// Takes out the rollbacks that the change can leave out.
     pub(crate) fn new_rollbacks(&self, id: HolderId, mut all: Vec<Range<u64>>) -> Vec<Range<u64>> {
         if let Some(record) = self.record(id)
-            && let Header::Transaction { undone, .. } = &record.header
+            && let Header::Caller { undone, .. } = &record.header
         {
             all.retain(|steps| {
                 let found = undone.binary_search_by_key(&steps.start, |known| known.start);
@@ -236,7 +236,7 @@ impl ShardCut<'_> {
         let record = self.record(id)?;
         let header = record.header.clone();
         Some(HolderChange::new(
-            Holder::of_transaction(id),
+            Holder::of_caller(id),
             record.ttl,
             record.kept_until,
             header,
@@ -268,7 +268,7 @@ impl ShardCut<'_> {
         let operations = self.output.operations.list[self.first_operation..].iter();
         let ended: foldhash::HashSet<_> = operations
             .filter_map(|operation| match operation {
-                Operation::End { end, .. } => Some(Holder::of_transaction(end.id)),
+                Operation::End { end, .. } => Some(Holder::of_caller(end.id)),
                 _ => None,
             })
             .collect();

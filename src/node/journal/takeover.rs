@@ -16,7 +16,7 @@ use crate::clock::limits::LONGEST_TTL;
 use crate::engine::seam::RangeChange;
 use crate::engine::ticks::nanos;
 use crate::node::export_content::{
-    EXPIRED, Epochs, Exported, SavedHolders, SavedSession, SavedTransaction,
+    EXPIRED, Epochs, Exported, SavedHolders, SavedRecord, SavedSession,
 };
 use crate::queue::{LockName, Steps};
 use crate::routing::{Router, ShardError, Span};
@@ -310,7 +310,8 @@ impl Parts {
 
     fn add_holder(&mut self, id: HolderId, record: &Record, kept_for: Duration, image: &Image) {
         match record.header {
-            Header::Transaction {
+            Header::Caller {
+                ref role,
                 age,
                 phase,
                 renewed_until,
@@ -318,6 +319,7 @@ impl Parts {
             } => {
                 let mut locks: Vec<(LockName, Steps)> = Vec::with_capacity(record.locks.len());
                 let mut earlier = vec![];
+                let mut details = vec![];
                 for (&lock, listing) in record.locks.iter() {
                     // Two shards that have merged may each have listed a lock of one key. The one
                     // with the higher token counts.
@@ -326,9 +328,12 @@ impl Parts {
                     if !listing.earlier.is_empty() {
                         earlier.push((lock, listing.earlier.clone()));
                     }
+                    details.extend(listing.details.clone().map(|own| (lock, own)));
                 }
-                self.holders.transactions.push(SavedTransaction {
+                self.holders.records.push(SavedRecord {
                     id,
+                    role: role.clone(),
+                    details,
                     ttl: record.ttl,
                     age,
                     phase,
@@ -369,7 +374,7 @@ impl Parts {
         let content = Content::of_leases(self.leases, self.kept, self.ranges);
         content.check().map_err(ShardError::malformed)?;
         debug_assert!(
-            self.holders.transactions.is_sorted_by_key(|saved| saved.id),
+            self.holders.records.is_sorted_by_key(|saved| saved.id),
             "an import searches them by id"
         );
         Ok(Exported {

@@ -1,6 +1,13 @@
 use super::*;
-use crate::node::Routing;
+use crate::checkpoint::Saved;
 use crate::node::holder_records::remote::Remote;
+use crate::node::journal::{
+    Changes, Header, Holder, HolderChange, Listing, Row, Section, Start, Version,
+};
+use crate::node::stored_record::{Details, Entry, Facts, Receipt, Role};
+use crate::node::{Export, Routing};
+use crate::queue::{Phase, Steps};
+use crate::types::{Key, OwnerId, Timestamp, Token};
 use crate::{HolderId, LockManager, ManualClock, Mode};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -64,4 +71,114 @@ fn a_delta_of_an_earlier_epoch_changes_no_image() {
     next.resign();
     next.lead(0, 3).unwrap();
     assert!(nodes[1].is_empty());
+}
+
+/// A snapshot of slot 0, with one record that lists a lease.
+fn snapshot_with(node: &Node, role: &Role, details: &Details) -> Vec<u8> {
+    let lease = Saved {
+        key: node.key(&"a"),
+        owner: OwnerId(1),
+        token: Token(5),
+        mode: Mode::Exclusive,
+        entries: 1,
+        remaining: Nanos(30_000_000_000),
+        options: None,
+    };
+    let header = Header::Caller {
+        role: role.clone(),
+        age: None,
+        phase: Phase::Active,
+        renewed_until: Timestamp::ZERO,
+        undone: vec![],
+    };
+    let holder = Holder::of_caller(HolderId::new(1, 7));
+    let mut record = HolderChange::new(holder, TTL, lease.remaining.after_origin(), header);
+    let listing = Listing {
+        steps: Steps::from_buf([(1, Mode::Exclusive)]),
+        details: Some(Box::new(details.clone())),
+        ..Listing::default()
+    };
+    record.listed.push((lease.name(), listing));
+    let changes = Changes {
+        rows: vec![(lease.key, Row::of_hold(&lease, None))],
+        holders: vec![record],
+        ..Changes::default()
+    };
+    let version = Version {
+        epoch: Epoch(1),
+        number: 1,
+    };
+    let section = Section {
+        changes: changes.boxed(),
+        ..Section::new(Span::from(0), version, Timestamp::ZERO, Start::Empty)
+    };
+    let snapshot = Delta {
+        sections: vec![section],
+        ..Delta::default()
+    };
+    format::write(node.fingerprint, &snapshot)
+}
+
+#[test]
+fn roles_and_details_survive_a_snapshot_a_takeover_and_a_move() {
+    let receipt = Receipt {
+        token: Token(3),
+        owner: OwnerId(u64::MAX),
+        mode: Mode::Permit { of: 4 },
+        left: Nanos(9),
+    };
+    let facts = Facts {
+        last_change: Some(0),
+        entry: Some(Entry {
+            lease: (Key::from_raw(8), Token(2)),
+            hold: 6,
+        }),
+        defers_release: true,
+        is_released: false,
+        is_uncounted: true,
+    };
+    let all = Details {
+        name: Some(b"a".as_slice().into()),
+        granted_at: Some(Nanos(1 << 60)),
+        label: Some(b"worker-3".as_slice().into()),
+        permits: Some(7),
+        value: Some([0, 255].as_slice().into()),
+    };
+    let empty_value = Details {
+        value: Some([].as_slice().into()),
+        ..Details::default()
+    };
+    for (role, details) in [
+        (Role::Transaction, &all),
+        (Role::Set, &empty_value),
+        (Role::Lease(None), &all),
+        (Role::Lease(Some(Box::new(facts))), &empty_value),
+        (Role::Call(None), &empty_value),
+        (Role::Call(Some(Box::new(receipt))), &all),
+    ] {
+        let [first, second] = [(); 2].map(|()| {
+            let locks = LockManager::builder().clock(ManualClock::new());
+            let node = Node::builder("test", Routing::Hashed { slots: 1 }).locks(locks);
+            node.build().unwrap()
+        });
+        let journal = Journal::new(&first);
+        journal
+            .install(&snapshot_with(&first, &role, details))
+            .unwrap();
+        journal.install(&journal.snapshot().unwrap()).unwrap();
+        journal.lead(0, 2).unwrap();
+        first.freeze(0).unwrap();
+        let moved = Export::from_bytes(&first.export(0, 3).unwrap().to_bytes()).unwrap();
+        second.import(&moved, 3).unwrap();
+        second.freeze(0).unwrap();
+        let export = second.export(0, 4).unwrap();
+        let [record] = &export.shard.holders.records[..] else {
+            panic!("{role:?}");
+        };
+        assert_eq!(record.role, role);
+        assert_eq!(
+            record.details,
+            [(record.locks[0].0, Box::new(details.clone()))]
+        );
+    }
 }

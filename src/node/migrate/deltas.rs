@@ -1,8 +1,9 @@
-//! Deltas and snapshots of formats 1 and 2. Their head and most of their parts are those of today
-//! (`journal/format.rs`).
+//! Deltas and snapshots of formats 1 to 3. Their head and most of their parts are those of today
+//! (`journal/format.rs`). Each record in them but a session poses as a transaction (`records.rs`).
+//! Format 3 differs in nothing else.
 //!
-//! A list of sections follows the head. A section has: span, version, time of the cut, start, list
-//! of rows, list of locks in spaces, list of holders.
+//! In formats 1 and 2, a list of sections follows the head. A section has: span, version, time of
+//! the cut, start, list of rows, list of locks in spaces, list of holders.
 //!
 //! # Format 1
 //!
@@ -24,16 +25,74 @@
 //!   - an end follows the time until which it is remembered
 //! - In a snapshot, the number of sections may end with a needless byte of 0.
 
+use super::records;
 use crate::node::bytes::Reader;
+use crate::node::journal::format::sections;
 use crate::node::journal::{
-    Changes, Delta, Frees, Grant, Head, HolderChange, Home, Known, Listing, Operation, Operations,
-    Row, Section,
+    Changes, Delta, Frees, Grant, Head, Header, Holder, HolderChange, Home, Known, Listing, Log,
+    Operation, Operations, Row, Section,
 };
+use crate::node::stored_record::HolderKind;
 use crate::types::{FencingToken, Key, Mode, Timestamp, Token};
 
 /// Fills in the content of a delta. Like the functions below, it returns `None` if the bytes end,
 /// or are not of that form.
-pub(in crate::node) fn read(reader: &mut Reader<'_>, format: u32, delta: &mut Delta) -> Option<()> {
+pub(in crate::node) fn read(
+    reader: &mut Reader<'_>,
+    format: u32,
+    delta: &mut Delta,
+    log: &Log,
+) -> Option<()> {
+    if format == 3 {
+        sections::read(reader, delta, log)?;
+    } else {
+        read_sections(reader, format, delta)?;
+    }
+    for section in &mut delta.sections {
+        decode_records(section, &mut delta.operations);
+    }
+    for head in &mut delta.operations.heads {
+        let mut undone = vec![head.undone.clone()];
+        records::decode(&mut undone, std::iter::empty());
+        head.undone = undone.pop().unwrap_or_default();
+    }
+    Some(())
+}
+
+/// Gives the records of a section their roles. It leaves the rollbacks of the heads, which other
+/// sections may share.
+fn decode_records(section: &mut Section, operations: &mut Operations) {
+    let mut changes = section.changes.take().map(|own| *own).unwrap_or_default();
+    for change in &mut changes.holders {
+        if let Header::Caller { role, undone, .. } = &mut change.header {
+            let steps = change.listed.iter().flat_map(|(_, own)| &own.steps);
+            *role = records::decode(undone, steps.map(|step| step.0));
+        }
+    }
+    for operation in &operations.list[section.operations.clone()] {
+        let (head, step) = match operation {
+            Operation::Grant { head, grant } => (*head, Some(grant.step)),
+            Operation::Renew { head, .. } => (*head, None),
+            Operation::Release { .. } | Operation::End { .. } => continue,
+        };
+        let head = &mut operations.heads[head];
+        let mut header = head.header();
+        if let Header::Caller { role, undone, .. } = &mut header {
+            *role = records::decode(undone, step.into_iter());
+            head.kind = head.kind.max(role.kind());
+            // A head has no room for these.
+            if role.has_decisions() {
+                let holder = Holder::of_caller(head.id);
+                let ttl = head.ttl.to_duration();
+                let change = HolderChange::new(holder, ttl, head.kept_until, header);
+                changes.holders.push(change);
+            }
+        }
+    }
+    section.changes = changes.boxed();
+}
+
+fn read_sections(reader: &mut Reader<'_>, format: u32, delta: &mut Delta) -> Option<()> {
     let mut known = Known::default();
     delta.sections = reader.list(|reader| {
         let mut section = Section::new(
@@ -98,6 +157,7 @@ fn holder_of_format_2(
             kept_tokens: 0,
             earlier: earlier_tokens(reader)?,
             home: reader.option(Reader::span)?.map(Home::span),
+            details: None,
         };
         change.listed.push((lock, listing));
     }
@@ -140,6 +200,7 @@ fn grantee(reader: &mut Reader<'_>, heads: &mut Vec<Head>) -> Option<usize> {
     }
     heads.push(Head {
         id: reader.id()?,
+        kind: HolderKind::Transaction,
         ttl: reader.nanos()?,
         kept_until: reader.timestamp()?,
         age: reader.option(Reader::number)?,

@@ -125,7 +125,7 @@ impl Exported {
     }
 
     fn holders_own_their_locks(&self) -> bool {
-        for saved in &self.holders.transactions {
+        for saved in &self.holders.records {
             for (lock, _) in &saved.locks {
                 if !self.may_list(saved.id.owner(), lock) {
                     return false;

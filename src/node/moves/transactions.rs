@@ -7,18 +7,14 @@ use foldhash::fast::RandomState;
 
 use super::publishers::Publishers;
 use crate::checkpoint::Content;
-use crate::node::export_content::{Exported, SavedTransaction};
+use crate::node::export_content::{Exported, SavedRecord};
 use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
 use crate::transaction::handler::TransactionHandler;
 use crate::types::{HolderId, OwnerId, SlabMap, Timestamp};
 
 impl TransactionHandler<'_> {
     /// The transactions whose guards have a lock in the content.
-    pub(crate) fn export(
-        self,
-        content: &Content,
-        hints: Option<&Publishers>,
-    ) -> Vec<SavedTransaction> {
+    pub(crate) fn export(self, content: &Content, hints: Option<&Publishers>) -> Vec<SavedRecord> {
         let mut by_owner = SlabMap::<OwnerId, Vec<LockName>>::new();
         for lease in content.by_lease().map(|holds| &holds[0]) {
             by_owner.entry(lease.owner).or_default().push(lease.name());
@@ -57,7 +53,7 @@ impl TransactionHandler<'_> {
         core: &TransactionCore,
         in_shard: &[LockName],
         now: Timestamp,
-    ) -> Option<SavedTransaction> {
+    ) -> Option<SavedRecord> {
         let state = core.state.lock();
         let mut locks = vec![];
         if state.locks.len() < in_shard.len() {
@@ -77,12 +73,12 @@ impl TransactionHandler<'_> {
             return None;
         }
         locks.sort_unstable();
-        Some(SavedTransaction {
+        Some(SavedRecord {
             age: state.age,
             phase: state.phase,
             renewed_for: self.engine.time.until(state.renew_until, now),
             locks: locks.into_iter().map(|lock| (lock, Steps::new())).collect(),
-            ..SavedTransaction::new(core.id_in(&state), core.ttl, core.ttl)
+            ..SavedRecord::new(core.id_in(&state), core.ttl, core.ttl)
         })
     }
 
@@ -91,7 +87,7 @@ impl TransactionHandler<'_> {
     pub(crate) fn return_to_guard(
         self,
         core: &TransactionCore,
-        saved: &SavedTransaction,
+        saved: &SavedRecord,
     ) -> Vec<LockName> {
         // After the gate has opened, a lock that the abort has released would look lost.
         if let Phase::Aborted(by) = saved.phase {
@@ -157,7 +153,7 @@ impl TransactionHandler<'_> {
 
     /// The locks in the records of that owner, but for ranges that have a piece here.
     fn recorded(self, export: &Exported, owner: OwnerId) -> Recorded {
-        let records = &export.holders.transactions;
+        let records = &export.holders.records;
         let first = records.partition_point(|saved| saved.id < HolderId::new(owner, 0));
         let own = records[first..].iter();
         let mut recorded = Recorded::default();
@@ -175,7 +171,7 @@ impl TransactionHandler<'_> {
     /// leases are added.
     pub(crate) fn yield_to_records(self, export: &Exported) {
         let interventions = &self.engine.interventions;
-        let records = export.holders.transactions.iter();
+        let records = export.holders.records.iter();
         let mut owners: Vec<_> = records.map(|saved| saved.id.owner()).collect();
         debug_assert!(owners.is_sorted(), "the transactions are sorted by id");
         owners.dedup();

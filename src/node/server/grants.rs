@@ -49,7 +49,7 @@ impl Serving<'_> {
             },
             |piece, token, until| {
                 let granted = self.safe_until(Found::Lock(None, token), until);
-                self.add(piece, Verdict::Done(granted), ask.is_lease);
+                self.add(piece, Verdict::Done(granted), piece.item.is_lease());
             },
         );
         for piece in pieces {
@@ -85,13 +85,13 @@ impl Serving<'_> {
         answer: Result<FencingToken, AcquireError>,
     ) {
         let item = piece.item;
-        let mut is_final = ask.is_lease;
+        let mut is_final = item.is_lease();
         let verdict = match (answer, border_in(item, &piece.shard)) {
             (Ok(token), _) if ask.options.as_deref().is_some_and(AskOptions::names_hold) => {
                 return self.grant_hold(piece, ask, token.to_token());
             }
             (Ok(token), _) => {
-                let is_durable = ask.is_lease && piece.shard.logged().is_some();
+                let is_durable = item.is_lease() && piece.shard.logged().is_some();
                 self.granted(item, (key, token.to_token()), is_durable)
             }
             (Err(AcquireError::AcrossShards), Some(border)) => {
@@ -115,7 +115,7 @@ impl Serving<'_> {
     fn grant_hold(&mut self, piece: &Piece<'_>, ask: &Ask, token: Token) {
         let item = piece.item;
         let engine = self.engine;
-        let reentry = self.address(item.id, item.ttl).reentry();
+        let reentry = piece.reentry(engine);
         let name = reentry.unwrap_or_else(|| engine.transactions().name(item.target.key, token));
         let is_in_session = ask
             .options
@@ -190,7 +190,7 @@ pub(super) fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
         step: item.step,
         age: ask.age,
         upgrades: FencingToken::new(item.token.0).ok(),
-        is_provisional: !ask.is_lease,
+        kind: item.kind,
     }
 }
 

@@ -8,6 +8,7 @@ use super::grants::refused;
 use super::serve::{Serving, done, lapsed};
 use crate::error::AcquireError;
 use crate::node::holder_records::{Change, Failure, Piece, Sighting};
+use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{LeaseOp, LeaseState, MOST_LEASES};
 use crate::node::wire::waits::Queued;
 use crate::node::wire::{Done, Found, Op, Verdict};
@@ -104,7 +105,9 @@ impl Serving<'_> {
         let address = self.address(item.id, item.ttl);
         match *self.request.op {
             Op::Confirm(ttl)
-                if item.names_hold || engine.queues().was_entered(&piece.name(engine)) =>
+                if item.names_hold
+                    || item.kind == HolderKind::Lease
+                        && engine.queues().was_entered(&piece.name(engine)) =>
             {
                 // Also while the term has lapsed: it may be back in time.
                 let _pin = self.pin(piece);

@@ -114,7 +114,7 @@ impl<'r> Serving<'r> {
                 Op::Search(_) => break,
                 Op::Watch => return false,
                 Op::KeepPlace(since) => self.keep_place(own, *since),
-                _ if Self::is_for_lease(own) && self.judge_hold(&own[0]) => {}
+                _ if matches!(own, [piece] if self.judge_hold(piece)) => {}
                 _ => {
                     self.judge_pieces(own);
                     if self.server.placeholders.is_used() {
@@ -208,16 +208,6 @@ impl<'r> Serving<'r> {
             id,
             ttl,
         }
-    }
-
-    /// Whether these pieces of one holder are a single lease.
-    #[inline]
-    fn is_for_lease(pieces: &[Piece<'_>]) -> bool {
-        let [Piece { item, .. }] = pieces else {
-            return false;
-        };
-        let is_first = item.step == 1 && !item.needs_step && item.token != Token::NONE;
-        item.names_hold || is_first
     }
 
     /// The time from the arrival of the request to that tick.

@@ -9,7 +9,7 @@
 //! - request: head, flags, \[expected node in eight bytes\], \[label\], operation, \[further
 //!   options of a lease\], \[turn\], \[list of rollbacks as two steps, list of aborted numbers\],
 //!   list of items or of summaries
-//! - item: flags, \[holder\], key, place, \[detail\], step, \[mode\], \[token\]
+//! - item: flags, \[holder\], key, place, \[detail\], kind, step, \[mode\], \[token\]
 //! - summary: holder, last step, digest in eight bytes
 //! - holder: owner, its number XOR that of the holder before or half the origin, TTL
 //! - place: a slot as a `u64`, a key, or the span of a range
@@ -281,6 +281,7 @@ fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut Holder) {
     if has_detail {
         out.detail(detail);
     }
+    out.kind(item.kind);
     out.number(item.step);
     if has_mode {
         out.mode(item.mode, 0);
@@ -324,6 +325,7 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> 
     Some(Item {
         id: holder.id,
         ttl: holder.ttl,
+        kind: reader.kind()?,
         step: reader.number()?,
         mode: if has_mode {
             reader.mode()?

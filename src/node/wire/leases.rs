@@ -6,7 +6,6 @@
 //! - lease: token, owner, mode, time that it lasts
 //! - hold: number, lease, option of the span of its shard
 
-use std::ops::Range;
 use std::time::Duration;
 
 use super::{Digest, MOST_BYTES};
@@ -21,9 +20,6 @@ pub(crate) const RELEASE_MEMORY: std::time::Duration = std::time::Duration::from
 
 /// The most leases of one key in a reply. Each takes 40 bytes at most.
 pub(crate) const MOST_LEASES: usize = MOST_BYTES / 40;
-
-/// The steps of an `acquire_all`. They mark its leases in each record.
-pub(crate) const STEPS_OF_SETS: Range<u64> = 0x5e7_5e70 << 32..0x5e7_5e71 << 32;
 
 /// The index of each is its code.
 const LOSSES: [Loss; 6] = [

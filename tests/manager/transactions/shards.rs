@@ -262,7 +262,7 @@ fn the_locks_of_spaces_count_for_the_limit_of_their_shard_wherever_it_moves() {
 fn an_export_of_format_2_is_read() {
     let bytes = include_bytes!("format-2.export");
     let (export, [node, _]) = (Export::from_bytes(bytes).unwrap(), nodes(Routing::Ranges));
-    assert_eq!((bytes[8], export.to_bytes()[8]), (2, 3));
+    assert_eq!((bytes[8], export.to_bytes()[8]), (2, 4));
     node.import(&export, 3).unwrap();
     assert_eq!(
         ["m", "s", "t"].map(|name| is_held(&node, name)),

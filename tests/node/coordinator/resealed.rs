@@ -127,7 +127,7 @@ fn messages() -> [Message; 2] {
 #[test]
 fn a_list_beyond_its_limit_is_refused() {
     let [request, reply] = messages();
-    let item = &[&[0][..], &[1; 16], &[1, b'k', 1]].concat();
+    let item = &[&[0][..], &[1; 16], &[1, b'k', 0, 1]].concat();
     assert_limits(
         &request,
         &[

@@ -104,7 +104,7 @@ fn leases_keep_their_tokens_owners_modes_options_and_time() {
 fn an_export_of_format_1_is_read() {
     let bytes = include_bytes!("format-1.export");
     let (export, clock) = (Export::from_bytes(bytes).unwrap(), ManualClock::new());
-    assert_eq!((bytes[8], export.to_bytes()[8]), (1, 3));
+    assert_eq!((bytes[8], export.to_bytes()[8]), (1, 4));
     let to = node(BY_CALLER, &clock);
     to.import(&export, 2).unwrap();
     assert_filled(&to, &clock);
@@ -167,8 +167,8 @@ fn every_flipped_bit_and_every_cut_is_refused() {
         let error = Export::from_bytes(&damaged).unwrap_err();
         match at {
             0..8 => assert_eq!(error, ShardError::NotAnExport),
-            8..12 if !matches!(damaged[8..12], [1..=3, 0, 0, 0]) => {
-                assert!(matches!(error, ShardError::Format { known: 3, .. }));
+            8..12 if !matches!(damaged[8..12], [1..=4, 0, 0, 0]) => {
+                assert!(matches!(error, ShardError::Format { known: 4, .. }));
             }
             _ => assert_eq!(error, ShardError::Damaged),
         }

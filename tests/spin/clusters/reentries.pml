@@ -1,6 +1,6 @@
 /*
  * The entries of a coordinator's reentrant lease, and its releases by token
- * (src/node/holder_records/reentries.rs and receipts.rs).
+ * (src/node/holder_records/reentries.rs).
  *
  * A lease has three entries. Each caller releases its guard, or detaches it and then releases by
  * token. `detach` does not wait. Any copy of a request may arrive at any later time. The shard

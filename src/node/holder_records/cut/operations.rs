@@ -105,11 +105,12 @@ impl Shipper<'_, '_> {
         let time = &self.engine.time;
         let state = record.core.state.lock();
         let undone = state.undone.as_slice();
-        if undone.len() > 1 {
+        if undone.len() > 1 || record.role.has_decisions() {
             self.changed.push((id, None));
         }
         Head {
             id,
+            kind: record.role.kind(),
             ttl: nanos(record.core.ttl),
             kept_until: time.start_of(state.kept_until),
             age: state.age,

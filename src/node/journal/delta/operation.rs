@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::{Header, Section};
 use crate::node::ended_transactions::End;
+use crate::node::stored_record::HolderKind;
 use crate::queue::{LockName, Phase};
 use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
 
@@ -80,10 +81,12 @@ pub(in crate::node) struct Grant {
     pub(in crate::node) name: Name,
 }
 
-/// The state of a transaction besides its locks; see [`HolderChange`](super::HolderChange).
+/// The state of a holder besides its locks; see [`HolderChange`](super::HolderChange). Facts and
+/// receipts need such a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) id: HolderId,
+    pub(crate) kind: HolderKind,
     pub(crate) ttl: Nanos,
     pub(crate) kept_until: Timestamp,
     pub(crate) age: Option<u64>,
@@ -180,7 +183,8 @@ impl Head {
         if !self.undone.is_empty() {
             undone.push(self.undone.clone());
         }
-        Header::Transaction {
+        Header::Caller {
+            role: self.kind.into(),
             age: self.age,
             phase: if self.is_prepared {
                 Phase::Prepared

@@ -5,9 +5,9 @@
 //! it does not know, so a later release can give them fields.
 //!
 //! - 1 if shards are named by positions, or else 0
-//! - list of heads: flags `u64`; differences of the owner, of the id's number, of the TTL and of
-//!   the time until which it is remembered; age `u64`; end of automatic renewal; steps that were
-//!   rolled back (two `u64`)
+//! - list of heads: flags `u64`, with the kind of the holder; differences of the owner, of the id's
+//!   number, of the TTL and of the time until which it is remembered; age `u64`; end of automatic
+//!   renewal; steps that were rolled back (two `u64`)
 //! - the number of all operations, and that of the bytes of their names at most
 //! - list of sections: flags `u8`; position, or span and start; epoch; number; difference of the
 //!   time of the cut; the lists of rows, locks in spaces, holders and patches; list of operations
@@ -26,10 +26,11 @@
 //! | 3, end | the end, shared unless the image adds to it. The flags say what it frees |
 
 use super::{Known, Written};
-use crate::node::bytes::{MODES, Reader, Writer, index_of, shared_start};
+use crate::node::bytes::{MODES, Reader, Writer, flag, index_of, shared_start};
 use crate::node::journal::delta::operation::{Frees, Grant, Head, Names, Operation, Operations};
 use crate::node::journal::row::Patch;
 use crate::node::journal::{Changes, Delta, Log, Section, Start, State, Version};
+use crate::node::stored_record::HolderKind;
 use crate::routing::Span;
 use crate::types::{Epoch, FencingToken, HolderId, Mode, Nanos, Timestamp, Token};
 
@@ -38,6 +39,7 @@ const IS_PREPARED: u64 = 1;
 const HAS_AGE: u64 = 2;
 const IS_RENEWED: u64 = 4;
 const HAS_UNDONE: u64 = 8;
+const HOLDER_KIND_SHIFT: u32 = 4;
 
 // The flags of a section.
 const HAS_SPAN: u64 = 1;
@@ -71,11 +73,6 @@ struct Last {
     token: u64,
     deadline: u64,
     remembered_until: u64,
-}
-
-#[inline]
-fn flag(bit: u64, is_set: bool) -> u64 {
-    if is_set { bit } else { 0 }
 }
 
 /// A short position in the span: these bytes, and perhaps one more.
@@ -147,7 +144,8 @@ impl<'d> Encoder<'_, 'd> {
         let flags = flag(IS_PREPARED, head.is_prepared)
             | flag(HAS_AGE, head.age.is_some())
             | flag(IS_RENEWED, head.renewed_until != Timestamp::ZERO)
-            | flag(HAS_UNDONE, !head.undone.is_empty());
+            | flag(HAS_UNDONE, !head.undone.is_empty())
+            | (head.kind as u64) << HOLDER_KIND_SHIFT;
         self.out.number(flags);
         self.id(head.id);
         let Self { out, last, .. } = self;
@@ -334,11 +332,9 @@ impl Decoder<'_, '_> {
     }
 
     fn head(&mut self) -> Option<Head> {
-        let flags = self
-            .reader
-            .number()
-            .filter(|&flags| flags < 2 * HAS_UNDONE)?;
+        let flags = self.reader.number()?;
         let mut head = Head {
+            kind: HolderKind::from_code(flags >> HOLDER_KIND_SHIFT)?,
             id: self.id()?,
             ttl: Nanos(self.reader.difference(&mut self.last.ttl)?),
             kept_until: read_time(self.reader, true, &mut self.last.kept_until)?,

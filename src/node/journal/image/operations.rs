@@ -17,7 +17,7 @@ use crate::types::{HolderId, Key, Mode, Timestamp};
 /// Gives the record of a holder that head. It is made if there is none.
 #[inline]
 pub(super) fn update<'r>(records: &'r mut Records, head: &Head) -> &'r mut Record {
-    let holder = Holder::of_transaction(head.id);
+    let holder = Holder::of_caller(head.id);
     let record = records.entry(holder).or_insert_with(Record::empty);
     record.ttl = head.ttl.to_duration();
     record.kept_until = head.kept_until;
@@ -61,7 +61,7 @@ impl Image {
         } else {
             self.rows.get(&key).is_none_or(|row| row.admits(mode))
         };
-        let record = self.records.get(&Holder::of_transaction(id));
+        let record = self.records.get(&Holder::of_caller(id));
         let mut recent = self.recent.on(key);
         fits_row
             && record.is_none_or(|record| record.locks.of_key(key).next().is_none())
@@ -77,7 +77,7 @@ impl Image {
     /// Whether an end that frees all locks of the holder frees that lease.
     pub(in crate::node::journal) fn can_free(&self, id: HolderId, lock: LockName) -> bool {
         let (key, token) = lock;
-        let Some(record) = self.records.get(&Holder::of_transaction(id)) else {
+        let Some(record) = self.records.get(&Holder::of_caller(id)) else {
             let mut recent = self.recent.on(key);
             return recent.any(|(own, grant)| own == id && grant.token == token);
         };
@@ -90,7 +90,7 @@ impl Image {
         &self,
         id: HolderId,
     ) -> impl Iterator<Item = LockName> {
-        let record = self.records.get(&Holder::of_transaction(id));
+        let record = self.records.get(&Holder::of_caller(id));
         let listed = record.into_iter().flat_map(|record| record.locks.iter());
         listed
             .filter(|(lock, listing)| listing.has_steps() && self.ranges.contains_key(lock))
@@ -103,7 +103,7 @@ impl Image {
         id: HolderId,
         lock @ (key, _): LockName,
     ) -> impl Iterator<Item = LockName> {
-        let record = self.records.get(&Holder::of_transaction(id));
+        let record = self.records.get(&Holder::of_caller(id));
         let listing = record.and_then(|record| record.locks.get(lock));
         let earlier = listing.into_iter().flat_map(|listing| &listing.earlier);
         earlier.map(move |&token| (key, token)).chain([lock])
@@ -111,7 +111,7 @@ impl Image {
 
     /// The number of locks that it lists for a transaction.
     pub(in crate::node::journal) fn count_of(&self, id: HolderId) -> usize {
-        match self.records.get(&Holder::of_transaction(id)) {
+        match self.records.get(&Holder::of_caller(id)) {
             Some(record) => record.locks.len(),
             None => self.recent.held().filter(|(own, _)| *own == id).count(),
         }
@@ -128,7 +128,7 @@ impl Image {
             Operation::Grant { head, ref grant } => {
                 let head = &all.heads[head];
                 let is_known = self.rows.contains_key(&grant.key)
-                    || self.records.contains_key(&Holder::of_transaction(head.id));
+                    || self.records.contains_key(&Holder::of_caller(head.id));
                 if is_known || !self.recent.add(head, grant, &all.names) {
                     self.file_recent();
                     self.file(head, grant, &all.names);
@@ -182,7 +182,7 @@ impl Image {
     fn release(&mut self, id: HolderId, lock: LockName, is_remembered: bool, freed: &mut Vec<Key>) {
         if let Some(kept_until) = self.recent.release(lock, is_remembered) {
             self.purge_by(kept_until);
-        } else if let Some(record) = self.records.get_mut(&Holder::of_transaction(id)) {
+        } else if let Some(record) = self.records.get_mut(&Holder::of_caller(id)) {
             free(&mut self.rows, lock, freed);
             record.unlist(lock, is_remembered);
         }
@@ -193,7 +193,7 @@ impl Image {
     fn with_listed_locks(&mut self, end: &End) -> Arc<End> {
         self.file_recent();
         let mut released = end.released.to_vec();
-        if let Some(record) = self.record(Holder::of_transaction(end.id)) {
+        if let Some(record) = self.record(Holder::of_caller(end.id)) {
             for (&lock, listing) in record.locks.iter() {
                 let is_freed =
                     self.row(lock.0).has_plain(lock.1) || self.ranges.contains_key(&lock);
@@ -215,6 +215,7 @@ impl Image {
             steps: SmallVec::from_buf([(grant.step, grant.mode)]),
             earlier: vec![],
             home: name.clone().map(Home::Name),
+            details: None,
         };
         self.purge_by(head.kept_until);
         let record = update(&mut self.records, head);
@@ -237,7 +238,7 @@ impl Image {
     /// The record stays if it has a live lock: shards that have merged may differ in that.
     #[inline(never)]
     fn end(&mut self, end: &End, frees_all: bool, freed: &mut Vec<Key>) {
-        let holder = Holder::of_transaction(end.id);
+        let holder = Holder::of_caller(end.id);
         let Entry::Occupied(mut record) = self.records.entry(holder) else {
             return;
         };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 
 #[test]
-fn deltas_snapshots_and_moving_shards_have_format_3() {
+fn deltas_snapshots_and_moving_shards_have_format_4() {
     let mut logs = Logs::new();
     logs.hold_durably(0);
     let change = logs.replica(0).move_to(right(), 1);
@@ -16,6 +16,6 @@ fn deltas_snapshots_and_moving_shards_have_format_3() {
     for bytes in snapshots.iter().chain(&entries) {
         let heads = bytes.windows(9).filter(|it| it.starts_with(b"tenureJD"));
         let formats: BTreeSet<_> = heads.map(|head| head[8]).collect();
-        assert_eq!(formats, [3, 101].into());
+        assert_eq!(formats, [4, 101].into());
     }
 }
