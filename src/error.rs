@@ -189,6 +189,19 @@ pub enum AcquireError {
     /// The key's node gets more requests than it can serve, so this one was refused. The locks that
     /// the caller had are not affected. Try again after a pause, or shed the work.
     Overloaded,
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node limits the locks of one
+    /// transaction or `acquire_all`, since their end holds up other callers. The locks that the
+    /// caller had are not affected.
+    TooManyLocks {
+        /// The most locks that it may have, and that one call may name.
+        limit: usize,
+    },
+    /// A position, a bound of a range, or a key that is routed by its bytes is too long for a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
+    KeyTooLong {
+        /// The most bytes that it may have.
+        limit: usize,
+    },
 }
 
 impl AcquireError {
@@ -556,6 +569,16 @@ impl fmt::Display for AcquireError {
             Self::NotForwarding => f.write_str(
                 "the key's shard is not on this node, which can't reach other nodes: call `forward_with`, or open \
                  the shard here",
+            ),
+            Self::TooManyLocks { limit } => write!(
+                f,
+                "a transaction or a set on other nodes has {limit} locks at most: lock a range or a \
+                 parent key instead, or divide the work"
+            ),
+            Self::KeyTooLong { limit } => write!(
+                f,
+                "a key or a position on other nodes has {limit} bytes at most: lock a prefix or a \
+                 hash of it instead"
             ),
             Self::Unanswered => unanswered(f),
             Self::Overloaded => f.write_str(
@@ -941,7 +964,7 @@ fn unanswered(f: &mut fmt::Formatter<'_>) -> fmt::Result {
     f.write_str(
         "no node has answered for the lock in time: try again, and check that its shard is served; on the \
          network, see `peers()`; otherwise check that the bytes of `forward_with` reach `receive` there, and \
-         that the answers come back to `receive` here",
+         that the answers come back to `receive` here; the thread that drives a log can't wait for that log",
     )
 }
 

@@ -111,7 +111,7 @@ remedies!(AcquireError, NotServed:
         | EpochExhausted | Unanswered | Overloaded;
     Over for Deadlock | SessionOver | Lapsed | Closed | Aborted | TooYoung;
     Fix for TtlTooShort | TtlTooLong | TokensExhausted | Permits | NotInSpace | Prepared | AcrossShards | Unroutable
-        | BackwardsRange | NotForwarding);
+        | BackwardsRange | NotForwarding | TooManyLocks | KeyTooLong);
 remedies!(SessionError, NotServed: Retry for AuthorityLost | Unanswered; Over for Over | Closed);
 remedies!(TransactionError, NotServed:
     Elsewhere for Moved;

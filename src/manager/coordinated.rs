@@ -13,6 +13,7 @@ use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{
     Asking, Conditions, Coordination, Detail, LeaseRequest, Place, RemoteGuard, Target,
+    check_length,
 };
 use crate::error::{AcquireError, SessionError, TransactionError};
 use crate::queue::{Acquired, PlainRequest};
@@ -83,9 +84,15 @@ pub(crate) fn check(engine: &Engine, ttl: Duration, mode: Mode) -> Result<(), Ac
 /// A key with its place among the shards.
 pub(crate) fn target(engine: &Engine, key: Key, given: Given<'_>) -> Result<Target, AcquireError> {
     let routes = engine.shards().routes().ok_or(AcquireError::Unroutable)?;
-    let name = match given {
+    let name: Option<Arc<[u8]>> = match given {
         Given::Bytes(name) => Some(name.into()),
         Given::Nameless | Given::Pinned => routes.name_of(key),
+    };
+    let name = match name.as_deref().map(|name| check_length(name.len())) {
+        Some(Err(error)) if routes.needs_name(key) => return Err(error),
+        // Only lists would show it.
+        Some(Err(_)) => None,
+        _ => name,
     };
     let place = match &name {
         Some(name) if routes.needs_name(key) => Some(Place::Key(Arc::clone(name))),

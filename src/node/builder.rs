@@ -312,6 +312,13 @@ impl NodeBuilder {
     ///    keeps in memory are also about one node. Other nodes learn only that an operation is
     ///    done.
     ///
+    /// # Limits
+    ///
+    /// A transaction or a set has up to 100,000 locks. A position, a bound of a range, or a key
+    /// under [`Routing::Ranges`] has up to 1 MiB. Beyond that, a request fails at once with
+    /// [`TooManyLocks`](crate::AcquireError::TooManyLocks) or
+    /// [`KeyTooLong`](crate::AcquireError::KeyTooLong).
+    ///
     /// # Cost
     ///
     /// | call | requests |

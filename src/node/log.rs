@@ -101,7 +101,9 @@ use super::{Node, ShardError, Span};
 /// # Changes that have not committed
 ///
 /// A node with a replica [coordinates](super::NodeBuilder::coordinating): its calls wait for the
-/// log. So the thread that drives the log must not make the blocking ones.
+/// log. So the thread that drives the log must not make the blocking ones: it would wait for
+/// itself, until `Unanswered`. The replica can't refuse that, since another thread may drive the
+/// log from then on, as after a replay at the start or in a pool of tasks.
 ///
 /// With [`grant_before_durable`](super::NodeBuilder::grant_before_durable) they don't wait. Then
 /// wait for [`durable`](Node::durable), `prepare` or [`flush`](Node::flush) yourself. A failover

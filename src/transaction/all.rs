@@ -111,9 +111,11 @@ impl<'m> Transaction<'m> {
         locks: impl Iterator<Item = (K, Mode)>,
     ) -> Result<Vec<(coordination::Target, Mode)>, AcquireError> {
         let engine = self.engine.get();
+        coordination::check_count(locks.size_hint().0)?;
         let mut targets = Vec::with_capacity(locks.size_hint().0);
         let mut checked = None;
         for (named, mode) in locks {
+            coordination::check_count(targets.len() + 1)?;
             if checked.replace(mode) != Some(mode) {
                 coordinated::check(engine, self.state.ttl, mode)?;
             }

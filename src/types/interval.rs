@@ -140,6 +140,16 @@ impl Interval {
         (start.1 == 8 && end.1 == 9).then_some((start.0, end.0))
     }
 
+    /// The bytes of its longer bound, without the zero that may stand behind a string. A short one
+    /// counts as 0.
+    pub(crate) fn longest_bound(&self) -> usize {
+        let length = |point: &Point| {
+            let bytes = point.long.as_deref().unwrap_or_default();
+            bytes.strip_suffix(&[0]).unwrap_or(bytes).len()
+        };
+        length(&self.start).max(length(&self.end))
+    }
+
     /// Whether it has exactly one string.
     pub(crate) fn is_position(&self) -> bool {
         let mut one = [0; 16];

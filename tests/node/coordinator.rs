@@ -16,6 +16,7 @@ mod order;
 mod programs;
 mod recipes;
 mod resealed;
+mod sizes;
 mod summaries;
 mod timed;
 mod tokens;

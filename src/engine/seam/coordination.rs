@@ -19,6 +19,28 @@ use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, T
 /// The guards of a coordinator have numbers from here on, in place of those of their holds.
 pub(crate) const FIRST_GUARD: u64 = 1 << 62;
 
+/// The most locks of a transaction or a set. A shard ends them in one step, while others wait.
+const MOST_LOCKS: usize = 100_000;
+/// The most bytes of a position or a name. A request for a range has four of them.
+const LONGEST_POSITION: usize = 1 << 20;
+
+/// Fails if one holder may not have so many locks.
+pub(crate) fn check_count(locks: usize) -> Result<(), AcquireError> {
+    if locks > MOST_LOCKS {
+        return Err(AcquireError::TooManyLocks { limit: MOST_LOCKS });
+    }
+    Ok(())
+}
+
+/// Fails if a position or a name may not have so many bytes.
+pub(crate) fn check_length(bytes: usize) -> Result<(), AcquireError> {
+    if bytes > LONGEST_POSITION {
+        let limit = LONGEST_POSITION;
+        return Err(AcquireError::KeyTooLong { limit });
+    }
+    Ok(())
+}
+
 /// A future that a guard can store.
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
 /// A request for locks. Dropping it gives the request up.

@@ -4,7 +4,7 @@ use std::task::{Context, Poll, ready};
 
 use super::{AcquireAll, CoordinatedGrant, State};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{KeyOp, Target};
+use crate::engine::seam::coordination::{KeyOp, Target, check_count};
 use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::results;
 use crate::manager::coordinated::{self, Pending};
@@ -36,6 +36,7 @@ impl<'m> AcquireAll<'m> {
     fn targets(&self) -> Result<Vec<Target>, AcquireError> {
         let engine = self.engine.get();
         coordinated::check(engine, self.ttl, Mode::Exclusive)?;
+        check_count(self.keys.len())?;
         let mut targets = Vec::with_capacity(self.keys.len());
         for &(key, _) in &self.keys {
             let told = engine.table.name_to_tell(key);

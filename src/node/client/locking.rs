@@ -25,7 +25,7 @@ use super::peers::LONGEST_TIMEOUT;
 use super::upkeep::Watch;
 use crate::engine::ticks::nanos;
 
-use crate::engine::seam::coordination::{Bounds, Detail, Place, Target};
+use crate::engine::seam::coordination::{Bounds, Detail, Place, Target, check_count};
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
 use crate::node::wire::{Ask, Found, Item, Op, Seen};
@@ -111,6 +111,10 @@ impl Holder {
         let first = {
             let mut state = self.state.lock();
             wanted.retain(|(target, mode)| !state.covers(target, *mode));
+            let is_new = |(target, _): &&(Target, Mode)| state.locks.grant_of(target.key).is_none();
+            check_count(state.locks.len() + wanted.len()).or_else(|_| {
+                check_count(state.locks.len() + wanted.iter().filter(is_new).count())
+            })?;
             if let Some((target, _)) = wanted.first()
                 && let Detail::InSpace(bounds) = &target.detail
             {

@@ -62,6 +62,7 @@ impl InSpace {
         mode: Mode,
     ) -> Result<coordination::Target, AcquireError> {
         self.check(engine, mode)?;
+        coordination::check_length(self.interval.longest_bound())?;
         let routing = engine
             .shards()
             .routes()
