@@ -464,11 +464,9 @@ impl Member {
     /// # Errors
     ///
     /// [`SessionError::Over`] if the membership is over. Stop using all shards, and join again.
+    /// On a coordinating node, [`SessionError::Unanswered`] after a third of the TTL.
     pub fn keep_alive(&self) -> Result<Timestamp, SessionError> {
-        if !self.is_live() {
-            return Err(SessionError::Over);
-        }
-        self.session.keep_alive()
+        blocking(self.if_live(async { self.session.keep_alive() }))
     }
 
     /// Like [`keep_alive`](Self::keep_alive), for a task.
@@ -477,10 +475,29 @@ impl Member {
     ///
     /// Those of that method.
     pub async fn keep_alive_async(&self) -> Result<Timestamp, SessionError> {
-        if !self.is_live_with(Wait::Yield).await {
+        self.if_live(self.session.keep_alive_async()).await
+    }
+
+    /// Sends a heartbeat, unless the membership is over.
+    async fn if_live(
+        &self,
+        heartbeat: impl Future<Output = Result<Timestamp, SessionError>>,
+    ) -> Result<Timestamp, SessionError> {
+        // A check that was awaited first could use up the whole TTL. So it runs beside the
+        // heartbeat.
+        let _check = self.guard.as_ref().map(Lease::durable);
+        let is_live = || match &self.guard {
+            Some(guard) => self.pool.locks.now() < guard.deadline(),
+            None => self.is_live(),
+        };
+        if !is_live() {
             return Err(SessionError::Over);
         }
-        self.session.keep_alive_async().await
+        let renewed = heartbeat.await;
+        if self.guard.is_some() && !is_live() {
+            return Err(SessionError::Over);
+        }
+        renewed
     }
 
     /// Moves the member closer to its fair share of the shards, and returns the changes. Never

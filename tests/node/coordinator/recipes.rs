@@ -256,3 +256,15 @@ fn an_operation_does_not_run_again_in_a_full_shard() {
     assert_eq!(first.run("a", |_| Ok::<_, ()>(1)), Ok(1));
     assert!(poll(pin!(second.run_async("a", async |_| Ok::<_, ()>(2)))).is_pending());
 }
+
+#[test]
+fn the_heartbeat_of_a_member_that_is_cut_off_gives_up_after_a_third_of_its_ttl() {
+    let world = World::new(true);
+    let pool = ShardPool::new(world.client(), "pool", 1);
+    let member = world.run(pool.join_async(7, TTL)).unwrap();
+    world.network().cut_off = Some(CLIENT);
+    let failed = world.run_for(TTL / 3 + 5 * STEP, pin!(member.keep_alive_async()));
+    assert_eq!(failed, Some(Err(tenure::SessionError::Unanswered)));
+    world.network().cut_off = None;
+    world.run(member.keep_alive_async()).unwrap();
+}
