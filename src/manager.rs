@@ -42,6 +42,8 @@ mod distributed;
 pub(crate) mod durable;
 pub(crate) mod engine_ref;
 mod events;
+#[cfg(feature = "network")]
+mod heir;
 mod lease;
 mod lost;
 mod multi_lease;
@@ -169,6 +171,8 @@ struct Life {
     // Dropping each ends its thread and waits for it.
     driver: OnceLock<Driver>,
     keeper: OnceLock<KeeperThread>,
+    #[cfg(feature = "network")]
+    heir: OnceLock<heir::Heir>,
 }
 
 impl Drop for Life {
@@ -178,6 +182,10 @@ impl Drop for Life {
             // fork, which stays locked here. The reservation's backend belongs to the parent too,
             // and must not be dropped.
             std::mem::forget(Arc::clone(&self.engine));
+            return;
+        }
+        #[cfg(feature = "network")]
+        if self.pass_to_heir() {
             return;
         }
         self.engine.close_down();
@@ -241,6 +249,8 @@ impl LockManager {
             process: Process::this(),
             driver: OnceLock::new(),
             keeper: OnceLock::new(),
+            #[cfg(feature = "network")]
+            heir: OnceLock::new(),
         });
         Self { engine, life }
     }

@@ -52,6 +52,7 @@ pub(crate) use self::router::{KeyNames, Router};
 pub use self::span::Span;
 pub(crate) use self::span_map::SpanMap;
 use crate::clock::limits::Drift;
+use crate::sync::changes::Changes;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering, zeroed_words};
 use crate::types::{Epoch, Key, MAX_SLOTS, Tick, Token};
@@ -175,6 +176,8 @@ pub(crate) struct Routes {
     pub(crate) limit: Option<usize>,
     /// Rises before any gate changes.
     generation: AtomicU64,
+    /// Those of `generation`.
+    pub(crate) changes: Changes,
 }
 
 impl Routes {
@@ -203,6 +206,7 @@ impl Routes {
             index: SharedIndex::new(),
             limit,
             generation: AtomicU64::new(0),
+            changes: Changes::default(),
         })
     }
 
@@ -309,6 +313,7 @@ impl Routes {
     fn invalidate(&self) {
         self.generation.fetch_add(1, Ordering::SeqCst);
         self.index.invalidate();
+        self.changes.note();
     }
 
     #[inline(never)]

@@ -5,6 +5,7 @@
 //! and the wheel; and the [`facade`], for shuttle's models of whole managers, which loom does not
 //! have. No backend models time.
 
+pub(crate) mod changes;
 pub(crate) mod cold_drop;
 pub(crate) mod failpoint;
 pub(crate) mod hint;

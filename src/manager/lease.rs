@@ -591,7 +591,8 @@ impl<'m> Lease<'m> {
     ///
     /// An owned guard does not keep the manager running. When the last
     /// [`LockManager`](crate::LockManager) handle is dropped, the lease is over, and operations on
-    /// the guard return `Closed`. Costs one reference count.
+    /// the guard return `Closed`. A client of the network is the exception: it runs for as long as
+    /// its owned guards live. Costs one reference count.
     pub fn into_owned(mut self) -> Lease<'static> {
         let owned = Lease {
             engine: self.engine.to_owned_ref(),

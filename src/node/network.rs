@@ -38,11 +38,12 @@
 // inbound      one connection to a listener
 // admission    which connections a listener keeps
 // dialer       the connections of a node to listeners
-// link         one of those: it connects again and again
+// handshake    the start of one of those
+// peers        its addresses, and the nodes to which they lead
 // lineage      tells two clusters with one name apart
 // table        which connection gets a call
-// connection   frames, batches and timeouts, for both ends
-// queue        the bounded messages that wait for a connection
+// connection   frames and timeouts, for both ends
+// queue        the frames that wait for a socket
 // control      the frames that are no messages of a node
 // address      checks, resolves and binds addresses
 // threads      the runtime
@@ -61,11 +62,12 @@ mod control;
 mod dialer;
 mod error;
 mod events;
+mod handshake;
 mod inbound;
 mod lineage;
-mod link;
 mod listener;
 mod options;
+mod peers;
 mod pending;
 mod queue;
 mod secret;
@@ -80,10 +82,10 @@ pub(super) use self::address::Bound;
 pub use self::client::Client;
 #[cfg(fuzzing)]
 pub use self::control::fuzz_control;
-pub use self::dialer::Peer;
 pub use self::error::NetworkError;
 pub use self::listener::Listener;
 use self::options::Options;
+pub use self::peers::Peer;
 pub use self::pending::Pending;
 pub use self::security::Security;
 use super::{Node, NodeBuilder};

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::node::cluster::{Changes, Cluster, Memory, SessionId, Store, StoreError};
-use tenure::node::network::{Client, NetworkError};
+use tenure::node::network::{Client, NetworkError, Peer};
 use tenure::node::{Node, Routing};
 use tenure::{AcquireError, KeyHash, LockManager, Mode};
 use tenure_test_support::stores::done;
@@ -321,6 +321,36 @@ fn a_client_does_not_call_another_cluster_that_has_got_a_learned_address() {
     done(seed.served());
     let _lease = client.try_acquire(key_of(&seed), 1, LONG).unwrap();
     assert_eq!([seed.node().len(), stranger.node().len()], [1, 0]);
+}
+
+/// The second member's own calls are misled to itself.
+#[test]
+fn a_name_that_has_led_to_another_member_is_dialed_until_its_own_member_answers() {
+    let store = Memory::new();
+    let network = plain().patience(TIMEOUT);
+    let other = join(member(store.connect()).listen(&network));
+    let name = Proxy::to(other.listener().unwrap().local_address());
+    let behind = network.clone().bind(ANY_PORT.parse().unwrap());
+    let named = join(member(store.connect()).listen_at(&behind, &name.address));
+    let client = connect(&network, other.address());
+    let is_misled = |peers: Vec<Peer>| {
+        let mut errors = peers.into_iter().filter_map(|peer| peer.error);
+        errors.any(|error| matches!(error, NetworkError::OtherMember { .. }))
+    };
+    eventually("the wrong member to be found out", || {
+        is_misled(client.peers()) && is_misled(other.listener().unwrap().peers())
+    });
+    done(other.served());
+    let lease = client.try_acquire(key_of(&other), 1, LONG).unwrap();
+
+    name.lead_to(named.listener().unwrap().local_address());
+    done(named.served());
+    for caller in [client.node(), other.node()] {
+        let lease = caller.try_acquire(key_of(&named), 1, LONG).unwrap();
+        lease.release().unwrap();
+    }
+    assert_eq!(connected(&client), 2);
+    lease.release().unwrap();
 }
 
 #[test]

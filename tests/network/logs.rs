@@ -180,6 +180,24 @@ fn a_client_releases_the_lock_of_a_local_guard_whose_shard_has_left() {
     assert!(b.is_empty());
 }
 
+/// No listener knows the name by which it is called.
+#[test]
+fn a_client_finds_a_node_whose_name_has_led_to_another_one() {
+    let nodes = [(); 2].map(|()| node().build().unwrap());
+    nodes[0].open(0..SLOTS, 1).unwrap();
+    let listen = |node| plain().listen(node, ANY_PORT, NO_PEERS).unwrap();
+    let listeners = nodes.each_ref().map(listen);
+    let names = [(); 2].map(|()| Proxy::to(listeners[1].local_address()));
+    let addresses = names.each_ref().map(|name| &name.address);
+    let client = plain().patience(LONG / 10).connect(node(), addresses);
+    let client = client.wait().unwrap();
+    eventually("both", || {
+        client.peers().iter().all(|peer| peer.is_connected)
+    });
+    names[0].lead_to(listeners[0].local_address());
+    assert_works(&client);
+}
+
 #[test]
 fn a_client_learns_of_new_peers_and_forgets_those_that_have_gone() {
     let nodes = [(); 3].map(|()| node().build().unwrap());

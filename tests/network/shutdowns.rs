@@ -145,3 +145,42 @@ async fn a_runtime_with_one_thread_can_listen_connect_block_and_drop() {
     client.close().await.unwrap();
     listener.shutdown().await.unwrap();
 }
+
+#[test]
+fn owned_guards_keep_a_dropped_client_running_until_their_releases_are_delivered() {
+    let network = plain().max_connections(1);
+    let (server, listener) = server(&network);
+    let client = connect(&network, listener.address());
+    let lease = client.try_acquire("lease", 1, LONG).unwrap().into_owned();
+    let session = client.session(1, LONG).unwrap().into_owned();
+    let mut transaction = client.transaction(1, LONG).into_owned();
+    drop(client);
+    std::thread::sleep(Duration::from_millis(100));
+
+    lease.renew(LONG).unwrap();
+    lease.release().unwrap();
+    _ = session.try_acquire("in a session").unwrap().detach();
+    drop(session);
+    std::thread::sleep(Duration::from_millis(100));
+    transaction.try_lock("row", Mode::Exclusive).unwrap();
+    drop(transaction);
+    eventually("the releases", || server.is_empty());
+    assert_works(&connect(&network, listener.address()));
+}
+
+#[test]
+fn a_dropped_client_delivers_its_drops() {
+    let (server, listener) = server(&plain());
+    let proxy = Proxy::to(listener.local_address());
+    let client = connect(&plain().patience(TIMEOUT), &proxy.address);
+    let lease = client.try_acquire("lease", 1, LONG).unwrap();
+    let address = listener.address().to_owned();
+    drop(listener);
+    eventually("the end of the connection", || {
+        !client.peers()[0].is_connected
+    });
+    drop(lease);
+    drop(client);
+    let _listener = plain().listen(&server, address, NO_PEERS).unwrap();
+    eventually("the release", || server.is_empty());
+}

@@ -16,11 +16,12 @@ use super::shared::Shared;
 use super::state::State;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Mutex;
+use crate::sync::changes::Changes;
 use crate::types::{Epoch, SlabMap, Timestamp};
 
 /// No other lock is taken under this one.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Directory(Mutex<Logs>);
+pub(in crate::node) struct Directory(Mutex<Logs>, Changes);
 
 #[derive(Debug, Default)]
 struct Logs {
@@ -34,8 +35,6 @@ struct Logs {
     replicas: SlabMap<u64, Weak<Shared>>,
     /// The identities of those that have applied a claim.
     identities: SlabMap<u64, u64>,
-    /// Counts the changes of `given` and `identities`.
-    generation: u64,
     /// By the address of the peer.
     announced: SlabMap<String, Founders>,
 }
@@ -59,7 +58,7 @@ impl Directory {
             }
         }
         logs.leaders.insert(log, None);
-        logs.generation += 1;
+        self.1.note();
         for span in spans {
             logs.given.insert(span.clone(), log);
         }
@@ -80,7 +79,7 @@ impl Directory {
         logs.liveness.forget(log);
         logs.replicas.remove(&log);
         logs.identities.remove(&log);
-        logs.generation += 1;
+        self.1.note();
         for span in given {
             logs.given.remove(span);
         }
@@ -92,7 +91,7 @@ impl Directory {
         let before = logs.leaders.insert(log, state.leader);
         debug_assert!(before.is_some(), "the log has a replica here");
         if state.leads > 0 && logs.identities.insert(log, state.identity) != Some(state.identity) {
-            logs.generation += 1;
+            self.1.note();
         }
         for &(ref span, epoch) in state.shards.overlapping(span) {
             logs.put(span, Owner { log, epoch });
@@ -193,9 +192,9 @@ impl Directory {
 /// What the network tells the peers, and hears from them.
 #[cfg(feature = "network")]
 impl Directory {
-    /// It changes whenever the [founders](Self::founders) do.
-    pub(in crate::node) fn generation(&self) -> u64 {
-        self.0.lock().generation
+    /// Those of the [founders](Self::founders).
+    pub(in crate::node) fn changes(&self) -> &Changes {
+        &self.1
     }
 
     /// The spans that the node's replicas begin with, in their order.

@@ -9,12 +9,14 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::dialer::{self, Dialer, Peer};
+use super::dialer::{self, Dialer};
 use super::error::NetworkError;
-use super::link::Link;
+use super::handshake::Greeted;
 use super::options::Options;
+use super::peers::Peer;
 use super::pending::Pending;
 use super::threads::Threads;
+use crate::LockManager;
 use crate::node::pacing::backoff;
 use crate::node::{Node, NodeBuilder};
 
@@ -25,8 +27,13 @@ const SETTLING: Duration = Duration::from_millis(250);
 
 /// A coordinating [`Node`] without shards, and its connections. It dereferences to that node.
 ///
-/// Cheap to clone, and all tasks of a process can share one. The connections last for as long as
-/// the node does, also through its clones and owned guards.
+/// Cheap to clone, and all tasks of a process can share one.
+///
+/// # Its end
+///
+/// The client runs until it is [closed](Self::close), or for as long as a clone, a handle of its
+/// node or an owned guard lives. After the last of these, it delivers the releases of dropped
+/// guards in the background, and disconnects.
 #[derive(Clone)]
 pub struct Client {
     node: Node,
@@ -68,15 +75,15 @@ impl Client {
         node: Option<Node>,
         addresses: Vec<Arc<str>>,
     ) -> Result<Self, NetworkError> {
-        let (address, link) = first_link(&options, node.as_ref(), &addresses).await?;
+        let (address, greeted) = greet_any(&options, node.as_ref(), &addresses).await?;
         let node = match node {
             Some(node) => node,
-            None => build(link.welcome.builder())?,
+            None => build(greeted.welcome.builder())?,
         };
-        let link = dialer::check(node.fingerprint(), &address, link)?;
-        let call_timeout = options.call_timeout.unwrap_or(link.welcome.call_timeout);
+        let greeted = greeted.check(node.fingerprint(), &address)?;
+        let call_timeout = options.call_timeout.unwrap_or(greeted.welcome.call_timeout);
         let dialer = Dialer::new(&options.security, &threads, &node);
-        dialer.start_with(address, link);
+        dialer.start_with(address, greeted);
         dialer.give(addresses.clone());
         dialer.settle(SETTLING).await;
         // This client can't know which of two clusters is meant. A learned address is only stale.
@@ -90,6 +97,13 @@ impl Client {
             }
         }
         dialer.carry_calls(&node, &threads, call_timeout);
+        let running = Arc::downgrade(&threads);
+        node.locks.outlive_handles(move |locks| {
+            // A client that was closed has no threads any more.
+            if let Some(threads) = running.upgrade() {
+                drop(threads.run(serve_last_guards(locks, call_timeout)));
+            }
+        });
         Ok(Self {
             node,
             dialer,
@@ -122,7 +136,8 @@ impl Client {
     pub fn close(&self) -> Pending<()> {
         let client = self.clone();
         self.threads.run(async move {
-            let delivered = dialer::deliver_clean_ups(&client.node, client.call_timeout).await;
+            let delivered =
+                dialer::deliver_clean_ups(client.node.engine(), client.call_timeout).await;
             client.node.stop_forwarding();
             client.dialer.stop();
             delivered
@@ -130,12 +145,24 @@ impl Client {
     }
 }
 
+/// Keeps a node without handles running, until its owned guards and their releases are over.
+///
+/// The drop of a guard tells nobody, since that would slow down the guards of all managers.
+async fn serve_last_guards(locks: LockManager, call_timeout: Duration) -> Result<(), NetworkError> {
+    let mut looks = 0_u32;
+    while locks.has_owned_guards() {
+        sleep(backoff(FIRST_PAUSE, looks, LONGEST_PAUSE)).await;
+        looks = looks.saturating_add(1);
+    }
+    dialer::deliver_clean_ups(locks.engine(), call_timeout).await
+}
+
 /// Tries all addresses at once, until one works, each has refused for good, or the time is up.
-async fn first_link(
+async fn greet_any(
     options: &Options,
     node: Option<&Node>,
     addresses: &[Arc<str>],
-) -> Result<(Arc<str>, Link), NetworkError> {
+) -> Result<(Arc<str>, Greeted), NetworkError> {
     let (sender, mut outcomes) = mpsc::channel(1);
     let mut tries = JoinSet::new();
     for address in addresses {
@@ -145,10 +172,10 @@ async fn first_link(
         let fingerprint = node.map(Node::fingerprint);
         tries.spawn(async move {
             for attempt in 0..u32::MAX {
-                let opened = Link::open(&security, &address, &label, attempt).await;
-                let opened = opened.and_then(|link| match fingerprint {
-                    Some(fingerprint) => dialer::check(fingerprint, &address, link),
-                    None => Ok(link),
+                let opened = Greeted::open(&security, &address, &label, attempt).await;
+                let opened = opened.and_then(|greeted| match fingerprint {
+                    Some(fingerprint) => greeted.check(fingerprint, &address),
+                    None => Ok(greeted),
                 });
                 let is_last = opened.as_ref().err().is_none_or(NetworkError::is_lasting);
                 _ = sender.send((Arc::clone(&address), opened)).await;
@@ -164,7 +191,7 @@ async fn first_link(
     let first = timeout(options.connect_timeout, async {
         while let Some((address, outcome)) = outcomes.recv().await {
             match outcome {
-                Ok(link) => return Some((address, link)),
+                Ok(greeted) => return Some((address, greeted)),
                 // A refusal says more than another address that is down.
                 Err(error) if rank(&error) >= rank(&reported) => reported = error,
                 Err(_) => {}

@@ -1,125 +1,300 @@
-//! Frames, batches and timeouts, for both ends of a connection.
+//! Frames and timeouts, for both ends of a connection.
 //!
 //! A frame is its length as a big-endian `u32`, and then a message of a node or a control frame
 //! (`control.rs`). An empty one says that the sender is alive.
+//!
+//! # Who reads, and who writes
+//!
+//! One task owns the [`Connection`], and reads. Any thread writes through the [`Outlet`], so a
+//! message changes no thread on its way out. Both use the stream under one lock, for one call that
+//! does not block. The node is never called under that lock.
+//!
+//! | writing | a message | next |
+//! |---|---|---|
+//! | idle | is written by its own thread | left to the task, unless the socket takes all |
+//! | left to the task | waits in the queue | idle, once the task has written the queue |
+//! | closed | is dropped | |
+//!
+//! A thread writes with the task's waker, so the socket wakes that task when it has room again. The
+//! task closes this direction when the outlet is dropped and the queue is empty.
+//!
+//! # Time
+//!
+//! A connection has one timer, which ticks once a second, and no frame touches it. Timeouts count
+//! these ticks. So a process that was paused blames no peer for that time.
 
-use std::future::{Future, pending};
-use std::io;
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
+use std::{io, mem};
 
-use bytes::{Bytes, BytesMut};
-use futures_util::{SinkExt, StreamExt};
-use tokio::io::{ReadHalf, WriteHalf};
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
-use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
+use bytes::BytesMut;
+use futures_util::StreamExt;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
+use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
-use super::queue::{LONGEST_FRAME, Receiver};
+use super::queue::{Budget, Dropped, LONGEST_FRAME, PREFIX, Queue};
 use super::security::Stream;
 
-/// The longest time for a handshake, for a whole frame, and between two frames.
-pub(super) const SILENCE: Duration = Duration::from_secs(5);
-const HEARTBEAT: Duration = Duration::from_secs(1);
-/// So many messages share one write at most. Then the reader and the news have their turn.
-const BATCH: usize = 256;
-const WRITE_BUFFER: usize = 64 << 10;
+const TICK: Duration = Duration::from_secs(1);
+/// So many ticks may pass without a whole frame, or while the socket takes no byte.
+const SILENT_TICKS: u32 = 5;
+/// After so many bytes in one go, the other connections of the thread have their turn.
+const BATCH: usize = 64 << 10;
 
+/// The reading side, and the owner of the socket. Dropping it cuts the connection.
 pub(super) struct Connection {
-    pub(super) reader: Reader,
-    pub(super) writer: Writer,
+    socket: Socket,
+    frames: FramedRead<Socket, LengthDelimitedCodec>,
+    ticks: Interval,
+    /// The ticks since the last frame.
+    silent_ticks: u32,
 }
 
-pub(super) struct Reader(FramedRead<ReadHalf<Box<dyn Stream>>, LengthDelimitedCodec>);
+/// The writing side. Dropping it closes this direction, after the messages that wait.
+pub(super) struct Outlet(Socket);
 
-pub(super) struct Writer(FramedWrite<WriteHalf<Box<dyn Stream>>, LengthDelimitedCodec>);
+#[derive(Clone)]
+struct Socket(Arc<Mutex<Shared>>);
 
-/// Fails with `TimedOut` if the peer holds the operation up.
+struct Shared {
+    /// `None` once the connection is dropped.
+    stream: Option<Box<dyn Stream>>,
+    queue: Queue,
+    writing: Writing,
+    /// The outlet was dropped.
+    is_finished: bool,
+    /// A message has come since the last tick.
+    is_busy: bool,
+    /// The ticks since the socket took a byte.
+    stalled_ticks: u32,
+    task: Waker,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writing {
+    Idle,
+    LeftToTask,
+    Closed,
+}
+
+/// Why a batch of frames ends.
+enum Batch {
+    NoMoreYet,
+    Full,
+    PeerHasClosed,
+}
+
+/// Fails with `TimedOut` if the peer holds a handshake up.
 pub(super) async fn in_time<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(SILENCE, operation)
+    timeout(SILENT_TICKS * TICK, operation)
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-fn codec(longest: usize) -> LengthDelimitedCodec {
-    LengthDelimitedCodec::builder()
-        .max_frame_length(longest)
-        .new_codec()
+/// The handshake. Its caller sets the timeout.
+impl Connection {
+    /// It reads frames of up to `longest` bytes, until it is [opened](Self::open).
+    pub(super) fn new(stream: Box<dyn Stream>, longest: usize) -> Self {
+        let socket = Socket(Arc::new(Mutex::new(Shared {
+            stream: Some(stream),
+            queue: Budget::default().queue(),
+            writing: Writing::Idle,
+            is_finished: false,
+            is_busy: false,
+            stalled_ticks: 0,
+            task: Waker::noop().clone(),
+        })));
+        let mut codec = LengthDelimitedCodec::new();
+        codec.set_max_frame_length(longest);
+        let mut ticks = interval_at(Instant::now() + TICK, TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self {
+            frames: FramedRead::new(socket.clone(), codec),
+            socket,
+            ticks,
+            silent_ticks: 0,
+        }
+    }
+
+    pub(super) async fn send(&mut self, frame: &[u8]) -> io::Result<()> {
+        let queued = self.socket.0.lock().queue.push(frame);
+        queued.map_err(|_| io::ErrorKind::InvalidInput)?;
+        poll_fn(|context| self.socket.0.lock().poll_write(context)).await
+    }
+
+    /// The next frame. One that is too long fails with `InvalidData` as soon as its length is
+    /// there.
+    pub(super) async fn expect(&mut self) -> io::Result<BytesMut> {
+        let frame = self.frames.next().await;
+        frame.unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+    }
+
+    /// Ends the handshake. The messages that wait count against that budget.
+    pub(super) fn open(&mut self, budget: &Budget) -> Outlet {
+        let codec = self.frames.decoder_mut();
+        codec.set_max_frame_length(LONGEST_FRAME);
+        self.socket.0.lock().queue = budget.queue();
+        Outlet(self.socket.clone())
+    }
 }
 
 impl Connection {
-    /// It reads frames of up to `longest` bytes, until `allow_long_frames`.
-    pub(super) fn new(stream: Box<dyn Stream>, longest: usize) -> Self {
-        let (reading, writing) = tokio::io::split(stream);
-        let mut writer = FramedWrite::new(writing, codec(LONGEST_FRAME));
-        writer.set_backpressure_boundary(WRITE_BUFFER);
-        Self {
-            reader: Reader(FramedRead::new(reading, codec(longest))),
-            writer: Writer(writer),
-        }
-    }
-}
-
-impl Reader {
-    pub(super) fn allow_long_frames(&mut self) {
-        self.0.decoder_mut().set_max_frame_length(LONGEST_FRAME);
-    }
-
-    /// The next frame that is not empty, or `None` at the end. One that is too long fails with
-    /// `InvalidData` as soon as its length is there.
-    pub(super) async fn next(&mut self) -> io::Result<Option<BytesMut>> {
+    /// Passes on the frames of each read, until the peer has closed its side. Meanwhile it writes
+    /// the messages that wait, and heartbeats.
+    pub(super) async fn read_all(&mut self, mut take: impl FnMut(&[BytesMut])) -> io::Result<()> {
+        let mut frames = vec![];
         loop {
-            // Frames that are in the buffer already must not keep other connections waiting.
-            tokio::task::coop::consume_budget().await;
-            match in_time(async { self.0.next().await.transpose() }).await? {
-                Some(frame) if frame.is_empty() => {}
-                frame => return Ok(frame),
+            let batch = poll_fn(|context| self.poll_batch(context, &mut frames)).await;
+            if !frames.is_empty() {
+                take(&frames);
+                frames.clear();
+            }
+            match batch? {
+                Batch::NoMoreYet => {}
+                Batch::Full => tokio::task::yield_now().await,
+                Batch::PeerHasClosed => return Ok(()),
             }
         }
     }
 
-    /// The same where a frame has to come.
-    pub(super) async fn expect(&mut self) -> io::Result<BytesMut> {
-        let frame = self.next().await?;
-        frame.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
-    }
-}
-
-impl Writer {
-    pub(super) async fn send(&mut self, frame: impl Into<Bytes>) -> io::Result<()> {
-        in_time(self.0.send(frame.into())).await
+    /// Writes until the outlet is dropped, and then closes this side.
+    pub(super) async fn finish(self) -> io::Result<()> {
+        poll_fn(|context| self.socket.0.lock().poll_closed(context)).await
     }
 
-    /// Writes the queue's messages until its senders have gone, and then closes this direction. Of
-    /// the `news`, it writes only the latest, so they take no room in the queue.
-    pub(super) async fn run(
-        mut self,
-        mut queue: Receiver,
-        mut news: Option<watch::Receiver<Bytes>>,
-    ) -> io::Result<()> {
-        loop {
-            let first = tokio::select! {
-                biased;
-                news = next_news(&mut news) => news,
-                message = queue.next() => match message {
-                    Some(message) => message.into(),
-                    None => return in_time(SinkExt::<Bytes>::close(&mut self.0)).await,
-                },
-                () = sleep(HEARTBEAT) => Bytes::new(),
+    fn poll_batch(
+        &mut self,
+        context: &mut Context<'_>,
+        frames: &mut Vec<BytesMut>,
+    ) -> Poll<io::Result<Batch>> {
+        while self.ticks.poll_tick(context).is_ready() {
+            self.silent_ticks += 1;
+            let stalled_ticks = self.socket.0.lock().tick();
+            if self.silent_ticks.max(stalled_ticks) > SILENT_TICKS {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+        }
+        _ = self.socket.0.lock().poll_closed(context)?;
+        let mut bytes = 0;
+        while bytes < BATCH {
+            let frame = match self.frames.poll_next_unpin(context)? {
+                Poll::Ready(Some(frame)) => frame,
+                Poll::Ready(None) => return Poll::Ready(Ok(Batch::PeerHasClosed)),
+                Poll::Pending if frames.is_empty() => return Poll::Pending,
+                Poll::Pending => return Poll::Ready(Ok(Batch::NoMoreYet)),
             };
-            in_time(self.0.feed(first)).await?;
-            for message in std::iter::from_fn(|| queue.next_now()).take(BATCH) {
-                in_time(self.0.feed(Bytes::from(message))).await?;
+            self.silent_ticks = 0;
+            bytes += PREFIX + frame.len();
+            if !frame.is_empty() {
+                frames.push(frame);
             }
-            in_time(SinkExt::<Bytes>::flush(&mut self.0)).await?;
         }
+        Poll::Ready(Ok(Batch::Full))
     }
 }
 
-async fn next_news(news: &mut Option<watch::Receiver<Bytes>>) -> Bytes {
-    if let Some(news) = news
-        && news.changed().await.is_ok()
-    {
-        return news.borrow_and_update().clone();
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let mut shared = self.socket.0.lock();
+        shared.writing = Writing::Closed;
+        shared.stream = None;
+        shared.queue.clear();
     }
-    pending().await
+}
+
+impl Outlet {
+    /// Writes a message, or leaves it in the queue. It never waits for the peer.
+    pub(super) fn send(&self, message: &[u8]) -> Result<(), Dropped> {
+        let mut shared = self.0.0.lock();
+        if shared.writing == Writing::Closed {
+            return Err(Dropped::NotConnected);
+        }
+        shared.queue.push(message)?;
+        shared.is_busy = true;
+        if shared.writing == Writing::Idle {
+            let task = shared.task.clone();
+            // The caller may be a task whose budget is used up, and which is about to block.
+            let written = pin!(unconstrained(poll_fn(|context| shared.poll_write(context))))
+                .poll(&mut Context::from_waker(&task));
+            // The task meets the error again, or the end of the stream.
+            if let Poll::Ready(Err(_)) = written {
+                task.wake();
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Outlet {
+    fn drop(&mut self) {
+        let mut shared = self.0.0.lock();
+        shared.is_finished = true;
+        shared.task.wake_by_ref();
+    }
+}
+
+impl Shared {
+    /// Adds a heartbeat if one is due. Returns the ticks for which the socket has taken nothing.
+    fn tick(&mut self) -> u32 {
+        match self.writing {
+            Writing::Idle if !mem::take(&mut self.is_busy) && !self.is_finished => {
+                _ = self.queue.push(&[]);
+                self.writing = Writing::LeftToTask;
+            }
+            Writing::LeftToTask => self.stalled_ticks += 1,
+            Writing::Idle | Writing::Closed => {}
+        }
+        self.stalled_ticks
+    }
+
+    /// Writes the whole queue.
+    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut stream = Pin::new(self.stream.as_mut().ok_or(io::ErrorKind::NotConnected)?);
+        self.writing = Writing::LeftToTask;
+        while !self.queue.bytes().is_empty() {
+            match ready!(stream.as_mut().poll_write(context, self.queue.bytes()))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.queue.remove(written),
+            }
+            self.stalled_ticks = 0;
+        }
+        ready!(stream.poll_flush(context))?;
+        self.stalled_ticks = 0;
+        self.writing = Writing::Idle;
+        Poll::Ready(Ok(()))
+    }
+
+    /// The task's part of the writing. It is ready when this direction is closed.
+    fn poll_closed(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.task.clone_from(context.waker());
+        if self.writing == Writing::LeftToTask {
+            ready!(self.poll_write(context))?;
+        }
+        if !self.is_finished {
+            return Poll::Pending;
+        }
+        if let (Writing::Idle, Some(stream)) = (self.writing, &mut self.stream) {
+            ready!(Pin::new(stream).poll_shutdown(context))?;
+            self.writing = Writing::Closed;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut shared = self.0.lock();
+        let stream = shared.stream.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+        Pin::new(stream).poll_read(context, buffer)
+    }
 }

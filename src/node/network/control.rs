@@ -11,7 +11,7 @@
 //! - 1, refusal: 0 for another protocol, or 1 if the listener is full
 //! - 2, welcome: origin, call timeout, name as a string, routing (0 hashed, 1 by the caller, 2
 //!   ranges), slots, epoch bits, key hash (0 `SipHash`, 1 XXH3), seed `u128`, fingerprint `u128`,
-//!   option of cluster id
+//!   option of cluster id, the listener's own address as a string
 //! - 3, news: 1 if the listener is closing, list of addresses, list of span and epoch, list of
 //!   span, id of the log that begins with it, and option of its identity
 //!
@@ -65,6 +65,8 @@ pub(super) struct Welcome {
     seed: HashSeed,
     pub(super) fingerprint: u128,
     pub(super) lineage: Lineage,
+    /// The one that the listener was given. A member publishes it.
+    pub(super) address: Arc<str>,
 }
 
 /// What a listener knows now.
@@ -80,7 +82,7 @@ pub(super) struct News {
 }
 
 impl Welcome {
-    pub(super) fn of(node: &Node, call_timeout: Duration, lineage: Lineage) -> Self {
+    pub(super) fn of(node: &Node, address: &str, call_timeout: Duration, lineage: Lineage) -> Self {
         let engine = node.locks.engine();
         Self {
             origin: engine.origin,
@@ -91,6 +93,7 @@ impl Welcome {
             seed: engine.seed,
             fingerprint: node.fingerprint(),
             lineage,
+            address: address.into(),
         }
     }
 
@@ -120,6 +123,7 @@ impl Welcome {
         out.put(self.seed.get().to_le_bytes());
         out.put(self.fingerprint.to_le_bytes());
         out.option(self.lineage.0, Writer::number);
+        out.whole_string(self.address.as_bytes());
         out.finish()
     }
 
@@ -148,6 +152,7 @@ impl Welcome {
             seed: HashSeed::new(u128::from_le_bytes(reader.take()?)).with_key_hash(hash),
             fingerprint: u128::from_le_bytes(reader.take()?),
             lineage: Lineage(reader.option(Reader::number)?),
+            address: text(reader)?.into(),
         })
     }
 }

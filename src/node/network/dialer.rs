@@ -1,22 +1,13 @@
-//! The connections of one node to listeners: one to each address that it was given or has learned.
+//! The connections of one node to listeners.
 //!
-//! A task for each address changes its state:
-//!
-//! | state | event | next state |
-//! |---|---|---|
-//! | connecting, down | the handshake succeeds | up |
-//! | connecting, down | the listener is this very node | own, for good |
-//! | connecting, down | the handshake fails | down |
-//! | up | the listener is closing, is silent, has gone, or has a rival log | down |
-//! | down | some node is up, and none lists the address | forgotten, unless it was given |
-//!
-//! All changes are made under the lock of `links`, which then publishes a new [`Table`]. A call
-//! reads only that. The node is never called under the lock.
+//! Each address has a task that dials it, and each connection has one that reads. `peers.rs` has
+//! their states. All changes are made under the lock of `peers`, which then publishes a new
+//! [`Table`]. A call reads only that. The node is never called under the lock.
 
-use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -26,37 +17,31 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::control::News;
+use super::connection::{Connection, Outlet};
+use super::control::{self, Control, News};
 use super::error::NetworkError;
 use super::events::Events;
-use super::lineage::{KnownLogs, Lineage};
-use super::link::{self, Incoming, Link};
-use super::queue::{self, Budget, Dropped};
+use super::handshake::{Greeted, closing};
+use super::lineage::Lineage;
+use super::peers::{Peer, Peers, State};
+use super::queue::{Budget, Dropped};
 use super::security::Security;
 use super::table::{Table, Target};
 use super::threads::Threads;
+use crate::engine::Engine;
 use crate::node::log::{Directory, Founders};
 use crate::node::pacing::{backoff, jitter};
 use crate::node::transport::Sender;
 use crate::node::{Forwarded, Node};
-use crate::types::SlabMap;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// Between two handshakes with an address in doubt lies an eighth of the doubt's age, within these
+/// limits. So a short fault ends soon, and a second name of a node costs little.
+const SHORTEST_DOUBT: Duration = Duration::from_millis(100);
+const LONGEST_DOUBT: Duration = Duration::from_secs(30);
 /// Between two looks at the node's clean-ups.
 const CLEAN_UP_POLL: Duration = Duration::from_millis(2);
-
-/// A listener that a node connects to.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Peer {
-    /// Its address, as it was given or learned.
-    pub address: String,
-    /// Whether calls can go to it now.
-    pub is_connected: bool,
-    /// Why they can't, once a try has failed.
-    pub error: Option<NetworkError>,
-}
 
 pub(super) struct Dialer {
     security: Security,
@@ -69,58 +54,26 @@ pub(super) struct Dialer {
     own_node: ArcSwapOption<Node>,
     events: Events,
     budget: Budget,
-    links: Mutex<Links>,
+    peers: Mutex<Peers>,
     table: ArcSwap<Table>,
     turn: AtomicUsize,
-    /// Tells of each change of `links`.
+    /// Tells of each change of `peers`.
     changes: watch::Sender<()>,
-    /// Ends the pauses of links that are down: a node may be back.
+    /// Ends the pauses of addresses that are down: a node may be back.
     has_new_addresses: Notify,
     stopped: CancellationToken,
 }
 
-#[derive(Default)]
-struct Links {
-    states: SlabMap<Arc<str>, State>,
-    given: Vec<Arc<str>>,
-    lineage: Lineage,
-    known_logs: KnownLogs,
-    /// The address of the listener that this node has had.
-    former: Option<Arc<str>>,
-    /// The address and the news of this node's listener.
-    own: Option<(Arc<str>, Arc<News>)>,
+/// One connection to a node. A later one may have taken its place.
+struct Line {
+    origin: u64,
+    outlet: Weak<Outlet>,
 }
 
-enum State {
-    Connecting,
-    Up(queue::Sender, Arc<News>),
-    Down(NetworkError),
-    Own,
-}
-
-impl Links {
-    fn up(&self) -> impl Iterator<Item = (&queue::Sender, &Arc<News>)> {
-        self.states.values().filter_map(|state| match state {
-            State::Up(queue, news) => Some((queue, news)),
-            _ => None,
-        })
-    }
-
-    fn wanted(&self) -> BTreeSet<Arc<str>> {
-        let learned = self.up().flat_map(|(_, news)| &news.addresses);
-        self.given.iter().chain(learned).cloned().collect()
-    }
-
-    fn table(&self) -> Table {
-        let others = self.up().map(|(queue, news)| Target {
-            news: Arc::clone(news),
-            queue: Some(queue.clone()),
-        });
-        let own = self.own.iter().map(|(_, news)| Target {
-            news: Arc::clone(news),
-            queue: None,
-        });
-        Table(others.chain(own).collect())
+impl Line {
+    fn target<'p>(&self, peers: &'p mut Peers) -> Option<&'p mut Target> {
+        let target = peers.nodes.get_mut(&self.origin)?;
+        (Arc::as_ptr(target.outlet.as_ref()?) == self.outlet.as_ptr()).then_some(target)
     }
 }
 
@@ -136,7 +89,7 @@ impl Dialer {
             own_node: ArcSwapOption::empty(),
             events: Events::of(node),
             budget: Budget::default(),
-            links: Mutex::default(),
+            peers: Mutex::default(),
             table: ArcSwap::default(),
             turn: AtomicUsize::new(0),
             changes: watch::Sender::new(()),
@@ -178,8 +131,8 @@ impl Dialer {
     }
 
     fn deliver(&self, target: &Target, call: Forwarded) {
-        if let Some(queue) = &target.queue {
-            if let Err(reason) = queue.push(call.into_bytes()) {
+        if let Some(outlet) = &target.outlet {
+            if let Err(reason) = outlet.send(call.bytes()) {
                 self.events.dropped(reason);
             }
         } else if let Some(node) = &*self.own_node.load() {
@@ -190,40 +143,47 @@ impl Dialer {
 
     /// Comes before the first address.
     pub(super) fn set_lineage(&self, lineage: Lineage) {
-        self.links.lock().lineage = lineage;
+        self.peers.lock().lineage = lineage;
     }
 
     /// Replaces the addresses that are never forgotten.
     pub(super) fn give(self: &Arc<Self>, addresses: Vec<Arc<str>>) {
-        self.update(|links| links.given = addresses);
+        self.update(|peers| peers.given = addresses);
         self.has_new_addresses.notify_waiters();
     }
 
     /// Lets the calls for this node's own shards skip the network, until `forget_own`.
     pub(super) fn set_own_node(self: &Arc<Self>, node: &Node, address: &Arc<str>) {
         self.own_node.store(Some(Arc::new(node.clone())));
-        self.update(|links| {
-            links.states.insert(Arc::clone(address), State::Own);
-            links.own = Some((Arc::clone(address), Arc::default()));
+        let own = Target {
+            name: Arc::clone(address),
+            news: Arc::default(),
+            outlet: None,
+        };
+        self.update(|peers| {
+            peers.set(address, State::LeadsTo(self.origin));
+            peers.nodes.insert(self.origin, own);
         });
     }
 
     pub(super) fn set_own_news(self: &Arc<Self>, news: Arc<News>) {
-        self.update(|links| {
-            links.known_logs.follow_own(&news.founders);
-            if let Some(own) = &mut links.own {
-                own.1 = news;
+        self.update(|peers| {
+            peers.known_logs.follow_own(&news.founders);
+            if let Some(own) = peers.nodes.get_mut(&self.origin) {
+                own.news = news;
             }
         });
     }
 
     /// The node no longer listens. Its address may become another node's.
     pub(super) fn forget_own(self: &Arc<Self>) {
-        self.update(|links| {
-            if let Some((address, _)) = links.own.take() {
-                links.former = Some(address);
+        self.update(|peers| {
+            if let Some(own) = peers.nodes.remove(&self.origin) {
+                // That address has no task yet.
+                peers.states.remove(&own.name);
+                peers.disconnect(self.origin, &closing(&own.name));
+                peers.former = Some(own.name);
             }
-            links.states.retain(|_, state| !matches!(state, State::Own));
         });
         self.own_node.store(None);
     }
@@ -235,84 +195,74 @@ impl Dialer {
     }
 
     pub(super) fn peers(&self) -> Vec<Peer> {
-        let links = self.links.lock();
-        let peers = links.states.iter().filter_map(|(address, state)| {
-            let (is_connected, error) = match state {
-                State::Own => return None,
-                State::Connecting => (false, None),
-                State::Up(..) => (true, None),
-                State::Down(error) => (false, Some(error.clone())),
-            };
-            Some(Peer {
-                address: address.to_string(),
-                is_connected,
-                error,
-            })
-        });
-        peers.collect()
+        self.peers.lock().list(self.origin)
     }
 
     /// Waits until each known address has been tried once, or for that time.
     pub(super) async fn settle(&self, limit: Duration) {
-        let mut changes = self.changes.subscribe();
-        let is_connecting = |state: &State| matches!(state, State::Connecting);
-        let settled = async {
-            while self.links.lock().states.values().any(is_connecting) {
-                _ = changes.changed().await;
-            }
-        };
+        let is_tried = |state: &State| !matches!(state, State::Connecting);
+        let settled = self.wait_for(|peers| peers.states.values().all(is_tried).then_some(()));
         _ = timeout(limit, settled).await;
     }
 
-    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Links) -> T) -> T {
-        let mut links = self.links.lock();
-        let result = change(&mut links);
+    async fn wait_for<T>(&self, find: impl Fn(&Peers) -> Option<T>) -> T {
+        let mut changes = self.changes.subscribe();
+        loop {
+            if let Some(found) = find(&self.peers.lock()) {
+                return found;
+            }
+            _ = changes.changed().await;
+        }
+    }
+
+    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Peers) -> T) -> T {
+        let mut peers = self.peers.lock();
+        let result = change(&mut peers);
         if self.stopped.is_cancelled() {
-            *links = Links::default();
+            *peers = Peers::default();
         }
-        let mut new = links.wanted();
-        new.retain(|address| !links.states.contains_key(address));
+        let mut new = peers.wanted();
+        new.retain(|address| !peers.states.contains_key(address));
         for address in &new {
-            links.states.insert(Arc::clone(address), State::Connecting);
+            peers.set(address, State::Connecting);
         }
-        self.table.store(Arc::new(links.table()));
-        drop(links);
+        self.table.store(Arc::new(peers.table()));
+        drop(peers);
         for address in new {
-            self.spawn(address, None);
+            self.spawn(Arc::clone(self).keep_connected(address, None));
         }
         self.changes.send_replace(());
         result
     }
 
-    /// Begins with a link that is open already.
-    pub(super) fn start_with(self: &Arc<Self>, address: Arc<str>, link: Link) {
-        self.set_lineage(link.welcome.lineage);
-        self.update(|links| links.states.insert(Arc::clone(&address), State::Connecting));
-        self.spawn(address, Some(link));
+    /// Begins with a handshake that is over already.
+    pub(super) fn start_with(self: &Arc<Self>, address: Arc<str>, greeted: Greeted) {
+        self.set_lineage(greeted.welcome.lineage);
+        self.update(|peers| peers.set(&address, State::Connecting));
+        self.spawn(Arc::clone(self).keep_connected(address, Some(greeted)));
     }
 
-    fn spawn(self: &Arc<Self>, address: Arc<str>, first: Option<Link>) {
-        let task = Arc::clone(self).keep_connected(address, first);
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.stopped.clone().run_until_cancelled_owned(task);
         self.runtime.spawn(task);
     }
 
-    async fn keep_connected(self: Arc<Self>, address: Arc<str>, mut first: Option<Link>) {
+    async fn dial(&self, address: &str, attempt: u32) -> Result<Greeted, NetworkError> {
+        Greeted::open(&self.security, address, &self.events.label, attempt).await
+    }
+
+    async fn keep_connected(self: Arc<Self>, address: Arc<str>, mut first: Option<Greeted>) {
         let mut failures = 0;
         for attempt in (0..=u32::MAX).cycle() {
             let mut wake_up = std::pin::pin!(self.has_new_addresses.notified());
-            let opened = match first.take() {
-                Some(link) => Ok(link),
-                None => Link::open(&self.security, &address, &self.events.label, attempt).await,
+            let dialed = match first.take() {
+                Some(greeted) => Ok(greeted),
+                None => self.dial(&address, attempt).await,
             };
-            let error = match opened.and_then(|link| self.admit(&address, link)) {
-                Ok(link) if link.welcome.origin == self.origin => {
-                    self.update(|links| links.states.insert(address, State::Own));
-                    return;
-                }
-                Ok(link) => {
+            let error = match dialed.and_then(|greeted| self.admit(&address, greeted)) {
+                Ok(()) => {
                     let since = Instant::now();
-                    let error = self.run(&address, link).await;
+                    let error = self.follow(&address).await;
                     if since.elapsed() > LONGEST_PAUSE {
                         failures = 0;
                     }
@@ -335,22 +285,78 @@ impl Dialer {
         }
     }
 
-    fn admit(&self, address: &str, link: Link) -> Result<Link, NetworkError> {
-        let link = check(self.fingerprint, address, link)?;
-        if !self.links.lock().lineage.follow(link.welcome.lineage) {
-            let address = address.to_owned();
+    /// Waits until an address that leads to a node is down, and returns why.
+    async fn follow(self: &Arc<Self>, address: &Arc<str>) -> NetworkError {
+        let down = self.wait_for(|peers| match peers.states.get(address)? {
+            State::Down(error) => Some(error.clone()),
+            _ => None,
+        });
+        tokio::select! {
+            biased;
+            error = down => error,
+            never = self.dial_while_in_doubt(address) => match never {},
+        }
+    }
+
+    async fn dial_while_in_doubt(self: &Arc<Self>, address: &Arc<str>) -> Infallible {
+        let mut attempt = 0_u32;
+        loop {
+            self.wait_for(|peers| peers.doubt(address).map(drop)).await;
+            let since = Instant::now();
+            while self.peers.lock().doubt(address).is_some() {
+                sleep((since.elapsed() / 8).clamp(SHORTEST_DOUBT, LONGEST_DOUBT)).await;
+                attempt = attempt.wrapping_add(1);
+                if let Ok(greeted) = self.dial(address, attempt).await {
+                    _ = self.admit(address, greeted);
+                }
+            }
+        }
+    }
+
+    /// Checks the node that has answered, and notes that the address leads there. It keeps the
+    /// connection, unless that node has one.
+    fn admit(self: &Arc<Self>, address: &Arc<str>, greeted: Greeted) -> Result<(), NetworkError> {
+        let Greeted {
+            mut connection,
+            welcome,
+            news,
+        } = greeted.check(self.fingerprint, address)?;
+        if !self.peers.lock().lineage.follow(welcome.lineage) {
+            let address = address.to_string();
             return Err(NetworkError::OtherStore { address });
         }
-        if link.welcome.origin != self.origin {
-            self.hear_of_logs(address, &link.news)?;
+        let origin = welcome.origin;
+        if origin != self.origin {
+            self.hear_of_logs(address, &news)?;
         }
-        Ok(link)
+        let outlet = Arc::new(connection.open(&self.budget));
+        let line = Line {
+            origin,
+            outlet: Arc::downgrade(&outlet),
+        };
+        let target = Target {
+            name: welcome.address,
+            news,
+            outlet: Some(outlet),
+        };
+        let is_new = self.update(|peers| {
+            peers.set(address, State::LeadsTo(origin));
+            let is_new = origin != self.origin && !peers.nodes.contains_key(&origin);
+            if is_new {
+                peers.nodes.insert(origin, target);
+            }
+            is_new
+        });
+        if is_new {
+            self.spawn(Arc::clone(self).read(Arc::clone(address), line, connection));
+        }
+        Ok(())
     }
 
     /// Tells the node's replicas of a listener's logs. Fails if no call may go there.
     fn hear_of_logs(&self, address: &str, news: &News) -> Result<(), NetworkError> {
         self.logs.hear(address, &news.founders);
-        let followed = self.links.lock().known_logs.follow(&news.founders);
+        let followed = self.peers.lock().known_logs.follow(&news.founders);
         followed.map_err(|log| NetworkError::RivalLog {
             address: address.to_owned(),
             log,
@@ -360,23 +366,23 @@ impl Dialer {
     /// Whether an operator should hear of a failure, which follows so many others. A listener that
     /// has shut down is none.
     fn is_news(&self, address: &Arc<str>, error: &NetworkError, failures: u32) -> bool {
-        let links = self.links.lock();
+        let peers = self.peers.lock();
         if error.is_lasting() {
-            return !matches!(links.states.get(address), Some(State::Down(last)) if last.is_lasting());
+            return !matches!(peers.states.get(address), Some(State::Down(last)) if last.is_lasting());
         }
         let is_closed = matches!(error, NetworkError::Closed { .. });
-        failures == 0 && !is_closed && links.former.as_ref() != Some(address)
+        failures == 0 && !is_closed && peers.former.as_ref() != Some(address)
     }
 
     /// Returns whether the address is still needed.
     fn note_failure(self: &Arc<Self>, address: &Arc<str>, error: NetworkError) -> bool {
         let is_rival = matches!(error, NetworkError::RivalLog { .. });
-        let (is_wanted, is_needed) = self.update(|links| {
-            links.states.insert(Arc::clone(address), State::Down(error));
-            let is_wanted = links.wanted().contains(address);
-            let is_needed = is_wanted || links.up().next().is_none();
+        let (is_wanted, is_needed) = self.update(|peers| {
+            peers.set(address, State::Down(error));
+            let is_wanted = peers.wanted().contains(address);
+            let is_needed = is_wanted || peers.connected().next().is_none();
             if !is_needed {
-                links.states.remove(address);
+                peers.states.remove(address);
             }
             (is_wanted, is_needed)
         });
@@ -387,48 +393,50 @@ impl Dialer {
         is_needed
     }
 
-    /// Returns why the connection has ended.
-    async fn run(self: &Arc<Self>, address: &Arc<str>, link: Link) -> NetworkError {
-        self.events.connected(address);
+    /// Passes on what comes over a connection, until that ends. After its node is removed, the
+    /// listener still answers the calls that it has.
+    async fn read(self: Arc<Self>, address: Arc<str>, line: Line, mut connection: Connection) {
+        self.events.connected(&address);
         scopeguard::defer! { self.events.disconnected(); }
-        let (sender, receiver) = self.budget.queue();
-        let state = State::Up(sender, Arc::clone(&link.news));
-        self.update(|links| links.states.insert(Arc::clone(address), state));
-        let ended = link.run(receiver, |incoming| match incoming {
-            Incoming::Answer(answer) => {
-                if self.answers.answer(answer).is_err() {
-                    self.events.bad_message();
+        let reading = connection.read_all(|frames| {
+            for frame in frames {
+                if !control::is_control(frame) {
+                    if self.answers.answer(frame).is_err() {
+                        self.events.bad_message();
+                    }
+                } else if let Some(Control::News(news)) = control::read(frame) {
+                    self.take_news(&line, news);
                 }
             }
-            Incoming::News(news) => self.take_news(address, news),
         });
-        match ended.await {
-            Ok(()) => match self.links.lock().states.get(address) {
-                Some(State::Up(..)) => {
-                    NetworkError::unreachable(address, io::ErrorKind::UnexpectedEof)
-                }
-                Some(State::Down(error)) => error.clone(),
-                _ => link::closing(address),
-            },
-            Err(cause) => NetworkError::unreachable(address, cause),
-        }
+        let cause = reading.await.err();
+        let cause = cause.unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
+        self.disconnect(&line, &NetworkError::unreachable(&address, cause));
     }
 
-    fn take_news(self: &Arc<Self>, address: &str, news: News) {
-        let refusal = self.hear_of_logs(address, &news).err();
-        let end = refusal.or_else(|| news.is_closing.then(|| link::closing(address)));
-        let has_new_addresses = self.update(|links| match (links.states.get_mut(address), end) {
-            // The queue loses its senders, so this side of the connection is closed.
-            (Some(state), Some(error)) => {
-                *state = State::Down(error);
-                false
+    /// The outlet is dropped, so this side of the connection is closed.
+    fn disconnect(self: &Arc<Self>, line: &Line, error: &NetworkError) {
+        self.update(|peers| {
+            if line.target(peers).is_some() {
+                peers.disconnect(line.origin, error);
             }
-            (Some(State::Up(_, known)), None) => {
-                let differs = known.addresses != news.addresses;
-                *known = Arc::new(news);
+        });
+    }
+
+    fn take_news(self: &Arc<Self>, line: &Line, news: News) {
+        let addresses = self.peers.lock().addresses_of(line.origin);
+        for address in addresses {
+            let refusal = self.hear_of_logs(&address, &news).err();
+            if let Some(error) = refusal.or_else(|| news.is_closing.then(|| closing(&address))) {
+                return self.disconnect(line, &error);
+            }
+        }
+        let has_new_addresses = self.update(|peers| {
+            line.target(peers).is_some_and(|target| {
+                let differs = target.news.addresses != news.addresses;
+                target.news = Arc::new(news);
                 differs
-            }
-            _ => false,
+            })
         });
         if has_new_addresses {
             self.has_new_addresses.notify_waiters();
@@ -436,25 +444,15 @@ impl Dialer {
     }
 }
 
-/// Fails unless the listener's node has that fingerprint.
-pub(super) fn check(fingerprint: u128, address: &str, link: Link) -> Result<Link, NetworkError> {
-    if link.welcome.fingerprint == fingerprint {
-        return Ok(link);
-    }
-    Err(NetworkError::OtherCluster {
-        address: address.to_owned(),
-        name: link.welcome.name,
-    })
-}
-
 /// Waits until the releases that the node has begun in the background have their answers.
 pub(super) async fn deliver_clean_ups(
-    node: &Node,
+    engine: &Engine,
     call_timeout: Duration,
 ) -> Result<(), NetworkError> {
     let since = Instant::now();
-    let begun_by = node.precise_now();
-    while node.has_clean_ups_begun_by(begun_by) {
+    let begun_by = engine.time.precise_now();
+    let coordinator = engine.any_coordinator();
+    while coordinator.is_some_and(|own| own.has_clean_ups_begun_by(begun_by)) {
         if since.elapsed() > call_timeout {
             return Err(NetworkError::Undelivered);
         }

@@ -76,6 +76,15 @@ pub enum NetworkError {
         /// Its address.
         address: String,
     },
+    /// The address of one member leads to another one, as after a stale answer of a name server. It
+    /// is tried again until it leads to its own member.
+    #[non_exhaustive]
+    OtherMember {
+        /// That address.
+        address: String,
+        /// The address of the member that has answered.
+        member: String,
+    },
     /// The listener has a log that began with the same keys as a log that this node has met before.
     /// The two know nothing of each other's locks.
     #[non_exhaustive]
@@ -167,6 +176,11 @@ impl fmt::Display for NetworkError {
                 f,
                 "{address} and another node have one cluster name but different stores: stop the \
                  member whose store is wrong, or connect anew if the cluster was set up anew"
+            ),
+            Self::OtherMember { address, member } => write!(
+                f,
+                "{address} leads to the member at {member}: check the name server or proxy, and \
+                 give each member an address that leads to it alone"
             ),
             Self::RivalLog { address, log } => write!(
                 f,

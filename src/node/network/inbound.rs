@@ -1,7 +1,7 @@
 //! One connection to a listener, from its handshake to its end.
 //!
-//! The reader and each call that waits for its answer own a sender of the connection's queue. So
-//! when the peer has closed its side, the writer ends after the last answer.
+//! The node serves it by a [`transport::Connection`], which is dropped as soon as the peer has
+//! closed its side or has gone. That withdraws the peer's waits.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,16 +11,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::admission::{Admission, Handshake};
-use super::connection::{Connection, Reader, in_time};
+use super::connection::{Connection, Outlet, in_time};
 use super::control::{self, Control, LONGEST_HELLO, Refusal};
 use super::events::{Events, Refused};
-use super::queue::{self, Budget, Dropped};
+use super::queue::{Budget, Dropped};
 use super::security::Security;
-use crate::node::Node;
+use crate::node::{Node, transport};
 
+/// After a full queue has dropped the news.
+const NEWS_PAUSE: Duration = Duration::from_millis(100);
 /// How long the answers have at the end of a connection. A wait for a lock may take longer.
 pub(super) const DRAIN: Duration = Duration::from_secs(2);
 
@@ -55,7 +57,7 @@ impl Service {
     /// Checks the peer, and returns its label.
     async fn greet(&self, socket: TcpStream) -> io::Result<(Connection, String)> {
         let mut connection = Connection::new(self.security.accept(socket).await?, LONGEST_HELLO);
-        let hello = match connection.reader.expect().await {
+        let hello = match connection.expect().await {
             Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
             frame => frame.ok().and_then(|frame| control::read(&frame)),
         };
@@ -64,7 +66,7 @@ impl Service {
         }
         // A peer that expects TLS can tell this from a node that is down.
         let refusal = control::refusal(Refusal::Protocol);
-        _ = connection.writer.send(refusal).await;
+        _ = connection.send(&refusal).await;
         Err(io::ErrorKind::InvalidData.into())
     }
 
@@ -77,7 +79,7 @@ impl Service {
     ) -> Option<Refused> {
         let Some(_place) = self.admission.admit() else {
             let refusal = control::refusal(Refusal::Full);
-            _ = connection.writer.send(refusal).await;
+            _ = in_time(connection.send(&refusal)).await;
             return Some(Refused::Full);
         };
         self.events.accepted(from, label);
@@ -86,41 +88,46 @@ impl Service {
         reason(&ended.err()?, Refused::Oversized)
     }
 
-    async fn exchange(&self, connection: Connection) -> io::Result<()> {
-        let Connection {
-            mut reader,
-            mut writer,
-        } = connection;
+    async fn exchange(&self, mut connection: Connection) -> io::Result<()> {
         let mut news = self.news.subscribe();
-        news.mark_changed();
-        reader.allow_long_frames();
         let welcome = self.welcome.get().ok_or(io::ErrorKind::NotConnected)?;
-        writer.send(welcome.clone()).await?;
-        let (answers, queue) = self.budget.queue();
-        let mut writing = std::pin::pin!(writer.run(queue, Some(news)));
-        tokio::select! {
-            written = &mut writing => written,
-            read = self.read_all(reader, answers) => {
-                read?;
-                timeout(DRAIN, writing).await.unwrap_or(Ok(()))
-            }
+        let first_news = news.borrow_and_update().clone();
+        for frame in [welcome, &first_news] {
+            in_time(connection.send(frame)).await?;
         }
-    }
-
-    async fn read_all(&self, mut reader: Reader, answers: queue::Sender) -> io::Result<()> {
-        while let Some(frame) = reader.next().await? {
-            let (answers, events) = (answers.clone(), Arc::clone(&self.events));
-            let reply = move |answer| match answers.push(answer) {
+        let outlet = Arc::new(connection.open(&self.budget));
+        let (answers, events) = (Arc::clone(&outlet), Arc::clone(&self.events));
+        let mut served = transport::Connection::new(&self.node, move |answer| {
+            match answers.send(&answer) {
                 // Its caller has gone.
                 Ok(()) | Err(Dropped::NotConnected) => {}
                 Err(reason) => events.dropped(reason),
-            };
+            }
+        });
+        let reading = connection.read_all(|frames| {
             // The connection stays: a later version may send messages that this one does not know.
-            if self.node.receive_with(&frame, reply).is_err() {
+            if served.receive(frames.iter().map(AsRef::as_ref)).is_err() {
                 self.events.bad_message();
             }
+        });
+        tokio::select! {
+            biased;
+            read = reading => read?,
+            () = send_news(outlet, &mut news) => {}
         }
-        Ok(())
+        drop(served);
+        timeout(DRAIN, connection.finish()).await.unwrap_or(Ok(()))
+    }
+}
+
+/// Sends the latest news after each change, for as long as the listener lives.
+async fn send_news(outlet: Arc<Outlet>, news: &mut watch::Receiver<Bytes>) {
+    while news.changed().await.is_ok() {
+        let frame = news.borrow_and_update().clone();
+        if outlet.send(&frame).is_err() {
+            sleep(NEWS_PAUSE).await;
+            news.mark_changed();
+        }
     }
 }
 

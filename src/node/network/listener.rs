@@ -26,20 +26,21 @@ use tokio_util::sync::CancellationToken;
 use super::address::{self, Bound};
 use super::admission::Admission;
 use super::control::{self, News, Welcome};
-use super::dialer::{self, Dialer, Peer};
+use super::dialer::{self, Dialer};
 use super::error::NetworkError;
 use super::events::Events;
 use super::inbound::{DRAIN, Service};
 use super::lineage::Lineage;
 use super::options::Options;
+use super::peers::Peer;
 use super::pending::Pending;
 use super::queue::Budget;
 use super::threads::Threads;
 use crate::node::{Forwarded, Node};
 
 const MOST_THREADS: usize = 4;
-/// Between two looks at the node's shards and logs. A look reads two words.
-const NEWS_POLL: Duration = Duration::from_millis(10);
+/// Changes that follow each other so closely share their news.
+const SHORTEST_NEWS_PAUSE: Duration = Duration::from_millis(10);
 /// The most bytes a second that news takes, over all connections.
 const NEWS_RATE: f64 = 16e6;
 const LONGEST_NEWS_PAUSE: Duration = Duration::from_secs(1);
@@ -128,7 +129,12 @@ impl Listener {
         if service.welcome.get().is_some() {
             return;
         }
-        let welcome = Welcome::of(&service.node, self.call_timeout, Lineage(cluster_id));
+        let welcome = Welcome::of(
+            &service.node,
+            self.address(),
+            self.call_timeout,
+            Lineage(cluster_id),
+        );
         _ = service.welcome.set(welcome.write().into());
         self.shared.dialer.set_lineage(welcome.lineage);
         let tasks = Arc::clone(&self.shared);
@@ -182,7 +188,7 @@ impl Listener {
     pub fn shutdown(self) -> Pending<()> {
         Arc::clone(&self.threads).run(async move {
             let node = &self.shared.service.node;
-            let delivered = dialer::deliver_clean_ups(node, self.call_timeout).await;
+            let delivered = dialer::deliver_clean_ups(node.engine(), self.call_timeout).await;
             self.shared.drain().await;
             delivered
         })
@@ -273,18 +279,20 @@ impl Shared {
 
     /// Announces the node's shards and logs when they have changed.
     async fn follow_shards(&self) {
-        let mut announced = None;
+        let node = &self.service.node;
+        let routes = node.handler().routes.routes;
+        let (shards, logs) = (&routes.changes, node.logs.changes());
         loop {
-            let node = &self.service.node;
-            let generation = (node.handler().routes.generation(), node.logs.generation());
-            let mut pause = NEWS_POLL;
-            if announced.replace(generation) != Some(generation) {
-                let bytes = self.publish(|_| ()) * (1 + self.service.news.receiver_count());
-                #[expect(clippy::cast_precision_loss, reason = "it is an estimate")]
-                let sending = Duration::from_secs_f64(bytes as f64 / NEWS_RATE);
-                pause = sending.clamp(NEWS_POLL, LONGEST_NEWS_PAUSE);
+            // First, so that no change during the pause is missed.
+            let (next_of_shards, next_of_logs) = (shards.next(), logs.next());
+            let bytes = self.publish(|_| ()) * (1 + self.service.news.receiver_count());
+            #[expect(clippy::cast_precision_loss, reason = "it is an estimate")]
+            let sending = Duration::from_secs_f64(bytes as f64 / NEWS_RATE);
+            sleep(sending.clamp(SHORTEST_NEWS_PAUSE, LONGEST_NEWS_PAUSE)).await;
+            tokio::select! {
+                () = next_of_shards => {}
+                () = next_of_logs => {}
             }
-            sleep(pause).await;
         }
     }
 

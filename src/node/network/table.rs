@@ -6,19 +6,21 @@
 
 use std::sync::Arc;
 
+use super::connection::Outlet;
 use super::control::News;
-use super::queue;
 use crate::routing::Span;
 
 /// The nodes that can be called now. It never changes.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Table(pub(super) Vec<Target>);
 
-#[derive(Debug)]
+#[derive(Clone)]
 pub(super) struct Target {
+    /// The address that its listener was given.
+    pub(super) name: Arc<str>,
     pub(super) news: Arc<News>,
     /// `None` for the node itself.
-    pub(super) queue: Option<queue::Sender>,
+    pub(super) outlet: Option<Arc<Outlet>>,
 }
 
 impl Table {

@@ -31,7 +31,7 @@ fn news_of(node: &Node) -> News {
 #[test]
 fn a_welcome_gives_the_options_of_its_cluster() {
     for node in nodes() {
-        let written = Welcome::of(&node, Duration::MAX, Lineage(None)).write();
+        let written = Welcome::of(&node, "db-1:7000", Duration::MAX, Lineage(None)).write();
         let Some(Control::Welcome(welcome)) = read(&written) else {
             panic!("it is not read");
         };
@@ -68,7 +68,9 @@ fn changed_frames_are_refused_or_read_as_they_are_written() {
     let mut random = fastrand::Rng::with_seed(1);
     let mut frames = vec![hello("billing"), refusal(Refusal::Full)];
     for node in nodes() {
-        frames.push(Welcome::of(&node, Duration::from_secs(1), Lineage(Some(5))).write());
+        frames.push(
+            Welcome::of(&node, "db-1:7000", Duration::from_secs(1), Lineage(Some(5))).write(),
+        );
         frames.push(news_of(&node).write());
     }
     for frame in frames.iter().cycle().take(30_000) {

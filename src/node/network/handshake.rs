@@ -1,0 +1,84 @@
+//! The dialer's side of a handshake. `inbound.rs` has the listener's.
+
+use std::io;
+use std::sync::Arc;
+
+use super::address;
+use super::connection::{Connection, in_time};
+use super::control::{self, Control, News, Refusal, Welcome};
+use super::error::NetworkError;
+use super::queue::LONGEST_FRAME;
+use super::security::Security;
+
+/// A connection whose listener has let this node in.
+pub(super) struct Greeted {
+    pub(super) connection: Connection,
+    pub(super) welcome: Welcome,
+    pub(super) news: Arc<News>,
+}
+
+impl Greeted {
+    /// Connects, and shakes hands. `attempt` counts the tries for that address.
+    pub(super) async fn open(
+        security: &Security,
+        address: &str,
+        label: &str,
+        attempt: u32,
+    ) -> Result<Self, NetworkError> {
+        let opened = in_time(shake_hands(security, address, label, attempt)).await;
+        let address = address.to_owned();
+        match opened {
+            Ok(Ok(greeted)) if greeted.news.is_closing => Err(closing(&address)),
+            Ok(Ok(greeted)) => Ok(greeted),
+            Ok(Err(Refusal::Full)) => Err(NetworkError::Full { address }),
+            Ok(Err(Refusal::Protocol)) => Err(NetworkError::Protocol { address }),
+            Err(cause) if cause.kind() == io::ErrorKind::InvalidData => {
+                let cause = Arc::new(cause);
+                Err(NetworkError::Refused { address, cause })
+            }
+            Err(cause) => Err(NetworkError::unreachable(&address, cause)),
+        }
+    }
+
+    /// Fails unless the listener's node has that fingerprint.
+    pub(super) fn check(self, fingerprint: u128, address: &str) -> Result<Self, NetworkError> {
+        if self.welcome.fingerprint == fingerprint {
+            return Ok(self);
+        }
+        Err(NetworkError::OtherCluster {
+            address: address.to_owned(),
+            name: self.welcome.name,
+        })
+    }
+}
+
+pub(super) fn closing(address: &str) -> NetworkError {
+    let address = address.to_owned();
+    NetworkError::Closed { address }
+}
+
+async fn shake_hands(
+    security: &Security,
+    address: &str,
+    label: &str,
+    attempt: u32,
+) -> io::Result<Result<Greeted, Refusal>> {
+    let (host, port) = address::split(address).ok_or(io::ErrorKind::InvalidInput)?;
+    let socket = address::connect(host, port, attempt).await?;
+    let stream = security.connect(host, socket).await?;
+    let mut connection = Connection::new(stream, LONGEST_FRAME);
+    connection.send(&control::hello(label)).await?;
+    let welcome = match control::read(&connection.expect().await?) {
+        Some(Control::Welcome(welcome)) => welcome,
+        Some(Control::Refusal(refusal)) => return Ok(Err(refusal)),
+        _ => return Ok(Err(Refusal::Protocol)),
+    };
+    let Some(Control::News(news)) = control::read(&connection.expect().await?) else {
+        return Ok(Err(Refusal::Protocol));
+    };
+    Ok(Ok(Greeted {
+        connection,
+        welcome,
+        news: Arc::new(news),
+    }))
+}
