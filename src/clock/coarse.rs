@@ -8,9 +8,14 @@
 //! timeout, so an idle process has no wake-ups. Readers then read the real clock themselves. They
 //! wake the ticker only after [`WAKING_READS`] readings that follow each other closely: for an
 //! occasional lease, no ticker is cheaper.
+//!
+//! A clock that skips stalls needs its ticker to find them. One that counts all time, as that of a
+//! node does, needs it only to save CPU time, and a tick costs as much as hundreds of readings. So
+//! its ticker also stops every [`TRIAL_TICKS`] ticks, and only [`PAYING_READS`] readings within one
+//! resolution wake it.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -31,6 +36,13 @@ const IDLE_TICKS: u32 = 16;
 /// The number of readings of the real clock that wake the ticker, each less than a resolution after
 /// the one before.
 const WAKING_READS: u32 = 32;
+
+/// The number of readings of the real clock that take about as long as a tick's two context
+/// switches.
+const PAYING_READS: u32 = 256;
+
+/// Ticks after which the ticker of a clock that counts all time finds out whether it still pays.
+const TRIAL_TICKS: u32 = 128;
 
 /// Timers with a tick of this length or less count as exact.
 const EXACT: Duration = Duration::from_micros(250);
@@ -115,6 +127,8 @@ struct Shared {
     /// Readings in a row that found the ticker asleep. Approximate: a lost count only wakes the
     /// ticker later.
     sleeping_reads: AtomicU32,
+    /// The time of the first of those readings, in nanoseconds.
+    first_sleeping_read: AtomicU64,
     stop: AtomicBool,
 }
 
@@ -380,6 +394,7 @@ impl CoarseClock {
             timers,
             resolution,
             sleeping_reads: AtomicU32::new(0),
+            first_sleeping_read: AtomicU64::new(0),
             stop: AtomicBool::new(false),
         });
         let thread = spawn(Arc::clone(&shared));
@@ -398,10 +413,7 @@ impl CoarseClock {
             return Timestamp::from_nanos(nanos);
         }
         let (now, before) = self.shared.publish();
-        let reads = &self.shared.sleeping_reads;
-        if now.saturating_duration_since(before) >= self.shared.resolution {
-            reads.store(1, Ordering::Relaxed);
-        } else if reads.fetch_add(1, Ordering::Relaxed) + 1 >= WAKING_READS {
+        if self.shared.count_sleeping_read(now, before) {
             self.wake();
         }
         now
@@ -437,6 +449,26 @@ impl Shared {
         (Timestamp::from_nanos(now), Timestamp::from_nanos(before))
     }
 
+    fn skips_stalls(&self) -> bool {
+        matches!(self.real, Real::System(_))
+    }
+
+    /// Counts a reading of the real clock. Returns whether there are enough to wake the ticker.
+    fn count_sleeping_read(&self, now: Timestamp, before: Timestamp) -> bool {
+        let (since, enough) = if self.skips_stalls() {
+            (before, WAKING_READS)
+        } else {
+            let first = self.first_sleeping_read.load(Ordering::Relaxed);
+            (Timestamp::from_nanos(first), PAYING_READS)
+        };
+        if now.saturating_duration_since(since) < self.resolution {
+            return self.sleeping_reads.fetch_add(1, Ordering::Relaxed) >= enough - 1;
+        }
+        self.sleeping_reads.store(1, Ordering::Relaxed);
+        (self.first_sleeping_read).store(now.as_nanos(), Ordering::Relaxed);
+        false
+    }
+
     fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Acquire)
     }
@@ -464,14 +496,15 @@ fn run(shared: &Shared) {
         shared.sleeping_reads.store(0, Ordering::Relaxed);
         shared.word.tick(shared.read());
         let mut idle = 0;
-        loop {
+        for tick in (1..=TRIAL_TICKS).cycle() {
             (shared.timers.sleep)(period);
             if shared.is_stopped() {
                 return;
             }
             let unused = shared.word.tick(shared.read());
             idle = if unused { idle + 1 } else { 0 };
-            if idle >= IDLE_TICKS && shared.word.fall_asleep() {
+            let is_trial = tick == TRIAL_TICKS && !shared.skips_stalls();
+            if (idle >= IDLE_TICKS || is_trial) && shared.word.fall_asleep() {
                 break;
             }
         }

@@ -64,6 +64,22 @@ fn a_few_readings_do_not_wake_the_ticker_and_are_true() {
 }
 
 #[test]
+fn a_clock_that_counts_all_time_has_no_ticker_for_steady_light_use() {
+    // Real time. The readings never pause for long enough to make the ticker idle.
+    let clock = clock();
+    awaken(&clock);
+    let read = || {
+        _ = clock.now();
+        thread::sleep(MILLISECOND / 10);
+    };
+    until("it to fall asleep", || clock.shared.word.is_asleep(), read);
+    // Heavy use may have asked for the ticker again.
+    let_sleep(&clock);
+    (0..2 * PAYING_READS).for_each(|_| read());
+    assert!(clock.shared.word.is_asleep());
+}
+
+#[test]
 fn precise_readings_are_true_awake_or_asleep_and_bind_the_others() {
     // Real time.
     let (clock, real) = (clock(), SystemClock::new());
