@@ -16,7 +16,7 @@
 //!
 //! One delta at a time is in flight. So the leader's image is exactly what the next delta will be
 //! applied to, and only notes pile up while the log stalls: one for each key that has or had a
-//! lock.
+//! lock. `pace.rs` decides when the next one is cut.
 //!
 //! # A shard on its leader
 //!
@@ -61,6 +61,7 @@ mod image;
 mod listed;
 mod log;
 mod notes;
+mod pace;
 mod reading;
 mod records;
 mod row;
@@ -89,7 +90,7 @@ pub(crate) use self::sequence::Edges;
 use self::sequence::Sequence;
 use self::time_updates::TimeUpdates;
 use super::handler::NodeHandler;
-use super::telemetry::{BacklogProbe, IfOn};
+use super::telemetry::BacklogProbe;
 use crate::engine::Engine;
 use crate::routing::{Span, SpanMap};
 use crate::sync::{AtomicBool, Mutex};
@@ -166,7 +167,7 @@ struct InFlight {
     interrupted: SpanMap<()>,
     /// Sorted when they are first searched.
     keys: Vec<Key>,
-    cut_at: IfOn<Timestamp>,
+    cut_at: Timestamp,
 }
 
 /// The operations on the journals of a node.

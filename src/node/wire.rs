@@ -174,6 +174,8 @@ pub(crate) enum Op {
     Confirm(Option<Duration>),
     Prepare,
     Commit,
+    /// The commit of a guard that was dropped.
+    UnawaitedCommit,
     Abort,
     Rollback(Range<u64>),
     Lease(LeaseOp),
@@ -190,7 +192,7 @@ impl Op {
     pub(crate) fn takes_summaries(&self) -> bool {
         matches!(
             self,
-            Self::Confirm(_) | Self::Prepare | Self::Commit | Self::Abort
+            Self::Confirm(_) | Self::Prepare | Self::Commit | Self::UnawaitedCommit | Self::Abort
         )
     }
 
@@ -213,6 +215,11 @@ impl Op {
 
     pub(crate) fn most_items(&self) -> usize {
         if self.waits() { 1 } else { MOST_ITEMS }
+    }
+
+    /// Whether a caller may wait for its reply. Otherwise it rides on a journal's next write.
+    pub(crate) fn is_awaited(&self) -> bool {
+        !matches!(self, Self::UnawaitedCommit | Self::Abort)
     }
 
     pub(crate) fn waits(&self) -> bool {

@@ -23,3 +23,4 @@ mod tokens;
 mod transactions;
 mod upkeep;
 mod world;
+mod writes;

@@ -368,7 +368,7 @@ impl<L: Layout> Engine<L> {
             && let Some(guard) = coordinator.guard(handle.hold())
         {
             let unclean = std::thread::panicking();
-            drop(guard.call(crate::engine::seam::Op::Release { unclean }));
+            drop(guard.call(crate::engine::seam::Op::Drop { unclean }));
             return;
         }
         // An error says that the lease has expired, which frees the key too.

@@ -7,8 +7,10 @@ pub(crate) enum Op {
     Check,
     Renew(Duration),
     Downgrade,
-    /// Leaves one hold. It is `unclean` if a panic has dropped its guard.
-    Release {
+    /// Leaves one hold.
+    Release,
+    /// The same, and no caller waits for it. It is `unclean` if a panic has dropped the guard.
+    Drop {
         unclean: bool,
     },
     /// The session has ended, and with it its holds.

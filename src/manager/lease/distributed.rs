@@ -307,7 +307,7 @@ impl Release {
     fn by_coordinator(engine: &Engine, number: u64, token: Token) -> Self {
         let token = FencingToken::granted(token);
         match engine.coordinator().and_then(|own| own.guard(number)) {
-            Some(guard) => Self::Remote(guard.call(Op::Release { unclean: false }), token),
+            Some(guard) => Self::Remote(guard.call(Op::Release), token),
             None => Self::Done(Err(ReleaseError::Expired { token })),
         }
     }

@@ -55,7 +55,7 @@ impl CoordinatedSet<'_> {
     }
 
     pub(super) async fn release(&self, wait: Wait) -> Result<(), SessionError> {
-        let call = Arc::clone(&self.holder).call(Op::Release { unclean: false });
+        let call = Arc::clone(&self.holder).call(Op::Release);
         let ended = coordinated::answer(self.engine.get(), wait, call).await;
         ended.map(drop).map_err(coordinated::session_error)
     }

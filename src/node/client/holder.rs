@@ -286,7 +286,7 @@ impl Coordinator {
     ) {
         debug_assert!(!op.waits(), "an end waits in no queue");
         let start = self.now();
-        let is_release = matches!(op, Op::Commit);
+        let is_release = matches!(op, Op::Commit | Op::UnawaitedCommit);
         let order = Order {
             op,
             earlier,
@@ -863,6 +863,11 @@ impl Holder {
 
     /// Releases all locks. The answer says whether each was in force until then.
     pub(crate) fn end(&self) -> Result<Ending, TransactionError> {
+        self.end_by(Op::Commit)
+    }
+
+    /// Like [`end`](Self::end), with that kind of commit.
+    pub(super) fn end_by(&self, commit: Op) -> Result<Ending, TransactionError> {
         let running = self.check();
         let (items, before) = self.take_all(TransactionError::Ended, Loss::Released);
         self.leave_session();
@@ -882,7 +887,7 @@ impl Holder {
             }
             return Err(error);
         }
-        Ok(self.give_up(Op::Commit, items))
+        Ok(self.give_up(commit, items))
     }
 
     pub(crate) async fn commit(&self) -> Result<(), TransactionError> {

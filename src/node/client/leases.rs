@@ -340,7 +340,11 @@ impl Guard {
     }
 
     /// Leaves the lease, perhaps in a panic. The answer says whether it was in force.
-    pub(super) fn release(&self, is_panicking: bool) -> Result<Ending, TransactionError> {
+    pub(super) fn release(
+        &self,
+        commit: Op,
+        is_panicking: bool,
+    ) -> Result<Ending, TransactionError> {
         let holder = &self.holder;
         let unclean = is_panicking && !self.is_unwinding && holder.has_lock_delay();
         self.unlist();
@@ -350,7 +354,7 @@ impl Guard {
             holder.lose(Loss::Released);
             holder.give_up(Op::Lease(LeaseOp::Fail), item.into_iter().collect());
         }
-        holder.end()
+        holder.end_by(commit)
     }
 
     /// Makes its hold a shared one. That goes on in the background.

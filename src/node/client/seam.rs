@@ -13,6 +13,7 @@ use crate::engine::seam::coordination::{
 };
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
+use crate::node::wire;
 use crate::queue::{Acquired, SessionCore, Signal};
 use crate::sync::Arc;
 use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Timestamp, Token};
@@ -134,7 +135,7 @@ impl RemoteGuard for Holder {
     fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed> {
         match op {
             Op::Renew(ttl) => Box::pin(self.spawn_confirm(Some(ttl))),
-            Op::Release { .. } => self.await_change(self.end()),
+            Op::Release => self.await_change(self.end()),
             Op::Abort => {
                 self.abandon();
                 self.await_change(Err(TransactionError::Ended))
@@ -171,7 +172,8 @@ impl RemoteGuard for Guard {
 
     fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed> {
         let ending = match op {
-            Op::Release { unclean } => self.release(unclean),
+            Op::Release => self.release(wire::Op::Commit, false),
+            Op::Drop { unclean } => self.release(wire::Op::UnawaitedCommit, unclean),
             Op::Downgrade => self.downgrade(),
             Op::Detach => {
                 self.detach();

@@ -113,7 +113,7 @@ impl Address<'_> {
         };
         self.evaluate(|call| match op {
             Op::Abort => call.abort_all(found).then_some(Tick::ZERO),
-            Op::Commit => call.commit_all(found).then_some(Tick::ZERO),
+            Op::Commit | Op::UnawaitedCommit => call.commit_all(found).then_some(Tick::ZERO),
             _ => {
                 let ttl = call.begin_confirmation(op).ok()?;
                 call.confirm_all(ttl, found)
@@ -132,7 +132,7 @@ impl Address<'_> {
         shards.order_by(|one, other| one.span.start().cmp(other.span.start()));
         shards.dedup_by_key(|shard| Arc::as_ptr(shard));
         self.evaluate(|call| match op {
-            Op::Commit => call.commit_named(&shards, pieces),
+            Op::Commit | Op::UnawaitedCommit => call.commit_named(&shards, pieces),
             Op::Rollback(steps) => call.roll_back_named(steps, &shards, pieces),
             Op::Abort => {
                 call.abort_records(None, &shards);

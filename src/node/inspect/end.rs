@@ -59,7 +59,7 @@ pub(super) fn carry_out(
     let with_flush = |shards: Vec<Arc<Shard>>| {
         let journal = engine.journals().zip(shards[0].logged());
         let spans = shards.iter().map(|shard| &shard.span);
-        let flush = journal.map(|(journals, (log, _))| journals.flush_shards(log, spans));
+        let flush = journal.map(|(journals, (log, _))| journals.flush_shards(log, spans, true));
         Group { shards, flush }
     };
     End {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{JournalHandler, Log};
 use crate::engine::Engine;
-use crate::node::telemetry::{Backlog, Source};
+use crate::node::telemetry::{Backlog, IfOn, Source};
 use crate::types::Timestamp;
 
 impl JournalHandler<'_> {
@@ -28,7 +28,7 @@ impl Source for Log {
         let Some(state) = self.state.try_lock() else {
             return self.probe.last_age();
         };
-        let cut_at = state.in_flight.as_ref().map(|delta| delta.cut_at);
+        let cut_at = (state.in_flight.as_ref()).map(|delta| IfOn::new(|| delta.cut_at));
         let leads = state.led.iter().next().is_some();
         let is_unread = cut_at.is_none() && (!state.new.is_empty() || state.round.is_some());
         drop(state);

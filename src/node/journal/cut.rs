@@ -27,7 +27,6 @@ use crate::checkpoint::SavedRange;
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
 use crate::engine::seam::Core;
-use crate::node::telemetry::IfOn;
 use crate::queue::SessionCore;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Ordering;
@@ -147,11 +146,12 @@ impl JournalHandler<'_> {
         while output.sections.is_empty() {
             self.end_round_if_done(log, state);
             if state.round.is_none() {
-                if !may_begin {
+                if std::mem::take(&mut may_begin) {
+                    state.round = self.begin_round(log, &state.led);
+                }
+                if state.round.is_none() {
                     break;
                 }
-                may_begin = false;
-                state.round = Some(self.begin_round(log, &state.led));
             }
             self.read_next(log, state, &mut output);
             if (state.round.as_ref()).is_some_and(|round| round.needs_commit && round.is_read()) {
@@ -188,7 +188,7 @@ impl JournalHandler<'_> {
                 .collect(),
             interrupted: SpanMap::default(),
             keys,
-            cut_at: IfOn::new(|| self.engine.time.precise_now()),
+            cut_at: self.engine.time.precise_now(),
         });
         Some(Delta {
             source: Source {
@@ -231,10 +231,16 @@ impl JournalHandler<'_> {
         sections
     }
 
-    fn begin_round(self, log: &Log, led: &SpanMap<Led>) -> Round {
+    /// `None` while the round is put off.
+    fn begin_round(self, log: &Log, led: &SpanMap<Led>) -> Option<Round> {
+        let time = &self.engine.time;
         // First: a wait that counts on this round has left its notes before.
         let (number, needs_commit) = {
             let mut inbox = log.inbox.lock();
+            if !inbox.pace.may_begin(|| time.tick_of(time.now())) {
+                return None;
+            }
+            inbox.pace.begin_round();
             inbox.rounds += 1;
             (inbox.rounds, std::mem::take(&mut inbox.needs_commit))
         };
@@ -264,7 +270,7 @@ impl JournalHandler<'_> {
             selected.add(&span);
         }
         selected.list_in(&mut round.records);
-        round
+        Some(round)
     }
 
     /// Ends the waits of a round that has nothing left to read. No delta is in flight.

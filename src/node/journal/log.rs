@@ -570,14 +570,15 @@ impl JournalHandler<'_> {
         }
         if is_awaited {
             if let Some(delta) = &state.in_flight {
-                self.engine.telemetry().committed(delta.cut_at, now);
+                let took = now.saturating_duration_since(delta.cut_at);
+                self.engine.telemetry().committed(took);
+                self.note_commit(log, took);
             }
             state.in_flight = None;
             if let Some(round) = &mut state.round {
                 round.needs_commit = false;
             }
             state.time_updates.note_commit(now);
-            self.note_commit(log);
             self.end_round_if_done(log, &mut state);
         }
         drop(state);

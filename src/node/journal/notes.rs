@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
+use super::pace::Pace;
 use super::waits::Wait;
 use super::{JournalHandler, Log, State};
 use crate::engine::Engine;
@@ -32,7 +33,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::queue::{LockName, Phase, SessionCore};
 use crate::routing::{Router, Span};
 use crate::sync::shrink::shrink;
-use crate::sync::wake::{postpone, wake_all};
+use crate::sync::wake::{postpone, run_unless_postponed, wake_all};
 use crate::types::{Key, Tick};
 
 /// The notes of the threads are taken after this time, unless a cut comes first.
@@ -71,6 +72,7 @@ pub(super) struct Inbox {
     pub(super) is_stalled: bool,
     /// The tick of the alarm for the oldest wait.
     pub(super) alarm: Option<Tick>,
+    pub(super) pace: Pace,
     /// The tasks that wait for a delta, by a number of their own.
     cutters: BTreeMap<u64, Waker>,
     next_cutter: u64,
@@ -131,6 +133,23 @@ impl Inbox {
             return vec![];
         }
         std::mem::take(&mut self.cutters).into_values().collect()
+    }
+
+    /// Like [`take_cutters`](Self::take_cutters), unless the next round is put off.
+    pub(super) fn take_cutters_for_round(&mut self) -> Vec<Waker> {
+        if self.pace.is_put_off() {
+            return vec![];
+        }
+        self.take_cutters()
+    }
+
+    /// Counts a caller that waits for the next round. Returns the wakers of those who have to know.
+    #[inline]
+    pub(super) fn add_caller(&mut self) -> Vec<Waker> {
+        let gatherer = self.pace.add_caller();
+        let mut wakers = self.take_cutters();
+        wakers.extend(gatherer);
+        wakers
     }
 
     /// Whether the next round has anything to do.
@@ -203,15 +222,21 @@ impl Inbox {
 
 impl Log {
     /// Notes that the records of a shard have changes. The caller has postponed wakers.
-    pub(crate) fn note_records(&self, span: &Span) {
+    pub(crate) fn note_records(self: &Arc<Self>, span: &Span) {
         let mut inbox = self.inbox.lock();
         inbox.records.push(span.clone());
-        if inbox.cutters.is_empty() {
+        if inbox.cutters.is_empty() || inbox.pace.is_put_off() {
             return;
         }
-        let cutters = inbox.take_cutters();
         drop(inbox);
-        wake_all(cutters);
+        // Later, since the flush of this request may put the round off.
+        let log = Arc::clone(self);
+        run_unless_postponed(move || log.wake_cutters_for_round());
+    }
+
+    fn wake_cutters_for_round(&self) {
+        let wakers = self.inbox.lock().take_cutters_for_round();
+        wake_all(wakers);
     }
 
     /// Notes that the records of a shard have changes that can wait.
@@ -344,7 +369,7 @@ impl JournalHandler<'_> {
             });
             for log in logs {
                 self.prune(&log, thread);
-                log.wake_cutters();
+                log.wake_cutters_for_round();
             }
         });
     }
@@ -398,7 +423,7 @@ pub(crate) fn note_range(routes: Router<'_>, thread: &mut ThreadState, note: &Ra
     for log in logs_in(routes, slice::from_ref(&note.span)) {
         let mut inbox = log.inbox.lock();
         inbox.add_range(note.space, note.lock, &note.span, note.change.clone());
-        thread.wakes.extend(inbox.take_cutters());
+        thread.wakes.extend(inbox.take_cutters_for_round());
     }
 }
 

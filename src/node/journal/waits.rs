@@ -58,6 +58,8 @@ enum Kind {
     Flush,
     /// A flush that others join until its round begins.
     SharedFlush,
+    /// The same, begun by a clean-up (`pace.rs`).
+    CleanUp,
 }
 
 /// The parts of a wait.
@@ -221,32 +223,52 @@ impl JournalHandler<'_> {
     /// caller checks that none of them has closed.
     ///
     /// Other callers may get the same result. It has one waker, and fails if any of their shards
-    /// closes.
+    /// closes. Unless it `is_awaited`, the flush waits a short time for the write of another one.
     #[inline]
     pub(crate) fn flush_shards<'s>(
         self,
         log: &Arc<Log>,
         spans: impl Iterator<Item = &'s Span>,
+        is_awaited: bool,
     ) -> Arc<Commit> {
         let wanted = spans.map(|span| Wanted::In(span.clone(), None));
         let mut inbox = log.inbox.lock();
         let next = inbox.rounds + 1;
-        // Its first caller has asked for the round, and has set the alarm.
+        // Its first caller has set the alarm.
         if let Some(last) = inbox.waits.back_mut()
-            && (last.kind, last.round) == (Kind::SharedFlush, next)
+            && matches!(last.kind, Kind::SharedFlush | Kind::CleanUp)
+            && last.round == next
             && let Some(commit) = last.commit.upgrade()
         {
             last.wanted.extend(wanted);
+            if is_awaited {
+                let wakers = inbox.add_caller();
+                drop(inbox);
+                if !wakers.is_empty() {
+                    wake_all(wakers);
+                }
+            }
             return commit;
         }
         drop(inbox);
-        self.begin_shared_flush(log, wanted.collect())
+        self.begin_shared_flush(log, wanted.collect(), is_awaited)
     }
 
-    fn begin_shared_flush(self, log: &Arc<Log>, wanted: Vec<Wanted>) -> Arc<Commit> {
+    fn begin_shared_flush(
+        self,
+        log: &Arc<Log>,
+        wanted: Vec<Wanted>,
+        is_awaited: bool,
+    ) -> Arc<Commit> {
         let _postponed = postpone();
+        let kind = if is_awaited {
+            Kind::SharedFlush
+        } else {
+            self.put_off(log);
+            Kind::CleanUp
+        };
         let by_log = ByLog(SmallVec::from_buf([(Arc::clone(log), wanted)]));
-        let (commit, logs) = self.enter(by_log, Timestamp::MAX, Kind::SharedFlush);
+        let (commit, logs) = self.enter(by_log, Timestamp::MAX, kind);
         self.follow_waits(logs);
         commit
     }
@@ -381,7 +403,10 @@ impl JournalHandler<'_> {
                 needs_alarm: inbox
                     .alarm
                     .is_none_or(|set| set <= since || inbox.waits.len() == 1),
-                cutters: inbox.take_cutters(),
+                cutters: match kind {
+                    Kind::CleanUp => inbox.take_cutters_for_round(),
+                    _ => inbox.add_caller(),
+                },
             };
             drop(inbox);
             logs.push((log, duties));
@@ -444,9 +469,10 @@ impl JournalHandler<'_> {
 
     /// Starts the timeout anew. A round may have many deltas, and a log that commits them has not
     /// stalled.
-    pub(super) fn note_commit(self, log: &Log) {
+    pub(super) fn note_commit(self, log: &Log, took: Duration) {
         let time = &self.engine.time;
         let mut inbox = log.inbox.lock();
+        inbox.pace.note_commit(took);
         inbox.committed_at = time.tick_of(time.now());
         inbox.is_stalled = false;
     }

@@ -30,6 +30,7 @@ pub(super) struct Draft {
     pub(super) reliances: SmallVec<[Reliance; 6]>,
     /// Each with the indexes of its reliances.
     flushes: SmallVec<[(Arc<Commit>, Range<usize>); 1]>,
+    is_awaited: bool,
 }
 
 impl Draft {
@@ -39,6 +40,7 @@ impl Draft {
             reply: Reply::pending(request.id),
             reliances: SmallVec::new(),
             flushes: SmallVec::new(),
+            is_awaited: request.op.is_awaited(),
         }
     }
 
@@ -55,7 +57,8 @@ impl Draft {
         for of_log in reliances.chunk_by(|one, next| serial(one) == serial(next)) {
             if let (Some(journals), Some((log, _))) = (engine.journals(), of_log[0].shard.logged())
             {
-                let flush = journals.flush_shards(log, of_log.iter().map(|own| &own.shard.span));
+                let spans = of_log.iter().map(|own| &own.shard.span);
+                let flush = journals.flush_shards(log, spans, self.is_awaited);
                 flushes.push((flush, first..first + of_log.len()));
             }
             first += of_log.len();

@@ -114,7 +114,9 @@ impl Serving<'_> {
                 let confirmed = piece.confirm_hold(engine, ttl);
                 self.judge_lease(piece, |this, horizon| Ok(this.found(&confirmed?, horizon)));
             }
-            Op::Commit | Op::Abort if item.names_hold && !address.lists(piece) => {
+            Op::Commit | Op::UnawaitedCommit | Op::Abort
+                if item.names_hold && !address.lists(piece) =>
+            {
                 self.judge_lease(piece, |this, horizon| {
                     Ok(this.changed(&address.leave_hold(piece, false)?, horizon))
                 });

@@ -61,11 +61,11 @@ impl BacklogProbe {
 }
 
 impl Telemetry {
-    /// Reports that the delta which was cut at that time is applied. A sample follows each cut.
+    /// Reports that a delta is applied, so long after its cut. A sample follows each cut.
     #[inline]
-    pub(in crate::node) fn committed(&self, cut_at: IfOn<Timestamp>, now: Timestamp) {
-        if let (Some(reporter), Some(&cut_at)) = (self.0.get(), cut_at.get()) {
-            reporter.note_commit(now.saturating_duration_since(cut_at));
+    pub(in crate::node) fn committed(&self, took: Duration) {
+        if let Some(reporter) = self.0.get() {
+            reporter.note_commit(took);
         }
     }
 }

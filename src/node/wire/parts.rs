@@ -64,6 +64,7 @@ impl Writer {
             }
             Op::Prepare => self.put([2]),
             Op::Commit => self.put([3]),
+            Op::UnawaitedCommit => self.put([6]),
             Op::Abort => self.put([4]),
             Op::Rollback(steps) => self.numbers([5, steps.start, steps.end]),
             Op::Search(search) => {
@@ -257,6 +258,7 @@ impl Reader<'_> {
             [1] => Op::Confirm(self.option(Self::time)?),
             [2] => Op::Prepare,
             [3] => Op::Commit,
+            [6] => Op::UnawaitedCommit,
             [4] => Op::Abort,
             [5] => Op::Rollback(self.number()?..self.number()?),
             [10] => Op::Search(Arc::new(self.search(routing)?)),

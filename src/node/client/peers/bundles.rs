@@ -19,6 +19,7 @@ use crate::types::{HolderId, Nanos, Timestamp};
 pub(crate) enum Shared {
     Confirm(Option<Duration>),
     Commit,
+    UnawaitedCommit,
     Abort,
     Rollback(u64, u64),
 }
@@ -28,6 +29,7 @@ impl Shared {
         match op {
             Op::Confirm(ttl) => Some(Self::Confirm(*ttl)),
             Op::Commit => Some(Self::Commit),
+            Op::UnawaitedCommit => Some(Self::UnawaitedCommit),
             Op::Abort => Some(Self::Abort),
             Op::Rollback(steps) => Some(Self::Rollback(steps.start, steps.end)),
             _ => None,
@@ -38,6 +40,7 @@ impl Shared {
         match self {
             Self::Confirm(ttl) => Op::Confirm(ttl),
             Self::Commit => Op::Commit,
+            Self::UnawaitedCommit => Op::UnawaitedCommit,
             Self::Abort => Op::Abort,
             Self::Rollback(first, end) => Op::Rollback(first..end),
         }

@@ -5,6 +5,10 @@
 //! same operations in the same order, so a replay of the stream gives that journal. All changes
 //! that come during one append make up the next delta.
 //!
+//! One append is under way at a time. After one with several callers, the writer *gathers*: it
+//! waits briefly for their next calls. Otherwise they would form two groups, each waiting for the
+//! append of the other, and the store would get twice the writes. A lone caller never waits for that.
+//!
 //! The writer has four states:
 //!
 //! 1. *Idle*, until the worker names a session.
@@ -35,11 +39,10 @@ use crate::types::Nanos;
 /// The pause before an append is retried. It doubles up to the worker's pause at rest.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
-/// A longer delta has woken many callers. The writer lingers for a quarter of its append, so that
-/// their next locks share the next one. Otherwise they form two groups, and each waits for the
-/// append of the other.
-const LARGE_DELTA: usize = 1 << 10;
-const LONGEST_LINGER: Duration = Duration::from_micros(300);
+/// The writer gathers callers for no longer than its last append took, and than this.
+const LONGEST_GATHERING: Duration = Duration::from_millis(2);
+/// A sleep takes longer than such an append.
+const SHORT_APPEND: Duration = Duration::from_micros(50);
 
 enum Task {
     End,
@@ -110,15 +113,26 @@ impl Writer {
                     let begin = Instant::now();
                     if self.store(shared, store, &mut stream, &change) {
                         let took = begin.elapsed();
+                        let callers = self.journal.log().active_callers();
                         self.journal.apply(&delta)?;
-                        if delta.len() > LARGE_DELTA {
-                            std::thread::sleep((took / 4).min(LONGEST_LINGER));
-                        }
+                        self.gather(callers, took);
                     } else {
                         in_flight = Some(delta);
                     }
                 }
             }
+        }
+    }
+
+    /// Waits until most of so many callers wait for the next delta, after an append of that time.
+    fn gather(&self, callers: usize, append: Duration) {
+        // The others may have gone to other members.
+        let expected = callers * 3 / 4;
+        if expected > 1 && append > SHORT_APPEND {
+            let log = self.journal.log();
+            let gathered = poll_fn(|context| log.poll_callers(expected, context));
+            let until = Instant::now() + append.min(LONGEST_GATHERING);
+            block_on(gathered, Some(until), None);
         }
     }
 
