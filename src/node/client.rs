@@ -59,9 +59,10 @@
 //! [`Host`] is called. `retries.rs` and `renewals.rs` have an exception each, and the drop of a
 //! holder takes the list of leases.
 
-mod background;
 mod caller;
+mod calls;
 mod chores;
+mod deadlines;
 mod deadlock;
 mod delivery;
 mod doubts;
@@ -71,11 +72,8 @@ mod keys;
 mod leases;
 mod locking;
 mod locks;
-mod packing;
-mod peers;
 mod renewals;
 mod retries;
-mod routes;
 mod seam;
 mod sessions;
 mod stamps;
@@ -87,28 +85,26 @@ mod waiting;
 mod watches;
 
 use std::fmt;
+use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use self::calls::Calls;
+pub(crate) use self::calls::{Identity, Whereabouts};
 use self::deadlock::BusyNodes;
-use self::delivery::Inboxes;
+use self::delivery::Delivery;
 use self::doubts::Doubts;
 use self::leases::Leases;
-use self::peers::Peers;
 use self::renewals::Schedule;
-use self::routes::Routes;
 use self::sessions::Sessions;
 pub(crate) use self::stamps::Stamps;
-pub(crate) use self::tasks::Running;
 use self::tasks::Tasks;
 use self::timers::Timers;
 use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
 use crate::node::telemetry::Telemetry;
-use crate::node::wire::Request;
 use crate::queue::SessionCore;
-use crate::routing::Span;
 use crate::sync::{Arc, AtomicBool, Mutex};
 use crate::types::{Timestamp, Victim};
 
@@ -116,21 +112,16 @@ use crate::types::{Timestamp, Victim};
 const LOCAL_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The node of a coordinator.
-pub(crate) trait Host: Send + Sync {
+pub(crate) trait Host: Whereabouts + Send + Sync {
     fn now(&self) -> Timestamp;
     /// Calls [`Coordinator::fire`] with that time, once it has come.
     fn set_alarm(&self, at: Timestamp);
-    /// Whether the shard at that position is on this node.
-    fn has_shard_at(&self, position: &[u8]) -> bool;
-    /// The leader of the log with that position, if this node has a replica of it.
-    fn leader_at(&self, position: &[u8]) -> Option<u64>;
 
-    /// Carries out a request on this node. The reply goes to [`Coordinator::receive`].
-    fn serve(&self, request: &Request<'_>);
+    /// Carries out a frame on this node. Its answers go to [`Coordinator::receive`].
+    fn serve(&self, frame: Vec<u8>);
 
-    /// Hands a request to the transport, for the node that serves the place. False without a
-    /// transport.
-    fn send(&self, place: Place, leader: Option<u64>, request: &Request<'_>) -> bool;
+    /// Hands a frame to the transport, for the node that serves the place.
+    fn send(&self, place: Place, leader: Option<u64>, frame: Vec<u8>);
 
     /// Ends a session of this node uncleanly, as if it had expired.
     fn fail_session(&self, session: &Arc<SessionCore>);
@@ -141,6 +132,7 @@ pub(crate) trait Host: Send + Sync {
 
 /// See the head of this file.
 pub(crate) struct Coordinator {
+    me: Weak<Self>,
     host: Box<dyn Host>,
     /// Distinguishes this node from all others, also from an earlier one at the same address.
     pub(crate) origin: u64,
@@ -158,11 +150,8 @@ pub(crate) struct Coordinator {
     /// Set before the tasks and timers are dropped. A new one is listed, *then* reads this.
     is_closed: AtomicBool,
     tasks: Mutex<Tasks>,
-    background: Mutex<background::Background>,
     timers: Mutex<Timers>,
-    inboxes: Mutex<Inboxes>,
-    routes: Mutex<Routes>,
-    peers: Mutex<Peers>,
+    delivery: Mutex<Delivery>,
     leases: Mutex<Leases>,
     doubts: Mutex<Doubts>,
     sessions: Mutex<Sessions>,
@@ -173,14 +162,17 @@ pub(crate) struct Coordinator {
 impl Coordinator {
     pub(crate) fn new(
         host: Box<dyn Host>,
-        origin: u64,
+        identity: Identity,
         (tick, drift): (Duration, Drift),
         max_wait: Duration,
         victim: Victim,
         stamps: Arc<Stamps>,
         telemetry: Telemetry,
-    ) -> Self {
-        Self {
+    ) -> Arc<Self> {
+        let origin = identity.origin;
+        let calls = Calls::new(identity, drift, LOCAL_CALL_TIMEOUT);
+        Arc::new_cyclic(|me| Self {
+            me: Weak::clone(me),
             host,
             origin,
             tick,
@@ -192,18 +184,15 @@ impl Coordinator {
             call_timeout: AtomicU64::new(nanos(LOCAL_CALL_TIMEOUT).0),
             count: AtomicU64::new(1),
             tasks: Mutex::default(),
-            background: Mutex::default(),
             timers: Mutex::default(),
-            inboxes: Mutex::default(),
-            routes: Mutex::default(),
-            peers: Mutex::default(),
+            delivery: Mutex::new(Delivery::new(calls)),
             is_closed: AtomicBool::new(false),
             leases: Mutex::default(),
             doubts: Mutex::default(),
             sessions: Mutex::default(),
             schedule: Mutex::default(),
             telemetry,
-        }
+        })
     }
 
     /// A number that this node uses once.
@@ -215,9 +204,16 @@ impl Coordinator {
         self.host.now()
     }
 
-    /// The spans that replies have named, each with the origin of its node.
-    pub(crate) fn known_places(&self) -> Vec<(Span, u64)> {
-        self.routes.lock().nodes.to_vec()
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
+    /// Does what is due. The alarm for that time has gone off.
+    pub(crate) fn fire(self: &Arc<Self>, alarm: Timestamp) {
+        let now = self.now().max(alarm);
+        self.fire_calls(alarm, now);
+        self.fire_schedule(now);
+        self.fire_timers(alarm, now);
     }
 
     /// How long a caller waits for an answer.
@@ -225,15 +221,16 @@ impl Coordinator {
         Duration::from_nanos(self.call_timeout.load(Ordering::Relaxed))
     }
 
-    /// Takes that of the node's transport, if it has one.
-    pub(crate) fn set_call_timeout(&self, call_timeout: Option<Duration>) {
-        let call_timeout = nanos(call_timeout.unwrap_or(LOCAL_CALL_TIMEOUT));
-        self.call_timeout.store(call_timeout.0, Ordering::Relaxed);
+    fn set_call_timeout(&self, call_timeout: Duration) {
+        (self.call_timeout).store(nanos(call_timeout).0, Ordering::Relaxed);
     }
 
     /// Drops all background work, and fails the calls that wait. The node was dropped.
     pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
         self.close_tasks();
+        self.close_calls();
+        self.close_timers();
         self.host.close();
         let sessions = std::mem::take(&mut *self.sessions.lock());
         let leases = std::mem::take(&mut *self.leases.lock());

@@ -4,13 +4,15 @@
 //! | file | job |
 //! |---|---|
 //! | this file | the node as the host of its coordinator |
-//! | `jobs.rs`, `limit.rs` | requests whose replies have to wait, and their retries; their limit |
+//! | `service.rs` | carries out frames, and sends the answers |
+//! | `link.rs`, `outbox.rs` | the state of one coordinator's link; its replies on their way |
+//! | `task.rs`, `limit.rs` | a request that waits; the limit of those that have no reply yet |
 //! | `serve.rs` | takes a request to the evaluator of each shard |
 //! | `grants.rs` | requests for locks |
 //! | `leases.rs`, `sessions.rs` | calls for a key or a lease; those for a session |
 //! | `watches.rs` | requests that wait for a loss, or for another holder |
-//! | `draft.rs`, `flushes.rs` | verdicts that wait for their journals; the jobs of each flush |
-//! | `routes.rs` | what a reply says about the places of shards |
+//! | `draft.rs`, `flushes.rs` | verdicts that wait for their journals; the queue of each flush |
+//! | `routes.rs` | what an answer says about the places of shards |
 //! | `waiting.rs`, `waits.rs` | requests that wait; their turns, and where holders wait |
 //! | `rejoin_windows.rs` | the order of waiters that come back after a move |
 //! | `placeholders.rs` | the places of ranges that wait across shards |
@@ -22,16 +24,19 @@ mod draft;
 mod flushes;
 mod grants;
 mod graph;
-mod jobs;
 mod leases;
 mod limit;
+mod link;
 mod names;
+mod outbox;
 mod placeholders;
 mod proofs;
 mod rejoin_windows;
 mod routes;
 mod serve;
+mod service;
 mod sessions;
+mod task;
 mod waiting;
 mod waits;
 mod watches;
@@ -39,22 +44,25 @@ mod watches;
 use std::sync::Weak;
 use std::time::Duration;
 
-use self::jobs::Jobs;
+use self::flushes::Flushes;
+use self::limit::Limit;
+pub(super) use self::link::{Outlet, Stream};
 use self::names::Names;
 use self::placeholders::Placeholders;
 use self::proofs::Proofs;
 use self::rejoin_windows::RejoinWindows;
+use self::service::Links;
 use self::waits::Waits;
 use super::Routing;
-use super::client::{Coordinator, Host, Stamps};
+use super::client::{Coordinator, Host, Identity, Stamps, Whereabouts};
 use super::holder_records::Holders;
 use super::log::Directory;
-use super::wire::{Reply, Request, RequestId, format};
+use super::wire::link::{Message, read};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::queue::SessionCore;
-use crate::sync::wake::{catch_panic, run_unless_postponed};
-use crate::sync::{Arc, Mutex};
+use crate::sync::wake::catch_panic;
+use crate::sync::{Arc, AtomicBool, Mutex};
 use crate::types::{HolderId, Key, Nanos, Timestamp, Victim};
 
 /// See the head of this file.
@@ -64,10 +72,14 @@ pub(super) struct Server {
     logs: Arc<Directory>,
     routing: Routing,
     pub(super) fingerprint: u128,
-    /// The label of this node, unless that is the default.
-    label: Option<String>,
+    /// The way of the answers to this node's own coordinator.
+    own_stream: Stream,
     names: Mutex<Names>,
-    jobs: Jobs,
+    links: Mutex<Links>,
+    flushes: Flushes,
+    limit: Limit,
+    /// A sweep clears it, *then* reads the limit. A call adds to that, *then* sets it.
+    has_sweep: AtomicBool,
     waits: Mutex<Waits>,
     placeholders: Placeholders,
     rejoin_windows: RejoinWindows,
@@ -84,12 +96,13 @@ impl Server {
         (routing, fingerprint): (Routing, u128),
         label: Option<String>,
         max_wait: Duration,
-        max_jobs: usize,
+        max_pending: usize,
     ) -> Arc<Self> {
         let stamps = Arc::new(Stamps::default());
         if !engine.time.is_simulated() {
             stamps.set_to_time_of_day(engine.time.precise_now());
         }
+        let weak = engine.weak_share();
         let server = Arc::new(Self {
             engine: engine.weak_share(),
             holders: Arc::clone(holders),
@@ -97,8 +110,18 @@ impl Server {
             routing,
             fingerprint,
             names: Mutex::new(Names::new(engine.origin, label.as_deref())),
-            label,
-            jobs: Jobs::new(max_jobs),
+            own_stream: Arc::new(move |answer| {
+                if let Some(engine) = weak.upgrade()
+                    && let Ok(Some(Message::Answer(answer))) = read(fingerprint, routing, &answer)
+                    && let Some(coordinator) = engine.any_coordinator()
+                {
+                    coordinator.receive(&answer);
+                }
+            }),
+            links: Mutex::default(),
+            flushes: Flushes::default(),
+            limit: Limit::new(max_pending),
+            has_sweep: AtomicBool::new(false),
             waits: Mutex::default(),
             placeholders: Placeholders::default(),
             rejoin_windows: RejoinWindows::default(),
@@ -106,33 +129,24 @@ impl Server {
             stamps: Arc::clone(&stamps),
         });
         let host = Box::new(Arc::clone(&server));
-        let origin = engine.origin;
+        let identity = Identity {
+            origin: engine.origin,
+            fingerprint,
+            label,
+        };
         let victim = engine.detector.rule_for(Victim::default());
-        let coordinator = Arc::new(Coordinator::new(
+        let coordinator = Coordinator::new(
             host,
-            origin,
+            identity,
             (engine.time.tick(), engine.node().routes.drift),
             max_wait,
             victim,
             stamps,
             engine.telemetry().clone(),
-        ));
+        );
         let is_first = engine.node_state().coordinator.set(coordinator).is_ok();
         debug_assert!(is_first, "a node has one coordinator");
         server
-    }
-
-    /// Notes the label of the request's coordinator at their first contact, and now and then
-    /// afterwards, so that it is not forgotten.
-    #[inline]
-    fn note_client(&self, engine: &Engine, request: &Request<'_>) {
-        let RequestId { origin, call, .. } = request.id;
-        if request.expected != Some(engine.origin)
-            || call.is_multiple_of(61)
-            || request.op.renewal().is_some()
-        {
-            self.names.lock().note_client(origin, request.label);
-        }
     }
 
     /// The label of the coordinator that has made the id, if this node has heard of that.
@@ -146,6 +160,24 @@ impl Server {
     }
 }
 
+/// Runs the job at the first tick that does not begin before that time.
+fn set_alarm(engine: &Engine, at: Timestamp, job: impl FnOnce(&Engine) + Send + 'static) {
+    let tick = engine.time.tick_of(at.saturating_minus(Nanos(1))) + 1;
+    if tick < engine.time.last_tick() {
+        engine.expiry().alarm(tick, job);
+    }
+}
+
+impl Whereabouts for Arc<Server> {
+    fn has_shard_at(&self, position: &[u8]) -> bool {
+        self.holders.generation() > 0 && self.holders.directory().find(position).is_some()
+    }
+
+    fn leader_at(&self, position: &[u8]) -> Option<u64> {
+        self.logs.leader_at(position)
+    }
+}
+
 impl Host for Arc<Server> {
     fn now(&self) -> Timestamp {
         self.engine
@@ -154,12 +186,8 @@ impl Host for Arc<Server> {
     }
 
     fn set_alarm(&self, at: Timestamp) {
-        let Some(engine) = self.engine.upgrade() else {
-            return;
-        };
-        let tick = engine.time.tick_of(at.saturating_minus(Nanos(1))) + 1;
-        if tick < engine.time.last_tick() {
-            engine.expiry().alarm(tick, move |engine| {
+        if let Some(engine) = self.engine.upgrade() {
+            set_alarm(&engine, at, move |engine| {
                 if let Some(coordinator) = engine.any_coordinator() {
                     coordinator.fire(at);
                 }
@@ -167,33 +195,19 @@ impl Host for Arc<Server> {
         }
     }
 
-    fn has_shard_at(&self, position: &[u8]) -> bool {
-        self.holders.generation() > 0 && self.holders.directory().find(position).is_some()
-    }
-
-    fn leader_at(&self, position: &[u8]) -> Option<u64> {
-        self.logs.leader_at(position)
-    }
-
-    fn serve(&self, request: &Request<'_>) {
+    fn serve(&self, frame: Vec<u8>) {
         if let Some(engine) = self.engine.upgrade()
-            && let Some(coordinator) = engine.any_coordinator()
+            && let Ok(Some(Message::Frame(frame))) = read(self.fingerprint, self.routing, &frame)
         {
-            let coordinator = Arc::clone(coordinator);
-            self.receive(&engine, request, move |_, reply| {
-                coordinator.receive(std::mem::replace(reply, Reply::pending(reply.id)));
-            });
+            let outlet = Outlet::Stream(Arc::clone(&self.own_stream));
+            self.receive(&engine, &frame, Some(outlet));
         }
     }
 
-    fn send(&self, place: Place, leader: Option<u64>, request: &Request<'_>) -> bool {
-        let Some(transport) = self.engine.upgrade().and_then(|engine| engine.transport()) else {
-            return false;
-        };
-        let label = self.label.as_deref();
-        let bytes = format::write_request(self.fingerprint, request, label);
-        run_unless_postponed(move || catch_panic(|| transport.send(place, leader, bytes)));
-        true
+    fn send(&self, place: Place, leader: Option<u64>, frame: Vec<u8>) {
+        if let Some(transport) = self.engine.upgrade().and_then(|engine| engine.transport()) {
+            catch_panic(|| transport.send(place, leader, frame));
+        }
     }
 
     fn fail_session(&self, session: &Arc<SessionCore>) {
@@ -203,7 +217,8 @@ impl Host for Arc<Server> {
     }
 
     fn close(&self) {
-        self.jobs.clear();
+        self.close_links();
+        self.flushes.clear();
         self.proofs.clear();
     }
 }

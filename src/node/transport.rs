@@ -5,7 +5,11 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
-use super::wire::{Reply, Serve, format, frame};
+use super::server::Outlet;
+#[cfg(feature = "network")]
+use super::server::Stream;
+use super::wire::frame;
+use super::wire::link::{self, Answer, Message};
 use super::{Node, Routing, ShardError, Span, inspect};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
@@ -144,24 +148,36 @@ impl Sender {
 
     /// See [`Forwarded::answer`].
     pub(super) fn answer(&self, bytes: &[u8]) -> Result<(), ShardError> {
-        let Self {
-            engine,
-            fingerprint,
-            routing,
-        } = self;
-        let mut is_request = false;
-        match engine.upgrade() {
-            Some(engine) => {
-                _ = dispatch(&engine, None, *fingerprint, *routing, bytes, &mut |_| {
-                    is_request = true;
-                })?;
+        let message = link::read(self.fingerprint, self.routing, bytes)?;
+        match (message, self.engine.upgrade()) {
+            (Some(Message::Frame(_)), _) => return Err(frame::UNKNOWN),
+            (Some(Message::Answer(answer)), Some(engine)) => take_answer(&engine, &answer),
+            (None, Some(engine)) => {
+                take_other(&engine, None, (self.fingerprint, self.routing), bytes)?;
             }
-            None => _ = format::read(*fingerprint, *routing, bytes, &mut |_| (), &drop)?,
-        }
-        if is_request {
-            return Err(frame::UNKNOWN);
+            (_, None) => {}
         }
         Ok(())
+    }
+
+    /// Sends the frames for which [`Node::send_when`] has woken the caller.
+    #[cfg(feature = "network")]
+    pub(super) fn flush(&self) {
+        if let Some(engine) = self.engine.upgrade()
+            && let Some(coordinator) = engine.any_coordinator()
+        {
+            coordinator.flush();
+        }
+    }
+
+    /// Says that the node with that origin has a new connection, so it may have missed frames.
+    #[cfg(feature = "network")]
+    pub(super) fn reconnected(&self, origin: u64) {
+        if let Some(engine) = self.engine.upgrade()
+            && let Some(coordinator) = engine.any_coordinator()
+        {
+            coordinator.reconnect(origin);
+        }
     }
 }
 
@@ -192,10 +208,11 @@ impl Engine {
 
     /// Without a transport, the calls that are pending are given up.
     fn set_transport(&self, transport: Option<Transport>) {
-        if let Some(coordinator) = self.any_coordinator() {
-            coordinator.set_call_timeout(transport.as_ref().map(|own| own.call_timeout));
-        }
+        let call_timeout = transport.as_ref().map(|own| own.call_timeout);
         self.node_state().replace_transport(transport);
+        if let Some(coordinator) = self.any_coordinator() {
+            coordinator.set_transport(call_timeout);
+        }
     }
 }
 
@@ -259,21 +276,12 @@ impl Node {
     /// [`OtherProtocol`](ShardError::OtherProtocol) if they are of another version.
     pub fn receive(&self, bytes: &[u8]) -> Result<Option<Vec<u8>>, ShardError> {
         let engine = self.locks.engine();
-        let mut reply = None;
-        let answer = dispatch(
-            engine,
-            Some(self),
-            self.fingerprint,
-            self.routing,
-            bytes,
-            &mut |request| {
-                reply = Some(format::write_reply(
-                    self.fingerprint,
-                    &self.server.poll(engine, request),
-                ));
-            },
-        )?;
-        Ok(answer.or(reply))
+        match link::read(self.fingerprint, self.routing, bytes)? {
+            Some(Message::Frame(frame)) => return Ok(self.server.receive(engine, &frame, None)),
+            Some(Message::Answer(answer)) => take_answer(engine, &answer),
+            None => return take_other(engine, Some(self), (self.fingerprint, self.routing), bytes),
+        }
+        Ok(None)
     }
 
     /// Like [`receive`](Self::receive), but hands the answer to `reply` when it is there: at once,
@@ -294,33 +302,31 @@ impl Node {
         bytes: &[u8],
         reply: impl FnOnce(Vec<u8>) + Send + 'static,
     ) -> Result<(), ShardError> {
-        let fingerprint = self.fingerprint;
-        let engine = self.locks.engine();
-        let mut reply = Some(reply);
-        let answer = dispatch(
-            engine,
-            Some(self),
-            fingerprint,
-            self.routing,
-            bytes,
-            &mut |request| {
-                if let Some(reply) = reply.take() {
-                    self.server.receive(engine, request, move |server, answer| {
-                        reply(format::write_reply(server.fingerprint, answer));
-                    });
-                }
-            },
-        )?;
-        if let Some(answer) = answer
-            && let Some(reply) = reply
-        {
-            reply(answer);
-        }
-        Ok(())
+        self.receive_at(bytes, Outlet::Once(Box::new(reply)))
+            .map(drop)
     }
 }
 
 impl Node {
+    /// Returns the origin of the coordinator, if the message is a frame.
+    fn receive_at(&self, bytes: &[u8], outlet: Outlet) -> Result<Option<u64>, ShardError> {
+        let engine = self.locks.engine();
+        match link::read(self.fingerprint, self.routing, bytes)? {
+            Some(Message::Frame(frame)) => {
+                self.server.receive(engine, &frame, Some(outlet));
+                return Ok(Some(frame.head.origin));
+            }
+            Some(Message::Answer(answer)) => take_answer(engine, &answer),
+            None => {
+                let cluster = (self.fingerprint, self.routing);
+                if let Some(answer) = take_other(engine, Some(self), cluster, bytes)? {
+                    outlet.send(answer);
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// Whether a drop, rollback, release or abort of this node that began by that time still waits
     /// for its answer. That may last for minutes, so give a wait for it a limit.
     pub(crate) fn has_clean_ups_begun_by(&self, time: Timestamp) -> bool {
@@ -328,13 +334,32 @@ impl Node {
         let coordinator = engine.any_coordinator();
         coordinator.is_some_and(|coordinator| coordinator.has_clean_ups_begun_by(time))
     }
+
+    /// Fails this node's waits for locks with `Closed`, and later ones until its transport changes.
+    /// Their requests are given up as clean-ups.
+    pub(crate) fn withdraw_waits(&self) {
+        if let Some(coordinator) = self.locks.engine().any_coordinator() {
+            coordinator.withdraw_waits();
+        }
+    }
+
+    /// Makes the present transport fetch the frames, by [`Sender::flush`]. The node calls `wake`
+    /// once when it has some, outside all locks. Requests that come until then share them.
+    #[cfg(feature = "network")]
+    pub(super) fn send_when(&self, wake: impl Fn() + Send + Sync + 'static) {
+        if let Some(coordinator) = self.locks.engine().any_coordinator() {
+            coordinator.send_when(Arc::new(wake));
+        }
+    }
 }
 
 /// A connection of the network to this node. Its drop ends the waits that came over it.
 #[cfg(feature = "network")]
 pub(super) struct Connection {
     node: Node,
-    send: Arc<dyn Fn(Vec<u8>) + Send + Sync>,
+    stream: Stream,
+    /// That of the coordinator at its other end.
+    origin: Option<u64>,
 }
 
 #[cfg(feature = "network")]
@@ -343,47 +368,57 @@ impl Connection {
     pub(super) fn new(node: &Node, send: impl Fn(Vec<u8>) + Send + Sync + 'static) -> Self {
         Self {
             node: node.clone(),
-            send: Arc::new(send),
+            stream: Arc::new(send),
+            origin: None,
         }
     }
 
-    /// Like [`Node::receive_with`], for the messages of one read.
+    /// Like [`Node::receive_with`], for the messages of one read. They share their commits.
     pub(super) fn receive<'m>(
         &mut self,
         messages: impl IntoIterator<Item = &'m [u8]>,
     ) -> Result<(), ShardError> {
+        let _postponed = crate::sync::wake::postpone();
         let mut result = Ok(());
         for bytes in messages {
-            let send = Arc::clone(&self.send);
-            result = result.and(self.node.receive_with(bytes, move |answer| send(answer)));
+            let outlet = Outlet::Stream(Arc::clone(&self.stream));
+            match self.node.receive_at(bytes, outlet) {
+                Ok(origin) => self.origin = origin.or(self.origin),
+                Err(error) => result = Err(error),
+            }
         }
         result
     }
 }
 
-/// Takes a message. A coordinator's request goes to `serve`. Returns the answer of the `node` to
-/// an inspection.
-fn dispatch(
+#[cfg(feature = "network")]
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if let Some(origin) = self.origin {
+            let engine = self.node.locks.engine();
+            self.node.server.disconnect(engine, origin, &self.stream);
+        }
+    }
+}
+
+fn take_answer(engine: &Engine, answer: &Answer) {
+    if let Some((_, routes)) = &answer.head.routes {
+        engine.table.note_wish_for_names(routes.wants_names);
+    }
+    if let Some(coordinator) = engine.any_coordinator() {
+        coordinator.receive(answer);
+    }
+}
+
+/// Takes a message that is none of a link. Returns the answer of the `node` to an inspection.
+fn take_other(
     engine: &Engine,
     node: Option<&Node>,
-    fingerprint: u128,
-    routing: Routing,
+    cluster: (u128, Routing),
     bytes: &[u8],
-    serve: Serve<'_>,
 ) -> Result<Option<Vec<u8>>, ShardError> {
-    let take = |reply: Reply| {
-        if let (Some(_), Some(routes)) = (reply.node, &reply.routes) {
-            engine.table.note_wish_for_names(routes.wants_names);
-        }
-        if let Some(coordinator) = engine.any_coordinator() {
-            coordinator.receive(reply);
-        }
-    };
-    if format::read(fingerprint, routing, bytes, serve, &take)? {
-        return Ok(None);
-    }
     if inspect::is_message(bytes) {
-        return inspect::receive(engine, node, (fingerprint, routing), bytes);
+        return inspect::receive(engine, node, cluster, bytes);
     }
     // Earlier protocols had these calls of guards.
     if bytes.starts_with(b"tenureFW") {

@@ -1,4 +1,5 @@
-//! The requests of a coordinator, and their replies. `wire/format.rs` has their bytes.
+//! The requests of a coordinator, and their replies. `wire/format.rs` has their bytes, and
+//! `wire/link.rs` the messages that carry them.
 //!
 //! A request is one operation for many *items*, each a lock of some holder. Its receiver carries it
 //! out for the items that it serves, and gives a *verdict* on each.
@@ -10,6 +11,7 @@
 pub(super) mod format;
 pub(super) mod frame;
 pub(super) mod leases;
+pub(super) mod link;
 pub(super) mod parts;
 pub(super) mod waits;
 
@@ -230,6 +232,14 @@ impl Op {
         }
     }
 
+    /// Whether it only waits for an event, and is in the way of nothing.
+    pub(crate) fn is_watch(&self) -> bool {
+        match self {
+            Self::Lease(op) => op.is_watch(),
+            other => matches!(other, Self::Watch),
+        }
+    }
+
     /// The TTL of a heartbeat.
     pub(crate) fn renewal(&self) -> Option<Duration> {
         match *self {
@@ -239,25 +249,26 @@ impl Op {
     }
 }
 
-/// Names a request. A retry has the same name and the same content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// Names a request of a coordinator. A copy has the same name and the same content.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RequestName {
+    /// Where its coordinator finds it.
+    pub(crate) slot: u32,
+    /// Later requests have higher ones.
+    pub(crate) serial: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RequestId {
     pub(crate) origin: u64,
-    pub(crate) call: u64,
-    pub(crate) number: u64,
+    pub(crate) name: RequestName,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request<'r> {
     pub(crate) id: RequestId,
-    /// The origin of the node that the sender expects. Any other one says what it serves.
+    /// The origin of the node for which it was made, unless it has been sent elsewhere since.
     pub(crate) expected: Option<u64>,
-    /// The sender is not sure who leads the log of its first lock.
-    pub(crate) asks_leader: bool,
-    /// It is not the first copy.
-    pub(crate) is_retry: bool,
-    /// In a request that was read: the label of its sender, unless that is the default.
-    pub(crate) label: Option<&'r str>,
     pub(crate) op: &'r Op,
     /// Only a request for one holder has these.
     pub(crate) earlier: Option<&'r Earlier>,
@@ -274,24 +285,14 @@ impl Request<'_> {
     }
 }
 
-/// Takes a request that was read. It lives on the stack of its reader.
-pub(crate) type Serve<'s> = &'s mut dyn FnMut(&Request<'_>);
-
 pub(crate) type Verdicts = SmallVec<[Verdict; 1]>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
-    pub(crate) id: RequestId,
-    /// The origin of the node that replies. `None` stands for the expected one.
-    pub(crate) node: Option<u64>,
-    pub(crate) routes: Option<Box<Routes>>,
-    /// It answers a copy that was not the first, so its time is no round trip.
-    pub(crate) is_for_retry: bool,
-    /// For about so long, the node has kept that copy. The rest of the round trip was on the way.
-    pub(crate) held_millis: u32,
+    pub(crate) name: RequestName,
     /// Set while the request waits.
     pub(crate) queued: Option<Box<Queued>>,
-    /// One for each item or summary, or none while the request is under way.
+    /// One for each item or summary, or none in the acknowledgement of a wait.
     pub(crate) verdicts: Verdicts,
 }
 
@@ -301,32 +302,16 @@ pub(crate) struct Routes {
     pub(crate) serves: Vec<Span>,
     /// Some spans with the leaders of their logs, as far as that node knows.
     pub(crate) leaders: Vec<(Span, u64)>,
-    /// It keeps the names of keys. Only a reply that names its node says so.
+    /// It keeps the names of keys.
     pub(crate) wants_names: bool,
 }
 
 impl Reply {
+    /// One without verdicts.
     #[inline]
-    pub(crate) fn held(&self) -> Nanos {
-        Nanos(u64::from(self.held_millis) * 1_000_000)
-    }
-
-    /// A short time is not worth its bytes.
-    #[inline]
-    pub(crate) fn set_held(&mut self, time: Nanos) {
-        if time >= Nanos(10_000_000) {
-            self.held_millis = u32::try_from(time.0 / 1_000_000).unwrap_or(u32::MAX);
-        }
-    }
-
-    /// The reply to a request that is under way.
-    pub(crate) fn pending(id: RequestId) -> Self {
+    pub(crate) fn pending(name: RequestName) -> Self {
         Self {
-            id,
-            node: None,
-            routes: None,
-            is_for_retry: false,
-            held_millis: 0,
+            name,
             queued: None,
             verdicts: Verdicts::new(),
         }

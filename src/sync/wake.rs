@@ -123,8 +123,9 @@ pub(crate) fn has_postponed() -> bool {
     any == Ok(true)
 }
 
+/// Whether this thread postpones the user's code.
 #[inline]
-fn postpones() -> bool {
+pub(crate) fn postpones() -> bool {
     DELAY
         .try_with(Cell::get)
         .is_ok_and(|delay| delay != Delay::Off)

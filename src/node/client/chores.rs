@@ -1,6 +1,6 @@
 //! The renewals and checks that are due for one holder.
 
-use super::delivery::Outcome;
+use super::calls::Outcome;
 use crate::clock::limits::Drift;
 use crate::types::{Nanos, Timestamp};
 

@@ -42,7 +42,8 @@ use std::time::Duration;
 
 use self::graph::{Known, Member, Remedy};
 use super::Coordinator;
-use super::delivery::{Call, Outcome};
+use super::calls::Outcome;
+use super::delivery::Call;
 use super::holder::Holder;
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::engine::ticks::nanos;
@@ -108,8 +109,6 @@ impl Coordinator {
 
     fn note_busy(&self, nodes: Vec<(u64, Place)>) {
         let now = self.now();
-        let origins: Vec<_> = nodes.iter().map(|&(node, _)| node).collect();
-        self.note_chain(&origins, now);
         let mut busy = self.busy.lock();
         for (node, place) in nodes {
             busy.retain(|&(own, ..)| own != node);

@@ -1,208 +1,315 @@
-//! A *call*: one operation for some items, in one request for each node, until each has its result.
+//! Connects the plain data of `calls.rs` to threads: its lock, its alarm, the future of a call, and
+//! the sequels of calls in the background.
 //!
-//! Items whose node is unknown travel together, to the node of one of them. Its reply says what it
-//! serves, and the others go on.
+//! Each change of the calls is followed by its effects, outside of the lock. A future leaves its
+//! waker under that lock, so the end of its call either is found by it, or finds the waker.
 //!
-//! | file | job |
-//! |---|---|
-//! | this file | a call from its beginning to its end |
-//! | `sending.rs` | when and where the next copy of a request goes |
-//! | `inbox.rs` | takes replies to their calls, and wakes those |
-//! | `replies.rs` | what a reply means for its request |
-//! | `outcomes.rs` | adds up the verdicts on each item |
-//!
-//! | a request gets | then |
-//! |---|---|
-//! | no reply | it is retried if `peers.rs` agrees, to the node of another of its items |
-//! | an acknowledgement | it waits in a queue; the next copy goes at once, to get the grant |
-//! | a reply without verdicts | it is under way there; the retry fetches its verdicts |
-//! | `Done` | the item has its result, or the rest of its range goes on |
-//! | only `Elsewhere` | it is retried: at once if the reply names another leader |
-//! | `Elsewhere`, `Later` | the item goes into a new request; after a pause, if none was done |
-//! | these for a summary | its items go into new requests, each by its name |
-//!
-//! A request that waits for a lock is never replaced, so that it keeps its place in the queue.
-//! Neither is one that has reached a wrong node: an earlier copy may be under way on the right one.
+//! A frame leaves at once, unless the network has asked to be woken for it. Its task then takes all
+//! requests that have come meanwhile. The requests of sequels that run together share frames too.
 
-mod inbox;
-mod outcomes;
-mod replies;
-mod sending;
-
-use std::borrow::Cow;
 use std::mem;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use smallvec::SmallVec;
-
-pub(super) use self::inbox::Inboxes;
-use self::inbox::Replies;
-pub(crate) use self::outcomes::Outcome;
-use super::packing::{Batch, Form};
-use super::peers::{RequestName, Unawaited};
+use super::calls::{Address, Awaiter, CallId, Calls, Effects, Moment, Order, Outcome, Sequel};
 use super::timers::Timer;
-use super::{Coordinator, NEVER};
-use crate::engine::ticks::nanos;
+use super::{Coordinator, LOCAL_CALL_TIMEOUT, NEVER};
 use crate::error::AcquireError;
+use crate::node::wire::leases::LeaseOp;
+use crate::node::wire::link::Answer;
 use crate::node::wire::waits::Queued;
-use crate::node::wire::{Earlier, Found, Item, Op};
-use crate::sync::Arc;
-use crate::types::{Nanos, Timestamp};
+use crate::node::wire::{Earlier, Item, Op};
+use crate::routing::Span;
+use crate::sync::wake::{catch_panic, postpone, postpones, run_unless_postponed, wake_all};
+use crate::sync::{Arc, Mutex, MutexGuard};
+use crate::types::Timestamp;
 
-/// A holder that asks for further locks. On a node where it has none, they are *new work*.
+/// Tells a transport that it has frames to [fetch](Coordinator::flush).
+pub(in crate::node) type WakeSender = Arc<dyn Fn() + Send + Sync>;
+
+/// The calls, and what their effects need.
+pub(super) struct Delivery {
+    calls: Calls,
+    wake_sender: Option<WakeSender>,
+    /// The sender was woken, and has not flushed yet.
+    is_woken: bool,
+    /// The earliest one that is set.
+    alarm: Timestamp,
+    /// The lists of sequels that have not run to their end. One may begin a further clean-up.
+    unfinished: usize,
+}
+
+impl Delivery {
+    pub(super) fn new(calls: Calls) -> Self {
+        Self {
+            calls,
+            wake_sender: None,
+            is_woken: false,
+            alarm: NEVER,
+            unfinished: 0,
+        }
+    }
+}
+
+/// A holder that asks for further locks.
 pub(super) trait Newcomer: Sync {
-    fn has_lock_on(&self, node: Option<u64>) -> bool;
+    /// Without locks, its request is *new work*, which needs a credit.
+    fn has_locks(&self) -> bool;
 
     /// Gives up the steps of these items, which are its newest, and which no node has seen.
     fn forget_unsent(&self, items: &[Item]);
 }
 
-/// What has become of the last copy of a request.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Unsent,
-    Unanswered,
-    UnderWay,
-    /// It has joined a queue. The node will keep the next copy, and that is no silence.
-    Queued,
-    /// Its node can't answer for the shard now.
-    Deferred,
-    /// It has reached a node without its shards.
-    Misrouted,
-    /// And that node has named another leader.
-    Redirected,
+type Ended = Vec<(Sequel, Vec<Item>, Vec<Outcome>)>;
+
+/// Runs sequels as a waker. So a chain of calls that are answered at once takes no more stack than
+/// one of them.
+struct Sequels {
+    coordinator: Arc<Coordinator>,
+    ended: Mutex<Ended>,
 }
 
-/// Where a request stands in the window of its peer.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Admission {
-    Outside,
-    Waiting,
-    InSlot,
-}
-
-/// A request without its verdicts.
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-struct Open {
-    number: u64,
-    batch: Batch,
-    stage: Stage,
-    /// When its first copy and its last one were sent.
-    sent: Timestamp,
-    last_sent: Timestamp,
-    due: Timestamp,
-    /// How often it was sent.
-    copies: u32,
-    /// The copies since a node has last turned it away. Each doubles the wait for a reply.
-    doublings: u32,
-    /// How often its items were sent in vain. This chooses the one that it is addressed to.
-    failures: u32,
-    /// The failures since a node has last named another leader.
-    doubts: u32,
-    /// How often it was turned away since it was last under way.
-    bounces: u32,
-    /// The node that its last copy was meant for, and the leader that the transport was told.
-    peer: Option<u64>,
-    leader: Option<u64>,
-    admission: Admission,
-    /// A node has said that it is under way, and none has turned it away since.
-    is_acknowledged: bool,
-    /// Its first copy has arrived, and it has waited for no lock. So its time is a round trip.
-    is_timed: bool,
-    /// Its last copy has followed a redirection without a pause.
-    has_followed: bool,
-    /// Its node keeps a copy until the grant, so the retries only keep it in the queue.
-    is_told: bool,
-}
-
-/// Resolves to the outcome of each item. Dropping it ends the retries.
-pub(super) struct Call<'c> {
-    coordinator: &'c Coordinator,
-    number: u64,
-    op: Op,
-    earlier: Option<Arc<Earlier>>,
-    /// Those of the caller, and then the further pieces of their ranges.
-    items: Cow<'c, [Item]>,
-    /// For each further piece, the index of its outcome.
-    further: Vec<usize>,
-    /// In the order of their numbers. There is about one for each node.
-    open: Vec<Open>,
-    /// An empty list, which it swaps for that of its inbox.
-    replies: Replies,
-    /// The number of its last request.
-    requests: u64,
-    outcomes: Vec<Outcome>,
-    overall_timeout: Nanos,
-    gives_up: Timestamp,
-    /// Set if it may be new work.
-    newcomer: Option<&'c dyn Newcomer>,
-    /// A request that still waits for its first slot is refused then.
-    refusal: Timestamp,
-    /// The peer and the request, if it may be among the waits for its key (`peers/keys.rs`).
-    key_place: Option<Box<(Option<u64>, RequestName)>>,
-    has_sent: bool,
-    /// It only collects the replies to what it has sent.
-    is_listening: bool,
-    timer: Timer<'c>,
-    /// The last acknowledgement of its wait, until the caller takes it.
-    queued: Option<Box<Queued>>,
+impl Wake for Sequels {
+    fn wake(self: Arc<Self>) {
+        let _postponed = postpone();
+        let ended = mem::take(&mut *self.ended.lock());
+        for (sequel, items, outcomes) in ended {
+            catch_panic(|| sequel(&self.coordinator, items, outcomes));
+        }
+        self.coordinator.delivery.lock().unfinished -= 1;
+    }
 }
 
 impl Coordinator {
-    /// Begins a call. An outcome is `Unanswered` after `call_timeout`, which for a wait counts from
-    /// the last reply, and for a range from its last piece.
+    /// Changes the calls, and carries out the effects.
+    #[inline]
+    fn change<T>(&self, change: impl FnOnce(&mut Calls, Moment<'_>) -> T) -> T {
+        let moment = self.moment();
+        let mut delivery = self.delivery.lock();
+        let result = change(&mut delivery.calls, moment);
+        self.carry_out(delivery, false, moment);
+        result
+    }
+
+    #[inline]
+    fn moment(&self) -> Moment<'_> {
+        Moment {
+            now: self.now(),
+            node: &*self.host,
+        }
+    }
+
+    fn carry_out(
+        &self,
+        mut delivery: MutexGuard<'_, Delivery>,
+        is_flush: bool,
+        moment: Moment<'_>,
+    ) {
+        let mut wake_sender = None;
+        // The caller may hold locks, and may go on to make further calls.
+        let sends_later = delivery.calls.is_ready() && postpones();
+        if delivery.calls.is_ready() && !sends_later {
+            let only_own = delivery.wake_sender.is_some() && !is_flush;
+            delivery.calls.make_frames(only_own, moment);
+            if only_own && delivery.calls.is_ready() && !mem::replace(&mut delivery.is_woken, true)
+            {
+                wake_sender.clone_from(&delivery.wake_sender);
+            }
+        }
+        let timeout = delivery.calls.next_timeout();
+        let needs_alarm = timeout < delivery.alarm;
+        delivery.alarm = delivery.alarm.min(timeout);
+        let effects = &mut delivery.calls.effects;
+        let effects = (!effects.is_empty()).then(|| mem::take(effects));
+        if effects.as_ref().is_some_and(|own| !own.sequels.is_empty()) {
+            delivery.unfinished += 1;
+        }
+        drop(delivery);
+        if needs_alarm {
+            self.host.set_alarm(timeout);
+        }
+        if let Some(wake_sender) = wake_sender {
+            wake_sender();
+        }
+        if sends_later && let Some(this) = self.me.upgrade() {
+            run_unless_postponed(move || this.send_ready(is_flush));
+        }
+        if let Some(effects) = effects {
+            self.apply(effects);
+        }
+    }
+
+    fn apply(&self, effects: Effects) {
+        let telemetry = &self.telemetry;
+        telemetry.retried(effects.after_losses, effects.after_refusals);
+        for error in &effects.undelivered {
+            telemetry.undelivered(error);
+        }
+        for (address, frame) in effects.frames {
+            match address {
+                Address::ThisNode => self.host.serve(frame),
+                Address::Transport(place, leader) => self.host.send(place, leader, frame),
+            }
+        }
+        let mut wakers = effects.wakers;
+        if !effects.sequels.is_empty()
+            && let Some(coordinator) = self.me.upgrade()
+        {
+            let ended = Mutex::new(effects.sequels);
+            wakers.insert(0, Waker::from(Arc::new(Sequels { coordinator, ended })));
+        }
+        wake_all(wakers);
+    }
+
+    fn send_ready(&self, is_flush: bool) {
+        let mut delivery = self.delivery.lock();
+        delivery.is_woken &= !is_flush;
+        if delivery.calls.is_ready() {
+            self.carry_out(delivery, is_flush, self.moment());
+        }
+    }
+
+    /// Sends all frames that are ready.
+    #[cfg(feature = "network")]
+    pub(in crate::node) fn flush(&self) {
+        self.send_ready(true);
+    }
+
+    /// Lets frames wait for a [`flush`](Self::flush), until the transport changes.
+    #[cfg(feature = "network")]
+    pub(in crate::node) fn send_when(&self, wake_sender: WakeSender) {
+        let old = self.delivery.lock().wake_sender.replace(wake_sender);
+        drop(old);
+    }
+
+    /// Sends again at once what a node with a new connection may have missed.
+    #[cfg(feature = "network")]
+    pub(in crate::node) fn reconnect(&self, node: u64) {
+        self.change(|calls, moment| calls.reconnect(node, moment));
+    }
+
+    /// Takes the call timeout of the node's transport, if it has one.
+    pub(in crate::node) fn set_transport(&self, call_timeout: Option<Duration>) {
+        let timeout = call_timeout.unwrap_or(LOCAL_CALL_TIMEOUT);
+        self.set_call_timeout(timeout);
+        let mut delivery = self.delivery.lock();
+        let old = delivery.wake_sender.take();
+        delivery.is_woken = false;
+        drop(delivery);
+        drop(old);
+        self.change(|calls, moment| {
+            calls.set_transport(call_timeout.is_some(), timeout, moment.now);
+        });
+    }
+
+    pub(in crate::node) fn receive(&self, answer: &Answer) {
+        self.change(|calls, moment| calls.handle_answer(answer, moment));
+    }
+
+    /// Does what is due. The alarm for that time has gone off.
+    pub(super) fn fire_calls(&self, alarm: Timestamp, now: Timestamp) {
+        let moment = Moment {
+            now,
+            node: &*self.host,
+        };
+        let mut delivery = self.delivery.lock();
+        if delivery.alarm == alarm {
+            delivery.alarm = NEVER;
+        }
+        delivery.calls.handle_timeout(moment);
+        self.carry_out(delivery, false, moment);
+    }
+
+    pub(super) fn close_calls(&self) {
+        self.change(|calls, moment| calls.close(moment.now));
+        let old = self.delivery.lock().wake_sender.take();
+        drop(old);
+    }
+
+    /// Begins a call in the background. The sequel gets its items back, with an outcome for each.
+    /// It runs once, outside all locks, and perhaps before this returns.
+    #[inline]
+    pub(super) fn begin_call(
+        &self,
+        order: Order,
+        sequel: impl FnOnce(&Arc<Self>, Vec<Item>, Vec<Outcome>) + Send + 'static,
+    ) -> CallId {
+        self.begin(order, Awaiter::Sequel(Box::new(sequel)), false)
+    }
+
+    fn begin(&self, order: Order, awaiter: Awaiter, is_new_work: bool) -> CallId {
+        let number = self.next_number();
+        self.change(|calls, moment| calls.begin(number, order, awaiter, is_new_work, moment))
+    }
+
+    /// Ends a call, and drops its sequel. A node forgets a request of it that waits there.
+    pub(super) fn cancel_call(&self, call: CallId) {
+        drop(self.change(|calls, moment| calls.take(call, moment.now)));
+    }
+
+    /// The outcomes that a call would have if it gave up now. `None` if it is over.
+    pub(super) fn outcomes_so_far(&self, call: CallId) -> Option<Vec<Outcome>> {
+        self.delivery.lock().calls.outcomes_so_far(call)
+    }
+
+    /// Fails all waits for locks with `Closed`, and gives their requests up as clean-ups. A grant
+    /// may be on its way, and a future that nobody polls would not give that back.
+    pub(in crate::node) fn withdraw_waits(&self) {
+        let _postponed = postpone();
+        let since = self.now();
+        for (op, items) in self.change(|calls, moment| calls.refuse_waits(moment.now)) {
+            let Op::Lock(ask) = op else { continue };
+            let op = match (ask.options, ask.is_lease) {
+                (Some(_), _) => Op::Lease(LeaseOp::Withdraw),
+                (None, true) => Op::Abort,
+                (None, false) => Op::Rollback(items[0].step..items[0].step + 1),
+            };
+            let order = Order {
+                op,
+                earlier: None,
+                items,
+                timeout: self.call_timeout(),
+                cleans_up_since: Some(since),
+            };
+            self.begin_call(order, |_, _, _| ());
+        }
+    }
+
+    /// Whether a clean-up that began by that time is still under way.
+    pub(in crate::node) fn has_clean_ups_begun_by(&self, time: Timestamp) -> bool {
+        let delivery = self.delivery.lock();
+        delivery.unfinished > 0
+            || self.has_tasks_begun_by(time)
+            || delivery.calls.has_clean_ups_begun_by(time)
+    }
+
+    /// The spans that answers have named, each with the origin of its node.
+    pub(in crate::node) fn known_places(&self) -> Vec<(Span, u64)> {
+        self.delivery.lock().calls.known_places()
+    }
+
+    /// The origin of the node that has last said that it serves the position.
+    pub(super) fn node_at(&self, position: &[u8]) -> Option<u64> {
+        self.delivery.lock().calls.node_at(position)
+    }
+
+    /// A call that begins at its first poll. [`Order`] describes the arguments.
     pub(super) fn call<'c>(
         &'c self,
         op: Op,
         earlier: Option<Arc<Earlier>>,
         items: &'c [Item],
-        call_timeout: Duration,
+        timeout: Duration,
     ) -> Call<'c> {
-        debug_assert!(!op.waits() || items.len() == 1, "a wait is for one lock");
-        let number = self.next_number();
-        let now = self.now();
-        let open = self.open_inbox(number);
-        let blank = |_| Outcome {
-            result: Ok(Found::Nothing),
-            sent: now,
-            lasts: Nanos::MAX,
-            until: NEVER,
-            at_most: NEVER,
-            call: number,
-            is_durable: true,
-            is_provisional: false,
-            node: None,
-        };
-        let form = if op.takes_summaries() {
-            Form::Summaries
-        } else {
-            Form::Items
-        };
-        let mut call = Call {
+        Call {
             coordinator: self,
-            number,
-            op,
-            earlier,
-            items: Cow::Borrowed(items),
-            further: vec![],
-            open,
-            replies: vec![],
-            requests: 0,
-            outcomes: items.iter().map(blank).collect(),
-            overall_timeout: nanos(call_timeout),
-            gives_up: now.saturating_add(call_timeout),
+            items,
+            stage: Stage::New(op, earlier, timeout),
             newcomer: None,
-            refusal: NEVER,
-            key_place: None,
-            has_sent: false,
-            is_listening: false,
             timer: self.timer(),
             queued: None,
-        };
-        call.ask(0..items.len(), form, now, 0);
-        call
+        }
     }
 
     /// Makes a call for one item, within the call timeout.
@@ -213,13 +320,28 @@ impl Coordinator {
     }
 }
 
+enum Stage {
+    New(Op, Option<Arc<Earlier>>, Duration),
+    Begun(CallId),
+    Ended { has_sent: bool },
+}
+
+/// Resolves to the outcome of each item. Dropping it cancels the call.
+pub(super) struct Call<'c> {
+    coordinator: &'c Coordinator,
+    items: &'c [Item],
+    stage: Stage,
+    newcomer: Option<&'c dyn Newcomer>,
+    timer: Timer<'c>,
+    /// The last acknowledgement of its wait, until the caller takes it.
+    queued: Option<Box<Queued>>,
+}
+
 impl Future for Call<'_> {
     type Output = Vec<Outcome>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<Outcome>> {
-        self.get_mut()
-            .poll_until(NEVER, context)
-            .map(Option::unwrap_or_default)
+        self.get_mut().poll_outcomes(context)
     }
 }
 
@@ -230,10 +352,43 @@ impl<'c> Call<'c> {
         self.newcomer = Some(holder);
     }
 
-    /// Ends the retries, and waits for late replies until that time.
-    pub(super) fn listen_until(&mut self, end: Timestamp) {
-        self.is_listening = true;
-        self.gives_up = end;
+    fn poll_outcomes(&mut self, context: &Context<'_>) -> Poll<Vec<Outcome>> {
+        let id = match mem::replace(&mut self.stage, Stage::Ended { has_sent: true }) {
+            Stage::New(op, earlier, timeout) => {
+                let order = Order {
+                    op,
+                    earlier,
+                    items: self.items.to_vec(),
+                    timeout,
+                    cleans_up_since: None,
+                };
+                let is_new_work = self.newcomer.is_some_and(|holder| !holder.has_locks());
+                (self.coordinator).begin(order, Awaiter::Future(None), is_new_work)
+            }
+            Stage::Begun(id) => id,
+            ended @ Stage::Ended { .. } => {
+                self.stage = ended;
+                return Poll::Pending;
+            }
+        };
+        self.stage = Stage::Begun(id);
+        let mut awaiter = Awaiter::Future(Some(context.waker().clone()));
+        let mut delivery = self.coordinator.delivery.lock();
+        let call = (delivery.calls.get_mut(id)).expect("a call stays until its future takes it");
+        if call.queued.is_some() {
+            self.queued = call.queued.take();
+        }
+        if !call.is_over() {
+            mem::swap(&mut call.awaiter, &mut awaiter);
+            drop(delivery);
+            return Poll::Pending;
+        }
+        let call = delivery.calls.take_ended(id);
+        drop(delivery);
+        self.stage = Stage::Ended {
+            has_sent: call.has_sent,
+        };
+        Poll::Ready(call.outcomes)
     }
 
     /// Polls the call. `None` once the `limit` has passed; it may be polled again then.
@@ -242,50 +397,17 @@ impl<'c> Call<'c> {
         limit: Timestamp,
         context: &Context<'_>,
     ) -> Poll<Option<Vec<Outcome>>> {
-        self.advance(Some(limit), context)
-    }
-
-    /// Polls the call. `None` at the end of its call timeout, which leaves its requests open.
-    pub(super) fn poll_within_timeout(
-        &mut self,
-        context: &Context<'_>,
-    ) -> Poll<Option<Vec<Outcome>>> {
-        self.advance(None, context)
-    }
-
-    fn advance(
-        &mut self,
-        limit: Option<Timestamp>,
-        context: &Context<'_>,
-    ) -> Poll<Option<Vec<Outcome>>> {
-        loop {
-            let now = self.coordinator.now();
-            // No copy is sent whose reply is here.
-            if self.has_sent {
-                self.take_replies(None, now);
-            }
-            if self.open.iter().any(|open| open.due <= now) {
-                let mut requests = mem::take(&mut self.open);
-                requests.retain_mut(|open| open.due > now || self.send(open, now));
-                self.open = requests;
-            }
-            let Some(due) = self.open.iter().map(|open| open.due).min() else {
-                return Poll::Ready(Some(mem::take(&mut self.outcomes)));
-            };
-            if self.take_replies(Some(context.waker()), now) {
-                continue;
-            }
-            let end = limit.unwrap_or(NEVER).min(self.gives_up);
-            if self.coordinator.is_closed() {
-                self.fail_all(&AcquireError::Closed);
-            } else if self.gives_up <= now && limit.is_some() {
-                self.fail_all(&AcquireError::Unanswered);
-            } else if end <= now {
-                return Poll::Ready(None);
-            } else {
-                std::task::ready!(self.timer.poll(due.min(end), context));
-            }
+        if let Poll::Ready(outcomes) = self.poll_outcomes(context) {
+            return Poll::Ready(Some(outcomes));
         }
+        if limit == NEVER || self.timer.poll(limit, context).is_pending() {
+            return Poll::Pending;
+        }
+        if self.coordinator.is_closed() {
+            let closed = Outcome::failed(AcquireError::Closed);
+            return Poll::Ready(Some(vec![closed; self.items.len()]));
+        }
+        Poll::Ready(None)
     }
 
     pub(super) fn take_queued(&mut self) -> Option<Queued> {
@@ -297,104 +419,29 @@ impl<'c> Call<'c> {
         self.queued.is_some()
     }
 
-    /// Puts these items into requests.
-    fn ask(
-        &mut self,
-        chosen: impl Iterator<Item = usize>,
-        least: Form,
-        due: Timestamp,
-        failures: u32,
-    ) {
-        let mut batches = SmallVec::new();
-        self.coordinator
-            .pack(&self.items, chosen, least, &mut batches);
-        self.open.reserve_exact(batches.len());
-        for batch in batches.drain(..) {
-            self.requests += 1;
-            self.open.push(Open {
-                number: self.requests,
-                peer: batch.node,
-                batch,
-                stage: Stage::Unsent,
-                sent: due,
-                last_sent: due,
-                due,
-                copies: 0,
-                doublings: 0,
-                failures,
-                doubts: failures,
-                bounces: 0,
-                leader: None,
-                admission: Admission::Outside,
-                is_acknowledged: false,
-                is_timed: false,
-                has_followed: false,
-                is_told: false,
-            });
-        }
-    }
-
-    fn name(&self, open: &Open) -> RequestName {
-        RequestName {
-            call: self.number,
-            number: open.number,
-        }
-    }
-
-    fn fail_all(&mut self, error: &AcquireError) {
-        for open in &mem::take(&mut self.open) {
-            self.fail(open, error);
-        }
-    }
-
-    #[cold]
-    fn leave_key(&mut self) {
-        if let Some((peer, name)) = self.key_place.take().map(|place| *place) {
-            let key = self.items[0].target.key;
-            let now = self.coordinator.now();
-            self.coordinator
-                .with_peer(peer, now, |peer| peer.leave_key(key, name, now));
-        }
-    }
-
-    /// Ends a request that has no verdicts. One that is on its way keeps its slot.
-    #[cold]
-    fn abandon(&self, open: &Open) {
-        let coordinator = self.coordinator;
-        let name = self.name(open);
-        let is_on_its_way = open.stage == Stage::Unanswered && !open.is_acknowledged;
-        if is_on_its_way {
-            let message = Unawaited {
-                node: open.peer,
-                sent: open.sent,
-                last_sent: open.last_sent,
-                is_wasted: self.newcomer.is_some(),
-                parts: vec![],
-            };
-            coordinator.expect_unawaited(name, message);
-        }
-        if open.admission == Admission::Waiting
-            || open.admission == Admission::InSlot && !is_on_its_way
-        {
-            let now = coordinator.now();
-            coordinator.with_peer(open.peer, now, |peer| peer.give_up(name, now));
-        }
+    /// The outcomes that the call would have if it gave up now.
+    pub(super) fn outcomes_so_far(&self) -> Vec<Outcome> {
+        let outcomes = match self.stage {
+            Stage::Begun(id) => self.coordinator.outcomes_so_far(id),
+            _ => None,
+        };
+        outcomes
+            .unwrap_or_else(|| vec![Outcome::failed(AcquireError::Unanswered); self.items.len()])
     }
 }
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
-        for open in &self.open {
-            self.abandon(open);
-        }
-        if self.key_place.is_some() {
-            self.leave_key();
-        }
-        self.close_inbox();
-        if !self.has_sent
-            && let Some(holder) = self.newcomer
-        {
-            holder.forget_unsent(&self.items);
+        let has_sent = match self.stage {
+            Stage::New(..) => false,
+            Stage::Begun(id) => {
+                let call = (self.coordinator).change(|calls, moment| calls.take(id, moment.now));
+                call.is_none_or(|call| call.has_sent)
+            }
+            Stage::Ended { has_sent } => has_sent,
+        };
+        if !has_sent && let Some(holder) = self.newcomer {
+            holder.forget_unsent(self.items);
         }
     }
 }

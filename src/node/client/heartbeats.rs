@@ -15,9 +15,10 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::Coordinator;
-use super::background::Order;
 pub(super) use super::caller::Caller;
-use super::delivery::{Call, Outcome};
+use super::calls::Order;
+use super::calls::Outcome;
+use super::delivery::Call;
 use super::holder::Holder;
 use crate::engine::seam::coordination::{Confirmation, Confirmed};
 use crate::error::{AcquireError, TransactionError};
@@ -156,6 +157,11 @@ impl Coordinator {
         call.get_or_init(|| id);
     }
 
+    pub(super) fn heartbeat_timeout(&self, op: &Op) -> Duration {
+        let early = self.timeout_for(op);
+        (op.renewal()).map_or(early, |ttl| ttl.clamp(early, early + LONGEST_LISTENING))
+    }
+
     /// Awaits a call of that operation. If its call timeout passes, `overdue` gets the outcomes so
     /// far. The result of a renewal then has the late ones too.
     pub(super) async fn await_heartbeat(
@@ -164,16 +170,13 @@ impl Coordinator {
         op: &Op,
         overdue: impl FnOnce(&[Outcome]),
     ) -> Vec<Outcome> {
-        if let Some(ttl) = op.renewal() {
-            if let Some(outcomes) = poll_fn(|context| call.poll_within_timeout(context)).await {
+        if op.renewal().is_some() {
+            let limit = self.now().saturating_add(self.timeout_for(op));
+            if let Some(outcomes) = poll_fn(|context| call.poll_until(limit, context)).await {
                 return outcomes;
             }
             self.telemetry.undelivered(&AcquireError::Unanswered);
             overdue(&call.outcomes_so_far());
-            let rest = ttl
-                .saturating_sub(self.timeout_for(op))
-                .min(LONGEST_LISTENING);
-            call.listen_until(self.now().saturating_add(rest));
         }
         call.await
     }

@@ -6,10 +6,11 @@ use std::sync::Weak;
 use std::task::Waker;
 use std::time::Duration;
 
-use super::background::Order;
 use super::caller::Caller;
+use super::calls::Order;
+use super::calls::Outcome;
 use super::chores::Chores;
-use super::delivery::{Newcomer, Outcome};
+use super::delivery::Newcomer;
 use super::locks::{Grant, Locks};
 use super::tasks::Running;
 use super::turns::{Parking, Waited};
@@ -944,10 +945,8 @@ impl Holder {
 }
 
 impl Newcomer for Holder {
-    fn has_lock_on(&self, node: Option<u64>) -> bool {
-        let state = self.state.lock();
-        let mut locks = state.locks.iter();
-        locks.any(|(item, _)| item.seen.map(|seen| seen.node) == node)
+    fn has_locks(&self) -> bool {
+        self.len() > 0
     }
 
     fn forget_unsent(&self, items: &[Item]) {

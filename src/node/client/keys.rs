@@ -9,8 +9,8 @@ use std::mem;
 use std::time::Duration;
 
 use super::Coordinator;
-use super::background::Order;
-use super::delivery::Outcome;
+use super::calls::Order;
+use super::calls::Outcome;
 use super::holder::Holder as GuardHolder;
 use super::upkeep::LONGEST_PAUSE;
 use crate::engine::seam::coordination::{

@@ -14,9 +14,9 @@ use std::{ptr, slice};
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::background::Order;
 use super::caller::Caller;
-use super::delivery::Outcome;
+use super::calls::Order;
+use super::calls::Outcome;
 use super::holder::{Holder, Kind, State};
 use super::upkeep::Watch;
 use super::{Coordinator, NEVER};

@@ -18,10 +18,10 @@ use scopeguard::{ScopeGuard, guard};
 use smallvec::SmallVec;
 
 use super::NEVER;
-use super::delivery::{Call, Outcome};
+use super::calls::Outcome;
+use super::delivery::Call;
 use super::holder::{Holder, Kind, State};
 use super::locks::{Held, Presence};
-use super::peers::LONGEST_TIMEOUT;
 use super::upkeep::Watch;
 use crate::engine::ticks::nanos;
 
@@ -146,15 +146,11 @@ impl Holder {
             end: longest_wait.map(|time| start.saturating_add(time)),
         };
         {
-            // A single key begins with a call, whose own timer spares that of the watch.
-            let is_single = keys.len() == 1 && request.range.is_none();
-            let woken_by = if is_single {
-                start.saturating_plus(LONGEST_TIMEOUT)
-            } else {
-                NEVER
-            };
+            // The wait for a first key has nothing to renew.
+            let is_first = keys.len() == 1 && request.range.is_none() && self.len() == 0;
             let mut locking = pin!(request.lock_in_order());
-            let mut watch = Watch::new(self, self.kind.on_shard() != HolderKind::Set, woken_by);
+            let renews = !is_first && self.kind.on_shard() != HolderKind::Set;
+            let mut watch = Watch::new(self, renews, NEVER);
             poll_fn(|context| match locking.as_mut().poll(context) {
                 Poll::Pending => watch.poll(context).map(|error| Err(error.into())),
                 ready @ Poll::Ready(_) => ready,

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use super::delivery::Outcome;
+use super::calls::Outcome;
 use crate::engine::seam::coordination::Place;
 use crate::error::TransactionError;
 use crate::node::wire::{Found, Item, Seen};

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use super::calls::Outcome;
 use super::chores::Slot;
-use super::delivery::Outcome;
 use super::holder::{Holder, State};
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, NEVER};
@@ -118,8 +118,7 @@ impl Holder {
             .next()
             .map(|own| own.0.target.place.clone());
         drop(state);
-        let routes = &self.coordinator.routes;
-        let node = place.and_then(|place| routes.lock().nodes.at(place.start()));
+        let node = place.and_then(|place| self.coordinator.node_at(place.start()));
         (is_renewal.then_some(self.ttl), node)
     }
 }
@@ -195,7 +194,7 @@ impl Coordinator {
             }
             answered
         };
-        let mut call = self.call(op.clone(), None, &items, self.timeout_for(&op));
+        let mut call = self.call(op.clone(), None, &items, self.heartbeat_timeout(&op));
         let early = |outcomes: &[Outcome]| {
             // The answers so far count for their holders.
             let _ = conclude(outcomes);

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::time::Duration;
 
-use super::delivery::Outcome;
+use super::calls::Outcome;
 use super::heartbeats::Caller;
 use super::holder::{Holder, Kind};
 use super::tasks::Running;
@@ -352,7 +352,7 @@ impl Coordinator {
     ) -> Result<bool, TransactionError> {
         let Round { items, mut groups } = round;
         let op = Op::Lease(LeaseOp::KeepSession(ttl));
-        let mut call = self.call(op.clone(), None, &items, self.timeout_for(&op));
+        let mut call = self.call(op.clone(), None, &items, self.heartbeat_timeout(&op));
         let overdue = |_: &[Outcome]| caller.tell(Err(TransactionError::Unanswered));
         let outcomes = self.await_heartbeat(&mut call, &op, overdue).await;
         drop(call);

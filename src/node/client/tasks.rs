@@ -21,7 +21,7 @@ use scopeguard::ScopeGuard;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::Answer;
 use crate::sync::shrink::shrink;
-use crate::sync::{Arc, Mutex, Ordering};
+use crate::sync::{Arc, Mutex};
 use crate::types::Timestamp;
 
 /// The tasks that are pending, by their numbers.
@@ -137,17 +137,6 @@ impl Coordinator {
         task
     }
 
-    /// A task that begins when it is woken. The caller has to drop it when the node closes.
-    #[inline]
-    pub(crate) fn task(&self, future: impl Future<Output = ()> + Send + 'static) -> Running {
-        Running(Arc::new(Task {
-            coordinator: Weak::new(),
-            number: self.next_number(),
-            cleans_up_since: NEVER,
-            stage: Mutex::new(Stage::Idle(Box::pin(future))),
-        }))
-    }
-
     /// Polls a future now, and goes on with it for as long as the result is kept.
     pub(crate) fn run(
         self: &Arc<Self>,
@@ -192,23 +181,17 @@ impl Coordinator {
     }
 
     /// Whether a clean-up that began by that time is still under way.
-    pub(crate) fn has_clean_ups_begun_by(&self, time: Timestamp) -> bool {
+    pub(crate) fn has_tasks_begun_by(&self, time: Timestamp) -> bool {
         let tasks = self.tasks.lock();
         let mut starts = tasks.values().map(|task| task.cleans_up_since);
         starts.any(|since| since <= time && since != NEVER)
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
-        self.is_closed.load(Ordering::SeqCst)
-    }
-
     pub(super) fn close_tasks(&self) {
-        self.is_closed.store(true, Ordering::SeqCst);
         let pending: BTreeMap<_, _> = self.tasks.lock().drain().collect();
         for task in pending.values() {
             task.end();
         }
-        self.wake_sleepers(NEVER);
     }
 }
 

@@ -1,116 +1,88 @@
-//! The futures that sleep. They share the node's alarms, which can't be cancelled.
+//! The futures that sleep, and the sequels of timers. They share the node's alarms, which can't be
+//! cancelled.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::mem;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use smallvec::SmallVec;
+use slab::Slab;
 
+use super::deadlines::{Deadlines, Ticket, shrink_slab};
 use super::{Coordinator, NEVER};
-use crate::sync::wake::wake_all;
+use crate::sync::Arc;
+use crate::sync::wake::{catch_panic, postpone, wake_all};
 use crate::types::Timestamp;
 
 #[derive(Default)]
 pub(super) struct Timers {
-    /// By the start of the tick at which they are due.
-    sleeping: BTreeMap<Timestamp, Bucket>,
-    /// The number of buckets so far.
+    /// Each with the number of its ticket.
+    sleepers: Slab<(u64, Sleeper)>,
+    deadlines: Deadlines,
     count: u64,
     alarm: Option<Timestamp>,
 }
 
-/// The timers of one tick. One that is cleared leaves a hole for the next.
-struct Bucket {
-    /// Tells it from an earlier bucket of that tick.
-    number: u64,
-    slots: SmallVec<[Slot; 1]>,
-    first_hole: Option<usize>,
-    sleepers: usize,
+type Sequel = Box<dyn FnOnce(&Arc<Coordinator>) + Send>;
+
+enum Sleeper {
+    Future(Waker),
+    Sequel(Sequel),
 }
 
-enum Slot {
-    Sleeper(Waker),
-    /// With the next one.
-    Hole(Option<usize>),
-}
-
-/// The place of a timer.
-#[derive(Clone, Copy)]
-struct Position {
-    due: Timestamp,
-    bucket: u64,
-    slot: usize,
-}
+/// Names a timer. Dropping it has no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TimerId(Ticket);
 
 impl Timers {
-    fn insert(&mut self, due: Timestamp, waker: Waker) -> Position {
-        let bucket = self.sleeping.entry(due).or_insert_with(|| {
-            self.count += 1;
-            Bucket {
-                number: self.count,
-                slots: SmallVec::new(),
-                first_hole: None,
-                sleepers: 0,
-            }
-        });
-        let slot = bucket.first_hole.unwrap_or(bucket.slots.len());
-        if let Some(&Slot::Hole(next)) = bucket.slots.get(slot) {
-            bucket.first_hole = next;
-            bucket.slots[slot] = Slot::Sleeper(waker);
-        } else {
-            bucket.slots.push(Slot::Sleeper(waker));
-        }
-        bucket.sleepers += 1;
-        Position {
-            due,
-            bucket: bucket.number,
-            slot,
-        }
+    fn get_mut(&mut self, ticket: Ticket) -> Option<&mut Sleeper> {
+        let (number, sleeper) = self.sleepers.get_mut(ticket.slot)?;
+        (*number == ticket.number).then_some(sleeper)
     }
 
-    /// The caller drops the result.
-    fn remove(&mut self, position: Position) -> Option<Slot> {
-        let bucket = self
-            .sleeping
-            .get_mut(&position.due)
-            .filter(|own| own.number == position.bucket)?;
-        let hole = Slot::Hole(bucket.first_hole.replace(position.slot));
-        let sleeper = std::mem::replace(&mut bucket.slots[position.slot], hole);
-        bucket.sleepers -= 1;
-        if bucket.sleepers == 0 {
-            self.sleeping.remove(&position.due);
-        }
+    /// The caller drops the result outside of the lock.
+    fn remove(&mut self, ticket: Ticket) -> Option<Sleeper> {
+        self.get_mut(ticket)?;
+        let (_, sleeper) = self.sleepers.remove(ticket.slot);
+        shrink_slab(&mut self.sleepers);
+        let sleepers = &self.sleepers;
+        self.deadlines.prune(sleepers.len(), |ticket| {
+            (sleepers.get(ticket.slot)).is_some_and(|&(number, _)| number == ticket.number)
+        });
         Some(sleeper)
+    }
+
+    /// The time for a further alarm, if it needs one.
+    fn next_alarm(&mut self) -> Option<Timestamp> {
+        let first = self.deadlines.first();
+        (first < self.alarm.unwrap_or(NEVER)).then(|| *self.alarm.insert(first))
     }
 }
 
 /// Wakes one future at a time that may change.
 pub(super) struct Timer<'c> {
     coordinator: &'c Coordinator,
-    position: Option<Position>,
+    set: Option<(Timestamp, TimerId)>,
 }
 
 impl Timer<'_> {
     /// Ready once that time has come, or the node was dropped.
     pub(super) fn poll(&mut self, at: Timestamp, context: &Context<'_>) -> Poll<()> {
         let coordinator = self.coordinator;
-        self.clear();
         if at <= coordinator.now() {
+            self.clear();
             return Poll::Ready(());
         }
-        let due = at
-            .as_nanos()
-            .checked_next_multiple_of(coordinator.tick.as_nanos() as u64);
-        let due = due.map_or(NEVER, Timestamp::from_nanos);
-        let waker = context.waker().clone();
-        let mut timers = coordinator.timers.lock();
-        self.position = Some(timers.insert(due, waker));
-        let needs_alarm = timers.alarm.is_none_or(|alarm| due < alarm);
-        drop(timers);
-        if needs_alarm {
-            coordinator.set_alarm();
+        let mut sleeper = Sleeper::Future(context.waker().clone());
+        let is_set = self.set.is_some_and(|(time, TimerId(ticket))| {
+            let mut timers = coordinator.timers.lock();
+            let own = timers.get_mut(ticket).filter(|_| time == at);
+            own.map(|own| mem::swap(own, &mut sleeper)).is_some()
+        });
+        if !is_set {
+            self.clear();
+            self.set = Some((at, coordinator.add_sleeper(at, sleeper)));
         }
         // Afterwards: a close that comes later finds the waker.
         if coordinator.is_closed() {
@@ -122,9 +94,8 @@ impl Timer<'_> {
 
     #[inline]
     fn clear(&mut self) {
-        if let Some(position) = self.position.take() {
-            let sleeper = self.coordinator.timers.lock().remove(position);
-            drop(sleeper);
+        if let Some((_, timer)) = self.set.take() {
+            self.coordinator.cancel_timer(timer);
         }
     }
 }
@@ -139,7 +110,7 @@ impl Coordinator {
     pub(super) fn timer(&self) -> Timer<'_> {
         Timer {
             coordinator: self,
-            position: None,
+            set: None,
         }
     }
 
@@ -166,42 +137,75 @@ impl Coordinator {
         .await
     }
 
-    fn set_alarm(&self) {
-        let mut timers = self.timers.lock();
-        let first = timers
-            .sleeping
-            .first_key_value()
-            .map_or(NEVER, |(&due, _)| due);
-        if first < timers.alarm.unwrap_or(NEVER) {
-            timers.alarm = Some(first);
-            drop(timers);
-            self.host.set_alarm(first);
+    /// Runs the sequel at that time, outside all locks, and never within this call. If the node is
+    /// dropped first, the sequel is dropped.
+    pub(super) fn set_timer(
+        &self,
+        at: Timestamp,
+        sequel: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) -> TimerId {
+        let timer = self.add_sleeper(at, Sleeper::Sequel(Box::new(sequel)));
+        // Afterwards: a close that comes later finds the sequel.
+        if self.is_closed() {
+            self.cancel_timer(timer);
         }
+        timer
     }
 
-    /// Wakes the futures that are due. The alarm for that time has gone off.
-    pub(crate) fn fire(&self, alarm: Timestamp) {
-        self.timers.lock().alarm.take_if(|set| *set == alarm);
-        let now = self.now().max(alarm);
-        self.fire_peers(alarm, now);
-        self.fire_schedule(now);
-        self.wake_sleepers(now);
-        self.set_alarm();
+    /// Drops the sequel of a timer, unless that has begun.
+    pub(super) fn cancel_timer(&self, timer: TimerId) {
+        let sleeper = self.timers.lock().remove(timer.0);
+        drop(sleeper);
     }
 
-    pub(super) fn wake_sleepers(&self, now: Timestamp) {
+    fn add_sleeper(&self, at: Timestamp, sleeper: Sleeper) -> TimerId {
         let mut timers = self.timers.lock();
+        timers.count += 1;
+        let number = timers.count;
+        let slot = timers.sleepers.insert((number, sleeper));
+        timers.deadlines.add(at, Ticket { number, slot });
+        let alarm = timers.next_alarm();
+        drop(timers);
+        if let Some(alarm) = alarm {
+            self.host.set_alarm(alarm);
+        }
+        TimerId(Ticket { number, slot })
+    }
+
+    /// Wakes the futures and runs the sequels that are due. The alarm for that time has gone off.
+    pub(super) fn fire_timers(self: &Arc<Self>, alarm: Timestamp, now: Timestamp) {
+        let mut timers = self.timers.lock();
+        timers.alarm.take_if(|set| *set == alarm);
         let mut due = vec![];
-        while let Some(first) = timers.sleeping.first_entry()
-            && *first.key() <= now
-        {
-            for slot in first.remove().slots {
-                if let Slot::Sleeper(waker) = slot {
-                    due.push(waker);
-                }
+        while let Some(ticket) = timers.deadlines.pop_due(now) {
+            due.extend(timers.remove(ticket));
+        }
+        let alarm = timers.next_alarm();
+        drop(timers);
+        if let Some(alarm) = alarm {
+            self.host.set_alarm(alarm);
+        }
+        // So the requests of all sequels share their frames.
+        let _postponed = postpone();
+        let mut wakers = vec![];
+        for sleeper in due {
+            match sleeper {
+                Sleeper::Future(waker) => wakers.push(waker),
+                Sleeper::Sequel(sequel) => catch_panic(|| sequel(self)),
             }
         }
-        drop(timers);
-        wake_all(due);
+        wake_all(wakers);
+    }
+
+    /// Wakes all futures, and drops all sequels.
+    pub(super) fn close_timers(&self) {
+        let sleepers = mem::take(&mut self.timers.lock().sleepers);
+        let mut wakers = vec![];
+        for (_, (_, sleeper)) in sleepers {
+            if let Sleeper::Future(waker) = sleeper {
+                wakers.push(waker);
+            }
+        }
+        wake_all(wakers);
     }
 }

@@ -4,8 +4,9 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
+use super::calls::Outcome;
 use super::deadlock::{Detection, News};
-use super::delivery::{Call, Outcome};
+use super::delivery::Call;
 use super::holder::{Holder, Kind, State};
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use crate::engine::seam::coordination::Boxed;

@@ -115,15 +115,8 @@ impl<'a> Remote<'a> {
             .map(|&(span, lock)| self.item(span, lock))
             .collect();
         let request = Request {
-            id: RequestId {
-                origin: 0,
-                call: 0,
-                number: 0,
-            },
+            id: RequestId::default(),
             expected: None,
-            asks_leader: false,
-            is_retry: false,
-            label: None,
             op,
             earlier: None,
             items: &items.iter().collect::<Vec<_>>(),

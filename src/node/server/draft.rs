@@ -37,7 +37,7 @@ impl Draft {
     #[inline]
     pub(super) fn new(request: &Request<'_>) -> Self {
         Self {
-            reply: Reply::pending(request.id),
+            reply: Reply::pending(request.id.name),
             reliances: SmallVec::new(),
             flushes: SmallVec::new(),
             is_awaited: request.op.is_awaited(),

@@ -1,22 +1,27 @@
-//! The jobs that wait for each flush. All requests of one round of a journal share its flush.
+//! The replies that wait for each flush. All requests of one round of a journal share its flush.
 //!
 //! A flush is listed, and gets its waker, under the lock of the list. The end of the flush wakes
-//! that waker, which *then* takes the flush off the list. So a job that finds its flush listed will
-//! be resumed, and any other finds the result. `tests/spin/clusters/flushes.pml` checks this.
+//! that waker, which *then* takes the flush off the list. So a reply that finds its flush listed
+//! will be resumed, and any other finds the result. `tests/spin/clusters/flushes.pml` checks this.
 //!
-//! The lock comes after the stripe of a job, and before that of a flush.
+//! The lock comes before that of a flush.
 
 use std::collections::hash_map::Entry;
-use std::task::{Context, Poll, Waker};
+use std::sync::Weak;
+use std::task::{Context, Wake, Waker};
 
+use super::Server;
+use super::draft::Draft;
+use super::service::SharedLink;
+use crate::engine::Engine;
 use crate::engine::seam::Commit;
-use crate::node::wire::RequestId;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, Mutex};
+use crate::types::Timestamp;
 
 /// The address of a flush. The list keeps the flush, so no other one gets that address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct FlushId(usize);
+struct FlushId(usize);
 
 /// See the head of this file.
 #[derive(Default)]
@@ -24,40 +29,95 @@ pub(super) struct Flushes(Mutex<foldhash::HashMap<FlushId, Listed>>);
 
 struct Listed {
     _flush: Arc<Commit>,
-    /// In the order of their arrival. Some may have gone.
-    jobs: Vec<RequestId>,
+    /// In the order of their arrival.
+    drafts: Vec<(Arc<SharedLink>, Draft)>,
+}
+
+/// Lets the replies of a flush go on when that has ended.
+struct Resumer {
+    server: Weak<Server>,
+    flush: FlushId,
+}
+
+impl Wake for Resumer {
+    fn wake(self: Arc<Self>) {
+        if let Some(server) = self.server.upgrade()
+            && let Some(engine) = server.engine.upgrade()
+        {
+            server.resume(&engine, self.flush);
+        }
+    }
 }
 
 impl Flushes {
-    /// Lets a job wait for the flush, unless that has ended. The waker has to [take](Self::take)
-    /// the jobs.
-    pub(super) fn join(
-        &self,
-        flush: &Arc<Commit>,
-        job: RequestId,
-        waker: impl FnOnce(FlushId) -> Waker,
-    ) -> Poll<()> {
-        let id = FlushId(Arc::as_ptr(flush).addr());
-        match self.0.lock().entry(id) {
-            Entry::Occupied(listed) => listed.into_mut().jobs.push(job),
-            Entry::Vacant(vacant) => {
-                if flush.poll(&Context::from_waker(&waker(id))).is_ready() {
-                    return Poll::Ready(());
-                }
-                vacant.insert(Listed {
-                    _flush: Arc::clone(flush),
-                    jobs: vec![job],
-                });
-            }
+    /// Drops all replies. The node was dropped.
+    pub(super) fn clear(&self) {
+        let all = std::mem::take(&mut *self.0.lock());
+        drop(all);
+    }
+}
+
+impl Server {
+    /// Gives a reply to its link, once its flushes have ended. The caller lets the link answer.
+    #[inline]
+    pub(super) fn reply_when_durable(
+        self: &Arc<Self>,
+        engine: &Engine,
+        link: &Arc<SharedLink>,
+        draft: Draft,
+        now: Timestamp,
+    ) {
+        if draft.is_ready() {
+            return link.note(|link| link.add_reply(&draft.reply, now));
         }
-        Poll::Pending
+        link.note(|link| link.drafts += 1);
+        self.limit.replace(0, 1);
+        self.follow_flushes(Arc::clone(link), draft, now);
+        self.sweep_later(engine);
     }
 
-    /// Takes the jobs of a flush that has ended.
-    pub(super) fn take(&self, id: FlushId) -> Vec<RequestId> {
-        let mut all = self.0.lock();
-        let listed = all.remove(&id);
+    /// Lists a reply under its next flush, or gives it to its link if it has none left.
+    fn follow_flushes(self: &Arc<Self>, link: Arc<SharedLink>, mut draft: Draft, now: Timestamp) {
+        while let Some(flush) = draft.next_flush() {
+            let id = FlushId(Arc::as_ptr(flush).addr());
+            match self.flushes.0.lock().entry(id) {
+                Entry::Occupied(listed) => return listed.into_mut().drafts.push((link, draft)),
+                Entry::Vacant(vacant) => {
+                    let server = Arc::downgrade(self);
+                    let waker = Waker::from(Arc::new(Resumer { server, flush: id }));
+                    if flush.poll(&Context::from_waker(&waker)).is_pending() {
+                        vacant.insert(Listed {
+                            _flush: Arc::clone(flush),
+                            drafts: vec![(link, draft)],
+                        });
+                        return;
+                    }
+                }
+            }
+        }
+        self.limit.replace(1, 0);
+        link.note(|link| {
+            link.drafts -= 1;
+            link.add_reply(&draft.reply, now);
+        });
+    }
+
+    /// Sends one answer to each link with replies that have waited for that flush.
+    fn resume(self: &Arc<Self>, engine: &Engine, flush: FlushId) {
+        let mut all = self.flushes.0.lock();
+        let listed = all.remove(&flush);
         shrink(&mut all);
-        listed.map_or(vec![], |listed| listed.jobs)
+        drop(all);
+        let now = engine.time.precise_now();
+        let mut links: Vec<Arc<SharedLink>> = vec![];
+        for (link, draft) in listed.map_or(vec![], |listed| listed.drafts) {
+            if !links.last().is_some_and(|last| Arc::ptr_eq(last, &link)) {
+                links.push(Arc::clone(&link));
+            }
+            self.follow_flushes(link, draft, now);
+        }
+        for link in &links {
+            self.change(engine, link, now, |_| ());
+        }
     }
 }

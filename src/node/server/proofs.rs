@@ -61,14 +61,13 @@ impl Proofs {
         Some(next)
     }
 
-    /// Whether this node may be deposed, for a waiter that has last asked at that time. A commit
-    /// since then answers it, however slow that was.
-    pub(super) fn is_in_doubt(&self, engine: &Engine, shard: &Shard, asked: Timestamp) -> bool {
+    /// Whether this node may be deposed: a flush has failed, or is overdue.
+    pub(super) fn is_in_doubt(&self, engine: &Engine, shard: &Shard) -> bool {
         self.of(engine, shard, PAUSE).is_some_and(|proof| {
             let is_overdue = proof.began.saturating_add(PAUSE / 2) <= engine.time.precise_now();
             match proof.flush.now() {
                 Some(result) => result.is_err(),
-                None => is_overdue && proof.began <= asked.saturating_add(RECENT),
+                None => is_overdue,
             }
         })
     }

@@ -19,7 +19,7 @@ use crate::types::{Key, SharedSort};
 
 /// Enough for a few redirections within a data centre.
 const LENGTH: Duration = Duration::from_millis(20);
-/// That of a waiter during a move or an election (`client/delivery/replies.rs`).
+/// That of a waiter during a move or an election (`client/calls/requests.rs`).
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// See the head of this file.

@@ -1,39 +1,50 @@
-//! What a reply says about the places of shards.
+//! What an answer says about the places of shards.
 
 use super::Server;
 use crate::engine::Engine;
-use crate::node::wire::{Borders, MOST_BYTES, MOST_ITEMS, Reply, Request, Routes};
+use crate::node::wire::link::FrameHead;
+use crate::node::wire::{Borders, MOST_BYTES, MOST_ITEMS, Routes};
 use crate::routing::Span;
 use crate::types::SharedSort;
 
 impl Server {
-    /// Adds all routes if the request `is_misrouted`, or was meant for another node. `position` is
-    /// that of a lock of the request.
+    /// All routes if a frame was meant for another node, or has an address that is not here.
     #[inline]
-    pub(super) fn add_routes(
-        &self,
-        engine: &Engine,
-        request: &Request<'_>,
-        position: &[u8],
-        is_misrouted: bool,
-        reply: &mut Reply,
-    ) {
-        let is_expected = request.expected == Some(engine.origin);
-        if !is_expected {
-            reply.node = Some(engine.origin);
-        }
-        if is_misrouted {
+    pub(super) fn routes_for(&self, engine: &Engine, head: &FrameHead<'_>) -> Option<Box<Routes>> {
+        let is_expected = head.expected.is_some_and(|own| own.node == engine.origin);
+        let Some(position) = head.place.as_ref().map(|place| place.start()) else {
+            return (!is_expected).then(|| Box::new(self.all_routes(engine, &[0; 4])));
+        };
+        let is_here = self.holders.shard_at(position).is_some();
+        if !is_here {
             self.logs.note_misrouted_call(position);
         }
-        if !is_expected || is_misrouted {
-            reply.routes = Some(Box::new(self.all_routes(engine, position)));
-        } else if request.asks_leader && !self.logs.is_empty() {
-            let leaders = self.logs.leaders_in(&self.routing.span_at(position));
-            reply.routes = Some(Box::new(Routes {
+        if !is_expected || !is_here {
+            return Some(Box::new(self.all_routes(engine, position)));
+        }
+        (head.asks_leader && !self.logs.is_empty()).then(|| {
+            Box::new(Routes {
                 serves: vec![],
-                leaders,
-                wants_names: false,
-            }));
+                leaders: self.logs.leaders_in(&self.routing.span_at(position)),
+                wants_names: engine.keeps_told_names() || engine.table.labels_all(),
+            })
+        })
+    }
+
+    /// Makes sure that the answer to a request for a position that is not here has all routes.
+    #[cold]
+    pub(super) fn add_all_routes(
+        &self,
+        engine: &Engine,
+        position: &[u8],
+        routes: &mut Option<Box<Routes>>,
+    ) {
+        self.logs.note_misrouted_call(position);
+        if routes
+            .as_ref()
+            .is_none_or(|routes| routes.serves.is_empty())
+        {
+            *routes = Some(Box::new(self.all_routes(engine, position)));
         }
     }
 

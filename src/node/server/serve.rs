@@ -106,9 +106,6 @@ impl<'r> Serving<'r> {
                     }
                 }
                 Op::Lease(op) if op.is_for_session() => self.call_session(own, *op),
-                Op::Lease(op) if op.is_watch() && self.server.jobs.is_half_full() => {
-                    self.peek(&own[0], *op);
-                }
                 Op::Lease(op) if op.waits() => return false,
                 Op::Lease(op) => own.iter().for_each(|piece| self.call_lease(piece, *op)),
                 Op::Search(_) => break,
@@ -134,26 +131,6 @@ impl<'r> Serving<'r> {
     }
 
     pub(super) fn finish(&mut self) {
-        let request = self.request;
-        let (position, is_misrouted) = match (request.items.first(), self.draft.reliances.first()) {
-            (Some(item), _) => (
-                item.target.place.start(),
-                self.draft
-                    .reply
-                    .verdicts
-                    .iter()
-                    .any(|own| matches!(own, Verdict::Elsewhere)),
-            ),
-            (None, Some(reliance)) => (reliance.shard.span.start(), false),
-            (None, None) => (&[0; 4][..], false),
-        };
-        self.server.add_routes(
-            self.engine,
-            request,
-            position,
-            is_misrouted,
-            &mut self.draft.reply,
-        );
         if !self.draft.reliances.is_empty() {
             self.draft.flush(self.engine);
         }

@@ -1,8 +1,6 @@
 //! The requests that wait: for a lock, an upgrade or an event.
 //!
-//! Each copy of a request gets one reply. So after an acknowledgement, the grant has to wait for
-//! the next copy. To spare short waits that round trip, only a wait that may be in a cycle across
-//! nodes is acknowledged at once.
+//! Each is acknowledged when it has joined its queue. Its verdict is pushed later.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -19,15 +17,13 @@ use crate::error::AcquireError;
 use crate::node::holder_records::{Piece, Queueing, WaitingLock};
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::waits::{Queued, WaitAddress};
-use crate::node::wire::{Ask, Found, Item, Op, Reply, Request, Verdict};
+use crate::node::wire::{Ask, Found, Item, Op, Request, Verdict};
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::types::{Key, Timestamp};
 
 /// No message says that a watch is no longer needed. So it ends after this, and may be sent anew.
 const LONGEST_WATCH: Duration = Duration::from_millis(500);
-/// Any other wait is acknowledged after this.
-const SHORT_WAIT: Duration = Duration::from_millis(20);
 
 impl Serving<'_> {
     /// Carries out a request that may wait.
@@ -67,21 +63,19 @@ impl Serving<'_> {
             server.waits.lock().leave(item.id, item.step, now)
         };
         let unanswered = guard((), |()| _ = leave());
-        let mut acknowledgement = None;
         let answer = poll_fn(|context| {
             let answer = lock.poll_answer(context);
             if lock
                 .waiter()
                 .is_some_and(|waiter| self.note_waiter(item, ask, waiter))
+                && answer.is_pending()
+                && let Some(queued) = server.acknowledgement(item, ask)
             {
-                acknowledgement = Some(Box::pin(self.acknowledge(item, ask)));
+                server.acknowledge(engine, self.request, queued);
             }
-            acknowledgement
-                .take_if(|own| answer.is_ready() || own.as_mut().poll(context).is_ready());
             answer
         })
         .await;
-        drop(acknowledgement);
         ScopeGuard::into_inner(unanswered);
         if let Err(AcquireError::Deadlock { .. }) = answer {
             server.waits.lock().note_victim(item.id, item.step);
@@ -128,20 +122,6 @@ impl Serving<'_> {
         queueing
     }
 
-    async fn acknowledge(&self, item: &Item, ask: &Ask) {
-        let Some(queued) = self.server.acknowledgement(item, ask) else {
-            return;
-        };
-        if !queued.needs_search
-            && let Some(coordinator) = self.engine.any_coordinator()
-        {
-            coordinator
-                .sleep_until(self.arrived.saturating_add(SHORT_WAIT))
-                .await;
-        }
-        self.server.acknowledge(self.engine, self.request, queued);
-    }
-
     /// False if the waiter is known.
     fn note_waiter(&self, item: &Item, ask: &Ask, waiter: &Arc<Waiter>) -> bool {
         let stamps = &self.server.stamps;
@@ -185,29 +165,12 @@ impl Serving<'_> {
 }
 
 impl Server {
-    /// The reply to a request that is under way. The copy before this one came at that time.
-    ///
-    /// A wait gets `Later` while this node may be deposed: the key may be free on its successor.
-    pub(super) fn interim(
-        &self,
-        engine: &Engine,
-        request: &Request<'_>,
-        before: Option<Timestamp>,
-    ) -> Reply {
-        let mut reply = Reply::pending(request.id);
-        let Some(item) = request.items.first().filter(|_| request.op.waits()) else {
-            return reply;
-        };
-        let is_watch = matches!(request.op, Op::Lease(op) if op.is_watch());
-        if let Some(before) = before.filter(|_| !is_watch)
-            && let Some(shard) = self.holders.shard_at(item.target.place.start())
-            && self.proofs.is_in_doubt(engine, &shard, before)
-        {
-            reply.verdicts.push(Verdict::Later);
-        } else if let Op::Lock(ask) = request.op {
-            reply.queued = self.acknowledgement(item, ask).map(Box::new);
+    /// That of a request that waits here, and has come again.
+    pub(super) fn acknowledgement_of(&self, request: &Request<'_>) -> Option<Queued> {
+        match request.op {
+            Op::Lock(ask) => self.acknowledgement(request.items[0], ask),
+            _ => Some(Queued::default()),
         }
-        reply
     }
 
     /// `None` unless the request is in its queue.

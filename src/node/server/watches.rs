@@ -6,7 +6,7 @@
 use std::future::poll_fn;
 use std::time::Duration;
 
-use super::serve::{Serving, done};
+use super::serve::Serving;
 use crate::node::holder_records::{Failure, Piece};
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::waits::Queued;
@@ -53,14 +53,6 @@ impl Serving<'_> {
         };
         self.judge_lease(piece, |_, _| news);
         true
-    }
-
-    /// Answers a watch at once, on a node that has no room for its job. Its sender asks again.
-    pub(super) fn peek(&mut self, piece: &Piece<'_>, op: LeaseOp) {
-        let _pin = self.pin(piece);
-        if !self.report(piece, op, Loss::Revoked) {
-            self.add(piece, done(Ok(Found::Nothing)), false);
-        }
     }
 
     pub(super) async fn watch(&mut self, piece: &Piece<'_>, op: LeaseOp) {

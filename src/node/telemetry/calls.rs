@@ -38,20 +38,16 @@ impl Wake for LostLock {
 
 /// # The coordinator
 impl Telemetry {
-    /// Reports a copy of a request if it is a retry: the last one was unanswered, or turned away.
+    /// Reports so many copies of requests whose last ones were unanswered, and turned away.
     #[inline]
-    pub(in crate::node) fn sent(&self, is_retry: impl FnOnce() -> bool, was_unanswered: bool) {
-        if let Some(reporter) = self.0.get()
-            && is_retry()
-        {
-            let series = if was_unanswered {
-                Series::RetriesUnanswered
-            } else {
-                Series::RetriesTurnedAway
-            };
-            reporter.count(series);
-            let cause = series.label();
-            reporter.emit(|| Event::RequestRetried { cause });
+    pub(in crate::node) fn retried(&self, unanswered: usize, turned_away: usize) {
+        if let Some(reporter) = self.0.get() {
+            let all = std::iter::repeat_n(Series::RetriesUnanswered, unanswered);
+            for series in all.chain(std::iter::repeat_n(Series::RetriesTurnedAway, turned_away)) {
+                reporter.count(series);
+                let cause = series.label();
+                reporter.emit(|| Event::RequestRetried { cause });
+            }
         }
     }
 

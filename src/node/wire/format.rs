@@ -1,71 +1,60 @@
-//! A coordinator's request or its reply, as bytes.
+//! A coordinator's requests and their replies, as bytes. `link.rs` has the messages around them.
 //!
-//! `parts.rs` has the parts. Each message, item and verdict begins with a byte of flags, which say
-//! which of its fields in brackets follow. A reader refuses a flag that it does not know.
+//! `parts.rs` has the parts. Each request, item and verdict has a byte of flags, which say which of
+//! its fields in brackets follow. A reader refuses a flag that it does not know.
 //!
-//! A request is a compact frame (`bytes.rs`) whose magic is `tenureCO`.
-//!
-//! - head: fingerprint `u128`, the coordinator's origin in eight bytes, call, number
-//! - request: head, flags, \[expected node in eight bytes\], \[label\], operation, \[further
-//!   options of a lease\], \[turn\], \[list of rollbacks as two steps, list of aborted numbers\],
-//!   list of items or of summaries
+//! - name: slot, serial number
+//! - request: name, flags, operation, \[further options of a lease\], \[turn\], \[list of
+//!   rollbacks as two steps, list of aborted numbers\], list of items or of summaries
 //! - item: flags, \[holder\], key, place, \[detail\], kind, step, \[mode\], \[token\]
 //! - summary: holder, last step, digest in eight bytes
-//! - holder: owner, its number XOR that of the holder before or half the origin, TTL
+//! - holder: owner, its number XOR that of the holder before in the frame or half the origin, TTL
 //! - place: a slot as a `u64`, a key, or the span of a range
-//!
-//! A reply is the magic `tnR`, the version as a byte, four bytes of the cluster's fingerprint, the
-//! origin of its coordinator in eight bytes, its content, and XXH3 of all that.
-//!
-//! - content: call, number, flags, \[node\], \[routes\], \[acknowledgement\], \[milliseconds for
-//!   which the request was held\], list of verdicts
+//! - reply: name, list of verdicts
 //! - verdict: 0 elsewhere; 1 later; or flags, result, \[time that it lasts\], \[list of borders\]
 
+use std::ops::Range;
 use std::time::Duration;
 
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::xxh3_64;
 
+use super::link::FrameHead;
+use super::waits::Queued;
 use super::{
-    Borders, Digest, Done, Earlier, Item, MOST_ITEMS, Op, Reply, Request, RequestId, Serve,
+    Borders, Digest, Done, Earlier, Item, MOST_ITEMS, Op, Reply, Request, RequestId, RequestName,
     Summary, Verdict,
 };
 use crate::engine::seam::coordination::{Detail, Place, Target};
-use crate::node::bytes::{Frame, Reader, Writer};
-use crate::node::label::label_of;
-use crate::node::wire::frame::{DAMAGED, FOREIGN, MALFORMED, VERSION, read_frame};
-use crate::routing::{Routing, ShardError};
+use crate::node::bytes::{Reader, Writer};
+use crate::routing::Routing;
 use crate::sync::Arc;
 use crate::types::{HolderId, Mode, Nanos, Token};
 
-const REQUEST: Frame = Frame::of_protocol(*b"tenureCO");
-const REPLY_MAGIC: [u8; 3] = *b"tnR";
-
 /// Packs flags into a byte, the first one lowest.
 #[inline]
-fn pack<const N: usize>(flags: [bool; N]) -> u8 {
+pub(super) fn pack<const N: usize>(flags: [bool; N]) -> u8 {
     flags
         .iter()
         .rfold(0, |byte, &flag| byte << 1 | u8::from(flag))
 }
 
 #[inline]
-fn unpack<const N: usize>([byte]: [u8; 1]) -> Option<[bool; N]> {
+pub(super) fn unpack<const N: usize>([byte]: [u8; 1]) -> Option<[bool; N]> {
     (u16::from(byte) >> N == 0).then(|| std::array::from_fn(|at| byte >> at & 1 == 1))
 }
 
-/// The last holder in a request. Items that follow leave it out.
+/// The last holder in a frame. Items that follow leave it out.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Holder {
+pub(super) struct LastHolder {
     id: HolderId,
     ttl: Duration,
 }
 
-impl Holder {
+impl LastHolder {
     /// The ids of a coordinator count up from half its origin.
-    fn before_first(request: RequestId) -> Self {
+    pub(super) fn before_first(origin: u64) -> Self {
         Self {
-            id: HolderId::new(0, request.origin >> 1),
+            id: HolderId::new(0, origin >> 1),
             ttl: Duration::ZERO,
         }
     }
@@ -83,173 +72,235 @@ impl Holder {
     }
 }
 
-pub(in crate::node) fn write_request(
-    fingerprint: u128,
-    request: &Request<'_>,
-    label: Option<&str>,
-) -> Vec<u8> {
-    let names = request
-        .items
-        .iter()
-        .map(|item| 22 + item.target.place.start().len());
-    let turn = if request.op.waits() { 32 } else { 0 };
-    let bytes = label.map_or(0, str::len)
-        + turn
-        + names.sum::<usize>()
-        + 16 * (1 + request.summaries.len());
-    let mut out = Writer::new(REQUEST, REQUEST.known, 72 + bytes);
-    out.put(fingerprint.to_le_bytes());
-    write_id(&mut out, request.id);
-    write_content(&mut out, request, label);
-    out.finish()
+/// The requests of a frame that was read.
+#[derive(Default)]
+pub(crate) struct Requests {
+    heads: SmallVec<[RequestHead; 1]>,
+    items: Vec<Item>,
+    summaries: Vec<Summary>,
 }
 
-#[inline]
-fn write_content(out: &mut Writer, request: &Request<'_>, label: Option<&str>) {
-    let mut holder = Holder::before_first(request.id);
-    let has_summaries = !request.summaries.is_empty();
-    let (turn, options) = match request.op {
-        Op::Lock(ask) => (ask.turn.as_ref(), ask.options.as_ref()),
-        _ => (None, None),
-    };
-    out.put([pack([
-        request.expected.is_some(),
-        request.asks_leader,
-        request.earlier.is_some(),
-        has_summaries,
-        turn.is_some(),
-        request.is_retry,
-        options.is_some(),
-        label.is_some(),
-    ])]);
-    if let Some(expected) = request.expected {
-        out.put(expected.to_le_bytes());
-    }
-    if let Some(label) = label {
-        out.whole_string(label.as_bytes());
-    }
-    out.operation(request.op);
-    if let Some(options) = options {
-        out.further_options(options);
-    }
-    if let Some(turn) = turn {
-        out.turn(turn);
-    }
-    if let Some(earlier) = &request.earlier {
-        out.list(&earlier.rollbacks, |out, steps| {
-            out.numbers([steps.start, steps.end]);
-        });
-        out.list(&earlier.aborts, |out, number| out.number(*number));
-    }
-
-    if has_summaries {
-        out.list(request.summaries, |out, summary| {
-            holder.write_next(out, summary.id, summary.ttl);
-            out.number(summary.last_step);
-            out.put(summary.digest.0.to_le_bytes());
-        });
-    } else {
-        out.list(request.items, |out, item| {
-            write_item(out, request.op, item, &mut holder);
-        });
-    }
+struct RequestHead {
+    name: RequestName,
+    is_for_expected: bool,
+    op: Op,
+    earlier: Option<Box<Earlier>>,
+    /// Its parts of the two lists.
+    items: Range<usize>,
+    summaries: Range<usize>,
 }
 
-#[inline]
-fn write_id(out: &mut Writer, id: RequestId) {
-    out.put(id.origin.to_le_bytes());
-    out.numbers([id.call, id.number]);
-}
+impl Requests {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.heads.is_empty()
+    }
 
-#[inline]
-fn read_id(reader: &mut Reader<'_>) -> Option<RequestId> {
-    Some(RequestId {
-        origin: reader.hash()?,
-        call: reader.number()?,
-        number: reader.number()?,
-    })
-}
-
-fn read_request(reader: &mut Reader<'_>, routing: Routing, serve: Serve<'_>) -> Option<()> {
-    let id = read_id(reader)?;
-    let [
-        expects,
-        asks_leader,
-        has_earlier,
-        has_summaries,
-        has_turn,
-        is_retry,
-        has_options,
-        has_label,
-    ] = unpack(reader.take()?)?;
-    let expected = if expects { Some(reader.hash()?) } else { None };
-    let mut label = None;
-    if has_label {
-        label = Some(label_of(reader.whole_string()?)?);
-    }
-    let mut op = reader.operation(routing)?;
-    match &mut op {
-        _ if !has_options => {}
-        Op::Lock(ask) if ask.is_lease => {
-            reader.further_options(Arc::make_mut(ask.options.get_or_insert_default()))?;
-        }
-        _ => return None,
-    }
-    match &mut op {
-        _ if !has_turn => {}
-        Op::Lock(ask) => ask.turn = Some(reader.turn()?),
-        _ => return None,
-    }
-    let mut earlier = None;
-    if has_earlier {
-        earlier = Some(Earlier {
-            rollbacks: reader.at_most(MOST_ITEMS, |reader| {
-                Some(reader.number()?..reader.number()?)
-            })?,
-            aborts: reader.at_most(MOST_ITEMS, Reader::number)?,
-        });
-    }
-    let mut holder = Holder::before_first(id);
-    let count = reader.count(op.most_items())?;
-    let mut finish = |reader: &Reader<'_>, items: &[&Item], summaries: &[Summary]| {
-        (reader.len() == 0).then(|| {
-            serve(&Request {
-                id,
-                expected,
-                asks_leader,
-                is_retry,
-                label,
-                op: &op,
-                earlier: earlier.as_ref(),
-                items,
-                summaries,
+    /// Visits them in their order.
+    #[inline]
+    pub(crate) fn each(&self, frame: &FrameHead<'_>, mut visit: impl FnMut(&Request<'_>)) {
+        let items: SmallVec<[_; 8]> = self.items.iter().collect();
+        let expected = frame.expected.map(|expected| expected.node);
+        for head in &self.heads {
+            visit(&Request {
+                id: RequestId {
+                    origin: frame.origin,
+                    name: head.name,
+                },
+                expected: expected.filter(|_| head.is_for_expected),
+                op: &head.op,
+                earlier: head.earlier.as_deref(),
+                items: &items[head.items.clone()],
+                summaries: &self.summaries[head.summaries.clone()],
             });
-        })
-    };
-    if !has_summaries {
-        let mut items = SmallVec::<[_; 8]>::new();
-        for _ in 0..count {
-            items.push(read_item(reader, routing, &mut holder)?);
         }
-        return finish(reader, &items.iter().collect::<SmallVec<[_; 8]>>(), &[]);
     }
-    if !op.takes_summaries() {
-        return None;
-    }
-    let mut summaries = SmallVec::<[_; 1]>::new();
-    for _ in 0..count {
-        holder.read_next(reader)?;
-        summaries.push(Summary {
-            id: holder.id,
-            ttl: holder.ttl,
-            last_step: reader.number()?,
-            digest: Digest(reader.hash()?),
-        });
-    }
-    finish(reader, &[], &summaries)
 }
 
-fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut Holder) {
+impl Writer {
+    #[inline]
+    pub(super) fn request_name(&mut self, name: RequestName) {
+        self.numbers([name.slot.into(), name.serial]);
+    }
+
+    #[inline]
+    pub(super) fn place(&mut self, place: &Place) {
+        match place {
+            Place::Slot(slot) => self.number(u32::from_be_bytes(*slot).into()),
+            Place::Key(key) => self.whole_string(key),
+            Place::Range(span) => self.any_span(span),
+        }
+    }
+
+    #[inline]
+    pub(super) fn request(&mut self, request: &Request<'_>, holder: &mut LastHolder) {
+        let has_summaries = !request.summaries.is_empty();
+        let (turn, options) = match request.op {
+            Op::Lock(ask) => (ask.turn.as_ref(), ask.options.as_ref()),
+            _ => (None, None),
+        };
+        self.request_name(request.id.name);
+        self.put([pack([
+            request.expected.is_some(),
+            request.earlier.is_some(),
+            has_summaries,
+            turn.is_some(),
+            options.is_some(),
+        ])]);
+        self.operation(request.op);
+        if let Some(options) = options {
+            self.further_options(options);
+        }
+        if let Some(turn) = turn {
+            self.turn(turn);
+        }
+        if let Some(earlier) = &request.earlier {
+            self.list(&earlier.rollbacks, |out, steps| {
+                out.numbers([steps.start, steps.end]);
+            });
+            self.list(&earlier.aborts, |out, number| out.number(*number));
+        }
+        if has_summaries {
+            self.list(request.summaries, |out, summary| {
+                holder.write_next(out, summary.id, summary.ttl);
+                out.number(summary.last_step);
+                out.put(summary.digest.0.to_le_bytes());
+            });
+        } else {
+            self.list(request.items, |out, item| {
+                write_item(out, request.op, item, holder);
+            });
+        }
+    }
+
+    #[inline]
+    pub(super) fn reply(&mut self, reply: &Reply) {
+        self.request_name(reply.name);
+        let mut lasts = Nanos::ZERO;
+        self.list(&reply.verdicts, |out, verdict| {
+            write_verdict(out, verdict, &mut lasts);
+        });
+    }
+}
+
+impl Reader<'_> {
+    #[inline]
+    pub(super) fn request_name(&mut self) -> Option<RequestName> {
+        Some(RequestName {
+            slot: self.number()?.try_into().ok()?,
+            serial: self.number()?,
+        })
+    }
+
+    #[inline]
+    pub(super) fn place(&mut self, routing: Routing, is_range: bool) -> Option<Place> {
+        Some(if is_range {
+            Place::of(self.any_span(routing)?)
+        } else if routing == Routing::Ranges {
+            Place::Key(self.whole_string()?.into())
+        } else {
+            let slot = u32::try_from(self.number()?).ok()?;
+            routing.check(&slot.into()).ok()?;
+            Place::Slot(slot.to_be_bytes())
+        })
+    }
+
+    /// Those of the coordinator with that origin. They have `MOST_ITEMS` entries in all at most.
+    pub(super) fn requests(&mut self, routing: Routing, origin: u64) -> Option<Requests> {
+        let count = self.count(MOST_ITEMS.min(self.len()))?;
+        let mut all = Requests::default();
+        all.heads.reserve(count);
+        let mut holder = LastHolder::before_first(origin);
+        for left in (0..count).rev() {
+            self.request(routing, &mut holder, &mut all, left)?;
+        }
+        Some(all)
+    }
+
+    /// Adds a request, behind which so many are `left`.
+    #[inline]
+    fn request(
+        &mut self,
+        routing: Routing,
+        holder: &mut LastHolder,
+        all: &mut Requests,
+        left: usize,
+    ) -> Option<()> {
+        let name = self.request_name()?;
+        let [
+            is_for_expected,
+            has_earlier,
+            has_summaries,
+            has_turn,
+            has_options,
+        ] = unpack(self.take()?)?;
+        let mut op = self.operation(routing)?;
+        match &mut op {
+            _ if !has_options => {}
+            Op::Lock(ask) if ask.is_lease => {
+                self.further_options(Arc::make_mut(ask.options.get_or_insert_default()))?;
+            }
+            _ => return None,
+        }
+        match &mut op {
+            _ if !has_turn => {}
+            Op::Lock(ask) => ask.turn = Some(self.turn()?),
+            _ => return None,
+        }
+        let mut earlier = None;
+        if has_earlier {
+            earlier = Some(Box::new(Earlier {
+                rollbacks: self.at_most(MOST_ITEMS, |own| Some(own.number()?..own.number()?))?,
+                aborts: self.at_most(MOST_ITEMS, Reader::number)?,
+            }));
+        }
+        let (items, summaries) = (all.items.len(), all.summaries.len());
+        let count = self.count(op.most_items().min(MOST_ITEMS - items - summaries))?;
+        if count == 0 || has_summaries && !op.takes_summaries() {
+            return None;
+        }
+        if has_summaries {
+            for _ in 0..count {
+                holder.read_next(self)?;
+                all.summaries.push(Summary {
+                    id: holder.id,
+                    ttl: holder.ttl,
+                    last_step: self.number()?,
+                    digest: Digest(self.hash()?),
+                });
+            }
+        } else {
+            all.items.reserve(count + left);
+            for _ in 0..count {
+                all.items.push(read_item(self, routing, holder)?);
+            }
+        }
+        all.heads.push(RequestHead {
+            name,
+            is_for_expected,
+            op,
+            earlier,
+            items: items..all.items.len(),
+            summaries: summaries..all.summaries.len(),
+        });
+        Some(())
+    }
+
+    #[inline]
+    pub(super) fn reply(&mut self, routing: Routing, queued: Option<Box<Queued>>) -> Option<Reply> {
+        let mut reply = Reply::pending(self.request_name()?);
+        reply.queued = queued;
+        let mut lasts = Nanos::ZERO;
+        let count = self.count(MOST_ITEMS.min(self.len()))?;
+        reply.verdicts.reserve_exact(count);
+        for _ in 0..count {
+            let verdict = read_verdict(self, routing, &mut lasts)?;
+            reply.verdicts.push(verdict);
+        }
+        Some(reply)
+    }
+}
+
+fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut LastHolder) {
     let Target { key, place, .. } = &item.target;
     let detail = op.detail_of(&item.target);
     let has_holder = (item.id, item.ttl) != (holder.id, holder.ttl);
@@ -273,11 +324,7 @@ fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut Holder) {
         holder.write_next(out, item.id, item.ttl);
     }
     out.key(*key);
-    match place {
-        Place::Slot(slot) => out.number(u32::from_be_bytes(*slot).into()),
-        Place::Key(key) => out.whole_string(key),
-        Place::Range(span) => out.any_span(span),
-    }
+    out.place(place);
     if has_detail {
         out.detail(detail);
     }
@@ -292,7 +339,7 @@ fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut Holder) {
 }
 
 #[inline]
-fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> Option<Item> {
+fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut LastHolder) -> Option<Item> {
     let [
         has_holder,
         is_range,
@@ -307,15 +354,7 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> 
         holder.read_next(reader)?;
     }
     let key = reader.key()?;
-    let place = if is_range {
-        Place::of(reader.any_span(routing)?)
-    } else if routing == Routing::Ranges {
-        Place::Key(reader.whole_string()?.into())
-    } else {
-        let slot = u32::try_from(reader.number()?).ok()?;
-        routing.check(&slot.into()).ok()?;
-        Place::Slot(slot.to_be_bytes())
-    };
+    let place = reader.place(routing, is_range)?;
     let detail = match (&place, is_named_by_place, has_detail) {
         (Place::Key(name), true, false) => Detail::Name(Arc::clone(name)),
         (_, true, _) => return None,
@@ -343,42 +382,6 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut Holder) -> 
         is_by_token: false,
         seen: None,
     })
-}
-
-pub(in crate::node) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
-    let mut out = Writer::unframed(56 + 16 * reply.verdicts.len());
-    out.put(REPLY_MAGIC);
-    out.put([VERSION]);
-    out.put((fingerprint as u32).to_le_bytes());
-    write_id(&mut out, reply.id);
-    out.put([pack([
-        reply.node.is_some(),
-        reply.routes.is_some(),
-        reply.queued.is_some(),
-        reply.is_for_retry,
-        reply.held_millis > 0,
-        reply
-            .routes
-            .as_ref()
-            .is_some_and(|routes| routes.wants_names),
-    ])]);
-    if let Some(node) = reply.node {
-        out.number(node);
-    }
-    if let Some(routes) = &reply.routes {
-        out.routes(routes);
-    }
-    if let Some(queued) = &reply.queued {
-        out.queued(queued);
-    }
-    if reply.held_millis > 0 {
-        out.number(reply.held_millis.into());
-    }
-    let mut lasts = Nanos::ZERO;
-    out.list(&reply.verdicts, |out, verdict| {
-        write_verdict(out, verdict, &mut lasts);
-    });
-    out.finish()
 }
 
 /// `lasts` is the time of the verdict before, which is not written again.
@@ -430,76 +433,4 @@ fn read_verdict(reader: &mut Reader<'_>, routing: Routing, lasts: &mut Nanos) ->
         is_provisional,
         borders,
     }))
-}
-
-#[inline]
-fn read_reply(reader: &mut Reader<'_>, routing: Routing) -> Option<Reply> {
-    let mut reply = Reply::pending(read_id(reader)?);
-    let [
-        has_node,
-        has_routes,
-        is_queued,
-        is_for_retry,
-        was_held,
-        wants_names,
-    ] = unpack(reader.take()?)?;
-    reply.is_for_retry = is_for_retry;
-    if has_node {
-        reply.node = Some(reader.number()?);
-    }
-    if has_routes {
-        let routes = reply.routes.insert(reader.routes(routing)?);
-        routes.wants_names = wants_names;
-    } else if wants_names {
-        return None;
-    }
-    if is_queued {
-        reply.queued = Some(Box::new(reader.queued()?));
-    }
-    if was_held {
-        reply.held_millis = reader.number()?.try_into().ok()?;
-    }
-    let mut lasts = Nanos::ZERO;
-    let count = reader.count(MOST_ITEMS.min(reader.len()))?;
-    reply.verdicts.reserve_exact(count);
-    for _ in 0..count {
-        reply
-            .verdicts
-            .push(read_verdict(reader, routing, &mut lasts)?);
-    }
-    (reader.len() == 0).then_some(reply)
-}
-
-/// Reads a message. A request goes to `serve` once all of it was read, and a reply to `take`.
-/// False for bytes of another kind.
-pub(in crate::node) fn read(
-    fingerprint: u128,
-    routing: Routing,
-    bytes: &[u8],
-    serve: Serve<'_>,
-    take: &dyn Fn(Reply),
-) -> Result<bool, ShardError> {
-    if bytes.starts_with(&REQUEST.magic) {
-        let request = |reader: &mut Reader<'_>| read_request(reader, routing, serve);
-        return read_frame(REQUEST, fingerprint, bytes, request).map(|()| true);
-    }
-    let Some(rest) = bytes.strip_prefix(&REPLY_MAGIC) else {
-        return Ok(false);
-    };
-    if rest.first().is_some_and(|&version| version != VERSION) {
-        return Err(ShardError::OtherProtocol);
-    }
-    let content = match bytes.split_last_chunk() {
-        Some((content, sum)) if xxh3_64(content).to_le_bytes() == *sum => content,
-        _ => return Err(DAMAGED),
-    };
-    let reader = &mut Reader::unframed(content);
-    if reader.take::<4>().and_then(|_| reader.small()) != Some(fingerprint as u32) {
-        return Err(FOREIGN);
-    }
-    let Some(reply) = read_reply(reader, routing) else {
-        return Err(MALFORMED);
-    };
-    take(reply);
-    Ok(true)
 }

@@ -8,7 +8,7 @@ use crate::node::bytes::{Frame, Reader};
 
 /// The version of the protocol. Raise it with any change of a message that a node of the last
 /// release could misread.
-pub(in crate::node) const VERSION: u8 = 3;
+pub(in crate::node) const VERSION: u8 = 4;
 
 pub(in crate::node) const UNKNOWN: ShardError =
     bad("pass only the bytes of a `Forwarded`, or those that `receive` has returned");

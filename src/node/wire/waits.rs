@@ -4,7 +4,7 @@
 //!
 //! - turn: step, option of a stamp and a byte for its pause, standing
 //! - standing: stamp, locks, a byte of 1 "restarted" and 2 "spared", rule for victims from 0 to 2
-//! - acknowledgement: two stamps, flags "needs a search" and "needs a copy"
+//! - acknowledgement: two stamps, flag "needs a search"
 //! - search: stamp, then 0 announce, address, most waits; 1 follow, most waits; 2 confirm; 3 break,
 //!   step, option of the next member's id and token, stamp, option of a cycle; 4 report, cycle
 //! - cycle: list of (owner, key)
@@ -47,8 +47,6 @@ pub(crate) struct Queued {
     pub(crate) arrived: Stamp,
     /// It may have closed a cycle that this node does not see.
     pub(crate) needs_search: bool,
-    /// No copy of the request is there to get the grant.
-    pub(crate) needs_copy: bool,
 }
 
 /// Where a holder waits, and with which request.
@@ -184,7 +182,7 @@ impl Writer {
     pub(super) fn queued(&mut self, queued: &Queued) {
         self.stamp(queued.joined);
         self.stamp(queued.arrived);
-        self.put([queued.needs_search, queued.needs_copy].map(u8::from));
+        self.put([queued.needs_search.into()]);
     }
 
     fn wait_address(&mut self, address: &WaitAddress) {
@@ -295,7 +293,6 @@ impl Reader<'_> {
             joined: self.stamp()?,
             arrived: self.stamp()?,
             needs_search: self.is_set()?,
-            needs_copy: self.is_set()?,
         })
     }
 

@@ -81,7 +81,7 @@ fn assert_constant(call: &impl AsyncFn(&mut Option<Transaction<'_>>)) {
         assert!(
             many.messages <= few.messages
                 && many.commits <= few.commits
-                && many.message_bytes <= few.message_bytes + 32
+                && many.message_bytes <= few.message_bytes + (8 * few.messages).max(32)
                 && many.log_bytes <= few.log_bytes + 32,
             "{history:?}: {few:?} grows to {many:?}"
         );

@@ -86,7 +86,6 @@ fn a_limit_of_zero_is_rejected() {
 }
 
 #[test]
-#[ignore = "the link does not bound its overdue clean-ups yet"]
 fn a_burst_needs_no_clock_and_its_overdue_releases_are_bounded() {
     const CALLS: usize = 100_000;
     let world = World::new(false);

@@ -17,7 +17,7 @@ fn a_deposed_leader_wins_no_election() {
     world.network().cut_off = Some(0);
     world.relocate(0, 2);
     let _leader = world.run(campaign(2)).unwrap();
-    assert!(world.run(campaign(0)).is_err());
+    assert!(world.run_for(10 * TTL, pin!(campaign(0))).is_none());
 }
 
 #[test]

@@ -213,7 +213,7 @@ fn waits_are_bounded() {
     world.network().cut_off = Some(1);
     assert_eq!(
         world.run(transaction.lock("k", Shared)),
-        Err(AcquireError::Unanswered)
+        Err(AcquireError::TimedOut)
     );
 }
 

@@ -83,7 +83,7 @@ fn watches_of_idle_leases_cost_the_log_nothing() {
         );
         let leases: Vec<_> = leases.into_iter().map(Result::unwrap).collect();
         let watches: Vec<_> = leases.iter().take(count).map(Lease::lost).collect();
-        world.settle();
+        world.pass(1000);
         let cost = world.cost_of(3000);
         assert!(watches.iter().all(|lost| lost.now().is_none()));
         cost

@@ -1,8 +1,11 @@
 //! Adds up the verdicts on each item of a call.
 
-use super::{Call, Open};
+use super::Call;
+use super::requests::Open;
+use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::Place;
 use crate::error::AcquireError;
+use crate::node::client::NEVER;
 use crate::node::wire::{Found, Reply, Verdict};
 use crate::types::{Nanos, Timestamp};
 
@@ -28,6 +31,22 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
+    /// That of a call that has just begun.
+    #[inline]
+    pub(super) fn blank(call: u64, now: Timestamp) -> Self {
+        Self {
+            result: Ok(Found::Nothing),
+            sent: now,
+            lasts: Nanos::MAX,
+            until: NEVER,
+            at_most: NEVER,
+            call,
+            is_durable: true,
+            is_provisional: false,
+            node: None,
+        }
+    }
+
     pub(crate) fn failed(error: AcquireError) -> Self {
         Self {
             result: Err(Box::new(error)),
@@ -57,19 +76,21 @@ impl Outcome {
         }
     }
 
-    fn fail(&mut self, error: &AcquireError) {
+    pub(super) fn fail(&mut self, error: &AcquireError) {
         if self.result.is_ok() {
             self.result = Err(Box::new(error.clone()));
         }
     }
 }
 
-impl Call<'_> {
+impl Call {
     /// Adds the verdicts to the outcomes. Returns the items that have to be asked for again.
     pub(super) fn take_verdicts(
         &mut self,
         open: &Open,
+        node: u64,
         reply: &Reply,
+        drift: Drift,
         now: Timestamp,
     ) -> Vec<usize> {
         let mut rest = vec![];
@@ -79,7 +100,7 @@ impl Call<'_> {
                 rest.extend_from_slice(own);
                 continue;
             };
-            let until = self.coordinator.drift.end(open.sent, done.lasts);
+            let until = drift.end(open.sent, done.lasts);
             let at_most = now.saturating_plus(done.lasts);
             let has_result = !matches!(done.result, Ok(Found::Nothing));
             for &index in own {
@@ -91,15 +112,13 @@ impl Call<'_> {
                 outcome.at_most = outcome.at_most.min(at_most);
                 outcome.is_durable &= done.is_durable;
                 outcome.is_provisional |= done.is_provisional;
-                outcome.node = reply
-                    .node
-                    .filter(|_| index == of_outcome && done.borders.is_empty());
+                outcome.node = (index == of_outcome && done.borders.is_empty()).then_some(node);
                 if has_result {
                     outcome.add(&done.result);
                 }
             }
             if !done.borders.is_empty() {
-                self.gives_up = self.gives_up.max(now.saturating_plus(self.overall_timeout));
+                self.gives_up = self.gives_up.max(now.saturating_plus(self.timeout));
                 divided.extend(own.iter().map(|&index| (index, &done.borders)));
             }
         }
@@ -109,7 +128,7 @@ impl Call<'_> {
         rest
     }
 
-    fn outcome_of(&self, index: usize) -> usize {
+    pub(super) fn outcome_of(&self, index: usize) -> usize {
         index
             .checked_sub(self.outcomes.len())
             .map_or(index, |at| self.further[at])
@@ -129,30 +148,7 @@ impl Call<'_> {
             piece.target.place = Place::Range(span);
             rest.push(self.items.len());
             self.further.push(self.outcome_of(index));
-            self.items.to_mut().push(piece);
+            self.items.push(piece);
         }
-    }
-
-    /// Ends a request with that error for its items.
-    #[cold]
-    pub(super) fn fail(&mut self, open: &Open, error: &AcquireError) {
-        self.abandon(open);
-        // The caller of a call that only listens has had its error.
-        if !self.is_listening {
-            self.coordinator.telemetry.undelivered(error);
-        }
-        for &index in &open.batch.members {
-            let index = self.outcome_of(index);
-            self.outcomes[index].fail(error);
-        }
-    }
-
-    /// The outcomes that the call would have if it gave up now.
-    pub(crate) fn outcomes_so_far(&self) -> Vec<Outcome> {
-        let mut outcomes = self.outcomes.clone();
-        for &index in self.open.iter().flat_map(|open| &open.batch.members) {
-            outcomes[self.outcome_of(index)].fail(&AcquireError::Unanswered);
-        }
-        outcomes
     }
 }

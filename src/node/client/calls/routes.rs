@@ -1,7 +1,7 @@
-//! What replies have said about other nodes. It only decides which items travel together, and
+//! What answers have said about other nodes. It only decides which items travel together, and
 //! how soon: the transport finds the node, and a wrong route costs one more request.
 
-use crate::node::wire::{Reply, Verdict};
+use crate::node::wire;
 use crate::routing::{Span, SpanMap};
 
 /// With more routes, all are forgotten.
@@ -16,24 +16,16 @@ pub(super) struct Routes {
 }
 
 impl Routes {
-    /// Takes the routes of a reply.
-    pub(super) fn learn(&mut self, reply: &Reply) {
-        let (Some(node), Some(said)) = (reply.node, &reply.routes) else {
-            return;
-        };
-        // A deposed leader names itself.
-        if !reply
-            .verdicts
-            .iter()
-            .any(|verdict| matches!(verdict, Verdict::Later))
-        {
-            for (span, leader) in &said.leaders {
-                self.leaders.learn(span, *leader);
-            }
+    /// Takes what a node has said. Returns whether that has changed a leader.
+    pub(super) fn learn(&mut self, node: u64, said: &wire::Routes, takes_leaders: bool) -> bool {
+        let mut has_new_leader = false;
+        for (span, leader) in said.leaders.iter().filter(|_| takes_leaders) {
+            has_new_leader |= self.leaders.learn(span, *leader);
         }
         for span in &said.serves {
             self.nodes.learn(span, node);
         }
+        has_new_leader
     }
 }
 
@@ -62,18 +54,24 @@ impl Names {
         }
     }
 
-    pub(super) fn learn(&mut self, span: &Span, node: u64) {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.len() == 0
+    }
+
+    /// False if that is no news.
+    fn learn(&mut self, span: &Span, node: u64) -> bool {
         if self
             .0
             .find(span.start())
             .is_some_and(|known| known.1 == node && known.0.contains(span))
         {
-            return;
+            return false;
         }
         if self.0.len() >= CAPACITY {
             self.0 = SpanMap::default();
         }
         self.0.take(span, |other, _| *other);
         self.0.insert(span.clone(), node);
+        true
     }
 }

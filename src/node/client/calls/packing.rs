@@ -2,9 +2,12 @@
 
 use smallvec::SmallVec;
 
-use super::Coordinator;
+use super::{Calls, Moment};
 use crate::node::wire::{Digest, Indexes, Item, MOST_BYTES, MOST_ITEMS, Summary};
 use crate::types::SharedSort;
+
+/// No less than the bytes of a summary.
+const SUMMARY_SIZE: usize = 48;
 
 /// How the items of a batch travel.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +25,8 @@ pub(super) struct Batch {
     pub(super) members: Indexes,
     /// The number of its items or summaries.
     pub(super) count: usize,
-    bytes: usize,
+    /// No less than the size of those in a message.
+    pub(super) bytes: usize,
 }
 
 impl Batch {
@@ -35,23 +39,24 @@ impl Batch {
     }
 }
 
-impl Coordinator {
+impl Calls {
     /// Packs the `chosen` items, in no shorter form than `least`.
     pub(super) fn pack(
         &self,
         items: &[Item],
         chosen: impl Iterator<Item = usize>,
         least: Form,
+        moment: Moment<'_>,
         batches: &mut SmallVec<[Batch; 4]>,
     ) {
         for index in chosen {
             let item = &items[index];
             let (node, form) = match (item.seen, least) {
                 (Some(seen), Form::Summaries) => (Some(seen.node), Form::Summaries),
-                _ => (self.destination(item), Form::Items),
+                _ => (self.destination(item, moment), Form::Items),
             };
             let bytes = if form == Form::Summaries {
-                0
+                SUMMARY_SIZE
             } else {
                 item.size()
             };
@@ -83,18 +88,19 @@ impl Coordinator {
                 }),
             }
         }
-        // An end by name would spoil a summary that comes after it. And other nodes work on their
-        // requests while this one does.
-        batches.order_by_key(|batch| (batch.form, batch.node == Some(self.origin)));
+        // An end by name would spoil a summary that comes after it.
+        if batches.len() > 1 {
+            batches.order_by_key(|batch| batch.form);
+        }
     }
 
     /// The node of an item that travels by its name.
-    fn destination(&self, item: &Item) -> Option<u64> {
+    fn destination(&self, item: &Item, moment: Moment<'_>) -> Option<u64> {
         let position = item.target.place.start();
-        if self.host.has_shard_at(position) {
-            return Some(self.origin);
+        if moment.node.has_shard_at(position) {
+            return Some(self.identity.origin);
         }
-        self.routes.lock().nodes.at(position)
+        self.routes.nodes.at(position)
     }
 }
 

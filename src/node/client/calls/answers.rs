@@ -1,0 +1,335 @@
+//! What an answer means for its link and its requests.
+
+use super::link::{Inbox, UNKNOWN};
+use super::packing::Form;
+use super::requests::{FIRST_PAUSE, Setback, Stage};
+use super::{Calls, Moment};
+use crate::node::wire::link::{Answer, AnswerHead, Event, Lane, Push};
+use crate::node::wire::{Op, Reply, Routes, Verdict};
+use crate::types::{Nanos, Timestamp};
+
+/// A summary that reaches only wrong nodes is sent so often. Items find their nodes one by one.
+const MOST_SUMMARIES: u32 = 4;
+/// A parcel that a later one has overtaken may still come within this.
+const REORDERING: Nanos = Nanos(20_000_000);
+/// Between two polls of a node that can't push.
+const LONGEST_POLL: Nanos = Nanos(1_000_000_000);
+
+impl Calls {
+    /// Takes an answer. One for another coordinator, or of a link that is forgotten, is dropped.
+    pub(in crate::node::client) fn handle_answer(&mut self, answer: &Answer, moment: Moment<'_>) {
+        let head = &answer.head;
+        if head.coordinator != self.identity.origin || self.is_closed {
+            return;
+        }
+        let lane = self.links.lane_of(head.node);
+        if head.incarnation != self.links[lane].inbox.incarnation
+            && !self.begin_incarnation(lane, head.incarnation)
+        {
+            return;
+        }
+        let link = &mut self.links[lane];
+        link.inbox.note_kept(&head.unacknowledged);
+        link.pace.heard = moment.now;
+        link.pace.newest_frame = link.pace.newest_frame.max(head.newest_frame);
+        link.credits = head.credits.max(1);
+        let mut has_new_leader = false;
+        if let Some((_, routes)) = &head.routes {
+            has_new_leader = self.learn(head.node, routes, answer);
+        }
+        let mut has_news = false;
+        for parcel in answer.events.chunk_by(|one, next| one.0 == next.0) {
+            if self.links[lane].inbox.note(parcel[0].0) {
+                has_news = true;
+                for (_, event) in parcel {
+                    self.take_event(lane, head.node, event, moment);
+                }
+            }
+        }
+        if let Some((asker, routes)) = &head.routes {
+            self.follow_routes(*asker, lane, routes, has_new_leader, moment);
+        }
+        self.plan_next_frame(lane, head, has_news, moment.now);
+    }
+
+    /// The node has forgotten all requests, unless the answer is an old one. Returns false then.
+    #[cold]
+    fn begin_incarnation(&mut self, lane: Lane, incarnation: u64) -> bool {
+        let link = &mut self.links[lane];
+        if incarnation < link.inbox.incarnation {
+            return false;
+        }
+        link.inbox = Inbox::default();
+        link.inbox.incarnation = incarnation;
+        let mut taken = link.requests();
+        taken.retain(|&request| self.requests[request as usize].stage == Stage::Taken);
+        self.move_requests(taken, lane);
+        true
+    }
+
+    /// Sends these requests on that link, in the order in which they began.
+    fn move_requests(&mut self, requests: Vec<u32>, lane: Lane) {
+        let serial = |request: u32| (self.requests[request as usize].serial, request);
+        let mut requests: Vec<_> = requests.into_iter().map(serial).collect();
+        requests.sort_unstable();
+        for (_, request) in requests {
+            let open = &mut self.requests[request as usize];
+            open.setback = (open.copies > 0).then_some(Setback::Lost);
+            open.failures = 0;
+            open.doubts = 0;
+            open.losses = 0;
+            self.enqueue(request, lane);
+        }
+    }
+
+    /// Returns whether the routes have named a new leader.
+    #[cold]
+    fn learn(&mut self, node: u64, routes: &Routes, answer: &Answer) -> bool {
+        // A deposed leader names itself.
+        let is_in_doubt = answer.events.iter().any(|(_, event)| match event {
+            Event::Reply(reply) => (reply.verdicts.iter()).any(|own| matches!(own, Verdict::Later)),
+            Event::InDoubt(_) => true,
+            Event::Taken(..) => false,
+        });
+        self.routes.learn(node, routes, !is_in_doubt)
+    }
+
+    /// Takes the routes that the node of that `lane` has sent for a frame of the `asker`.
+    #[cold]
+    fn follow_routes(
+        &mut self,
+        asker: Lane,
+        lane: Lane,
+        routes: &Routes,
+        has_new_leader: bool,
+        moment: Moment<'_>,
+    ) {
+        if !routes.serves.is_empty() && self.links[UNKNOWN].has_requests() {
+            let served = self.served_by(UNKNOWN, lane, |stage| stage == Stage::Unsent);
+            self.move_requests(served, lane);
+        }
+        let Some(link) = self.links.get_mut(asker) else {
+            return;
+        };
+        if asker == UNKNOWN || !link.search.awaits_routes {
+            return;
+        }
+        let mut has_progress = has_new_leader;
+        link.search.follows = has_new_leader;
+        if asker != lane && !routes.serves.is_empty() {
+            link.search.awaits_routes = false;
+            let served = self.served_by(asker, lane, |_| true);
+            has_progress |= !served.is_empty();
+            self.move_requests(served, lane);
+        }
+        if has_progress {
+            // The other shards of that node may have new nodes too.
+            let search = &mut self.links[asker].search;
+            search.probed = Timestamp::ZERO;
+            search.resent = search.resent.min(Timestamp::from_nanos(1));
+            self.links.look_at(asker, moment.now);
+        }
+    }
+
+    /// The requests on one link that have an item on the node of another.
+    fn served_by(&self, from: Lane, to: Lane, is_chosen: fn(Stage) -> bool) -> Vec<u32> {
+        let node = self.links[to].node;
+        let mut requests = self.links[from].requests();
+        requests.retain(|&request| {
+            let open = &self.requests[request as usize];
+            let items = &self.all[open.call].items;
+            let is_there =
+                |&at: &usize| self.routes.nodes.at(items[at].target.place.start()) == node;
+            is_chosen(open.stage) && open.batch.members.iter().any(is_there)
+        });
+        requests
+    }
+
+    /// Makes sure that the node can go on answering.
+    fn plan_next_frame(&mut self, lane: Lane, head: &AnswerHead, has_news: bool, now: Timestamp) {
+        let link = &mut self.links[lane];
+        let passed = (link.frames.front()).filter(|frame| frame.number < head.newest_frame);
+        let overdue = passed.map(|frame| frame.sent.saturating_plus(frame.timeout));
+        let is_frame_on_its_way = link.pace.last_frame > head.newest_frame;
+        let pause = match head.push {
+            Push::NeedsFrame if is_frame_on_its_way => None,
+            Push::NeedsFrame if has_news => {
+                link.pace.needs_frame = true;
+                None
+            }
+            Push::NeedsFrame => Some(REORDERING),
+            Push::Never => {
+                let age = now.nanos_since(link.pace.last_request);
+                Some((age / 2).clamp(FIRST_PAUSE, LONGEST_POLL))
+            }
+            Push::Ready => None,
+        };
+        let gap = link.inbox.has_gap().then_some(REORDERING);
+        if link.pace.needs_frame || !link.urgent.is_empty() || !link.new_work.is_empty() {
+            self.links.mark_ready(lane);
+        }
+        if let Some(pause) = pause.into_iter().chain(gap).min() {
+            self.links.send_by(lane, now.saturating_plus(pause));
+        }
+        if let Some(overdue) = overdue {
+            self.links.look_at(lane, overdue);
+        }
+    }
+
+    #[inline]
+    fn take_event(&mut self, lane: Lane, node: u64, event: &Event, moment: Moment<'_>) {
+        match event {
+            Event::Taken(sender, frame) => self.note_taken(*sender, *frame, lane, moment.now),
+            Event::InDoubt(name) => {
+                self.links[lane].search.doubtful.push(*name);
+                self.links.look_at(lane, moment.now);
+            }
+            Event::Reply(reply) => self.take_reply(lane, node, reply, moment),
+        }
+    }
+
+    /// Notes that the node of the `taker` has a frame of the `sender`.
+    fn note_taken(&mut self, sender: Lane, number: u64, taker: Lane, now: Timestamp) {
+        let Some(link) = self.links.get_mut(sender) else {
+            return;
+        };
+        let late = link.pace.overdue_frame.take_if(|own| own.0 <= number);
+        let at = link.frames.iter().position(|frame| frame.number == number);
+        let Some(mut frame) = at.and_then(|at| link.frames.remove(at)) else {
+            if let Some((_, sent)) = late.filter(|own| own.0 == number) {
+                link.pace.note_round_trip(now.nanos_since(sent));
+            }
+            return;
+        };
+        link.pace.note_round_trip(now.nanos_since(frame.sent));
+        if sender != taker {
+            // They ride on a later frame.
+            link.cancelled.append(&mut frame.cancelled);
+            self.links.mark_ready(sender);
+            self.links
+                .look_at(taker, frame.sent.saturating_plus(frame.timeout));
+        } else if now.nanos_since(frame.sent) >= frame.timeout {
+            self.links.look_at(taker, now);
+        }
+        for name in frame.requests {
+            if !(self.find(name)).is_some_and(|open| open.stage == Stage::Sent(number)) {
+                continue;
+            }
+            if sender == taker {
+                self.requests[name.slot as usize].stage = Stage::Taken;
+            } else {
+                self.attach(name.slot, taker, Stage::Taken);
+                let link = &mut self.links[taker];
+                link.pace.last_request = link.pace.last_request.max(frame.sent);
+                link.pace.last_sent = link.pace.last_sent.max(frame.sent);
+                let open = &self.requests[name.slot as usize];
+                let place = self.addressee(open, 0).target.place.first();
+                self.links[taker].place.get_or_insert(place);
+            }
+        }
+    }
+
+    #[inline]
+    fn take_reply(&mut self, lane: Lane, node: u64, reply: &Reply, moment: Moment<'_>) {
+        let request = reply.name.slot;
+        let is_queued = reply.verdicts.is_empty();
+        let open = self.find(reply.name);
+        let is_elsewhere = open.is_none_or(|open| open.stage == Stage::Taken && open.lane != lane);
+        if is_queued && is_elsewhere {
+            return self.cancel(lane, reply.name, false, moment.now);
+        }
+        let Some(open) = open else { return };
+        let is_current = matches!(open.stage, Stage::Sent(_) | Stage::Taken) && !is_elsewhere;
+        let (slot, count) = (open.call, open.batch.count);
+        if reply.queued.is_some() && !is_elsewhere {
+            self.note_queued(request, reply);
+        }
+        if reply.verdicts.len() != count {
+            return;
+        }
+        let is_done = |verdict: &Verdict| matches!(verdict, Verdict::Done(_));
+        let has_progress = reply.verdicts.iter().any(is_done);
+        if !reply.verdicts.iter().all(is_done) {
+            self.forget_routes(request, node, reply);
+        }
+        if !has_progress && (!is_current || self.bounce(request, node, reply, moment)) {
+            return;
+        }
+        let open = self.remove_request(request);
+        let call = &mut self.all[slot];
+        call.open.retain(|own| *own != request);
+        let rest = call.take_verdicts(&open, node, reply, self.drift, moment.now);
+        if !rest.is_empty() {
+            let failures = if has_progress || open.batch.form == Form::Summaries {
+                0
+            } else {
+                open.failures.saturating_add(1)
+            };
+            self.ask(slot, rest.into_iter(), Form::Items, failures, moment);
+        }
+        self.end_if_over(slot);
+    }
+
+    /// Tells the caller that its request is in a queue, and gives later copies its turn.
+    #[cold]
+    fn note_queued(&mut self, request: u32, reply: &Reply) {
+        let open = &mut self.requests[request as usize];
+        let call = &mut self.all[open.call];
+        if let (Op::Lock(ask), Some(queued)) = (&mut call.op, &reply.queued)
+            && let Some(turn) = &mut ask.turn
+        {
+            turn.joined.get_or_insert(queued.joined);
+        }
+        if !call.op.is_watch() {
+            call.queued.clone_from(&reply.queued);
+            call.wake(&mut self.effects);
+        }
+        if reply.verdicts.is_empty() {
+            open.bounces = 0;
+            self.return_credit(request);
+        }
+    }
+
+    /// Notes that the node does not serve the items that it has called `Elsewhere`.
+    #[cold]
+    fn forget_routes(&mut self, request: u32, node: u64, reply: &Reply) {
+        let open = &self.requests[request as usize];
+        if open.batch.form == Form::Items {
+            for (&index, verdict) in open.batch.members.iter().zip(&reply.verdicts) {
+                if let Verdict::Elsewhere = verdict {
+                    let position = self.all[open.call].items[index].target.place.start();
+                    self.routes.nodes.forget(position, node);
+                }
+            }
+        }
+    }
+
+    /// Retries a request without any result under its own name: one that waits keeps its place so,
+    /// and an earlier copy may be under way on the right node. False if it needs new requests.
+    #[cold]
+    fn bounce(&mut self, request: u32, node: u64, reply: &Reply, moment: Moment<'_>) -> bool {
+        let open = &self.requests[request as usize];
+        let call = &self.all[open.call];
+        let position = |index: usize| call.items[index].target.place.start();
+        let is_there = |&index: &usize| self.routes.nodes.at(position(index)) == Some(node);
+        let is_misrouted = (reply.verdicts.iter()).all(|own| matches!(own, Verdict::Elsewhere))
+            && (open.batch.form == Form::Items
+                || Some(node) != open.batch.node
+                    && open.copies < MOST_SUMMARIES
+                    && !open.batch.members.iter().any(is_there));
+        if !is_misrouted && !call.op.waits() {
+            return false;
+        }
+        let addressee = self.addressee(open, open.failures).target.place.start();
+        let named = self.routes.leaders.at(addressee);
+        let has_better_address = open.was_passenger || named.is_some() && named != open.leader;
+        // Not twice in a row: two nodes may name each other.
+        let setback = match (is_misrouted, has_better_address) {
+            (true, true) if open.setback != Some(Setback::Redirected) => Setback::Redirected,
+            (true, _) => Setback::Misrouted,
+            (false, _) => Setback::Deferred,
+        };
+        self.retry(request, setback, moment);
+        true
+    }
+}

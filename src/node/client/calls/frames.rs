@@ -1,0 +1,352 @@
+//! The next frames of a link: which requests they take, and where they go.
+
+use std::mem;
+
+use smallvec::SmallVec;
+
+use super::link::{OWN, SHORTEST_TIMEOUT, SentFrame, UNKNOWN};
+use super::packing::{Form, summarize};
+use super::requests::{Open, Setback, Stage, spread};
+use super::{Address, Calls, Moment};
+use crate::engine::seam::coordination::Place;
+use crate::error::AcquireError;
+use crate::node::wire::link::{FrameHead, FrameWriter, Lane, WINDOW};
+use crate::node::wire::{MOST_BYTES, MOST_ITEMS, Op, Request, RequestId, RequestName};
+use crate::sync::Arc;
+use crate::types::{Nanos, Timestamp};
+
+/// Requests whose nodes are unknown travel alone, in up to so many frames. Further ones share one.
+const UNKNOWN_WINDOW: usize = 32;
+/// No less than the bytes of a request besides its lists.
+const REQUEST_SIZE: usize = 64;
+/// The same for an entry of its earlier calls, or for a cancellation.
+const ENTRY_SIZE: usize = 20;
+
+/// Where a frame goes.
+pub(super) struct Destination {
+    pub(super) place: Place,
+    pub(super) leader: Option<u64>,
+    /// The place may have another node or leader by now.
+    pub(super) is_in_doubt: bool,
+}
+
+/// The requests for one frame.
+#[derive(Default)]
+struct Load {
+    requests: SmallVec<[RequestName; 2]>,
+    items: usize,
+    bytes: usize,
+}
+
+impl Calls {
+    /// Whether [`make_frames`](Self::make_frames) may have work.
+    #[inline]
+    pub(in crate::node::client) fn is_ready(&self) -> bool {
+        !self.links.ready.is_empty()
+    }
+
+    /// Adds all frames that may go to the effects, or only those for this node.
+    pub(in crate::node::client) fn make_frames(&mut self, only_own: bool, moment: Moment<'_>) {
+        // Other nodes work on their frames while this one does.
+        while !only_own && let Some(lane) = self.links.pop_ready(|lane| lane != OWN) {
+            self.make_frames_of(lane, moment);
+        }
+        if self.links.pop_ready(|lane| lane == OWN).is_some() {
+            self.make_frames_of(OWN, moment);
+        }
+    }
+
+    fn make_frames_of(&mut self, lane: Lane, moment: Moment<'_>) {
+        if lane != OWN && !self.has_transport {
+            for request in self.links[lane].requests() {
+                self.fail(request, AcquireError::NotForwarding, moment.now);
+            }
+            let link = &mut self.links[lane];
+            link.urgent.clear();
+            link.new_work.clear();
+            return;
+        }
+        let window = if lane == UNKNOWN {
+            UNKNOWN_WINDOW
+        } else {
+            WINDOW
+        };
+        while let Some(room @ 1..) = window.checked_sub(self.links[lane].frames.len()) {
+            let is_alone = lane == UNKNOWN && room > 1;
+            let load = self.gather(lane, if is_alone { 1 } else { MOST_ITEMS });
+            if load.requests.is_empty() {
+                break;
+            }
+            self.send_load(lane, load, moment);
+        }
+        if self.links[lane].pace.needs_frame {
+            self.send_keep_alive(lane, moment);
+        }
+    }
+
+    /// Takes the next requests that fit into a frame. Renewals and clean-ups come first.
+    fn gather(&mut self, lane: Lane, most: usize) -> Load {
+        let mut load = Load::default();
+        let link = &mut self.links[lane];
+        while load.requests.len() < most {
+            let needs_credit = link.urgent.is_empty();
+            let queue = if needs_credit {
+                &mut link.new_work
+            } else {
+                &mut link.urgent
+            };
+            let Some(&name) = queue.front() else {
+                link.urgent.shrink_to(MOST_ITEMS);
+                link.new_work.shrink_to(MOST_ITEMS);
+                break;
+            };
+            if let Some(open) = self.requests.get_mut(name.slot as usize)
+                && (open.serial, open.stage, open.lane) == (name.serial, Stage::Unsent, lane)
+            {
+                let earlier = self.all[open.call].earlier.as_deref();
+                let entries = earlier.map_or(0, |own| own.rollbacks.len() + own.aborts.len());
+                let bytes = load.bytes + open.batch.bytes + REQUEST_SIZE + ENTRY_SIZE * entries;
+                let items = load.items + open.batch.count;
+                let is_full =
+                    !load.requests.is_empty() && (bytes > MOST_BYTES || items > MOST_ITEMS);
+                if is_full || needs_credit && link.used_credits >= link.credits {
+                    break;
+                }
+                open.has_credit = needs_credit;
+                link.used_credits += usize::from(needs_credit);
+                open.stage = Stage::Sent(self.last_frame + 1);
+                load.requests.push(name);
+                load.items = items;
+                load.bytes = bytes;
+            }
+            queue.pop_front();
+        }
+        load
+    }
+
+    /// The leader for the next copy of a request. This node's replica may lag, and the leader that
+    /// an answer has named may be down or deposed. Then any node is to say who leads now.
+    fn leader_for(&self, position: &[u8], open: &Open, moment: Moment<'_>) -> Option<u64> {
+        let own = || moment.node.leader_at(position);
+        let heard = || self.routes.leaders.at(position);
+        // It has no period, which could match that of a transport that takes its nodes in turn.
+        let coin = open.failures.count_ones().is_multiple_of(2);
+        match (open.doubts, coin) {
+            _ if open.setback == Some(Setback::Redirected) => heard(),
+            (0, true) => own().or_else(heard),
+            (0 | 1, false) => heard().or_else(own),
+            _ => None,
+        }
+    }
+
+    /// The destination of a frame, and the request whose address that is.
+    fn destination_of(
+        &mut self,
+        lane: Lane,
+        load: &Load,
+        moment: Moment<'_>,
+    ) -> (Destination, u32) {
+        let slots = || load.requests.iter().map(|name| name.slot);
+        let turn = self.requests[load.requests[0].slot as usize].failures;
+        let in_turn = load.requests[spread(turn, load.requests.len())].slot;
+        if lane != UNKNOWN && self.links[lane].is_silent() {
+            return (
+                self.probe_destination(lane, in_turn, false, moment),
+                in_turn,
+            );
+        }
+        // The address of a request that has failed could take all others to a wrong node.
+        let healthy = slots().find(|&slot| self.requests[slot as usize].failures == 0);
+        let request = healthy.filter(|_| lane != UNKNOWN).unwrap_or(in_turn);
+        let open = &self.requests[request as usize];
+        let place = self.addressee(open, open.failures).target.place.first();
+        let leader = match lane {
+            OWN => None,
+            _ => self.leader_for(place.start(), open, moment),
+        };
+        let destination = Destination {
+            place,
+            leader,
+            is_in_doubt: open.failures > 0,
+        };
+        (destination, request)
+    }
+
+    fn send_load(&mut self, lane: Lane, load: Load, moment: Moment<'_>) {
+        let now = moment.now;
+        let (destination, addressee) = self.destination_of(lane, &load, moment);
+        let (mut writer, cancelled) = self.begin_frame(lane, &destination, &load);
+        let mut timeout = Nanos::MAX;
+        for name in &load.requests {
+            self.note_copy(name.slot, now);
+            let open = &mut self.requests[name.slot as usize];
+            open.leader = destination.leader;
+            open.was_passenger = name.slot != addressee;
+            let open = &self.requests[name.slot as usize];
+            timeout = timeout.min(self.timeout_of(open, open.losses, now));
+            self.write_request(&mut writer, *name, open);
+        }
+        let frame = SentFrame {
+            number: self.last_frame,
+            sent: now,
+            timeout,
+            requests: load.requests,
+            cancelled,
+        };
+        self.links[lane].pace.last_request = now;
+        self.finish_frame(lane, destination, writer, frame);
+    }
+
+    #[inline]
+    fn note_copy(&mut self, request: u32, now: Timestamp) {
+        let open = &mut self.requests[request as usize];
+        if open.copies == 0 {
+            open.sent = now;
+        }
+        open.last_sent = now;
+        open.copies = open.copies.saturating_add(1);
+        match open.setback {
+            None => {}
+            Some(Setback::Lost) => self.effects.after_losses += 1,
+            Some(_) => self.effects.after_refusals += 1,
+        }
+        let call = &mut self.all[open.call];
+        call.has_sent = true;
+        if let Op::Lock(ask) = &mut call.op
+            && let Some(options) = ask.options.as_mut().filter(|own| own.session.is_some())
+            && let Some(session) = &mut Arc::make_mut(options).session
+        {
+            session.lasts = session.until.nanos_since(now);
+        }
+    }
+
+    #[inline]
+    fn write_request(&self, writer: &mut FrameWriter, name: RequestName, open: &Open) {
+        let call = &self.all[open.call];
+        let mut items = SmallVec::<[_; 16]>::new();
+        let mut summaries = SmallVec::<[_; 1]>::new();
+        for own in open.batch.parts(&call.items) {
+            match open.batch.form {
+                Form::Summaries => summaries.push(summarize(&call.items, own)),
+                Form::Items => items.push(&call.items[own[0]]),
+            }
+        }
+        let origin = self.identity.origin;
+        let node = self.links[open.lane].node;
+        writer.add(&Request {
+            id: RequestId { origin, name },
+            expected: node.filter(|_| node == open.batch.node),
+            op: &call.op,
+            earlier: call.earlier.as_deref(),
+            items: &items,
+            summaries: &summaries,
+        });
+    }
+
+    /// Sends a frame without requests to the link's node, with the cancellations that wait.
+    pub(super) fn send_keep_alive(&mut self, lane: Lane, moment: Moment<'_>) {
+        let link = &mut self.links[lane];
+        link.pace.needs_frame = false;
+        link.pace.frame_at = None;
+        link.search.turn = link.search.turn.wrapping_add(1);
+        let turn = link.search.turn;
+        let member = link.members.iter().find(|members| !members.is_empty());
+        let place = match member.map(|members| members[spread(turn, members.len())]) {
+            Some(request) => {
+                let open = &self.requests[request as usize];
+                Some(self.addressee(open, 0).target.place.first())
+            }
+            None if link.cancelled.is_empty() => None,
+            None => link.place.clone(),
+        };
+        let Some(place) = place.filter(|_| lane != UNKNOWN) else {
+            return;
+        };
+        let heard = self.routes.leaders.at(place.start());
+        let destination = Destination {
+            leader: heard.or_else(|| moment.node.leader_at(place.start())),
+            place,
+            is_in_doubt: false,
+        };
+        // The transport may know that the place has another node.
+        self.links[lane].search.awaits_routes = true;
+        self.send_empty(lane, destination, moment.now);
+    }
+
+    pub(super) fn send_empty(&mut self, lane: Lane, destination: Destination, now: Timestamp) {
+        let (writer, cancelled) = self.begin_frame(lane, &destination, &Load::default());
+        let frame = SentFrame {
+            number: self.last_frame,
+            sent: now,
+            timeout: self.links[lane].pace.timeout().max(SHORTEST_TIMEOUT * 4),
+            requests: SmallVec::new(),
+            cancelled,
+        };
+        self.finish_frame(lane, destination, writer, frame);
+    }
+
+    /// Returns the frame without its requests, and the cancellations that it has taken.
+    fn begin_frame(
+        &mut self,
+        lane: Lane,
+        destination: &Destination,
+        load: &Load,
+    ) -> (FrameWriter, Vec<RequestName>) {
+        self.last_frame += 1;
+        let link = &mut self.links[lane];
+        let is_empty = load.requests.is_empty();
+        let is_probe = is_empty && destination.is_in_doubt;
+        let room = MOST_BYTES.saturating_sub(load.bytes) / ENTRY_SIZE;
+        let count = if is_probe { 0 } else { room.min(MOST_ITEMS) };
+        let cancelled = if link.cancelled.len() > count {
+            link.cancelled.split_off(link.cancelled.len() - count)
+        } else {
+            mem::take(&mut link.cancelled)
+        };
+        let asks_leader = destination.is_in_doubt
+            || lane != OWN && destination.leader.is_none() && !self.routes.leaders.is_empty();
+        let has_place = is_empty || asks_leader || lane == UNKNOWN;
+        let head = FrameHead {
+            origin: self.identity.origin,
+            lane,
+            number: self.last_frame,
+            expected: link.expected(),
+            wants_copies: is_probe || mem::take(&mut link.inbox.wants_copies),
+            asks_leader,
+            label: self.identity.label.as_deref(),
+            place: has_place.then(|| destination.place.clone()),
+        };
+        let size = load.bytes / 2 + 8 * cancelled.len();
+        let count = load.requests.len();
+        let writer = FrameWriter::new(self.identity.fingerprint, &head, &cancelled, count, size);
+        (writer, cancelled)
+    }
+
+    fn finish_frame(
+        &mut self,
+        lane: Lane,
+        destination: Destination,
+        writer: FrameWriter,
+        frame: SentFrame,
+    ) {
+        let link = &mut self.links[lane];
+        let is_probe = frame.requests.is_empty() && destination.is_in_doubt;
+        if !is_probe {
+            link.pace.needs_frame = false;
+            link.pace.last_frame = frame.number;
+            link.pace.last_sent = frame.sent;
+            link.place = Some(destination.place.clone());
+        }
+        let address = if lane == OWN && !is_probe {
+            Address::ThisNode
+        } else {
+            Address::Transport(destination.place, destination.leader)
+        };
+        self.effects.frames.push((address, writer.finish()));
+        if !frame.requests.is_empty() || !frame.cancelled.is_empty() {
+            let overdue = frame.sent.saturating_plus(frame.timeout);
+            link.frames.push_back(frame);
+            self.links.look_at(lane, overdue);
+        }
+    }
+}

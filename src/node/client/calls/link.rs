@@ -1,0 +1,317 @@
+//! A coordinator's end of its link to one node.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::{Index, IndexMut};
+
+use slab::Slab;
+use smallvec::SmallVec;
+
+use crate::engine::seam::coordination::Place;
+use crate::engine::ticks::nanos;
+use crate::node::client::NEVER;
+use crate::node::pacing::RoundTrip;
+use crate::node::wire::RequestName;
+use crate::node::wire::link::{Expected, Lane};
+use crate::types::{Nanos, Timestamp};
+
+/// The lane of requests whose node is not known, and that of the coordinator's own node.
+pub(super) const UNKNOWN: Lane = Lane(0);
+pub(super) const OWN: Lane = Lane(1);
+
+/// The bounds of the time after which an answer is overdue.
+pub(super) const SHORTEST_TIMEOUT: Nanos = Nanos(250_000_000);
+const LONGEST_TIMEOUT: Nanos = Nanos(3_000_000_000);
+
+/// The credits of a link before its first answer.
+const FIRST_CREDITS: usize = 256;
+/// With more links, the idle ones are forgotten. Each restart gives a node a new origin.
+const MANY: usize = 1 << 10;
+
+/// How long a request stays on its node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Until its journal has committed.
+    Prompt,
+    /// In a queue, where it is in the way of others.
+    Wait,
+    /// Until an event.
+    Watch,
+}
+
+/// A frame that no node has acknowledged yet.
+pub(super) struct SentFrame {
+    pub(super) number: u64,
+    pub(super) sent: Timestamp,
+    pub(super) timeout: Nanos,
+    pub(super) requests: SmallVec<[RequestName; 2]>,
+    pub(super) cancelled: Vec<RequestName>,
+}
+
+/// See the head of this file.
+#[derive(Default)]
+pub(super) struct Link {
+    /// The origin of its node.
+    pub(super) node: Option<u64>,
+    /// The slots of its requests, by their [`Kind`].
+    pub(super) members: [Vec<u32>; 3],
+    /// Those that are unsent. Some entries may be stale.
+    pub(super) urgent: VecDeque<RequestName>,
+    pub(super) new_work: VecDeque<RequestName>,
+    pub(super) cancelled: Vec<RequestName>,
+    pub(super) frames: VecDeque<SentFrame>,
+    /// It is in the list of those that may have a frame to send.
+    is_ready: bool,
+    pub(super) credits: usize,
+    pub(super) used_credits: usize,
+    /// A place of the node, for a frame without requests.
+    pub(super) place: Option<Place>,
+    pub(super) inbox: Inbox,
+    pub(super) pace: Pace,
+    pub(super) search: Search,
+}
+
+/// The parcels that have come.
+#[derive(Default)]
+pub(super) struct Inbox {
+    pub(super) incarnation: u64,
+    /// All below this one,
+    received: u64,
+    /// and these.
+    beyond: BTreeSet<u64>,
+    /// The node has sent so many.
+    sent: u64,
+    /// The next frame asks for the missing ones.
+    pub(super) wants_copies: bool,
+}
+
+/// The times of a link.
+#[derive(Default)]
+pub(super) struct Pace {
+    round_trip: RoundTrip,
+    /// That of the round trip, which each frame reads.
+    pub(super) measured_timeout: Nanos,
+    /// When the last answer has come.
+    pub(super) heard: Timestamp,
+    /// The newest frame that the node has got.
+    pub(super) newest_frame: u64,
+    /// The number and the time of the last frame for the node.
+    pub(super) last_frame: u64,
+    pub(super) last_sent: Timestamp,
+    pub(super) last_request: Timestamp,
+    /// The node needs a frame at once, for its next answer.
+    pub(super) needs_frame: bool,
+    /// A frame has to go then, also without requests.
+    pub(super) frame_at: Option<Timestamp>,
+    /// The first frame that was sent again since the last answer, with its time.
+    pub(super) overdue_frame: Option<(u64, Timestamp)>,
+    /// When `silence.rs` has to look at the link next.
+    pub(super) due: Option<Timestamp>,
+}
+
+/// The search for a node that has taken over from this one.
+#[derive(Default)]
+pub(super) struct Search {
+    /// Counts its frames, to vary their addresses.
+    pub(super) turn: u32,
+    /// The probes since the node has last been in order, and the time of the last one.
+    pub(super) probes: u32,
+    pub(super) probed: Timestamp,
+    /// When a frame was last sent again for a silence.
+    pub(super) resent: Timestamp,
+    /// The next routes of another node may take requests from this link.
+    pub(super) awaits_routes: bool,
+    /// An answer has named a new leader, to which the next probe goes.
+    pub(super) follows: bool,
+    /// The waits that the node has called doubtful.
+    pub(super) doubtful: Vec<RequestName>,
+}
+
+impl Inbox {
+    /// Notes which parcels the node keeps.
+    pub(super) fn note_kept(&mut self, kept: &std::ops::Range<u64>) {
+        self.sent = self.sent.max(kept.end);
+        if kept.start > self.received {
+            self.received = kept.start;
+            self.beyond = self.beyond.split_off(&kept.start);
+            self.close_up();
+        }
+    }
+
+    /// False if that parcel has come before.
+    #[inline]
+    pub(super) fn note(&mut self, parcel: u64) -> bool {
+        if parcel != self.received {
+            return parcel > self.received && self.beyond.insert(parcel);
+        }
+        self.received += 1;
+        self.close_up();
+        true
+    }
+
+    #[inline]
+    fn close_up(&mut self) {
+        while self.beyond.first() == Some(&self.received) {
+            self.beyond.pop_first();
+            self.received += 1;
+        }
+    }
+
+    pub(super) fn has_gap(&self) -> bool {
+        self.received < self.sent
+    }
+}
+
+impl Pace {
+    #[inline]
+    pub(super) fn note_round_trip(&mut self, time: Nanos) {
+        self.round_trip
+            .note(time.min(LONGEST_TIMEOUT).to_duration());
+        self.measured_timeout = nanos(self.round_trip.timeout()).min(LONGEST_TIMEOUT);
+    }
+
+    pub(super) fn timeout(&self) -> Nanos {
+        self.measured_timeout.max(SHORTEST_TIMEOUT)
+    }
+}
+
+impl Link {
+    fn new(node: Option<u64>) -> Self {
+        Self {
+            node,
+            credits: FIRST_CREDITS,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn expected(&self) -> Option<Expected> {
+        self.node.map(|node| Expected {
+            node,
+            incarnation: self.inbox.incarnation,
+            received: self.inbox.received,
+        })
+    }
+
+    pub(super) fn of_kind(&self, kind: Kind) -> &[u32] {
+        &self.members[kind as usize]
+    }
+
+    pub(super) fn has_requests(&self) -> bool {
+        self.members.iter().any(|members| !members.is_empty())
+    }
+
+    pub(super) fn requests(&self) -> Vec<u32> {
+        self.members.concat()
+    }
+
+    /// Whether a frame was sent again for a silence that has not ended since.
+    pub(super) fn is_silent(&self) -> bool {
+        self.search.resent > self.pace.heard
+    }
+}
+
+/// All links. Their order is that of their first use, which is the same in each run.
+pub(super) struct Links {
+    all: Slab<Link>,
+    lanes: foldhash::HashMap<u64, Lane>,
+    /// Those that may have a frame to send.
+    pub(super) ready: SmallVec<[Lane; 4]>,
+    /// No link is due before this.
+    pub(super) due: Timestamp,
+}
+
+impl Links {
+    pub(super) fn new(origin: u64) -> Self {
+        let mut links = Self {
+            all: Slab::new(),
+            lanes: foldhash::HashMap::default(),
+            ready: SmallVec::new(),
+            due: NEVER,
+        };
+        links.all.insert(Link::new(None));
+        let own = links.lane_of(origin);
+        debug_assert_eq!(own, OWN, "a slab fills its slots in their order");
+        links
+    }
+
+    /// The lane for the node with that origin.
+    #[inline]
+    pub(super) fn lane_of(&mut self, node: u64) -> Lane {
+        let all = &mut self.all;
+        let new = || Lane(all.insert(Link::new(Some(node))) as u32);
+        *self.lanes.entry(node).or_insert_with(new)
+    }
+
+    /// `None` for a lane that an answer has named, and that is gone.
+    pub(super) fn get_mut(&mut self, lane: Lane) -> Option<&mut Link> {
+        self.all.get_mut(lane.0 as usize)
+    }
+
+    pub(super) fn lanes(&self) -> Vec<Lane> {
+        self.all.iter().map(|(at, _)| Lane(at as u32)).collect()
+    }
+
+    pub(super) fn remote_requests(&self) -> Vec<u32> {
+        let remote = self.all.iter().filter(|&(at, _)| at != OWN.0 as usize);
+        remote.flat_map(|(_, link)| link.requests()).collect()
+    }
+
+    #[inline]
+    pub(super) fn mark_ready(&mut self, lane: Lane) {
+        if !std::mem::replace(&mut self[lane].is_ready, true) {
+            self.ready.push(lane);
+        }
+    }
+
+    /// Takes the next link off the list of those that are ready.
+    #[inline]
+    pub(super) fn pop_ready(&mut self, is_chosen: impl Fn(Lane) -> bool) -> Option<Lane> {
+        let at = self.ready.iter().position(|&lane| is_chosen(lane))?;
+        let lane = self.ready.remove(at);
+        self[lane].is_ready = false;
+        Some(lane)
+    }
+
+    /// Makes sure that the link is looked at by then.
+    #[inline]
+    pub(super) fn look_at(&mut self, lane: Lane, time: Timestamp) {
+        let due = &mut self[lane].pace.due;
+        *due = Some(due.map_or(time, |due| due.min(time)));
+        self.due = self.due.min(time);
+    }
+
+    /// Makes sure that a frame goes by then.
+    pub(super) fn send_by(&mut self, lane: Lane, time: Timestamp) {
+        let at = &mut self[lane].pace.frame_at;
+        *at = Some(at.map_or(time, |at| at.min(time)));
+        self.look_at(lane, time);
+    }
+
+    pub(super) fn forget_idle(&mut self) {
+        if self.all.len() > MANY {
+            self.all.retain(|at, link| {
+                at <= OWN.0 as usize
+                    || link.has_requests()
+                    || link.is_ready
+                    || link.pace.due.is_some()
+            });
+            let all = &self.all;
+            self.lanes.retain(|_, lane| all.contains(lane.0 as usize));
+        }
+    }
+}
+
+impl Index<Lane> for Links {
+    type Output = Link;
+
+    #[inline]
+    fn index(&self, lane: Lane) -> &Link {
+        &self.all[lane.0 as usize]
+    }
+}
+
+impl IndexMut<Lane> for Links {
+    #[inline]
+    fn index_mut(&mut self, lane: Lane) -> &mut Link {
+        &mut self.all[lane.0 as usize]
+    }
+}

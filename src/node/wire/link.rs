@@ -1,0 +1,359 @@
+//! The messages of a *link*, which joins a coordinator to a node, and their bytes.
+//!
+//! The coordinator sends *frames* of requests. The node sends *answers*, which carry numbered
+//! *parcels* of replies. `client/calls.rs` and `server/link.rs` have the rules of the two ends.
+//!
+//! A frame is a compact frame (`bytes.rs`) whose magic is `tenureCO`. Its byte of flags says which
+//! of the fields in brackets follow. `format.rs` has the requests and replies.
+//!
+//! - frame: fingerprint `u128`, origin in eight bytes, lane, number, flags, \[expected node in
+//!   eight bytes, incarnation, parcels received\], \[label\], \[place\], list of the names of
+//!   cancelled requests, list of requests
+//!
+//! An answer is the magic `tnR`, the version as a byte, four bytes of the cluster's fingerprint,
+//! its content, and XXH3 of all that.
+//!
+//! - content: the origins of the coordinator and the node in eight bytes each, flags, incarnation,
+//!   credits, newest frame, first parcel that is kept, parcels sent, \[lane, routes\], number of
+//!   its first parcel, list of parcels as strings
+//! - parcel: events up to its end, each with a first byte: 0 taken, lane, frame; 1 in doubt, name;
+//!   2 reply; 3 acknowledgement of a wait, reply
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::format::{LastHolder, Requests, pack, unpack};
+use super::frame::{DAMAGED, FOREIGN, MALFORMED, VERSION, read_frame};
+use super::{MOST_ITEMS, Reply, Request, RequestName, Routes};
+use crate::engine::seam::coordination::Place;
+use crate::node::bytes::{self, Reader, Writer};
+use crate::node::label::label_of;
+use crate::routing::{Routing, ShardError};
+
+const FRAME: bytes::Frame = bytes::Frame::of_protocol(*b"tenureCO");
+const ANSWER_MAGIC: [u8; 3] = *b"tnR";
+
+/// So many frames of a link may be on their way. Later requests wait, and share the next frame.
+pub(crate) const WINDOW: usize = 8;
+
+/// The coordinator's number for a link. The node only repeats it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lane(pub(crate) u32);
+
+/// The node for which a frame is meant, and how much has come from there.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Expected {
+    pub(crate) node: u64,
+    pub(crate) incarnation: u64,
+    /// All parcels below this number have arrived.
+    pub(crate) received: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct FrameHead<'f> {
+    pub(crate) origin: u64,
+    pub(crate) lane: Lane,
+    /// The frames of a coordinator count up across its links.
+    pub(crate) number: u64,
+    pub(crate) expected: Option<Expected>,
+    /// The node is to send its parcels again that have not arrived.
+    pub(crate) wants_copies: bool,
+    /// The sender is not sure who leads the log of the `place`.
+    pub(crate) asks_leader: bool,
+    /// That of its sender, unless that is the default.
+    pub(crate) label: Option<&'f str>,
+    /// Where the transport has sent it. Set if the answer is likely to need routes.
+    pub(crate) place: Option<Place>,
+}
+
+/// A frame that was read.
+pub(crate) struct Frame<'f> {
+    pub(crate) head: FrameHead<'f>,
+    pub(crate) cancelled: Vec<RequestName>,
+    pub(crate) requests: Requests,
+}
+
+/// How a node can tell its next news.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Push {
+    /// By itself, or it expects none.
+    Ready,
+    /// It needs a further frame, which it will keep until then.
+    NeedsFrame,
+    /// It answers each frame at once, so the coordinator has to poll.
+    Never,
+}
+
+#[derive(Debug)]
+pub(crate) struct AnswerHead {
+    pub(crate) coordinator: u64,
+    pub(crate) node: u64,
+    pub(crate) push: Push,
+    /// Rises when the node has forgotten the link, and with it all requests.
+    pub(crate) incarnation: u64,
+    /// So many requests for new work may be unanswered.
+    pub(crate) credits: usize,
+    /// The highest number of a frame that has arrived.
+    pub(crate) newest_frame: u64,
+    /// The parcels that were sent, and are not known to have arrived.
+    pub(crate) unacknowledged: Range<u64>,
+    /// With the lane of the frame that has caused them.
+    pub(crate) routes: Option<(Lane, Box<Routes>)>,
+}
+
+/// A part of a parcel.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// The node has that frame. Each of its requests will get a reply.
+    Taken(Lane, u64),
+    /// The request waits on a node that may have been deposed.
+    InDoubt(RequestName),
+    Reply(Reply),
+}
+
+/// An answer that was read.
+pub(crate) struct Answer {
+    pub(crate) head: AnswerHead,
+    /// Each with the number of its parcel.
+    pub(crate) events: SmallVec<[(u64, Event); 2]>,
+}
+
+pub(in crate::node) enum Message<'m> {
+    Frame(Frame<'m>),
+    Answer(Answer),
+}
+
+/// A frame that lacks only its requests.
+pub(in crate::node) struct FrameWriter {
+    out: Writer,
+    holder: LastHolder,
+}
+
+impl FrameWriter {
+    /// Exactly `count` requests have to follow, of about that `size` in all.
+    pub(in crate::node) fn new(
+        fingerprint: u128,
+        head: &FrameHead<'_>,
+        cancelled: &[RequestName],
+        count: usize,
+        size: usize,
+    ) -> Self {
+        let capacity = 96 + head.label.map_or(0, str::len) + size;
+        let mut out = Writer::new(FRAME, FRAME.known, capacity);
+        out.put(fingerprint.to_le_bytes());
+        out.put(head.origin.to_le_bytes());
+        out.numbers([head.lane.0.into(), head.number]);
+        out.put([pack([
+            head.expected.is_some(),
+            head.wants_copies,
+            head.asks_leader,
+            head.label.is_some(),
+            head.place.is_some(),
+        ])]);
+        if let Some(expected) = head.expected {
+            out.put(expected.node.to_le_bytes());
+            out.numbers([expected.incarnation, expected.received]);
+        }
+        if let Some(label) = head.label {
+            out.whole_string(label.as_bytes());
+        }
+        if let Some(place) = &head.place {
+            debug_assert!(!matches!(place, Place::Range(_)), "it is one position");
+            out.place(place);
+        }
+        out.list(cancelled, |out, name| out.request_name(*name));
+        out.number(count as u64);
+        let holder = LastHolder::before_first(head.origin);
+        Self { out, holder }
+    }
+
+    #[inline]
+    pub(in crate::node) fn add(&mut self, request: &Request<'_>) {
+        self.out.request(request, &mut self.holder);
+    }
+
+    pub(in crate::node) fn finish(self) -> Vec<u8> {
+        self.out.finish()
+    }
+}
+
+impl Writer {
+    /// Adds to a parcel.
+    pub(in crate::node) fn event(&mut self, event: &Event) {
+        match event {
+            Event::Taken(lane, frame) => self.numbers([0, lane.0.into(), *frame]),
+            Event::InDoubt(name) => {
+                self.put([1]);
+                self.request_name(*name);
+            }
+            Event::Reply(reply) => self.reply_event(reply),
+        }
+    }
+
+    /// The same for a reply that stays where it is.
+    #[inline]
+    pub(in crate::node) fn reply_event(&mut self, reply: &Reply) {
+        self.put([2 + u8::from(reply.queued.is_some())]);
+        if let Some(queued) = &reply.queued {
+            self.queued(queued);
+        }
+        self.reply(reply);
+    }
+}
+
+/// An answer with these parcels, whose numbers begin at `first`.
+pub(in crate::node) fn write_answer(
+    fingerprint: u128,
+    head: &AnswerHead,
+    first: u64,
+    parcels: &[&[u8]],
+) -> Vec<u8> {
+    let size: usize = parcels.iter().map(|parcel| parcel.len() + 8).sum();
+    let mut out = Writer::unframed(72 + size);
+    out.put(ANSWER_MAGIC);
+    out.put([VERSION]);
+    out.put((fingerprint as u32).to_le_bytes());
+    out.put(head.coordinator.to_le_bytes());
+    out.put(head.node.to_le_bytes());
+    out.put([pack([
+        head.push == Push::NeedsFrame,
+        head.push == Push::Never,
+        head.routes.is_some(),
+        (head.routes.as_ref()).is_some_and(|(_, routes)| routes.wants_names),
+    ])]);
+    out.numbers([head.incarnation, head.credits as u64, head.newest_frame]);
+    out.numbers([head.unacknowledged.start, head.unacknowledged.end]);
+    if let Some((lane, routes)) = &head.routes {
+        out.number(lane.0.into());
+        out.routes(routes);
+    }
+    out.number(first);
+    out.list(parcels, |out, parcel| out.whole_string(parcel));
+    out.finish()
+}
+
+impl<'b> Reader<'b> {
+    fn lane(&mut self) -> Option<Lane> {
+        self.number()?.try_into().ok().map(Lane)
+    }
+
+    fn link_frame(&mut self, routing: Routing) -> Option<Frame<'b>> {
+        let origin = self.hash()?;
+        let lane = self.lane()?;
+        let number = self.number()?;
+        let [expects, wants_copies, asks_leader, has_label, has_place] = unpack(self.take()?)?;
+        let mut head = FrameHead {
+            origin,
+            lane,
+            number,
+            expected: None,
+            wants_copies,
+            asks_leader,
+            label: None,
+            place: None,
+        };
+        if expects {
+            head.expected = Some(Expected {
+                node: self.hash()?,
+                incarnation: self.number()?,
+                received: self.number()?,
+            });
+        }
+        if has_label {
+            head.label = Some(label_of(self.whole_string()?)?);
+        }
+        if has_place {
+            head.place = Some(self.place(routing, false)?);
+        }
+        let cancelled = self.at_most(MOST_ITEMS, Self::request_name)?;
+        let requests = self.requests(routing, origin)?;
+        Some(Frame {
+            head,
+            cancelled,
+            requests,
+        })
+    }
+
+    fn answer(&mut self, routing: Routing) -> Option<Answer> {
+        let coordinator = self.hash()?;
+        let node = self.hash()?;
+        let [needs_frame, never_pushes, has_routes, wants_names] = unpack(self.take()?)?;
+        let mut head = AnswerHead {
+            coordinator,
+            node,
+            push: match (needs_frame, never_pushes) {
+                (false, false) => Push::Ready,
+                (true, false) => Push::NeedsFrame,
+                (false, true) => Push::Never,
+                (true, true) => return None,
+            },
+            incarnation: self.number()?,
+            credits: self.count(usize::MAX)?,
+            newest_frame: self.number()?,
+            unacknowledged: self.number()?..self.number()?,
+            routes: None,
+        };
+        if has_routes {
+            let (_, routes) = head.routes.insert((self.lane()?, self.routes(routing)?));
+            routes.wants_names = wants_names;
+        }
+        let first = self.number()?;
+        let count = self.count(self.len())?;
+        let mut events = SmallVec::new();
+        for number in first..first.checked_add(count as u64)? {
+            let parcel = &mut Reader::unframed(self.whole_string()?);
+            // A parcel has one event at least.
+            loop {
+                events.push((number, parcel.event(routing)?));
+                if parcel.len() == 0 {
+                    break;
+                }
+            }
+        }
+        (self.len() == 0).then_some(Answer { head, events })
+    }
+
+    #[inline]
+    fn event(&mut self, routing: Routing) -> Option<Event> {
+        Some(match self.take()? {
+            [0] => Event::Taken(self.lane()?, self.number()?),
+            [1] => Event::InDoubt(self.request_name()?),
+            [2] => Event::Reply(self.reply(routing, None)?),
+            [3] => {
+                let queued = Box::new(self.queued()?);
+                Event::Reply(self.reply(routing, Some(queued))?)
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// Reads a whole message. `None` for bytes of another kind.
+pub(in crate::node) fn read(
+    fingerprint: u128,
+    routing: Routing,
+    bytes: &[u8],
+) -> Result<Option<Message<'_>>, ShardError> {
+    if bytes.starts_with(&FRAME.magic) {
+        let frame = read_frame(FRAME, fingerprint, bytes, |own| own.link_frame(routing))?;
+        return Ok(Some(Message::Frame(frame)));
+    }
+    let Some(rest) = bytes.strip_prefix(&ANSWER_MAGIC) else {
+        return Ok(None);
+    };
+    if rest.first().is_some_and(|&version| version != VERSION) {
+        return Err(ShardError::OtherProtocol);
+    }
+    let content = match bytes.split_last_chunk() {
+        Some((content, sum)) if xxh3_64(content).to_le_bytes() == *sum => content,
+        _ => return Err(DAMAGED),
+    };
+    let reader = &mut Reader::unframed(content);
+    if reader.take::<4>().and_then(|_| reader.small()) != Some(fingerprint as u32) {
+        return Err(FOREIGN);
+    }
+    let answer = reader.answer(routing).ok_or(MALFORMED)?;
+    Ok(Some(Message::Answer(answer)))
+}
