@@ -23,9 +23,9 @@ use crate::types::Timestamp;
 ///
 /// [The network](crate::manual::network) carries these calls over TCP. To use your own RPC system,
 /// send each to its [`leader`](Self::leader), or to the node that serves its [`span`](Self::span).
-/// Pass it to [`Node::receive_with`] there, and bring the answer back. Let the queue in front of
-/// that call hold at least 200 ms of work: [flow control](crate::manual::overload) reacts to delay,
-/// and not to loss.
+/// Pass it to [`Node::receive_with`] there, and bring the answer back. That may come a second
+/// later, since the node keeps a call to push its next news with. So don't let a call hold up the
+/// next ones.
 ///
 /// ```
 /// use std::time::Duration;
@@ -113,7 +113,7 @@ impl Forwarded {
     }
 
     /// Returns the call, for [`Node::receive`]: about 100 bytes and the key's name, with a version
-    /// and a checksum. A coordinator's call for many locks has up to 260 KiB, unless one name is
+    /// and a checksum. One with many requests or locks has up to 260 KiB, unless one name is
     /// longer.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
@@ -228,7 +228,10 @@ impl Node {
     /// the node that serves its span, and brings the answer back to `receive` of this one.
     ///
     /// Calls and answers may be lost, duplicated, late or sent to a wrong node, also to this one.
-    /// The node sends a call again until it has an answer, or has heard nothing for five minutes.
+    /// One call may carry many requests. The node sends a request again only if it may be lost, and
+    /// gives up a release after five minutes. While it waits for locks, it sends each of their
+    /// nodes two calls a second. A node that hears nothing for 1.5 s ends those waits, and gives
+    /// them their turns back when it hears of them again.
     /// `send` runs on the caller's thread or the driver's, outside all locks. It may deliver at
     /// once, but should not wait for a network. It must not own a clone of this node, which would
     /// then never be dropped: use [`Forwarded::answer`].
@@ -238,7 +241,8 @@ impl Node {
     /// [`commit_async`](crate::Transaction::commit_async). After `timeout` it fails with
     /// `Unanswered`, and may still take effect. That is real time for a thread, and the node's
     /// clock for a task. A renewal or keep-alive fails so after a third of its TTL, so that the
-    /// next one comes in time. A drop never waits.
+    /// next one comes in time. A wait for a lock has only its own limit, and outlasts any outage. A
+    /// drop never waits.
     ///
     /// [`Forwarded`](Forwarded#your-own-transport) has an example.
     pub fn forward_with(
@@ -262,10 +266,10 @@ impl Node {
     /// Takes a [forwarded](Self::forward_with) call, and returns the answer for `receive` of its
     /// sender. Or takes such an answer, and returns `None`. It waits for nothing.
     ///
-    /// If the call has to wait for a lock or a journal, the answer says so, and its sender asks
-    /// again. [`receive_with`](Self::receive_with) saves these retries and their delay. Polling
-    /// lengthens a wait by up to a half, or by about a second, and these delays add up along the
-    /// queue of a hot key. With a journal, each request also polls for its own answer.
+    /// If a request has to wait for a lock or a journal, the answer says so, and its sender polls.
+    /// [`receive_with`](Self::receive_with) saves these calls and their delay. Polling lengthens a
+    /// wait by up to a half, or by about a second, and these delays add up along the queue of a hot
+    /// key.
     ///
     /// A node that does not serve the call's span confirms nothing, and answers that the sender
     /// should try again. The bytes carry no signature: take them only from your own nodes.
@@ -285,7 +289,8 @@ impl Node {
     }
 
     /// Like [`receive`](Self::receive), but hands the answer to `reply` when it is there: at once,
-    /// or when a lock is granted or a journal has committed. It waits for nothing.
+    /// or when a lock is granted, a journal has committed, or the sender's next call comes. That
+    /// takes 1.5 s at most. It waits for nothing.
     ///
     /// `reply` is called once for a call, unless the node is dropped first, and never for an
     /// answer. It runs outside all locks, on the thread that completes the call, and should not
