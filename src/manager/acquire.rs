@@ -39,11 +39,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
-use super::coordinated::{self, Pending};
+use super::coordinated;
 use super::engine_ref::EngineRef;
-use super::remote::Wait;
 use super::{Lease, LockManager};
 use crate::engine::block_on::block_on;
+use crate::engine::seam::coordination::Asking;
 use crate::engine::{Denied, Engine, Joined, Located, NewWaiter};
 use crate::error::{AcquireError, ValidateError};
 use crate::queue::{
@@ -175,7 +175,7 @@ enum Extras {
     Request(Request),
     /// The acquisition is under way on a coordinating node, with the name of its key if that is
     /// needed. Its state stays `New`.
-    Coordinated(Pending<Acquired>, Option<Arc<[u8]>>),
+    Coordinated(Asking<Acquired>, Option<Arc<[u8]>>),
 }
 
 impl Extras {
@@ -737,10 +737,7 @@ impl<'m> Acquire<'m> {
         if !self.is_coordinated() {
             return self.try_now();
         }
-        let acquired = self
-            .coordinate(false)?
-            .answer(self.engine.get(), Wait::Yield)
-            .await?;
+        let acquired = self.coordinate(self.name(), false)?.await?;
         Ok(self.lease(&acquired))
     }
 

@@ -34,10 +34,6 @@ impl<T> Pending<T> {
         Self(Box::new(Box::pin(request)))
     }
 
-    pub(crate) fn of(request: Asking<T>) -> Self {
-        Self(Box::new(request))
-    }
-
     /// Must not be called again after it was ready.
     pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<Result<T, AcquireError>> {
         (*self.0)
@@ -83,11 +79,23 @@ pub(crate) fn check(engine: &Engine, ttl: Duration, mode: Mode) -> Result<(), Ac
 
 /// A key with its place among the shards.
 pub(crate) fn target(engine: &Engine, key: Key, given: Given<'_>) -> Result<Target, AcquireError> {
-    let routes = engine.shards().routes().ok_or(AcquireError::Unroutable)?;
-    let name: Option<Arc<[u8]>> = match given {
+    named_target(engine, key, name_of(engine, key, given))
+}
+
+/// The bytes of a key, if its request has to carry them.
+pub(super) fn name_of(engine: &Engine, key: Key, given: Given<'_>) -> Option<Arc<[u8]>> {
+    match given {
         Given::Bytes(name) => Some(name.into()),
-        Given::Nameless | Given::Pinned => routes.name_of(key),
-    };
+        Given::Nameless | Given::Pinned => engine.shards().routes()?.name_of(key),
+    }
+}
+
+fn named_target(
+    engine: &Engine,
+    key: Key,
+    name: Option<Arc<[u8]>>,
+) -> Result<Target, AcquireError> {
+    let routes = engine.shards().routes().ok_or(AcquireError::Unroutable)?;
     let name = match name.as_deref().map(|name| check_length(name.len())) {
         Some(Err(error)) if routes.needs_name(key) => return Err(error),
         // Only lists would show it.
@@ -132,19 +140,17 @@ pub(super) fn acquire(
     engine: &Engine,
     coordinator: &dyn Coordination,
     key: Key,
-    given: Given<'_>,
+    name: Option<Arc<[u8]>>,
     mut request: LeaseRequest,
-) -> Pending<Acquired> {
-    let target = check(engine, request.ttl, request.mode).and_then(|()| target(engine, key, given));
+) -> Result<Asking<Acquired>, AcquireError> {
+    check(engine, request.ttl, request.mode)?;
+    let target = named_target(engine, key, name)?;
     if let (Some(max_hold), None) = (request.conditions.max_hold, &request.session) {
         // The coordinator would take the shorter grant for one that a term has cut, and check it.
         let longest = engine.time.nearest_ttl(max_hold.max(SHORTEST_HOLD));
         request.ttl = request.ttl.min(longest);
     }
-    match target {
-        Ok(target) => Pending::of(coordinator.acquire(target, request)),
-        Err(error) => Pending::new(async { Err(error) }),
-    }
+    Ok(coordinator.acquire(target, request))
 }
 
 /// Grants a lease that no fast path has granted, here or by the coordinator.
@@ -170,14 +176,10 @@ pub(super) fn try_acquire(
     mode: Mode,
     given: Given<'_>,
 ) -> Result<Acquired, AcquireError> {
-    acquire(
-        engine,
-        coordinator,
-        plain.key,
-        given,
-        lease_request(plain, mode),
-    )
-    .block(engine)
+    let name = name_of(engine, plain.key, given);
+    let request = lease_request(plain, mode);
+    let asking = acquire(engine, coordinator, plain.key, name, request)?;
+    blocking(answer(engine, Wait::Block, asking))
 }
 
 pub(super) fn session_error(error: TransactionError) -> SessionError {

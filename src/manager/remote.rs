@@ -94,7 +94,11 @@ pub(crate) async fn confirmed_until(
     wait: Wait,
     call: Calling<'static, Confirmed>,
 ) -> Result<Tick, RemoteFailure> {
-    match answer(engine, wait, call).await {
+    let answered = match wait {
+        Wait::Yield => call.await,
+        _ => answer(engine, wait, call).await,
+    };
+    match answered {
         Ok(Confirmed { until, .. }) => {
             Ok(until.map_or(Tick::ENDLESS, |until| engine.time.tick_of(until)))
         }

@@ -3,11 +3,11 @@
 use std::task::{Context, Poll, ready};
 
 use super::{Acquire, Answer, Extras, State};
-use crate::engine::seam::coordination::KeyOp;
+use crate::engine::seam::coordination::{Asking, KeyOp};
 use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::{Named, ask};
-use crate::manager::coordinated::{self, Pending};
-use crate::manager::remote::Wait;
+use crate::manager::coordinated;
+use crate::manager::remote::{Wait, answer, blocking};
 use crate::queue::{Acquired, WaitPolicy};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
@@ -45,12 +45,15 @@ impl Acquire<'_> {
     }
 
     /// Makes the request for the coordinator. Fails if it was made before.
-    pub(super) fn coordinate(&self, may_wait: bool) -> Result<Pending<Acquired>, AcquireError> {
-        let given = match (&*self.state, self.extras.as_deref()) {
-            (State::New, Some(Extras::Name(name))) => name.given(),
-            (State::New, Some(Extras::Request(_)) | None) => Given::Pinned,
-            _ => return Err(AcquireError::TimedOut),
-        };
+    pub(super) fn coordinate(
+        &self,
+        name: Option<Arc<[u8]>>,
+        may_wait: bool,
+    ) -> Result<Asking<Acquired>, AcquireError> {
+        let is_under_way = matches!(self.extras.as_deref(), Some(Extras::Coordinated(..)));
+        if is_under_way || !matches!(*self.state, State::New) {
+            return Err(AcquireError::TimedOut);
+        }
         let engine = self.engine.get();
         let options = self.options.unwrap_or_default();
         let mut request = coordinated::lease_request(&self.plain, self.mode);
@@ -62,32 +65,36 @@ impl Acquire<'_> {
         request.conditions.is_reentrant = self.reentrant;
         request.may_wait = may_wait;
         let coordinator = engine.coordinator().ok_or(AcquireError::Closed)?;
-        Ok(coordinated::acquire(
-            engine,
-            coordinator,
-            self.plain.key,
-            given,
-            request,
-        ))
+        coordinated::acquire(engine, coordinator, self.plain.key, name, request)
     }
 
     #[cold]
     #[inline(never)]
     pub(super) fn try_coordinated(&self) -> Answer {
-        self.coordinate(false)?.block(self.engine.get())
+        let asking = self.coordinate(self.name(), false)?;
+        blocking(answer(self.engine.get(), Wait::Block, asking))
     }
 
     #[cold]
     #[inline(never)]
     pub(super) fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
-            if let Some(Extras::Coordinated(pending, _)) = self.extras.as_deref_mut() {
-                let answer = ready!(pending.poll(context));
+            if let Some(Extras::Coordinated(asking, _)) = self.extras.as_deref_mut() {
+                let answer = ready!(
+                    asking
+                        .as_mut()
+                        .poll(&mut Context::from_waker(context.waker()))
+                );
                 *self.state = State::Done;
                 return Poll::Ready(answer);
             }
             let name = self.name();
-            *self.extras = Some(Box::new(Extras::Coordinated(self.coordinate(true)?, name)));
+            let asking = self.coordinate(name.clone(), true);
+            let asking = asking.inspect_err(|_| *self.state = State::Done)?;
+            match self.extras.as_deref_mut() {
+                Some(extras) => *extras = Extras::Coordinated(asking, name),
+                None => *self.extras = Some(Box::new(Extras::Coordinated(asking, name))),
+            }
         }
     }
 }

@@ -218,8 +218,9 @@ impl<'w> Detection<'w> {
     /// may no longer share its node. True if it has found them all.
     async fn find_locks(&self) -> bool {
         let has_others = {
-            let locks = &self.holder.state.lock().locks;
-            locks.one_for_each_node().len() < locks.iter().count()
+            let state = self.holder.state.lock();
+            let firsts = state.locks.one_for_each_node(self.holder.head(&state));
+            firsts.len() < state.locks.iter().count()
         };
         has_others
             && self
@@ -314,7 +315,7 @@ impl<'w> Detection<'w> {
         let id = self.awaited.id;
         let (mut items, most) = self.first_items(busy);
         let first_lock = items.len();
-        let locks = self.holder.state.lock().locks.one_for_each_node();
+        let locks = self.holder.one_for_each_node();
         for lock in locks.iter().chain(self.placeholders) {
             items.push(self.item_at(id, lock.target.place.clone()));
         }
@@ -323,7 +324,7 @@ impl<'w> Detection<'w> {
             step: self.awaited.step,
         };
         let answers = self.ask(Question::Announce { address, most }, &items).await;
-        let has_age = self.holder.state.lock().age.is_some();
+        let has_age = self.holder.state.lock().age().is_some();
         let own_node = answers[0].0;
         let mut announced = Announced {
             is_awaited: self.placeholders.is_some(),

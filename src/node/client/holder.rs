@@ -1,4 +1,12 @@
 //! One holder, and the calls for all its locks.
+//!
+//! A client may hold millions of leases, and each is a holder. So its [`State`] has only what each
+//! held lease needs. The rest is in two boxes:
+//!
+//! | part | made | dropped |
+//! |---|---|---|
+//! | [`Requests`] | when a transaction asks, or a lease has to wait | when a lease is granted |
+//! | [`Rare`] | at the first loss, rollback, re-entry or change of a mode | with the holder |
 
 use std::mem;
 use std::ops::Range;
@@ -11,13 +19,11 @@ use super::calls::Order;
 use super::calls::Outcome;
 use super::chores::Chores;
 use super::delivery::Newcomer;
-use super::locks::{Grant, Locks};
+use super::locks::{Grant, Head, Locks};
 use super::tasks::Running;
-use super::turns::{Parking, Waited};
+use super::turns::Requests;
 use super::{Coordinator, NEVER};
-use crate::engine::seam::coordination::{
-    Answer, Bounds, Calling, Conditions, Confirmed, Detail, Ending, Target,
-};
+use crate::engine::seam::coordination::{Answer, Calling, Confirmed, Ending};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
@@ -37,7 +43,7 @@ pub(crate) enum Kind {
     /// One lease, or those of an `acquire_all`.
     Lease {
         kind: HolderKind,
-        options: Option<Arc<AskOptions>>,
+        terms: Terms,
         session: Option<Arc<SessionCore>>,
     },
 }
@@ -52,6 +58,33 @@ impl Kind {
     }
 }
 
+/// What the options of a lease mean to its coordinator after the request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Terms {
+    /// It has an option or a session.
+    has_any: bool,
+    has_lock_delay: bool,
+    has_max_hold: bool,
+}
+
+impl Terms {
+    pub(super) fn of(options: Option<&AskOptions>) -> Self {
+        options.map_or_else(Self::default, |options| Self {
+            has_any: true,
+            has_lock_delay: !options.conditions.lock_delay.is_zero(),
+            has_max_hold: options.conditions.max_hold.is_some(),
+        })
+    }
+}
+
+/// Where `leases.rs` has put the holder of a single lease, once that was granted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Listing {
+    None,
+    ByNumber,
+    ByKeyToo,
+}
+
 /// A transaction, a lease or a set of leases.
 pub(crate) struct Holder {
     me: Weak<Holder>,
@@ -62,28 +95,15 @@ pub(crate) struct Holder {
     /// A restart keeps it.
     pub(super) begun: Timestamp,
     pub(super) state: Mutex<State>,
-    pub(super) parking: Parking,
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct State {
     /// A restart takes a new one.
     pub(super) id: HolderId,
-    pub(super) age: Option<u64>,
-    pub(super) restarts: u64,
     /// Steps begin at 1, and go on after a restart.
     pub(super) next_step: u64,
     pub(super) locks: Locks,
-    pub(super) waited: Waited,
-    /// Its rollbacks and aborts that have no answer yet.
-    pub(super) earlier: Option<Arc<Earlier>>,
-    attempt: Option<Arc<Attempt>>,
-    /// The last step that has locked a range.
-    pub(super) last_range: u64,
-    /// The bounds of that range, unless a position was asked for since.
-    pub(super) newest_range: Option<Arc<Bounds>>,
-    /// The first step that is lost. It is 0 if the holder is aborted or has ended.
-    failure: Option<(u64, TransactionError)>,
     pub(super) loss: Option<Loss>,
     pub(super) is_prepared: bool,
     has_ended: bool,
@@ -94,27 +114,41 @@ pub(super) struct State {
     /// When the next heartbeat is due, if the coordinator sends them.
     pub(super) renew_at: Timestamp,
     pub(super) chores: Chores,
-    longest_ttl: Duration,
-    /// The key of a single lease, and the number of its first guard.
-    pub(super) listing: Option<(Target, u64)>,
+    pub(super) listing: Listing,
+    /// The thread that has got its guard was panicking already.
+    pub(super) is_unwinding: bool,
     /// The end of its lease with all holds, by the last reply. It comes earlier if another hold
     /// is left, so it counts only until a check has no answer.
     pub(super) whole: Option<Timestamp>,
+    /// How a lock has ended that is found over before its deadline.
+    pub(super) early_loss: Loss,
+    pub(super) requests: Option<Box<Requests>>,
+    pub(super) rare: Option<Box<Rare>>,
+    pub(super) signals: Vec<Weak<Signal>>,
+    pub(super) is_watched: bool,
+    /// They end with the holder. The `renewal` of a watch by token keeps that watch going.
+    pub(super) renewal: Option<Running>,
+    pub(super) watch: Option<Running>,
+}
+
+/// The part of a [`State`] that most holders never need.
+#[derive(Default)]
+pub(super) struct Rare {
+    /// The first step that is lost. It is 0 if the holder is aborted.
+    failure: Option<(u64, TransactionError)>,
+    /// Its rollbacks and aborts that have no answer yet.
+    earlier: Option<Arc<Earlier>>,
+    attempt: Option<Arc<Attempt>>,
+    /// That of a renewal, if it was above the holder's own.
+    longest_ttl: Duration,
+    /// The number of the first holder of the lease that it has asked to enter.
+    pub(super) enters: Option<u64>,
     /// The other holds of its lease that this node has detached, and not released by token.
     pub(super) detached_others: u32,
     /// The newest token that the upgrade of another guard on this node has given its lease.
     pub(super) upgraded_to: Token,
     /// The number of the changes of a lease's mode.
     pub(super) changes: u64,
-    /// How a lock has ended that is found over before its deadline.
-    pub(super) early_loss: Loss,
-    /// That of the request under way.
-    pub(super) waker: Option<Waker>,
-    pub(super) signals: Vec<Weak<Signal>>,
-    pub(super) is_watched: bool,
-    /// They end with the holder. The `renewal` of a watch by token keeps that watch going.
-    pub(super) renewal: Option<Running>,
-    pub(super) watch: Option<Running>,
 }
 
 /// One id of a transaction, which its rollbacks and its abort share. Later requests bring that
@@ -140,19 +174,57 @@ impl Drop for Attempt {
 
 impl State {
     pub(super) fn check(&self) -> Result<(), TransactionError> {
-        self.failure.map_or(Ok(()), |(_, error)| Err(error))
+        if self.has_ended {
+            return Err(TransactionError::Ended);
+        }
+        let failure = self.rare.as_ref().and_then(|rare| rare.failure);
+        failure.map_or(Ok(()), |(_, error)| Err(error))
+    }
+
+    pub(super) fn requests(&mut self) -> &mut Requests {
+        self.requests.get_or_insert_default()
+    }
+
+    pub(super) fn rare(&mut self) -> &mut Rare {
+        self.rare.get_or_insert_default()
+    }
+
+    pub(super) fn age(&self) -> Option<u64> {
+        self.requests.as_ref()?.age
+    }
+
+    pub(super) fn earlier(&self) -> Option<Arc<Earlier>> {
+        self.rare.as_ref()?.earlier.clone()
+    }
+
+    /// Whether it is a single lease whose caller has got it.
+    pub(super) fn is_listed(&self) -> bool {
+        self.listing != Listing::None
+    }
+
+    /// Takes the waker of the request under way.
+    pub(super) fn take_waker(&mut self) -> Option<Waker> {
+        self.requests.as_mut()?.waker.take()
+    }
+
+    /// Its request for one of these keys has its answer.
+    pub(super) fn end_turn(&mut self, keys: &[Key]) {
+        if let Some(requests) = &mut self.requests {
+            requests.waited.end_turn(keys);
+        }
     }
 
     /// Changes the calls that later requests bring along. Beyond the limit of a message, the oldest
     /// ones come only by themselves.
     fn change_earlier(&mut self, change: impl FnOnce(&mut Earlier)) {
-        let earlier = Arc::make_mut(self.earlier.get_or_insert_default());
+        let place = &mut self.rare().earlier;
+        let earlier = Arc::make_mut(place.get_or_insert_default());
         change(earlier);
         let Earlier { rollbacks, aborts } = earlier;
         rollbacks.drain(..rollbacks.len().saturating_sub(MOST_ITEMS));
         aborts.drain(..aborts.len().saturating_sub(MOST_ITEMS));
         if rollbacks.is_empty() && aborts.is_empty() {
-            self.earlier = None;
+            *place = None;
         }
     }
 
@@ -167,8 +239,8 @@ impl State {
     }
 
     /// Gives up the steps from `first` on. Returns their items.
-    fn take_from(&mut self, first: u64) -> Vec<Item> {
-        let items = self.locks.take_from(first);
+    fn take_from(&mut self, first: u64, head: Head) -> Vec<Item> {
+        let items = self.locks.take_from(first, head);
         if self.locks.is_empty() {
             self.until = NEVER;
             self.renew_at = NEVER;
@@ -178,14 +250,16 @@ impl State {
 
     /// Notes for good that a step is lost. Returns the wakers of those who wait for that.
     pub(super) fn fail(&mut self, step: u64, error: TransactionError, loss: Loss) -> Vec<Waker> {
-        debug_assert_eq!(
-            self.failure.is_some(),
-            self.loss.is_some(),
+        debug_assert!(
+            self.has_ended || self.check().is_err() == self.loss.is_some(),
             "a failure has its cause"
         );
         debug_assert!(step < self.next_step, "only a step that was begun can fail");
-        if self.failure.is_none_or(|(first, _)| step < first) {
-            self.failure = Some((step, error));
+        if !self.has_ended {
+            let failure = &mut self.rare().failure;
+            if failure.is_none_or(|(first, _)| step < first) {
+                *failure = Some((step, error));
+            }
         }
         let loss = *self.loss.get_or_insert(loss);
         let mut wakers = vec![];
@@ -194,7 +268,7 @@ impl State {
                 wakers.push(waker);
             }
         }
-        if let Some(waker) = self.waker.take() {
+        if let Some(waker) = self.take_waker() {
             wakers.push(waker);
         }
         wakers
@@ -203,8 +277,12 @@ impl State {
 
 impl Coordinator {
     pub(super) fn new_id(&self, owner: OwnerId) -> HolderId {
-        // It does not wrap, so the ids of one node have the same order in each run.
-        HolderId::new(owner, (self.origin >> 1) + self.next_number())
+        HolderId::new(owner, self.first_id() + self.next_number())
+    }
+
+    /// Numbers from here on do not wrap, so the ids of one node have the same order in each run.
+    pub(super) fn first_id(&self) -> u64 {
+        self.origin >> 1
     }
 
     pub(crate) fn holder(
@@ -215,33 +293,21 @@ impl Coordinator {
     ) -> Arc<Holder> {
         let state = Mutex::new(State {
             id: self.new_id(owner),
-            age: None,
-            restarts: 0,
             next_step: 1,
             locks: Locks::default(),
-            waited: Waited::default(),
-            earlier: None,
-            attempt: None,
-
-            last_range: 0,
-            newest_range: None,
-            failure: None,
             loss: None,
             is_prepared: false,
-
             has_ended: false,
             is_detached: false,
             until: NEVER,
             renew_at: NEVER,
             chores: Chores::default(),
-            longest_ttl: ttl,
-            listing: None,
+            listing: Listing::None,
+            is_unwinding: false,
             whole: None,
-            detached_others: 0,
-            upgraded_to: Token::NONE,
-            changes: 0,
             early_loss: Loss::Revoked,
-            waker: None,
+            requests: None,
+            rare: None,
             signals: vec![],
             is_watched: false,
             renewal: None,
@@ -253,7 +319,6 @@ impl Coordinator {
             owner,
             ttl,
             kind,
-            parking: Parking::default(),
             begun: self.stamps.distinct(self.now()),
             state,
         })
@@ -378,11 +443,45 @@ impl Holder {
     }
 
     pub(crate) fn set_age(&self, age: u64) {
-        self.state.lock().age = Some(age);
+        self.state.lock().requests().age = Some(age);
     }
 
     pub(super) fn earlier(&self) -> Option<Arc<Earlier>> {
-        self.state.lock().earlier.clone()
+        self.state.lock().earlier()
+    }
+
+    pub(super) fn is_transaction(&self) -> bool {
+        matches!(self.kind, Kind::Transaction)
+    }
+
+    #[inline]
+    pub(super) fn head(&self, state: &State) -> Head {
+        Head {
+            id: state.id,
+            ttl: self.ttl,
+            kind: self.kind.on_shard(),
+        }
+    }
+
+    /// The items of the locks that shards have granted.
+    pub(super) fn items(&self) -> Vec<Item> {
+        let state = self.state.lock();
+        state.locks.items(self.head(&state))
+    }
+
+    /// One of those for each node, and each whose node is not known.
+    pub(super) fn one_for_each_node(&self) -> Vec<Item> {
+        let state = self.state.lock();
+        state.locks.one_for_each_node(self.head(&state))
+    }
+
+    fn take_from(&self, state: &mut State, first: u64) -> Vec<Item> {
+        state.take_from(first, self.head(state))
+    }
+
+    /// No lock of it was given more time.
+    fn longest_ttl(&self, state: &State) -> Duration {
+        (state.rare.as_ref()).map_or(self.ttl, |rare| rare.longest_ttl.max(self.ttl))
     }
 
     pub(crate) fn next_step(&self) -> u64 {
@@ -420,13 +519,13 @@ impl Holder {
         let now = self.coordinator.now();
         let state = self.state.lock();
         let mut newest = None;
-        for (item, held) in state.locks.iter() {
-            if let Detail::InSpace(bounds) = &item.target.detail
-                && now < held.until
+        for lock in state.locks.iter() {
+            if let Some(bounds) = lock.bounds()
+                && now < lock.until
                 && bounds.space == space
                 && position.starts_in(&bounds.interval)
             {
-                newest = newest.max(Some(FencingToken::granted(held.newest)));
+                newest = newest.max(Some(FencingToken::granted(lock.newest)));
             }
         }
         newest
@@ -439,7 +538,7 @@ impl Holder {
             Err(_) => self.coordinator.now(),
         };
         let state = self.state.lock();
-        let has_deadline = state.until < NEVER || state.failure.is_some();
+        let has_deadline = state.until < NEVER || state.check().is_err();
         has_deadline.then(|| state.until.min(limit))
     }
 
@@ -448,7 +547,7 @@ impl Holder {
         let deadline = self.deadline()?;
         let now = self.coordinator.now();
         let state = self.state.lock();
-        let is_provisional = state.locks.iter().any(|(_, held)| held.is_provisional);
+        let is_provisional = state.locks.iter().any(|lock| lock.is_provisional);
         Some(if is_provisional {
             deadline.min(now)
         } else {
@@ -589,10 +688,12 @@ impl Holder {
     pub(super) fn begin_call(&self, op: &Op) -> Result<Vec<Item>, TransactionError> {
         self.check()?;
         let mut state = self.state.lock();
-        if let Op::Confirm(Some(ttl)) = *op {
-            state.longest_ttl = state.longest_ttl.max(ttl);
+        if let Op::Confirm(Some(ttl)) = *op
+            && ttl > self.longest_ttl(&state)
+        {
+            state.rare().longest_ttl = ttl;
         }
-        Ok(state.locks.items())
+        Ok(state.locks.items(self.head(&state)))
     }
 
     /// Takes the outcomes of that call. Those of steps that were given up meanwhile don't count.
@@ -614,14 +715,14 @@ impl Holder {
         let mut at = 0;
         let mut expired = None;
         let early_loss = state.early_loss;
-        for (item, held) in state.locks.iter_mut() {
+        for lock in state.locks.iter_mut() {
             at += items[at..]
                 .iter()
-                .take_while(|sent| sent.step < item.step)
+                .take_while(|sent| sent.step < lock.step)
                 .count();
-            if items.get(at).is_some_and(|sent| sent.step == item.step) {
-                let loss = if held.until <= now {
-                    expired = Some(held.until);
+            if let Some(sent) = items.get(at).filter(|sent| sent.step == lock.step) {
+                let loss = if lock.until <= now {
+                    expired = Some(lock.until);
                     Loss::Expired
                 } else {
                     early_loss
@@ -629,17 +730,17 @@ impl Holder {
                 match outcomes[at]
                     .result
                     .as_ref()
-                    .map_err(|error| error_of(item, error))
+                    .map_err(|error| error_of(sent, error))
                 {
                     // The call has named the token from before an upgrade.
                     Err(TransactionError::Lost { .. })
-                        if item.names_hold && item.token != items[at].token =>
+                        if lock.names_hold && lock.token != sent.token =>
                     {
                         answered = Err(TransactionError::Unanswered);
                     }
-                    Ok(_) => held.note(item, &outcomes[at], number),
+                    Ok(_) => lock.note(&outcomes[at], number, self.is_transaction()),
                     Err(error @ TransactionError::Lost { .. }) => {
-                        _ = failure.get_or_insert((held.grant, error, loss));
+                        _ = failure.get_or_insert((lock.grant, error, loss));
                     }
                     Err(aborted @ TransactionError::Aborted { .. }) => {
                         failure = Some((0, aborted, loss));
@@ -647,7 +748,7 @@ impl Holder {
                     Err(error) => answered = Err(error),
                 }
             }
-            until = until.min(held.until);
+            until = until.min(lock.until);
         }
         state.until = until;
         let mut wakers = vec![];
@@ -694,9 +795,11 @@ impl Holder {
     }
 
     pub(super) fn give_up(&self, op: Op, items: Vec<Item>) -> Ending {
-        let ttl = self.state.lock().longest_ttl;
-        self.coordinator
-            .give_up(op, self.earlier(), items, ttl, || ())
+        let state = self.state.lock();
+        let ttl = self.longest_ttl(&state);
+        let earlier = state.earlier();
+        drop(state);
+        self.coordinator.give_up(op, earlier, items, ttl, || ())
     }
 
     /// Sends the rollback of these steps. Each later request brings it along, until it is durable.
@@ -710,7 +813,7 @@ impl Holder {
             return Answer::ready(Ok(()));
         }
         state.change_earlier(|earlier| earlier.rollbacks.push(steps.clone()));
-        let ttl = state.longest_ttl;
+        let ttl = self.longest_ttl(&state);
         let attempt = self.attempt(&mut state);
         drop(state);
         let op = Op::Rollback(steps.clone());
@@ -727,15 +830,17 @@ impl Holder {
                 number,
             })
         };
-        Arc::clone(state.attempt.get_or_insert_with(new))
+        Arc::clone(state.rare().attempt.get_or_insert_with(new))
     }
 
     /// Gives up the steps from `first` on, and forgets their losses.
     pub(crate) fn roll_back(&self, first: u64) -> Ending {
         let mut state = self.state.lock();
-        let items = state.take_from(first);
+        let items = self.take_from(&mut state, first);
         let steps = first..state.next_step;
-        if state.failure.take_if(|(step, _)| *step >= first).is_some() {
+        let failure = state.rare.as_mut().map(|rare| &mut rare.failure);
+        let undone = failure.and_then(|failure| failure.take_if(|(step, _)| *step >= first));
+        if undone.is_some() && !state.has_ended {
             state.loss = None;
         }
         self.send_rollback(state, steps, items)
@@ -746,7 +851,8 @@ impl Holder {
     pub(crate) async fn unlock(&self, key: Key) -> Result<bool, TransactionError> {
         let (grant, grants) = {
             let mut state = self.state.lock();
-            (state.locks.grant_of(key), state.locks.take_key(key))
+            let head = self.head(&state);
+            (state.locks.grant_of(key), state.locks.take_key(key, head))
         };
         let Some(grant) = grant else {
             return match self.check() {
@@ -813,14 +919,13 @@ impl Holder {
         let until = state.until;
         let is_loss = loss == Loss::SessionOver;
         let report = is_loss.then(|| self.loss_report(&state, error, loss));
-        let items = state.take_from(0);
+        let items = self.take_from(&mut state, 0);
+        state.has_ended |= error == TransactionError::Ended;
         let mut wakers = state.fail(0, error, loss);
         wakers.extend(report.flatten());
         state.until = until;
-        state.has_ended |= error == TransactionError::Ended;
         let mut tasks = [None, None];
         if state.has_ended {
-            state.failure = Some((0, TransactionError::Ended));
             tasks = [state.renewal.take(), state.watch.take()];
         }
         let is_scheduled = state.chores.is_scheduled();
@@ -844,16 +949,17 @@ impl Holder {
 
     /// Whether its lease has to expire after an unclean end, so that a lock-delay follows.
     pub(super) fn has_lock_delay(&self) -> bool {
-        !self.conditions().lock_delay.is_zero()
+        self.terms().has_lock_delay
     }
 
-    pub(super) fn conditions(&self) -> Conditions {
-        match &self.kind {
-            Kind::Lease {
-                options: Some(options),
-                ..
-            } => options.conditions,
-            _ => Conditions::default(),
+    pub(super) fn has_max_hold(&self) -> bool {
+        self.terms().has_max_hold
+    }
+
+    fn terms(&self) -> Terms {
+        match self.kind {
+            Kind::Lease { terms, .. } => terms,
+            Kind::Transaction => Terms::default(),
         }
     }
 
@@ -872,12 +978,8 @@ impl Holder {
         let running = self.check();
         let (items, before) = self.take_all(TransactionError::Ended, Loss::Released);
         self.leave_session();
-        if let (
-            Kind::Lease {
-                options: Some(_), ..
-            },
-            [item],
-        ) = (&self.kind, &items[..])
+        if let [item] = &items[..]
+            && self.terms().has_any
             && item.token == Token::NONE
         {
             return Ok(self.give_up(Op::Lease(LeaseOp::Withdraw), items));
@@ -916,18 +1018,18 @@ impl Holder {
     /// Releases all locks, and begins again under a new id.
     pub(crate) fn restart(&self) {
         let mut state = self.state.lock();
-        let items = state.take_from(0);
+        let items = self.take_from(&mut state, 0);
         let attempt = self.attempt(&mut state);
-        state.attempt = None;
+        state.rare().attempt = None;
         let old = mem::replace(&mut state.id, self.coordinator.new_id(self.owner)).number();
-        let earlier = state.earlier.clone();
+        let earlier = state.earlier();
         state.change_earlier(|earlier| {
             earlier.rollbacks.clear();
             earlier.aborts.push(old);
         });
-        let ttl = state.longest_ttl;
-        state.restarts += 1;
-        state.failure = None;
+        let ttl = self.longest_ttl(&state);
+        state.requests().restarts += 1;
+        state.rare().failure = None;
         state.loss = None;
         state.is_prepared = false;
         drop(state);
@@ -951,7 +1053,7 @@ impl Newcomer for Holder {
 
     fn forget_unsent(&self, items: &[Item]) {
         if let Some(first) = items.iter().map(|item| item.step).min() {
-            self.state.lock().take_from(first);
+            self.take_from(&mut self.state.lock(), first);
         }
     }
 }

@@ -279,9 +279,10 @@ impl Coordinator {
         let guards = self.guards_of(key, Some(token));
         let mut is_for_other = false;
         for guard in &guards {
-            let mut state = guard.state.lock();
-            is_for_other |= state.detached_others > 0;
-            state.detached_others = state.detached_others.saturating_sub(1);
+            if let Some(rare) = &mut guard.state.lock().rare {
+                is_for_other |= rare.detached_others > 0;
+                rare.detached_others = rare.detached_others.saturating_sub(1);
+            }
         }
         let only = (guards.first().cloned()).filter(|_| guards.len() == 1 && !is_for_other);
         let conclude = move |is_checked: bool| {

@@ -4,20 +4,25 @@
 //! The holder's record on the shard is the identity of its request. Calls for a plain lease go to
 //! that record, which costs a journal least. A guard *names its hold* instead once its lease is in
 //! a session, has further holds, or changes its mode (`holder_records/leases.rs`).
+//!
+//! Only calls by key and re-entries look for the holders of a key. So a holder enters that index
+//! at the next such search, and a lease that ends before never does. The search takes the lock of
+//! each new holder inside that of [`Leases`].
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::ops::RangeInclusive;
 use std::sync::Weak;
 use std::task::Poll;
 use std::time::Duration;
-use std::{ptr, slice};
+use std::{mem, ptr, slice};
 
 use scopeguard::{ScopeGuard, guard};
 
 use super::caller::Caller;
-use super::calls::Order;
-use super::calls::Outcome;
-use super::holder::{Holder, Kind, State};
+use super::calls::{Order, Outcome};
+use super::holder::{Holder, Kind, Listing, State, Terms};
+use super::locking::{Targets, Tokens};
 use super::upkeep::Watch;
 use super::{Coordinator, NEVER};
 use crate::clock::limits::Drift;
@@ -28,28 +33,60 @@ use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{AskOptions, LeaseOp};
 use crate::node::wire::{Found, Item, Op};
 use crate::queue::{Acquired, LockName};
-use crate::sync::Arc;
 use crate::sync::shrink::shrink;
+use crate::sync::{Arc, MutexGuard};
 use crate::table::{FIRST_HOLD, Handle};
-use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Tick, Token};
+use crate::types::{Key, Loss, Mode, OwnerId, Tick, Token};
 
 /// So many grants may be over before their replies have come. Then the TTL is too short.
 const ATTEMPTS: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Leases {
-    guards: foldhash::HashMap<u64, Arc<Guard>>,
-    /// By the number of their first guards. One that is detached stays while it is renewed here.
-    holders: BTreeMap<(Key, OwnerId, u64), Weak<Holder>>,
+    /// The holders with guards that are not in the index, by the numbers of their ids.
+    recent: foldhash::HashMap<u64, Arc<Holder>>,
+    /// All other holders with guards.
+    indexed: foldhash::HashMap<u64, Arc<Holder>>,
+    /// One that is detached stays while it is renewed here.
+    index: BTreeMap<(Key, OwnerId, u64), Weak<Holder>>,
+    /// A reentrant request was made. Until then, no lease has two holders here.
+    has_reentries: bool,
     /// The holders that watch a lease by its token (`watches.rs`).
     pub(super) watchers: BTreeMap<LockName, Weak<Holder>>,
 }
 
-pub(crate) struct Guard {
-    pub(super) holder: Arc<Holder>,
-    number: u64,
-    /// Its thread was panicking already when it asked.
-    is_unwinding: bool,
+impl Leases {
+    fn add_to_index(&mut self, holder: &Arc<Holder>) {
+        let mut state = holder.state.lock();
+        state.listing = Listing::ByKeyToo;
+        let entry = state.entry_in_index();
+        (self.index).extend(entry.map(|entry| (entry, Arc::downgrade(holder))));
+    }
+
+    /// The holders on the key with one of these owners, by their owners and then their age.
+    fn find(
+        &mut self,
+        key: Key,
+        owners: RangeInclusive<OwnerId>,
+    ) -> impl DoubleEndedIterator<Item = Arc<Holder>> {
+        for (number, holder) in mem::take(&mut self.recent) {
+            self.add_to_index(&holder);
+            self.indexed.insert(number, holder);
+        }
+        let entries = (key, *owners.start(), 0)..=(key, *owners.end(), u64::MAX);
+        (self.index.range(entries)).filter_map(|(_, own)| own.upgrade())
+    }
+
+    /// Takes out the holder of a guard that is gone.
+    fn take(&mut self, number: u64) -> Option<Arc<Holder>> {
+        [&mut self.recent, &mut self.indexed]
+            .into_iter()
+            .find_map(|guards| {
+                let holder = guards.remove(&number)?;
+                shrink(guards);
+                Some(holder)
+            })
+    }
 }
 
 impl Coordinator {
@@ -59,7 +96,7 @@ impl Coordinator {
         targets: &[Target],
         request: &LeaseRequest,
         kind: HolderKind,
-    ) -> Result<(Arc<Holder>, Vec<FencingToken>), AcquireError> {
+    ) -> Result<(Arc<Holder>, Tokens), AcquireError> {
         let longest_wait = if request.is_persistent {
             Duration::MAX
         } else {
@@ -69,17 +106,21 @@ impl Coordinator {
         for _ in 0..ATTEMPTS {
             let opened = request.session.as_ref().map(|core| self.open_session(core));
             let (session, heartbeats) = opened.unzip();
+            let options = AskOptions::of(request.conditions, session);
             let kind = Kind::Lease {
                 kind,
-                options: AskOptions::of(request.conditions, session),
+                terms: Terms::of(options.as_deref()),
                 session: request.session.clone(),
             };
             let holder = guard(self.holder(request.owner, request.ttl, kind), |holder| {
                 _ = holder.end();
             });
             holder.join_session(targets);
-            let wanted = targets.iter().map(|target| (target.clone(), request.mode));
-            let mut tokens = holder.lock(wanted.collect(), longest_wait).await;
+            let mut wanted = Targets::with_capacity(targets.len());
+            for target in targets {
+                wanted.push((target.clone(), request.mode));
+            }
+            let mut tokens = (holder.lock(&mut wanted, longest_wait, options.as_ref())).await;
             if let (Ok(_), Some(heartbeats)) = (&tokens, heartbeats) {
                 let kept = Box::pin(holder.catch_up_with_session(heartbeats)).await;
                 tokens = kept.map_err(Into::into).and(tokens);
@@ -105,66 +146,65 @@ impl Coordinator {
     /// Acquires a lease, or a further hold, for a new holder. The caller has to release or detach
     /// its guard.
     pub(super) async fn acquire(
-        self: Arc<Self>,
-        target: Target,
-        mut request: LeaseRequest,
+        self: &Arc<Self>,
+        target: &Target,
+        request: &mut LeaseRequest,
     ) -> Result<Acquired, AcquireError> {
         if request.conditions.is_reentrant {
-            let own = self.newest_lease(target.key, request.owner);
+            let own = self.lease_to_enter(target.key, request.owner);
             request.conditions.enters = own.map(|own| own.first_holder());
         }
-        let (holder, _) = self
-            .acquire_all(slice::from_ref(&target), &request, HolderKind::Lease)
-            .await?;
-        let number = FIRST_GUARD + self.next_number();
-        let listing = (target.key, holder.owner, number);
-        holder.state.lock().listing = Some((target, number));
-        let weak = Arc::downgrade(&holder);
-        let guard = Arc::new(Guard {
-            holder,
-            number,
-            is_unwinding: std::thread::panicking(),
-        });
-        {
-            let mut leases = self.leases.lock();
-            leases.holders.insert(listing, weak);
-            leases.guards.insert(number, Arc::clone(&guard));
+        let (holder, _) =
+            (self.acquire_all(slice::from_ref(target), request, HolderKind::Lease)).await?;
+        let mut state = holder.state.lock();
+        let acquired = holder.acquired(&state).ok_or(AcquireError::SessionOver)?;
+        state.listing = Listing::ByNumber;
+        state.is_unwinding = std::thread::panicking();
+        if request.conditions.enters.is_some() {
+            state.rare().enters = request.conditions.enters;
         }
+        let number = state.id.number();
+        drop(state);
+        (self.leases.lock().recent).insert(number, Arc::clone(&holder));
         if let Some(max_hold) = request.conditions.max_hold {
-            guard.holder.renew_until_limit(max_hold);
+            holder.renew_until_limit(max_hold);
         }
         if request.conditions.replaces {
-            self.refresh_guards(listing.0, None, || ());
+            self.refresh_guards(target.key, None, || ());
         }
-        guard.acquired().ok_or(AcquireError::SessionOver)
+        Ok(acquired)
     }
 
-    fn newest_lease(&self, key: Key, owner: OwnerId) -> Option<Arc<Holder>> {
+    /// The newest holder of that owner on the key.
+    fn lease_to_enter(&self, key: Key, owner: OwnerId) -> Option<Arc<Holder>> {
+        let mut leases = self.leases.lock();
+        leases.has_reentries = true;
+        leases.find(key, owner..=owner).next_back()
+    }
+
+    /// The holder of the guard with that number.
+    pub(super) fn guard(&self, number: u64) -> Option<Arc<Holder>> {
+        let number = number
+            .checked_sub(FIRST_GUARD)?
+            .wrapping_add(self.first_id());
         let leases = self.leases.lock();
-        let of_owner = (key, owner, 0)..=(key, owner, u64::MAX);
-        let mut newest_first = leases.holders.range(of_owner).rev();
-        newest_first.find_map(|(_, own)| own.upgrade())
-    }
-
-    pub(super) fn guard(&self, number: u64) -> Option<Arc<Guard>> {
-        self.leases.lock().guards.get(&number).cloned()
+        let holder = leases.recent.get(&number);
+        holder.or_else(|| leases.indexed.get(&number)).cloned()
     }
 
     /// The holders of this node's leases on the key.
     pub(super) fn leases_on(&self, key: Key) -> Vec<Arc<Holder>> {
-        let leases = self.leases.lock();
-        let of_key = (key, OwnerId(0), 0)..=(key, OwnerId(u64::MAX), u64::MAX);
-        let holders = leases.holders.range(of_key);
-        holders.filter_map(|(_, own)| own.upgrade()).collect()
+        let mut leases = self.leases.lock();
+        leases.find(key, OwnerId(0)..=OwnerId(u64::MAX)).collect()
     }
 
-    /// Those of one owner, the oldest first.
+    /// Those of one owner, the oldest first. None while no two holders can share a lease.
     pub(super) fn leases_of(&self, key: Key, owner: OwnerId) -> Vec<Arc<Holder>> {
-        let leases = self.leases.lock();
-        let holders = leases
-            .holders
-            .range((key, owner, 0)..=(key, owner, u64::MAX));
-        holders.filter_map(|(_, own)| own.upgrade()).collect()
+        let mut leases = self.leases.lock();
+        if !leases.has_reentries {
+            return vec![];
+        }
+        leases.find(key, owner..=owner).collect()
     }
 }
 
@@ -172,9 +212,10 @@ impl Drop for Holder {
     #[inline]
     fn drop(&mut self) {
         let state = self.state.lock();
-        if let Some((target, number)) = &state.listing {
-            let listing = (target.key, self.owner, *number);
-            self.coordinator.leases.lock().holders.remove(&listing);
+        if state.listing == Listing::ByKeyToo
+            && let Some(entry) = state.entry_in_index()
+        {
+            self.coordinator.leases.lock().index.remove(&entry);
         } else if let Some(lease) = state.lease_by_token() {
             self.coordinator.forget_watcher(lease, self);
         }
@@ -183,22 +224,28 @@ impl Drop for Holder {
 
 impl State {
     fn names_hold(&self) -> bool {
-        self.locks.iter().any(|(item, _)| item.names_hold)
+        self.locks.iter().any(|lock| lock.names_hold)
+    }
+
+    fn entry_in_index(&self) -> Option<(Key, OwnerId, u64)> {
+        let key = self.locks.all().first()?.key();
+        Some((key, self.id.owner(), self.id.number()))
     }
 
     /// Tells the holds of one lease from others, although an upgrade leaves them their tokens.
     pub(super) fn newest_token(&self) -> Option<Token> {
-        Some(self.upgraded_to.max(self.locks.last()?.token.to_token()))
+        let upgraded_to = (self.rare.as_ref()).map_or(Token::NONE, |rare| rare.upgraded_to);
+        Some(upgraded_to.max(self.locks.last()?.token.to_token()))
     }
 
     /// From now on, the calls for its one lease name that hold, or else the one that they have.
-    pub(super) fn name_hold(&mut self, hold: Option<u64>) -> Option<Item> {
-        let (item, _) = self.locks.only()?;
-        let own = item.names_hold.then_some(item.step);
-        item.step = hold.or(own).unwrap_or(FIRST_HOLD);
-        item.names_hold = true;
-        item.seen = None;
-        Some(item.clone())
+    pub(super) fn name_hold(&mut self, hold: Option<u64>) {
+        if let Some(lock) = self.locks.only() {
+            let own = lock.names_hold.then_some(lock.step);
+            lock.step = hold.or(own).unwrap_or(FIRST_HOLD);
+            lock.names_hold = true;
+            lock.set_seen(None);
+        }
     }
 
     /// Takes what a reply says about the lease as a whole.
@@ -211,7 +258,7 @@ impl State {
         };
         let Some(lease) = lease else { return };
         self.whole = Some(drift.end(outcome.sent, lease.lasts));
-        if self.listing.is_some() {
+        if self.is_listed() {
             self.name_hold(None);
         }
     }
@@ -226,7 +273,7 @@ impl Holder {
     pub(super) fn mode(&self) -> Option<Mode> {
         let state = self.state.lock();
         let own = state.locks.last()?;
-        if state.listing.is_none() {
+        if !state.is_listed() {
             return Some(own.mode);
         }
         let lease = state.newest_token();
@@ -252,9 +299,9 @@ impl Holder {
     /// The number of the holder with its lease's first hold, as far as this node knows that.
     fn first_holder(&self) -> u64 {
         let state = self.state.lock();
-        let mut items = state.locks.iter().map(|(item, _)| item);
-        let is_first = items.any(|own| !own.names_hold || own.step == FIRST_HOLD);
-        let entered = self.conditions().enters.filter(|_| !is_first);
+        let is_first = (state.locks.iter()).any(|own| !own.names_hold || own.step == FIRST_HOLD);
+        let enters = state.rare.as_ref().and_then(|rare| rare.enters);
+        let entered = enters.filter(|_| !is_first);
         entered.unwrap_or(state.id.number())
     }
 
@@ -262,17 +309,27 @@ impl Holder {
     pub(super) fn guarded_reentry(&self) -> Option<u64> {
         let mut state = self.state.lock();
         let is_guarded = !state.is_detached;
-        let (item, _) = state.locks.only()?;
-        (is_guarded && item.names_hold && item.step != FIRST_HOLD).then_some(item.step)
+        let lock = state.locks.only()?;
+        (is_guarded && lock.names_hold && lock.step != FIRST_HOLD).then_some(lock.step)
+    }
+
+    /// The item of its one lease, which names the hold from now on.
+    fn item_of_hold(&self, state: &mut State) -> Option<Item> {
+        state.name_hold(None);
+        let head = self.head(state);
+        Some(state.locks.only()?.item(head))
     }
 
     /// Begins a change of the lease's mode. Returns its order and its item.
     fn begin_change(&self) -> Result<(u64, Item), TransactionError> {
         self.check()?;
         let mut state = self.state.lock();
-        let item = state.name_hold(None).ok_or(TransactionError::Ended)?;
-        state.changes += 1;
-        Ok((state.changes, item))
+        let item = self
+            .item_of_hold(&mut state)
+            .ok_or(TransactionError::Ended)?;
+        let rare = state.rare();
+        rare.changes += 1;
+        Ok((rare.changes, item))
     }
 
     /// Weakens its hold in the background. That also gives up each earlier upgrade.
@@ -281,108 +338,101 @@ impl Holder {
         let op = Op::Lease(LeaseOp::Weaken { order });
         Ok(self.give_up(op, vec![Item { mode, ..item }]))
     }
-}
 
-impl Guard {
-    /// The parts of the guard. With its deadline in the past, no fast path takes it.
-    pub(super) fn acquired(&self) -> Option<Acquired> {
-        let grant = self.holder.state.lock().locks.last()?;
+    /// The parts of its guard. With its deadline in the past, no fast path takes that.
+    fn acquired(&self, state: &State) -> Option<Acquired> {
+        let grant = state.locks.last()?;
+        let number = state.id.number() - self.coordinator.first_id();
         Some(Acquired {
-            handle: Handle::queued(grant.mode.code(), self.number),
+            handle: Handle::queued(grant.mode.code(), FIRST_GUARD + number),
             token: grant.token.to_token(),
             deadline: Tick::ZERO,
         })
     }
 
-    /// Takes it out of the node's list.
-    fn unlist(&self) {
-        let mut leases = self.holder.coordinator.leases.lock();
-        let listed = leases.guards.remove(&self.number);
-        shrink(&mut leases.guards);
-        drop(leases);
-        drop(listed);
-    }
-
     /// The holders of the other holds of its lease on this node.
-    fn others(&self) -> Vec<Arc<Holder>> {
-        let holder = &self.holder;
-        let state = holder.state.lock();
-        let Some(lease) = state.locks.last().filter(|_| state.names_hold()) else {
+    fn others(&self, state: MutexGuard<'_, State>) -> Vec<Arc<Self>> {
+        let Some(lease) = state.names_hold().then(|| state.locks.last()).flatten() else {
             return vec![];
         };
         drop(state);
-        let mut others = holder.coordinator.leases_of(lease.key, holder.owner);
-        others.retain(|other| !Arc::ptr_eq(other, holder));
+        let mut others = self.coordinator.leases_of(lease.key, self.owner);
+        others.retain(|other| !ptr::eq(Arc::as_ptr(other), self));
         others
     }
 
     /// No guard of the lease counts any longer on what this one has added to it.
-    fn withdraw_from_others(&self) {
-        for other in self.others() {
+    fn withdraw_from_others(&self, mut state: MutexGuard<'_, State>) {
+        state.whole = None;
+        for other in self.others(state) {
             other.state.lock().whole = None;
         }
-        self.holder.state.lock().whole = None;
     }
 
     /// Gives up the guard, and keeps its hold.
-    pub(super) fn detach(&self) {
-        self.unlist();
-        let holder = &self.holder;
-        if holder.guarded_reentry().is_some() {
-            let items = holder.state.lock().locks.items();
-            holder.give_up(Op::Lease(LeaseOp::Detach), items);
+    pub(super) fn detach_guard(self: &Arc<Self>) {
+        let number = self.state.lock().id.number();
+        let mut leases = self.coordinator.leases.lock();
+        let listed = leases.take(number);
+        leases.add_to_index(self);
+        drop(leases);
+        drop(listed);
+        if self.guarded_reentry().is_some() {
+            self.give_up(Op::Lease(LeaseOp::Detach), self.items());
         }
-        for other in self.others() {
+        for other in self.others(self.state.lock()) {
             let mut state = other.state.lock();
-            state.detached_others = state.detached_others.saturating_add(1);
+            let rare = state.rare();
+            rare.detached_others = rare.detached_others.saturating_add(1);
         }
-        holder.detach();
+        self.detach();
     }
 
-    /// Leaves the lease, perhaps in a panic. The answer says whether it was in force.
+    /// Leaves its leases, perhaps in a panic. The answer says whether they were in force.
     pub(super) fn release(
         &self,
         commit: Op,
         is_panicking: bool,
     ) -> Result<Ending, TransactionError> {
-        let holder = &self.holder;
-        let unclean = is_panicking && !self.is_unwinding && holder.has_lock_delay();
-        self.unlist();
-        self.withdraw_from_others();
-        if unclean {
-            let item = holder.state.lock().name_hold(None);
-            holder.lose(Loss::Released);
-            holder.give_up(Op::Lease(LeaseOp::Fail), item.into_iter().collect());
+        let state = self.state.lock();
+        let number = state.id.number();
+        let is_unclean = is_panicking && !state.is_unwinding && self.has_lock_delay();
+        self.withdraw_from_others(state);
+        let listed = self.coordinator.leases.lock().take(number);
+        drop(listed);
+        if is_unclean {
+            let item = self.item_of_hold(&mut self.state.lock());
+            self.lose(Loss::Released);
+            self.give_up(Op::Lease(LeaseOp::Fail), item.into_iter().collect());
         }
-        holder.end_by(commit)
+        self.end_by(commit)
     }
 
     /// Makes its hold a shared one. That goes on in the background.
-    pub(super) fn downgrade(&self) -> Result<Ending, TransactionError> {
-        self.withdraw_from_others();
-        let holder = &self.holder;
+    pub(super) fn downgrade(self: &Arc<Self>) -> Result<Ending, TransactionError> {
+        self.withdraw_from_others(self.state.lock());
         // Before the call: cancelled or unanswered, it continues (I1).
-        if let Some((_, held)) = holder.state.lock().locks.only()
-            && held.mode.covers(Mode::Shared)
+        if let Some(lock) = self.state.lock().locks.only()
+            && lock.mode.covers(Mode::Shared)
         {
-            held.mode = Mode::Shared;
+            lock.mode = Mode::Shared;
         }
-        let (order, mut item) = holder.begin_change()?;
+        let (order, mut item) = self.begin_change()?;
         item.mode = Mode::Shared;
-        let coordinator = &holder.coordinator;
+        let coordinator = &self.coordinator;
         let op = Op::Lease(LeaseOp::Weaken { order });
         let call = Order {
             op: op.clone(),
             earlier: None,
             items: vec![item],
-            timeout: coordinator.persistence(holder.ttl),
+            timeout: coordinator.persistence(self.ttl),
             cleans_up_since: Some(coordinator.now()),
         };
         let (ending, mut caller) = Caller::new();
-        let holder = Arc::clone(holder);
+        let holder = Arc::clone(self);
         coordinator.begin_call(call, move |_, items, outcomes| {
             // A later upgrade may have replaced the token.
-            let is_outdated = holder.state.lock().changes > order;
+            let is_outdated = holder.state.lock().rare().changes > order;
             caller.tell(if is_outdated {
                 Ok(())
             } else {
@@ -399,12 +449,11 @@ impl Guard {
         ttl: Duration,
         may_wait: bool,
     ) -> Result<Acquired, AcquireError> {
-        let holder = &self.holder;
-        let coordinator = &holder.coordinator;
-        let (order, item) = holder.begin_change()?;
-        let own = holder.state.lock().locks.last().map(|grant| grant.mode);
+        let coordinator = &self.coordinator;
+        let (order, item) = self.begin_change()?;
+        let own = self.state.lock().locks.last().map(|grant| grant.mode);
         let own = own.unwrap_or_default();
-        let unfinished = guard((), |()| _ = holder.weaken(own));
+        let unfinished = guard((), |()| _ = self.weaken(own));
         let items = [Item { mode, ..item }];
         let op = Op::Lease(LeaseOp::Upgrade {
             order,
@@ -417,7 +466,7 @@ impl Guard {
             NEVER
         };
         let mut call = coordinator.call(op.clone(), None, &items, coordinator.call_timeout());
-        let mut watch = Watch::new(holder, false, NEVER);
+        let mut watch = Watch::new(&self, false, NEVER);
         let outcomes = poll_fn(|context| match call.poll_until(end, context) {
             Poll::Pending => watch.poll(context).map(|error| Err(error.into())),
             Poll::Ready(outcomes) => Poll::Ready(outcomes.ok_or(AcquireError::TimedOut)),
@@ -429,41 +478,42 @@ impl Guard {
             Ok(_) => return Err(AcquireError::Unanswered),
             Err(error) => {
                 if let AcquireError::Lapsed { .. } = **error {
-                    holder.end_call(&op, &items, &outcomes)?;
+                    self.end_call(&op, &items, &outcomes)?;
                 }
                 return Err(AcquireError::clone(error));
             }
         };
-        holder.end_call(&op, &items, &outcomes)?;
+        self.end_call(&op, &items, &outcomes)?;
         // The reply may be so old that the key has another holder.
-        if holder.state.lock().until <= coordinator.now() {
-            Box::pin(holder.confirm(None)).await?;
+        if self.state.lock().until <= coordinator.now() {
+            Box::pin(self.confirm(None)).await?;
         }
         ScopeGuard::into_inner(unfinished);
         self.adopt(items[0].token, lease.token, own.join(mode));
-        self.acquired().ok_or(AcquireError::SessionOver)
+        let acquired = self.acquired(&self.state.lock());
+        acquired.ok_or(AcquireError::SessionOver)
     }
 
     /// Takes the token of an upgrade. The shard then forgets the old one.
     fn adopt(&self, old: Token, new: Token, mode: Mode) {
-        let mut state = self.holder.state.lock();
+        let mut state = self.state.lock();
         let lease = state.newest_token();
-        if let Some((item, held)) = state.locks.only() {
-            item.token = new;
-            item.mode = mode;
-            held.newest = new;
-            held.mode = mode;
+        if let Some(lock) = state.locks.only() {
+            lock.token = new;
+            lock.newest = new;
+            lock.asked_mode = mode;
+            lock.mode = mode;
         }
-        let items = state.locks.items();
-        drop(state);
-        for other in self.others() {
+        let items = state.locks.items(self.head(&state));
+        for other in self.others(state) {
             let mut state = other.state.lock();
             if state.newest_token() == lease {
-                state.upgraded_to = state.upgraded_to.max(new);
+                let rare = state.rare();
+                rare.upgraded_to = rare.upgraded_to.max(new);
             }
         }
         if new != old {
-            self.holder.give_up(Op::Lease(LeaseOp::Adopt(old)), items);
+            self.give_up(Op::Lease(LeaseOp::Adopt(old)), items);
         }
     }
 }

@@ -8,9 +8,10 @@
 
 mod ranges;
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::slice;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -20,23 +21,26 @@ use smallvec::SmallVec;
 use super::NEVER;
 use super::calls::Outcome;
 use super::delivery::Call;
-use super::holder::{Holder, Kind, State};
-use super::locks::{Held, Presence};
+use super::holder::{Holder, State};
 use super::upkeep::Watch;
-use crate::engine::ticks::nanos;
-
 use crate::engine::seam::coordination::{Bounds, Detail, Place, Target, check_count};
+use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
+use crate::node::wire::leases::AskOptions;
 use crate::node::wire::{Ask, Found, Item, Op, Seen};
 use crate::routing::Span;
 use crate::sync::wake::wake_all;
-use crate::sync::{Arc, Ordering};
+use crate::sync::{Arc, MutexGuard};
 use crate::types::{FencingToken, Key, Loss, Mode, Timestamp, Token};
 
 /// After a wait, a request tries so many keys, and twice as many after each success. So it takes
 /// linear time, however many are held.
 const FIRST_WINDOW: usize = 16;
+
+/// The locks that a request has yet to ask for. The next one is the last.
+pub(super) type Targets = SmallVec<[(Target, Mode); 1]>;
+pub(super) type Tokens = SmallVec<[FencingToken; 1]>;
 
 impl Target {
     fn is_range(&self) -> bool {
@@ -76,13 +80,16 @@ impl State {
     fn covers(&self, target: &Target, mode: Mode) -> bool {
         self.locks.grant_of(target.key).is_some_and(|grant| {
             let step = grant.step;
-            let is_newest = match (&target.detail, &self.newest_range) {
+            let requests = self.requests.as_deref();
+            let last_range = requests.map_or(0, |own| own.last_range);
+            let newest_range = requests.and_then(|own| own.newest_range.as_ref());
+            let is_newest = match (&target.detail, newest_range) {
                 // As on a manager, which would give it a new token.
                 (Detail::InSpace(_), _) if self.is_prepared => false,
-                (Detail::InSpace(bounds), Some(newest)) if step == self.last_range => {
+                (Detail::InSpace(bounds), Some(newest)) if step == last_range => {
                     bounds.interval == newest.interval
                 }
-                (Detail::InSpace(_), _) => step > self.last_range,
+                (Detail::InSpace(_), _) => step > last_range,
                 _ => true,
             };
             grant.mode.covers(mode) && is_newest
@@ -93,68 +100,43 @@ impl State {
 impl Holder {
     /// Locks the targets, and returns their tokens in the same order. After an error or a drop, the
     /// holder has the locks that it had before.
-    pub(crate) async fn lock(
+    pub(super) async fn lock(
         self: &Arc<Self>,
-        mut wanted: Vec<(Target, Mode)>,
+        wanted: &mut Targets,
         longest_wait: Option<Duration>,
-    ) -> Result<Vec<FencingToken>, AcquireError> {
+        options: Option<&Arc<AskOptions>>,
+    ) -> Result<Tokens, AcquireError> {
         self.check()?;
         let keys: SmallVec<[Key; 1]> = wanted.iter().map(|(target, _)| target.key).collect();
-        wanted.sort_unstable_by_key(|(target, _)| target.key);
-        wanted.dedup_by(|later, first| {
-            let is_same = later.0.key == first.0.key;
-            if is_same {
-                first.1 = first.1.join(later.1);
-            }
-            is_same
-        });
-        let first = {
-            let mut state = self.state.lock();
-            wanted.retain(|(target, mode)| !state.covers(target, *mode));
-            let is_new = |(target, _): &&(Target, Mode)| state.locks.grant_of(target.key).is_none();
-            check_count(state.locks.len() + wanted.len()).or_else(|_| {
-                check_count(state.locks.len() + wanted.iter().filter(is_new).count())
-            })?;
-            if let Some((target, _)) = wanted.first()
-                && let Detail::InSpace(bounds) = &target.detail
-            {
-                state.newest_range = target.is_range().then(|| Arc::clone(bounds));
-            }
-            if longest_wait.is_some() {
-                state.waited.given_up = keys.first().copied();
-            }
-            state.locks.reserve(wanted.len());
-            state.next_step
-        };
-        let unfinished = guard((), |()| match self.kind.on_shard() {
-            // An end takes less memory on its shard than a rollback.
-            HolderKind::Lease => _ = self.end(),
-            _ => {
-                self.parking.is_used.store(true, Ordering::Relaxed);
-                drop(self.roll_back(first));
-            }
-        });
+        let given_up = keys.first().filter(|_| longest_wait.is_some());
+        let first = self.begin_request(wanted, given_up)?;
+        let unfinished = guard((), |()| self.give_up_request(first));
         let start = self.coordinator.now();
+        let is_range = wanted.last().is_some_and(|(target, _)| target.is_range());
         let mut request = Locking {
             holder: self,
-            range: wanted
-                .first()
-                .is_some_and(|(target, _)| target.is_range())
-                .then_some(first),
-            wanted: wanted.into(),
+            wanted,
+            options,
+            range: is_range.then_some(first),
             placeholders: None,
+            start: Some(start),
             end: longest_wait.map(|time| start.saturating_add(time)),
         };
         {
             // The wait for a first key has nothing to renew.
-            let is_first = keys.len() == 1 && request.range.is_none() && self.len() == 0;
+            let renews = keys.len() > 1 || is_range || self.len() > 0;
+            // Nothing but its own answer ends the wait of a lease without a session.
+            let may_fail = renews || self.is_transaction() || self.session().is_some();
+            let mut watch = may_fail.then(|| Watch::new(self, renews, NEVER));
             let mut locking = pin!(request.lock_in_order());
-            let renews = !is_first && self.kind.on_shard() != HolderKind::Set;
-            let mut watch = Watch::new(self, renews, NEVER);
-            poll_fn(|context| match locking.as_mut().poll(context) {
-                Poll::Pending => watch.poll(context).map(|error| Err(error.into())),
-                ready @ Poll::Ready(_) => ready,
-            })
+            poll_fn(
+                |context| match (locking.as_mut().poll(context), &mut watch) {
+                    (Poll::Pending, Some(watch)) => {
+                        watch.poll(context).map(|error| Err(error.into()))
+                    }
+                    (polled, _) => polled,
+                },
+            )
             .await
             .inspect_err(|error| self.coordinator.telemetry.not_granted(error))?;
         }
@@ -164,15 +146,65 @@ impl Holder {
         }
         let mut state = self.state.lock();
         state.check()?;
-        state.waited.end_turn(&keys);
+        if self.is_transaction() {
+            state.end_turn(&keys);
+        } else {
+            state.requests = None;
+        }
         ScopeGuard::into_inner(unfinished);
-        let mut tokens = Vec::with_capacity(keys.len());
+        let mut tokens = Tokens::with_capacity(keys.len());
         for &key in &keys {
             if let Some(grant) = state.locks.grant_of(key) {
                 tokens.push(grant.token);
             }
         }
         Ok(tokens)
+    }
+
+    /// Sorts the targets, and drops those that the holder has. Returns the request's first step.
+    fn begin_request(
+        &self,
+        wanted: &mut Targets,
+        given_up: Option<&Key>,
+    ) -> Result<u64, AcquireError> {
+        if wanted.len() > 1 {
+            wanted.sort_unstable_by_key(|(target, _)| Reverse(target.key));
+            wanted.dedup_by(|later, first| {
+                let is_same = later.0.key == first.0.key;
+                if is_same {
+                    first.1 = first.1.join(later.1);
+                }
+                is_same
+            });
+        }
+        let mut state = self.state.lock();
+        if !state.locks.is_empty() {
+            wanted.retain(|(target, mode)| !state.covers(target, *mode));
+        }
+        let is_new = |(target, _): &&(Target, Mode)| state.locks.grant_of(target.key).is_none();
+        check_count(state.locks.len() + wanted.len())
+            .or_else(|_| check_count(state.locks.len() + wanted.iter().filter(is_new).count()))?;
+        if let Some((target, _)) = wanted.last()
+            && let Detail::InSpace(bounds) = &target.detail
+        {
+            state.requests().newest_range = target.is_range().then(|| Arc::clone(bounds));
+        }
+        if given_up.is_some() && self.is_transaction() {
+            state.requests().waited.given_up = given_up.copied();
+        }
+        Ok(state.next_step)
+    }
+
+    /// Undoes a request that has failed or was dropped.
+    #[cold]
+    fn give_up_request(&self, first: u64) {
+        if self.is_transaction() {
+            self.state.lock().requests().parking.get_or_insert_default();
+        } else if self.kind.on_shard() == HolderKind::Lease {
+            // An end takes less memory on its shard than a rollback.
+            return drop(self.end());
+        }
+        self.roll_back(first);
     }
 
     /// Whether a lock may have little time left at the end of a request.
@@ -182,8 +214,7 @@ impl Holder {
         let state = self.state.lock();
         let was_slow = now.nanos_since(start) > ttl / 3;
         // The keys of a set last for a TTL from the last grant.
-        let has_gathered =
-            matches!(self.kind, Kind::Lease { .. }) && state.next_step > first + keys as u64;
+        let has_gathered = !self.is_transaction() && state.next_step > first + keys as u64;
         // As on the shard's clock: the allowance for clocks is no reason for a further request.
         let left = (state.until.nanos_since(now)).saturating_add(self.coordinator.drift.of(ttl));
         state.until <= now || was_slow && left < ttl / 2 || has_gathered
@@ -192,7 +223,7 @@ impl Holder {
     /// Notes if the refusal of that key shows that the holder has lost other locks.
     fn note_refusal(&self, key: Key, error: AcquireError) -> AcquireError {
         let mut state = self.state.lock();
-        state.waited.end_turn(&[key]);
+        state.end_turn(&[key]);
         let failure = match error {
             AcquireError::Aborted { by } => Some((0, TransactionError::Aborted { by })),
             AcquireError::Lapsed { .. } => state
@@ -211,12 +242,15 @@ impl Holder {
 /// A request under way.
 struct Locking<'h> {
     holder: &'h Holder,
-    /// Keys in their order, or the pieces of one range.
-    wanted: VecDeque<(Target, Mode)>,
+    /// Keys, or the pieces of one range.
+    wanted: &'h mut Targets,
+    options: Option<&'h Arc<AskOptions>>,
     /// The first step, if it is for a range.
     range: Option<u64>,
     /// The item of its placeholders, if it is a range that waits across shards.
     placeholders: Option<Box<Item>>,
+    /// When it began, until it has taken its first steps.
+    start: Option<Timestamp>,
     /// It may wait until then.
     end: Option<Timestamp>,
 }
@@ -227,22 +261,18 @@ impl<'h> Locking<'h> {
         'h: 'c,
     {
         let holder = self.holder;
-        let (is_lease, options) = match &holder.kind {
-            Kind::Lease { options, .. } => (true, options.clone()),
-            Kind::Transaction => (false, None),
-        };
         let mut state = holder.state.lock();
         let has_turn = waits || self.placeholders.is_some();
         let turn = has_turn.then(|| holder.turn_for(&mut state, &items[0]));
         let has_place = self.placeholders.is_some() || turn.is_some_and(|own| own.joined.is_some());
         let op = Op::Lock(Ask {
             waits,
-            age: state.age,
-            is_lease,
-            options,
+            age: state.age(),
+            is_lease: !holder.is_transaction(),
+            options: self.options.cloned(),
             turn,
         });
-        let earlier = state.earlier.clone();
+        let earlier = state.earlier();
         drop(state);
         let coordinator = &holder.coordinator;
         let mut call = coordinator.call(op, earlier, items, coordinator.call_timeout());
@@ -253,7 +283,7 @@ impl<'h> Locking<'h> {
     }
 
     async fn lock_in_order(&mut self) -> Result<(), AcquireError> {
-        if let Some((target, _)) = self.wanted.front()
+        if let Some((target, _)) = self.wanted.last()
             && let Detail::InSpace(bounds) = &target.detail
             && bounds.interval.is_empty()
         {
@@ -276,60 +306,68 @@ impl<'h> Locking<'h> {
     }
 
     fn hold_empty(&mut self) -> Result<(), AcquireError> {
-        let item = &self.begin_next(1)?[0];
+        let step = self.begin_first()?.step;
         let mut state = self.holder.state.lock();
-        state.last_range = item.step;
-        let held = Held {
-            key: item.target.key,
-            grant: item.step,
-            mode: item.mode,
-            newest: FencingToken::MIN.to_token(),
-            until: NEVER,
-            noted: 0,
-            is_provisional: false,
-            presence: Presence::Empty,
-        };
-        state.locks.hold(item.step, held);
+        state.requests().last_range = step;
+        state.locks.hold_empty(step);
         Ok(())
     }
 
-    /// Gives each of so many first targets a step (invariant 1).
-    fn begin_next(&mut self, count: usize) -> Result<Vec<Item>, AcquireError> {
+    /// The state of the holder, if that may take further steps.
+    fn state_for_steps(&mut self) -> Result<MutexGuard<'h, State>, AcquireError> {
         let holder = self.holder;
-        let renew_at = holder
-            .coordinator
-            .now()
-            .saturating_plus(nanos(holder.ttl) / 3);
+        let now = (self.start.take()).unwrap_or_else(|| holder.coordinator.now());
         let mut state = holder.state.lock();
         state.check()?;
         if state.is_prepared {
             return Err(AcquireError::Prepared);
         }
+        let renew_at = now.saturating_plus(nanos(holder.ttl) / 3);
         state.renew_at = state.renew_at.min(renew_at);
-        let count = count.min(self.wanted.len());
-        let mut items = Vec::with_capacity(count);
+        Ok(state)
+    }
+
+    /// Takes out the next target, and gives it a step.
+    #[inline]
+    fn next_item(&mut self, state: &mut State) -> Option<Item> {
+        let (target, mode) = self.wanted.pop()?;
+        // A range may be divided in another way this time. Its earlier step stays named.
+        let token = match self.range {
+            None => state.locks.token_of(target.key),
+            Some(_) => Token::NONE,
+        };
+        state.next_step += 1;
+        Some(Item {
+            id: state.id,
+            kind: self.holder.kind.on_shard(),
+            ttl: self.holder.ttl,
+            target,
+            step: state.next_step - 1,
+            mode,
+            token,
+            needs_step: false,
+            names_hold: false,
+            is_by_token: false,
+            seen: None,
+        })
+    }
+
+    /// Notes a step for the next target (invariant 1).
+    fn begin_first(&mut self) -> Result<Item, AcquireError> {
+        let mut state = self.state_for_steps()?;
+        let item = self.next_item(&mut state).ok_or(AcquireError::Unanswered)?;
+        state.locks.ask(slice::from_ref(&item));
+        Ok(item)
+    }
+
+    /// The same, for so many targets.
+    fn begin_next(&mut self, count: usize) -> Result<Vec<Item>, AcquireError> {
+        let mut state = self.state_for_steps()?;
+        let mut items = Vec::with_capacity(count.min(self.wanted.len()));
         while items.len() < count
-            && let Some((target, mode)) = self.wanted.pop_front()
+            && let Some(item) = self.next_item(&mut state)
         {
-            // A range may be divided in another way this time. Its earlier step stays named.
-            let token = match self.range {
-                None => state.locks.token_of(target.key),
-                Some(_) => Token::NONE,
-            };
-            items.push(Item {
-                id: state.id,
-                kind: holder.kind.on_shard(),
-                ttl: holder.ttl,
-                target,
-                step: state.next_step,
-                mode,
-                token,
-                needs_step: false,
-                names_hold: false,
-                is_by_token: false,
-                seen: None,
-            });
-            state.next_step += 1;
+            items.push(item);
         }
         state.locks.ask(&items);
         Ok(items)
@@ -341,11 +379,11 @@ impl<'h> Locking<'h> {
         let mut state = self.holder.state.lock();
         // Only the first shard could grant a late copy of that request.
         if let Some(asked) = state.locks.asked_mut(item.step) {
-            asked.target = pieces[0].clone();
+            asked.set_target(pieces[0].clone());
         }
         let count = pieces.len();
         for piece in pieces.into_iter().rev() {
-            self.wanted.push_front((piece, item.mode));
+            self.wanted.push((piece, item.mode));
         }
         Ok(count)
     }
@@ -354,7 +392,7 @@ impl<'h> Locking<'h> {
     /// divides it instead, and returns its item.
     async fn lock_first(&mut self) -> Result<Option<Box<Item>>, AcquireError> {
         let holder = self.holder;
-        let items = self.begin_next(1)?;
+        let items = [self.begin_first()?];
         let item = &items[0];
         let end = self.end.unwrap_or(NEVER);
         let mut call = self.ask(&items, self.end.is_some());
@@ -414,7 +452,7 @@ impl<'h> Locking<'h> {
                 {
                     Box::pin(holder.coordinator.await_ending(holder.roll_back(first))).await?;
                     for item in items.into_iter().rev() {
-                        self.wanted.push_front((item.target, item.mode));
+                        self.wanted.push((item.target, item.mode));
                     }
                     return Ok(false);
                 }
@@ -452,9 +490,13 @@ impl<'h> Locking<'h> {
         let mut state = self.holder.state.lock();
         state.check()?;
         let mut is_short = false;
-        let mut order: SmallVec<[_; 16]> = (0..items.len()).collect();
-        order.sort_unstable_by_key(|&at| items[at].step);
-        for &at in &order {
+        let mut order = vec![];
+        if !items.is_sorted_by_key(|item| item.step) {
+            order.extend(0..items.len());
+            order.sort_unstable_by_key(|&at| items[at].step);
+        }
+        for rank in 0..items.len() {
+            let at = order.get(rank).copied().unwrap_or(rank);
             let item = &items[at];
             let outcome = &outcomes[at];
             let (key, token) = match &outcome.result {
@@ -465,28 +507,22 @@ impl<'h> Locking<'h> {
             // A session may be near its end.
             let ttl = nanos(item.ttl).min(session_deadline.nanos_since(outcome.sent));
             is_short |= state.chores.note(outcome, ttl, drift);
-            let seen = outcome.node.map(|node| Seen { node, token });
             if item.token != Token::NONE {
+                let seen = outcome.node.map(|node| Seen { node, token });
                 state.locks.note_upgrade(item.target.key, seen);
             }
             state.until = state.until.min(outcome.until);
-            state.last_range = self.range.unwrap_or(state.last_range);
-            let held = Held {
-                key: item.target.key,
-                grant: self.range.unwrap_or(item.step),
-                mode: item.mode,
-                newest: token,
-                until: outcome.until,
-                noted: outcome.call,
-                is_provisional: outcome.is_provisional,
-                presence: Presence::OnShard,
-            };
-            if let Some(lock) = state.locks.hold(item.step, held) {
-                lock.target.key = key.copied().unwrap_or(item.target.key);
-                lock.token = token;
-                lock.seen = seen;
-                // The step of a lease is durable.
-                lock.needs_step = matches!(self.holder.kind, Kind::Transaction);
+            if let Some(range) = self.range {
+                state.requests().last_range = range;
+            }
+            if let Some(lock) = state.locks.hold(item.step, self.range.unwrap_or(item.step)) {
+                lock.note_grant(token, outcome);
+                if let Some(&key) = key {
+                    lock.set_target(Target {
+                        key,
+                        ..lock.target()
+                    });
+                }
             }
         }
         let mut shard = None;

@@ -1,56 +1,46 @@
 //! The locks of one holder, in the order of their steps. Those that are held come first, and then
-//! those that are asked for.
+//! those that are asked for. A *grant* is what one request has got for one key: a range has a lock
+//! for each of its shards.
 
-use std::mem;
+mod lock;
+
 use std::ops::Range;
+use std::{mem, slice};
 
 use smallvec::SmallVec;
 
-use super::calls::Outcome;
-use crate::engine::seam::coordination::Place;
+use self::lock::Presence;
+pub(super) use self::lock::{Head, Lock};
 use crate::error::TransactionError;
-use crate::node::wire::{Found, Item, Seen};
-use crate::types::{FencingToken, Key, Mode, Timestamp, Token};
+use crate::node::wire::{Item, Seen};
+use crate::types::{FencingToken, Key, Mode, Token};
+
+/// Among so many locks, a scan finds a key faster than an index would.
+const MOST_SCANNED: usize = 16;
+
+/// The [`Lock::grant`]s of one key, in their order.
+type Grants = SmallVec<[u64; 2]>;
 
 /// See the head of this file.
 #[derive(Default)]
-pub(super) struct Locks {
-    /// A range has one for each shard. One that is asked for has no token.
-    items: Vec<Item>,
-    /// One for each item that is held.
-    held: Vec<Held>,
-    /// The [`Held::grant`]s of each key, in their order.
-    grants: foldhash::HashMap<Key, SmallVec<[u64; 2]>>,
+pub(super) enum Locks {
+    #[default]
+    None,
+    One(Lock),
+    Many(Box<Many>),
+}
+
+#[derive(Default)]
+pub(super) struct Many {
+    all: Vec<Lock>,
+    /// So many of them are no longer asked for.
+    held: usize,
+    /// The number of keys that are held.
+    keys: usize,
     /// So many were unlocked since they were last dropped.
     unlocked: usize,
-}
-
-/// What the holder knows of a lock besides its item.
-#[derive(Clone, Copy)]
-pub(super) struct Held {
-    /// The key that the caller has asked for.
-    pub(super) key: Key,
-    /// The first step of that request.
-    pub(super) grant: u64,
-    /// With those of the key's earlier steps.
-    pub(super) mode: Mode,
-    /// Its token, or that of an upgrade that was rolled back. A resource may have seen it.
-    pub(super) newest: Token,
-    pub(super) until: Timestamp,
-    /// Calls with a higher number have begun after `until` was set.
-    pub(super) noted: u64,
-    /// A failover may still lose it.
-    pub(super) is_provisional: bool,
-    pub(super) presence: Presence,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Presence {
-    OnShard,
-    /// An empty range excludes nothing, and no shard would take it along.
-    Empty,
-    /// Or a request that was divided into pieces.
-    Unlocked,
+    /// Set once more than [`MOST_SCANNED`] were held.
+    index: Option<foldhash::HashMap<Key, Grants>>,
 }
 
 /// A request that was granted.
@@ -72,310 +62,396 @@ impl Grant {
     }
 }
 
-impl Held {
-    /// Takes a later deadline, or an earlier one if the lock was shortened on its shard.
-    #[inline]
-    pub(super) fn note(&mut self, item: &mut Item, outcome: &Outcome, number: u64) {
-        self.is_provisional &= outcome.is_provisional;
-        let is_shortened = outcome.call > self.noted && outcome.at_most < self.until;
-        if is_shortened || outcome.until > self.until {
-            self.until = outcome.until;
-            self.noted = number;
-        }
-        let token = match outcome.result {
-            Ok(Found::Lock(_, token)) => Some(token),
-            _ => item.seen.map(|seen| seen.token),
-        };
-        let token = token.filter(|_| !item.names_hold);
-        // An upgrade that was given up may have changed it. The guard of a lease keeps its own.
-        if let Some(token) = token
-            && item.needs_step
-            && !matches!(item.target.place, Place::Range(_))
-        {
-            self.newest = self.newest.max(token);
-        }
-        item.seen = outcome
-            .node
-            .zip(token)
-            .map(|(node, token)| Seen { node, token });
+impl Lock {
+    /// Whether it is part of a grant.
+    fn counts(&self) -> bool {
+        matches!(self.presence, Presence::OnShard | Presence::Empty)
+    }
+
+    /// Whether a shard has it, or may grant it yet.
+    fn is_sent(&self) -> bool {
+        matches!(self.presence, Presence::OnShard | Presence::Asked)
     }
 }
 
 impl Locks {
+    /// The lock of a lease that only its token names.
+    pub(super) fn by_token(item: &Item) -> Self {
+        let mut lock = Lock::asked(item);
+        lock.grant = 0;
+        lock.token = item.token;
+        lock.newest = item.token;
+        lock.presence = Presence::OnShard;
+        lock.is_first = true;
+        Self::One(lock)
+    }
+
+    /// All of them, also those that are asked for or unlocked.
+    #[inline]
+    pub(super) fn all(&self) -> &[Lock] {
+        match self {
+            Self::None => &[],
+            Self::One(lock) => slice::from_ref(lock),
+            Self::Many(many) => &many.all,
+        }
+    }
+
+    #[inline]
+    fn all_mut(&mut self) -> &mut [Lock] {
+        match self {
+            Self::None => &mut [],
+            Self::One(lock) => slice::from_mut(lock),
+            Self::Many(many) => &mut many.all,
+        }
+    }
+
+    /// Those that are no longer asked for.
+    #[inline]
+    fn held(&self) -> &[Lock] {
+        match self {
+            Self::One(lock) if lock.presence != Presence::Asked => slice::from_ref(lock),
+            Self::None | Self::One(_) => &[],
+            Self::Many(many) => &many.all[..many.held],
+        }
+    }
+
+    #[inline]
+    fn index(&self) -> Option<&foldhash::HashMap<Key, Grants>> {
+        match self {
+            Self::Many(many) => many.index.as_ref(),
+            _ => None,
+        }
+    }
+
     /// The number of keys that are held.
+    #[inline]
     pub(super) fn len(&self) -> usize {
-        self.grants.len()
+        match self {
+            Self::None => 0,
+            Self::One(lock) => lock.counts().into(),
+            Self::Many(many) => many.keys,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.grants.is_empty()
+        self.len() == 0
     }
 
-    pub(super) fn reserve(&mut self, mut count: usize) {
-        // A holder that locks its keys one by one would move all three lists again and again.
-        if !self.items.is_empty() && self.items.len() + count > self.items.capacity() {
-            count = count.max(10);
-        } else if self.items.is_empty() {
-            // A few single keys often follow a first batch.
-            count += (count / 4).min(4);
+    /// Makes room for so many further locks. Returns the list, unless a single lock needs none.
+    pub(super) fn reserve(&mut self, count: usize) -> Option<&mut Many> {
+        if matches!(self, Self::One(lock) if lock.presence == Presence::Unlocked) {
+            *self = Self::None;
         }
-        self.items.reserve(count);
-        self.held.reserve(count);
-        self.grants.reserve(count);
+        if !matches!(self, Self::Many(_)) && self.all().len() + count > 1 {
+            let mut many = Box::new(Many {
+                // A few single keys often follow.
+                all: Vec::with_capacity((count + (count / 4).min(4)).max(MOST_SCANNED / 2)),
+                held: self.held().len(),
+                keys: self.len(),
+                ..Many::default()
+            });
+            if let Self::One(lock) = mem::take(self) {
+                many.all.push(lock);
+            }
+            *self = Self::Many(many);
+        }
+        let Self::Many(many) = self else { return None };
+        many.all.reserve(count);
+        Some(many)
     }
 
     /// The indexes of the pieces of a grant.
     #[inline]
     fn pieces(&self, grant: u64) -> Range<usize> {
-        let first = self.held.partition_point(|held| held.grant < grant);
-        first
-            ..first
-                + self.held[first..]
-                    .iter()
-                    .take_while(|held| held.grant == grant)
-                    .count()
+        let held = self.held();
+        let first = held.partition_point(|lock| lock.grant < grant);
+        let same = held[first..].iter().take_while(|lock| lock.grant == grant);
+        first..first + same.count()
+    }
+
+    /// The index of the last lock of a key.
+    #[inline]
+    fn last_of(&self, key: Key) -> Option<usize> {
+        match self.index() {
+            Some(index) => {
+                let grant = *index.get(&key)?.last()?;
+                (self.held().partition_point(|lock| lock.grant <= grant)).checked_sub(1)
+            }
+            None => (self.held().iter()).rposition(|lock| lock.key() == key && lock.counts()),
+        }
+    }
+
+    fn grants_of(&self, key: Key) -> Grants {
+        if let Some(index) = self.index() {
+            return index.get(&key).cloned().unwrap_or_default();
+        }
+        let lasts = self.last_pieces().filter(|lock| lock.key() == key);
+        lasts.map(|lock| lock.grant).collect()
+    }
+
+    /// The grant whose last piece has that index.
+    #[inline]
+    fn grant_up_to(&self, last: usize) -> Option<Grant> {
+        let held = &self.held()[..=last];
+        let step = held[last].grant;
+        let pieces = held.iter().rev().take_while(|lock| lock.grant == step);
+        let lowest = (pieces.filter(|lock| lock.counts())).min_by_key(|lock| lock.newest)?;
+        Some(Grant {
+            key: lowest.key(),
+            step,
+            mode: lowest.mode,
+            token: FencingToken::granted(lowest.newest),
+        })
     }
 
     pub(super) fn grant(&self, step: u64) -> Option<Grant> {
-        let pieces = &self.held[self.pieces(step)];
-        let Held {
-            key, mode, newest, ..
-        } = *pieces
-            .iter()
-            .filter(|held| held.presence != Presence::Unlocked)
-            .min_by_key(|held| held.newest)?;
-        Some(Grant {
-            key,
-            step,
-            mode,
-            token: FencingToken::granted(newest),
-        })
+        self.grant_up_to(self.pieces(step).next_back()?)
     }
 
     /// The last grant of a key.
     #[inline]
     pub(super) fn grant_of(&self, key: Key) -> Option<Grant> {
-        self.grant(*self.grants.get(&key)?.last()?)
+        self.grant_up_to(self.last_of(key)?)
     }
 
-    fn grant_steps(&self) -> impl DoubleEndedIterator<Item = &Held> {
-        let lasts = self
-            .held
-            .chunk_by(|one, next| one.grant == next.grant)
-            .filter_map(<[_]>::last);
-        lasts.filter(|held| held.presence != Presence::Unlocked)
+    /// The last piece of each grant.
+    fn last_pieces(&self) -> impl Iterator<Item = &Lock> {
+        let grants = self.held().chunk_by(|one, next| one.grant == next.grant);
+        grants.filter_map(<[_]>::last).filter(|lock| lock.counts())
     }
 
     pub(super) fn first(&self) -> Option<Grant> {
-        self.grant(self.grant_steps().next()?.grant)
+        self.grant(self.last_pieces().next()?.grant)
     }
 
     pub(super) fn last(&self) -> Option<Grant> {
-        self.grant(self.grant_steps().next_back()?.grant)
+        self.grant_up_to(self.held().iter().rposition(Lock::counts)?)
     }
 
     /// The last grant of each key, in the order in which the keys were first locked.
     pub(super) fn by_key(&self) -> impl Iterator<Item = Grant> {
-        let firsts = self
-            .grant_steps()
-            .filter(|held| self.grants[&held.key][0] == held.grant);
-        firsts.filter_map(|held| self.grant_of(held.key))
+        let firsts = self.last_pieces().filter(|lock| lock.is_first);
+        firsts.filter_map(|lock| self.grant_of(lock.key()))
     }
 
     /// The locks that shards have granted.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Item, &Held)> {
-        self.items
-            .iter()
-            .zip(&self.held)
-            .filter(|(_, held)| held.presence == Presence::OnShard)
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Lock> {
+        (self.held().iter()).filter(|lock| lock.presence == Presence::OnShard)
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&mut Item, &mut Held)> {
-        self.items
-            .iter_mut()
-            .zip(&mut self.held)
-            .filter(|(_, held)| held.presence == Presence::OnShard)
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Lock> {
+        (self.all_mut().iter_mut()).filter(|lock| lock.presence == Presence::OnShard)
     }
 
     /// The lock of a single lease that has one step.
-    pub(super) fn only(&mut self) -> Option<(&mut Item, &mut Held)> {
-        match (&mut self.items[..], &mut self.held[..]) {
-            ([item], [held]) => Some((item, held)),
+    pub(super) fn only(&mut self) -> Option<&mut Lock> {
+        match self.all_mut() {
+            [lock] if lock.counts() => Some(lock),
             _ => None,
         }
     }
 
-    /// The items of those locks.
-    pub(super) fn items(&self) -> Vec<Item> {
-        let mut items = self.items[..self.held.len()].to_vec();
-        keep_sent(&mut items, &self.held);
-        items
+    /// The items of the locks that shards have granted.
+    pub(super) fn items(&self, head: Head) -> Vec<Item> {
+        items_of(self.held(), head)
     }
 
-    /// One of those locks for each node, and each whose node is not known.
-    pub(super) fn one_for_each_node(&self) -> Vec<Item> {
+    /// One of those for each node, and each whose node is not known.
+    pub(super) fn one_for_each_node(&self, head: Head) -> Vec<Item> {
         let mut nodes = foldhash::HashSet::default();
-        let items = self.iter().map(|(item, _)| item);
-        let firsts = items.filter(|item| item.seen.is_none_or(|seen| nodes.insert(seen.node)));
-        firsts.cloned().collect()
+        let is_first = |lock: &&Lock| lock.seen().is_none_or(|seen| nodes.insert(seen.node));
+        let firsts = self.iter().filter(is_first);
+        firsts.map(|lock| lock.item(head)).collect()
     }
 
     /// Notes requests before they are sent.
+    #[inline]
     pub(super) fn ask(&mut self, items: &[Item]) {
-        let known = self.items.len();
-        self.items.extend_from_slice(items);
-        for item in &mut self.items[known..] {
-            item.token = Token::NONE;
+        if let Some(many) = self.reserve(items.len()) {
+            many.all.extend(items.iter().map(Lock::asked));
+        } else if let [item] = items {
+            *self = Self::One(Lock::asked(item));
         }
     }
 
-    pub(super) fn asked_mut(&mut self, step: u64) -> Option<&mut Item> {
-        let asked = &mut self.items[self.held.len()..];
-        let at = asked.binary_search_by_key(&step, |item| item.step).ok()?;
+    pub(super) fn asked_mut(&mut self, step: u64) -> Option<&mut Lock> {
+        let held = self.held().len();
+        let asked = &mut self.all_mut()[held..];
+        let at = asked.binary_search_by_key(&step, |lock| lock.step).ok()?;
         Some(&mut asked[at])
     }
 
-    /// Makes the request at that step a lock, and returns its item. Those before it were divided.
+    /// Makes the request at that step a piece of that grant. Those before it were divided.
     #[inline]
-    pub(super) fn hold(&mut self, step: u64, mut held: Held) -> Option<&mut Item> {
-        while self.items.get(self.held.len())?.step < step {
-            self.held.push(Held {
-                presence: Presence::Unlocked,
-                ..held
-            });
-            self.unlocked += 1;
+    pub(super) fn hold(&mut self, step: u64, grant: u64) -> Option<&mut Lock> {
+        let first = self.held().len();
+        let divided = (self.all()[first..].iter()).position(|lock| lock.step >= step)?;
+        let at = first + divided;
+        let key = self.all()[at].key();
+        let before = self.last_of(key).map(|last| &self.all()[last]);
+        debug_assert!(
+            before.is_none_or(|before| before.grant <= grant),
+            "the steps of a key rise"
+        );
+        let is_new_key = before.is_none();
+        let is_new_grant = before.is_none_or(|before| before.grant != grant);
+        let is_first = before.is_none_or(|before| before.is_first && !is_new_grant);
+        let mode_before = before.map(|before| before.mode);
+        for lock in &mut self.all_mut()[first..=at] {
+            lock.grant = grant;
+            lock.presence = Presence::Unlocked;
         }
-        let grants = self.grants.entry(held.key).or_default();
-        if let Some(&last) = grants.last() {
-            debug_assert!(last <= held.grant, "the steps of a key rise");
-            let behind = self.held.partition_point(|own| own.grant <= last);
-            let mut before = self.held[..behind]
-                .iter()
-                .rev()
-                .filter(|own| own.presence != Presence::Unlocked);
-            held.mode = before
-                .next()
-                .map_or(held.mode, |own| own.mode.join(held.mode));
+        let lock = &mut self.all_mut()[at];
+        lock.presence = Presence::OnShard;
+        lock.is_first = is_first;
+        lock.mode = mode_before.map_or(lock.mode, |before| before.join(lock.mode));
+        if let Self::Many(many) = self {
+            many.held = at + 1;
+            many.keys += usize::from(is_new_key);
+            many.unlocked += divided;
+            match &mut many.index {
+                Some(index) if is_new_grant => index.entry(key).or_default().push(grant),
+                None if many.held > MOST_SCANNED => self.build_index(),
+                _ => {}
+            }
         }
-        if grants.last() != Some(&held.grant) {
-            grants.push(held.grant);
+        Some(&mut self.all_mut()[at])
+    }
+
+    /// The same, for an empty range.
+    pub(super) fn hold_empty(&mut self, step: u64) {
+        if let Some(lock) = self.hold(step, step) {
+            lock.presence = Presence::Empty;
+            lock.newest = FencingToken::MIN.to_token();
         }
-        self.held.push(held);
-        self.items.get_mut(self.held.len() - 1)
+    }
+
+    #[cold]
+    fn build_index(&mut self) {
+        let mut index = foldhash::HashMap::<Key, Grants>::default();
+        index.reserve(self.all().len());
+        for lock in self.last_pieces() {
+            index.entry(lock.key()).or_default().push(lock.grant);
+        }
+        if let Self::Many(many) = self {
+            many.index = Some(index);
+        }
     }
 
     /// Notes that a request which has named the token of a key has got this answer.
     pub(super) fn note_upgrade(&mut self, key: Key, seen: Option<Seen>) {
-        for &grant in self.grants.get(&key).into_iter().flatten() {
+        for grant in self.grants_of(key) {
             for at in self.pieces(grant) {
-                self.items[at].seen = seen;
+                self.all_mut()[at].set_seen(seen);
             }
         }
     }
 
-    /// The index of the last step of a key that is no range.
-    #[inline]
-    fn last_of(&self, key: Key) -> Option<usize> {
-        self.pieces(*self.grants.get(&key)?.last()?).next_back()
-    }
-
-    /// The token that this step has got. A failover may have undone a later one that was given up.
+    /// The token that the last step of a key has got, which is no range. A failover may have undone
+    /// a later one that was given up.
     #[inline]
     pub(super) fn token_of(&self, key: Key) -> Token {
-        self.last_of(key)
-            .map_or(Token::NONE, |at| self.items[at].token)
+        (self.last_of(key)).map_or(Token::NONE, |at| self.all()[at].token)
     }
 
     /// Notes the token of an upgrade that is given up.
     pub(super) fn note_token(&mut self, key: Key, token: Token) {
         if let Some(at) = self.last_of(key) {
-            self.held[at].newest = self.held[at].newest.max(token);
+            let lock = &mut self.all_mut()[at];
+            lock.newest = lock.newest.max(token);
         }
     }
 
     /// Gives up a key. Returns the first step of each of its grants, with its items.
-    pub(super) fn take_key(&mut self, key: Key) -> Vec<(u64, Vec<Item>)> {
+    pub(super) fn take_key(&mut self, key: Key, head: Head) -> Vec<(u64, Vec<Item>)> {
         let mut taken = vec![];
-        for grant in self.grants.remove(&key).unwrap_or_default() {
+        let mut unlocked = 0;
+        for grant in self.grants_of(key) {
             let pieces = self.pieces(grant);
-            let mut items = self.items[pieces.clone()].to_vec();
-            keep_sent(&mut items, &self.held[pieces.clone()]);
-            taken.push((grant, items));
-            self.unlocked += pieces.len();
-            for held in &mut self.held[pieces] {
-                held.presence = Presence::Unlocked;
+            unlocked += pieces.len();
+            let pieces = &mut self.all_mut()[pieces];
+            taken.push((grant, items_of(pieces, head)));
+            for lock in pieces {
+                lock.presence = Presence::Unlocked;
             }
         }
-        if 2 * self.unlocked > self.held.len() {
-            let stays = |held: &Held| held.presence != Presence::Unlocked;
-            let mut held = self.held.iter();
-            self.items.retain(|_| held.next().is_none_or(stays));
-            self.held.retain(stays);
-            self.unlocked = 0;
+        if let Self::Many(many) = self
+            && unlocked > 0
+        {
+            many.keys -= 1;
+            many.unlocked += unlocked;
+            if let Some(index) = &mut many.index {
+                index.remove(&key);
+            }
+            if 2 * many.unlocked > many.held {
+                let asked = many.all.len() - many.held;
+                many.all.retain(|lock| lock.presence != Presence::Unlocked);
+                many.held = many.all.len() - asked;
+                many.unlocked = 0;
+            }
         }
         taken
     }
 
-    /// Gives up the steps from `first` on. Returns their items.
-    pub(super) fn take_from(&mut self, first: u64) -> Vec<Item> {
-        let kept = self.items.partition_point(|item| item.step < first);
-        if kept == 0 {
-            let Self {
-                mut items, held, ..
-            } = mem::take(self);
-            keep_sent(&mut items, &held);
-            return items;
-        }
-        let mut items = self.items.split_off(kept);
-        let held = self.held.split_off(kept.min(self.held.len()));
-        let mut rest = &items[..held.len()];
-        for pieces in held.chunk_by(|one, next| one.grant == next.grant) {
-            let own;
-            (own, rest) = rest.split_at(pieces.len());
-            if pieces
-                .iter()
-                .any(|held| held.presence != Presence::Unlocked)
-            {
-                self.unlist(own, pieces, first);
+    /// Gives up the steps from `first` on. Returns their items. A single lock that was held stays
+    /// among [`all`](Self::all), since calls by key still need the place of an ended lease.
+    pub(super) fn take_from(&mut self, first: u64, head: Head) -> Vec<Item> {
+        let kept = self.all().partition_point(|lock| lock.step < first);
+        let items = items_of(&self.all()[kept..], head);
+        match self {
+            Self::One(lock) if kept == 0 && lock.counts() => lock.presence = Presence::Unlocked,
+            Self::One(lock) if kept == 0 && lock.presence == Presence::Unlocked => {}
+            _ if kept == 0 => *self = Self::None,
+            Self::Many(many) => {
+                let mut given_up = many.all.split_off(kept);
+                given_up.truncate(many.held.saturating_sub(kept));
+                many.held = many.held.min(kept);
+                for pieces in given_up.chunk_by(|one, next| one.grant == next.grant) {
+                    self.unlist(pieces, first);
+                }
             }
+            _ => {}
         }
-        keep_sent(&mut items, &held);
         items
     }
 
-    /// Takes a grant that was given up out of the index. The key's last grant before `first`
-    /// inherits its tokens.
-    fn unlist(&mut self, items: &[Item], pieces: &[Held], first: u64) {
-        let key = pieces[0].key;
-        let Some(grants) = self.grants.get_mut(&key) else {
+    /// Forgets a grant that was given up. The key's last grant before `first` inherits its tokens.
+    fn unlist(&mut self, pieces: &[Lock], first: u64) {
+        let (Some(piece), Self::Many(many)) = (pieces.iter().find(|own| own.counts()), &mut *self)
+        else {
             return;
         };
-        grants.truncate(grants.partition_point(|&step| step < first));
-        let Some(&last) = grants.last() else {
-            self.grants.remove(&key);
+        let key = piece.key();
+        many.keys -= usize::from(piece.is_first && piece.grant >= first);
+        if let Some(index) = &mut many.index
+            && let Some(grants) = index.get_mut(&key)
+        {
+            grants.truncate(grants.partition_point(|&step| step < first));
+            if grants.is_empty() {
+                index.remove(&key);
+            }
+        }
+        let Some(last) = self.last_of(key) else {
             return;
         };
-        let given_up = items
-            .iter()
-            .zip(pieces)
-            .filter(|(_, held)| held.presence == Presence::OnShard);
+        let given_up = (pieces.iter()).filter(|lock| lock.presence == Presence::OnShard);
         let tokens: foldhash::HashMap<_, _> = given_up
-            .map(|(item, held)| (item.target.key, held.newest))
+            .map(|lock| (lock.key_on_shard(), lock.newest))
             .collect();
-        for at in self.pieces(last) {
-            if let Some(&token) = tokens.get(&self.items[at].target.key) {
-                self.held[at].newest = self.held[at].newest.max(token);
+        for at in self.pieces(self.all()[last].grant) {
+            let lock = &mut self.all_mut()[at];
+            if let Some(&token) = tokens.get(&lock.key_on_shard()) {
+                lock.newest = lock.newest.max(token);
             }
         }
     }
 }
 
-/// Drops those of the first items that no shard has.
-#[inline]
-fn keep_sent(items: &mut Vec<Item>, held: &[Held]) {
-    let mut held = held.iter();
-    items.retain(|_| {
-        held.next()
-            .is_none_or(|held| held.presence == Presence::OnShard)
-    });
+/// The items of those locks that a shard has, or may grant yet.
+fn items_of(locks: &[Lock], head: Head) -> Vec<Item> {
+    let mut items = Vec::with_capacity(locks.len());
+    for lock in locks.iter().filter(|lock| lock.is_sent()) {
+        items.push(lock.item(head));
+    }
+    items
 }

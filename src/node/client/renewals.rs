@@ -112,11 +112,7 @@ impl Holder {
         if is_renewal {
             state.renew_at = now.saturating_plus(self.period());
         }
-        let place = state
-            .locks
-            .iter()
-            .next()
-            .map(|own| own.0.target.place.clone());
+        let place = state.locks.iter().next().map(|own| own.place());
         drop(state);
         let node = place.and_then(|place| self.coordinator.node_at(place.start()));
         (is_renewal.then_some(self.ttl), node)

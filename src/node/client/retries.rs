@@ -24,8 +24,8 @@ use super::holder::Holder;
 use super::turns::{Parked, Parking, Wanted};
 use crate::engine::seam::coordination::{Asking, Detail};
 use crate::error::AcquireError;
+use crate::sync::Arc;
 use crate::sync::wake::postpone;
-use crate::sync::{Arc, Ordering};
 use crate::types::FencingToken;
 
 /// The longest time between two waits of a loop.
@@ -53,6 +53,7 @@ fn is_same(one: &Wanted, other: &Wanted) -> bool {
 /// A request that is parked if it is dropped before its answer.
 struct Retry<'h> {
     holder: &'h Holder,
+    parking: &'h Arc<Parking>,
     wanted: &'h Wanted,
     request: Option<Asking<Vec<FencingToken>>>,
 }
@@ -75,7 +76,7 @@ impl Drop for Retry<'_> {
         if let Some(request) = self.request.take()
             && !std::thread::panicking()
         {
-            self.holder.park(request, self.wanted.clone());
+            self.holder.park(self.parking, request, self.wanted.clone());
         }
     }
 }
@@ -84,33 +85,51 @@ impl Holder {
     /// A request of the holder's guard.
     #[inline]
     pub(super) fn request(&self, wanted: Wanted, may_wait: bool) -> Asking<Vec<FencingToken>> {
-        if may_wait && self.parking.is_used.load(Ordering::Relaxed) {
-            return Box::pin(self.share().request_slow(wanted));
+        match self.parking() {
+            Some(parking) if may_wait => {
+                return Box::pin(self.share().request_slow(parking, wanted));
+            }
+            Some(parking) => parking.give_up(None),
+            None => {}
         }
-        self.unparked().new_request(wanted, may_wait)
+        self.new_request(wanted, may_wait)
+    }
+
+    fn parking(&self) -> Option<Arc<Parking>> {
+        self.state.lock().requests.as_ref()?.parking.clone()
     }
 
     fn new_request(&self, wanted: Wanted, may_wait: bool) -> Asking<Vec<FencingToken>> {
         let holder = self.share();
         let longest_wait = may_wait.then_some(self.coordinator.max_wait);
-        Box::pin(async move { holder.lock(wanted, longest_wait).await })
+        Box::pin(async move {
+            let tokens = holder.lock(&mut wanted.into(), longest_wait, None).await?;
+            Ok(tokens.into_vec())
+        })
     }
 
     async fn request_slow(
         self: Arc<Self>,
+        parking: Arc<Parking>,
         wanted: Wanted,
     ) -> Result<Vec<FencingToken>, AcquireError> {
-        let parked = (self.parking.request.lock()).take_if(|own| is_same(&own.wanted, &wanted));
+        let parked = (parking.request.lock()).take_if(|own| is_same(&own.wanted, &wanted));
         if let Some(parked) = parked {
-            match self.await_or_park(parked.request, &wanted).await {
+            match self.await_or_park(&parking, parked.request, &wanted).await {
                 // These limits count for each call.
                 Err(AcquireError::TimedOut | AcquireError::Unanswered) => {}
                 answer => return answer,
             }
         }
         let request = self.unparked().new_request(wanted.clone(), true);
-        if self.state.lock().waited.has_given_up_among(&wanted) {
-            self.await_or_park(request, &wanted).await
+        if self
+            .state
+            .lock()
+            .requests()
+            .waited
+            .has_given_up_among(&wanted)
+        {
+            self.await_or_park(&parking, request, &wanted).await
         } else {
             request.await
         }
@@ -118,37 +137,37 @@ impl Holder {
 
     fn await_or_park<'h>(
         &'h self,
+        parking: &'h Arc<Parking>,
         request: Asking<Vec<FencingToken>>,
         wanted: &'h Wanted,
     ) -> Retry<'h> {
         Retry {
             holder: self,
+            parking,
             wanted,
             request: Some(request),
         }
     }
 
-    fn park(&self, request: Asking<Vec<FencingToken>>, wanted: Wanted) {
+    fn park(&self, parking: &Arc<Parking>, request: Asking<Vec<FencingToken>>, wanted: Wanted) {
         let number = self.coordinator.next_number();
         let end = self.coordinator.now().saturating_add(GRACE);
-        let before = self.parking.request.lock().replace(Box::new(Parked {
+        let before = parking.request.lock().replace(Box::new(Parked {
             request,
             wanted,
             number,
         }));
         debug_assert!(before.is_none(), "a guard has one request at a time");
         // Also if the node is dropped: the request keeps its holder.
-        let holder = guard(self.share(), move |holder| {
-            holder.parking.give_up(Some(number));
-        });
-        self.coordinator.set_timer(end, move |_| drop(holder));
+        let stay = guard(Arc::clone(parking), move |own| own.give_up(Some(number)));
+        self.coordinator.set_timer(end, move |_| drop(stay));
     }
 
     /// The holder, without a parked request.
     #[inline]
     pub(super) fn unparked(&self) -> &Self {
-        if self.parking.is_used.load(Ordering::Relaxed) {
-            self.parking.give_up(None);
+        if let Some(parking) = self.parking() {
+            parking.give_up(None);
         }
         self
     }

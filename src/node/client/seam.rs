@@ -5,13 +5,12 @@ use std::time::Duration;
 use super::Coordinator;
 use super::doubts::Releases;
 use super::holder::{Holder, Kind};
-use super::leases::Guard;
 use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{
     Asking, Boxed, Calling, Confirmation, Confirmed, Coordination, Ending, KeyCall, KeyOp,
     KeyResult, Known, LeaseRequest, RemoteGuard, RemoteTransaction, SessionOp, Target,
 };
-use crate::error::{AcquireError, TransactionError};
+use crate::error::TransactionError;
 use crate::node::stored_record::HolderKind;
 use crate::node::wire;
 use crate::queue::{Acquired, SessionCore, Signal};
@@ -27,8 +26,9 @@ impl Coordination for Arc<Coordinator> {
         self.holder(owner, ttl, Kind::Transaction)
     }
 
-    fn acquire(&self, target: Target, request: LeaseRequest) -> Asking<Acquired> {
-        Box::pin(Coordinator::acquire(Arc::clone(self), target, request))
+    fn acquire(&self, target: Target, mut request: LeaseRequest) -> Asking<Acquired> {
+        let coordinator = Arc::clone(self);
+        Box::pin(async move { Coordinator::acquire(&coordinator, &target, &mut request).await })
     }
 
     fn acquire_all(
@@ -40,7 +40,7 @@ impl Coordination for Arc<Coordinator> {
         Box::pin(async move {
             let (holder, tokens) =
                 Coordinator::acquire_all(&coordinator, &targets, &request, HolderKind::Set).await?;
-            Ok((holder as _, tokens))
+            Ok((holder as _, tokens.into_vec()))
         })
     }
 
@@ -50,8 +50,8 @@ impl Coordination for Arc<Coordinator> {
 
     fn target_of(&self, key: Key) -> Option<Target> {
         let holder = self.leases_on(key).pop()?;
-        let listing = holder.state.lock().listing.clone();
-        listing.map(|(target, _)| target)
+        let state = holder.state.lock();
+        Some(state.locks.all().first()?.target())
     }
 
     fn on_keys(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> KeyCall {
@@ -115,7 +115,6 @@ impl Holder {
     }
 }
 
-/// The guard of a set of leases.
 impl RemoteGuard for Holder {
     fn known(&self) -> Known {
         Known {
@@ -135,7 +134,15 @@ impl RemoteGuard for Holder {
     fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed> {
         match op {
             Op::Renew(ttl) => Box::pin(self.spawn_confirm(Some(ttl))),
-            Op::Release => self.await_change(self.end()),
+            Op::Release => self.await_change(self.release(wire::Op::Commit, false)),
+            Op::Drop { unclean } => {
+                self.await_change(self.release(wire::Op::UnawaitedCommit, unclean))
+            }
+            Op::Downgrade => self.await_change(self.downgrade()),
+            Op::Detach => {
+                self.detach_guard();
+                self.await_change(Err(TransactionError::Ended))
+            }
             Op::Abort => {
                 self.abandon();
                 self.await_change(Err(TransactionError::Ended))
@@ -152,48 +159,8 @@ impl RemoteGuard for Holder {
         Holder::signal(&self.share())
     }
 
-    fn upgrade(self: Arc<Self>, _: Mode, _: Duration, _: bool) -> Asking<Acquired> {
-        Box::pin(async { Err(AcquireError::Closed) })
-    }
-}
-
-impl RemoteGuard for Guard {
-    fn known(&self) -> Known {
-        self.holder.known()
-    }
-
-    fn mode(&self) -> Option<Mode> {
-        Holder::mode(&self.holder)
-    }
-
-    fn live_until(&self) -> Option<Timestamp> {
-        Holder::live_until(&self.holder)
-    }
-
-    fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed> {
-        let ending = match op {
-            Op::Release => self.release(wire::Op::Commit, false),
-            Op::Drop { unclean } => self.release(wire::Op::UnawaitedCommit, unclean),
-            Op::Downgrade => self.downgrade(),
-            Op::Detach => {
-                self.detach();
-                Err(TransactionError::Ended)
-            }
-            _ => return RemoteGuard::call(Arc::clone(&self.holder), op),
-        };
-        self.holder.await_change(ending)
-    }
-
-    fn confirm(&self) -> Confirmation {
-        self.holder.spawn_confirm(None)
-    }
-
-    fn signal(&self) -> Arc<Signal> {
-        Holder::signal(&self.holder)
-    }
-
     fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, may_wait: bool) -> Asking<Acquired> {
-        Box::pin(Guard::upgrade(self, mode, ttl, may_wait))
+        Box::pin(Holder::upgrade(self, mode, ttl, may_wait))
     }
 }
 

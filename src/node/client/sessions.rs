@@ -253,7 +253,7 @@ impl Coordinator {
         for holder in holders {
             let state = holder.state.lock();
             if let (Ok(()), Some(grant)) = (state.check(), state.locks.last()) {
-                let is_limit = holder.conditions().max_hold.is_none() && state.listing.is_some();
+                let is_limit = !holder.has_max_hold() && state.is_listed();
                 let until = if is_limit { state.until } else { NEVER };
                 leases.insert((grant.key, state.newest_token()), until);
             }
@@ -368,9 +368,10 @@ impl Coordinator {
                     answered = answered.map(|all| all && outcome.is_durable);
                     for holder in group.holders.drain(..) {
                         // The digest says nothing about a `max_hold`.
-                        match holder.conditions().max_hold {
-                            Some(_) => by_name.push(holder),
-                            None => holder.note_heartbeat(&op, outcome),
+                        if holder.has_max_hold() {
+                            by_name.push(holder);
+                        } else {
+                            holder.note_heartbeat(&op, outcome);
                         }
                     }
                 }
@@ -496,12 +497,9 @@ impl Members {
 impl Holder {
     /// Takes the answer of a shard whose part of the session has the lease.
     fn note_heartbeat(&self, op: &Op, outcome: &Outcome) {
-        let mut state = self.state.lock();
-        let Some((item, _)) = state.locks.only() else {
+        let Ok([item]) = <[Item; 1]>::try_from(self.items()) else {
             return;
         };
-        let item = item.clone();
-        drop(state);
         let outcome = Outcome {
             result: Ok(Found::Nothing),
             ..outcome.clone()

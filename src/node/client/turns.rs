@@ -4,14 +4,32 @@
 //! request for that lock has this time, so the holder keeps its turn after a timeout, and on the
 //! shard's next node (`server/waits.rs`).
 
-use crate::engine::seam::coordination::{Asking, Target};
+use std::task::Waker;
+
+use crate::engine::seam::coordination::{Asking, Bounds, Target};
 use crate::node::wire::Item;
 use crate::node::wire::waits::{Stamp, Turn};
 use crate::queue::Standing;
-use crate::sync::{AtomicBool, Mutex};
+use crate::sync::{Arc, Mutex};
 use crate::types::{FencingToken, Key, Mode};
 
 pub(super) type Wanted = Vec<(Target, Mode)>;
+
+/// What a holder keeps for its requests for locks.
+#[derive(Default)]
+pub(super) struct Requests {
+    /// That of the request under way.
+    pub(super) waker: Option<Waker>,
+    pub(super) waited: Waited,
+    pub(super) age: Option<u64>,
+    pub(super) restarts: u64,
+    /// The last step that has locked a range.
+    pub(super) last_range: u64,
+    /// The bounds of that range, unless a position was asked for since.
+    pub(super) newest_range: Option<Arc<Bounds>>,
+    /// Set once a request of a transaction has failed or was dropped.
+    pub(super) parking: Option<Arc<Parking>>,
+}
 
 /// What a holder keeps of its waits.
 #[derive(Default)]
@@ -77,8 +95,6 @@ impl Waited {
 /// The place of a request between two waits of a loop (`retries.rs`).
 #[derive(Default)]
 pub(super) struct Parking {
-    /// A request has ever failed or was dropped. The guard's borrow orders it before later calls.
-    pub(super) is_used: AtomicBool,
     pub(super) request: Mutex<Option<Box<Parked>>>,
 }
 

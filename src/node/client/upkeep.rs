@@ -42,7 +42,7 @@ impl<'h> Watch<'h> {
         let holder = self.holder;
         let waker = context.waker().clone();
         let mut state = holder.state.lock();
-        let old = state.waker.replace(waker);
+        let old = state.requests().waker.replace(waker);
         let due = state.renew_at;
         drop(state);
         drop(old);
@@ -67,7 +67,7 @@ impl<'h> Watch<'h> {
 
 impl Drop for Watch<'_> {
     fn drop(&mut self) {
-        let waker = self.holder.state.lock().waker.take();
+        let waker = self.holder.state.lock().take_waker();
         drop(waker);
     }
 }

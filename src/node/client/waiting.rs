@@ -7,7 +7,8 @@ use std::task::Poll;
 use super::calls::Outcome;
 use super::deadlock::{Detection, News};
 use super::delivery::Call;
-use super::holder::{Holder, Kind, State};
+use super::holder::{Holder, State};
+use super::turns::Waited;
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use crate::engine::seam::coordination::Boxed;
 use crate::error::AcquireError;
@@ -21,20 +22,27 @@ impl Holder {
     /// The turn for a request that may wait.
     #[inline]
     pub(super) fn turn_for(&self, state: &mut State, item: &Item) -> Turn {
+        let restarts = state.requests.as_ref().map_or(0, |own| own.restarts);
         let standing = Standing {
             begun: self.coordinator.stamps.at(self.begun).0,
             locks: state.locks.len(),
-            was_restarted: state.restarts > 0,
-            is_spared: matches!(self.kind, Kind::Lease { .. }),
+            was_restarted: restarts > 0,
+            is_spared: !self.is_transaction(),
             rule: self.coordinator.victim,
         };
-        state.waited.turn_for(item, state.restarts, standing)
+        if self.is_transaction() {
+            state.requests().waited.turn_for(item, restarts, standing)
+        } else {
+            // A lease asks for each key once.
+            Waited::default().turn_for(item, restarts, standing)
+        }
     }
 
     /// Whether its next wait may well close a cycle.
     #[inline]
     pub(super) fn expects_cycle(&self) -> bool {
-        let has_queued = self.state.lock().waited.has_queued;
+        let has_queued =
+            (self.state.lock().requests.as_ref()).is_some_and(|own| own.waited.has_queued);
         has_queued && !self.coordinator.busy_nodes().is_empty()
     }
 
@@ -68,7 +76,7 @@ impl Holder {
             }
             let cycle = news.lock().cycle.take().map(Box::new);
             if let Some(cycle) = cycle {
-                self.state.lock().waited.end_turn(&[item.target.key]);
+                self.state.lock().end_turn(&[item.target.key]);
                 return Poll::Ready(Err(AcquireError::Deadlock { cycle }));
             }
             let watched = news.lock().watched.take();
@@ -87,7 +95,11 @@ impl Holder {
         coordinator
             .stamps
             .observe(queued.arrived, coordinator.now());
-        self.state.lock().waited.note_joined(queued.joined);
+        self.state
+            .lock()
+            .requests()
+            .waited
+            .note_joined(queued.joined);
     }
 
     /// Checks the holder's locks as soon as the node of this one has wounded it.

@@ -14,8 +14,8 @@ use std::ptr;
 use std::task::Poll;
 use std::time::Duration;
 
-use super::holder::{Holder, Kind, State};
-use super::locks::{Held, Presence};
+use super::holder::{Holder, Kind, State, Terms};
+use super::locks::Locks;
 use super::tasks::race;
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, NEVER};
@@ -37,30 +37,14 @@ const LINGER: Duration = Duration::from_secs(30);
 impl Coordinator {
     /// A holder for a lease whose guard is not here. It only checks and watches that.
     pub(super) fn holder_by_token(self: &Arc<Self>, target: Target, token: Token) -> Arc<Holder> {
-        let mut item = self.item_of(target, token, BY_TOKEN);
+        let item = self.item_of(target, token, BY_TOKEN);
         let kind = Kind::Lease {
             kind: item.kind,
-            options: None,
+            terms: Terms::default(),
             session: None,
         };
         let holder = self.holder(item.id.owner(), item.ttl, kind);
-        let held = Held {
-            key: item.target.key,
-            grant: 0,
-            mode: item.mode,
-            newest: token,
-            until: NEVER,
-            noted: 0,
-            is_provisional: false,
-            presence: Presence::OnShard,
-        };
-        let mut state = holder.state.lock();
-        item.id = state.id;
-        state.locks.ask(std::slice::from_ref(&item));
-        if let Some(own) = state.locks.hold(BY_TOKEN, held) {
-            own.token = token;
-        }
-        drop(state);
+        holder.state.lock().locks = Locks::by_token(&item);
         holder
     }
 
@@ -133,8 +117,8 @@ impl Coordinator {
 impl State {
     /// The lease of a holder that has only its token.
     pub(super) fn lease_by_token(&self) -> Option<LockName> {
-        let (item, _) = self.locks.iter().next()?;
-        item.is_by_token.then_some((item.target.key, item.token))
+        let lock = self.locks.iter().next()?;
+        lock.is_by_token.then_some((lock.key(), lock.token))
     }
 }
 
@@ -268,7 +252,7 @@ impl Holder {
     /// Waits for the end of its lock with that index, and reports it.
     async fn await_loss(&self, at: usize) {
         let coordinator = &self.coordinator;
-        let item = || Some(self.state.lock().locks.iter().nth(at)?.0.clone());
+        let item = || self.items().into_iter().nth(at);
         while let Some(sent) = item() {
             let start = coordinator.now();
             let outcome = coordinator

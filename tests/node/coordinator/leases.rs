@@ -493,6 +493,21 @@ fn an_upgrade_whose_reply_is_taken_after_its_deadline_fails() {
 }
 
 #[test]
+fn a_set_keeps_its_first_key_while_it_waits_for_the_next() {
+    let world = World::instant();
+    let client = world.client();
+    let mut keys = ["a", "x"];
+    keys.sort_by_key(|key| client.key(*key));
+    let last = client.try_acquire(keys[1], 9, 10 * TTL).unwrap();
+    let mut set = pin!(client.acquire_all(keys, 2, TTL));
+    assert!(world.run_for(3 * TTL, set.as_mut()).is_none());
+    let refusal = client.try_acquire(keys[0], 3, TTL).unwrap_err();
+    assert!(matches!(refusal, AcquireError::Held { .. }), "{refusal:?}");
+    last.release().unwrap();
+    assert!(world.run(set).unwrap().is_live());
+}
+
+#[test]
 fn in_a_cycle_across_nodes_the_transaction_fails_and_not_the_set() {
     let world = World::instant();
     let client = world.client();

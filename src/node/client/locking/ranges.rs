@@ -67,7 +67,8 @@ impl Locking<'_> {
             self.give_back(first).await?;
             // Two ranges that both pass could go on refusing each other in step.
             refusals += 1;
-            let random = xxh3_64_with_seed(self.wanted[0].0.place.start(), first) as u32;
+            let random =
+                xxh3_64_with_seed(self.wanted[self.wanted.len() - 1].0.place.start(), first) as u32;
             let pause = coordinator.tick * (random % refusals.min(MOST_TICKS));
             (coordinator.sleep_until(coordinator.now().saturating_add(pause))).await;
         }
@@ -87,14 +88,11 @@ impl Locking<'_> {
     /// Gives back the pieces from that step on. They are tried last. It awaits the answer: a piece
     /// that stayed during the next wait could close a cycle.
     async fn give_back(&mut self, first: u64) -> Result<(), AcquireError> {
-        let key = self.wanted[0].0.key;
+        let key = self.wanted[self.wanted.len() - 1].0.key;
         let holder = self.holder;
-        for (item, _) in holder.state.lock().locks.iter() {
-            if item.step >= first {
-                let target = item.target.clone();
-                self.wanted.push_back((Target { key, ..target }, item.mode));
-            }
-        }
+        let given_back = holder.items().into_iter().filter(|item| item.step >= first);
+        let pieces = given_back.map(|item| (Target { key, ..item.target }, item.mode));
+        self.wanted.insert_many(0, pieces.rev());
         Ok(holder
             .coordinator
             .await_ending(holder.roll_back(first))
