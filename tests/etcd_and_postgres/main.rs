@@ -1,5 +1,6 @@
 //! Reservations and clusters on real servers, and what all tests with servers rely on. Real time.
 
+mod appends;
 mod authority;
 mod clusters;
 mod control;

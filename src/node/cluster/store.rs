@@ -191,7 +191,7 @@ pub trait Store: Send + Sync + 'static {
     /// - **A retry** is no error. It succeeds only when the record is durable.
     /// - **Records below `keep_from`** are removed in the same step or later, and never before this
     ///   record is durable. `keep_from` is at most `number`, so the last record always stays. If a
-    ///   late retry brings back a removed record, the next record has to remove it again.
+    ///   late retry brings back a removed record, a later record has to remove it again.
     ///
     /// # Errors
     ///

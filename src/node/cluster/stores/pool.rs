@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::node::cluster::StoreError;
+use crate::node::cluster::{SessionId, StoreError};
 use crate::reservation::remote::retry::{Fault, Retry};
 use crate::reservation::remote::runtime::Local;
 use crate::reservation::remote::{check_name, deadline_after};
@@ -187,6 +187,22 @@ impl<L: PooledConnection> Pool<L> {
         // Only a third thread waits, and not for the connection that may be in a long `wait`.
         let free = first.try_lock().or_else(|| second.try_lock());
         free.or_else(|| self.pair[1].try_lock_for(timeout))
+    }
+}
+
+/// What a connection's earlier appends have removed, so that most need not remove anything.
+#[derive(Default)]
+pub(super) struct Removed(Option<(SessionId, u64)>);
+
+impl Removed {
+    pub(super) fn new(session: SessionId, below: u64) -> Self {
+        Self(Some((session, below)))
+    }
+
+    /// The number below which the records of that stream are removed, if that is known.
+    pub(super) fn below(&self, session: SessionId) -> Option<u64> {
+        let (known, below) = self.0?;
+        (known == session).then_some(below)
     }
 }
 

@@ -1,5 +1,5 @@
 //! The one statement that a connection prepares, if its database session is its own. Planning a
-//! long statement takes the server longer than its commit does.
+//! statement takes the server longer than its commit does.
 //!
 //! It is run by `EXECUTE` in a simple query, so the first rule of `request.rs` holds.
 

@@ -25,7 +25,7 @@ use etcd_client::{
 };
 
 use crate::node::cluster::store::{Changes, SessionId};
-use crate::node::cluster::stores::pool::{PooledConnection, foreign};
+use crate::node::cluster::stores::pool::{PooledConnection, Removed, foreign};
 use crate::reservation::remote::etcd::{Connection, Servers, is_not_found, missing_header};
 use crate::reservation::remote::retry::{Fault, Reconnect, Retry, unavailable};
 
@@ -36,7 +36,7 @@ pub(super) struct Requests {
     /// The last index that the connection's watch has reported.
     watched: u64,
     has_checked_versions: bool,
-    streams: streams::Cache,
+    removed: Removed,
 }
 
 impl Retry for Requests {
@@ -66,7 +66,7 @@ impl Requests {
             root: format!("tenure-cluster/{cluster}/"),
             watched: 0,
             has_checked_versions: false,
-            streams: streams::Cache::default(),
+            removed: Removed::default(),
         }
     }
 

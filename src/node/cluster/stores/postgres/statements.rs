@@ -21,7 +21,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use crate::node::cluster::store::{Changes, SessionId};
-use crate::node::cluster::stores::pool::{PooledConnection, foreign};
+use crate::node::cluster::stores::pool::{PooledConnection, Removed, foreign};
 use crate::reservation::remote::postgres::commit::DURABLE;
 use crate::reservation::remote::postgres::literal::Parameter;
 use crate::reservation::remote::postgres::request::{Column, Row};
@@ -99,6 +99,7 @@ pub(super) struct Statements {
     /// Whether the table of records was found or made; it is not made again either. A schema may
     /// lack it until a journal needs it.
     has_records: bool,
+    removed: Removed,
     /// The last index, if it was read since the connection listens and no notification has been
     /// taken since.
     watched: Option<u64>,
@@ -149,6 +150,7 @@ impl Statements {
             connection: Connection::new(servers, purpose, timeout),
             has_tables: false,
             has_records: false,
+            removed: Removed::default(),
             watched: None,
         }
     }

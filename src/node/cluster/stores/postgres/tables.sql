@@ -23,10 +23,14 @@ CREATE TABLE IF NOT EXISTS tenure_cluster_blobs (
     PRIMARY KEY (cluster, session, number),
     FOREIGN KEY (cluster, session) REFERENCES tenure_cluster_sessions ON DELETE CASCADE
 );
-CREATE TABLE IF NOT EXISTS tenure_cluster_records (
-    cluster text,
-    session bigint,
-    number bigint,
-    record bytea NOT NULL,
-    PRIMARY KEY (cluster, session, number)
-);
+DO $$ BEGIN IF to_regclass('tenure_cluster_records') IS NULL THEN
+    CREATE TABLE tenure_cluster_records (
+        cluster text,
+        session bigint,
+        number bigint,
+        record bytea NOT NULL,
+        PRIMARY KEY (cluster, session, number)
+    ) WITH (toast_tuple_target = 8160);
+    -- Callers wait for each record, and compression would take as long as the rest of its append.
+    ALTER TABLE tenure_cluster_records ALTER record SET STORAGE EXTERNAL;
+END IF; END $$;

@@ -2,8 +2,8 @@
 //!
 //! An append is one transaction that compares the session's key. The end of a lease deletes that
 //! key through the same log, so the two have an order. It also demands that the stream has the
-//! record before its number, and none from there on. So it leaves no hole, and a retry changes
-//! nothing.
+//! record before its number, and not yet that one. So it leaves no hole, and a retry changes
+//! nothing. Most appends write only their record, and compare no range.
 //!
 //! etcd keeps deleted keys in its index until a compaction, and a request for a range walks over
 //! them. So a request that is retried often covers few of the records that were removed: the key
@@ -19,6 +19,7 @@ use etcd_client::{Compare, CompareOp, DeleteOptions, GetOptions, Txn, TxnOp, Txn
 
 use super::{Requests, digits, foreign_key, incomplete, index_in, number_after};
 use crate::node::cluster::store::{MAX_VALUE, SessionId, StoreError};
+use crate::node::cluster::stores::pool::Removed;
 use crate::reservation::remote::retry::Fault;
 
 /// The most bytes in a page of records.
@@ -31,13 +32,6 @@ const MOST_REQUESTS: usize = 16;
 /// A transaction has 128 requests at most by default, and each stream takes two.
 const STREAMS_PER_TRANSACTION: usize = 64;
 
-/// Results of a connection's earlier requests. They only save work.
-#[derive(Default)]
-pub(super) struct Cache {
-    /// The session of the last append, and the number below which its records are removed.
-    removed: Option<(SessionId, u64)>,
-}
-
 impl Requests {
     /// The inner error is an answer, which needs no other attempt.
     pub(in super::super) async fn append_record(
@@ -47,26 +41,27 @@ impl Requests {
         record: &[u8],
         keep_from: u64,
     ) -> Result<Result<(), StoreError>, Fault> {
-        let removed = self.streams.removed.filter(|(known, _)| *known == session);
-        let old = removed.map_or(0, |(_, below)| below);
+        let removed = self.removed.below(session);
+        let old = removed.unwrap_or(0);
         let first = old.max(keep_from.min(number));
         let key = self.record_key(session, number);
-        let mut writes = vec![
-            TxnOp::put(key.as_str(), record, None),
-            TxnOp::put(self.stream_key(session), digits(first), None),
-        ];
+        let mut writes = vec![TxnOp::put(key.as_str(), record, None)];
+        if removed != Some(first) {
+            writes.push(TxnOp::put(self.stream_key(session), digits(first), None));
+        }
         if first > old {
             let below = DeleteOptions::new().with_range(self.record_key(session, first));
             writes.push(TxnOp::delete(self.record_key(session, old), Some(below)));
         }
         let lives = Compare::create_revision(self.session_key(session), CompareOp::Greater, 0);
-        let is_new = Compare::create_revision(key.as_str(), CompareOp::Equal, 0)
-            .with_range(self.records_end(session));
-        let mut conditions = vec![lives, is_new];
-        if number > 1 {
+        let is_new = Compare::create_revision(key.as_str(), CompareOp::Equal, 0);
+        let conditions = if number > 1 {
             let previous = self.record_key(session, number - 1);
-            conditions.push(Compare::create_revision(previous, CompareOp::Greater, 0));
-        }
+            let follows = Compare::create_revision(previous, CompareOp::Greater, 0);
+            vec![lives, is_new, follows]
+        } else {
+            vec![lives, is_new.with_range(self.records_end(session))]
+        };
         let append = Txn::new().when(conditions).and_then(writes).or_else([
             TxnOp::get(self.session_key(session), None),
             TxnOp::get(key, None),
@@ -75,7 +70,7 @@ impl Requests {
         let mut client = self.connection.writer(record.len()).await?;
         let answer = client.txn(append).await?;
         if answer.succeeded() {
-            self.streams.removed = Some((session, first));
+            self.removed = Removed::new(session, first);
             return Ok(Ok(()));
         }
         let [

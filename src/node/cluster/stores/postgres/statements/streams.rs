@@ -11,7 +11,12 @@
 //!
 //! A record is added only if the stream has the one before it, so an append leaves no hole.
 //!
+//! Most appends are one prepared `INSERT` with these two conditions. If that adds no row, or if old
+//! records have to go, a longer statement does the whole work, and tells the causes apart.
+//!
 //! A retry and a read lock a row too, so their commits wait until the standby has the records.
+
+use std::sync::LazyLock;
 
 use tokio_postgres::types::Type;
 
@@ -20,6 +25,7 @@ use super::{
     unsigned,
 };
 use crate::node::cluster::store::{SessionId, StoreError};
+use crate::node::cluster::stores::pool::Removed;
 use crate::reservation::remote::postgres::commit::DURABLE;
 use crate::reservation::remote::postgres::text;
 use crate::reservation::remote::retry::Fault;
@@ -27,6 +33,17 @@ use crate::reservation::remote::retry::Fault;
 const TABLE: &str = "tenure_cluster_records";
 
 // In each statement, `$1` is the cluster and `$2` the session.
+
+/// `$3` the number, `$4` the record. Returns a row if it has added the record. Only the first records
+/// of a stream are ever removed, so one that is missing after the one before it is the next.
+const APPEND_NEXT: &str = "
+    INSERT INTO tenure_cluster_records (cluster, session, number, record)
+    SELECT $1, $2, $3, $4 FROM tenure_cluster_sessions
+    WHERE cluster = $1 AND session = $2 AND greatest(renewed, pg_postmaster_start_time()) + term >= statement_timestamp()
+        AND EXISTS (SELECT FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number = $3 - 1)
+        AND DURABLE
+    FOR KEY SHARE
+    ON CONFLICT DO NOTHING RETURNING true";
 
 /// `$3` the number, `$4` the record, `$5` the first number to keep. Says whether the session lives,
 /// whether its term has passed, and whether the record is stored. Each use of `$4` would send it.
@@ -92,22 +109,32 @@ impl Statements {
             self.connection.create_table(TABLE, CREATE_TABLES).await?;
             self.has_records = true;
         }
-        let [session, keep_from, number] =
-            [session.get(), keep_from.min(number), number].map(signed);
+        let keep_from = keep_from.min(number);
+        let numbers = [session.get(), number, keep_from].map(signed);
         let cluster = self.connection.purpose.topic.clone();
         let parameters = [
             text(&cluster),
-            int(&session),
-            int(&number),
+            int(&numbers[0]),
+            int(&numbers[1]),
             (&record, Type::BYTEA),
-            int(&keep_from),
+            int(&numbers[2]),
         ];
-        let append = APPEND.replace("DURABLE", DURABLE);
-        let rows = (self.connection).query_prepared("tenure_append_record", &append, &parameters);
-        let rows = rows.await?;
+        if number > 1 && keep_from <= self.removed.below(session).unwrap_or(1) {
+            static NEXT: LazyLock<String> =
+                LazyLock::new(|| APPEND_NEXT.replace("DURABLE", DURABLE));
+            let connection = &mut self.connection;
+            let added = connection.query_prepared("tenure_append_record", &NEXT, &parameters[..4]);
+            if !added.await?.is_empty() {
+                return Ok(Ok(()));
+            }
+        }
+        let rows = self.query(APPEND, &parameters[1..]).await?;
         let row = rows.first().ok_or_else(foreign_row)?;
         Ok(match (column(row, 0)?, column(row, 1)?) {
-            (true, _) if column(row, 2)? => Ok(()),
+            (true, _) if column(row, 2)? => {
+                self.removed = Removed::new(session, keep_from);
+                Ok(())
+            }
             (true, _) => Err(StoreError::RolledBack),
             (false, true) => Err(StoreError::unavailable(
                 "the session's term has passed: keep it alive first",
