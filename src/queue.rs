@@ -41,6 +41,7 @@
 //! all of these (`node/holder_records.rs`).
 
 mod answer;
+mod departures;
 mod holders;
 mod holds;
 mod lanes;
@@ -61,6 +62,7 @@ use std::task::Waker;
 
 use crossbeam_utils::CachePadded;
 
+pub(crate) use self::departures::MOST_DEPARTURES;
 pub(crate) use self::holders::{
     GuardedHolds, Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed,
 };

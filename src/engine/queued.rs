@@ -37,6 +37,7 @@
 mod admit;
 mod enter;
 mod frozen;
+mod groups;
 mod hand_over;
 mod holders;
 mod holds;

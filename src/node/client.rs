@@ -12,7 +12,8 @@
 //! | `waiting.rs`, `turns.rs`, `stamps.rs` | a wait; its turn; the time of the cluster |
 //! | `retries.rs` | one request for a loop of short timeouts |
 //! | `deadlock.rs` | the search for a cycle across nodes |
-//! | `upkeep.rs`, `renewals.rs`, `chores.rs` | one holder's heartbeats; shared ones; their times |
+//! | `upkeep.rs`, `renewals.rs`, `chores.rs` | one holder's heartbeats: in a wait; by schedule |
+//! | `groups.rs`, `batches.rs` | one heartbeat for many leases; one call for many holders |
 //! | `watches.rs` | the report of a loss |
 //! | `leases.rs`, `sessions.rs` | the guards of leases; sessions |
 //! | `keys.rs` | calls by key and by token |
@@ -56,9 +57,10 @@
 //! # Locks
 //!
 //! No mutex of this layer is held while another one is taken, a task is polled or dropped, or the
-//! [`Host`] is called. `retries.rs` and `renewals.rs` have an exception each, and the drop of a
-//! holder takes the list of leases.
+//! [`Host`] is called. `retries.rs`, `renewals.rs` and `groups.rs` have exceptions, and the drop
+//! of a holder takes the list of leases.
 
+mod batches;
 mod caller;
 mod calls;
 mod chores;
@@ -66,6 +68,7 @@ mod deadlines;
 mod deadlock;
 mod delivery;
 mod doubts;
+mod groups;
 mod heartbeats;
 mod holder;
 mod keys;
@@ -94,9 +97,9 @@ pub(crate) use self::calls::{Identity, Whereabouts};
 use self::deadlock::BusyNodes;
 use self::delivery::Delivery;
 use self::doubts::Doubts;
+use self::groups::Groups;
 use self::leases::Leases;
 use self::renewals::Schedule;
-use self::sessions::Sessions;
 pub(crate) use self::stamps::Stamps;
 use self::tasks::Tasks;
 use self::timers::Timers;
@@ -154,8 +157,8 @@ pub(crate) struct Coordinator {
     delivery: Mutex<Delivery>,
     leases: Mutex<Leases>,
     doubts: Mutex<Doubts>,
-    sessions: Mutex<Sessions>,
-    schedule: Mutex<Schedule>,
+    groups: Mutex<Groups>,
+    schedule: Schedule,
     telemetry: Telemetry,
 }
 
@@ -189,8 +192,8 @@ impl Coordinator {
             is_closed: AtomicBool::new(false),
             leases: Mutex::default(),
             doubts: Mutex::default(),
-            sessions: Mutex::default(),
-            schedule: Mutex::default(),
+            groups: Mutex::default(),
+            schedule: Schedule::default(),
             telemetry,
         })
     }
@@ -212,7 +215,6 @@ impl Coordinator {
     pub(crate) fn fire(self: &Arc<Self>, alarm: Timestamp) {
         let now = self.now().max(alarm);
         self.fire_calls(alarm, now);
-        self.fire_schedule(now);
         self.fire_timers(alarm, now);
     }
 
@@ -232,10 +234,10 @@ impl Coordinator {
         self.close_calls();
         self.close_timers();
         self.host.close();
-        let sessions = std::mem::take(&mut *self.sessions.lock());
+        let groups = std::mem::take(&mut *self.groups.lock());
         let leases = std::mem::take(&mut *self.leases.lock());
-        let schedule = std::mem::take(&mut *self.schedule.lock());
-        drop((sessions, leases, schedule));
+        drop((groups, leases));
+        self.schedule.close();
     }
 }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::leases::{AskOptions, Hold, LeaseOp, LeaseState, Refusal};
+use self::leases::{AskOptions, Hold, LeaseOp, LeaseState, Part, Refusal};
 use self::waits::{Graph, Queued, Search, Turn};
 use super::stored_record::HolderKind;
 use crate::engine::seam::coordination::{Detail, Place, Target};
@@ -95,11 +95,6 @@ impl Digest {
         bytes[16..24].copy_from_slice(&token.0.to_le_bytes());
         bytes[24..].copy_from_slice(&step.to_le_bytes());
         self.0 = self.0.wrapping_add(xxh3_64(&bytes));
-    }
-
-    /// Adds the locks of another digest.
-    pub(crate) fn merge(&mut self, other: Self) {
-        self.0 = self.0.wrapping_add(other.0);
     }
 
     /// Notes that a piece of a range ends or begins at that border. Two pieces that meet cancel
@@ -203,7 +198,7 @@ impl Op {
     pub(crate) fn detail_of<'t>(&self, target: &'t Target) -> &'t Detail {
         match self {
             Self::Lock(_) | Self::KeepPlace(_) => &target.detail,
-            Self::Confirm(_) | Self::Prepare
+            Self::Confirm(_) | Self::Prepare | Self::Lease(LeaseOp::KeepLease(..))
                 if matches!(
                     (&target.detail, &target.place),
                     (Detail::Name(_), Place::Slot(_))
@@ -243,7 +238,8 @@ impl Op {
     /// The TTL of a heartbeat.
     pub(crate) fn renewal(&self) -> Option<Duration> {
         match *self {
-            Self::Confirm(ttl) | Self::Lease(LeaseOp::KeepSession(ttl)) => ttl,
+            Self::Confirm(ttl) => ttl,
+            Self::Lease(LeaseOp::KeepGroup(own) | LeaseOp::KeepLease(own, _)) => own.ttl,
             _ => None,
         }
     }
@@ -349,12 +345,12 @@ pub(crate) enum Found {
     /// The range has to be asked for in pieces.
     Borders(Borders),
     Graph(Box<Graph>),
-    /// The grant of a further hold, or of a lease in a session.
+    /// The grant of a further hold or of a lease in a session, or the renewal of one in a group.
     Hold(Box<Hold>),
     /// The lease that a call by hold or token has found, or those of a key.
     Leases(Box<[LeaseState]>),
     Refused(Refusal),
     Loss(Loss),
-    /// That of a session's leases in the span of the item.
-    Digest(Digest),
+    /// The node's part of a group, in the shard of the item.
+    Part(Box<Part>),
 }

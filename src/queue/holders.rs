@@ -2,7 +2,7 @@
 
 mod numbering;
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Weak;
 use std::time::Duration;
@@ -44,6 +44,9 @@ pub(crate) struct Holder {
     capped: bool,
     /// It has had another owner than the one to which it was granted.
     pub(crate) was_transferred: bool,
+    /// Its guard no longer counts on a part, or a caller has set its deadline
+    /// (`engine/queued/groups.rs`).
+    pub(crate) has_given_up_part: bool,
     /// The next tick at which [`maintain`](Self::maintain) has something to do.
     visit: Option<Tick>,
     pub(crate) session: Option<Arc<SessionCore>>,
@@ -102,6 +105,7 @@ impl Holder {
             deadline: hold.deadline,
             capped: false,
             was_transferred: false,
+            has_given_up_part: false,
             visit: None,
             session: None,
             holds: Holds::One(FIRST_HOLD, hold),
@@ -200,7 +204,61 @@ impl Holder {
             });
         }
         let session = self.session.as_ref()?;
-        session.is_over(tick).then_some(Loss::SessionOver)
+        session.is_over(tick).then(|| self.loss_with_session())
+    }
+
+    /// How the lease ends if its session does.
+    pub(crate) fn loss_with_session(&self) -> Loss {
+        if self.is_in_automatic_part() {
+            Loss::Expired
+        } else {
+            Loss::SessionOver
+        }
+    }
+
+    pub(crate) fn is_in(&self, session: &Arc<SessionCore>) -> bool {
+        (self.session.as_ref()).is_some_and(|own| Arc::ptr_eq(own, session))
+    }
+
+    pub(crate) fn is_in_automatic_part(&self) -> bool {
+        self.session.as_ref().is_some_and(|own| own.is_automatic())
+    }
+
+    /// The tick before which its session can't end.
+    fn sure_until(&self) -> Tick {
+        match &self.session {
+            None => Tick::ENDLESS,
+            Some(part) if part.is_automatic() => part.until(),
+            Some(_) => Tick::ZERO,
+        }
+    }
+
+    /// Whether the lease may enter a part, for the guard of that hold. A part stands for all its
+    /// holds: the only one, or those of a session.
+    pub(crate) fn may_enter(&self, part: &SessionCore, number: u64, tick: Tick) -> bool {
+        let fits = if part.is_automatic() {
+            !self.has_given_up_part && self.holds.lasting(tick) == [number]
+        } else {
+            let mut lasting = self.holds.lasting(tick).into_iter();
+            self.owner == part.owner && lasting.all(|own| own.is_multiple_of(2))
+        };
+        let is_free = self.session.is_none() || self.is_in_automatic_part();
+        fits && is_free && !self.was_transferred
+    }
+
+    /// Takes the lease out of the book of its session. Returns the signals that the caller has to
+    /// set.
+    pub(crate) fn leave_session(&self, key: Key, loss: Loss) -> Vec<Weak<Signal>> {
+        let Some(session) = &self.session else {
+            return vec![];
+        };
+        let mut book = session.book.lock();
+        // The guards of further holds may not know of the release.
+        if self.has_given_up_part && loss == Loss::Released && !self.was_entered() {
+            book.leave_part(key, self.token, false);
+            return vec![];
+        }
+        book.lose_lease(key, self.token, loss)
     }
 
     /// Notes that a hold is granted to a waiter, which has not taken it yet.
@@ -654,7 +712,7 @@ impl Holder {
                 let lease = (request.plain.key, self.token);
                 other.book.lock().moved.contains(&lease)
             }
-            (Some(_), None) => false,
+            (Some(mine), None) => mine.is_automatic(),
         };
         session
             && self.is_of_owner(request)
@@ -718,6 +776,9 @@ struct HolderIndex {
     renewals: BTreeSet<(Tick, Token)>,
     /// The limits and tokens of permits.
     limits: BTreeSet<(u32, Token)>,
+    /// No session of a lease ends before this tick. Only an automatic part is sure to last until
+    /// its deadline, so it is 0 if there is another one.
+    sessions_until: Cell<Tick>,
 }
 
 impl HolderIndex {
@@ -779,7 +840,8 @@ impl Holders {
         self.by_token.is_empty()
     }
 
-    pub(super) fn has_sessions(&self) -> bool {
+    #[inline]
+    pub(crate) fn has_sessions(&self) -> bool {
         self.in_sessions > 0
     }
 
@@ -906,6 +968,9 @@ impl Holders {
                 owners.insert((holder.owner, holder.token));
             }
             index.add(&HolderDue::of(&holder));
+            if holder.session.is_some() {
+                (index.sessions_until).set(index.sessions_until.get().min(holder.sure_until()));
+            }
         }
         self.by_token.insert(holder.token, Box::new(holder));
         if self.index.is_none() && self.by_token.len() >= MANY {
@@ -1133,11 +1198,11 @@ impl Holders {
     }
 
     /// The leases that are over at that tick. Takes time in their number, and in that of all leases
-    /// if some are in sessions.
+    /// if some are in sessions. With automatic parts, it does that once in a TTL.
     pub(crate) fn over(&self, tick: Tick) -> Vec<(Token, Loss)> {
         let mut over = vec![];
         if let Some(index) = &self.index
-            && !self.has_sessions()
+            && (!self.has_sessions() || tick < index.sessions_until.get())
         {
             let mut due = vec![];
             for deadlines in &index.deadlines {
@@ -1163,6 +1228,13 @@ impl Holders {
                 }
             }
             over.sort_unstable_by_key(|&(token, _)| token);
+            if let Some(index) = &self.index {
+                let mut ends = self.unordered().map(Holder::sure_until);
+                let first = ends.try_fold(Tick::ENDLESS, |first, own| {
+                    (own > Tick::ZERO).then(|| first.min(own))
+                });
+                index.sessions_until.set(first.unwrap_or(Tick::ZERO));
+            }
         }
         over
     }

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
+use super::departures::Departures;
 use super::session_slots::Slots;
 use super::{Request, Signal, Waiter, add_weak};
 use crate::routing::Span;
@@ -34,6 +36,8 @@ pub(crate) struct SessionCore {
     /// The deadline that is reported while the session `GATHERS` keys: the last possible tick.
     last: Tick,
     word: AtomicU64,
+    /// It is an automatic part (`engine/queued/groups.rs`). Set before other threads find it.
+    is_automatic: AtomicBool,
     pub(crate) book: Mutex<Book>,
 }
 
@@ -67,6 +71,8 @@ pub(crate) struct Book {
     pub(crate) coordinated_number: Option<u64>,
     /// It is a part (`engine/session/parts.rs`), and has no guard on this node.
     pub(crate) is_part: bool,
+    /// Those of a part, if it has had any.
+    departures: Option<Box<Departures>>,
     /// The tick at which its coordinator has last closed it, if it was over before.
     pub(crate) closed_late: Option<Tick>,
     /// Its close is remembered for so long at least.
@@ -96,12 +102,28 @@ impl Book {
     /// Takes out a lease of a queue that has ended or has another owner. Returns the signals that
     /// the caller has to set.
     pub(crate) fn lose_lease(&mut self, key: Key, token: Token, loss: Loss) -> Vec<Weak<Signal>> {
+        if self.is_part {
+            // The coordinator learns of these in other ways.
+            let is_known = matches!(loss, Loss::SessionOver | Loss::Moved | Loss::MaxHold);
+            self.leave_part(key, token, !is_known);
+            return vec![];
+        }
         self.remove_lease(key, token);
         if !self.sealed || matches!(loss, Loss::SessionOver | Loss::Moved) {
             return vec![];
         }
         self.lost.get_or_insert((token, loss));
         std::mem::take(&mut self.watches)
+    }
+
+    /// Takes a lease out of a part.
+    #[cold]
+    pub(crate) fn leave_part(&mut self, key: Key, token: Token, is_departure: bool) {
+        self.remove_lease(key, token);
+        self.moved.remove(&(key, token));
+        if is_departure {
+            self.departures.get_or_insert_default().add(key);
+        }
     }
 
     /// Notes that a lease is being exported. Returns the signals that the caller has to set.
@@ -244,6 +266,7 @@ impl SessionCore {
             ttl,
             last: deadline,
             word: AtomicU64::new(deadline.0 << FLAGS),
+            is_automatic: AtomicBool::new(false),
             book: Mutex::new(Book::default()),
         }
     }
@@ -262,6 +285,21 @@ impl SessionCore {
             word: AtomicU64::new(deadline.0 << FLAGS | GATHERS),
             ..Self::new(id, owner, ttl, deadline)
         }
+    }
+
+    #[inline]
+    pub(crate) fn is_automatic(&self) -> bool {
+        self.is_automatic.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn make_automatic(&self) {
+        self.is_automatic.store(true, Ordering::Relaxed);
+    }
+
+    /// Reads the departures of a part.
+    pub(crate) fn departures<R>(&self, read: impl FnOnce(&Departures) -> R) -> R {
+        let book = self.book.lock();
+        read(book.departures.as_deref().unwrap_or(&Departures::default()))
     }
 
     /// Whether it holds the first keys of an `acquire_all` that waits for the others.

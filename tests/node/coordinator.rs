@@ -5,6 +5,7 @@ mod costs;
 mod damage;
 mod exchange;
 mod faults;
+mod groups;
 mod holds;
 mod keys;
 mod leases;

@@ -21,7 +21,7 @@ pub(crate) struct Details {
 impl Details {
     fn add(&mut self, holder: &Holder) {
         self.granted = holder.granted.or(self.granted);
-        self.session.clone_from(&holder.session);
+        self.session = holder.session.clone().filter(|own| !own.is_automatic());
         self.was_transferred = holder.was_transferred;
     }
 }

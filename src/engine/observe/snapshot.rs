@@ -51,7 +51,7 @@ impl<L: Layout> Scan<'_, L> {
                     .granted
                     .map(|granted| now.saturating_duration_since(granted)),
                 remaining: lease_times::remaining(&self.engine.time, holder, now).to_duration(),
-                in_session: holder.session.is_some(),
+                in_session: holder.session.is_some() && !holder.is_in_automatic_part(),
             });
         }
         let mut waiters = vec![];

@@ -103,7 +103,10 @@ impl<L: Layout> LockedKey<'_, L> {
                     signals.extend(queue.signals().into_iter().cloned());
                     for holder in queue.holders.iter() {
                         drop(base.interventions.begin(holder.owner, key));
-                        if let Some(session) = &holder.session {
+                        // An export has no automatic part: its leases enter the next one by name.
+                        if let Some(session) = &holder.session
+                            && !session.is_automatic()
+                        {
                             signals.extend(session.book.lock().note_moved(key, holder.token));
                         }
                     }

@@ -20,10 +20,12 @@ impl<L: Layout> LockedKey<'_, L> {
     pub(in crate::engine) fn end_session_lease(&mut self, token: Token) {
         self.take_over_session_lease();
         if let Some(mut queued) = self.queue() {
-            // It may have been transferred since it was taken out of the session's book.
+            // It may have left the session since it was taken out of its book.
             let holder = queued.queue.holders.get(token);
-            if holder.is_some_and(|holder| holder.session.is_some()) {
-                queued.end_holder(token, Loss::SessionOver);
+            if let Some(holder) = holder
+                && (holder.session.as_ref()).is_some_and(|own| own.until() == Tick::ZERO)
+            {
+                queued.end_holder(token, holder.loss_with_session());
             }
             failpoint!("session/winding");
             self.serve();
@@ -149,8 +151,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             self.delay_until(until);
         }
         self.thread.signal_loss(holder.watches(), loss);
-        if let Some(session) = &holder.session {
-            let watches = session.book.lock().lose_lease(key, holder.token, loss);
+        if holder.session.is_some() {
+            let watches = holder.leave_session(key, loss);
             self.thread.signal_loss(&watches, loss);
         }
         let kind = if clean {

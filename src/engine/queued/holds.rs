@@ -169,6 +169,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             let capacity = u32::MAX as usize;
             return Err(Denied::Other(AcquireError::CapacityExceeded { capacity }));
         }
+        self.leave_automatic_part(token);
         let mut hold = lease_times::hold(time, tick, request, deadline);
         let entered = self.change_holder(token, true, |holder| {
             if let (None, Some(session)) = (&holder.session, &request.session) {

@@ -108,6 +108,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     ) -> Result<(Tick, Handle), RenewalFailure> {
         let renewed = self.with_holder(thread, name, |queued| {
             let tick = queued.thread.tick;
+            queued.leave_automatic_part(name.token);
             let holder = queued.queue.holders.get(name.token);
             if holder.is_some_and(|holder| holder.session.is_some()) {
                 return Err(RenewalFailure::InSession);

@@ -71,6 +71,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         deadline: Tick,
     ) -> Result<Tick, RenewalFailure> {
         self.change_in_queue(thread, name, |queued| {
+            queued.leave_automatic_part(name.token);
             let holder = queued.queue.holders.get(name.token);
             let tick = queued.thread.tick;
             if holder.is_some_and(|holder| holder.session.is_some()) {
@@ -78,6 +79,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             let changed = queued.change_holder(name.token, true, |holder| {
                 holder.set_deadline(deadline, tick);
+                holder.has_given_up_part = true;
                 holder.deadline()
             });
             changed.ok_or(RenewalFailure::Ended(Ended::Expired))
@@ -189,21 +191,20 @@ impl<L: Layout> LockedQueue<'_, L> {
     fn change_owner(&mut self, name: &Name, owner: OwnerId) -> Result<(), RenewalFailure> {
         let time = &self.base.time;
         self.need_timer().map_err(|_| RenewalFailure::NoMemory)?;
-        let deadline = match self.queue.holders.get(name.token) {
-            Some(holder) if holder.owner != owner => lease_times::reported_deadline(time, holder),
-            _ => return Ok(()),
-        };
+        if (self.queue.holders.get(name.token)).is_none_or(|holder| holder.owner == owner) {
+            return Ok(());
+        }
         if let Some(mut holder) = self.queue.holders.remove(name.token) {
             self.base.table.keep_name_of_lost(name.key);
             let watches = holder.transfer(owner, self.thread.tick);
             self.thread.signal_loss(&watches, Loss::Revoked);
-            if let Some(session) = holder.session.take() {
-                holder.set_deadline(deadline, self.thread.tick);
-                let watches = session
-                    .book
-                    .lock()
-                    .lose_lease(name.key, holder.token, Loss::Revoked);
+            if holder.session.is_some() {
+                // Before the deadline is read: see `groups.rs`.
+                let watches = holder.leave_session(name.key, Loss::Revoked);
                 self.thread.signal_loss(&watches, Loss::Revoked);
+                let deadline = lease_times::reported_deadline(time, &holder);
+                holder.session = None;
+                holder.set_deadline(deadline, self.thread.tick);
             }
             self.queue.holders.insert(holder);
         }

@@ -263,6 +263,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if old.over(tick).is_some() || !old.is_good(request.hold, tick) {
             return lapsed;
         }
+        self.leave_automatic_part(token);
         let mut holder = self.queue.holders.remove(token)?;
         if let Some(session) = &holder.session {
             let mut book = session.book.lock();

@@ -3,7 +3,8 @@
 //!
 //! A lease that has been exported has a deadline of its own from then on. Its session keeps its key
 //! and token in [`Book::moved`](crate::queue::SessionCore), and renews and ends it by those if
-//! it is on this node. An import notes the leases of a session with an id in the same way.
+//! it is on this node. An import notes the leases of a guard's session in the same way. Those of a
+//! coordinator's session enter its part (`queued/groups.rs`).
 
 use std::ops::Bound;
 use std::sync::Weak;
@@ -21,6 +22,16 @@ use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
 use crate::table::Layout;
 use crate::types::{HolderId, Loss, OwnerId, Tick, Token};
+
+/// Set in the number of a session whose guard does not coordinate. Those of a coordinator lack it.
+const OF_GUARD: u64 = 1 << 63;
+
+impl HolderId {
+    /// Whether the session with this id is a coordinator's.
+    pub(crate) fn is_coordinated(self) -> bool {
+        self.number() & OF_GUARD == 0
+    }
+}
 
 impl SessionCore {
     /// Its id, if it has got one.
@@ -67,6 +78,18 @@ impl<L: Layout> SessionHandler<'_, L> {
         ttl: Duration,
         deadline: Tick,
     ) -> Result<Arc<SessionCore>, AcquireError> {
+        self.part_of_kind(id, ttl, deadline, false)
+    }
+
+    /// The same, or an automatic part. Only its coordinator finds that by the id: for exports,
+    /// journals and operators it has none.
+    pub(crate) fn part_of_kind(
+        self,
+        id: HolderId,
+        ttl: Duration,
+        deadline: Tick,
+        is_automatic: bool,
+    ) -> Result<Arc<SessionCore>, AcquireError> {
         let tick = self.engine.time.current_tick();
         let known = self.engine.sessions.with_id(id);
         if let Some(core) = &known
@@ -76,6 +99,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
         let new = self.open_until(id.owner(), ttl, deadline.max(tick + 1), false)?;
         new.book.lock().is_part = true;
+        if is_automatic {
+            new.make_automatic();
+        }
         let core = self.give_id(id, &new, known.as_ref());
         // Another thread may have opened it first.
         core.keep_alive(tick, deadline);
@@ -127,7 +153,13 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// The id that a session has, or would get from [`id_of`](Self::id_of).
     pub(crate) fn future_id(self, core: &SessionCore) -> HolderId {
         let number = core.book.lock().number;
-        HolderId::new(core.owner, number.unwrap_or(self.engine.origin ^ core.id))
+        let own = (self.engine.origin | OF_GUARD) ^ core.id;
+        HolderId::new(core.owner, number.unwrap_or(own))
+    }
+
+    /// The session of this node that would get the number of that id.
+    pub(crate) fn with_future_id(self, id: HolderId) -> Option<Arc<SessionCore>> {
+        (self.engine.sessions).get(id.number() ^ (self.engine.origin | OF_GUARD))
     }
 
     /// Notes for the journals of its leases that a session has changed.
@@ -146,7 +178,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         new: &Arc<SessionCore>,
         old: Option<&Arc<SessionCore>>,
     ) -> Arc<SessionCore> {
-        new.book.lock().number = Some(id.number());
+        new.book.lock().number = (!new.is_automatic()).then_some(id.number());
         let mut ids = self.engine.sessions.ids(id);
         let core = ids.entry(id).or_insert_with(|| Arc::clone(new));
         if old.is_some_and(|old| Arc::ptr_eq(old, core)) {

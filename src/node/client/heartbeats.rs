@@ -10,15 +10,12 @@
 //! | all answers | they count, and the caller has its result unless it had one |
 //! | answers so old that the locks may be over | it asks again a tick later, while there is time |
 
-use std::future::poll_fn;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::Coordinator;
 pub(super) use super::caller::Caller;
-use super::calls::Order;
-use super::calls::Outcome;
-use super::delivery::Call;
+use super::calls::{Order, Outcome};
 use super::holder::Holder;
 use crate::engine::seam::coordination::{Confirmation, Confirmed};
 use crate::error::{AcquireError, TransactionError};
@@ -155,29 +152,5 @@ impl Coordinator {
             sequel(this, items, outcomes);
         });
         call.get_or_init(|| id);
-    }
-
-    pub(super) fn heartbeat_timeout(&self, op: &Op) -> Duration {
-        let early = self.timeout_for(op);
-        (op.renewal()).map_or(early, |ttl| ttl.clamp(early, early + LONGEST_LISTENING))
-    }
-
-    /// Awaits a call of that operation. If its call timeout passes, `overdue` gets the outcomes so
-    /// far. The result of a renewal then has the late ones too.
-    pub(super) async fn await_heartbeat(
-        &self,
-        call: &mut Call<'_>,
-        op: &Op,
-        overdue: impl FnOnce(&[Outcome]),
-    ) -> Vec<Outcome> {
-        if op.renewal().is_some() {
-            let limit = self.now().saturating_add(self.timeout_for(op));
-            if let Some(outcomes) = poll_fn(|context| call.poll_until(limit, context)).await {
-                return outcomes;
-            }
-            self.telemetry.undelivered(&AcquireError::Unanswered);
-            overdue(&call.outcomes_so_far());
-        }
-        call.await
     }
 }

@@ -230,7 +230,7 @@ impl State {
 
     /// How a lock has ended whose deadline has passed.
     pub(super) fn expiry(&self, deadline: Timestamp, slack: Duration) -> Loss {
-        let limit = self.chores.renewed_until;
+        let limit = self.chores.renewed_until();
         if limit > Timestamp::ZERO && limit <= deadline.saturating_add(slack) {
             Loss::MaxHold
         } else {
@@ -353,6 +353,7 @@ impl Coordinator {
         debug_assert!(!op.waits(), "an end waits in no queue");
         let start = self.now();
         let is_release = matches!(op, Op::Commit | Op::UnawaitedCommit);
+        let frees = is_release || matches!(op, Op::Abort);
         let order = Order {
             op,
             earlier,
@@ -363,6 +364,9 @@ impl Coordinator {
         self.begin_call(order, move |this, items, outcomes| {
             let ended = worst(&items, &outcomes)
                 .map_err(|error| this.explain_end(error, &items[0], start, is_release));
+            if ended == Err(TransactionError::Unanswered) && frees {
+                this.add_strays(&items);
+            }
             then(this, ended);
         });
     }
@@ -537,7 +541,8 @@ impl Holder {
             Ok(()) => self.session_deadline(),
             Err(_) => self.coordinator.now(),
         };
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        state.read_cohort();
         let has_deadline = state.until < NEVER || state.check().is_err();
         has_deadline.then(|| state.until.min(limit))
     }
@@ -575,6 +580,7 @@ impl Holder {
             .map_or(TransactionError::Ended, Grant::lost);
         let wakers = self.fail(&mut state, 0, error, loss);
         drop(state);
+        self.abandon_group();
         wake_all(wakers);
     }
 
@@ -704,6 +710,7 @@ impl Holder {
         outcomes: &[Outcome],
     ) -> Result<Confirmed, TransactionError> {
         debug_assert_eq!(items.len(), outcomes.len(), "each item has an outcome");
+        self.compare_with_cohort(outcomes);
         let now = self.coordinator.now();
         let drift = self.coordinator.drift;
         let mut state = self.state.lock();
@@ -782,6 +789,9 @@ impl Holder {
             .zip(first)
             .is_some_and(|(ttl, first)| state.chores.note(first, nanos(ttl), drift));
         drop(state);
+        if failure.is_some() {
+            self.leave_group();
+        }
         if is_short {
             self.schedule();
         }
@@ -915,6 +925,7 @@ impl Holder {
         loss: Loss,
     ) -> (Vec<Item>, Result<(), TransactionError>) {
         let mut state = self.state.lock();
+        state.read_cohort();
         let before = state.check();
         let until = state.until;
         let is_loss = loss == Loss::SessionOver;
@@ -928,9 +939,13 @@ impl Holder {
         if state.has_ended {
             tasks = [state.renewal.take(), state.watch.take()];
         }
+        let is_member = state.chores.member().is_some();
         let is_scheduled = state.chores.is_scheduled();
         drop(state);
         drop(tasks);
+        if is_member {
+            self.leave_group();
+        }
         if is_scheduled {
             self.schedule();
         }
@@ -977,7 +992,6 @@ impl Holder {
     pub(super) fn end_by(&self, commit: Op) -> Result<Ending, TransactionError> {
         let running = self.check();
         let (items, before) = self.take_all(TransactionError::Ended, Loss::Released);
-        self.leave_session();
         if let [item] = &items[..]
             && self.terms().has_any
             && item.token == Token::NONE

@@ -323,12 +323,8 @@ impl Coordinator {
             let checks = Arc::clone(&checks);
             Arc::clone(&guard).confirm_then(None, self.call_timeout() / 4, move |checked| {
                 guard.state.lock().early_loss = Loss::Revoked;
-                match checked {
-                    Ok(_) => {}
-                    Err(TransactionError::Unanswered | TransactionError::Closed) => {
-                        checks.is_answered.store(false, Ordering::Relaxed);
-                    }
-                    Err(_) => guard.leave_session(),
+                if let Err(TransactionError::Unanswered | TransactionError::Closed) = checked {
+                    checks.is_answered.store(false, Ordering::Relaxed);
                 }
             });
         }

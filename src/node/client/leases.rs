@@ -104,8 +104,7 @@ impl Coordinator {
         };
         let longest_wait = request.may_wait.then_some(longest_wait);
         for _ in 0..ATTEMPTS {
-            let opened = request.session.as_ref().map(|core| self.open_session(core));
-            let (session, heartbeats) = opened.unzip();
+            let session = request.session.as_ref().map(|core| self.open_session(core));
             let options = AskOptions::of(request.conditions, session);
             let kind = Kind::Lease {
                 kind,
@@ -115,14 +114,14 @@ impl Coordinator {
             let holder = guard(self.holder(request.owner, request.ttl, kind), |holder| {
                 _ = holder.end();
             });
-            holder.join_session(targets);
+            holder.join_session(targets, session);
             let mut wanted = Targets::with_capacity(targets.len());
             for target in targets {
                 wanted.push((target.clone(), request.mode));
             }
             let mut tokens = (holder.lock(&mut wanted, longest_wait, options.as_ref())).await;
-            if let (Ok(_), Some(heartbeats)) = (&tokens, heartbeats) {
-                let kept = Box::pin(holder.catch_up_with_session(heartbeats)).await;
+            if tokens.is_ok() && session.is_some() {
+                let kept = Box::pin(holder.catch_up_with_session()).await;
                 tokens = kept.map_err(Into::into).and(tokens);
             }
             match tokens {
@@ -167,7 +166,7 @@ impl Coordinator {
         drop(state);
         (self.leases.lock().recent).insert(number, Arc::clone(&holder));
         if let Some(max_hold) = request.conditions.max_hold {
-            holder.renew_until_limit(max_hold);
+            holder.auto_renew(max_hold);
         }
         if request.conditions.replaces {
             self.refresh_guards(target.key, None, || ());
@@ -513,7 +512,7 @@ impl Holder {
             }
         }
         if new != old {
-            self.give_up(Op::Lease(LeaseOp::Adopt(old)), items);
+            self.give_up(Op::Lease(LeaseOp::Adopt), items);
         }
     }
 }

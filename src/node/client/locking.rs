@@ -525,17 +525,17 @@ impl<'h> Locking<'h> {
                 }
             }
         }
-        let mut shard = None;
+        let mut granted = None;
         if let [outcome] = outcomes
             && let Ok(Found::Hold(hold)) = &outcome.result
         {
-            shard = hold.shard.as_ref();
+            granted = Some(outcome);
             state.name_hold(Some(hold.number));
             state.note_whole(outcome, drift);
         }
         drop(state);
-        if let Some(shard) = shard {
-            self.holder.note_shard(shard);
+        if let Some(outcome) = granted {
+            self.holder.enter_session(outcome);
         }
         if is_short {
             self.holder.schedule();

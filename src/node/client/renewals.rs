@@ -1,72 +1,97 @@
-//! The calls that the coordinator makes for its holders by itself, in few requests: the automatic
-//! renewal of leases, and the checks that follow a term.
+//! The schedule of the calls that the coordinator makes for single holders by itself.
 //!
-//! Without a journal, no answer reaches beyond the term of its node. A holder with a longer TTL is
-//! checked when half of the known time has passed. So its `deadline` moves on with the term.
+//! | holder | is due | then |
+//! |---|---|---|
+//! | a lease with `auto_renew` | a third of its TTL after its grant | it joins a group |
+//! | a lease in a cohort (`groups.rs`) | a TTL before the end of its `max_hold` | it gets loose |
+//! | a loose lease with `auto_renew` | at that end | it leaves its group |
+//! | a transaction with `auto_renew` | three times in a TTL | it is renewed |
+//! | any other one whose answer a term has cut short | see [`TermChecks`] | it is checked |
 //!
-//! Each call is brought forward to a multiple of a power of two. So the holders that are due at
-//! about the same time share a request to each node.
+//! So a lease that is released early never joins a group, and costs no message.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::calls::Outcome;
-use super::chores::Slot;
+use super::batches::Batch;
+use super::chores::{Alarm, Slot, TermChecks, bring_forward};
 use super::holder::{Holder, State};
-use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, NEVER};
 use crate::engine::ticks::nanos;
 use crate::error::TransactionError;
 use crate::node::wire::Op;
-use crate::sync::Arc;
-use crate::types::{Nanos, SharedSort, Timestamp};
-
-/// A call comes early by this part of the time before it, at most.
-const EARLIEST: u64 = 8;
+use crate::sync::{Arc, Mutex};
+use crate::types::{Nanos, Timestamp};
 
 #[derive(Default)]
 pub(super) struct Schedule {
-    holders: BTreeMap<Slot, Arc<Holder>>,
-    alarms: BTreeSet<Timestamp>,
+    holders: Mutex<BTreeMap<Slot, Arc<Holder>>>,
+    alarm: Alarm,
 }
 
-fn bring_forward(due: Timestamp, pause: Nanos) -> Timestamp {
-    let step = 1 << (pause.0 / EARLIEST).max(1).ilog2();
-    Timestamp::from_nanos(due.as_nanos() / step * step)
+impl Schedule {
+    /// Drops the holders. The node was dropped.
+    pub(super) fn close(&self) {
+        let holders = std::mem::take(&mut *self.holders.lock());
+        drop(holders);
+    }
 }
 
 impl Holder {
-    fn period(&self) -> Nanos {
-        nanos((self.ttl / 3).max(self.coordinator.tick))
-    }
-
-    /// When the lease has to be renewed next.
-    fn renewal_due(&self, state: &State) -> Option<Timestamp> {
-        let is_renewed = self.session().is_none() && state.renew_at < state.chores.renewed_until;
-        is_renewed.then(|| bring_forward(state.renew_at, self.period()))
-    }
-
-    fn check_due(state: &State, now: Timestamp) -> Option<Timestamp> {
-        let expected = state.chores.expected_until;
-        if state.until.max(now).saturating_add(SHORTEST_PAUSE) >= expected {
-            return None;
+    /// When the row of the table is due that is not the last one.
+    fn renewal_due(&self, state: &State, now: Timestamp) -> Timestamp {
+        let period = self.coordinator.period_of(self.ttl);
+        let end = state.chores.renewed_until();
+        let early = |due| bring_forward(due, period);
+        if self.is_transaction() {
+            // One that has no lock may get some, and one that has failed may restart.
+            let due = match state.check() {
+                Err(TransactionError::Ended) => NEVER,
+                Err(_) if state.is_detached => NEVER,
+                Err(_) => now.saturating_plus(period),
+                Ok(()) => state.renew_at.min(now.saturating_plus(period)),
+            };
+            return if due.max(now) < end {
+                early(due)
+            } else {
+                NEVER
+            };
         }
-        let pause = match state.until.saturating_duration_since(now) {
-            Duration::ZERO => LONGEST_PAUSE,
-            left => (left / 2).max(SHORTEST_PAUSE),
-        };
-        Some(bring_forward(now.saturating_add(pause), nanos(pause)))
+        match state.chores.member() {
+            _ if state.check().is_err() => NEVER,
+            Some(member) if member.is_in_cohort() => {
+                member.review_at(self.ttl).map_or(NEVER, early)
+            }
+            _ if self.session().is_some() => NEVER,
+            Some(_) => end,
+            None if state.renew_at < end => early(state.renew_at),
+            None => NEVER,
+        }
     }
 
-    /// Renews a lease that has just been granted, until its shard ends it at the `max_hold`.
-    pub(super) fn renew_until_limit(&self, max_hold: Duration) {
+    fn check_due(state: &State, now: Timestamp) -> Timestamp {
+        match state.chores.plan() {
+            Some(plan) if state.check().is_ok() && !state.is_in_cohort() => {
+                plan.terms.check_due(state.until, now)
+            }
+            _ => NEVER,
+        }
+    }
+
+    /// Renews the locks for so long. The shard of a lease ends it then, and the locks of a
+    /// transaction are left to expire (invariant 5).
+    pub(crate) fn auto_renew(&self, max_hold: Duration) {
         let now = self.coordinator.now();
         let mut state = self.state.lock();
-        state.chores.renewed_until = now.saturating_add(max_hold);
-        // A slow grant has used up a part of the TTL.
-        let latest = state.until.saturating_sub(self.ttl / 3 * 2);
-        state.renew_at = latest.min(now.saturating_plus(self.period()));
+        state.chores.plan_mut().renewed_until = now.saturating_add(max_hold);
+        if !state.locks.is_empty() {
+            let mut due = now.saturating_plus(self.coordinator.period_of(self.ttl));
+            if self.is_transaction() {
+                due = state.renew_at;
+            }
+            // A slow grant has used up a part of the TTL.
+            state.renew_at = due.min(state.until.saturating_sub(self.ttl / 3 * 2));
+        }
         drop(state);
         self.schedule();
     }
@@ -74,8 +99,14 @@ impl Holder {
     /// A call by token has set the deadline.
     pub(super) fn stop_renewing(&self) {
         let mut state = self.state.lock();
-        state.chores.renewed_until = Timestamp::ZERO;
-        state.chores.expected_until = Timestamp::ZERO;
+        if state.chores.plan().is_none() || self.session().is_some() {
+            return;
+        }
+        let plan = state.chores.plan_mut();
+        plan.renewed_until = Timestamp::ZERO;
+        plan.terms = TermChecks::default();
+        drop(state);
+        self.abandon_group();
     }
 
     /// Gives the holder its place in the schedule, or none if nothing is left to do.
@@ -85,118 +116,98 @@ impl Holder {
         let now = coordinator.now();
         let this = self.share();
         // First, so that the state always has the holder's slot.
-        let mut schedule = coordinator.schedule.lock();
+        let mut holders = coordinator.schedule.holders.lock();
         let mut state = self.state.lock();
-        let due = [self.renewal_due(&state), Self::check_due(&state, now)];
-        let is_needed = state.check().is_ok() && state.until < NEVER && !coordinator.is_closed();
-        let due = due.into_iter().flatten().min().filter(|_| is_needed);
-        let slot = due.map(|due| (due, coordinator.next_number()));
-        let old = std::mem::replace(&mut state.chores.slot, slot);
+        let due = (self.renewal_due(&state, now)).min(Self::check_due(&state, now));
+        let is_needed = due < NEVER && !coordinator.is_closed();
+        let slot = is_needed.then(|| (due, coordinator.next_number()));
+        let old = std::mem::replace(&mut state.chores.plan_mut().slot, slot);
         drop(state);
-        let old = old.and_then(|old| schedule.holders.remove(&old));
-        schedule
-            .holders
-            .extend(slot.map(|slot| (slot, Arc::clone(&this))));
-        let alarm = due.filter(|&due| schedule.alarms.insert(due));
-        drop(schedule);
+        let old = old.and_then(|old| holders.remove(&old));
+        holders.extend(slot.map(|slot| (slot, Arc::clone(&this))));
+        drop(holders);
         drop(old);
-        if let Some(due) = alarm {
-            coordinator.host.set_alarm(due);
+        if is_needed {
+            (coordinator.schedule.alarm).set(coordinator, due, Coordinator::fire_schedule);
         }
     }
 
-    /// Begins the call that is due. Returns its TTL, and the node that is likely to get it.
-    fn begin_chore(&self, now: Timestamp) -> (Option<Duration>, Option<u64>) {
-        let mut state = self.state.lock();
-        let is_renewal = self.renewal_due(&state).is_some_and(|due| due <= now);
-        if is_renewal {
-            state.renew_at = now.saturating_plus(self.period());
-        }
-        let place = state.locks.iter().next().map(|own| own.place());
-        drop(state);
-        let node = place.and_then(|place| self.coordinator.node_at(place.start()));
-        (is_renewal.then_some(self.ttl), node)
+    /// Renews a transaction, or the locks of a request under way, for that TTL.
+    pub(super) fn send_heartbeat(self: &Arc<Self>, ttl: Duration) {
+        let coordinator = &self.coordinator;
+        let next = coordinator
+            .now()
+            .saturating_plus(coordinator.period_of(self.ttl));
+        self.state.lock().renew_at = next;
+        // The holder notes the result.
+        drop(self.spawn_confirm(Some(ttl)));
     }
 }
 
 impl Coordinator {
-    /// Begins the calls that are due. A slow node holds up no other one.
-    pub(super) fn fire_schedule(&self, now: Timestamp) {
-        let mut schedule = self.schedule.lock();
-        while schedule.alarms.first().is_some_and(|&due| due <= now) {
-            schedule.alarms.pop_first();
-        }
-        let mut due = vec![];
-        while let Some(first) = schedule.holders.first_entry()
-            && first.key().0 <= now
-        {
-            due.push(first.remove());
-        }
-        drop(schedule);
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for holder in due {
-            let (ttl, node) = holder.begin_chore(now);
-            holder.schedule();
-            if holder.earlier().is_some() {
-                holder.spawn_confirm(ttl);
-            } else {
-                groups.entry((ttl, node)).or_default().push(holder);
-            }
-        }
-        // Origins are random, and a simulation has to replay.
-        let mut groups: Vec<_> = groups.into_iter().collect();
-        groups.order_by_key(|(_, holders)| holders[0].begun);
-        for ((ttl, _), holders) in groups {
-            let this = Arc::clone(&holders[0].coordinator);
-            Arc::clone(&this).start(Box::pin(async move {
-                // Each has noted its result.
-                let _ = this.confirm_each(&holders, ttl, || ()).await;
-                for holder in &holders {
-                    holder.schedule();
-                }
-            }));
-        }
+    /// The time between two renewals.
+    pub(super) fn period_of(&self, ttl: Duration) -> Nanos {
+        nanos((ttl / 3).max(self.tick))
     }
 
-    /// Checks the locks of many holders in one call, and renews them if there is a TTL. A holder
-    /// that has lost one notes that, and leaves its session.
-    ///
-    /// Returns whether all answers are durable. It calls `overdue` when the call timeout has
-    /// passed, and then listens on for late answers.
-    pub(super) async fn confirm_each(
-        &self,
-        holders: &[Arc<Holder>],
-        ttl: Option<Duration>,
-        overdue: impl FnOnce(),
-    ) -> Result<bool, TransactionError> {
-        let op = Op::Confirm(ttl);
-        let mut items = vec![];
-        let mut parts: Vec<Range<usize>> = vec![];
-        for holder in holders {
-            let first = items.len();
-            items.extend(holder.begin_call(&op).unwrap_or_default());
-            parts.push(first..items.len());
-        }
-        let conclude = |outcomes: &[Outcome]| {
-            let mut answered = Ok(true);
-            for (holder, own) in holders.iter().zip(&parts) {
-                match holder.end_call(&op, &items[own.clone()], &outcomes[own.clone()]) {
-                    Ok(confirmed) => answered = answered.map(|all| all && confirmed.is_durable),
-                    Err(error @ (TransactionError::Unanswered | TransactionError::Closed)) => {
-                        answered = Err(error);
-                    }
-                    Err(_) => holder.leave_session(),
+    /// Begins the calls that are due.
+    fn fire_schedule(self: &Arc<Self>) {
+        self.schedule.alarm.clear(self);
+        let now = self.now();
+        let mut holders = self.schedule.holders.lock();
+        let later = holders.split_off(&(now, u64::MAX));
+        let due = std::mem::replace(&mut *holders, later);
+        let next = holders.first_key_value().map_or(NEVER, |(slot, _)| slot.0);
+        drop(holders);
+        self.schedule.alarm.set(self, next, Self::fire_schedule);
+        let mut groups = BTreeMap::new();
+        let mut checks = vec![];
+        for holder in due.into_values() {
+            let state = holder.state.lock();
+            let is_renewal = holder.renewal_due(&state, now) <= now;
+            let needs_check = Holder::check_due(&state, now) < NEVER;
+            let left = state.chores.renewed_until().saturating_duration_since(now);
+            drop(state);
+            if !is_renewal {
+                if needs_check {
+                    checks.push(Arc::clone(&holder));
                 }
+            } else if holder.is_transaction() {
+                holder.send_heartbeat(holder.ttl.min(left));
+            } else if holder.session().is_some() {
+                holder.loosen();
+            } else if left.is_zero() {
+                holder.leave_group();
+            } else if let Some(group) = self.join_automatic_group(&holder) {
+                groups.insert(holder.ttl, group);
             }
-            answered
-        };
-        let mut call = self.call(op.clone(), None, &items, self.heartbeat_timeout(&op));
-        let early = |outcomes: &[Outcome]| {
-            // The answers so far count for their holders.
-            let _ = conclude(outcomes);
-            overdue();
-        };
-        let outcomes = self.await_heartbeat(&mut call, &op, early).await;
-        conclude(&outcomes)
+            holder.schedule();
+        }
+        for group in groups.into_values() {
+            group.keep_newcomers(self);
+        }
+        self.check_each(checks);
+    }
+
+    /// Checks the locks of many holders, in one call for each node.
+    fn check_each(self: &Arc<Self>, holders: Vec<Arc<Holder>>) {
+        let op = Op::Confirm(None);
+        let mut entries = vec![];
+        for holder in holders {
+            if holder.earlier().is_some() {
+                drop(holder.spawn_confirm(None));
+            } else if let Ok(items) = holder.begin_call(&op) {
+                entries.push((holder, items));
+            }
+        }
+        for batch in Batch::for_each_node(self, entries) {
+            batch.send(self, op.clone(), |_, answers| {
+                for (holder, items, outcomes) in answers.each() {
+                    // The holder notes the result.
+                    let _ = holder.end_call(&Op::Confirm(None), items, outcomes);
+                    holder.schedule();
+                }
+            });
+        }
     }
 }

@@ -86,7 +86,7 @@ impl Coordination for Arc<Coordinator> {
     }
 
     fn leases_in(&self, session: &SessionCore) -> usize {
-        self.deadlines_in(session).len()
+        Coordinator::leases_in(self, session)
     }
 
     fn id_of_session(&self, session: &SessionCore) -> HolderId {
@@ -198,7 +198,7 @@ impl RemoteTransaction for Holder {
     }
 
     fn auto_renew(&self, max_hold: Duration) {
-        Holder::auto_renew(&self.share(), max_hold);
+        Holder::auto_renew(self, max_hold);
     }
 
     fn lock(&self, wanted: Vec<(Target, Mode)>, may_wait: bool) -> Asking<Vec<FencingToken>> {

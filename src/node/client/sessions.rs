@@ -1,84 +1,41 @@
-//! The leases of sessions. A session lives on its own node, and has a *part* on each node that has
-//! some of its leases (`server/sessions.rs`). Each lease is a holder, so one that is lost leaves
-//! the others alone.
+//! Sessions. A session lives on its own node, and its leases are a group (`groups.rs`).
 //!
-//! A heartbeat names the shards, and each answers with a digest of the leases that it has
-//! prolonged. Where that differs, the leases of that shard are renewed by name, which finds those
-//! that are lost. The session is prolonged only when all have answered, so one that is cut off
-//! expires. The answer to its end has such a digest too. Where that differs, the leases are
-//! ended by name.
+//! It is prolonged only when the shards of all its leases have answered, so one that is cut off
+//! expires. The answer to its end has the incarnation of each part. Where that differs from the
+//! cohort's, the leases are ended by name.
 //!
-//! A request carries the session's deadline, with that of each heartbeat that has begun. A later
-//! heartbeat names the request's position, and the request then checks that it has arrived.
+//! A request carries the latest deadline that a heartbeat has asked for. A later heartbeat goes to
+//! the request's node too, but does not wait for that. So unless the grant joins a cohort that is
+//! there, the request catches up with that heartbeat by a call of its own.
 
-use std::collections::BTreeMap;
-use std::slice;
-use std::time::Duration;
+use std::collections::BTreeSet;
 
+use super::calls::Order;
 use super::calls::Outcome;
-use super::heartbeats::Caller;
+use super::groups::{Group, GroupName, Roster, Round, Tally};
 use super::holder::{Holder, Kind};
-use super::tasks::Running;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
-    Answer, Confirmation, Confirmed, Detail, Place, SessionOp, Target,
+    Answer, Confirmation, Confirmed, Place, SessionOp, Target,
 };
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::{InSession, LeaseOp};
-use crate::node::wire::{Digest, Found, Item, Op};
-use crate::queue::SessionCore;
-use crate::routing::{Span, SpanMap};
+use crate::node::wire::{Found, Item, Op};
+use crate::queue::{SessionCore, Signal, add_watch};
 use crate::sync::Arc;
-use crate::table::BY_TOKEN;
-use crate::types::{HolderId, Key, Loss, Nanos, Tick, Timestamp, Token};
+use crate::types::{HolderId, Loss, Nanos, Tick, Timestamp, Token};
 
-/// By the ids of their cores.
-pub(super) type Sessions = BTreeMap<u64, Members>;
+const ENDED: Confirmed = Confirmed {
+    until: None,
+    is_durable: true,
+};
 
-/// The leases of a session, and its acquisitions under way.
-pub(super) struct Members {
-    /// That of its parts.
-    id: HolderId,
-    holders: BTreeMap<HolderId, (Arc<Holder>, Place)>,
-    /// The shards that have granted its leases, as they were then.
-    shards: SpanMap<()>,
-    /// How many have begun.
-    heartbeats: u64,
-    /// The latest deadline that one of them has asked for.
-    promised: Tick,
-    /// Ends the leases when the session expires.
-    expiry: Option<Running>,
-}
-
-/// The holders that one item of a call stands for.
-#[derive(Default)]
-struct Group {
-    /// Those whose leases are in the node's part of the session.
-    holders: Vec<Arc<Holder>>,
-    /// A lease with several holds comes several times.
-    leases: Vec<(Key, Token)>,
-}
-
-/// A call for all leases of a session.
-#[derive(Default)]
-struct Round {
-    items: Vec<Item>,
-    /// One for each item.
-    groups: Vec<Group>,
-}
-
-impl Group {
-    /// Whether the node's part of the session has had these leases, and no others.
-    fn is_reached_by(&mut self, outcome: &Outcome) -> bool {
-        self.leases.sort_unstable();
-        self.leases.dedup();
-        let mut digest = Digest::default();
-        for &lease in &self.leases {
-            digest.add(lease, 0);
-        }
-        matches!(outcome.result, Ok(Found::Digest(found)) if found == digest)
-    }
+/// The leases that one item of a session's end stands for.
+struct Reached {
+    /// That of their cohort.
+    incarnation: Option<u64>,
+    leases: Vec<Item>,
 }
 
 impl Holder {
@@ -101,96 +58,77 @@ impl Holder {
 
     /// A session ends, *then* takes its members. A holder joins, *then* checks the session.
     #[inline]
-    pub(super) fn join_session(self: &Arc<Self>, targets: &[Target]) {
-        if let (Some(session), [target]) = (self.session(), targets) {
-            let id = self.state.lock().id;
-            if let Some(members) = self.coordinator.sessions.lock().get_mut(&session.id) {
-                let member = (Arc::clone(self), target.place.clone());
-                members.holders.insert(id, member);
-            }
+    pub(super) fn join_session(self: &Arc<Self>, targets: &[Target], asked: Option<InSession>) {
+        if let (Some(session), [target], Some(asked)) = (self.session(), targets, asked)
+            && let Some(group) = self.coordinator.group_of(session)
+        {
+            let carried = self.coordinator.tick_of(asked.until);
+            (group.roster.lock()).add_asking(&group, self, target, carried);
         }
     }
 
-    pub(super) fn leave_session(&self) {
-        let Some(session) = self.session() else {
-            return;
-        };
-        let id = self.state.lock().id;
-        let mut sessions = self.coordinator.sessions.lock();
-        let left = sessions
-            .get_mut(&session.id)
-            .and_then(|members| members.holders.remove(&id));
-        drop(sessions);
-        drop(left);
-    }
-
-    /// Notes the shard that has granted its lease in the session.
-    pub(super) fn note_shard(&self, shard: &Span) {
-        let mut sessions = self.coordinator.sessions.lock();
-        if let Some(members) = self.session().and_then(|own| sessions.get_mut(&own.id)) {
-            for piece in members.shards.missing(shard) {
-                members.shards.insert(piece, ());
-            }
+    /// Takes the grant of a lease, if it is in a session.
+    #[inline]
+    pub(super) fn enter_session(&self, outcome: &Outcome) {
+        if let Some(group) = self.session().and_then(|_| self.group()) {
+            let ttl = nanos(self.ttl).min(self.session_deadline().nanos_since(outcome.sent));
+            group.admit(&self.share(), outcome, ttl, true);
         }
     }
 
-    /// Makes a new lease last as long as its session, if a heartbeat has begun since its request.
-    pub(super) async fn catch_up_with_session(
-        self: &Arc<Self>,
-        heartbeats: u64,
-    ) -> Result<(), TransactionError> {
+    /// Makes a new lease last as long as its session, if it has missed a heartbeat.
+    pub(super) async fn catch_up_with_session(self: &Arc<Self>) -> Result<(), TransactionError> {
         let coordinator = &self.coordinator;
-        let Some(session) = self.session() else {
+        let Some(group) = self.group() else {
             return Ok(());
         };
-        let missed = {
-            let sessions = coordinator.sessions.lock();
-            let members = sessions.get(&session.id);
-            let missed = members.filter(|own| own.heartbeats > heartbeats);
-            missed.map(|own| (own.id, own.promised))
-        };
-        let Some((id, promised)) = missed else {
+        let Some(promised) = group.roster.lock().missed_by(self) else {
             return Ok(());
         };
-        let ttl = coordinator
-            .start_of(promised)
-            .saturating_duration_since(coordinator.now());
-        let items = self.begin_call(&Op::Confirm(None))?;
-        if let Some(own) = items.first() {
-            let item = coordinator.item_for(id, session, own.target.place.clone());
-            let op = Op::Lease(LeaseOp::KeepSession(Some(ttl)));
-            if coordinator.ask_one(op, &item).await.result.is_err() {
-                return Err(TransactionError::Unanswered);
-            }
+        let left = (coordinator.start_of(promised)).saturating_duration_since(coordinator.now());
+        let ttl = Some(left.max(coordinator.tick));
+        let op = group.op_by_name(ttl);
+        let items = self.begin_call(&op)?;
+        let call = coordinator.call(op, None, &items, coordinator.call_timeout());
+        let outcomes = call.await;
+        let [outcome] = &outcomes[..] else {
+            return Err(TransactionError::Ended);
+        };
+        if matches!(&outcome.result, Err(error) if **error == AcquireError::SessionOver) {
+            return Err(TransactionError::Aborted { by: None });
         }
-        let op = Op::Confirm(Some(ttl.max(coordinator.tick)));
-        self.ask_all(coordinator.call_timeout(), op).await.map(drop)
+        group.take_by_name(self, ttl, &items, outcome).map(drop)
+    }
+
+    fn end_with_session(&self) -> Vec<Item> {
+        self.take_all(TransactionError::Ended, Loss::SessionOver).0
     }
 }
 
 impl Coordinator {
-    fn start_of(&self, tick: Tick) -> Timestamp {
+    pub(super) fn start_of(&self, tick: Tick) -> Timestamp {
         Timestamp::from_nanos(tick.0.saturating_mul(self.tick.as_nanos() as u64))
     }
 
+    fn tick_of(&self, time: Timestamp) -> Tick {
+        Tick(time.as_nanos() / self.tick.as_nanos() as u64)
+    }
+
     /// No part of the session expires before this, whatever the rate of its node's clock is.
-    fn safe_end(&self, session: &SessionCore) -> Timestamp {
+    pub(super) fn safe_end(&self, session: &SessionCore) -> Timestamp {
         let end = self.start_of(session.deadline());
         end.saturating_minus(self.drift.of(nanos(session.ttl)))
     }
 
     /// The time until which the session and its leases are known to be safe.
     pub(super) fn deadline_of(&self, session: &SessionCore) -> Timestamp {
-        let of_leases = self.deadlines_in(session).into_iter();
-        of_leases.fold(self.safe_end(session), Ord::min)
+        let group = self.group_of(session);
+        let of_leases = group.map_or(NEVER, |group| group.roster.lock().until());
+        of_leases.min(self.safe_end(session))
     }
 
-    fn is_over(&self, session: &SessionCore) -> bool {
-        session.is_over(self.present_tick())
-    }
-
-    fn present_tick(&self) -> Tick {
-        Tick(self.now().as_nanos() / self.tick.as_nanos() as u64)
+    pub(super) fn is_over(&self, session: &SessionCore) -> bool {
+        session.is_over(self.tick_of(self.now()))
     }
 
     /// The id of the session's parts.
@@ -203,106 +141,74 @@ impl Coordinator {
         )
     }
 
-    /// What a request says about its session, and the number of heartbeats that this covers.
-    pub(super) fn open_session(self: &Arc<Self>, session: &Arc<SessionCore>) -> (InSession, u64) {
-        let mut sessions = self.sessions.lock();
-        let is_new = !sessions.contains_key(&session.id);
-        let members = sessions.entry(session.id).or_insert_with(|| Members {
-            id: self.id_of_session(session),
-            holders: BTreeMap::new(),
-            shards: SpanMap::default(),
-            heartbeats: 0,
-            promised: Tick::ZERO,
-            expiry: None,
-        });
-        let options = InSession {
-            number: members.id.number(),
+    fn group_of(&self, session: &SessionCore) -> Option<Arc<Group>> {
+        let name = GroupName::Session(session.id);
+        self.groups.lock().get(&name).cloned()
+    }
+
+    fn open_group(self: &Arc<Self>, session: &Arc<SessionCore>) -> Arc<Group> {
+        if let Some(group) = self.group_of(session) {
+            return group;
+        }
+        let id = self.id_of_session(session);
+        let new = Arc::new(Group::new(id, session.ttl, Some(Arc::clone(session))));
+        let name = GroupName::Session(session.id);
+        let group = Arc::clone(self.groups.lock().entry(name).or_insert(new));
+        group.tend_by(self, self.safe_end(session));
+        group
+    }
+
+    /// What a request says about its session.
+    pub(super) fn open_session(self: &Arc<Self>, session: &Arc<SessionCore>) -> InSession {
+        let group = self.open_group(session);
+        let promised = group.roster.lock().promised;
+        InSession {
+            number: group.id.number(),
             lasts: Nanos::ZERO,
-            until: self.start_of(members.promised.max(session.deadline())),
+            until: self.start_of(promised.max(session.deadline())),
+        }
+    }
+
+    /// Sets the signal when the known deadline of the session has passed.
+    pub(super) fn watch_session(
+        self: &Arc<Self>,
+        session: &Arc<SessionCore>,
+        signal: &Arc<Signal>,
+    ) {
+        // The end of the session has set it.
+        if signal.get().is_some() {
+            return;
+        }
+        let until = self.deadline_of(session);
+        if until <= self.now() {
+            signal.set(Loss::SessionOver);
+            return;
+        }
+        let group = self.open_group(session);
+        let watch = Arc::downgrade(signal);
+        add_watch(&mut group.roster.lock().watches, watch, |watch| watch);
+        group.tend_by(self, until);
+    }
+
+    /// The number of the session's leases. The holds of one lease count once.
+    pub(super) fn leases_in(&self, session: &SessionCore) -> usize {
+        let Some(group) = self.group_of(session) else {
+            return 0;
         };
-        let heartbeats = members.heartbeats;
-        drop(sessions);
-        if is_new {
-            let mut expiry = Some(self.run(Arc::clone(self).expire(Arc::clone(session))));
-            if let Some(members) = self.sessions.lock().get_mut(&session.id) {
-                std::mem::swap(&mut members.expiry, &mut expiry);
+        let roster = group.roster.lock();
+        let mut count = roster.len;
+        let keys: BTreeSet<_> = roster.further_holds.iter().map(|name| name.0).collect();
+        drop(roster);
+        for key in keys {
+            let mut leases = BTreeSet::new();
+            for holder in self.leases_of(key, session.owner) {
+                let is_member = holder.group().is_some_and(|own| own.id == group.id);
+                if is_member && !leases.insert(holder.state.lock().newest_token()) {
+                    count = count.saturating_sub(1);
+                }
             }
         }
-        (options, heartbeats)
-    }
-
-    async fn expire(self: Arc<Self>, session: Arc<SessionCore>) {
-        while !self.is_over(&session) && self.sleep_until(self.start_of(session.deadline())).await {
-        }
-        // The thread that ends it early ends its leases too.
-        if self.start_of(session.deadline()) <= self.now() || self.is_closed() {
-            self.end_session(&session, false);
-        }
-    }
-
-    /// The known deadline of each lease of a session that is not lost. One with a `max_hold` may
-    /// end before its session, so it sets no limit to that. Nor does one that its caller has not
-    /// got yet.
-    pub(super) fn deadlines_in(&self, session: &SessionCore) -> Vec<Timestamp> {
-        let sessions = self.sessions.lock();
-        let members = sessions.get(&session.id).into_iter();
-        let holders = members.flat_map(|members| members.holders.values());
-        let holders: Vec<_> = holders.map(|(own, _)| Arc::clone(own)).collect();
-        drop(sessions);
-        let mut leases = BTreeMap::new();
-        for holder in holders {
-            let state = holder.state.lock();
-            if let (Ok(()), Some(grant)) = (state.check(), state.locks.last()) {
-                let is_limit = !holder.has_max_hold() && state.is_listed();
-                let until = if is_limit { state.until } else { NEVER };
-                leases.insert((grant.key, state.newest_token()), until);
-            }
-        }
-        leases.into_values().collect()
-    }
-
-    fn item_for(&self, id: HolderId, session: &SessionCore, place: Place) -> Item {
-        let target = Target {
-            key: Key::from_raw(0),
-            place,
-            detail: Detail::None,
-        };
-        Item {
-            id,
-            ttl: session.ttl,
-            ..self.item_of(target, Token::NONE, BY_TOKEN)
-        }
-    }
-
-    /// Sorts these members by their shards. A request under way has its own position.
-    fn round(
-        &self,
-        session: &SessionCore,
-        id: HolderId,
-        members: Vec<(Arc<Holder>, Place, Option<Span>)>,
-    ) -> Round {
-        let mut round = Round::default();
-        let mut groups = BTreeMap::<Box<[u8]>, (Place, Group)>::new();
-        for (holder, place, shard) in members {
-            let state = holder.state.lock();
-            let key = state.locks.last().map(|grant| grant.key);
-            let lease = key.zip(state.newest_token());
-            drop(state);
-            let start = shard.as_ref().map_or(place.start(), Span::start);
-            if !groups.contains_key(start) {
-                let place = shard.clone().map_or_else(|| place.clone(), Place::of);
-                groups.insert(start.into(), (place, Group::default()));
-            }
-            if let (Some(lease), Some((_, group))) = (lease, groups.get_mut(start)) {
-                group.leases.push(lease);
-                group.holders.push(holder);
-            }
-        }
-        for (place, group) in groups.into_values() {
-            round.items.push(self.item_for(id, session, place));
-            round.groups.push(group);
-        }
-        round
+        count
     }
 
     pub(super) fn on_session(
@@ -310,90 +216,29 @@ impl Coordinator {
         session: &Arc<SessionCore>,
         op: SessionOp,
     ) -> Confirmation {
-        let deadline = match op {
+        let (ttl, deadline) = match op {
             SessionOp::End => return self.end_session(session, !session.was_closed()),
-            SessionOp::KeepAlive(deadline) => deadline,
-            SessionOp::Check => Tick::ZERO,
+            _ if self.is_over(session) => return Answer::ready(Err(TransactionError::Ended)),
+            SessionOp::KeepAlive(deadline) => (Some(session.ttl), deadline),
+            SessionOp::Check => (None, Tick::ZERO),
         };
-        if !self.is_over(session) {
-            self.open_session(session);
-        }
-        let mut sessions = self.sessions.lock();
-        let mut round = None;
-        if let Some(members) = sessions.get_mut(&session.id) {
-            members.heartbeats += u64::from(deadline > Tick::ZERO);
-            members.promised = members.promised.max(deadline);
-            round = Some((members.id, members.list()));
-        }
-        drop(sessions);
-        let round = round.map(|(id, members)| self.round(session, id, members));
-        let (answer, mut caller) = Caller::new();
-        let coordinator = Arc::clone(self);
-        let session = Arc::clone(session);
-        self.start(Box::pin(async move {
-            let ttl = (deadline > Tick::ZERO).then_some(session.ttl);
-            let round = round.unwrap_or_default();
-            let answered = coordinator.confirm_round(round, ttl, &mut caller).await;
-            if answered == Err(TransactionError::Ended) {
-                coordinator.fail_session(&session);
-            }
-            caller.tell(coordinator.conclude(&session, deadline, answered));
-        }));
+        let (answer, round) = Round::new(&self.open_group(session), ttl, Some(deadline));
+        round.begin(self);
         answer
     }
 
-    /// Returns whether all answers are durable. The caller is told when the call timeout has
-    /// passed.
-    async fn confirm_round(
-        &self,
-        round: Round,
-        ttl: Option<Duration>,
-        caller: &mut Caller,
-    ) -> Result<bool, TransactionError> {
-        let Round { items, mut groups } = round;
-        let op = Op::Lease(LeaseOp::KeepSession(ttl));
-        let mut call = self.call(op.clone(), None, &items, self.heartbeat_timeout(&op));
-        let overdue = |_: &[Outcome]| caller.tell(Err(TransactionError::Unanswered));
-        let outcomes = self.await_heartbeat(&mut call, &op, overdue).await;
-        drop(call);
-        let mut errors = outcomes.iter().filter_map(|own| own.result.as_ref().err());
-        if errors.any(|error| **error == AcquireError::SessionOver) {
-            return Err(TransactionError::Ended);
-        }
-        let mut answered = Ok(true);
-        let mut by_name = vec![];
-        for (group, outcome) in groups.iter_mut().zip(&outcomes) {
-            match &outcome.result {
-                Ok(_) if group.is_reached_by(outcome) => {
-                    answered = answered.map(|all| all && outcome.is_durable);
-                    for holder in group.holders.drain(..) {
-                        // The digest says nothing about a `max_hold`.
-                        if holder.has_max_hold() {
-                            by_name.push(holder);
-                        } else {
-                            holder.note_heartbeat(&op, outcome);
-                        }
-                    }
-                }
-                Ok(_) => by_name.append(&mut group.holders),
-                Err(_) if self.is_closed() => answered = Err(TransactionError::Closed),
-                Err(_) => answered = Err(TransactionError::Unanswered),
-            }
-        }
-        let overdue = || caller.tell(Err(TransactionError::Unanswered));
-        let named = self.confirm_each(&by_name, ttl, overdue).await;
-        Ok(answered? & named?)
-    }
-
     /// If all shards have answered, the session lasts until the `deadline`.
-    fn conclude(
+    pub(super) fn conclude(
         &self,
         session: &SessionCore,
         deadline: Tick,
         answered: Result<bool, TransactionError>,
     ) -> Result<Confirmed, TransactionError> {
+        if self.is_closed() {
+            return Err(TransactionError::Closed);
+        }
         if answered.is_ok() {
-            session.keep_alive(self.present_tick(), deadline);
+            session.keep_alive(self.tick_of(self.now()), deadline);
         }
         if self.is_over(session) {
             return Err(TransactionError::Ended);
@@ -415,96 +260,101 @@ impl Coordinator {
 
     /// Ends the leases and the acquisitions of a session that is over. If it has expired, the
     /// shards end its leases by themselves (invariant 5).
-    fn end_session(self: &Arc<Self>, session: &SessionCore, has_failed: bool) -> Confirmation {
-        let ended = Confirmed {
-            until: None,
-            is_durable: true,
+    pub(super) fn end_session(
+        self: &Arc<Self>,
+        session: &SessionCore,
+        has_failed: bool,
+    ) -> Confirmation {
+        let Some(group) = self.groups.lock().remove(&GroupName::Session(session.id)) else {
+            return Answer::ready(Ok(ENDED));
         };
-        let Some(mut members) = self.sessions.lock().remove(&session.id) else {
-            return Answer::ready(Ok(ended));
-        };
+        group.alarm.clear(self);
+        let roster = std::mem::replace(&mut *group.roster.lock(), Roster::new());
+        let (mut items, reached, requests) = self.take_members(&group, roster);
         let is_closed = session.was_closed();
         let has_failed = has_failed && self.now() < self.start_of(session.deadline());
-        let mut round = self.round(session, members.id, members.list());
         if !is_closed && !has_failed {
-            round.items.clear();
+            items.clear();
         }
-        // The requests under way are given up by name.
-        let mut named = vec![];
-        let mut of_groups = BTreeMap::new();
-        for (id, (holder, _)) in &members.holders {
-            let (own, _) = holder.take_all(TransactionError::Ended, Loss::SessionOver);
-            if own.iter().any(|own| own.token != Token::NONE) {
-                of_groups.insert(*id, own);
-            } else {
-                named.extend(own);
+        let (answer, tally) = Tally::new();
+        let tally = Arc::new(tally);
+        let overdue = Arc::clone(&tally);
+        let timer = self.set_timer(self.now().saturating_add(self.call_timeout()), move |_| {
+            overdue.tell(Err(TransactionError::Unanswered));
+        });
+        tally.begin();
+        let end = move |this: &Arc<Self>, ended: Result<(), TransactionError>| {
+            if let Some(answered) = tally.end(ended.map(|()| true)) {
+                this.cancel_timer(timer);
+                tally.tell(answered.map(|_| ENDED));
             }
-        }
+        };
         let ttl = session.ttl;
-        let aborted = self.give_up(Op::Abort, None, named, ttl, || ());
-        let this = Arc::clone(self);
-        let end = move || async move {
-            let op = Op::Lease(LeaseOp::EndSession {
-                unclean: !is_closed,
-            });
-            let outcomes = this
-                .call(op, None, &round.items, this.persistence(ttl))
-                .await;
-            let mut named = vec![];
-            for (group, outcome) in round.groups.iter_mut().zip(&outcomes) {
-                if is_closed && outcome.result.is_ok() && !group.is_reached_by(outcome) {
-                    let ids = group.holders.iter().map(|own| own.state.lock().id);
-                    named.extend(ids.filter_map(|id| of_groups.remove(&id)).flatten());
+        self.give_up_then(Op::Abort, None, requests, ttl, end.clone());
+        let unclean = !is_closed;
+        let order = Order {
+            op: Op::Lease(LeaseOp::EndSession { unclean }),
+            earlier: None,
+            items,
+            timeout: self.persistence(ttl),
+            cleans_up_since: Some(self.now()),
+        };
+        self.begin_call(order, move |this, _, outcomes| {
+            let mut answered = Ok(());
+            let mut missed = vec![];
+            for (mut own, outcome) in reached.into_iter().zip(outcomes) {
+                match outcome.result {
+                    Ok(Found::Part(part)) if own.incarnation == Some(part.incarnation) => {}
+                    Ok(_) if unclean => {}
+                    Ok(_) => missed.append(&mut own.leases),
+                    Err(_) => answered = Err(TransactionError::Unanswered),
                 }
             }
-            match this.give_up(Op::Abort, None, named, ttl, || ()).await {
-                // The end of the session has reached it after all.
-                Ok(()) | Err(TransactionError::Lost { .. }) => {}
-                Err(error) => return Err(error),
-            }
-            aborted.await?;
-            let is_answered = outcomes.iter().all(|outcome| outcome.result.is_ok());
-            is_answered
-                .then_some(ended)
-                .ok_or(TransactionError::Unanswered)
-        };
-        let ending = self.spawn_clean_up(Err(TransactionError::Closed), end);
-        let this = Arc::clone(self);
-        self.spawn(Err(TransactionError::Closed), move || async move {
-            let ended = this.within(this.call_timeout(), ending).await;
-            ended.unwrap_or(Err(TransactionError::Unanswered))
-        })
+            this.give_up_then(
+                Op::Abort,
+                None,
+                missed,
+                ttl,
+                move |this, ended| match ended {
+                    // The end of the session has reached it after all.
+                    Ok(()) | Err(TransactionError::Lost { .. }) => end(this, answered),
+                    Err(error) => end(this, Err(error)),
+                },
+            );
+        });
+        answer
     }
-}
 
-impl Members {
-    /// Each holder with its position and its shard. It forgets the shards that have none.
-    fn list(&mut self) -> Vec<(Arc<Holder>, Place, Option<Span>)> {
-        let mut used = SpanMap::default();
-        let mut listed = Vec::with_capacity(self.holders.len());
-        for (holder, place) in self.holders.values() {
-            let shard = self.shards.find(place.start()).map(|own| own.0.clone());
-            if let Some(span) = shard.as_ref().filter(|span| used.get(span).is_none()) {
-                used.insert(span.clone(), ());
-            }
-            listed.push((Arc::clone(holder), place.clone(), shard));
+    /// Ends the members. Returns the items for the end of the session, the leases that each stands
+    /// for, and the requests under way, which are given up by name.
+    fn take_members(&self, group: &Group, roster: Roster) -> (Vec<Item>, Vec<Reached>, Vec<Item>) {
+        let mut all = (vec![], vec![]);
+        let mut add = |place, incarnation, leases| {
+            all.0.push(group.item_at(self, place, u64::MAX));
+            all.1.push(Reached {
+                incarnation,
+                leases,
+            });
+        };
+        for (shard, cohort) in roster.cohorts {
+            let members = cohort.members.into_values();
+            let leases = members.flat_map(|own| own.end_with_session()).collect();
+            add(Place::of(shard), Some(cohort.incarnation), leases);
         }
-        self.shards = used;
-        listed
-    }
-}
-
-impl Holder {
-    /// Takes the answer of a shard whose part of the session has the lease.
-    fn note_heartbeat(&self, op: &Op, outcome: &Outcome) {
-        let Ok([item]) = <[Item; 1]>::try_from(self.items()) else {
-            return;
-        };
-        let outcome = Outcome {
-            result: Ok(Found::Nothing),
-            ..outcome.clone()
-        };
-        // A loss is the guard's to report.
-        let _ = self.end_call(op, slice::from_ref(&item), slice::from_ref(&outcome));
+        for loose in roster.loose.into_values() {
+            let leases = loose.holder.end_with_session();
+            if let Some(first) = leases.first() {
+                add(first.target.place.clone(), None, leases);
+            }
+        }
+        let mut requests = vec![];
+        for asking in roster.asking.into_values() {
+            let mut leases = asking.holder.end_with_session();
+            if leases.iter().all(|own| own.token == Token::NONE) {
+                requests.append(&mut leases);
+            }
+            add(asking.place, None, leases);
+        }
+        (all.0, all.1, requests)
     }
 }

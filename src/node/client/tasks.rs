@@ -155,15 +155,6 @@ impl Coordinator {
         self.spawn_task(closed, make, NEVER)
     }
 
-    /// Like [`spawn`](Self::spawn), for a clean-up.
-    pub(super) fn spawn_clean_up<T: Send + 'static, F: Future<Output = T> + Send>(
-        self: &Arc<Self>,
-        closed: T,
-        make: impl FnOnce() -> F + Send + 'static,
-    ) -> Answer<T> {
-        self.spawn_task(closed, make, self.now())
-    }
-
     fn spawn_task<T: Send + 'static, F: Future<Output = T> + Send>(
         self: &Arc<Self>,
         closed: T,

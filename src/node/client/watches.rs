@@ -23,9 +23,8 @@ use crate::engine::seam::coordination::{Confirmed, Target};
 use crate::error::TransactionError;
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::{Found, Op};
-use crate::queue::{LockName, SessionCore, Signal, add_watch};
+use crate::queue::{LockName, Signal, add_watch};
 use crate::sync::Arc;
-use crate::sync::wake::wake_all;
 use crate::table::BY_TOKEN;
 use crate::types::{Loss, Timestamp, Token};
 
@@ -85,33 +84,6 @@ impl Coordinator {
         holder.keep(linger, |state| &mut state.renewal);
         signal
     }
-
-    /// Sets the signal when the known deadline of the session has passed.
-    pub(super) fn watch_session(
-        self: &Arc<Self>,
-        session: &Arc<SessionCore>,
-        signal: &Arc<Signal>,
-    ) {
-        let this = Arc::clone(self);
-        let session = Arc::clone(session);
-        let signal = Arc::downgrade(signal);
-        self.start(Box::pin(async move {
-            while signal.upgrade().is_some_and(|own| own.get().is_none()) {
-                let now = this.now();
-                let until = this.deadline_of(&session);
-                if until <= now {
-                    let mut wakers = vec![];
-                    Signal::set_if_watched(&signal, Loss::SessionOver, &mut wakers);
-                    return wake_all(wakers);
-                }
-                // A new lease may bring an earlier deadline.
-                let next = until.min(now.saturating_add(LONGEST_PAUSE));
-                if !this.sleep_until(next).await {
-                    return;
-                }
-            }
-        }));
-    }
 }
 
 impl State {
@@ -123,6 +95,8 @@ impl State {
 }
 
 impl Holder {
+    pub(super) fn review_watch(self: &Arc<Self>) {}
+
     /// The deadline of the locks. That of a lease may come from another hold on this node, which
     /// can't be left unnoticed.
     fn safe_until(&self) -> Option<Timestamp> {
@@ -277,7 +251,8 @@ impl Holder {
     /// end.
     fn report(&self, loss: Loss) {
         let now = self.coordinator.now();
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        state.read_cohort();
         let loss = match loss {
             Loss::Revoked if state.until <= now => state.expiry(state.until, self.slack()),
             loss => loss,

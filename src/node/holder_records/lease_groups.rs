@@ -1,21 +1,13 @@
-//! The leases that belong to a coordinator's set, or to a session that has come with them from
-//! another node. The engine takes them for single ones. So this file refuses what a manager refuses
-//! for them: a renewal by token, and a hold from outside.
+//! The leases that belong to a coordinator's set. The engine takes them for single ones. So this
+//! file refuses what a manager refuses for them: a renewal by token, and a hold from outside.
 
 use super::book::Book;
 use super::call::Call;
 use crate::engine::Engine;
 use crate::error::{AcquireError, Cycle};
 use crate::node::stored_record::HolderKind;
-use crate::queue::{LockName, SessionCore};
-use crate::sync::Arc;
+use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, OwnerId};
-
-/// What a lease belongs to.
-pub(super) enum LeaseGroup {
-    Set,
-    Session(Arc<SessionCore>),
-}
 
 impl Book {
     /// Notes a request or a lock, if its holder is a set.
@@ -31,23 +23,14 @@ impl Book {
         self.sets.insert((key, id));
     }
 
-    /// `None` also after a transfer.
-    pub(super) fn group_of(
-        &self,
-        engine: &Engine,
-        owner: OwnerId,
-        lease: LockName,
-    ) -> Option<LeaseGroup> {
+    /// False also after a transfer.
+    pub(super) fn is_in_set(&self, engine: &Engine, owner: OwnerId, lease: LockName) -> bool {
         let (key, token) = lease;
-        engine.leases().owned_until(&engine.name(key, token))?;
         let of_owner = (key, HolderId::new(owner, 0))..=(key, HolderId::new(owner, u64::MAX));
         let mut locks =
             (self.sets.range(of_owner)).filter_map(|&(_, id)| self.record(id)?.get(key));
-        if locks.any(|lock| lock.token == token) {
-            return Some(LeaseGroup::Set);
-        }
-        let session = engine.sessions().arrived_with(owner, lease);
-        session.map(LeaseGroup::Session)
+        locks.any(|lock| lock.token == token)
+            && (engine.leases().owned_until(&engine.name(key, token))).is_some()
     }
 }
 
@@ -68,12 +51,7 @@ impl Call<'_> {
         let Some(options) = options.filter(|options| options.conditions.is_reentrant) else {
             return Ok(());
         };
-        let id = options.session.map(|own| HolderId::new(owner, own.number));
-        let session = id.and_then(|id| engine.sessions.with_id(id));
-        let is_closed = |token| match (book.group_of(engine, owner, (key, token)), &session) {
-            (Some(LeaseGroup::Session(its)), Some(own)) => !Arc::ptr_eq(&its, own),
-            (group, _) => group.is_some(),
-        };
+        let is_closed = |token| book.is_in_set(engine, owner, (key, token));
         let mut own = engine.leases().all_live(key, self.now);
         own.retain(|lease| self.holder.core.owns([lease.contents.token]));
         if own.is_empty() || !own.iter().all(|lease| is_closed(lease.contents.token)) {

@@ -97,12 +97,12 @@ pub(in crate::node) fn sight(engine: &Engine, name: &Name) -> Result<Sighting, F
     Ok(lease)
 }
 
-/// Fails for a lease that only its set or its session may renew.
+/// Fails for a lease that only its set may renew.
 fn check_unbound(engine: &Engine, book: &Book, key: Key, lease: &Sighting) -> Result<(), Failure> {
-    match book.group_of(engine, lease.owner, (key, lease.token)) {
-        Some(_) => Err(Failure::Refused(Refusal::InSession)),
-        None => Ok(()),
+    if book.is_in_set(engine, lease.owner, (key, lease.token)) {
+        return Err(Failure::Refused(Refusal::InSession));
     }
+    Ok(())
 }
 
 /// The nodes may differ in their limits on TTLs, so this ignores them.
@@ -315,9 +315,9 @@ impl Address<'_> {
                 }
                 sight(engine, &name).map(Change::Lease)
             }),
-            LeaseOp::Adopt(old) => self.in_book(piece, |call, book| {
+            LeaseOp::Adopt => self.in_book(piece, |call, book| {
                 let lease = sight(engine, &name)?;
-                call.adopt_token(book, &name, old);
+                call.adopt_token(book, &name);
                 // Only now can a search tell the coordinator of the new token.
                 engine.waits().break_cycles_of(lease.owner);
                 Ok(Change::Lease(lease))
@@ -414,12 +414,9 @@ impl Call<'_> {
     }
 
     /// Makes the new token of an upgrade the only one of the guard, also in its record.
-    fn adopt_token(&mut self, book: &mut Book, name: &Name, old: Token) {
+    fn adopt_token(&mut self, book: &mut Book, name: &Name) {
         let engine = self.engine;
         engine.queues().adopt_token(name);
-        engine
-            .sessions()
-            .follow_upgrade(self.id.owner(), (name.key, old), name.token);
         let record = book.record_mut(self.id);
         if let Some(lock) = record.and_then(|record| record.get_mut(name.key))
             && lock.token < name.token

@@ -170,7 +170,7 @@ fn end_transaction(
 
 /// Ends the session with that id, if its guard is on this node and has no coordinator.
 fn end_guarded_session(engine: &Engine, id: HolderId, counts: &mut Counts) {
-    if let Some(core) = engine.sessions.get(id.number() ^ engine.origin)
+    if let Some(core) = engine.sessions().with_future_id(id)
         && engine.sessions().future_id(&core) == id
         && !core.is_over(engine.time.current_tick())
     {

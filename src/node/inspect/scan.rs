@@ -462,7 +462,7 @@ impl Describer<'_> {
     fn client_of(&self, id: HolderId) -> Option<String> {
         let engine = self.node.engine();
         let is_own = engine.transactions().with_guard(id).is_some()
-            || engine.sessions.get(id.number() ^ engine.origin).is_some();
+            || engine.sessions().with_future_id(id).is_some();
         if is_own {
             return Some(self.node.label().to_owned());
         }

@@ -106,6 +106,7 @@ impl JournalHandler<'_> {
             None => Present::unknown(holder, old?),
         };
         let change = &mut present.change;
+        let has_id = matches!(change.header, Header::Session { has_id: true, .. });
         let no_locks = Listings::default();
         let listed = old.map_or(&no_locks, |old| &old.locks);
         let mut read = vec![];
@@ -124,7 +125,8 @@ impl JournalHandler<'_> {
                 let is_live = reading.is_live(lock, image);
                 let is_own = present.locks.contains(&lock);
                 let stays = if holder.is_session {
-                    is_live && (is_own || !is_known)
+                    // No takeover restores a session without an id.
+                    is_live && (is_own || !is_known && has_id)
                 } else if is_live {
                     is_own || own.is_empty() && !self.has_passed_on(holder, lock)
                 } else {

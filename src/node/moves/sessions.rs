@@ -46,7 +46,7 @@ impl SessionHandler<'_, Wide> {
         let sessions = &self.engine.sessions;
         sessions
             .with_id(id)
-            .or_else(|| sessions.get(id.number() ^ self.engine.origin))
+            .or_else(|| self.with_future_id(id))
             .filter(|core| core.owner == id.owner())
     }
 
@@ -153,13 +153,27 @@ impl SessionHandler<'_, Wide> {
             let _ = self.engine.leases().end_session(&core, false);
         }
         self.engine.sessions.note_exported(&core);
-        let mut book = core.book.lock();
         // The image has its deadline, so it needs its heartbeats, with or without a lease.
-        book.spans.insert(span.clone());
-        book.moved.extend(saved.leases.iter().copied());
-        drop(book);
+        core.book.lock().spans.insert(span.clone());
+        for &lease in &saved.leases {
+            if !(saved.id.is_coordinated() && self.take_in(&core, lease)) {
+                core.book.lock().moved.insert(lease);
+            }
+        }
         self.note(&core);
         Some(core)
+    }
+
+    /// Lets an imported lease enter the part of its session.
+    fn take_in(self, part: &Arc<SessionCore>, (key, token): LockName) -> bool {
+        let engine = self.engine;
+        let name = engine.name(key, token);
+        // An export reads a lease before its session, so the lease may have a little more time.
+        if let Some(own) = engine.leases().owned_until(&name) {
+            let tick = engine.time.current_tick();
+            part.keep_alive(tick, own.min(engine.time.after(tick + 1, part.ttl)));
+        }
+        engine.queues().enter_part(&name, part)
     }
 
     /// Runs once the gate is open: the session may have been closed on either node, or may last
@@ -170,6 +184,9 @@ impl SessionHandler<'_, Wide> {
         // Its journal has opened since the import.
         self.note(core);
         for &(key, token) in &saved.leases {
+            if !core.book.lock().moved.contains(&(key, token)) {
+                continue;
+            }
             let name = engine.name(key, token);
             // An error says that the lease is over.
             if core.is_closed_for_good() || saved.remaining.is_zero() {

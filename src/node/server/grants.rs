@@ -4,15 +4,15 @@ use super::serve::{Serving, border_in, done};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Detail, Place};
 use crate::error::AcquireError;
-use crate::node::holder_records::{Asked, Piece, Queueing, Target, sight};
-use crate::node::wire::leases::{AskOptions, Hold, LeaseState};
+use crate::node::holder_records::{Asked, Piece, Queueing, Sighting, Target, sight};
+use crate::node::wire::leases::AskOptions;
 use crate::node::wire::waits::Turn;
 use crate::node::wire::{Ask, Found, Item, Verdict};
 use crate::queue::LockName;
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::transaction::InSpace;
-use crate::types::{FencingToken, Key, Token};
+use crate::types::{FencingToken, HolderId, Key, Token};
 
 impl Serving<'_> {
     /// Asks for the locks of one holder. False if one has to ask a queue, in which it may wait.
@@ -117,21 +117,13 @@ impl Serving<'_> {
         let engine = self.engine;
         let reentry = piece.reentry(engine);
         let name = reentry.unwrap_or_else(|| engine.transactions().name(item.target.key, token));
-        let is_in_session = ask
-            .options
-            .as_ref()
-            .is_some_and(|own| own.session.is_some());
+        let session = ask.options.as_ref().and_then(|own| own.session);
+        let id = session.map(|own| HolderId::new(item.id.owner(), own.number));
+        let part = id.and_then(|id| engine.sessions.with_id(id));
         self.judge_lease(piece, |this, horizon| {
+            let standing = part.and_then(|part| this.standing(&part, piece, &name, horizon));
             let lease = piece.while_served(|| sight(engine, &name))?;
-            let hold = Hold {
-                number: name.hold,
-                lease: LeaseState {
-                    token,
-                    ..this.state_of(&lease, horizon)
-                },
-                shard: is_in_session.then(|| piece.shard.span.clone()),
-            };
-            Ok(this.safe_until(Found::Hold(Box::new(hold)), lease.own_deadline.min(horizon)))
+            Ok(this.found_hold(name.hold, &Sighting { token, ..lease }, standing, horizon))
         });
     }
 

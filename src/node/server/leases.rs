@@ -9,7 +9,7 @@ use super::serve::{Serving, done, lapsed};
 use crate::error::AcquireError;
 use crate::node::holder_records::{Change, Failure, Piece, Sighting};
 use crate::node::stored_record::HolderKind;
-use crate::node::wire::leases::{LeaseOp, LeaseState, MOST_LEASES};
+use crate::node::wire::leases::{Hold, LeaseOp, LeaseState, MOST_LEASES, Standing};
 use crate::node::wire::waits::Queued;
 use crate::node::wire::{Done, Found, Op, Verdict};
 use crate::queue::Entered;
@@ -88,6 +88,21 @@ impl Serving<'_> {
         self.safe_until(found, lease.own_deadline.min(horizon))
     }
 
+    pub(super) fn found_hold(
+        &self,
+        number: u64,
+        lease: &Sighting,
+        standing: Option<Standing>,
+        horizon: Tick,
+    ) -> Done {
+        let hold = Box::new(Hold {
+            number,
+            lease: self.state_of(lease, horizon),
+            standing,
+        });
+        self.safe_until(Found::Hold(hold), lease.own_deadline.min(horizon))
+    }
+
     fn changed(&self, change: &Change, horizon: Tick) -> Done {
         let made = self.safe_until(Found::Nothing, Tick::ZERO);
         match *change {
@@ -114,9 +129,11 @@ impl Serving<'_> {
                 let confirmed = piece.confirm_hold(engine, ttl);
                 self.judge_lease(piece, |this, horizon| Ok(this.found(&confirmed?, horizon)));
             }
-            Op::Commit | Op::UnawaitedCommit | Op::Abort
-                if item.names_hold && !address.lists(piece) =>
-            {
+            Op::Commit | Op::UnawaitedCommit | Op::Abort if item.names_hold => {
+                if address.lists(piece) {
+                    engine.queues().give_up_part(&piece.name(engine));
+                    return false;
+                }
                 self.judge_lease(piece, |this, horizon| {
                     Ok(this.changed(&address.leave_hold(piece, false)?, horizon))
                 });
@@ -130,6 +147,10 @@ impl Serving<'_> {
     pub(super) fn call_lease(&mut self, piece: &Piece<'_>, op: LeaseOp) {
         let address = self.address(piece.item.id, piece.item.ttl);
         self.judge_lease(piece, |this, horizon| match op {
+            LeaseOp::LeaveGroup => piece.while_served(|| {
+                this.engine.queues().leave_part(&piece.name(this.engine));
+                Ok(this.changed(&Change::Made, horizon))
+            }),
             LeaseOp::Holder => this.longest(piece, horizon),
             LeaseOp::Holders => this.holders(piece, horizon),
             LeaseOp::Upgrade { order, ttl, .. } => {

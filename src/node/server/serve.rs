@@ -13,6 +13,7 @@ use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::holder_records::{Address, Piece, Shard, Shards};
+use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::{Borders, Done, Found, Item, MOST_BYTES, Op, Request, Verdict};
 use crate::routing::Routing;
 use crate::sync::Arc;
@@ -105,7 +106,11 @@ impl<'r> Serving<'r> {
                         return false;
                     }
                 }
-                Op::Lease(op) if op.is_for_session() => self.call_session(own, *op),
+                Op::Lease(op) if op.is_for_group() => self.call_group(own, *op),
+                Op::Lease(LeaseOp::KeepLease(heartbeat, number)) => {
+                    own.iter()
+                        .for_each(|piece| self.keep_lease(piece, *heartbeat, *number));
+                }
                 Op::Lease(op) if op.waits() => return false,
                 Op::Lease(op) => own.iter().for_each(|piece| self.call_lease(piece, *op)),
                 Op::Search(_) => break,
@@ -345,11 +350,6 @@ fn extend(known: &mut Verdict, next: Verdict, border: &[u8]) -> bool {
             done.lasts = done.lasts.min(next.lasts);
             done.is_durable &= next.is_durable;
             done.is_provisional |= next.is_provisional;
-            if let (Ok(Found::Digest(own)), Ok(Found::Digest(next))) =
-                (&mut done.result, next.result)
-            {
-                own.merge(next);
-            }
             true
         }
         _ => {

@@ -1,35 +1,67 @@
-//! The verdicts on the calls of a coordinator's session. Each node has its part of the session in
-//! the engine, under its id, and each item names a span in which the session has leases.
+//! The verdicts on the calls of a coordinator's groups (`client/groups.rs`). Each node has its
+//! *part* of a group in the engine, as a session under the group's id. No call visits its leases,
+//! but for its end.
 //!
-//! A heartbeat prolongs that part, *then* checks that the shard still serves. An export stops the
-//! shard, *then* reads the session's deadline. So a verdict holds on the next node too.
+//! A reply has the *incarnation* of the part in the item's shard: a number that is new for each
+//! part, epoch and span. So an expiry of the part, an import, a takeover, a split and a merge each
+//! change it. Within one incarnation, a lease that was in the part stays there until its guard
+//! gives it up, its `max_hold` ends, or a reply names it as departed.
+//!
+//! - A heartbeat prolongs the part, *then* checks that the shard still serves. An export stops the
+//!   shard, *then* reads the part's deadline. So a verdict holds on the next node too.
+//! - A verdict reads the part's deadline, *then* its departures, and *then* finds its lease there.
+//!   So each lease that has not departed by that count has that deadline.
+
+use xxhash_rust::xxh3::Xxh3;
 
 use super::serve::{Serving, done};
 use crate::engine::seam::Op;
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
-use crate::node::holder_records::Piece;
-use crate::node::wire::leases::{InSession, LeaseOp};
-use crate::node::wire::{Digest, Found, Verdict};
+use crate::node::holder_records::{Failure, Piece};
+use crate::node::wire::leases::{Heartbeat, InSession, LeaseOp, Part, Standing};
+use crate::node::wire::{Found, Verdict};
 use crate::queue::SessionCore;
 use crate::sync::Arc;
-use crate::types::{HolderId, Nanos, Tick};
-
-/// The positions of a session's leases in their order, each with the digest of its lease.
-type Leases = Vec<(Box<[u8]>, Digest)>;
+use crate::table::Name;
+use crate::types::{HolderId, Key, Nanos, OwnerId, Tick};
 
 impl Serving<'_> {
-    /// The node's part of the session, which lasts for that time at least.
-    fn part_of_session(
+    /// The node's part of the group, which lasts for that time at least.
+    fn part(
         &self,
         id: HolderId,
         piece: &Piece<'_>,
         lasts: Nanos,
+        is_automatic: bool,
     ) -> Result<Arc<SessionCore>, AcquireError> {
         let time = &self.engine.time;
         let deadline = time.resumed(time.now(), lasts).unwrap_or(time.last_tick());
         let ttl = time.nearest_ttl(piece.item.ttl);
-        self.engine.sessions().part_of(id, ttl, deadline)
+        let sessions = self.engine.sessions();
+        sessions.part_of_kind(id, ttl, deadline, is_automatic)
+    }
+
+    /// The same for a lease that is to enter it.
+    fn part_for_lease(
+        &self,
+        id: HolderId,
+        piece: &Piece<'_>,
+        lasts: Nanos,
+        is_automatic: bool,
+    ) -> Result<Arc<SessionCore>, AcquireError> {
+        let sessions = self.engine.sessions();
+        let before = self.engine.sessions.with_id(id).map(|core| core.deadline());
+        let core = self.part(id, piece, lasts, is_automatic)?;
+        // `SessionOver` would say that this part has expired, and the request would come again.
+        if core.is_closed_for_good() {
+            return Err(AcquireError::Aborted { by: None });
+        }
+        sessions.record_in(&core, &piece.shard.span);
+        if before != Some(core.deadline()) {
+            sessions.note(&core);
+        }
+        Ok(core)
     }
 
     /// Prepares the request for a lease in that session.
@@ -39,64 +71,125 @@ impl Serving<'_> {
         session: &InSession,
     ) -> Result<(), AcquireError> {
         let id = HolderId::new(piece.item.id.owner(), session.number);
-        let sessions = self.engine.sessions();
-        let before = self.engine.sessions.with_id(id).map(|core| core.deadline());
-        let core = self.part_of_session(id, piece, session.lasts)?;
-        // `SessionOver` would say that this part has expired, and the request would come again.
-        if core.is_closed_for_good() {
-            return Err(AcquireError::Aborted { by: None });
-        }
-        sessions.record_in(&core, &piece.shard.span);
-        if before != Some(core.deadline()) {
-            self.prolong_arrived(&core);
-        }
-        Ok(())
+        self.part_for_lease(id, piece, session.lasts, false)
+            .map(drop)
     }
 
-    /// Passes a new deadline on to the journals, and to the leases that have come from other nodes.
-    fn prolong_arrived(&self, core: &Arc<SessionCore>) {
-        self.engine
-            .leases()
-            .apply_to_arrived(core, Op::Renew(core.ttl));
-        self.engine.sessions().note(core);
+    fn incarnation(&self, core: &SessionCore, piece: &Piece<'_>) -> u64 {
+        let span = &piece.shard.span;
+        let epoch = self.engine.node().routes.map().epoch_of(span);
+        let mut hasher = Xxh3::new();
+        let start = span.start().len() as u64;
+        for number in [self.engine.origin, core.id, epoch.0, start] {
+            hasher.update(&number.to_le_bytes());
+        }
+        hasher.update(span.start());
+        hasher.update(span.end());
+        hasher.digest()
     }
 
-    /// Carries out a call for the pieces of one session. A verdict has the digest of the leases
-    /// that the call has reached.
-    pub(super) fn call_session(&mut self, pieces: &[Piece<'_>], op: LeaseOp) {
+    /// `None` unless the lease is in the part.
+    pub(super) fn standing(
+        &self,
+        core: &Arc<SessionCore>,
+        piece: &Piece<'_>,
+        name: &Name,
+        horizon: Tick,
+    ) -> Option<Standing> {
+        let lasts = self.time_until(core.until().min(horizon));
+        let departures = core.departures(|all| all.count());
+        let cap = self.engine.queues().cap_in(name, core)?;
+        Some(Standing {
+            shard: piece.shard.span.clone(),
+            incarnation: self.incarnation(core, piece),
+            departures,
+            lasts,
+            cap: (cap < Tick::ENDLESS).then(|| self.time_until(cap)),
+        })
+    }
+
+    /// Lets a lease enter the part of that group, or else renews it by its name.
+    pub(super) fn keep_lease(&mut self, piece: &Piece<'_>, heartbeat: Heartbeat, number: u64) {
         let engine = self.engine;
-        let id = pieces[0].item.id;
-        let lasts = match op {
-            LeaseOp::KeepSession(Some(ttl)) => nanos(ttl),
-            _ => Nanos::ZERO,
+        let Heartbeat { ttl, is_automatic } = heartbeat;
+        let owner = if is_automatic {
+            OwnerId::default()
+        } else {
+            piece.item.id.owner()
         };
-        let Ok(core) = self.part_of_session(id, &pieces[0], lasts) else {
+        let id = HolderId::new(owner, number);
+        let core = match self.part_for_lease(id, piece, heartbeat.lasts(), is_automatic) {
+            Err(AcquireError::Aborted { .. }) => {
+                return self.add(piece, done(Err(AcquireError::SessionOver)), true);
+            }
+            opened => opened.ok(),
+        };
+        let _pin = self.pin(piece);
+        let name = piece.name(engine);
+        let enter = |core| piece.while_served(|| Ok(engine.queues().enter_part(&name, core)));
+        let core = core.as_ref().filter(|&core| enter(core).unwrap_or(false));
+        // Also while the term has lapsed: it may be back in time.
+        let confirmed = piece.confirm_hold(engine, ttl.filter(|_| core.is_none()));
+        self.judge_lease(piece, |this, horizon| {
+            let lease = confirmed?;
+            let standing = core.and_then(|core| this.standing(core, piece, &name, horizon));
+            if !piece.is_served() {
+                return Err(Failure::Later);
+            }
+            Ok(this.found_hold(name.hold, &lease, standing, horizon))
+        });
+    }
+
+    /// Carries out a call for the pieces of one group.
+    pub(super) fn call_group(&mut self, pieces: &[Piece<'_>], op: LeaseOp) {
+        let heartbeat = match op {
+            LeaseOp::KeepGroup(heartbeat) => heartbeat,
+            _ => Heartbeat::default(),
+        };
+        let first = &pieces[0];
+        let lasts = heartbeat.lasts();
+        let Ok(core) = self.part(first.item.id, first, lasts, heartbeat.is_automatic) else {
             return pieces
                 .iter()
                 .for_each(|piece| self.add(piece, Verdict::Later, false));
         };
-        match op {
-            LeaseOp::EndSession { .. } => {}
-            LeaseOp::KeepSession(Some(_)) => self.prolong_arrived(&core),
-            _ => _ = engine.leases().apply_to_arrived(&core, Op::Check),
-        }
-        let leases = self.leases_of(&core);
         if let LeaseOp::EndSession { unclean } = op {
             self.end_session(&core, pieces, unclean);
+        } else if lasts > Nanos::ZERO {
+            self.engine.sessions().note(&core);
         }
+        let until = core.until();
         for piece in pieces {
+            let part = Found::Part(Box::new(self.describe_part(&core, piece)));
             let horizon = self.horizon(piece).filter(|_| piece.is_served());
-            let digest = Found::Digest(digest_in(&leases, piece));
             let verdict = match (horizon, op) {
                 (None, _) => Verdict::Later,
-                (Some(_), LeaseOp::EndSession { .. }) => done(Ok(digest)),
+                (Some(_), LeaseOp::EndSession { .. }) => done(Ok(part)),
                 // An operator has ended it.
                 _ if core.is_closed_for_good() => done(Err(AcquireError::SessionOver)),
-                (Some(horizon), _) => {
-                    Verdict::Done(self.safe_until(digest, core.until().min(horizon)))
-                }
+                (Some(horizon), _) => Verdict::Done(self.safe_until(part, until.min(horizon))),
             };
             self.add(piece, verdict, true);
+        }
+    }
+
+    /// The step of the item is the number of departures that its coordinator knows.
+    fn describe_part(&mut self, core: &SessionCore, piece: &Piece<'_>) -> Part {
+        let routes = self.engine.node().routes;
+        let seen = piece.item.step;
+        let (departures, mut departed) = core.departures(|all| (all.count(), all.since(seen)));
+        if let Some(keys) = &mut departed {
+            // The name of a key may have gone with its lease.
+            let is_here = |position: &[u8]| piece.shard.span.has(position);
+            keys.retain(|&key| routes.at(key, None, is_here) != Some(false));
+        }
+        let size = departed.as_ref().map_or(0, Vec::len) * size_of::<Key>();
+        let room = self.room.checked_sub(size);
+        self.room = room.unwrap_or(self.room);
+        Part {
+            incarnation: self.incarnation(core, piece),
+            departures,
+            departed: room.and(departed),
         }
     }
 
@@ -108,39 +201,14 @@ impl Serving<'_> {
         }
         sessions.end(core, unclean);
         sessions.note(core);
-        self.engine
-            .leases()
-            .apply_to_arrived(core, Op::Close { unclean });
-    }
-
-    fn leases_of(&self, core: &SessionCore) -> Leases {
-        if core.until() == Tick::ZERO {
-            return vec![];
-        }
-        let mut all = core.book.lock().all_leases();
-        all.sort_unstable();
-        all.dedup();
-        let routes = self.engine.node().routes;
-        let mut leases = Leases::with_capacity(all.len());
-        for lease in all {
-            let mut digest = Digest::default();
-            digest.add(lease, 0);
-            leases.extend(routes.at(lease.0, None, |position| (position.into(), digest)));
-        }
-        leases.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-        leases
+        // Those that could not enter the part at their import.
+        let leases = self.engine.leases();
+        leases.apply_to_arrived(core, Op::Close { unclean });
     }
 }
 
-/// The digest of those that are in the span of the item, and in the shard of the piece.
-fn digest_in(leases: &Leases, piece: &Piece<'_>) -> Digest {
-    let mut digest = Digest::default();
-    if let Some(span) = piece.item.target.place.to_span().within(&piece.shard.span) {
-        let first = leases.partition_point(|(position, _)| &**position < span.start());
-        let inside = leases[first..].iter();
-        for (_, own) in inside.take_while(|(position, _)| span.has(position)) {
-            digest.merge(*own);
-        }
+impl Heartbeat {
+    fn lasts(self) -> Nanos {
+        self.ttl.map_or(Nanos::ZERO, nanos)
     }
-    digest
 }

@@ -4,16 +4,19 @@
 //!   of the holder that it enters, option of (number of the session, time that it lasts)
 //! - call: its code in [`Writer::lease_op`], and its fields in their order
 //! - lease: token, owner, mode, time that it lasts
-//! - hold: number, lease, option of the span of its shard
+//! - hold: number, lease, option of (span of its shard, incarnation, count of departures, time that
+//!   the part lasts, option of the time until the end of its `max_hold`)
+//! - part: incarnation, count of departures, option of the list of departed keys
 
 use std::time::Duration;
 
 use super::{Digest, MOST_BYTES};
 use crate::engine::seam::coordination::Conditions;
 use crate::node::bytes::{Reader, Writer};
+use crate::queue::MOST_DEPARTURES;
 use crate::routing::{Routing, Span};
 use crate::sync::Arc;
-use crate::types::{Loss, Mode, Nanos, OwnerId, Timestamp, Token};
+use crate::types::{Key, Loss, Mode, Nanos, OwnerId, Timestamp, Token};
 
 /// The receipt of a release is kept for so long if a late copy could end a further hold (I1).
 pub(crate) const RELEASE_MEMORY: std::time::Duration = std::time::Duration::from_secs(600);
@@ -82,8 +85,8 @@ pub(crate) enum LeaseOp {
         ttl: Nanos,
         waits: bool,
     },
-    /// The guard has got the token of the item, in place of this one.
-    Adopt(Token),
+    /// The guard has got the token of the item, in place of its old one.
+    Adopt,
     Detach,
     /// The release of a guard that a panic has dropped.
     Fail,
@@ -104,9 +107,13 @@ pub(crate) enum LeaseOp {
     AwaitLoss,
     /// Waits until the longest lease of the key has another token than the item, or another owner.
     AwaitChange(OwnerId),
-    /// The item has the id of a session, and a span. It prolongs the session if it has a TTL.
-    KeepSession(Option<Duration>),
-    /// Like a heartbeat, it is answered with the digest of the leases that it has reached.
+    /// The item has the id of a group, a span, and as its step the departures that are known.
+    KeepGroup(Heartbeat),
+    /// Lets the lease enter the part of the group with that number, or else renews it.
+    KeepLease(Heartbeat, u64),
+    /// Takes the lease out of its automatic part for good.
+    LeaveGroup,
+    /// Like a heartbeat, it is answered with the part that it has reached.
     EndSession {
         unclean: bool,
     },
@@ -122,9 +129,42 @@ impl LeaseOp {
         matches!(self, Self::AwaitLoss | Self::AwaitChange(_))
     }
 
-    pub(crate) fn is_for_session(self) -> bool {
-        matches!(self, Self::KeepSession(_) | Self::EndSession { .. })
+    pub(crate) fn is_for_group(self) -> bool {
+        matches!(self, Self::KeepGroup(_) | Self::EndSession { .. })
     }
+}
+
+/// The arguments of a call that keeps the part of a group (`client/groups.rs`).
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Heartbeat {
+    /// It only checks without one.
+    pub(crate) ttl: Option<Duration>,
+    /// Otherwise the group is a session's.
+    pub(crate) is_automatic: bool,
+}
+
+/// A node's part of a group in one shard (`server/sessions.rs`).
+#[derive(Clone, Debug)]
+pub(crate) struct Part {
+    pub(crate) incarnation: u64,
+    /// So many leases have left the part, although their guards have not asked for that.
+    pub(crate) departures: u64,
+    /// The keys of those that the request does not know of, and that may be in the shard. `None` if
+    /// they are too many.
+    pub(crate) departed: Option<Vec<Key>>,
+}
+
+/// A lease in the part of its group. The times count from the arrival of the request.
+#[derive(Clone, Debug)]
+pub(crate) struct Standing {
+    pub(crate) shard: Span,
+    pub(crate) incarnation: u64,
+    /// It is not among these.
+    pub(crate) departures: u64,
+    /// For how long the part lasts.
+    pub(crate) lasts: Nanos,
+    /// The time until the end of its `max_hold`.
+    pub(crate) cap: Option<Nanos>,
 }
 
 /// A lease with all its holds.
@@ -142,8 +182,8 @@ pub(crate) struct LeaseState {
 pub(crate) struct Hold {
     pub(crate) number: u64,
     pub(crate) lease: LeaseState,
-    /// Set in a session, whose heartbeats name shards.
-    pub(crate) shard: Option<Span>,
+    /// Set if it is in the part of a group.
+    pub(crate) standing: Option<Standing>,
 }
 
 /// Why a call has changed nothing, although its lease may be in force.
@@ -170,7 +210,7 @@ impl Writer {
         match op {
             LeaseOp::Weaken { order } => self.numbers([0, order]),
             LeaseOp::Upgrade { order, ttl, waits } => self.numbers([1, order, ttl.0, waits.into()]),
-            LeaseOp::Adopt(token) => self.numbers([2, token.0]),
+            LeaseOp::Adopt => self.put([2]),
             LeaseOp::Detach => self.put([3]),
             LeaseOp::Fail => self.put([4]),
             LeaseOp::Withdraw => self.put([5]),
@@ -183,10 +223,16 @@ impl Writer {
             LeaseOp::Holder => self.put([16]),
             LeaseOp::AwaitLoss => self.put([12]),
             LeaseOp::AwaitChange(owner) => self.numbers([13, owner.0]),
-            LeaseOp::KeepSession(ttl) => {
+            LeaseOp::KeepGroup(heartbeat) => {
                 self.put([14]);
-                self.option(ttl, Self::time);
+                self.heartbeat(heartbeat);
             }
+            LeaseOp::KeepLease(heartbeat, number) => {
+                self.put([24]);
+                self.heartbeat(heartbeat);
+                self.number(number);
+            }
+            LeaseOp::LeaveGroup => self.put([25]),
             LeaseOp::EndSession { unclean } => self.put([15, unclean.into()]),
         }
     }
@@ -200,7 +246,26 @@ impl Writer {
     pub(in crate::node) fn granted_hold(&mut self, hold: &Hold) {
         self.number(hold.number);
         self.lease_state(&hold.lease);
-        self.option(hold.shard.as_ref(), Self::any_span);
+        self.option(hold.standing.as_ref(), |out, standing| {
+            out.any_span(&standing.shard);
+            out.put(standing.incarnation.to_le_bytes());
+            out.number(standing.departures);
+            out.nanos(standing.lasts);
+            out.option(standing.cap, Self::nanos);
+        });
+    }
+
+    fn heartbeat(&mut self, heartbeat: Heartbeat) {
+        self.option(heartbeat.ttl, Self::time);
+        self.put([heartbeat.is_automatic.into()]);
+    }
+
+    pub(in crate::node) fn part(&mut self, part: &Part) {
+        self.put(part.incarnation.to_le_bytes());
+        self.number(part.departures);
+        self.option(part.departed.as_deref(), |out, keys| {
+            out.list(keys, |out, &key| out.key(key));
+        });
     }
 
     pub(in crate::node) fn loss(&mut self, loss: Loss) {
@@ -236,7 +301,7 @@ impl Reader<'_> {
                 ttl: self.nanos()?,
                 waits: self.is_set()?,
             },
-            [2] => LeaseOp::Adopt(self.token()?),
+            [2] => LeaseOp::Adopt,
             [3] => LeaseOp::Detach,
             [4] => LeaseOp::Fail,
             [5] => LeaseOp::Withdraw,
@@ -249,7 +314,9 @@ impl Reader<'_> {
             [16] => LeaseOp::Holder,
             [12] => LeaseOp::AwaitLoss,
             [13] => LeaseOp::AwaitChange(OwnerId(self.number()?)),
-            [14] => LeaseOp::KeepSession(self.option(Self::time)?),
+            [14] => LeaseOp::KeepGroup(self.heartbeat()?),
+            [24] => LeaseOp::KeepLease(self.heartbeat()?, self.number()?),
+            [25] => LeaseOp::LeaveGroup,
             [15] => LeaseOp::EndSession {
                 unclean: self.is_set()?,
             },
@@ -274,7 +341,30 @@ impl Reader<'_> {
         Some(Hold {
             number: self.number()?,
             lease: self.lease_state()?,
-            shard: self.option(|reader| reader.any_span(routing))?,
+            standing: self.option(|reader| {
+                Some(Standing {
+                    shard: reader.any_span(routing)?,
+                    incarnation: reader.hash()?,
+                    departures: reader.number()?,
+                    lasts: reader.nanos()?,
+                    cap: reader.option(Self::nanos)?,
+                })
+            })?,
+        })
+    }
+
+    fn heartbeat(&mut self) -> Option<Heartbeat> {
+        Some(Heartbeat {
+            ttl: self.option(Self::time)?,
+            is_automatic: self.is_set()?,
+        })
+    }
+
+    pub(in crate::node) fn part(&mut self) -> Option<Part> {
+        Some(Part {
+            incarnation: self.hash()?,
+            departures: self.number()?,
+            departed: self.option(|reader| reader.at_most(MOST_DEPARTURES, Self::key))?,
         })
     }
 

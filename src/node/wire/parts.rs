@@ -14,7 +14,7 @@
 use std::ops::Bound;
 
 use super::leases::AskOptions;
-use super::{Ask, Borders, Digest, Found, MOST_ITEMS, Op, Routes};
+use super::{Ask, Borders, Found, MOST_ITEMS, Op, Routes};
 use crate::engine::seam::coordination::{Bounds, Conditions, Detail};
 use crate::error::AcquireError;
 use crate::node::bytes::{Reader, Writer};
@@ -190,9 +190,9 @@ impl Writer {
                 self.put([12]);
                 self.loss(*loss);
             }
-            Ok(Found::Digest(digest)) => {
+            Ok(Found::Part(part)) => {
                 self.put([13]);
-                self.put(digest.0.to_le_bytes());
+                self.part(part);
             }
             Err(error) => self.refusal(error),
         }
@@ -401,7 +401,7 @@ impl Reader<'_> {
             [10] => Ok(Found::Leases(self.lease_states()?)),
             [11] => Ok(Found::Refused(self.lease_refusal()?)),
             [12] => Ok(Found::Loss(self.loss()?)),
-            [13] => Ok(Found::Digest(Digest(self.hash()?))),
+            [13] => Ok(Found::Part(Box::new(self.part()?))),
             [code] => Err(Box::new(self.refusal(code)?)),
         })
     }

@@ -23,7 +23,7 @@ pub(crate) const ROUND_TRIP: Millis = 4;
 /// Long enough for the retry of a lost message.
 pub(crate) const QUIET: Millis = 1500;
 /// The second client. Its messages meet no fault.
-const RIVAL: usize = 4;
+pub(crate) const RIVAL: usize = 4;
 const CALL_TIMEOUT: Millis = 60_000;
 
 /// A key, or a position in the space "names".
@@ -100,6 +100,8 @@ pub(crate) struct Timed {
     replies: (Sender<Message>, Receiver<Message>),
     under_way: RefCell<BTreeMap<Millis, Vec<Arrival>>>,
     delays: RefCell<Delays>,
+    /// For how long an entry is on its way.
+    pub(crate) commit_time: Cell<Millis>,
     stalled_until: Cell<Millis>,
     turn: Cell<u64>,
     cost: RefCell<Cost>,
@@ -151,6 +153,7 @@ impl Timed {
             replies: channel(),
             under_way: RefCell::default(),
             delays: RefCell::new(Box::new(|_| vec![1])),
+            commit_time: Cell::new(2),
             stalled_until: Cell::new(0),
             turn: Cell::new(0),
             cost: RefCell::default(),
@@ -217,7 +220,7 @@ impl Timed {
                 let bytes = proposal.into_bytes();
                 cost.commits += 1;
                 cost.log_bytes += bytes.len();
-                self.schedule(2, Arrival::Entry { log, bytes });
+                self.schedule(self.commit_time.get(), Arrival::Entry { log, bytes });
             }
         }
         let requests = self

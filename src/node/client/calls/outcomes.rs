@@ -67,7 +67,6 @@ impl Outcome {
         let counts = match (&mut self.result, result) {
             (Ok(Found::Nothing), _) | (Ok(_), Err(_)) => true,
             (Ok(Found::Graph(known)), Ok(Found::Graph(further))) => return known.merge(further),
-            (Ok(Found::Digest(known)), Ok(Found::Digest(further))) => return known.merge(*further),
             (_, Ok(_)) => false,
             (Err(known), Err(_)) => **known == AcquireError::Unanswered,
         };

@@ -1,0 +1,381 @@
+//! The members of a group. The head of `groups.rs` has their states.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::time::Duration;
+
+use super::Group;
+use crate::engine::seam::coordination::{Place, Target};
+use crate::node::client::NEVER;
+use crate::node::client::chores::TermChecks;
+use crate::node::client::holder::{Holder, State};
+use crate::node::wire::Item;
+use crate::node::wire::leases::Part;
+use crate::queue::Signal;
+use crate::routing::Span;
+use crate::sync::{Arc, AtomicU64, Ordering};
+use crate::types::{Key, Tick, Timestamp};
+
+/// The key of a member, and the number of its id.
+type Name = (Key, u64);
+
+/// The place of a holder in its group. It changes under the lock of the roster.
+pub(in crate::node::client) struct Member {
+    pub(super) group: Weak<Group>,
+    key: Key,
+    cohort: Option<Arc<Deadline>>,
+    /// Its `max_hold` does not end before this.
+    cap: Timestamp,
+}
+
+/// The deadline of a cohort, which its members read without the lock of the roster.
+pub(in crate::node::client) struct Deadline {
+    pub(in crate::node::client) shard: Span,
+    until: AtomicU64,
+}
+
+/// The members that a shard has found in one incarnation of its part.
+pub(in crate::node::client) struct Cohort {
+    pub(in crate::node::client) deadline: Arc<Deadline>,
+    pub(in crate::node::client) incarnation: u64,
+    /// None of its members is among so many first departures.
+    pub(in crate::node::client) seen: u64,
+    pub(in crate::node::client) members: BTreeMap<Name, Arc<Holder>>,
+}
+
+pub(in crate::node::client) struct Loose {
+    pub(in crate::node::client) holder: Arc<Holder>,
+    /// The number of the last heartbeat that has named it, or 0.
+    pub(super) named_by: u64,
+}
+
+pub(in crate::node::client) struct Asking {
+    pub(in crate::node::client) holder: Arc<Holder>,
+    pub(in crate::node::client) place: Place,
+    /// The deadline of the session that its request has carried.
+    carried: Tick,
+}
+
+/// What a shard has said of a lease that is in its part, in the times of this node.
+pub(super) struct Admission<'a> {
+    pub(super) shard: &'a Span,
+    pub(super) incarnation: u64,
+    pub(super) departures: u64,
+    /// That of the part.
+    pub(super) until: Timestamp,
+    pub(super) cap: Timestamp,
+}
+
+/// See the head of this file.
+pub(in crate::node::client) struct Roster {
+    /// None of them is empty.
+    pub(in crate::node::client) cohorts: BTreeMap<Span, Cohort>,
+    pub(in crate::node::client) loose: BTreeMap<Name, Loose>,
+    /// No loose member that limits the group's deadline ends before this.
+    loose_until: Timestamp,
+    pub(in crate::node::client) asking: BTreeMap<Name, Asking>,
+    /// The number of members that are loose or in a cohort.
+    pub(in crate::node::client) len: usize,
+    /// Those of them that have a further hold of a lease.
+    pub(in crate::node::client) further_holds: BTreeSet<Name>,
+    pub(super) strays: Vec<Item>,
+    /// The number of the last heartbeat or check that has begun. They count from 1.
+    pub(super) round: u64,
+    /// The latest deadline that a heartbeat of a session has asked for.
+    pub(in crate::node::client) promised: Tick,
+    /// When the next heartbeat of an automatic group is due.
+    pub(super) renew_at: Timestamp,
+    pub(super) terms: TermChecks,
+    pub(super) check_at: Timestamp,
+    /// The signals for the deadline of a session.
+    pub(in crate::node::client) watches: Vec<Weak<Signal>>,
+}
+
+impl Deadline {
+    fn get(&self) -> Timestamp {
+        Timestamp::from_nanos(self.until.load(Ordering::Acquire))
+    }
+
+    fn extend(&self, until: Timestamp) {
+        self.until.fetch_max(until.as_nanos(), Ordering::Release);
+    }
+}
+
+impl Member {
+    #[inline]
+    pub(in crate::node::client) fn is_in_cohort(&self) -> bool {
+        self.cohort.is_some()
+    }
+
+    /// The deadline that its cohort gives it.
+    #[inline]
+    pub(super) fn until(&self) -> Option<Timestamp> {
+        Some(self.cohort.as_ref()?.get().min(self.cap))
+    }
+
+    /// When it has to ask for the end of its `max_hold` again. The allowance for clocks makes a
+    /// distant end vague.
+    pub(in crate::node::client) fn review_at(&self, ttl: Duration) -> Option<Timestamp> {
+        (self.cap < NEVER).then(|| self.cap.saturating_sub(ttl))
+    }
+}
+
+impl State {
+    fn name(&self) -> Option<Name> {
+        Some((self.chores.member()?.key, self.id.number()))
+    }
+
+    fn enrol(&mut self, group: &Arc<Group>, key: Key) -> Name {
+        self.chores.plan_mut().member = Some(Member {
+            group: Arc::downgrade(group),
+            key,
+            cohort: None,
+            cap: NEVER,
+        });
+        (key, self.id.number())
+    }
+
+    /// Keeps the deadline that it has there.
+    fn leave_cohort(&mut self) -> Option<Arc<Deadline>> {
+        self.read_cohort();
+        self.chores.plan_mut().member.as_mut()?.cohort.take()
+    }
+}
+
+impl Holder {
+    /// The limit that it sets to the deadline of its group while it is loose. A lease with a
+    /// `max_hold` may end before its session.
+    fn limit_in(&self, state: &State) -> Timestamp {
+        let may_end = self.session().is_some() && self.has_max_hold();
+        if may_end { NEVER } else { state.until }
+    }
+}
+
+impl Roster {
+    pub(in crate::node::client) fn new() -> Self {
+        Self {
+            cohorts: BTreeMap::new(),
+            loose: BTreeMap::new(),
+            loose_until: NEVER,
+            asking: BTreeMap::new(),
+            len: 0,
+            further_holds: BTreeSet::new(),
+            strays: vec![],
+            round: 1,
+            promised: Tick::ZERO,
+            renew_at: NEVER,
+            terms: TermChecks::default(),
+            check_at: NEVER,
+            watches: vec![],
+        }
+    }
+
+    pub(super) fn first_of_cohorts(&self) -> Timestamp {
+        let deadlines = self.cohorts.values().map(|cohort| cohort.deadline.get());
+        deadlines.min().unwrap_or(NEVER)
+    }
+
+    /// The time until which all members are known to be safe.
+    pub(in crate::node::client) fn until(&self) -> Timestamp {
+        self.first_of_cohorts().min(self.loose_until)
+    }
+
+    /// Reads the deadlines of the loose members again.
+    pub(super) fn read_loose(&mut self) {
+        let holders = self.loose.values().map(|loose| &loose.holder);
+        let limits = holders.map(|holder| holder.limit_in(&holder.state.lock()));
+        self.loose_until = limits.min().unwrap_or(NEVER);
+    }
+
+    pub(in crate::node::client) fn add_asking(
+        &mut self,
+        group: &Arc<Group>,
+        holder: &Arc<Holder>,
+        target: &Target,
+        carried: Tick,
+    ) {
+        let asking = Asking {
+            holder: Arc::clone(holder),
+            place: target.place.clone(),
+            carried,
+        };
+        let name = holder.state.lock().enrol(group, target.key);
+        self.asking.insert(name, asking);
+    }
+
+    /// False if the lease has ended, or is not renewed any more.
+    pub(super) fn add_loose(&mut self, group: &Arc<Group>, holder: &Arc<Holder>) -> bool {
+        let mut state = holder.state.lock();
+        if state.chores.member().is_some() {
+            drop(state);
+            self.loosen(holder);
+            return true;
+        }
+        let is_renewed = state.check().is_ok() && state.chores.renewed_until() > Timestamp::ZERO;
+        let Some(grant) = state.locks.last().filter(|_| is_renewed) else {
+            return false;
+        };
+        state.name_hold(None);
+        let name = state.enrol(group, grant.key);
+        self.len += 1;
+        self.put_loose(name, holder, &state);
+        true
+    }
+
+    fn put_loose(&mut self, name: Name, holder: &Arc<Holder>, state: &State) {
+        self.loose_until = self.loose_until.min(holder.limit_in(state));
+        let holder = Arc::clone(holder);
+        let named_by = 0;
+        self.loose.insert(name, Loose { holder, named_by });
+    }
+
+    fn take_loose(&mut self, name: Name) -> Option<Arc<Holder>> {
+        let loose = self.loose.remove(&name)?;
+        if self.loose.is_empty() {
+            self.loose_until = NEVER;
+        }
+        Some(loose.holder)
+    }
+
+    fn take_from_cohort(&mut self, name: Name, shard: &Span) -> Option<Arc<Holder>> {
+        let members = &mut self.cohorts.get_mut(shard)?.members;
+        let holder = members.remove(&name);
+        if members.is_empty() {
+            self.cohorts.remove(shard);
+        }
+        holder
+    }
+
+    pub(super) fn loosen(&mut self, holder: &Arc<Holder>) {
+        let mut state = holder.state.lock();
+        if let Some(name) = state.name()
+            && let Some(cohort) = state.leave_cohort()
+            && self.take_from_cohort(name, &cohort.shard).is_some()
+        {
+            self.put_loose(name, holder, &state);
+        }
+    }
+
+    /// Loosens the cohorts whose deadline, or the `limit`, has passed. Returns their members.
+    pub(super) fn loosen_lapsed(&mut self, limit: Timestamp, now: Timestamp) -> Vec<Arc<Holder>> {
+        let cohorts = self.cohorts.values();
+        let lapsed = cohorts.filter(|cohort| cohort.deadline.get().min(limit) <= now);
+        let holders: Vec<_> =
+            (lapsed.flat_map(|cohort| cohort.members.values()).cloned()).collect();
+        holders.iter().for_each(|holder| self.loosen(holder));
+        self.read_loose();
+        holders
+    }
+
+    /// Returns the reference that the roster has had.
+    pub(super) fn remove(&mut self, holder: &Holder) -> Option<Arc<Holder>> {
+        let mut state = holder.state.lock();
+        let name = state.name()?;
+        let cohort = state.leave_cohort();
+        state.chores.plan_mut().member = None;
+        let removed = match cohort {
+            Some(cohort) => self.take_from_cohort(name, &cohort.shard),
+            None => self.take_loose(name),
+        };
+        self.len -= usize::from(removed.is_some());
+        self.further_holds.remove(&name);
+        removed.or_else(|| Some(self.asking.remove(&name)?.holder))
+    }
+
+    /// Whether a heartbeat has asked for a later deadline than the request of that member.
+    pub(super) fn is_behind(&self, holder: &Holder) -> bool {
+        let name = holder.state.lock().name();
+        let asking = name.and_then(|name| self.asking.get(&name));
+        asking.is_some_and(|own| own.carried < self.promised)
+    }
+
+    /// The deadline that a member has yet to ask for, if it is still asking after its grant.
+    pub(in crate::node::client) fn missed_by(&self, holder: &Holder) -> Option<Tick> {
+        let name = holder.state.lock().name()?;
+        self.asking.contains_key(&name).then_some(self.promised)
+    }
+
+    /// Whether a lease of which its shard has said this would join a cohort that is there.
+    pub(super) fn has_cohort_for(&self, admission: &Admission<'_>) -> bool {
+        self.cohorts.get(admission.shard).is_some_and(|cohort| {
+            cohort.incarnation == admission.incarnation && cohort.seen <= admission.departures
+        })
+    }
+
+    /// Takes an answer for a member that is asking or loose (invariant 1).
+    pub(super) fn admit(
+        &mut self,
+        holder: &Arc<Holder>,
+        admission: Option<&Admission<'_>>,
+        is_further_hold: bool,
+    ) {
+        let mut state = holder.state.lock();
+        let Some(name) = state.name() else { return };
+        let was_asking = self.asking.remove(&name).is_some();
+        if !was_asking && !self.loose.contains_key(&name) {
+            return;
+        }
+        self.len += usize::from(was_asking);
+        if is_further_hold {
+            self.further_holds.insert(name);
+        }
+        // Of two incarnations, only the next heartbeat tells the later one.
+        let fits = |own: &&Admission<'_>| {
+            !self.cohorts.contains_key(own.shard) || self.has_cohort_for(own)
+        };
+        let Some(admission) = admission.filter(fits) else {
+            if was_asking {
+                self.put_loose(name, holder, &state);
+            }
+            return;
+        };
+        self.take_loose(name);
+        let cohort = self.cohorts.entry(admission.shard.clone());
+        let cohort = cohort.or_insert_with(|| Cohort {
+            deadline: Arc::new(Deadline {
+                shard: admission.shard.clone(),
+                until: AtomicU64::new(0),
+            }),
+            incarnation: admission.incarnation,
+            seen: admission.departures,
+            members: BTreeMap::new(),
+        });
+        if cohort.seen == admission.departures {
+            cohort.deadline.extend(admission.until);
+        }
+        cohort.members.insert(name, Arc::clone(holder));
+        if let Some(member) = &mut state.chores.plan_mut().member {
+            member.cohort = Some(Arc::clone(&cohort.deadline));
+            member.cap = admission.cap;
+        }
+    }
+
+    /// Takes the answer to a heartbeat for a cohort. Returns the members that have got loose.
+    pub(super) fn confirm(
+        &mut self,
+        deadline: &Arc<Deadline>,
+        part: &Part,
+        until: Timestamp,
+    ) -> Vec<Arc<Holder>> {
+        let cohort = self.cohorts.get_mut(&deadline.shard);
+        let Some(cohort) = cohort.filter(|own| Arc::ptr_eq(&own.deadline, deadline)) else {
+            return vec![];
+        };
+        let mut holders = vec![];
+        if let Some(keys) = part.departed.as_ref()
+            && cohort.incarnation == part.incarnation
+        {
+            cohort.seen = cohort.seen.max(part.departures);
+            for &key in keys {
+                let of_key = cohort.members.range((key, 0)..=(key, u64::MAX));
+                holders.extend(of_key.map(|(_, holder)| Arc::clone(holder)));
+            }
+        } else {
+            holders.extend(cohort.members.values().cloned());
+        }
+        // First: each keeps the deadline that it has read last.
+        holders.iter().for_each(|holder| self.loosen(holder));
+        deadline.extend(until);
+        holders
+    }
+}
