@@ -28,6 +28,9 @@ pub enum AcquireError {
     ///
     /// After a lost reply, wait for the lease to expire. If no other request has had that owner,
     /// you can release it by its token instead. Then ask again.
+    ///
+    /// In a cluster, a range may wait for a lock in another shard. A request that it keeps out gets
+    /// the owner and the TTL of that range, with [`FencingToken::MIN`].
     Held {
         /// The owner of that lease.
         owner: OwnerId,

@@ -70,7 +70,9 @@ pub(crate) use self::holds::{AutoRenewal, Hold};
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
 pub(crate) use self::light::{Light, Readers, Reserved};
 use self::map::QueueMap;
-pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
+pub(crate) use self::ranges::{
+    IntervalIndex, LockName, RangeAsk, RangeLock, RangeObstacle, RangeTable,
+};
 pub(crate) use self::request::{Acquired, LeaseOptions, Order, PlainRequest, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;

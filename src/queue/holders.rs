@@ -197,7 +197,12 @@ impl Holder {
     /// the answer.
     pub(crate) fn over(&self, tick: Tick) -> Option<Loss> {
         if self.deadline <= tick {
-            return Some(if self.capped {
+            let ends_first = |session: &Arc<SessionCore>| {
+                session.is_over(tick) && session.deadline() < self.deadline
+            };
+            return Some(if self.session.as_ref().is_some_and(ends_first) {
+                Loss::SessionOver
+            } else if self.capped {
                 Loss::MaxHold
             } else {
                 Loss::Expired

@@ -19,8 +19,8 @@ use foldhash::fast::RandomState;
 
 use self::index::Index;
 pub(crate) use self::index::Index as IntervalIndex;
-pub(crate) use self::waiters::RangeAsk;
 use self::waiters::Waiters;
+pub(crate) use self::waiters::{RangeAsk, RangeObstacle};
 use super::Signal;
 use crate::sync::shrink::shrink;
 use crate::types::{Interval, Key, Mode, OwnerId, Tick, Timestamp, Token};

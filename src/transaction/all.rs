@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use super::request::{LockRequest, Target};
+use super::savepoint::Permits;
 use super::{Savepoint, Transaction};
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination;
@@ -42,7 +43,7 @@ struct Attempt<'t, 'm> {
 impl Drop for Attempt<'_, '_> {
     fn drop(&mut self) {
         if let Some(before) = self.before {
-            self.transaction.rollback_to(before);
+            self.transaction.roll_back(before, Permits::Return);
         }
         self.transaction
             .state

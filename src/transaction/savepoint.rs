@@ -68,6 +68,10 @@ impl Transaction<'_> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn rollback_to(&mut self, savepoint: Savepoint) {
+        self.roll_back(savepoint, Permits::StayExclusive);
+    }
+
+    pub(super) fn roll_back(&mut self, savepoint: Savepoint, permits: Permits) {
         let engine = self.engine.get();
         let state = &mut self.state;
         let rare = state.rare();
@@ -95,7 +99,8 @@ impl Transaction<'_> {
         let _ = state.release_from_but(engine, point.locks, &resumed);
         let _call = state.hold_imports(engine);
         for (key, mode) in strengthened.into_iter().rev() {
-            if matches!(mode, Mode::Permit { .. }) {
+            let is_permit = matches!(mode, Mode::Permit { .. });
+            if is_permit && permits == Permits::StayExclusive {
                 continue;
             }
             let Some(index) = state.locks.index_of(key) else {
@@ -111,6 +116,17 @@ impl Transaction<'_> {
                 Err(_) => continue,
             }
             state.locks.at(index).set_mode(mode);
+            if let Some(core) = state.core.as_ref().filter(|_| is_permit) {
+                core.state.lock().has_permit = true;
+            }
         }
     }
+}
+
+/// What a rollback does to the permits that were made exclusive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Permits {
+    StayExclusive,
+    /// The request has failed, so its caller has never had the stronger mode.
+    Return,
 }

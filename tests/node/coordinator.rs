@@ -9,6 +9,7 @@ mod groups;
 mod holds;
 mod keys;
 mod leases;
+mod likeness;
 mod limits;
 mod losses;
 mod messages;

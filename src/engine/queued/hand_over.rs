@@ -273,6 +273,10 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[inline(never)]
     fn admit_reentrants_slow(&mut self, owner: OwnerId, now: Timestamp) {
         for waiter in self.queue.reentrants(owner) {
+            // The end of its session answers it.
+            if (waiter.session()).is_some_and(|session| session.is_over(self.thread.tick)) {
+                continue;
+            }
             self.queue.holders.inflate();
             if !self.take_over(&|lease| lease.owner == owner) {
                 return;

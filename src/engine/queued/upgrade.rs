@@ -98,6 +98,18 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
     }
 
+    /// Makes an exclusive lease a permit. Its queue takes it over, since the table holds no permit.
+    /// `None` if the lease is over, or there is no memory for that.
+    #[cold]
+    pub(crate) fn weaken_to_permit(self, name: &Name, permit: Mode) -> Option<Handle> {
+        let taken = self.with_key(name.key, name.hash, |locked| {
+            locked.take_over_token(name.token)
+        });
+        taken.ok()?;
+        let weaken = |thread: &mut ThreadState| self.weaken(thread, name, permit).ok();
+        self.engine.with(self.engine.time.now(), weaken)
+    }
+
     /// Upgrades at once, or says which lease is in the way. Never waits.
     pub(crate) fn upgrade_now(self, request: &Request) -> Result<Acquired, Denied> {
         let engine = self.engine;
@@ -158,10 +170,8 @@ impl<L: Layout> LockedKey<'_, L> {
         // Checked first: a caller without a lease does not block another upgrade, so there is no
         // deadlock.
         let mut queued = self.queue().ok_or_else(|| lapsed(token))?;
-        let holder = queued
-            .queue
-            .holders
-            .get(token)
+        let holder = (queued.queue.holders.get(token))
+            .filter(|holder| holder.is_good(request.hold, queued.thread.tick))
             .ok_or_else(|| lapsed(token))?;
         // A guard follows a transferred lease, and a transaction does not.
         if request.work.is_none() {

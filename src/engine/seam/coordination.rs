@@ -245,6 +245,8 @@ pub(crate) struct Bounds {
     pub(crate) space: Key,
     pub(crate) interval: Interval,
     pub(crate) is_numeric: bool,
+    /// The caller has asked for a position, and not for a range of one. It is not sent.
+    pub(crate) is_position: bool,
 }
 
 /// The options of a lease that its shard has to know.

@@ -6,9 +6,11 @@ use std::time::Duration;
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::engine::Denied;
 use crate::engine::queued::RequestHandler;
-use crate::engine::ticks::BadTtl;
+use crate::engine::ticks::{BadTtl, nanos};
 use crate::error::{AcquireError, Remedy};
-use crate::queue::{Acquired, Entered, LockName, Order, RangeAsk, RangeLock, Request, Waiter};
+use crate::queue::{
+    Acquired, Entered, LockName, Order, RangeAsk, RangeLock, RangeObstacle, Request, Waiter,
+};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::table::{FIRST_HOLD, Handle, Layout};
@@ -164,7 +166,14 @@ impl<L: Layout> LockedSpace<'_, L> {
     fn refusal_of(&self, ask: &RangeAsk) -> AcquireError {
         let time = &self.base.time;
         let denied = match self.state.table.obstacle(ask) {
-            Some((name, lock)) => Denied::held(time, &super::contents(name, lock), self.now),
+            Some(RangeObstacle::Lock(name, lock)) => {
+                Denied::held(time, &super::contents(name, lock), self.now)
+            }
+            Some(RangeObstacle::Placeholder(waiter)) => Denied::Held {
+                owner: waiter.request.plain.owner,
+                token: FencingToken::MIN.to_token(),
+                remaining: nanos(waiter.request.plain.ttl),
+            },
             // An earlier waiter is next as soon as the manager can grant.
             None => Denied::Delayed {
                 remaining: time.nanos_until(self.state.retry.unwrap_or(Tick::ZERO), self.now),

@@ -625,7 +625,33 @@ impl Holder {
     pub(crate) async fn keep_alive(
         self: &Arc<Self>,
     ) -> Result<Option<Timestamp>, TransactionError> {
+        if let Err(lost @ TransactionError::Lost { .. }) = self.check() {
+            self.renew_the_rest();
+            return Err(lost);
+        }
         Ok(self.spawn_confirm(Some(self.ttl)).await?.until)
+    }
+
+    /// Renews the other locks of a transaction that has lost one. A rollback may undo that loss.
+    #[cold]
+    fn renew_the_rest(self: &Arc<Self>) {
+        let op = Op::Confirm(Some(self.ttl));
+        let state = self.state.lock();
+        let items = state.locks.items(self.head(&state));
+        drop(state);
+        let order = Order {
+            timeout: self.coordinator.timeout_for(&op),
+            op: op.clone(),
+            earlier: self.earlier(),
+            items,
+            cleans_up_since: None,
+        };
+        let this = Arc::clone(self);
+        self.coordinator
+            .begin_call(order, move |_, items, outcomes| {
+                // The caller knows of the loss.
+                let _ = this.end_call(&op, &items, &outcomes);
+            });
     }
 
     pub(crate) async fn prepare(&self) -> Result<(), TransactionError> {
@@ -845,8 +871,19 @@ impl Holder {
 
     /// Gives up the steps from `first` on, and forgets their losses.
     pub(crate) fn roll_back(&self, first: u64) -> Ending {
+        self.roll_back_with(first, |_| ())
+    }
+
+    /// The same for a request that has failed. Its caller has got no token, so its items name none,
+    /// and each shard returns the permits that it has upgraded.
+    pub(super) fn take_back(&self, first: u64) {
+        self.roll_back_with(first, |item| item.token = Token::NONE);
+    }
+
+    fn roll_back_with(&self, first: u64, change: fn(&mut Item)) -> Ending {
         let mut state = self.state.lock();
-        let items = self.take_from(&mut state, first);
+        let mut items = self.take_from(&mut state, first);
+        items.iter_mut().for_each(change);
         let steps = first..state.next_step;
         let failure = state.rare.as_mut().map(|rare| &mut rare.failure);
         let undone = failure.and_then(|failure| failure.take_if(|(step, _)| *step >= first));
@@ -859,10 +896,10 @@ impl Holder {
     /// Releases the lock on a key. False if there is none. Unless it is known to have been in
     /// force, it counts as lost.
     pub(crate) async fn unlock(&self, key: Key) -> Result<bool, TransactionError> {
-        let (grant, grants) = {
-            let mut state = self.state.lock();
+        let (grant, mut items) = {
+            let state = self.state.lock();
             let head = self.head(&state);
-            (state.locks.grant_of(key), state.locks.take_key(key, head))
+            (state.locks.grant_of(key), state.locks.items_of(key, head))
         };
         let Some(grant) = grant else {
             return match self.check() {
@@ -871,20 +908,17 @@ impl Holder {
             };
         };
         // A summary would have to have its other locks too.
-        let items = grants.iter().flat_map(|(_, items)| items);
-        let items: Vec<_> = items
-            .map(|item| Item {
-                seen: None,
-                ..item.clone()
-            })
-            .collect();
-        let unconfirmed = scopeguard::guard(grants, |grants| {
-            let wakers = self
-                .state
-                .lock()
-                .fail(grants[0].0, grant.lost(), Loss::Released);
+        for item in &mut items {
+            item.seen = None;
+        }
+        let first = (items.first()).map_or(grant.step, |item| item.step.min(grant.step));
+        let lose = || {
+            let wakers = self.state.lock().fail(first, grant.lost(), Loss::Released);
             wake_all(wakers);
-            self.roll_back_each(grants);
+        };
+        let unconfirmed = scopeguard::guard((), |()| {
+            lose();
+            self.roll_back_key(key);
         });
         let coordinator = &self.coordinator;
         let outcomes = coordinator
@@ -895,20 +929,32 @@ impl Holder {
                 coordinator.call_timeout(),
             )
             .await;
-        worst(&items, &outcomes).inspect_err(|&error| {
+        let confirmed = worst(&items, &outcomes);
+        if let Err(lost @ TransactionError::Lost { .. }) = confirmed {
+            // As on a manager, a lock that is lost stays in the list.
+            scopeguard::ScopeGuard::into_inner(unconfirmed);
+            lose();
+            return Err(lost);
+        }
+        confirmed.inspect_err(|&error| {
             let is_revoked = error == TransactionError::Aborted { by: None };
             if is_revoked && self.state.lock().loss.is_none() {
                 coordinator.telemetry.revoked(self.owner, key, grant.token);
             }
         })?;
-        for ending in self.roll_back_each(scopeguard::ScopeGuard::into_inner(unconfirmed)) {
+        scopeguard::ScopeGuard::into_inner(unconfirmed);
+        for ending in self.roll_back_key(key) {
             coordinator.await_ending(ending).await?;
         }
         Ok(true)
     }
 
-    /// Sends a rollback for each grant, from its first step on.
-    fn roll_back_each(&self, grants: Vec<(u64, Vec<Item>)>) -> Vec<Ending> {
+    /// Gives up a key, with a rollback for each of its grants.
+    fn roll_back_key(&self, key: Key) -> Vec<Ending> {
+        let mut state = self.state.lock();
+        let head = self.head(&state);
+        let grants = state.locks.take_key(key, head);
+        drop(state);
         let mut endings = vec![];
         for (first, items) in grants {
             let last = items.last().map_or(first, |item| item.step);

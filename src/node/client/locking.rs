@@ -38,13 +38,16 @@ use crate::types::{FencingToken, Key, Loss, Mode, Timestamp, Token};
 /// linear time, however many are held.
 const FIRST_WINDOW: usize = 16;
 
+/// A lock is fresh until this part of its TTL has passed.
+const FRESH_PART: u32 = 25;
+
 /// The locks that a request has yet to ask for. The next one is the last.
 pub(super) type Targets = SmallVec<[(Target, Mode); 1]>;
 pub(super) type Tokens = SmallVec<[FencingToken; 1]>;
 
 impl Target {
     fn is_range(&self) -> bool {
-        matches!(&self.detail, Detail::InSpace(bounds) if !bounds.interval.is_position())
+        matches!(&self.detail, Detail::InSpace(bounds) if !bounds.is_position)
     }
 
     /// The pieces of a range between these borders. There are two at least.
@@ -65,6 +68,7 @@ impl Target {
             space,
             interval: span.positions(),
             is_numeric: false,
+            is_position: false,
         };
         Self {
             key: self.key,
@@ -76,20 +80,21 @@ impl Target {
 
 impl State {
     /// Whether a lock that is held answers the request. In a space, its token has to be above those
-    /// of the holder's other locks there.
-    fn covers(&self, target: &Target, mode: Mode) -> bool {
+    /// of the holder's other locks there. A range that is locked again lasts for a further TTL, so
+    /// it has to be `fresh`.
+    fn covers(&self, target: &Target, mode: Mode, fresh: impl FnOnce() -> Timestamp) -> bool {
         self.locks.grant_of(target.key).is_some_and(|grant| {
             let step = grant.step;
             let requests = self.requests.as_deref();
             let last_range = requests.map_or(0, |own| own.last_range);
             let newest_range = requests.and_then(|own| own.newest_range.as_ref());
             let is_newest = match (&target.detail, newest_range) {
-                // As on a manager, which would give it a new token.
-                (Detail::InSpace(_), _) if self.is_prepared => false,
-                (Detail::InSpace(bounds), Some(newest)) if step == last_range => {
-                    bounds.interval == newest.interval
+                (Detail::InSpace(bounds), _) if bounds.is_position => step >= last_range,
+                (Detail::InSpace(bounds), Some(newest)) => {
+                    let is_same = step == last_range && bounds.interval == newest.interval;
+                    is_same && !self.is_prepared && self.until >= fresh()
                 }
-                (Detail::InSpace(_), _) => step > last_range,
+                (Detail::InSpace(_), None) => false,
                 _ => true,
             };
             grant.mode.covers(mode) && is_newest
@@ -140,9 +145,8 @@ impl Holder {
             .await
             .inspect_err(|error| self.coordinator.telemetry.not_granted(error))?;
         }
-        if self.needs_refresh(start, first, keys.len()) {
-            self.ask_all(self.coordinator.call_timeout(), Op::Confirm(Some(self.ttl)))
-                .await?;
+        if let Some(op) = self.refresh(start, first, keys.len()) {
+            self.ask_all(self.coordinator.call_timeout(), op).await?;
         }
         let mut state = self.state.lock();
         state.check()?;
@@ -179,7 +183,9 @@ impl Holder {
         }
         let mut state = self.state.lock();
         if !state.locks.is_empty() {
-            wanted.retain(|(target, mode)| !state.covers(target, *mode));
+            let nearly_all = || self.ttl.saturating_sub(self.ttl / FRESH_PART);
+            let fresh = || self.coordinator.now().saturating_add(nearly_all());
+            wanted.retain(|(target, mode)| !state.covers(target, *mode, fresh));
         }
         let is_new = |(target, _): &&(Target, Mode)| state.locks.grant_of(target.key).is_none();
         check_count(state.locks.len() + wanted.len())
@@ -204,11 +210,12 @@ impl Holder {
             // An end takes less memory on its shard than a rollback.
             return drop(self.end());
         }
-        self.roll_back(first);
+        self.take_back(first);
     }
 
-    /// Whether a lock may have little time left at the end of a request.
-    fn needs_refresh(&self, start: Timestamp, first: u64, keys: usize) -> bool {
+    /// The call that has to follow a request, if a lock may have little time left. An earlier lock
+    /// is only checked: another caller may have renewed it by its token.
+    fn refresh(&self, start: Timestamp, first: u64, keys: usize) -> Option<Op> {
         let now = self.coordinator.now();
         let ttl = nanos(self.ttl);
         let state = self.state.lock();
@@ -217,7 +224,8 @@ impl Holder {
         let has_gathered = !self.is_transaction() && state.next_step > first + keys as u64;
         // As on the shard's clock: the allowance for clocks is no reason for a further request.
         let left = (state.until.nanos_since(now)).saturating_add(self.coordinator.drift.of(ttl));
-        state.until <= now || was_slow && left < ttl / 2 || has_gathered
+        let renews = was_slow && left < ttl / 2 || has_gathered;
+        (renews || state.until <= now).then(|| Op::Confirm(renews.then_some(self.ttl)))
     }
 
     /// Notes if the refusal of that key shows that the holder has lost other locks.

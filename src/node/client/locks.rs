@@ -362,6 +362,12 @@ impl Locks {
         }
     }
 
+    /// The items of one key.
+    pub(super) fn items_of(&self, key: Key, head: Head) -> Vec<Item> {
+        let of_grant = |grant| items_of(&self.all()[self.pieces(grant)], head);
+        self.grants_of(key).into_iter().flat_map(of_grant).collect()
+    }
+
     /// Gives up a key. Returns the first step of each of its grants, with its items.
     pub(super) fn take_key(&mut self, key: Key, head: Head) -> Vec<(u64, Vec<Item>)> {
         let mut taken = vec![];

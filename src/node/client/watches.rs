@@ -127,7 +127,11 @@ impl Holder {
 
     /// That deadline, if the locks are known to be in force. Otherwise they count as lost for good.
     pub(super) fn live_until(&self) -> Option<Timestamp> {
-        self.lose_unless(self.deadline_of_whole())
+        let until = self.lose_unless(self.deadline_of_whole())?;
+        // The shard has answered last, and may have shortened the holds of other guards.
+        let now = self.coordinator.now();
+        let whole = self.state.lock().whole.filter(|&whole| whole > now);
+        Some(whole.map_or(until, |whole| whole.min(until)))
     }
 
     fn lose_unless(&self, until: Option<Timestamp>) -> Option<Timestamp> {

@@ -471,7 +471,7 @@ impl<'c> Call<'c> {
     }
 
     /// Gives a lock the mode of its steps that were not rolled back, or releases it. A permit that
-    /// was made exclusive stays exclusive.
+    /// was made exclusive stays so, unless its request has failed (`verdicts.rs`).
     pub(super) fn settle(&mut self, shard: &Shard, book: &mut Book, key: Key) {
         let Some(lock) = book.record(self.id).and_then(|record| record.get(key)) else {
             return;

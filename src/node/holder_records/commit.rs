@@ -124,6 +124,12 @@ impl Call<'_> {
                 Err(TransactionError::Lost { .. }) if self.is_remainder(lock.id()) => {
                     draft.add(lock, rest);
                 }
+                // A retry. A journal lists a released hold for as long as others keep its lease.
+                Err(TransactionError::Lost { .. })
+                    if lock.extent().is_none() && self.is_released_by_end(lock.id()) =>
+                {
+                    draft.add(lock, rest);
+                }
                 Err(error @ TransactionError::Lost { .. }) => {
                     draft.lost.get_or_insert(lock.id());
                     validation.fail(error);

@@ -73,6 +73,7 @@ impl<'a> Remote<'a> {
             space: "index".to_key(&engine.seed),
             interval: Interval::of_numbers(Included(range.start), Excluded(range.end)),
             is_numeric: true,
+            is_position: false,
         };
         let (key, place) = InSpace::of(engine, &bounds);
         self.try_ask(&self.asked(key, Target::InSpace(place), mode))

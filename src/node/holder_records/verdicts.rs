@@ -18,7 +18,7 @@ use crate::node::wire::{Digest, Earlier, Item, Op, Request, Summary};
 use crate::queue::{LockName, TransactionCore};
 use crate::sync::Arc;
 use crate::transaction::handler::{lost, moved};
-use crate::types::{HolderId, Key, SharedSort, Tick, Token};
+use crate::types::{HolderId, Key, Mode, SharedSort, Tick, Token};
 
 /// A request renews so many locks for each one that it names, at most. A call for a large record
 /// takes many requests, and would otherwise take time in the square of its locks.
@@ -522,6 +522,23 @@ impl Call<'_> {
             .map_or(Ok(None), |(key, token)| Err(lost(key, token)))
     }
 
+    /// Makes a lock a permit again, whose upgrade is rolled back before its caller has got it.
+    fn return_permit(&self, piece: &Piece<'_>) {
+        let key = piece.item.target.key;
+        let mut book = piece.shard.lock();
+        let record = book.record(self.id).filter(|_| book.is_serving());
+        let Some(lock) = record.and_then(|record| record.get(key)) else {
+            return;
+        };
+        let mode = lock.standing_mode(&self.holder.core.state.lock().undone);
+        if let Some(mode @ Mode::Permit { .. }) = mode {
+            // The next call finds out if the lock is lost.
+            let _ = self.engine.transactions().weaken(key, lock.token, mode);
+            self.holder.core.state.lock().has_permit = true;
+            book.note(self.id, key);
+        }
+    }
+
     fn roll_back_named(
         &mut self,
         steps: &Range<u64>,
@@ -530,6 +547,9 @@ impl Call<'_> {
     ) -> Vec<Finding> {
         self.record_in_all(shards);
         self.roll_back_records(steps, &mut |_, _, _| {});
+        for piece in pieces.iter().filter(|own| own.item.token == Token::NONE) {
+            self.return_permit(piece);
+        }
         let mut unsettled = foldhash::HashSet::default();
         for shard in shards {
             let mut book = shard.lock();

@@ -147,6 +147,7 @@ impl Serving<'_> {
             space: whole.space,
             interval: span.positions(),
             is_numeric: false,
+            is_position: false,
         };
         let order = if bounds.interval.start == whole.interval.start {
             Order::Placeholder

@@ -290,6 +290,7 @@ impl Reader<'_> {
                     space,
                     interval,
                     is_numeric,
+                    is_position: false,
                 }))
             }
             _ => return None,

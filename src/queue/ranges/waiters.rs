@@ -221,16 +221,18 @@ impl RangeTable {
         self.find_conflict(ask, |_, _| Some(())).is_none() && self.earlier(ask, number).is_none()
     }
 
-    /// The lock that a refusal names: one that excludes the request, or excludes a waiter that
-    /// blocks it.
-    pub(crate) fn obstacle<'t>(&'t self, ask: &'t RangeAsk) -> Option<(LockName, &'t RangeLock)> {
-        let mut ask = ask;
+    /// What a refusal names: a lock that excludes the request, or excludes a waiter that blocks it.
+    pub(crate) fn obstacle<'t>(&'t self, mut ask: &'t RangeAsk) -> Option<RangeObstacle<'t>> {
         let mut number = u64::MAX;
         loop {
-            if let Some(conflict) = self.find_conflict(ask, |name, lock| Some((name, lock))) {
-                return Some(conflict);
+            if let Some((name, lock)) = self.find_conflict(ask, |name, lock| Some((name, lock))) {
+                return Some(RangeObstacle::Lock(name, lock));
             }
-            (number, ask) = self.earlier(ask, number)?;
+            let Some(earlier) = self.earlier(ask, number) else {
+                let (first, _) = self.waiter(number)?;
+                return (ask.order.is_placeholder()).then_some(RangeObstacle::Placeholder(first));
+            };
+            (number, ask) = earlier;
         }
     }
 
@@ -487,4 +489,11 @@ impl RangeTable {
         }
         nearest
     }
+}
+
+/// What keeps a request from being granted.
+pub(crate) enum RangeObstacle<'t> {
+    Lock(LockName, &'t RangeLock),
+    /// It stands for a range that waits in another shard.
+    Placeholder(&'t Waiter),
 }

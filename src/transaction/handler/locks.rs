@@ -295,7 +295,10 @@ impl TransactionHandler<'_> {
         let name = self.name(key, token);
         let weaker = engine.shards().for_holder(key, || {
             engine.leases().owned_until(&name)?;
-            engine.leases().weaken(&name, mode).ok()
+            match mode {
+                Mode::Permit { .. } => engine.queues().weaken_to_permit(&name, mode),
+                _ => engine.leases().weaken(&name, mode).ok(),
+            }
         });
         weaker.ok_or(moved(key, token))?.ok_or(lost(key, token))
     }

@@ -80,6 +80,7 @@ impl InSpace {
             space: self.space.name,
             interval: self.interval.clone(),
             is_numeric: self.is_numeric,
+            is_position: !self.is_range,
         };
         Ok(coordination::Target {
             key,

@@ -35,6 +35,21 @@ pub(crate) struct Setting {
 }
 
 impl Setting {
+    /// Those of `examples.rs`.
+    pub(crate) const EXAMPLES: [Self; 3] = [
+        Self::ranges(false, false),
+        Self::ranges(false, true),
+        Self::ranges(true, false),
+    ];
+
+    const fn ranges(has_logs: bool, has_member: bool) -> Self {
+        Self {
+            routing: Routing::Ranges,
+            has_logs,
+            has_member,
+        }
+    }
+
     pub(crate) fn random(rng: &mut Rng) -> Self {
         let routings = [
             Routing::Ranges,

@@ -10,6 +10,7 @@
 mod answer;
 mod cluster;
 mod differences;
+mod examples;
 mod program;
 mod recipes;
 mod run;

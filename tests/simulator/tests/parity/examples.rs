@@ -1,0 +1,156 @@
+//! The shortest programs on which a cluster once answered unlike a manager. No difference is
+//! allowed in them.
+
+use tenure::Mode::{self, Exclusive, IntentionShared, Shared};
+use tenure_test_support::seeds::Case;
+
+use crate::Program;
+use crate::cluster::Setting;
+use crate::differences::Difference;
+use crate::program::Operation::{self, Acquire, Begin, Guard, Key, Open, Pass, Token, Transaction};
+use crate::program::{Caller, GuardCall, KeyCall, Request, Time, TokenCall, TransactionCall};
+
+const FIRST: Caller = Caller {
+    node: 0,
+    awaits: true,
+};
+const SECOND: Caller = Caller { node: 1, ..FIRST };
+
+/// A try of owner 1 for key 0.
+fn request(mode: Mode, ticks: u64) -> Request {
+    Request {
+        key: 0,
+        owner: 1,
+        ttl: Time(ticks),
+        mode,
+        waits: false,
+        is_reentrant: false,
+        session: None,
+        lock_delay: None,
+        min_hold: None,
+        max_hold: None,
+        has_floor: false,
+    }
+}
+
+fn reentrant(mode: Mode, ticks: u64) -> Request {
+    Request {
+        is_reentrant: true,
+        ..request(mode, ticks)
+    }
+}
+
+#[track_caller]
+fn agrees(operations: &[Operation]) {
+    for setting in Setting::EXAMPLES {
+        let operations = operations.to_vec();
+        let program = Program {
+            setting,
+            operations,
+        };
+        let notes = program.run();
+        let mut names = Difference::ALL.map(Difference::name).into_iter();
+        assert_eq!(names.find(|name| notes.contains(name)), None, "{setting:?}");
+    }
+}
+
+#[test]
+fn a_guard_that_has_lapsed_closes_no_cycle_of_upgrades() {
+    agrees(&[
+        Acquire(FIRST, reentrant(Shared, 5)),
+        Acquire(SECOND, request(Shared, 20)),
+        Acquire(FIRST, reentrant(IntentionShared, 20)),
+        Guard(true, 1, GuardCall::Upgrade(Time(20))),
+        Guard(true, 0, GuardCall::Detach),
+        Pass(8),
+        Guard(true, 0, GuardCall::TryUpgrade(Exclusive, Time(3))),
+    ]);
+}
+
+#[test]
+fn a_waiter_whose_session_is_over_is_in_no_deadlock() {
+    let waiter = |request, session| Request {
+        waits: true,
+        session: Some(session),
+        ..request
+    };
+    agrees(&[
+        Open(1, 1, Time(20), None),
+        Acquire(FIRST, request(Exclusive, 3)),
+        Open(1, 1, Time(3), None),
+        Acquire(SECOND, waiter(request(Exclusive, 20), 1)),
+        Acquire(SECOND, waiter(reentrant(Shared, 20), 0)),
+        Pass(4),
+    ]);
+}
+
+#[test]
+fn a_lease_whose_session_ends_before_its_max_hold_is_lost_by_its_session() {
+    let limited = Request {
+        session: Some(0),
+        max_hold: Some(Time(5)),
+        ..request(Shared, 20)
+    };
+    let waiter = Request {
+        waits: true,
+        session: Some(0),
+        ..request(Exclusive, 20)
+    };
+    agrees(&[
+        Open(1, 1, Time(5), None),
+        Acquire(SECOND, limited),
+        Guard(true, 0, GuardCall::Watch),
+        Acquire(FIRST, waiter),
+        Pass(10),
+    ]);
+}
+
+#[test]
+fn a_check_finds_all_holds_of_a_lease_shortened() {
+    agrees(&[
+        Acquire(FIRST, reentrant(Shared, 20)),
+        Acquire(FIRST, reentrant(Shared, 20)),
+        Token(SECOND, 0, TokenCall::SetTtl(Time(9))),
+        Guard(true, 1, GuardCall::Inspect),
+    ]);
+}
+
+#[test]
+fn a_further_lock_of_a_transaction_renews_no_earlier_one() {
+    agrees(&[
+        Begin(0, 10, Time(3)),
+        Transaction(0, TransactionCall::Lock(0, Shared)),
+        Token(SECOND, 0, TokenCall::Renew(Time(9))),
+        Pass(8),
+        Transaction(0, TransactionCall::Lock(4, Shared)),
+        Key(FIRST, 0, KeyCall::Holders),
+    ]);
+}
+
+#[test]
+fn a_range_that_is_locked_again_lasts_for_a_further_ttl() {
+    let lock = Transaction(0, TransactionCall::LockRange([4, 4], Shared));
+    agrees(&[
+        Begin(0, 10, Time(9)),
+        lock,
+        Pass(4),
+        lock,
+        Pass(8),
+        Transaction(0, TransactionCall::Commit),
+    ]);
+}
+
+#[test]
+fn each_unlock_of_a_lost_lock_fails_and_a_heartbeat_renews_the_others() {
+    agrees(&[
+        Begin(0, 10, Time(20)),
+        Transaction(0, TransactionCall::Lock(0, Shared)),
+        Transaction(0, TransactionCall::Lock(4, Shared)),
+        Key(SECOND, 0, KeyCall::Revoke),
+        Transaction(0, TransactionCall::Unlock(0)),
+        Transaction(0, TransactionCall::Unlock(0)),
+        Pass(4),
+        Transaction(0, TransactionCall::KeepAlive),
+        Key(SECOND, 4, KeyCall::Holders),
+    ]);
+}
