@@ -247,3 +247,30 @@ fn a_replica_carries_on_with_all_locks_of_a_stopped_journal() {
         assert!(epochs.min().unwrap() > uncommitted, "I2");
     });
 }
+
+#[cfg(feature = "network")]
+#[test]
+#[ignore = "needs the old program"]
+fn clients_and_listeners_of_both_releases_refuse_each_other() {
+    use tenure::node::network::{Network, NetworkError, Security};
+
+    let network = Network::new(Security::secret("0123456789abcdef").unwrap());
+    let node = Node::new("bank", ROUTING).unwrap();
+    let listener = network.listen(&node, "127.0.0.1:0", [""; 0]).unwrap();
+    let program = env::var_os("TENURE_OLD_PROGRAM").expect("tests/released/both/run.sh sets it");
+    let mut command = Command::new(program);
+    command.args(["network", listener.address()]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut old = command.spawn().unwrap();
+    let mut lines = BufReader::new(old.stdout.take().unwrap()).lines();
+    let [said, address] = [(); 2].map(|()| lines.next().unwrap().unwrap());
+    let connected = network.connect(Node::builder("bank", ROUTING), [address]);
+    let refused = connected.wait();
+    old.kill().unwrap();
+    old.wait().unwrap();
+    assert!(said.contains("speaks another protocol"), "{said}");
+    assert!(
+        matches!(refused, Err(NetworkError::Protocol { .. })),
+        "{refused:?}"
+    );
+}

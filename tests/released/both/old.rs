@@ -2,7 +2,7 @@
 //! cluster, in two logs or in a bare journal, and stores them in the current directory.
 //!
 //! Then it prints `holding`. It shuts down at the next line of its input, unless it is killed.
-//! `tests/data/both_programs.rs` carries on from there.
+//! `tests/data/both_programs.rs` carries on from there. A further scene meets it on the network.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -13,6 +13,7 @@ use std::time::Duration;
 use std::{env, mem, thread};
 
 use tenure::node::cluster::{self, Cluster};
+use tenure::node::network::{Network, Security};
 use tenure::node::{Journal, LogReplica, Node, RaftEpochs, Routing};
 use tenure::{FencingToken, HolderId, Mode};
 
@@ -29,7 +30,8 @@ fn main() -> Done {
         Some("cluster") => cluster(),
         Some("logs") => logs(),
         Some("journal") => journal(),
-        _ => Err("name a scene: cluster, logs or journal".into()),
+        Some("network") => network(&env::args().nth(2).ok_or("give an address")?),
+        _ => Err("name a scene: cluster, logs, journal or network".into()),
     }
 }
 
@@ -226,5 +228,16 @@ fn journal() -> Done {
     journal.lead(0..64, epochs.at(term))?;
     let (count, epoch) = (epochs.count(), epochs.at(term));
     fs::write("raft", format!("{count} {term} {epoch}"))?;
+    wait_for_stop()
+}
+
+/// Prints why it can't connect to that address, and then the address at which it listens itself.
+fn network(address: &str) -> Done {
+    let network = Network::new(Security::secret("0123456789abcdef")?);
+    let connected = network.connect(Node::builder("bank", ROUTING), [address]);
+    println!("{}", connected.wait().err().ok_or("it has connected")?);
+    let node = Node::new("bank", ROUTING)?;
+    let listener = network.listen(&node, "127.0.0.1:0", [""; 0])?;
+    println!("{}", listener.address());
     wait_for_stop()
 }

@@ -13,7 +13,7 @@ old=${OLD_BUILD:-$PWD/target/62ec134f}
 # The files get the time of the commit, so a second run builds nothing.
 mkdir -p "$old/source"
 git archive 62ec134f | tar -x -C "$old/source"
-(cd "$old/source" && CARGO_INCREMENTAL=0 cargo build --locked --package tenure --lib --target-dir "$old/target")
+(cd "$old/source" && CARGO_INCREMENTAL=0 cargo build --locked --package tenure --lib --features network --target-dir "$old/target")
 rustc --edition 2024 -L "dependency=$old/target/debug/deps" --extern "tenure=$old/target/debug/libtenure.rlib" \
     -o "$old/old" "$here/old.rs"
 
