@@ -128,7 +128,8 @@ pub enum AcquireError {
     /// [`Acquire::wait_for`](crate::Acquire::wait_for) is the exception: it keeps the place, so
     /// that you can look up the [`Acquire::holder`](crate::Acquire::holder) and wait on.
     TimedOut,
-    /// Every handle of the manager was dropped, so no lease will be granted any more.
+    /// Every handle of the manager was dropped, so no lease will be granted any more. A wait also
+    /// ends so when its client is closed, or its member has left or was dropped.
     Closed,
     /// The [`Space`](crate::Space) was made by another manager, or the mode is a permit, which
     /// spaces do not have. Or the key of a position or a range was passed where an ordinary key is
@@ -649,7 +650,10 @@ impl fmt::Display for AcquireError {
                 "the key was not free in time: wait longer, or ask the manager for the `holder` of \
                  the key",
             ),
-            Self::Closed => closed(f),
+            Self::Closed => f.write_str(
+                "the manager was dropped, its client was closed, or its member has left: keep a handle of it \
+                 while leases are out, or connect anew",
+            ),
             Self::NotInSpace => f.write_str(
                 "a space grants no permits, and only by its own methods in transactions of the manager that made \
                  it: choose another mode or method, or call `space` of this manager",

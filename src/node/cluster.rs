@@ -519,6 +519,8 @@ impl Cluster {
 
     /// Hands all shards with their leases to the other members, and stops this one.
     ///
+    /// Once its shards have gone, its waits and campaigns fail with `Closed`, and so do later ones.
+    ///
     /// If another member has just died, this takes up to a term. Before the answer, the member
     /// waits until the drops, rollbacks and releases that it has begun so far are answered, for a
     /// further term at most. It carries later ones until the last handle is dropped.

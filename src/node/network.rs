@@ -30,8 +30,8 @@
 //!
 //! [`ClusterBuilder::listen`]: super::cluster::ClusterBuilder::listen
 
-// A node retries each call until it is answered, and any node may get any call. So this module may
-// drop or misroute a message, and no lock's safety depends on it.
+// A link (`client/calls.rs`) sends again what is lost, and any node may get any frame. So this
+// module may drop or misroute a message, and no lock's safety depends on it.
 //
 // client       a node that only calls
 // listener     a node that serves: its socket, and the news that it announces
@@ -41,6 +41,7 @@
 // handshake    the start of one of those
 // peers        its addresses, and the nodes to which they lead
 // lineage      tells two clusters with one name apart
+// batching     which thread makes the frames of calls
 // table        which connection gets a call
 // connection   frames and timeouts, for both ends
 // queue        the frames that wait for a socket
@@ -56,6 +57,7 @@
 
 mod address;
 mod admission;
+mod batching;
 mod client;
 mod connection;
 mod control;
@@ -95,24 +97,32 @@ use super::{Node, NodeBuilder};
 /// Each listener and each client has a Tokio runtime of its own. So your program needs none, and a
 /// task of yours that blocks delays no renewal.
 ///
+/// # Cost
+///
+/// A node has one connection to each other node. A lone caller writes its request on its own
+/// thread. The requests of concurrent callers share frames, and the replies of one commit share an
+/// answer. The node pushes the grant of a wait, so the traffic at rest does not grow with the
+/// waiters.
+///
 /// # Limits
 ///
 /// | what | limit | beyond it |
 /// |---|---|---|
 /// | connections of a listener | [`max_connections`](Self::max_connections) | refused with `Full` |
 /// | handshakes under way | an eighth of the file limit, up to 512 | an old one is closed |
-/// | a handshake, a frame, a write, or silence | 5 s | closed |
+/// | a handshake, a frame, a stalled write, or silence | 5 s | closed |
 /// | the first frame | 4 KiB | closed |
 /// | a later frame | 8 MiB | closed |
-/// | messages that wait for one connection | 32 MiB | dropped, and retried later |
+/// | messages that wait for one connection | 32 MiB | dropped, and sent again |
 /// | the same for all, in each direction | 128 MiB, and 64 KiB for each | the same |
 ///
-/// A call has up to 260 KiB, unless it needs a longer name or position. One of over 8 MiB is never
-/// sent, and fails with `Unanswered`. Each admitted peer can also make a listener keep one frame in
-/// memory.
+/// A frame has up to 260 KiB, unless it needs a longer name or position. A coordinator
+/// [limits](NodeBuilder::coordinating) those, so that each request fits. Each admitted peer can
+/// also make a listener keep one frame in memory.
 ///
 /// An idle peer sends a heartbeat each second. A lost connection is tried again after 10 ms, and
-/// then up to once a second. A host name is looked up again each time.
+/// then up to once a second. A host name is looked up again each time. An address that may have led
+/// to a wrong node is dialed again after 100 ms, and then ever less often, down to twice a minute.
 #[derive(Clone, Debug)]
 #[must_use = "options do nothing until `listen` or `connect`"]
 pub struct Network(Options);
@@ -131,7 +141,7 @@ impl Network {
     }
 
     /// Sets the *call timeout*: how long a call waits for an answer before it fails with
-    /// `Unanswered`.
+    /// `Unanswered`. It does not limit a wait for a lock.
     ///
     /// Default: two terms on a member of a cluster, and 10 s on another listener. A client takes
     /// that of the first node that it reaches, so that its calls outlast a failover.

@@ -102,6 +102,12 @@ impl Forwarded {
             .get_or_init(|| Box::new(self.address.place.to_span()))
     }
 
+    /// The start of its span.
+    #[cfg(feature = "network")]
+    pub(super) fn position(&self) -> &[u8] {
+        self.address.place.start()
+    }
+
     /// Returns the node to send it to, if the shard is in a [log](super::LogReplica): the name
     /// under which its leader was [elected](super::LogReplica::elected).
     ///

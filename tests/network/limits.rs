@@ -189,7 +189,7 @@ fn a_listener_refuses_the_hello_of_another_version() {
     // The length, the magic, a later version, "refusal" and "protocol"; then only the checksum.
     assert_eq!(
         answer[..answer.len() - 8],
-        *b"\0\0\0\x16tenureNW\x03\0\0\0\x01\0"
+        *b"\0\0\0\x16tenureNW\x04\0\0\0\x01\0"
     );
 }
 

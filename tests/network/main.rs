@@ -8,6 +8,7 @@ mod logs;
 mod proxy;
 mod security;
 mod shutdowns;
+mod waits;
 
 use std::time::Duration;
 

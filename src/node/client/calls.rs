@@ -437,11 +437,13 @@ impl Calls {
     pub(super) fn refuse_waits(&mut self, now: Timestamp) -> Vec<(Op, Vec<Item>)> {
         self.refuses_waits = true;
         let mut sent = vec![];
+        // One that is over may have a grant that its future has not taken yet.
         for slot in self.slots_where(|call| call.op.waits() && !call.op.is_watch()) {
-            let call = &self.all[slot];
+            let call = &mut self.all[slot];
             if call.has_sent {
                 sent.push((call.op.clone(), call.items.clone()));
             }
+            call.outcomes.fill(Outcome::failed(AcquireError::Closed));
             self.fail_call(slot, &AcquireError::Closed, now);
         }
         sent
@@ -450,15 +452,14 @@ impl Calls {
     /// Fails all calls, and all later ones.
     pub(super) fn close(&mut self, now: Timestamp) {
         self.is_closed = true;
-        for slot in self.slots_where(|_| true) {
+        for slot in self.slots_where(|call| !call.is_over()) {
             self.fail_call(slot, &AcquireError::Closed, now);
         }
         self.links = Links::new(self.identity.origin);
     }
 
     fn slots_where(&self, is_chosen: fn(&Call) -> bool) -> Vec<usize> {
-        let open = self.all.iter().filter(|(_, call)| !call.is_over());
-        let chosen = open.filter(|(_, call)| is_chosen(call));
+        let chosen = self.all.iter().filter(|(_, call)| is_chosen(call));
         chosen.map(|(slot, _)| slot).collect()
     }
 

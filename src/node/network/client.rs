@@ -124,7 +124,8 @@ impl Client {
         self.dialer.peers()
     }
 
-    /// Delivers the releases of the guards that were dropped so far, and then disconnects. Later
+    /// Withdraws all waits and campaigns, which fail with [`Closed`](crate::AcquireError::Closed).
+    /// Then it delivers the releases of the guards that were dropped so far, and disconnects. Later
     /// calls fail with `NotForwarding`, also on clones.
     ///
     /// A drop never waits. So call this before the process exits, or those locks stay until their
@@ -132,8 +133,10 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`NetworkError::Undelivered`] if a release has no answer within the call timeout.
+    /// [`NetworkError::Undelivered`] if a release or a withdrawal has no answer within the call
+    /// timeout.
     pub fn close(&self) -> Pending<()> {
+        self.node.withdraw_waits();
         let client = self.clone();
         self.threads.run(async move {
             let delivered =

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::batching::Batching;
 use super::connection::{Connection, Outlet};
 use super::control::{self, Control, News};
 use super::error::NetworkError;
@@ -49,6 +50,7 @@ pub(super) struct Dialer {
     origin: u64,
     fingerprint: u128,
     answers: Sender,
+    batching: Arc<Batching>,
     logs: Arc<Directory>,
     /// The node, while it listens.
     own_node: ArcSwapOption<Node>,
@@ -85,6 +87,7 @@ impl Dialer {
             origin: node.locks.engine().origin,
             fingerprint: node.fingerprint(),
             answers: Sender::of(node),
+            batching: Batching::new(Sender::of(node)),
             logs: Arc::clone(&node.logs),
             own_node: ArcSwapOption::empty(),
             events: Events::of(node),
@@ -116,13 +119,21 @@ impl Dialer {
             let _running = &threads;
             dialer.send(call);
         });
+        self.batch_calls(node);
+    }
+
+    /// Lets concurrent calls share their frames, until the node's transport changes.
+    pub(super) fn batch_calls(&self, node: &Node) {
+        let batching = Arc::clone(&self.batching);
+        self.spawn(Arc::clone(&batching).run());
+        node.send_when(move || batching.wake());
     }
 
     /// Sends a call to the node that claims its key, or else to the next one in turn.
     pub(super) fn send(&self, call: Forwarded) {
         let table = self.table.load();
         let target = table
-            .claimant(call.span().start())
+            .claimant(call.position())
             .or_else(|| table.in_turn(self.turn.fetch_add(1, Ordering::Relaxed)));
         match target {
             Some(target) => self.deliver(target, call),
@@ -132,6 +143,7 @@ impl Dialer {
 
     fn deliver(&self, target: &Target, call: Forwarded) {
         if let Some(outlet) = &target.outlet {
+            self.batching.note_frame();
             if let Err(reason) = outlet.send(call.bytes()) {
                 self.events.dropped(reason);
             }
@@ -349,6 +361,7 @@ impl Dialer {
         });
         if is_new {
             self.spawn(Arc::clone(self).read(Arc::clone(address), line, connection));
+            self.answers.reconnected(origin);
         }
         Ok(())
     }
@@ -401,6 +414,7 @@ impl Dialer {
         let reading = connection.read_all(|frames| {
             for frame in frames {
                 if !control::is_control(frame) {
+                    self.batching.note_answer();
                     if self.answers.answer(frame).is_err() {
                         self.events.bad_message();
                     }

@@ -239,6 +239,11 @@ impl Listener {
         dialer.carry_calls(&service.node, &self.threads, self.call_timeout);
     }
 
+    /// See [`Dialer::batch_calls`].
+    pub(in crate::node) fn batch_calls(&self) {
+        self.shared.dialer.batch_calls(&self.shared.service.node);
+    }
+
     pub(in crate::node) fn call_timeout(&self) -> Duration {
         self.call_timeout
     }

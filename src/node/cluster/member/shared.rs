@@ -215,6 +215,10 @@ impl Shared {
                 shared.send(call);
             }
         });
+        #[cfg(feature = "network")]
+        if let Some(direct) = &self.direct {
+            direct.listener.batch_calls();
+        }
     }
 
     #[cfg(feature = "network")]
@@ -291,6 +295,7 @@ impl Shared {
             state.stopped.get_or_insert(reason).clone()
         });
         self.observe_status();
+        self.node.withdraw_waits();
         self.node.stop_forwarding();
         #[cfg(feature = "network")]
         if let Some(direct) = &self.direct {

@@ -727,12 +727,14 @@ impl Worker {
             _ if self.leave_replies.is_empty() => {}
             _ if !has_successors => {
                 if registration.local_shards.is_flushed()? {
+                    node.withdraw_waits();
                     self.leave();
                     return Err(ClusterError::Stopped);
                 }
             }
             Role::Member if is_handing_over(registration, map, node.last_epoch()) => {}
             Role::Member => {
+                node.withdraw_waits();
                 self.role = Role::Flushing {
                     begun_by: node.precise_now(),
                     since: Instant::now(),
