@@ -187,7 +187,7 @@ impl<'m> Session<'m> {
 
     /// Returns `true` if the session is in force. It is `false` while the term of one of its leases
     /// has lapsed, or one has [left](Self::take_moved) the node. On a coordinating node it is
-    /// `false` after the [`deadline`](Self::deadline), and takes time in the number of leases.
+    /// `false` after the [`deadline`](Self::deadline), and takes time in the number of shards.
     #[must_use]
     pub fn is_live(&self) -> bool {
         let time = &self.engine.get().time;
@@ -227,8 +227,9 @@ impl<'m> Session<'m> {
     /// deadline.
     ///
     /// Never shortens the session. Costs one compare-and-swap at most, whatever the number of
-    /// leases; lock-free. Leases that have come by a move or a failover are renewed one by one.
-    /// Call it about three times in a TTL.
+    /// leases; lock-free. Leases that have left the node and come back are renewed one by one. On a
+    /// coordinating node, its messages and entries grow only with the shards of its leases. Call it
+    /// about three times in a TTL.
     ///
     /// Under an authority lease (a *term*), the session lasts for its TTL all the same, but the
     /// returned deadline is no later than the end of the term.

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use super::calls::Outcome;
-use super::groups::Member;
 use super::timers::TimerId;
-use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, NEVER};
 use crate::clock::limits::Drift;
-use crate::engine::ticks::nanos;
-use crate::sync::{Arc, Mutex};
-use crate::types::{Nanos, Timestamp};
+use crate::routing::Span;
+use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
+use crate::types::{Key, Nanos, Timestamp};
 
 /// A call comes early by this part of the time before it, at most.
 const EARLIEST: u64 = 8;
@@ -26,9 +24,59 @@ pub(super) struct Chores(Option<Box<Plan>>);
 pub(super) struct Plan {
     /// The end of its automatic renewal, or 0.
     pub(super) renewed_until: Timestamp,
+    /// The next renewal of a transaction is not before this, once that end cuts them short.
+    pub(super) own_turn: Timestamp,
     pub(super) terms: TermChecks,
     pub(super) slot: Option<Slot>,
     pub(super) member: Option<Member>,
+}
+
+/// The place of a holder in its group (`groups.rs`). It changes under the lock of the roster.
+pub(super) struct Member {
+    pub(super) key: Key,
+    pub(super) cohort: Option<Arc<Deadline>>,
+    /// Its `max_hold` does not end before this.
+    pub(super) cap: Timestamp,
+}
+
+/// The deadline of a cohort, which its members read without the lock of the roster.
+pub(super) struct Deadline {
+    pub(super) shard: Span,
+    until: AtomicU64,
+}
+
+impl Deadline {
+    pub(super) fn new(shard: Span) -> Self {
+        let until = AtomicU64::new(0);
+        Self { shard, until }
+    }
+
+    pub(super) fn get(&self) -> Timestamp {
+        Timestamp::from_nanos(self.until.load(Ordering::Acquire))
+    }
+
+    pub(super) fn extend(&self, until: Timestamp) {
+        self.until.fetch_max(until.as_nanos(), Ordering::Release);
+    }
+}
+
+impl Member {
+    #[inline]
+    pub(super) fn is_in_cohort(&self) -> bool {
+        self.cohort.is_some()
+    }
+
+    /// The deadline that its cohort gives it.
+    #[inline]
+    pub(super) fn until(&self) -> Option<Timestamp> {
+        Some(self.cohort.as_ref()?.get().min(self.cap))
+    }
+
+    /// When it has to ask for the end of its `max_hold` again. The allowance for clocks makes a
+    /// distant end vague.
+    pub(super) fn review_at(&self, ttl: Duration) -> Option<Timestamp> {
+        (self.cap < NEVER).then(|| self.cap.saturating_sub(ttl))
+    }
 }
 
 /// Without a journal, no answer reaches beyond the term of its node. Locks with a longer TTL are
@@ -36,7 +84,7 @@ pub(super) struct Plan {
 #[derive(Clone, Copy, Default)]
 pub(super) struct TermChecks {
     /// The locks last until then if their terms do, or 0.
-    expected_until: Timestamp,
+    pub(super) expected_until: Timestamp,
 }
 
 impl TermChecks {
@@ -57,18 +105,6 @@ impl TermChecks {
 
     pub(super) fn add(&mut self, other: Self) {
         self.expected_until = self.expected_until.max(other.expected_until);
-    }
-
-    /// When locks that are known to last `until` then have to be checked.
-    pub(super) fn check_due(self, until: Timestamp, now: Timestamp) -> Timestamp {
-        if until.max(now).saturating_add(SHORTEST_PAUSE) >= self.expected_until {
-            return NEVER;
-        }
-        let pause = match until.saturating_duration_since(now) {
-            Duration::ZERO => LONGEST_PAUSE,
-            left => (left / 2).max(SHORTEST_PAUSE),
-        };
-        bring_forward(now.saturating_add(pause), nanos(pause))
     }
 }
 

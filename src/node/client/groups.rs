@@ -35,13 +35,12 @@ mod roster;
 mod round;
 
 use std::collections::BTreeMap;
-use std::sync::Weak;
 use std::time::Duration;
 
-pub(super) use self::roster::{Member, Roster};
+pub(super) use self::roster::Roster;
 pub(super) use self::round::{Round, Tally};
 use super::calls::Outcome;
-use super::chores::{Alarm, bring_forward};
+use super::chores::{Alarm, Member, bring_forward};
 use super::holder::{Holder, State};
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{Detail, Place, Target};
@@ -187,7 +186,7 @@ impl Coordinator {
         let group = Arc::clone(groups.entry(GroupName::Automatic(ttl)).or_insert_with(new));
         let mut roster = group.roster.lock();
         roster.renew_at = roster.renew_at.min(next);
-        let has_joined = roster.add_loose(&group, holder);
+        let has_joined = roster.add_loose(holder);
         drop((roster, groups));
         group.tend_by(self, next);
         holder.review_watch();
@@ -246,8 +245,12 @@ impl Holder {
 
     #[inline]
     pub(super) fn group(&self) -> Option<Arc<Group>> {
-        let state = self.state.lock();
-        (state.chores.member()).and_then(|member| Weak::upgrade(&member.group))
+        self.state.lock().chores.member()?;
+        let name = match self.session() {
+            Some(session) => GroupName::Session(session.id),
+            None => GroupName::Automatic(self.ttl),
+        };
+        self.coordinator.groups.lock().get(&name).cloned()
     }
 
     /// Follows each change of its place in its group.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::batches::Batch;
 use super::chores::{Alarm, Slot, TermChecks, bring_forward};
 use super::holder::{Holder, State};
+use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, NEVER};
 use crate::engine::ticks::nanos;
 use crate::error::TransactionError;
@@ -37,6 +38,20 @@ impl Schedule {
     }
 }
 
+impl TermChecks {
+    /// When locks that are known to last `until` then have to be checked.
+    pub(super) fn check_due(self, until: Timestamp, now: Timestamp) -> Timestamp {
+        if until.max(now).saturating_add(SHORTEST_PAUSE) >= self.expected_until {
+            return NEVER;
+        }
+        let pause = match until.saturating_duration_since(now) {
+            Duration::ZERO => LONGEST_PAUSE,
+            left => (left / 2).max(SHORTEST_PAUSE),
+        };
+        bring_forward(now.saturating_add(pause), nanos(pause))
+    }
+}
+
 impl Holder {
     /// When the row of the table is due that is not the last one.
     fn renewal_due(&self, state: &State, now: Timestamp) -> Timestamp {
@@ -49,7 +64,11 @@ impl Holder {
                 Err(TransactionError::Ended) => NEVER,
                 Err(_) if state.is_detached => NEVER,
                 Err(_) => now.saturating_plus(period),
-                Ok(()) => state.renew_at.min(now.saturating_plus(period)),
+                Ok(()) => {
+                    let own_turn = state.chores.plan().map(|plan| plan.own_turn);
+                    let due = state.renew_at.max(own_turn.unwrap_or_default());
+                    due.min(now.saturating_plus(period))
+                }
             };
             return if due.max(now) < end {
                 early(due)
@@ -64,7 +83,7 @@ impl Holder {
             }
             _ if self.session().is_some() => NEVER,
             Some(_) => end,
-            None if state.renew_at < end => early(state.renew_at),
+            None if state.renew_at.max(now) < end => early(state.renew_at),
             None => NEVER,
         }
     }
@@ -138,7 +157,14 @@ impl Holder {
         let next = coordinator
             .now()
             .saturating_plus(coordinator.period_of(self.ttl));
-        self.state.lock().renew_at = next;
+        let mut state = self.state.lock();
+        // One that is cut short does not stand for the heartbeat of a wait.
+        if ttl < self.ttl {
+            state.chores.plan_mut().own_turn = next;
+        } else {
+            state.renew_at = next;
+        }
+        drop(state);
         // The holder notes the result.
         drop(self.spawn_confirm(Some(ttl)));
     }

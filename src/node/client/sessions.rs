@@ -63,7 +63,7 @@ impl Holder {
             && let Some(group) = self.coordinator.group_of(session)
         {
             let carried = self.coordinator.tick_of(asked.until);
-            (group.roster.lock()).add_asking(&group, self, target, carried);
+            (group.roster.lock()).add_asking(self, target, carried);
         }
     }
 

@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use tenure::Mode::Exclusive;
 use tenure::{AcquireError, Lease, Loss, Session};
 
 use crate::coordinator::timed::{Cost, Millis, RIVAL, Timed};
@@ -297,4 +298,28 @@ fn the_next_leader_has_the_deadline_of_the_last_heartbeat() {
     assert!(is_held(&world, 1));
     world.pass(MILLIS / 2);
     assert!(!is_held(&world, 1));
+}
+
+#[test]
+fn nothing_is_due_once_a_detached_lease_has_reached_its_max_hold() {
+    let world = Timed::new();
+    let request = world.client().acquire(key(0), 1, TTL).auto_renew(2 * TTL);
+    let _ = world.run(request).unwrap().detach();
+    world.pass(2 * MILLIS - 100);
+    assert!(is_held(&world, 0));
+    world.pass(4 * MILLIS);
+    assert_eq!(world.cost_of(MILLIS).messages, 0);
+    assert!(!is_held(&world, 0));
+}
+
+#[test]
+fn the_wait_of_a_transaction_renews_its_locks_beyond_the_end_of_its_automatic_renewal() {
+    let world = Timed::new();
+    let rival = world.nodes[RIVAL].acquire(key(1), 2, LONG);
+    let _rival = world.run(rival).unwrap();
+    let mut transaction = world.client().transaction(1, TTL).auto_renew(2 * TTL);
+    world.run(transaction.lock(key(0), Exclusive)).unwrap();
+    let mut wait = pin!(transaction.lock(key(1), Exclusive));
+    assert!(world.run_for(4 * MILLIS, wait.as_mut()).is_none());
+    assert!(is_held(&world, 0));
 }

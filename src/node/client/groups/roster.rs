@@ -2,37 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
-use std::time::Duration;
 
-use super::Group;
 use crate::engine::seam::coordination::{Place, Target};
 use crate::node::client::NEVER;
-use crate::node::client::chores::TermChecks;
+use crate::node::client::chores::{Deadline, Member, TermChecks};
 use crate::node::client::holder::{Holder, State};
 use crate::node::wire::Item;
 use crate::node::wire::leases::Part;
 use crate::queue::Signal;
 use crate::routing::Span;
-use crate::sync::{Arc, AtomicU64, Ordering};
+use crate::sync::Arc;
 use crate::types::{Key, Tick, Timestamp};
 
 /// The key of a member, and the number of its id.
 type Name = (Key, u64);
-
-/// The place of a holder in its group. It changes under the lock of the roster.
-pub(in crate::node::client) struct Member {
-    pub(super) group: Weak<Group>,
-    key: Key,
-    cohort: Option<Arc<Deadline>>,
-    /// Its `max_hold` does not end before this.
-    cap: Timestamp,
-}
-
-/// The deadline of a cohort, which its members read without the lock of the roster.
-pub(in crate::node::client) struct Deadline {
-    pub(in crate::node::client) shard: Span,
-    until: AtomicU64,
-}
 
 /// The members that a shard has found in one incarnation of its part.
 pub(in crate::node::client) struct Cohort {
@@ -91,43 +74,13 @@ pub(in crate::node::client) struct Roster {
     pub(in crate::node::client) watches: Vec<Weak<Signal>>,
 }
 
-impl Deadline {
-    fn get(&self) -> Timestamp {
-        Timestamp::from_nanos(self.until.load(Ordering::Acquire))
-    }
-
-    fn extend(&self, until: Timestamp) {
-        self.until.fetch_max(until.as_nanos(), Ordering::Release);
-    }
-}
-
-impl Member {
-    #[inline]
-    pub(in crate::node::client) fn is_in_cohort(&self) -> bool {
-        self.cohort.is_some()
-    }
-
-    /// The deadline that its cohort gives it.
-    #[inline]
-    pub(super) fn until(&self) -> Option<Timestamp> {
-        Some(self.cohort.as_ref()?.get().min(self.cap))
-    }
-
-    /// When it has to ask for the end of its `max_hold` again. The allowance for clocks makes a
-    /// distant end vague.
-    pub(in crate::node::client) fn review_at(&self, ttl: Duration) -> Option<Timestamp> {
-        (self.cap < NEVER).then(|| self.cap.saturating_sub(ttl))
-    }
-}
-
 impl State {
     fn name(&self) -> Option<Name> {
         Some((self.chores.member()?.key, self.id.number()))
     }
 
-    fn enrol(&mut self, group: &Arc<Group>, key: Key) -> Name {
+    fn enrol(&mut self, key: Key) -> Name {
         self.chores.plan_mut().member = Some(Member {
-            group: Arc::downgrade(group),
             key,
             cohort: None,
             cap: NEVER,
@@ -189,7 +142,6 @@ impl Roster {
 
     pub(in crate::node::client) fn add_asking(
         &mut self,
-        group: &Arc<Group>,
         holder: &Arc<Holder>,
         target: &Target,
         carried: Tick,
@@ -199,12 +151,12 @@ impl Roster {
             place: target.place.clone(),
             carried,
         };
-        let name = holder.state.lock().enrol(group, target.key);
+        let name = holder.state.lock().enrol(target.key);
         self.asking.insert(name, asking);
     }
 
     /// False if the lease has ended, or is not renewed any more.
-    pub(super) fn add_loose(&mut self, group: &Arc<Group>, holder: &Arc<Holder>) -> bool {
+    pub(super) fn add_loose(&mut self, holder: &Arc<Holder>) -> bool {
         let mut state = holder.state.lock();
         if state.chores.member().is_some() {
             drop(state);
@@ -216,7 +168,7 @@ impl Roster {
             return false;
         };
         state.name_hold(None);
-        let name = state.enrol(group, grant.key);
+        let name = state.enrol(grant.key);
         self.len += 1;
         self.put_loose(name, holder, &state);
         true
@@ -332,10 +284,7 @@ impl Roster {
         self.take_loose(name);
         let cohort = self.cohorts.entry(admission.shard.clone());
         let cohort = cohort.or_insert_with(|| Cohort {
-            deadline: Arc::new(Deadline {
-                shard: admission.shard.clone(),
-                until: AtomicU64::new(0),
-            }),
+            deadline: Arc::new(Deadline::new(admission.shard.clone())),
             incarnation: admission.incarnation,
             seen: admission.departures,
             members: BTreeMap::new(),

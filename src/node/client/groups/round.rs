@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use super::Group;
-use super::roster::{Admission, Deadline};
+use super::roster::Admission;
 use crate::engine::seam::coordination::{Confirmation, Confirmed, Place};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::client::batches::{Answers, Batch};
 use crate::node::client::caller::Caller;
 use crate::node::client::calls::Outcome;
-use crate::node::client::chores::TermChecks;
+use crate::node::client::chores::{Deadline, TermChecks};
 use crate::node::client::holder::Holder;
 use crate::node::client::{Coordinator, NEVER};
 use crate::node::wire::leases::{Heartbeat, LeaseOp};
