@@ -195,6 +195,11 @@ impl Writer {
         self.bytes.len()
     }
 
+    /// Replaces bytes that were written at that offset.
+    pub(super) fn overwrite<const N: usize>(&mut self, at: usize, bytes: [u8; N]) {
+        self.bytes[at..at + N].copy_from_slice(&bytes);
+    }
+
     pub(super) fn finish(mut self) -> Vec<u8> {
         self.put(checksum(&self.bytes, self.is_compact));
         self.bytes

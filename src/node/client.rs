@@ -107,6 +107,7 @@ use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
 use crate::node::telemetry::Telemetry;
+use crate::node::wire::link::OpenFrame;
 use crate::queue::SessionCore;
 use crate::sync::{Arc, AtomicBool, Mutex};
 use crate::types::{Timestamp, Victim};
@@ -121,10 +122,10 @@ pub(crate) trait Host: Whereabouts + Send + Sync {
     fn set_alarm(&self, at: Timestamp);
 
     /// Carries out a frame on this node. Its answers go to [`Coordinator::receive`].
-    fn serve(&self, frame: Vec<u8>);
+    fn serve(&self, frame: &[u8]);
 
     /// Hands a frame to the transport, for the node that serves the place.
-    fn send(&self, place: Place, leader: Option<u64>, frame: Vec<u8>);
+    fn send(&self, place: Place, leader: Option<u64>, frame: Arc<OpenFrame>);
 
     /// Ends a session of this node uncleanly, as if it had expired.
     fn fail_session(&self, session: &Arc<SessionCore>);

@@ -57,7 +57,7 @@ use super::Routing;
 use super::client::{Coordinator, Host, Identity, Stamps, Whereabouts};
 use super::holder_records::Holders;
 use super::log::Directory;
-use super::wire::link::{Message, read};
+use super::wire::link::{Message, OpenFrame, read};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::queue::SessionCore;
@@ -195,16 +195,16 @@ impl Host for Arc<Server> {
         }
     }
 
-    fn serve(&self, frame: Vec<u8>) {
+    fn serve(&self, frame: &[u8]) {
         if let Some(engine) = self.engine.upgrade()
-            && let Ok(Some(Message::Frame(frame))) = read(self.fingerprint, self.routing, &frame)
+            && let Ok(Some(Message::Frame(frame))) = read(self.fingerprint, self.routing, frame)
         {
             let outlet = Outlet::Stream(Arc::clone(&self.own_stream));
             self.receive(&engine, &frame, Some(outlet));
         }
     }
 
-    fn send(&self, place: Place, leader: Option<u64>, frame: Vec<u8>) {
+    fn send(&self, place: Place, leader: Option<u64>, frame: Arc<OpenFrame>) {
         if let Some(transport) = self.engine.upgrade().and_then(|engine| engine.transport()) {
             catch_panic(|| transport.send(place, leader, frame));
         }

@@ -1,6 +1,7 @@
 //! The methods by which a node sends and receives its messages, over a *transport* that the
 //! embedder provides. It carries a coordinator's requests and an operator's questions.
 
+use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{OnceLock, Weak};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use super::server::Outlet;
 #[cfg(feature = "network")]
 use super::server::Stream;
 use super::wire::frame;
-use super::wire::link::{self, Answer, Message};
+use super::wire::link::{self, Answer, Message, OpenFrame};
 use super::{Node, Routing, ShardError, Span, inspect};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
@@ -47,8 +48,29 @@ use crate::types::Timestamp;
 pub struct Forwarded {
     address: Address,
     leader: Option<u64>,
-    bytes: Vec<u8>,
+    content: Content,
     sender: Arc<Sender>,
+}
+
+/// The bytes of a call.
+#[derive(Clone)]
+struct Content(Arc<OpenFrame>);
+
+impl PartialEq for Content {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.bytes() == other.0.bytes()
+    }
+}
+
+impl Eq for Content {}
+// No code of the user's runs under its lock.
+impl UnwindSafe for Content {}
+impl RefUnwindSafe for Content {}
+
+impl fmt::Debug for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.bytes().fmt(f)
+    }
 }
 
 /// The position of a call. A transport that follows leaders never asks for its span.
@@ -121,15 +143,21 @@ impl Forwarded {
     /// Returns the call, for [`Node::receive`]: about 100 bytes and the key's name, with a version
     /// and a checksum. One with many requests or locks has up to 260 KiB, unless one name is
     /// longer.
+    ///
+    /// Until they are first read, further requests for that node join the call. So read them just
+    /// before you write them: calls that wait in your queue then become few and large.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
-        &self.bytes
+        self.content.0.bytes()
     }
 
     /// Returns the [bytes](Self::bytes) of the call without a copy.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
-        self.bytes
+        match Arc::try_unwrap(self.content.0) {
+            Ok(frame) => frame.into_bytes(),
+            Err(shared) => shared.bytes().to_vec(),
+        }
     }
 
     /// Brings an answer to the node that has made this call, like its [`Node::receive`]. So a
@@ -197,11 +225,11 @@ pub(super) struct Transport {
 impl Transport {
     /// Hands a call to the user's code, for the node that serves that place. The caller holds no
     /// lock.
-    pub(super) fn send(&self, place: Place, leader: Option<u64>, bytes: Vec<u8>) {
+    pub(super) fn send(&self, place: Place, leader: Option<u64>, frame: Arc<OpenFrame>) {
         (self.send)(Forwarded {
             address: Address::new(place),
             leader,
-            bytes,
+            content: Content(frame),
             sender: Arc::clone(&self.sender),
         });
     }

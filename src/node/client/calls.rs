@@ -19,7 +19,7 @@
 //!
 //! | stage | event | next stage |
 //! |---|---|---|
-//! | unsent | its link has room for a frame, and a credit if it is new work | sent |
+//! | unsent | its link has an open frame or room for one, and a credit if it needs one | sent |
 //! | sent | a node has taken its frame | taken, on the link of that node |
 //! | sent | its frame is lost | unsent |
 //! | taken | the node has forgotten the link | unsent |
@@ -64,6 +64,7 @@ use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
+use crate::node::wire::link::OpenFrame;
 use crate::node::wire::waits::Queued;
 use crate::node::wire::{Earlier, Item, Op};
 use crate::routing::Span;
@@ -158,7 +159,7 @@ pub(super) enum Address {
 /// The work that a change leaves to its caller, outside of the lock.
 #[derive(Default)]
 pub(super) struct Effects {
-    pub(super) frames: SmallVec<[(Address, Vec<u8>); 1]>,
+    pub(super) frames: SmallVec<[(Address, Arc<OpenFrame>); 1]>,
     pub(super) wakers: Vec<Waker>,
     pub(super) sequels: Vec<(Sequel, Vec<Item>, Vec<Outcome>)>,
     /// The error of each request that has had no verdict.
@@ -196,7 +197,7 @@ pub(super) struct Calls {
     /// Set while the node shuts down.
     refuses_waits: bool,
     is_closed: bool,
-    all: Slab<Call>,
+    all: Slab<Box<Call>>,
     requests: Slab<Open>,
     links: Links,
     routes: Routes,
@@ -257,7 +258,7 @@ impl Calls {
         } else {
             now.saturating_plus(timeout)
         };
-        let slot = self.all.insert(Call {
+        let slot = self.all.insert(Box::new(Call {
             number,
             op: order.op,
             earlier: order.earlier,
@@ -273,7 +274,7 @@ impl Calls {
             has_sent: false,
             queued: None,
             awaiter,
-        });
+        }));
         let ticket = Ticket { number, slot };
         let first_look = match order.cleans_up_since {
             Some(_) => gives_up.min(now.saturating_plus(self.call_timeout)),
@@ -292,11 +293,12 @@ impl Calls {
     }
 
     pub(super) fn get_mut(&mut self, CallId(ticket): CallId) -> Option<&mut Call> {
-        (self.all.get_mut(ticket.slot)).filter(|call| call.number == ticket.number)
+        let call = self.all.get_mut(ticket.slot)?;
+        (call.number == ticket.number).then_some(call)
     }
 
     /// Takes out a call, and cancels its requests. The caller drops it outside of the lock.
-    pub(super) fn take(&mut self, id: CallId, now: Timestamp) -> Option<Call> {
+    pub(super) fn take(&mut self, id: CallId, now: Timestamp) -> Option<Box<Call>> {
         for request in mem::take(&mut self.get_mut(id)?.open) {
             self.abandon(request, now);
         }
@@ -304,11 +306,11 @@ impl Calls {
     }
 
     /// Takes out a call that [is over](Call::is_over).
-    pub(super) fn take_ended(&mut self, id: CallId) -> Call {
+    pub(super) fn take_ended(&mut self, id: CallId) -> Box<Call> {
         self.remove(id.0.slot)
     }
 
-    fn remove(&mut self, slot: usize) -> Call {
+    fn remove(&mut self, slot: usize) -> Box<Call> {
         let call = self.all.remove(slot);
         debug_assert!(call.is_over(), "no request outlives its call");
         self.overdue -= usize::from(call.is_overdue);

@@ -148,7 +148,7 @@ impl Coordinator {
         }
         for (address, frame) in effects.frames {
             match address {
-                Address::ThisNode => self.host.serve(frame),
+                Address::ThisNode => self.host.serve(frame.bytes()),
                 Address::Transport(place, leader) => self.host.send(place, leader, frame),
             }
         }

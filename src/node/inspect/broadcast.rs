@@ -150,7 +150,7 @@ impl Scope {
         };
         let place = Place::of(self.node.routing.span_at(&request.position));
         let bytes = format::write_request(self.node.fingerprint, request);
-        catch_panic(|| transport.send(place, leader, bytes));
+        catch_panic(|| transport.send(place, leader, Arc::new(bytes.into())));
         true
     }
 

@@ -8,6 +8,8 @@
 
 use std::collections::hash_map::Entry;
 use std::sync::Weak;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Wake, Waker};
 
 use super::Server;
@@ -19,13 +21,20 @@ use crate::sync::shrink::shrink;
 use crate::sync::{Arc, Mutex};
 use crate::types::Timestamp;
 
+/// A new list has room for so many replies at most.
+const MOST_RESERVED: usize = 256;
+
 /// The address of a flush. The list keeps the flush, so no other one gets that address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct FlushId(usize);
 
 /// See the head of this file.
 #[derive(Default)]
-pub(super) struct Flushes(Mutex<foldhash::HashMap<FlushId, Listed>>);
+pub(super) struct Flushes {
+    all: Mutex<foldhash::HashMap<FlushId, Listed>>,
+    /// The number of replies of the last flush. A hint.
+    usual: AtomicUsize,
+}
 
 struct Listed {
     _flush: Arc<Commit>,
@@ -52,7 +61,7 @@ impl Wake for Resumer {
 impl Flushes {
     /// Drops all replies. The node was dropped.
     pub(super) fn clear(&self) {
-        let all = std::mem::take(&mut *self.0.lock());
+        let all = std::mem::take(&mut *self.all.lock());
         drop(all);
     }
 }
@@ -80,16 +89,17 @@ impl Server {
     fn follow_flushes(self: &Arc<Self>, link: Arc<SharedLink>, mut draft: Draft, now: Timestamp) {
         while let Some(flush) = draft.next_flush() {
             let id = FlushId(Arc::as_ptr(flush).addr());
-            match self.flushes.0.lock().entry(id) {
+            match self.flushes.all.lock().entry(id) {
                 Entry::Occupied(listed) => return listed.into_mut().drafts.push((link, draft)),
                 Entry::Vacant(vacant) => {
                     let server = Arc::downgrade(self);
                     let waker = Waker::from(Arc::new(Resumer { server, flush: id }));
                     if flush.poll(&Context::from_waker(&waker)).is_pending() {
-                        vacant.insert(Listed {
+                        let listed = vacant.insert(Listed {
                             _flush: Arc::clone(flush),
-                            drafts: vec![(link, draft)],
+                            drafts: Vec::with_capacity(self.flushes.usual.load(Relaxed)),
                         });
+                        listed.drafts.push((link, draft));
                         return;
                     }
                 }
@@ -104,20 +114,34 @@ impl Server {
 
     /// Sends one answer to each link with replies that have waited for that flush.
     fn resume(self: &Arc<Self>, engine: &Engine, flush: FlushId) {
-        let mut all = self.flushes.0.lock();
+        let mut all = self.flushes.all.lock();
         let listed = all.remove(&flush);
         shrink(&mut all);
         drop(all);
         let now = engine.time.precise_now();
-        let mut links: Vec<Arc<SharedLink>> = vec![];
-        for (link, draft) in listed.map_or(vec![], |listed| listed.drafts) {
-            if !links.last().is_some_and(|last| Arc::ptr_eq(last, &link)) {
-                links.push(Arc::clone(&link));
-            }
-            self.follow_flushes(link, draft, now);
+        let mut drafts = listed.map_or(vec![], |listed| listed.drafts);
+        self.flushes
+            .usual
+            .store(drafts.len().min(MOST_RESERVED), Relaxed);
+        let unfinished = drafts.extract_if(.., |(_, draft)| draft.next_flush().is_some());
+        let unfinished: Vec<_> = unfinished.collect();
+        self.limit.replace(drafts.len(), 0);
+        // Frames of several links may have come in turns. Each link still gets one answer.
+        let runs = || drafts.chunk_by(|one, next| Arc::ptr_eq(&one.0, &next.0));
+        for run in runs() {
+            run[0].0.note(|link| {
+                link.drafts -= run.len();
+                for (_, draft) in run {
+                    link.add_reply(&draft.reply, now);
+                }
+            });
         }
-        for link in &links {
-            self.change(engine, link, now, |_| ());
+        for (link, draft) in unfinished {
+            self.follow_flushes(Arc::clone(&link), draft, now);
+            self.change(engine, &link, now, |_| ());
+        }
+        for run in runs() {
+            self.change(engine, &run[0].0, now, |_| ());
         }
     }
 }

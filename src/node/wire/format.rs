@@ -75,7 +75,7 @@ impl LastHolder {
 /// The requests of a frame that was read.
 #[derive(Default)]
 pub(crate) struct Requests {
-    heads: SmallVec<[RequestHead; 1]>,
+    heads: Vec<RequestHead>,
     items: Vec<Item>,
     summaries: Vec<Summary>,
 }
@@ -206,9 +206,12 @@ impl Reader<'_> {
 
     /// Those of the coordinator with that origin. They have `MOST_ITEMS` entries in all at most.
     pub(super) fn requests(&mut self, routing: Routing, origin: u64) -> Option<Requests> {
-        let count = self.count(MOST_ITEMS.min(self.len()))?;
+        let count = usize::from(u16::from_le_bytes(self.take()?));
+        if count > MOST_ITEMS.min(self.len()) {
+            return None;
+        }
         let mut all = Requests::default();
-        all.heads.reserve(count);
+        all.heads.reserve_exact(count);
         let mut holder = LastHolder::before_first(origin);
         for left in (0..count).rev() {
             self.request(routing, &mut holder, &mut all, left)?;
@@ -259,6 +262,7 @@ impl Reader<'_> {
             return None;
         }
         if has_summaries {
+            all.summaries.reserve(count + left);
             for _ in 0..count {
                 holder.read_next(self)?;
                 all.summaries.push(Summary {

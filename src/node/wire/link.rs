@@ -8,7 +8,7 @@
 //!
 //! - frame: fingerprint `u128`, origin in eight bytes, lane, number, flags, \[expected node in
 //!   eight bytes, incarnation, parcels received\], \[label\], \[place\], list of the names of
-//!   cancelled requests, list of requests
+//!   cancelled requests, their number as a `u16`, requests
 //!
 //! An answer is the magic `tnR`, the version as a byte, four bytes of the cluster's fingerprint,
 //! its content, and XXH3 of all that.
@@ -20,8 +20,8 @@
 //!   2 reply; 3 acknowledgement of a wait, reply
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
-use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::format::{LastHolder, Requests, pack, unpack};
@@ -31,6 +31,7 @@ use crate::engine::seam::coordination::Place;
 use crate::node::bytes::{self, Reader, Writer};
 use crate::node::label::label_of;
 use crate::routing::{Routing, ShardError};
+use crate::sync::Mutex;
 
 const FRAME: bytes::Frame = bytes::Frame::of_protocol(*b"tenureCO");
 const ANSWER_MAGIC: [u8; 3] = *b"tnR";
@@ -117,7 +118,7 @@ pub(crate) enum Event {
 pub(crate) struct Answer {
     pub(crate) head: AnswerHead,
     /// Each with the number of its parcel.
-    pub(crate) events: SmallVec<[(u64, Event); 2]>,
+    pub(crate) events: Vec<(u64, Event)>,
 }
 
 pub(in crate::node) enum Message<'m> {
@@ -125,19 +126,68 @@ pub(in crate::node) enum Message<'m> {
     Answer(Answer),
 }
 
-/// A frame that lacks only its requests.
+/// A frame with its requests so far.
 pub(in crate::node) struct FrameWriter {
     out: Writer,
     holder: LastHolder,
+    count: u16,
+    /// Where the count will stand.
+    count_at: usize,
+}
+
+/// A frame that takes further requests until its bytes are read. So requests share a frame while
+/// that waits in the queue of a transport.
+pub(crate) struct OpenFrame {
+    writer: Mutex<Option<FrameWriter>>,
+    bytes: OnceLock<Vec<u8>>,
+}
+
+impl OpenFrame {
+    pub(in crate::node) fn new(writer: FrameWriter) -> Self {
+        Self {
+            writer: Mutex::new(Some(writer)),
+            bytes: OnceLock::new(),
+        }
+    }
+
+    /// Calls `add`, unless the frame was read. No other lock is taken under this one.
+    #[inline]
+    pub(in crate::node) fn extend(&self, add: impl FnOnce(&mut FrameWriter)) {
+        if let Some(writer) = &mut *self.writer.lock() {
+            add(writer);
+        }
+    }
+
+    /// Closes the frame.
+    pub(in crate::node) fn bytes(&self) -> &[u8] {
+        // The lock comes first, so that no thread ever waits for the cell.
+        let mut writer = self.writer.lock();
+        let finish = || writer.take().map_or(vec![], FrameWriter::finish);
+        self.bytes.get_or_init(finish)
+    }
+
+    pub(in crate::node) fn into_bytes(self) -> Vec<u8> {
+        self.bytes();
+        self.bytes.into_inner().unwrap_or_default()
+    }
+}
+
+impl From<Vec<u8>> for OpenFrame {
+    /// A message that is complete.
+    fn from(bytes: Vec<u8>) -> Self {
+        Self {
+            writer: Mutex::new(None),
+            bytes: bytes.into(),
+        }
+    }
 }
 
 impl FrameWriter {
-    /// Exactly `count` requests have to follow, of about that `size` in all.
+    /// Its first requests have about that `size`.
     pub(in crate::node) fn new(
         fingerprint: u128,
         head: &FrameHead<'_>,
         cancelled: &[RequestName],
-        count: usize,
         size: usize,
     ) -> Self {
         let capacity = 96 + head.label.map_or(0, str::len) + size;
@@ -164,17 +214,25 @@ impl FrameWriter {
             out.place(place);
         }
         out.list(cancelled, |out, name| out.request_name(*name));
-        out.number(count as u64);
+        let count_at = out.written();
+        out.put([0; 2]);
         let holder = LastHolder::before_first(head.origin);
-        Self { out, holder }
+        Self {
+            out,
+            holder,
+            count: 0,
+            count_at,
+        }
     }
 
     #[inline]
     pub(in crate::node) fn add(&mut self, request: &Request<'_>) {
+        self.count += 1;
         self.out.request(request, &mut self.holder);
     }
 
-    pub(in crate::node) fn finish(self) -> Vec<u8> {
+    fn finish(mut self) -> Vec<u8> {
+        self.out.overwrite(self.count_at, self.count.to_le_bytes());
         self.out.finish()
     }
 }
@@ -301,7 +359,8 @@ impl<'b> Reader<'b> {
         }
         let first = self.number()?;
         let count = self.count(self.len())?;
-        let mut events = SmallVec::new();
+        // Most events are replies of about so many bytes.
+        let mut events = Vec::with_capacity((2 + self.len() / 12).min(MOST_ITEMS));
         for number in first..first.checked_add(count as u64)? {
             let parcel = &mut Reader::unframed(self.whole_string()?);
             // A parcel has one event at least.

@@ -4,13 +4,13 @@ use std::mem;
 
 use smallvec::SmallVec;
 
-use super::link::{OWN, SHORTEST_TIMEOUT, SentFrame, UNKNOWN};
+use super::link::{Joinable, OWN, SHORTEST_TIMEOUT, SentFrame, Size, UNKNOWN};
 use super::packing::{Form, summarize};
 use super::requests::{Open, Setback, Stage, spread};
 use super::{Address, Calls, Moment};
 use crate::engine::seam::coordination::Place;
 use crate::error::AcquireError;
-use crate::node::wire::link::{FrameHead, FrameWriter, Lane, WINDOW};
+use crate::node::wire::link::{FrameHead, FrameWriter, Lane, OpenFrame, WINDOW};
 use crate::node::wire::{MOST_BYTES, MOST_ITEMS, Op, Request, RequestId, RequestName};
 use crate::sync::Arc;
 use crate::types::{Nanos, Timestamp};
@@ -34,8 +34,8 @@ pub(super) struct Destination {
 #[derive(Default)]
 struct Load {
     requests: SmallVec<[RequestName; 2]>,
-    items: usize,
-    bytes: usize,
+    /// With those that the frame has already.
+    size: Size,
 }
 
 impl Calls {
@@ -66,6 +66,7 @@ impl Calls {
             link.new_work.clear();
             return;
         }
+        self.join_open_frame(lane, moment.now);
         let window = if lane == UNKNOWN {
             UNKNOWN_WINDOW
         } else {
@@ -73,7 +74,9 @@ impl Calls {
         };
         while let Some(room @ 1..) = window.checked_sub(self.links[lane].frames.len()) {
             let is_alone = lane == UNKNOWN && room > 1;
-            let load = self.gather(lane, if is_alone { 1 } else { MOST_ITEMS });
+            let most = if is_alone { 1 } else { MOST_ITEMS };
+            let frame = (self.last_frame + 1, Size::default());
+            let load = self.gather(lane, frame, most);
             if load.requests.is_empty() {
                 break;
             }
@@ -84,9 +87,38 @@ impl Calls {
         }
     }
 
-    /// Takes the next requests that fit into a frame. Renewals and clean-ups come first.
-    fn gather(&mut self, lane: Lane, most: usize) -> Load {
-        let mut load = Load::default();
+    /// Adds requests to the link's last frame, if the transport has not read that yet.
+    #[inline]
+    fn join_open_frame(&mut self, lane: Lane, now: Timestamp) {
+        let link = &mut self.links[lane];
+        let Some(mut joinable) = link.joinable.take() else {
+            return;
+        };
+        // A frame that was taken for lost has given up its requests.
+        let is_last = (link.frames.back()).is_some_and(|own| own.number == joinable.number);
+        let Some(frame) = joinable.frame.upgrade().filter(|_| is_last) else {
+            return;
+        };
+        frame.extend(|writer| {
+            let load = self.gather(lane, (joinable.number, joinable.size), MOST_ITEMS);
+            let timeout = self.write_load(writer, &load, joinable.leader, None, now);
+            joinable.size = load.size;
+            let link = &mut self.links[lane];
+            if let Some(sent) = link.frames.back_mut() {
+                sent.timeout = sent.timeout.min(timeout);
+                sent.requests.extend_from_slice(&load.requests);
+            }
+            link.joinable = Some(joinable);
+        });
+    }
+
+    /// Takes the next requests that fit into the frame with that number and size. Renewals and
+    /// clean-ups come first.
+    fn gather(&mut self, lane: Lane, (frame, size): (u64, Size), most: usize) -> Load {
+        let mut load = Load {
+            size,
+            ..Load::default()
+        };
         let link = &mut self.links[lane];
         while load.requests.len() < most {
             let needs_credit = link.urgent.is_empty();
@@ -105,19 +137,19 @@ impl Calls {
             {
                 let earlier = self.all[open.call].earlier.as_deref();
                 let entries = earlier.map_or(0, |own| own.rollbacks.len() + own.aborts.len());
-                let bytes = load.bytes + open.batch.bytes + REQUEST_SIZE + ENTRY_SIZE * entries;
-                let items = load.items + open.batch.count;
-                let is_full =
-                    !load.requests.is_empty() && (bytes > MOST_BYTES || items > MOST_ITEMS);
+                let bytes =
+                    load.size.bytes + open.batch.bytes + REQUEST_SIZE + ENTRY_SIZE * entries;
+                let items = load.size.items + open.batch.count;
+                let is_full = load.size.items > 0 && (bytes > MOST_BYTES || items > MOST_ITEMS);
                 if is_full || needs_credit && link.used_credits >= link.credits {
                     break;
                 }
                 open.has_credit = needs_credit;
                 link.used_credits += usize::from(needs_credit);
-                open.stage = Stage::Sent(self.last_frame + 1);
+                open.stage = Stage::Sent(frame);
                 load.requests.push(name);
-                load.items = items;
-                load.bytes = bytes;
+                load.size.items = items;
+                load.size.bytes = bytes;
             }
             queue.pop_front();
         }
@@ -176,16 +208,9 @@ impl Calls {
         let now = moment.now;
         let (destination, addressee) = self.destination_of(lane, &load, moment);
         let (mut writer, cancelled) = self.begin_frame(lane, &destination, &load);
-        let mut timeout = Nanos::MAX;
-        for name in &load.requests {
-            self.note_copy(name.slot, now);
-            let open = &mut self.requests[name.slot as usize];
-            open.leader = destination.leader;
-            open.was_passenger = name.slot != addressee;
-            let open = &self.requests[name.slot as usize];
-            timeout = timeout.min(self.timeout_of(open, open.losses, now));
-            self.write_request(&mut writer, *name, open);
-        }
+        let leader = destination.leader;
+        let timeout = self.write_load(&mut writer, &load, leader, Some(addressee), now);
+        let is_joinable = lane != UNKNOWN && !destination.is_in_doubt;
         let frame = SentFrame {
             number: self.last_frame,
             sent: now,
@@ -194,7 +219,37 @@ impl Calls {
             cancelled,
         };
         self.links[lane].pace.last_request = now;
-        self.finish_frame(lane, destination, writer, frame);
+        let open = Arc::new(OpenFrame::new(writer));
+        self.links[lane].joinable = is_joinable.then(|| Joinable {
+            frame: Arc::downgrade(&open),
+            number: frame.number,
+            leader,
+            size: load.size,
+        });
+        self.finish_frame(lane, destination, open, frame);
+    }
+
+    /// Writes a copy of each request. Returns the time after which the first one is overdue.
+    #[inline]
+    fn write_load(
+        &mut self,
+        writer: &mut FrameWriter,
+        load: &Load,
+        leader: Option<u64>,
+        addressee: Option<u32>,
+        now: Timestamp,
+    ) -> Nanos {
+        let mut timeout = Nanos::MAX;
+        for name in &load.requests {
+            self.note_copy(name.slot, now);
+            let open = &mut self.requests[name.slot as usize];
+            open.leader = leader;
+            open.was_passenger = Some(name.slot) != addressee;
+            let open = &self.requests[name.slot as usize];
+            timeout = timeout.min(self.timeout_of(open, open.losses, now));
+            self.write_request(writer, *name, open);
+        }
+        timeout
     }
 
     #[inline]
@@ -282,7 +337,7 @@ impl Calls {
             requests: SmallVec::new(),
             cancelled,
         };
-        self.finish_frame(lane, destination, writer, frame);
+        self.finish_frame(lane, destination, Arc::new(OpenFrame::new(writer)), frame);
     }
 
     /// Returns the frame without its requests, and the cancellations that it has taken.
@@ -296,7 +351,7 @@ impl Calls {
         let link = &mut self.links[lane];
         let is_empty = load.requests.is_empty();
         let is_probe = is_empty && destination.is_in_doubt;
-        let room = MOST_BYTES.saturating_sub(load.bytes) / ENTRY_SIZE;
+        let room = MOST_BYTES.saturating_sub(load.size.bytes) / ENTRY_SIZE;
         let count = if is_probe { 0 } else { room.min(MOST_ITEMS) };
         let cancelled = if link.cancelled.len() > count {
             link.cancelled.split_off(link.cancelled.len() - count)
@@ -316,9 +371,8 @@ impl Calls {
             label: self.identity.label.as_deref(),
             place: has_place.then(|| destination.place.clone()),
         };
-        let size = load.bytes / 2 + 8 * cancelled.len();
-        let count = load.requests.len();
-        let writer = FrameWriter::new(self.identity.fingerprint, &head, &cancelled, count, size);
+        let size = load.size.bytes / 2 + 8 * cancelled.len();
+        let writer = FrameWriter::new(self.identity.fingerprint, &head, &cancelled, size);
         (writer, cancelled)
     }
 
@@ -326,7 +380,7 @@ impl Calls {
         &mut self,
         lane: Lane,
         destination: Destination,
-        writer: FrameWriter,
+        bytes: Arc<OpenFrame>,
         frame: SentFrame,
     ) {
         let link = &mut self.links[lane];
@@ -342,7 +396,7 @@ impl Calls {
         } else {
             Address::Transport(destination.place, destination.leader)
         };
-        self.effects.frames.push((address, writer.finish()));
+        self.effects.frames.push((address, bytes));
         if !frame.requests.is_empty() || !frame.cancelled.is_empty() {
             let overdue = frame.sent.saturating_plus(frame.timeout);
             link.frames.push_back(frame);

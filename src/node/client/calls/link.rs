@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Index, IndexMut};
+use std::sync::Weak;
 
 use slab::Slab;
 use smallvec::SmallVec;
@@ -11,7 +12,7 @@ use crate::engine::ticks::nanos;
 use crate::node::client::NEVER;
 use crate::node::pacing::RoundTrip;
 use crate::node::wire::RequestName;
-use crate::node::wire::link::{Expected, Lane};
+use crate::node::wire::link::{Expected, Lane, OpenFrame};
 use crate::types::{Nanos, Timestamp};
 
 /// The lane of requests whose node is not known, and that of the coordinator's own node.
@@ -47,6 +48,21 @@ pub(super) struct SentFrame {
     pub(super) cancelled: Vec<RequestName>,
 }
 
+/// The last frame of a link, while further requests may join it.
+pub(super) struct Joinable {
+    pub(super) frame: Weak<OpenFrame>,
+    pub(super) number: u64,
+    pub(super) leader: Option<u64>,
+    pub(super) size: Size,
+}
+
+/// The items or summaries of some requests, and no less than their bytes.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Size {
+    pub(super) items: usize,
+    pub(super) bytes: usize,
+}
+
 /// See the head of this file.
 #[derive(Default)]
 pub(super) struct Link {
@@ -59,6 +75,7 @@ pub(super) struct Link {
     pub(super) new_work: VecDeque<RequestName>,
     pub(super) cancelled: Vec<RequestName>,
     pub(super) frames: VecDeque<SentFrame>,
+    pub(super) joinable: Option<Joinable>,
     /// It is in the list of those that may have a frame to send.
     is_ready: bool,
     pub(super) credits: usize,
