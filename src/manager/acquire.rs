@@ -776,7 +776,7 @@ impl<'m> Acquire<'m> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait_timeout(self, timeout: Duration) -> Result<Lease<'m>, AcquireError> {
         // `None` if the sum overflows: then there is no limit.
-        self.grant_or(|this| this.block(Instant::now().checked_add(timeout)))
+        self.grant_or(|this| this.block_timed(Instant::now().checked_add(timeout)))
     }
 
     /// Blocks the thread until the lease is granted, or until `deadline` in real time.
@@ -788,7 +788,7 @@ impl<'m> Acquire<'m> {
     /// Those of [`wait`](Self::wait), and [`AcquireError::TimedOut`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn wait_until(self, deadline: Instant) -> Result<Lease<'m>, AcquireError> {
-        self.grant_or(|this| this.block(Some(deadline)))
+        self.grant_or(|this| this.block_timed(Some(deadline)))
     }
 
     /// Blocks the thread for `timeout` of real time at most, and stays in the queue at
@@ -834,6 +834,7 @@ impl<'m> Acquire<'m> {
         if timeout.is_zero() && matches!(*self.state, State::New) {
             self.waits = WaitPolicy::ForKey;
         }
+        self.lift_max_wait();
         // `None` if the sum overflows: then there is no limit.
         let answer = self.block_until(|| Instant::now().checked_add(timeout));
         self.waits = waits;
@@ -869,6 +870,12 @@ impl<'m> Acquire<'m> {
         let given = name.as_deref().map_or(Given::Pinned, Given::Bytes);
         let _pin = engine.shards().pin_given(self.plain.key, given);
         super::distributed::obstacle(engine, self.plain.key)
+    }
+
+    #[inline(never)]
+    fn block_timed(mut self, deadline: Option<Instant>) -> Answer {
+        self.lift_max_wait();
+        self.block(deadline)
     }
 
     #[inline(never)]

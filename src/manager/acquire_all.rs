@@ -45,7 +45,7 @@ use super::multi_lease::{Backing, DeferredSet, SPARE};
 use super::{Acquire, LockManager, MultiLease, Session};
 use crate::engine::NewWaiter;
 use crate::engine::block_on::block_on;
-use crate::engine::seam::coordination::RemoteGuard;
+use crate::engine::seam::coordination::{Patience, RemoteGuard};
 use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, ValidateError};
 use crate::queue::{PlainRequest, Request, WaitPolicy, Waiter};
@@ -294,6 +294,9 @@ impl<'m> AcquireAll<'m> {
     #[inline(never)]
     fn block_slow(&mut self, timeout: Option<Duration>) -> Result<MultiLease<'m>, AcquireError> {
         let engine = self.engine.clone();
+        if timeout.is_some() && engine.get().coordinator().is_some() {
+            self.begin_coordinated(Patience::Endless);
+        }
         // `None` if the sum overflows: then there is no limit.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let answer = block_on(self, deadline, Some(engine.get()));

@@ -12,7 +12,7 @@ use super::remote::{Wait, blocking};
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{
-    Asking, Conditions, Coordination, Detail, LeaseRequest, Place, RemoteGuard, Target,
+    Asking, Conditions, Coordination, Detail, LeaseRequest, Patience, Place, RemoteGuard, Target,
     check_length,
 };
 use crate::error::{AcquireError, SessionError, TransactionError};
@@ -131,8 +131,7 @@ pub(super) fn lease_request(plain: &PlainRequest, mode: Mode) -> LeaseRequest {
             ..Conditions::default()
         },
         session: None,
-        may_wait: false,
-        is_persistent: false,
+        patience: Patience::None,
     }
 }
 

@@ -151,7 +151,8 @@ impl<'a, 'm> Upgrade<'a, 'm> {
     /// Those of [`Lease::upgrade`], and [`AcquireError::TimedOut`].
     /// [`LockManager::holders`](crate::LockManager::holders) then returns the leases that still
     /// share the key.
-    pub fn wait_timeout(self, timeout: Duration) -> Result<(), AcquireError> {
+    pub fn wait_timeout(mut self, timeout: Duration) -> Result<(), AcquireError> {
+        self.upgrading.lift_max_wait(self.lease);
         self.block(Instant::now().checked_add(timeout))
     }
 

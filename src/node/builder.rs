@@ -436,7 +436,11 @@ impl NodeBuilder {
     /// locks, on the node's clock. Default: a minute. `Duration::MAX` sets no limit.
     ///
     /// That includes round trips, and the time for which a shard has no leader.
-    /// The request then fails with [`TimedOut`](crate::AcquireError::TimedOut).
+    /// The request then fails with [`TimedOut`](crate::AcquireError::TimedOut). If its owner asks
+    /// for that key again within two seconds, it keeps its turn.
+    ///
+    /// The limit does not apply to a campaign, nor to a call with a timeout of its own, such as
+    /// [`wait_timeout`](crate::Acquire::wait_timeout).
     pub fn max_wait(mut self, limit: Duration) -> Self {
         self.max_wait = limit;
         self

@@ -17,6 +17,7 @@
 //! | `watches.rs` | the report of a loss |
 //! | `leases.rs`, `sessions.rs` | the guards of leases; sessions |
 //! | `keys.rs` | calls by key and by token |
+//! | `divided.rs` | the end of a range whose first shard does not answer |
 //! | `delivery.rs` | a request for each node, retried until it is answered |
 //! | `heartbeats.rs` | a renewal whose answer may come after its caller has left |
 //! | `peers.rs` | flow control: which copies may go to a slow or silent node |
@@ -67,6 +68,7 @@ mod chores;
 mod deadlines;
 mod deadlock;
 mod delivery;
+mod divided;
 mod doubts;
 mod groups;
 mod heartbeats;
@@ -104,7 +106,7 @@ pub(crate) use self::stamps::Stamps;
 use self::tasks::Tasks;
 use self::timers::Timers;
 use crate::clock::limits::Drift;
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::{Patience, Place};
 use crate::engine::ticks::nanos;
 use crate::node::telemetry::Telemetry;
 use crate::node::wire::link::OpenFrame;
@@ -158,6 +160,7 @@ pub(crate) struct Coordinator {
     delivery: Mutex<Delivery>,
     leases: Mutex<Leases>,
     doubts: Mutex<Doubts>,
+    left_turns: Mutex<turns::LeftTurns>,
     groups: Mutex<Groups>,
     schedule: Schedule,
     telemetry: Telemetry,
@@ -193,6 +196,7 @@ impl Coordinator {
             is_closed: AtomicBool::new(false),
             leases: Mutex::default(),
             doubts: Mutex::default(),
+            left_turns: Mutex::default(),
             groups: Mutex::default(),
             schedule: Schedule::default(),
             telemetry,
@@ -217,6 +221,15 @@ impl Coordinator {
         let now = self.now().max(alarm);
         self.fire_calls(alarm, now);
         self.fire_timers(alarm, now);
+    }
+
+    /// Until when a request may wait that begins now. `None` if it may not.
+    fn end_of_wait(&self, patience: Patience, now: Timestamp) -> Option<Timestamp> {
+        match patience {
+            Patience::None => None,
+            Patience::Default => Some(now.saturating_add(self.max_wait)),
+            Patience::Endless => Some(NEVER),
+        }
     }
 
     /// How long a caller waits for an answer.

@@ -10,7 +10,7 @@ use super::request::{LockRequest, Target};
 use super::savepoint::Permits;
 use super::{Savepoint, Transaction};
 use crate::engine::block_on::block_on;
-use crate::engine::seam::coordination;
+use crate::engine::seam::coordination::{self, Patience};
 use crate::error::AcquireError;
 use crate::manager::coordinated::{self, as_timeout};
 use crate::manager::engine_ref::EngineRef;
@@ -128,12 +128,12 @@ impl<'m> Transaction<'m> {
     }
 
     /// Waits for the keys, unless it `tries`: then it waits only for other nodes, in that way.
-    async fn lock_each(&mut self, locks: Locks, tries: Option<Wait>) -> Answer {
+    async fn lock_each(&mut self, locks: Locks, tries: Option<Wait>, patience: Patience) -> Answer {
         let mut wanted = match locks {
             Locks::Local(wanted) => wanted,
             Locks::Coordinated(targets) => {
                 let holder = self.state.coordinated().ok_or(AcquireError::Closed)?;
-                let locking = holder.lock(targets?, tries.is_none());
+                let locking = holder.lock(targets?, patience);
                 return match tries {
                     Some(wait) => coordinated::answer(self.engine.get(), wait, locking).await,
                     None => locking.await,
@@ -212,7 +212,7 @@ impl LockAll<'_, '_> {
     ///
     /// See [`Transaction::lock_all`].
     pub fn wait(self) -> Result<Vec<FencingToken>, AcquireError> {
-        self.wait_timeout(Duration::MAX)
+        self.block(None)
     }
 
     /// Blocks the thread until all keys are locked, for `timeout` of real time at most. With a
@@ -221,12 +221,22 @@ impl LockAll<'_, '_> {
     /// # Errors
     ///
     /// See [`Transaction::lock_all`], and [`AcquireError::TimedOut`].
-    pub fn wait_timeout(self, timeout: Duration) -> Result<Vec<FencingToken>, AcquireError> {
+    pub fn wait_timeout(mut self, timeout: Duration) -> Result<Vec<FencingToken>, AcquireError> {
         if timeout.is_zero() {
             return self.try_now().map_err(as_timeout);
         }
+        self.begin(Patience::Endless);
+        self.block(Instant::now().checked_add(timeout))
+    }
+
+    fn begin(&mut self, patience: Patience) {
+        if let Some((transaction, wanted)) = self.new.take() {
+            self.waiting = Some(Box::pin(transaction.lock_each(wanted, None, patience)));
+        }
+    }
+
+    fn block(self, deadline: Option<Instant>) -> Answer {
         let engine = self.engine.clone();
-        let deadline = Instant::now().checked_add(timeout);
         block_on(self, deadline, Some(engine.get())).unwrap_or(Err(AcquireError::TimedOut))
     }
 
@@ -254,7 +264,9 @@ impl LockAll<'_, '_> {
 
     async fn try_with(self, wait: Wait) -> Answer {
         let (transaction, wanted) = self.new.ok_or(AcquireError::TimedOut)?;
-        transaction.lock_each(wanted, Some(wait)).await
+        transaction
+            .lock_each(wanted, Some(wait), Patience::None)
+            .await
     }
 }
 
@@ -263,9 +275,7 @@ impl Future for LockAll<'_, '_> {
 
     /// Polls the request. Does not panic: after it has resolved, it stays pending.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Some((transaction, wanted)) = self.new.take() {
-            self.waiting = Some(Box::pin(transaction.lock_each(wanted, None)));
-        }
+        self.begin(Patience::Default);
         let Some(waiting) = &mut self.waiting else {
             return Poll::Pending;
         };

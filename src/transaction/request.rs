@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use super::list::Lock;
 use super::state::State;
 use crate::engine::block_on::block_on;
+use crate::engine::seam::coordination::Patience;
 use crate::engine::{Engine, SpaceCore, SpaceRequest};
 use crate::error::AcquireError;
 use crate::manager::coordinated::{Pending, as_timeout};
@@ -340,7 +341,7 @@ impl<'t> LockRequest<'t> {
             return answer;
         }
         if self.state.coordinated().is_some() {
-            return self.coordinate(false).block(self.engine);
+            return self.coordinate(Patience::None).block(self.engine);
         }
         self.try_here()
     }
@@ -351,7 +352,7 @@ impl<'t> LockRequest<'t> {
         self.give_up();
         if self.state.coordinated().is_some() {
             return self
-                .coordinate(false)
+                .coordinate(Patience::None)
                 .answer(self.engine, Wait::Yield)
                 .await;
         }
@@ -391,6 +392,9 @@ impl<'t> LockRequest<'t> {
         }
         if timeout == Some(Duration::ZERO) && self.is_new() {
             return self.answer_now_slow().map_err(as_timeout);
+        }
+        if timeout.is_some() && self.state.coordinated().is_some() && self.is_new() {
+            *self.stage = Stage::Coordinated(self.coordinate(Patience::Endless));
         }
         // `None` if the sum overflows: then there is no limit.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));

@@ -12,6 +12,7 @@ mod leases;
 mod likeness;
 mod limits;
 mod losses;
+mod max_wait;
 mod messages;
 mod moves;
 mod order;

@@ -124,7 +124,7 @@ pub(crate) trait RemoteGuard: Send + Sync {
     fn signal(&self) -> Arc<Signal>;
 
     /// Gives its one lease a stronger mode.
-    fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, may_wait: bool) -> Asking<Acquired>;
+    fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, patience: Patience) -> Asking<Acquired>;
 }
 
 /// A transaction whose locks are on any node. A method without a comment is that of
@@ -140,7 +140,7 @@ pub(crate) trait RemoteTransaction: Debug + Send + Sync {
     /// Sets its age.
     fn set_age(&self, age: u64);
     fn auto_renew(&self, max_hold: Duration);
-    fn lock(&self, wanted: Vec<(Target, Mode)>, may_wait: bool) -> Asking<Vec<FencingToken>>;
+    fn lock(&self, wanted: Vec<(Target, Mode)>, patience: Patience) -> Asking<Vec<FencingToken>>;
     fn unlock(&self, key: Key) -> Calling<'_, bool>;
     /// The step of its next request, for a savepoint.
     fn next_step(&self) -> u64;
@@ -300,9 +300,17 @@ pub(crate) struct LeaseRequest {
     pub(crate) mode: Mode,
     pub(crate) conditions: Conditions,
     pub(crate) session: Option<Arc<SessionCore>>,
-    pub(crate) may_wait: bool,
-    /// It waits beyond `max_wait`, as a campaign does.
-    pub(crate) is_persistent: bool,
+    pub(crate) patience: Patience,
+}
+
+/// For how long a request waits for locks that are held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Patience {
+    None,
+    /// For the node's `max_wait`.
+    Default,
+    /// Until it is dropped. Its caller has a timeout of its own, or is a campaign.
+    Endless,
 }
 
 /// The answer of all shards of a holder.

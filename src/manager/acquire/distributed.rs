@@ -3,7 +3,7 @@
 use std::task::{Context, Poll, ready};
 
 use super::{Acquire, Answer, Extras, State};
-use crate::engine::seam::coordination::{Asking, KeyOp};
+use crate::engine::seam::coordination::{Asking, KeyOp, Patience};
 use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::{Named, ask};
 use crate::manager::coordinated;
@@ -17,6 +17,13 @@ impl Acquire<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_coordinated(&self) -> bool {
         self.engine.get().coordinator().is_some() && !self.is_local
+    }
+
+    /// Lets the timeout of the caller count in place of the node's `max_wait`.
+    pub(super) fn lift_max_wait(&mut self) {
+        if self.is_coordinated() {
+            self.waits = WaitPolicy::Always;
+        }
     }
 
     /// The bytes of its key, if the node needs them for routing.
@@ -60,10 +67,13 @@ impl Acquire<'_> {
         request.conditions.lock_delay = options.lock_delay;
         request.conditions.min_hold = options.min_hold;
         request.conditions.max_hold = options.max_hold;
-        request.is_persistent = matches!(self.waits, WaitPolicy::Always);
         request.session.clone_from(&self.session);
         request.conditions.is_reentrant = self.reentrant;
-        request.may_wait = may_wait;
+        request.patience = match self.waits {
+            _ if !may_wait => Patience::None,
+            WaitPolicy::Always => Patience::Endless,
+            _ => Patience::Default,
+        };
         let coordinator = engine.coordinator().ok_or(AcquireError::Closed)?;
         coordinated::acquire(engine, coordinator, self.plain.key, name, request)
     }

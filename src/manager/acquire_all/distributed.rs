@@ -4,7 +4,7 @@ use std::task::{Context, Poll, ready};
 
 use super::{AcquireAll, CoordinatedGrant, State};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{KeyOp, Target, check_count};
+use crate::engine::seam::coordination::{KeyOp, Patience, Target, check_count};
 use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::results;
 use crate::manager::coordinated::{self, Pending};
@@ -17,10 +17,10 @@ use crate::types::{FencingToken, Key, Mode, Token};
 
 impl<'m> AcquireAll<'m> {
     #[cold]
-    fn coordinate(&self, may_wait: bool) -> Pending<CoordinatedGrant> {
+    fn coordinate(&self, patience: Patience) -> Pending<CoordinatedGrant> {
         let mut request =
             coordinated::lease_request(&self.plain(Key::from_raw(0)), Mode::Exclusive);
-        request.may_wait = may_wait;
+        request.patience = patience;
         let targets = self.targets();
         let asking = match self.engine.get().coordinator() {
             Some(coordinator) => targets.map(|targets| coordinator.acquire_all(targets, request)),
@@ -68,8 +68,16 @@ impl<'m> AcquireAll<'m> {
 
     #[cold]
     pub(super) fn try_coordinated(&self) -> Result<MultiLease<'m>, AcquireError> {
-        let granted = self.coordinate(false).block(self.engine.get())?;
+        let granted = self.coordinate(Patience::None).block(self.engine.get())?;
         Ok(self.coordinated_guard(granted))
+    }
+
+    /// Makes the request for the coordinator, unless it is under way.
+    #[cold]
+    pub(super) fn begin_coordinated(&mut self, patience: Patience) {
+        if let State::NeedsSession = self.state {
+            self.state = State::Coordinated(self.coordinate(patience));
+        }
     }
 
     fn coordinated_guard(&self, granted: CoordinatedGrant) -> MultiLease<'m> {
@@ -90,9 +98,7 @@ impl<'m> AcquireAll<'m> {
         &mut self,
         context: &Context<'_>,
     ) -> Poll<Result<MultiLease<'m>, AcquireError>> {
-        if let State::NeedsSession = self.state {
-            self.state = State::Coordinated(self.coordinate(true));
-        }
+        self.begin_coordinated(Patience::Default);
         let State::Coordinated(pending) = &mut self.state else {
             return Poll::Pending;
         };

@@ -4,6 +4,7 @@ use std::task::{Context, Poll};
 
 use super::Upgrading;
 use crate::engine::Engine;
+use crate::engine::seam::coordination::Patience;
 use crate::error::{AcquireError, Remedy};
 use crate::manager::Lease;
 use crate::manager::acquire::State;
@@ -14,11 +15,11 @@ use crate::types::Key;
 impl Upgrading {
     /// Makes the request for the coordinator.
     #[cold]
-    fn coordinate(&self, lease: &Lease<'_>, may_wait: bool) -> Pending<Acquired> {
+    fn coordinate(&self, lease: &Lease<'_>, patience: Patience) -> Pending<Acquired> {
         let token = lease.token();
         let asking = coordinated::check(lease.engine_ref().get(), self.ttl, self.mode)
             .and(lease.coordinated().ok_or(AcquireError::Closed))
-            .map(|guard| guard.upgrade(self.mode, self.ttl, may_wait));
+            .map(|guard| guard.upgrade(self.mode, self.ttl, patience));
         Pending::new(async move {
             asking?.await.map_err(|error| match error {
                 AcquireError::Aborted { .. } | AcquireError::Lapsed { .. } => {
@@ -29,12 +30,19 @@ impl Upgrading {
         })
     }
 
+    /// Lets the timeout of the caller count in place of the node's `max_wait`.
+    pub(super) fn lift_max_wait(&mut self, lease: &Lease<'_>) {
+        if lease.is_coordinated() && self.coordinated.is_none() {
+            self.coordinated = Some(self.coordinate(lease, Patience::Endless));
+        }
+    }
+
     /// Asks the coordinator once, for a wait that has no time.
     #[cold]
     pub(super) fn try_coordinated(&mut self, lease: &mut Lease<'_>) -> Result<(), AcquireError> {
         self.coordinated = None;
         let upgraded = self
-            .coordinate(lease, false)
+            .coordinate(lease, Patience::None)
             .block(lease.engine_ref().get());
         lease.become_upgraded(&upgraded.map_err(coordinated::as_timeout)?);
         Ok(())
@@ -50,7 +58,7 @@ impl Upgrading {
         let pending = self
             .coordinated
             .take()
-            .unwrap_or_else(|| self.coordinate(lease, true));
+            .unwrap_or_else(|| self.coordinate(lease, Patience::Default));
         let upgraded = std::task::ready!(self.coordinated.insert(pending).poll(context));
         self.state = State::Done;
         Poll::Ready(upgraded.map(|acquired| lease.become_upgraded(&acquired)))

@@ -361,7 +361,7 @@ impl Coordinator {
             timeout: self.persistence(ttl),
             cleans_up_since: Some(start),
         };
-        self.begin_call(order, move |this, items, outcomes| {
+        self.begin_end(order, move |this, items, outcomes| {
             let ended = worst(&items, &outcomes)
                 .map_err(|error| this.explain_end(error, &items[0], start, is_release));
             if ended == Err(TransactionError::Unanswered) && frees {

@@ -26,7 +26,7 @@ use super::locking::{Targets, Tokens};
 use super::upkeep::Watch;
 use super::{Coordinator, NEVER};
 use crate::clock::limits::Drift;
-use crate::engine::seam::coordination::{Ending, FIRST_GUARD, LeaseRequest, Target};
+use crate::engine::seam::coordination::{Ending, FIRST_GUARD, LeaseRequest, Patience, Target};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
@@ -97,12 +97,6 @@ impl Coordinator {
         request: &LeaseRequest,
         kind: HolderKind,
     ) -> Result<(Arc<Holder>, Tokens), AcquireError> {
-        let longest_wait = if request.is_persistent {
-            Duration::MAX
-        } else {
-            self.max_wait
-        };
-        let longest_wait = request.may_wait.then_some(longest_wait);
         for _ in 0..ATTEMPTS {
             let session = request.session.as_ref().map(|core| self.open_session(core));
             let options = AskOptions::of(request.conditions, session);
@@ -119,7 +113,7 @@ impl Coordinator {
             for target in targets {
                 wanted.push((target.clone(), request.mode));
             }
-            let mut tokens = (holder.lock(&mut wanted, longest_wait, options.as_ref())).await;
+            let mut tokens = (holder.lock(&mut wanted, request.patience, options.as_ref())).await;
             if tokens.is_ok() && session.is_some() {
                 let kept = Box::pin(holder.catch_up_with_session()).await;
                 tokens = kept.map_err(Into::into).and(tokens);
@@ -446,7 +440,7 @@ impl Holder {
         self: Arc<Self>,
         mode: Mode,
         ttl: Duration,
-        may_wait: bool,
+        patience: Patience,
     ) -> Result<Acquired, AcquireError> {
         let coordinator = &self.coordinator;
         let (order, item) = self.begin_change()?;
@@ -457,13 +451,9 @@ impl Holder {
         let op = Op::Lease(LeaseOp::Upgrade {
             order,
             ttl: nanos(ttl),
-            waits: may_wait,
+            waits: patience != Patience::None,
         });
-        let end = if may_wait {
-            coordinator.now().saturating_add(coordinator.max_wait)
-        } else {
-            NEVER
-        };
+        let end = (coordinator.end_of_wait(patience, coordinator.now())).unwrap_or(NEVER);
         let mut call = coordinator.call(op.clone(), None, &items, coordinator.call_timeout());
         let mut watch = Watch::new(&self, false, NEVER);
         let outcomes = poll_fn(|context| match call.poll_until(end, context) {

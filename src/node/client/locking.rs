@@ -13,7 +13,6 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::slice;
 use std::task::Poll;
-use std::time::Duration;
 
 use scopeguard::{ScopeGuard, guard};
 use smallvec::SmallVec;
@@ -22,8 +21,9 @@ use super::NEVER;
 use super::calls::Outcome;
 use super::delivery::Call;
 use super::holder::{Holder, State};
+use super::turns::{LEFT_TURN_MEMORY, LeftTurn};
 use super::upkeep::Watch;
-use crate::engine::seam::coordination::{Bounds, Detail, Place, Target, check_count};
+use crate::engine::seam::coordination::{Bounds, Detail, Patience, Place, Target, check_count};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
@@ -108,12 +108,12 @@ impl Holder {
     pub(super) async fn lock(
         self: &Arc<Self>,
         wanted: &mut Targets,
-        longest_wait: Option<Duration>,
+        patience: Patience,
         options: Option<&Arc<AskOptions>>,
     ) -> Result<Tokens, AcquireError> {
         self.check()?;
         let keys: SmallVec<[Key; 1]> = wanted.iter().map(|(target, _)| target.key).collect();
-        let given_up = keys.first().filter(|_| longest_wait.is_some());
+        let given_up = keys.first().filter(|_| patience != Patience::None);
         let first = self.begin_request(wanted, given_up)?;
         let unfinished = guard((), |()| self.give_up_request(first));
         let start = self.coordinator.now();
@@ -125,7 +125,7 @@ impl Holder {
             range: is_range.then_some(first),
             placeholders: None,
             start: Some(start),
-            end: longest_wait.map(|time| start.saturating_add(time)),
+            end: self.coordinator.end_of_wait(patience, start),
         };
         {
             // The wait for a first key has nothing to renew.
@@ -213,6 +213,26 @@ impl Holder {
         self.take_back(first);
     }
 
+    /// Keeps the turn of a lease for its owner's next request, if `max_wait` has ended its wait.
+    #[cold]
+    fn leave_turn(&self, item: &Item, error: &AcquireError) {
+        let joined = self.state.lock().requests().waited.last_joined;
+        if let (AcquireError::TimedOut, Some(joined), false) =
+            (error, joined, self.is_transaction())
+        {
+            let turn = LeftTurn {
+                key: item.target.key,
+                owner: self.owner,
+                joined,
+                holder: item.id.number(),
+            };
+            let coordinator = &self.coordinator;
+            coordinator.left_turns.lock().0.insert(turn);
+            let end = coordinator.now().saturating_add(LEFT_TURN_MEMORY);
+            coordinator.set_timer(end, move |own| _ = own.left_turns.lock().0.remove(&turn));
+        }
+    }
+
     /// The call that has to follow a request, if a lock may have little time left. An earlier lock
     /// is only checked: another caller may have renewed it by its token.
     fn refresh(&self, start: Timestamp, first: u64, keys: usize) -> Option<Op> {
@@ -269,9 +289,16 @@ impl<'h> Locking<'h> {
         'h: 'c,
     {
         let holder = self.holder;
+        let left = (waits && !holder.is_transaction()).then(|| {
+            (holder.coordinator.left_turns.lock()).take(items[0].target.key, holder.owner)
+        });
         let mut state = holder.state.lock();
         let has_turn = waits || self.placeholders.is_some();
-        let turn = has_turn.then(|| holder.turn_for(&mut state, &items[0]));
+        let mut turn = has_turn.then(|| holder.turn_for(&mut state, &items[0]));
+        if let (Some(turn), Some(left)) = (&mut turn, left.flatten()) {
+            turn.joined = Some(left.joined);
+            turn.inherits = Some(left.holder);
+        }
         let has_place = self.placeholders.is_some() || turn.is_some_and(|own| own.joined.is_some());
         let op = Op::Lock(Ask {
             waits,
@@ -414,7 +441,8 @@ impl<'h> Locking<'h> {
         let outcomes = match prompt.await {
             Some(outcomes) => outcomes,
             None => {
-                Box::pin(holder.wait(&mut call, item, self.placeholders.as_deref(), end)).await?
+                let wait = holder.wait(&mut call, item, self.placeholders.as_deref(), end);
+                (Box::pin(wait).await).inspect_err(|error| holder.leave_turn(item, error))?
             }
         };
         match &outcomes[0].result {

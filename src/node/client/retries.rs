@@ -22,7 +22,7 @@ use scopeguard::guard;
 
 use super::holder::Holder;
 use super::turns::{Parked, Parking, Wanted};
-use crate::engine::seam::coordination::{Asking, Detail};
+use crate::engine::seam::coordination::{Asking, Detail, Patience};
 use crate::error::AcquireError;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
@@ -31,8 +31,9 @@ use crate::types::FencingToken;
 /// The longest time between two waits of a loop.
 const GRACE: Duration = Duration::from_millis(5);
 
-fn is_same(one: &Wanted, other: &Wanted) -> bool {
-    one.len() == other.len()
+fn is_same((one, patience): &(Wanted, Patience), (other, its): &(Wanted, Patience)) -> bool {
+    patience == its
+        && one.len() == other.len()
         && one
             .iter()
             .zip(other)
@@ -54,7 +55,7 @@ fn is_same(one: &Wanted, other: &Wanted) -> bool {
 struct Retry<'h> {
     holder: &'h Holder,
     parking: &'h Arc<Parking>,
-    wanted: &'h Wanted,
+    wanted: &'h (Wanted, Patience),
     request: Option<Asking<Vec<FencingToken>>>,
 }
 
@@ -84,26 +85,25 @@ impl Drop for Retry<'_> {
 impl Holder {
     /// A request of the holder's guard.
     #[inline]
-    pub(super) fn request(&self, wanted: Wanted, may_wait: bool) -> Asking<Vec<FencingToken>> {
+    pub(super) fn request(&self, wanted: Wanted, patience: Patience) -> Asking<Vec<FencingToken>> {
         match self.parking() {
-            Some(parking) if may_wait => {
-                return Box::pin(self.share().request_slow(parking, wanted));
+            Some(parking) if patience != Patience::None => {
+                return Box::pin(self.share().request_slow(parking, (wanted, patience)));
             }
             Some(parking) => parking.give_up(None),
             None => {}
         }
-        self.new_request(wanted, may_wait)
+        self.new_request(wanted, patience)
     }
 
     fn parking(&self) -> Option<Arc<Parking>> {
         self.state.lock().requests.as_ref()?.parking.clone()
     }
 
-    fn new_request(&self, wanted: Wanted, may_wait: bool) -> Asking<Vec<FencingToken>> {
+    fn new_request(&self, wanted: Wanted, patience: Patience) -> Asking<Vec<FencingToken>> {
         let holder = self.share();
-        let longest_wait = may_wait.then_some(self.coordinator.max_wait);
         Box::pin(async move {
-            let tokens = holder.lock(&mut wanted.into(), longest_wait, None).await?;
+            let tokens = holder.lock(&mut wanted.into(), patience, None).await?;
             Ok(tokens.into_vec())
         })
     }
@@ -111,7 +111,7 @@ impl Holder {
     async fn request_slow(
         self: Arc<Self>,
         parking: Arc<Parking>,
-        wanted: Wanted,
+        wanted: (Wanted, Patience),
     ) -> Result<Vec<FencingToken>, AcquireError> {
         let parked = (parking.request.lock()).take_if(|own| is_same(&own.wanted, &wanted));
         if let Some(parked) = parked {
@@ -121,13 +121,13 @@ impl Holder {
                 answer => return answer,
             }
         }
-        let request = self.unparked().new_request(wanted.clone(), true);
+        let request = self.unparked().new_request(wanted.0.clone(), wanted.1);
         if self
             .state
             .lock()
             .requests()
             .waited
-            .has_given_up_among(&wanted)
+            .has_given_up_among(&wanted.0)
         {
             self.await_or_park(&parking, request, &wanted).await
         } else {
@@ -139,7 +139,7 @@ impl Holder {
         &'h self,
         parking: &'h Arc<Parking>,
         request: Asking<Vec<FencingToken>>,
-        wanted: &'h Wanted,
+        wanted: &'h (Wanted, Patience),
     ) -> Retry<'h> {
         Retry {
             holder: self,
@@ -149,7 +149,12 @@ impl Holder {
         }
     }
 
-    fn park(&self, parking: &Arc<Parking>, request: Asking<Vec<FencingToken>>, wanted: Wanted) {
+    fn park(
+        &self,
+        parking: &Arc<Parking>,
+        request: Asking<Vec<FencingToken>>,
+        wanted: (Wanted, Patience),
+    ) {
         let number = self.coordinator.next_number();
         let end = self.coordinator.now().saturating_add(GRACE);
         let before = parking.request.lock().replace(Box::new(Parked {

@@ -8,7 +8,7 @@ use super::holder::{Holder, Kind};
 use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{
     Asking, Boxed, Calling, Confirmation, Confirmed, Coordination, Ending, KeyCall, KeyOp,
-    KeyResult, Known, LeaseRequest, RemoteGuard, RemoteTransaction, SessionOp, Target,
+    KeyResult, Known, LeaseRequest, Patience, RemoteGuard, RemoteTransaction, SessionOp, Target,
 };
 use crate::error::TransactionError;
 use crate::node::stored_record::HolderKind;
@@ -159,8 +159,8 @@ impl RemoteGuard for Holder {
         Holder::signal(&self.share())
     }
 
-    fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, may_wait: bool) -> Asking<Acquired> {
-        Box::pin(Holder::upgrade(self, mode, ttl, may_wait))
+    fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, patience: Patience) -> Asking<Acquired> {
+        Box::pin(Holder::upgrade(self, mode, ttl, patience))
     }
 }
 
@@ -201,8 +201,8 @@ impl RemoteTransaction for Holder {
         Holder::auto_renew(self, max_hold);
     }
 
-    fn lock(&self, wanted: Vec<(Target, Mode)>, may_wait: bool) -> Asking<Vec<FencingToken>> {
-        self.request(wanted, may_wait)
+    fn lock(&self, wanted: Vec<(Target, Mode)>, patience: Patience) -> Asking<Vec<FencingToken>> {
+        self.request(wanted, patience)
     }
 
     fn unlock(&self, key: Key) -> Calling<'_, bool> {

@@ -3,15 +3,20 @@
 //! The node of the key acknowledges a wait with the time at which it has *joined*. Each later
 //! request for that lock has this time, so the holder keeps its turn after a timeout, and on the
 //! shard's next node (`server/waits.rs`).
+//!
+//! Each request for a lease is a holder of its own. If `max_wait` ends its wait, it leaves its turn
+//! to the next request of its owner for that key.
 
+use std::collections::BTreeSet;
 use std::task::Waker;
+use std::time::Duration;
 
-use crate::engine::seam::coordination::{Asking, Bounds, Target};
+use crate::engine::seam::coordination::{Asking, Bounds, Patience, Target};
 use crate::node::wire::Item;
 use crate::node::wire::waits::{Stamp, Turn};
 use crate::queue::Standing;
 use crate::sync::{Arc, Mutex};
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{FencingToken, Key, Mode, OwnerId};
 
 pub(super) type Wanted = Vec<(Target, Mode)>;
 
@@ -40,6 +45,7 @@ pub(super) struct Waited {
     pub(super) given_up: Option<Key>,
     /// It has ever been in a queue.
     pub(super) has_queued: bool,
+    pub(super) last_joined: Option<Stamp>,
 }
 
 #[derive(Clone, Copy)]
@@ -67,6 +73,7 @@ impl Waited {
         Turn {
             since,
             joined,
+            inherits: None,
             pause: 0,
             standing,
         }
@@ -80,6 +87,7 @@ impl Waited {
 
     pub(super) fn note_joined(&mut self, joined: Stamp) {
         self.has_queued = true;
+        self.last_joined = Some(joined);
         if let Some(turn) = &mut self.turn {
             turn.joined.get_or_insert(joined);
         }
@@ -92,6 +100,37 @@ impl Waited {
     }
 }
 
+/// For so long, the next request takes over a [`LeftTurn`].
+pub(super) const LEFT_TURN_MEMORY: Duration = Duration::from_secs(2);
+
+/// The turn of a lease whose wait has ended at `max_wait`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LeftTurn {
+    pub(super) key: Key,
+    pub(super) owner: OwnerId,
+    pub(super) joined: Stamp,
+    /// The number of the id under which its node knows it.
+    pub(super) holder: u64,
+}
+
+#[derive(Default)]
+pub(super) struct LeftTurns(pub(super) BTreeSet<LeftTurn>);
+
+impl LeftTurns {
+    /// Takes out the oldest one of that owner for the key.
+    #[inline]
+    pub(super) fn take(&mut self, key: Key, owner: OwnerId) -> Option<LeftTurn> {
+        let first = LeftTurn {
+            key,
+            owner,
+            joined: Stamp(0),
+            holder: 0,
+        };
+        let found = *self.0.range(first..).next()?;
+        (found.key == key && found.owner == owner && self.0.remove(&found)).then_some(found)
+    }
+}
+
 /// The place of a request between two waits of a loop (`retries.rs`).
 #[derive(Default)]
 pub(super) struct Parking {
@@ -100,7 +139,7 @@ pub(super) struct Parking {
 
 pub(super) struct Parked {
     pub(super) request: Asking<Vec<FencingToken>>,
-    pub(super) wanted: Wanted,
+    pub(super) wanted: (Wanted, Patience),
     /// Tells it from an earlier stay, whose timer may still go off.
     pub(super) number: u64,
 }

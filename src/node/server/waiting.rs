@@ -110,6 +110,7 @@ impl Serving<'_> {
         };
         if let Some(turn) = &ask.turn {
             let mut waits = self.server.waits.lock();
+            waits.pass_on(item.id, turn);
             let has_moved = turn.joined.is_some() && waits.number_of(item.id, turn.since).is_none();
             queueing.position = waits.position(item.id, turn, self.arrived);
             queueing.standing = Some(turn.standing);

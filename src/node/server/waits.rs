@@ -6,7 +6,7 @@
 //!
 //! | if | the number |
 //! |---|---|
-//! | its turn has waited here before | that it had |
+//! | its turn has waited here before, also under an earlier id | that it had |
 //! | it has joined on the shard's last node | made of that time, below those of all newcomers |
 //! | neither | that comes next |
 //!
@@ -80,6 +80,16 @@ impl Waits {
         })?;
         self.keep_turn(id, turn.since, number, now);
         Some(number)
+    }
+
+    /// Gives a holder the turn that it inherits, if that has left the queue.
+    pub(super) fn pass_on(&mut self, id: HolderId, turn: &Turn) {
+        let earlier = (turn.inherits).map(|number| HolderId::new(id.owner(), number));
+        if let Some(earlier) = earlier.filter(|earlier| !self.present.contains_key(earlier))
+            && let Some(known) = self.turns.remove(&earlier)
+        {
+            self.keep_turn(id, turn.since, known.number, known.used);
+        }
     }
 
     pub(super) fn keep_turn(&mut self, id: HolderId, since: u64, number: u64, used: Timestamp) {

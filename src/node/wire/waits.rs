@@ -34,6 +34,8 @@ pub(crate) struct Turn {
     pub(crate) since: u64,
     /// When it first joined a queue, if that was acknowledged.
     pub(crate) joined: Option<Stamp>,
+    /// The number of the holder that has joined then, if that was an earlier one of its owner.
+    pub(crate) inherits: Option<u64>,
     /// The milliseconds for which it has last paused because no node would take it.
     pub(crate) pause: u8,
     pub(crate) standing: Standing,
@@ -175,6 +177,7 @@ impl Writer {
         self.option(turn.joined, |out, joined| {
             out.stamp(joined);
             out.put([turn.pause]);
+            out.option(turn.inherits, Self::number);
         });
         self.standing(&turn.standing);
     }
@@ -279,11 +282,16 @@ impl Reader<'_> {
 
     pub(super) fn turn(&mut self) -> Option<Turn> {
         let since = self.number()?;
-        let back = self.option(|reader| Some((reader.stamp()?, reader.take::<1>()?[0])))?;
+        let back = self.option(|reader| {
+            let joined = reader.stamp()?;
+            let [pause] = reader.take()?;
+            Some((joined, pause, reader.option(Self::number)?))
+        })?;
         Some(Turn {
             since,
-            joined: back.map(|(joined, _)| joined),
-            pause: back.map_or(0, |(_, pause)| pause),
+            joined: back.map(|(joined, ..)| joined),
+            inherits: back.and_then(|(.., inherits)| inherits),
+            pause: back.map_or(0, |(_, pause, _)| pause),
             standing: self.standing()?,
         })
     }

@@ -4,7 +4,7 @@ use std::task::{Context, Poll};
 
 use super::{Answer, InSpace, LockRequest, Stage, Target};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{self, Bounds, Detail, Place};
+use crate::engine::seam::coordination::{self, Bounds, Detail, Patience, Place};
 use crate::error::AcquireError;
 use crate::manager::coordinated::{self, Pending};
 use crate::sync::Arc;
@@ -15,7 +15,7 @@ impl LockRequest<'_> {
     /// Makes the request for the coordinator.
     #[cold]
     #[inline(never)]
-    pub(super) fn coordinate(&self, may_wait: bool) -> Pending<FencingToken> {
+    pub(super) fn coordinate(&self, patience: Patience) -> Pending<FencingToken> {
         let engine = self.engine;
         let key = self.key;
         let mode = self.mode;
@@ -33,7 +33,7 @@ impl LockRequest<'_> {
             .cloned()
             .ok_or(AcquireError::Closed);
         Pending::new(async move {
-            let mut tokens = holder?.lock(vec![(target?, mode)], may_wait).await?;
+            let mut tokens = holder?.lock(vec![(target?, mode)], patience).await?;
             tokens.pop().ok_or(AcquireError::Unanswered)
         })
     }
@@ -42,7 +42,7 @@ impl LockRequest<'_> {
     #[inline(never)]
     pub(super) fn poll_coordinated(&mut self, context: &Context<'_>) -> Poll<Answer> {
         if self.is_new() {
-            *self.stage = Stage::Coordinated(self.coordinate(true));
+            *self.stage = Stage::Coordinated(self.coordinate(Patience::Default));
         }
         let Stage::Coordinated(pending) = &mut *self.stage else {
             return Poll::Pending;

@@ -271,3 +271,22 @@ fn prepare_finds_the_half_of_a_range_whose_grant_or_upgrade_a_failover_has_lost(
         }
     }
 }
+
+#[test]
+fn the_end_of_a_range_that_a_move_has_divided_passes_a_dead_first_shard() {
+    for commits in [true, false] {
+        let world = World::instant();
+        // The first two shards are one.
+        world.relocate(1, 0);
+        let space = world.client().space("names");
+        let mut transaction = world.client().transaction(1, TTL);
+        let range = transaction.lock_byte_range(&space, "b".."k", Exclusive);
+        world.run(range).unwrap();
+        world.relocate(1, 1);
+        assert_eq!(world.nodes[1].len(), 1);
+        world.network().cut_off = Some(0);
+        let _commit = commits.then(|| Task::pending(transaction.commit_async()));
+        world.pass(TTL / 6);
+        assert_eq!(world.nodes[1].len(), 0, "commits: {commits}");
+    }
+}
