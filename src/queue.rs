@@ -259,7 +259,8 @@ pub(crate) struct KeyQueue {
     has_lapsed_upgrader: bool,
     /// The end of the lock-delay. Until then the key takes a slot within the limit on leases.
     pub(crate) delayed_until: Option<Tick>,
-    /// The signals of guards that watch for the end of a plain lease, with its token.
+    /// The signals of guards that watch for the end of a plain lease, with its token. Those without
+    /// a token wait for a grant.
     watches: Vec<(Token, holders::Watch)>,
     pub(crate) timer: Option<Timer>,
     /// The resource that the first waiter lacks, if any.

@@ -281,10 +281,9 @@ impl NodeBuilder {
     /// - Detection may take a few seconds after a move or a failover, behind ranges across shards,
     ///   or if a transaction without a coordinator closes the cycle. On a node with over 1,000
     ///   waiting holders, it takes a round trip for each wait.
-    /// - Under wound-wait, a transaction that is not waiting learns of a wound at its next
-    ///   heartbeat, `prepare` or call to that node. Until then it keeps its other locks, and may
-    ///   wound younger ones. Neither wound-wait nor wait-die applies to a wait behind a range that
-    ///   waits across shards.
+    /// - Under wound-wait, a node tells the coordinator of a wound, which then frees the locks on
+    ///   all other nodes. That takes up to a second more after a move. Neither wound-wait nor
+    ///   wait-die applies to a wait behind a range that waits across shards.
     ///
     /// # Differences from a single manager
     ///
@@ -329,13 +328,14 @@ impl NodeBuilder {
     /// | a refusal, `unlock`, the upgrade of a lease | two |
     /// | the automatic renewals that are due at about the same time | one to each node |
     /// | a range across nodes | two, and then one to each node |
-    /// | a wait, or a pending `lost` | about one a second |
-    /// | a wait of a transaction with other locks | also one a second to each of their nodes |
+    /// | a wait, an observer | one |
+    /// | a wait of a transaction with other locks | also a few to each of their nodes |
+    /// | `lost` | one to each node; all watches in a shard share a further one, which waits |
+    /// | `lost` by token | also a check whenever half of the known time has passed |
     ///
     /// A request has up to 2,048 locks or 256 KiB. A heartbeat, `prepare` or commit sends a digest
     /// in place of the locks. It names them in a second request only if the digest differs, as
-    /// after a move. With a journal, each call but a transaction's grant waits for one commit. The
-    /// `lost` of a set with over 16 leases checks them once a second.
+    /// after a move. With a journal, each call but a transaction's grant waits for one commit.
     ///
     /// A shard remembers each ended lease of a coordinator for a TTL.
     pub fn coordinating(mut self) -> Self {

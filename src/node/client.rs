@@ -14,7 +14,8 @@
 //! | `deadlock.rs` | the search for a cycle across nodes |
 //! | `upkeep.rs`, `renewals.rs`, `chores.rs` | one holder's heartbeats: in a wait; by schedule |
 //! | `groups.rs`, `batches.rs` | one heartbeat for many leases; one call for many holders |
-//! | `watches.rs` | the report of a loss |
+//! | `watches.rs`, `watching.rs` | watches for losses and wounds; those of one holder |
+//! | `feeds.rs` | the hints that nodes push for them |
 //! | `leases.rs`, `sessions.rs` | the guards of leases; sessions |
 //! | `keys.rs` | calls by key and by token |
 //! | `divided.rs` | the end of a range whose first shard does not answer |
@@ -22,7 +23,7 @@
 //! | `heartbeats.rs` | a renewal whose answer may come after its caller has left |
 //! | `peers.rs` | flow control: which copies may go to a slow or silent node |
 //! | `packing.rs`, `routes.rs` | which items travel together, and in which form |
-//! | `tasks.rs`, `timers.rs` | background work, without a thread |
+//! | `timers.rs` | timers, for futures and for background work |
 //!
 //! `node/wire.rs` has the messages, `node/server.rs` the side that serves, and
 //! `manager/coordinated.rs` that of the guards.
@@ -57,9 +58,9 @@
 //!
 //! # Locks
 //!
-//! No mutex of this layer is held while another one is taken, a task is polled or dropped, or the
-//! [`Host`] is called. `retries.rs`, `renewals.rs` and `groups.rs` have exceptions, and the drop
-//! of a holder takes the list of leases.
+//! No mutex of this layer is held while another one is taken, a sequel is run or dropped, or the
+//! [`Host`] is called. `retries.rs`, `renewals.rs`, `groups.rs` and `watches.rs` have exceptions,
+//! and the drop of a holder takes the list of leases.
 
 mod batches;
 mod caller;
@@ -70,6 +71,7 @@ mod deadlock;
 mod delivery;
 mod divided;
 mod doubts;
+mod feeds;
 mod groups;
 mod heartbeats;
 mod holder;
@@ -82,12 +84,12 @@ mod retries;
 mod seam;
 mod sessions;
 mod stamps;
-mod tasks;
 mod timers;
 mod turns;
 mod upkeep;
 mod waiting;
 mod watches;
+mod watching;
 
 use std::fmt;
 use std::sync::Weak;
@@ -103,8 +105,8 @@ use self::groups::Groups;
 use self::leases::Leases;
 use self::renewals::Schedule;
 pub(crate) use self::stamps::Stamps;
-use self::tasks::Tasks;
 use self::timers::Timers;
+use self::watches::Watches;
 use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::{Patience, Place};
 use crate::engine::ticks::nanos;
@@ -153,9 +155,8 @@ pub(crate) struct Coordinator {
     /// In nanoseconds.
     call_timeout: AtomicU64,
     count: AtomicU64,
-    /// Set before the tasks and timers are dropped. A new one is listed, *then* reads this.
+    /// Set before the calls and timers are dropped. A new one is listed, *then* reads this.
     is_closed: AtomicBool,
-    tasks: Mutex<Tasks>,
     timers: Mutex<Timers>,
     delivery: Mutex<Delivery>,
     leases: Mutex<Leases>,
@@ -163,6 +164,7 @@ pub(crate) struct Coordinator {
     left_turns: Mutex<turns::LeftTurns>,
     groups: Mutex<Groups>,
     schedule: Schedule,
+    watches: Mutex<Watches>,
     telemetry: Telemetry,
 }
 
@@ -190,7 +192,6 @@ impl Coordinator {
             busy: Mutex::default(),
             call_timeout: AtomicU64::new(nanos(LOCAL_CALL_TIMEOUT).0),
             count: AtomicU64::new(1),
-            tasks: Mutex::default(),
             timers: Mutex::default(),
             delivery: Mutex::new(Delivery::new(calls)),
             is_closed: AtomicBool::new(false),
@@ -199,6 +200,7 @@ impl Coordinator {
             left_turns: Mutex::default(),
             groups: Mutex::default(),
             schedule: Schedule::default(),
+            watches: Mutex::default(),
             telemetry,
         })
     }
@@ -244,10 +246,10 @@ impl Coordinator {
     /// Drops all background work, and fails the calls that wait. The node was dropped.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
-        self.close_tasks();
         self.close_calls();
         self.close_timers();
         self.host.close();
+        self.close_watches();
         let groups = std::mem::take(&mut *self.groups.lock());
         let leases = std::mem::take(&mut *self.leases.lock());
         drop((groups, leases));

@@ -10,7 +10,7 @@
 //! | `serve.rs` | takes a request to the evaluator of each shard |
 //! | `grants.rs` | requests for locks |
 //! | `leases.rs`, `sessions.rs` | calls for a key or a lease; those for a session |
-//! | `watches.rs` | requests that wait for a loss, or for another holder |
+//! | `watches.rs`, `feeds.rs` | watches of leases, holders and keys; the hints that they give |
 //! | `draft.rs`, `flushes.rs` | verdicts that wait for their journals; the queue of each flush |
 //! | `routes.rs` | what an answer says about the places of shards |
 //! | `waiting.rs`, `waits.rs` | requests that wait; their turns, and where holders wait |
@@ -21,6 +21,7 @@
 //! | `graph.rs` | answers to a search for deadlocks |
 
 mod draft;
+mod feeds;
 mod flushes;
 mod grants;
 mod graph;
@@ -44,6 +45,7 @@ mod watches;
 use std::sync::Weak;
 use std::time::Duration;
 
+use self::feeds::Feeds;
 use self::flushes::Flushes;
 use self::limit::Limit;
 pub(super) use self::link::{Outlet, Stream};
@@ -82,6 +84,7 @@ pub(super) struct Server {
     has_sweep: AtomicBool,
     waits: Mutex<Waits>,
     placeholders: Placeholders,
+    feeds: Feeds,
     rejoin_windows: RejoinWindows,
     proofs: Proofs,
     stamps: Arc<Stamps>,
@@ -124,6 +127,7 @@ impl Server {
             has_sweep: AtomicBool::new(false),
             waits: Mutex::default(),
             placeholders: Placeholders::default(),
+            feeds: Feeds::default(),
             rejoin_windows: RejoinWindows::default(),
             proofs: Proofs::default(),
             stamps: Arc::clone(&stamps),
@@ -220,5 +224,6 @@ impl Host for Arc<Server> {
         self.close_links();
         self.flushes.clear();
         self.proofs.clear();
+        self.feeds.clear();
     }
 }

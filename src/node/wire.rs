@@ -21,7 +21,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::leases::{AskOptions, Hold, LeaseOp, LeaseState, Part, Refusal};
+use self::leases::{AskOptions, Hold, LeaseOp, LeaseState, News, Part, Refusal};
 use self::waits::{Graph, Queued, Search, Turn};
 use super::stored_record::HolderKind;
 use crate::engine::seam::coordination::{Detail, Place, Target};
@@ -178,10 +178,12 @@ pub(crate) enum Op {
     Lease(LeaseOp),
     /// A step of the search for a deadlock.
     Search(Arc<Search>),
-    /// Waits a while for a wound of the item's holder.
-    Watch,
-    /// Gives a range its placeholders, for the turn that has begun at this step.
-    KeepPlace(u64),
+    /// Gives a range its placeholders, for the turn that has begun at that step. They last for a
+    /// few seconds, or for as long as a request `waits` for each piece.
+    KeepPlace {
+        since: u64,
+        waits: bool,
+    },
 }
 
 impl Op {
@@ -197,7 +199,7 @@ impl Op {
     /// operators, since a move or a failover loses that.
     pub(crate) fn detail_of<'t>(&self, target: &'t Target) -> &'t Detail {
         match self {
-            Self::Lock(_) | Self::KeepPlace(_) => &target.detail,
+            Self::Lock(_) | Self::KeepPlace { .. } => &target.detail,
             Self::Confirm(_) | Self::Prepare | Self::Lease(LeaseOp::KeepLease(..))
                 if matches!(
                     (&target.detail, &target.place),
@@ -223,16 +225,13 @@ impl Op {
         match self {
             Self::Lock(ask) => ask.waits,
             Self::Lease(op) => op.waits(),
-            other => matches!(other, Self::Watch),
+            other => matches!(other, Self::KeepPlace { waits: true, .. }),
         }
     }
 
     /// Whether it only waits for an event, and is in the way of nothing.
     pub(crate) fn is_watch(&self) -> bool {
-        match self {
-            Self::Lease(op) => op.is_watch(),
-            other => matches!(other, Self::Watch),
-        }
+        matches!(self, Self::Lease(op) if op.is_watch())
     }
 
     /// The TTL of a heartbeat.
@@ -351,6 +350,9 @@ pub(crate) enum Found {
     Leases(Box<[LeaseState]>),
     Refused(Refusal),
     Loss(Loss),
+    /// The number of the feed that watches a lease.
+    Feed(u64),
+    News(Box<News>),
     /// The node's part of a group, in the shard of the item.
     Part(Box<Part>),
 }

@@ -114,8 +114,7 @@ impl Observed {
 /// - within a second if a lease on the key is granted, transferred, released or revoked without the
 ///   election.
 ///
-/// For a coordinating node, the node of the key looks for a leader every 20 ms of its clock while
-/// there is none.
+/// A coordinating node is told of each change at once, by the node of the key.
 ///
 /// # Examples
 ///

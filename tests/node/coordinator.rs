@@ -17,6 +17,7 @@ mod messages;
 mod moves;
 mod order;
 mod programs;
+mod pushes;
 mod recipes;
 mod resealed;
 mod sizes;

@@ -16,7 +16,7 @@ use crate::events::EventKind;
 use crate::queue::{Acquired, Holder, KeyQueue, LeaseOptions, Request, Shortage};
 use crate::sync::failpoint::failpoint;
 use crate::table::{Ask, Contents, FIRST_HOLD, Found, Layout, Refused};
-use crate::types::{Mode, Tick, Timestamp, Token};
+use crate::types::{Loss, Mode, Tick, Timestamp, Token};
 
 /// Why an acquisition is not granted its key now.
 #[derive(Debug)]
@@ -143,6 +143,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             match base.grant_and_schedule(self.thread, &ask) {
                 Ok(granted) => {
                     self.thread.vacated -= i64::from(reuses_slot);
+                    self.signal_grant(Loss::Over);
                     self.emit_ends();
                     self.emit(&Change::of_plain(
                         EventKind::Granted,
@@ -177,6 +178,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 return Err(self.obstacle_of(cause, request, now));
             }
         };
+        self.signal_grant(Loss::Over);
         failpoint!("queue/issued");
         if is_light {
             let acquired = self.hold_light(&ask, token);

@@ -164,6 +164,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 queued.end_holder(token, loss);
             }
             queued.end_lock_delay();
+            queued.signal_grant(loss);
         }
         self.revoke_in_table();
         self.serve();

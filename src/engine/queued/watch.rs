@@ -1,11 +1,16 @@
 //! Signals that are set when a lease is lost. A watched key has a queue, so that the end of its
 //! lease is noticed.
+//!
+//! A free key may have a signal for its next grant. Its queue keeps that under [`Token::NONE`]. No
+//! short path grants a key whose queue has no lease and no waiter that could go on.
 
-use super::{LockedKey, QueueHandler};
-use crate::queue::Signal;
+use std::time::Duration;
+
+use super::{LockedKey, LockedQueue, QueueHandler};
+use crate::queue::{PlainRequest, Signal};
 use crate::sync::Arc;
-use crate::table::{Layout, Marked, Name, RenewalFailure};
-use crate::types::{Loss, Tick};
+use crate::table::{BY_TOKEN, Layout, Marked, Name, RenewalFailure};
+use crate::types::{Key, Loss, Mode, OwnerId, Tick, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Returns a signal that is set when the lease ends. It is set at once if the lease is over.
@@ -21,6 +26,29 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
         });
         signal
+    }
+
+    /// Returns a signal that is set when the key has a lease, or its shard leaves. The caller has
+    /// pinned the key's name, and has to [`unwatch`](Self::unwatch) it.
+    pub(crate) fn signal_of_grant(self, key: Key) -> Arc<Signal> {
+        let signal = Signal::new();
+        self.with_key(key, self.engine.table.hash(key), |locked| {
+            // After the signal is there: an export sets it, or is seen here.
+            if !locked.watch_for_grant(&signal) || self.engine.shards().is_exported(key) {
+                signal.set(Loss::Over);
+            }
+        });
+        signal
+    }
+
+    /// Takes out the signal of a grant, and with the last one the key's queue.
+    pub(crate) fn unwatch(self, key: Key, signal: &Arc<Signal>) {
+        self.with_key(key, self.engine.table.hash(key), |locked| {
+            if let Some(queue) = locked.stripe.get_light(key) {
+                queue.unwatch(signal);
+                locked.tidy();
+            }
+        });
     }
 
     /// Has a transfer of the lease set the signal, too.
@@ -42,7 +70,47 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 }
 
+impl<L: Layout> LockedQueue<'_, L> {
+    /// Sets the signals that wait for the next grant.
+    #[inline]
+    pub(super) fn signal_grant(&mut self, cause: Loss) {
+        self.queue
+            .signal_end(Token::NONE, cause, &mut self.thread.wakes);
+    }
+}
+
 impl<L: Layout> LockedKey<'_, L> {
+    /// False if the key has a lease, or there is no room for its mark.
+    fn watch_for_grant(&mut self, signal: &Arc<Signal>) -> bool {
+        if self.stripe.is_closed() {
+            return false;
+        }
+        self.serve();
+        let table = &self.base.table;
+        if !self.has_queue() {
+            let plain = PlainRequest {
+                key: self.key,
+                owner: OwnerId(0),
+                ttl: Duration::ZERO,
+                at_least: Token::NONE,
+            };
+            let ask = plain.ask(self.hash, Tick::ZERO, Mode::Exclusive);
+            if table.put_lone_mark(self.thread, &ask) != Marked::Ended {
+                return false;
+            }
+        }
+        // From here on, only the queue grants the key.
+        let queue = self.stripe.get_or_insert(self.key);
+        let is_free = queue.holders.is_empty()
+            && queue.lanes.is_none()
+            && table.live(self.thread, self.key, self.hash).is_err();
+        if is_free {
+            queue.watch(Token::NONE, BY_TOKEN, signal);
+        }
+        self.tidy();
+        is_free
+    }
+
     fn watch(&mut self, name: &Name, deadline: Tick, signal: &Arc<Signal>) {
         if self.stripe.is_closed() {
             signal.set(Loss::Closed);

@@ -25,8 +25,12 @@
 //!    second ones. No step waits twice under one stamp, so all existed between the two.
 //! 3. *A cycle has one victim.* The choice depends only on what its waits had when they began. So
 //!    all members that find it choose the same wait.
-//! 4. *No move and no failover hides a cycle.* A waiter that joins another queue begins anew. Each
-//!    waiter sends its announcement again, and searches again if a node did not have it.
+//! 4. *No move and no failover hides a cycle.* A waiter that joins another queue begins anew. After
+//!    a [`PAUSE`] it has the feeds of all its shards watch it (`watches.rs`), *then* announces and
+//!    searches again. A shard that leaves later ends its feed, and the waiter repeats all that.
+//! 5. *No silent waiter hides a cycle.* One without locks or without a coordinator makes no search,
+//!    and may close a cycle all the same. That gives a new blocker to the first waiter behind it
+//!    that has both. Its feed says so (`server/graph.rs`), and it searches again.
 //!
 //! `tests/spin/clusters/deadlock.pml` checks these.
 //!
@@ -40,11 +44,15 @@ use std::mem::take;
 use std::task::Poll;
 use std::time::Duration;
 
+use scopeguard::guard;
+
 use self::graph::{Known, Member, Remedy};
 use super::Coordinator;
-use super::calls::Outcome;
+use super::calls::{Order, Outcome};
 use super::delivery::Call;
 use super::holder::Holder;
+use super::timers::race;
+use super::watching::Stir;
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::engine::ticks::nanos;
 use crate::error::Cycle;
@@ -53,11 +61,8 @@ use crate::node::wire::{Found, Item, MOST_ITEMS, Op};
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Key, Timestamp, Token};
 
-/// Between two announcements. A node forgets one after several times as long.
+/// A wait is *long* after this. Its later searches are at least so far apart.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A waiter also searches after so many of these pauses: a waiter without a coordinator, or one
-/// that returns to its place, may have closed a cycle.
-const PAUSES_PER_SEARCH: u32 = 4;
 /// In the first steps of a search, a node sends all its waits if it has no more than these.
 const FEW_WAITS: usize = 64;
 const FIRST_STEPS: usize = 3;
@@ -73,7 +78,7 @@ const GRACE: Duration = Duration::from_millis(20);
 pub(super) type BusyNodes = Vec<(u64, Place, Timestamp)>;
 
 impl Coordinator {
-    fn search(&self, question: Question) -> Op {
+    pub(super) fn search(&self, question: Question) -> Op {
         let sent = self.stamps.at(self.now());
         Op::Search(Arc::new(Search { sent, question }))
     }
@@ -125,8 +130,6 @@ pub(super) struct News {
     pub(super) queued: Option<Queued>,
     /// The holder is its victim.
     pub(super) cycle: Option<Cycle>,
-    /// Set when the nodes that may wound the holder are known: a lock on each of them.
-    pub(super) watched: Option<Vec<Item>>,
 }
 
 /// The searches of one wait.
@@ -141,17 +144,8 @@ pub(super) struct Detection<'w> {
     call_timeout: Duration,
     /// A step has had no answer, so a cycle may have been missed.
     is_incomplete: bool,
-    /// The number of nodes that are watched for a wound.
-    watched: usize,
-}
-
-/// The answers to an announcement.
-#[derive(Default)]
-struct Announced {
-    is_awaited: bool,
-    is_new: bool,
-    /// That of each node, with its origin.
-    generations: Vec<(Option<u64>, u64)>,
+    /// Set once all its shards watch the holder: one of its locks for each of their nodes.
+    watched_locks: Option<Vec<Item>>,
 }
 
 impl<'w> Detection<'w> {
@@ -169,7 +163,7 @@ impl<'w> Detection<'w> {
             is_hasty: true,
             call_timeout: PAUSE,
             is_incomplete: false,
-            watched: 0,
+            watched_locks: None,
         }
     }
 
@@ -181,53 +175,75 @@ impl<'w> Detection<'w> {
             self.announce(coordinator.busy_nodes()).await;
         }
         let mut last = self.next_queue(None).await;
-        if is_early || last.needs_search && self.announce(coordinator.busy_nodes()).await.is_awaited
-        {
+        if is_early || last.needs_search && self.announce(coordinator.busy_nodes()).await {
             self.search().await;
         }
         self.is_hasty = false;
-        if take(&mut self.is_incomplete) && self.announce(vec![]).await.is_awaited {
+        if take(&mut self.is_incomplete) && self.announce(vec![]).await {
             self.search().await;
         }
-        let mut generations = vec![];
-        for pauses in 1.. {
+        let holder = self.holder;
+        let _long_wait = guard((), |()| holder.end_long_wait());
+        loop {
             let moved = coordinator.within(PAUSE, self.next_queue(Some(last.arrived)));
-            let has_moved = moved.await.is_some();
+            let mut stir = moved.await.map(|_| Stir::Forgotten);
             if coordinator.is_closed() {
                 return;
             }
+            if stir.is_none() && self.watched_locks.is_some() && !self.is_incomplete {
+                let moved = async {
+                    self.next_queue(Some(last.arrived)).await;
+                    Stir::Forgotten
+                };
+                stir = Some(race(moved, poll_fn(|context| holder.poll_stir(context))).await);
+            }
             last = self.news.lock().queued.unwrap_or(last);
-            if !last.needs_search {
-                continue;
+            self.is_incomplete = false;
+            if stir == Some(Stir::Forgotten) || self.watched_locks.is_none() {
+                self.watch().await;
             }
-            let mut is_due =
-                take(&mut self.is_incomplete) || has_moved || pauses % PAUSES_PER_SEARCH == 0;
-            let mut announced = self.announce(vec![]).await;
-            if announced.generations != generations && self.find_locks().await {
-                is_due |= announced.is_new;
-                generations = announced.generations;
-                announced = self.announce(vec![]).await;
+            if stir != Some(Stir::NewBlockers) {
+                self.announce(vec![]).await;
             }
-            if announced.is_awaited && (is_due || announced.is_new) {
-                self.search().await;
-            }
+            // Even if its locks have no waiter: a cycle may reach it through a later waiter.
+            self.search().await;
         }
     }
 
-    /// Checks the holder's locks, if one of them stands for others in an announcement: their shards
-    /// may no longer share its node. True if it has found them all.
-    async fn find_locks(&self) -> bool {
-        let has_others = {
-            let state = self.holder.state.lock();
-            let firsts = state.locks.one_for_each_node(self.holder.head(&state));
-            firsts.len() < state.locks.iter().count()
-        };
-        has_others
-            && self
-                .holder
-                .ask_all(self.call_timeout, Op::Confirm(None))
-                .await
-                .is_ok()
+    /// Has the feeds of all its shards watch the holder.
+    async fn watch(&mut self) {
+        let holder = self.holder;
+        let coordinator = &holder.coordinator;
+        holder.begin_long_wait();
+        let locks = holder.items();
+        let all = locks.iter().chain(self.placeholders);
+        let places = all.map(|lock| lock.target.place.clone());
+        let places = places.chain([self.awaited.target.place.first()]);
+        let items: Vec<_> = (places.map(|own| self.item_at(self.awaited.id, own))).collect();
+        let op = coordinator.search(Question::Watch);
+        let outcomes = coordinator.call(op, None, &items, self.call_timeout).await;
+        holder.end_placing(&items, &outcomes);
+        holder.review_watch();
+        self.note_failures(&outcomes);
+        let mut nodes = foldhash::HashSet::default();
+        let located = locks.into_iter().zip(&outcomes);
+        let firsts = located.filter(|(_, own)| own.node.is_none_or(|node| nodes.insert(node)));
+        let is_watched = outcomes.iter().all(|outcome| outcome.result.is_ok());
+        self.watched_locks = is_watched.then(|| firsts.map(|(lock, _)| lock).collect());
+    }
+
+    fn note_failures(&mut self, outcomes: &[Outcome]) {
+        let coordinator = &self.holder.coordinator;
+        if outcomes.iter().any(|outcome| outcome.result.is_err()) {
+            coordinator.busy.lock().clear();
+            self.is_incomplete = true;
+            if !self.is_hasty {
+                self.call_timeout = self
+                    .call_timeout
+                    .saturating_mul(2)
+                    .min(coordinator.call_timeout());
+            }
+        }
     }
 
     /// The acknowledgement of another arrival than that one.
@@ -289,16 +305,7 @@ impl<'w> Detection<'w> {
         } else {
             call.await
         };
-        if outcomes.iter().any(|outcome| outcome.result.is_err()) {
-            coordinator.busy.lock().clear();
-            self.is_incomplete = true;
-            if !self.is_hasty {
-                self.call_timeout = self
-                    .call_timeout
-                    .saturating_mul(2)
-                    .min(coordinator.call_timeout());
-            }
-        }
+        self.note_failures(&outcomes);
         let now = coordinator.now();
         let graph_of = |outcome: Outcome| {
             if let Ok(Found::Graph(graph)) = outcome.result {
@@ -310,12 +317,13 @@ impl<'w> Detection<'w> {
         outcomes.into_iter().map(graph_of).collect()
     }
 
-    /// Says where the holder waits. If the answers happen to show a cycle, it breaks that.
-    async fn announce(&mut self, busy: Vec<Place>) -> Announced {
+    /// Says where the holder waits. If the answers happen to show a cycle, it breaks that. Returns
+    /// whether a waiter may wait for the holder.
+    async fn announce(&mut self, busy: Vec<Place>) -> bool {
         let id = self.awaited.id;
         let (mut items, most) = self.first_items(busy);
-        let first_lock = items.len();
-        let locks = self.holder.one_for_each_node();
+        let as_granted = || self.holder.one_for_each_node();
+        let locks = self.watched_locks.clone().unwrap_or_else(as_granted);
         for lock in locks.iter().chain(self.placeholders) {
             items.push(self.item_at(id, lock.target.place.clone()));
         }
@@ -324,31 +332,16 @@ impl<'w> Detection<'w> {
             step: self.awaited.step,
         };
         let answers = self.ask(Question::Announce { address, most }, &items).await;
-        let has_age = self.holder.state.lock().age().is_some();
-        let own_node = answers[0].0;
-        let mut announced = Announced {
-            is_awaited: self.placeholders.is_some(),
-            ..Announced::default()
-        };
-        let mut watched = vec![];
+        let mut is_awaited = self.placeholders.is_some();
         let mut known = Known::default();
-        for (at, (node, graph)) in answers.into_iter().enumerate() {
-            announced.is_awaited |= graph.is_awaited || node.is_none();
-            announced.is_new |= graph.is_new;
-            announced.generations.push((node, graph.generation));
-            if graph.wounds && has_age && at >= first_lock && node != own_node {
-                watched.push(self.item_at(id, items[at].target.place.first()));
-            }
+        for (node, graph) in answers {
+            is_awaited |= graph.is_awaited || node.is_none();
             known.add(node, graph);
-        }
-        if announced.is_new || watched.len() != self.watched {
-            self.watched = watched.len();
-            self.news.lock().watched = Some(watched);
         }
         if let Ok(cycle) = self.walk(&mut known) {
             self.break_cycle(&cycle).await;
         }
-        announced
+        is_awaited
     }
 
     /// A cycle through this wait, or else the items for the next step.
@@ -402,15 +395,18 @@ impl<'w> Detection<'w> {
 
     /// Lets the node of this wait count the deadlock that it has failed with.
     fn report(&self, cycle: Cycle) {
-        let coordinator = Arc::clone(&self.holder.coordinator);
+        let coordinator = &self.holder.coordinator;
         let Item {
             id, step, target, ..
         } = self.awaited;
-        let items = [self.item(*id, target.key, target.place.first(), *step)];
-        drop(self.holder.coordinator.spawn((), move || async move {
-            let op = coordinator.search(Question::Report(cycle));
-            coordinator.call(op, None, &items, PAUSE).await;
-        }));
+        let order = Order {
+            op: coordinator.search(Question::Report(cycle)),
+            earlier: None,
+            items: vec![self.item(*id, target.key, target.place.first(), *step)],
+            timeout: PAUSE,
+            cleans_up_since: None,
+        };
+        coordinator.begin_call(order, |_, _, _| ());
     }
 
     /// Confirms a cycle, and ends one of its waits.

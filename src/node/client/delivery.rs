@@ -279,9 +279,7 @@ impl Coordinator {
     /// Whether a clean-up that began by that time is still under way.
     pub(in crate::node) fn has_clean_ups_begun_by(&self, time: Timestamp) -> bool {
         let delivery = self.delivery.lock();
-        delivery.unfinished > 0
-            || self.has_tasks_begun_by(time)
-            || delivery.calls.has_clean_ups_begun_by(time)
+        delivery.unfinished > 0 || delivery.calls.has_clean_ups_begun_by(time)
     }
 
     /// The spans that answers have named, each with the origin of its node.

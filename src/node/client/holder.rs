@@ -20,8 +20,8 @@ use super::calls::Outcome;
 use super::chores::Chores;
 use super::delivery::Newcomer;
 use super::locks::{Grant, Head, Locks};
-use super::tasks::Running;
 use super::turns::Requests;
+use super::watching::Watching;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{Answer, Calling, Confirmed, Ending};
 use crate::engine::ticks::nanos;
@@ -29,7 +29,7 @@ use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{AskOptions, LeaseOp};
 use crate::node::wire::{Earlier, Found, Item, MOST_ITEMS, Op};
-use crate::queue::{SessionCore, Signal};
+use crate::queue::SessionCore;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex, MutexGuard};
 use crate::types::{FencingToken, HolderId, Interval, Key, Loss, OwnerId, Timestamp, Token};
@@ -124,11 +124,7 @@ pub(super) struct State {
     pub(super) early_loss: Loss,
     pub(super) requests: Option<Box<Requests>>,
     pub(super) rare: Option<Box<Rare>>,
-    pub(super) signals: Vec<Weak<Signal>>,
-    pub(super) is_watched: bool,
-    /// They end with the holder. The `renewal` of a watch by token keeps that watch going.
-    pub(super) renewal: Option<Running>,
-    pub(super) watch: Option<Running>,
+    pub(super) watch: Option<Box<Watching>>,
 }
 
 /// The part of a [`State`] that most holders never need.
@@ -263,10 +259,8 @@ impl State {
         }
         let loss = *self.loss.get_or_insert(loss);
         let mut wakers = vec![];
-        for signal in self.signals.drain(..) {
-            if let Some(waker) = signal.upgrade().and_then(|signal| signal.set(loss)) {
-                wakers.push(waker);
-            }
+        if let Some(watching) = &mut self.watch {
+            watching.set_signals(loss, &mut wakers);
         }
         if let Some(waker) = self.take_waker() {
             wakers.push(waker);
@@ -308,9 +302,6 @@ impl Coordinator {
             early_loss: Loss::Revoked,
             requests: None,
             rare: None,
-            signals: vec![],
-            is_watched: false,
-            renewal: None,
             watch: None,
         });
         Arc::new_cyclic(|me| Holder {
@@ -783,6 +774,7 @@ impl Holder {
             }
             until = until.min(lock.until);
         }
+        let needs_review = state.watch.is_some() && (failure.is_some() || until < state.until);
         state.until = until;
         let mut wakers = vec![];
         if let Some((step, error, loss)) = failure {
@@ -822,6 +814,9 @@ impl Holder {
             self.schedule();
         }
         wake_all(wakers);
+        if needs_review {
+            self.review_watch();
+        }
         self.check().and(answered)?;
         let is_durable = outcomes.iter().all(|outcome| outcome.is_durable);
         Ok(Confirmed {
@@ -981,14 +976,10 @@ impl Holder {
         let mut wakers = state.fail(0, error, loss);
         wakers.extend(report.flatten());
         state.until = until;
-        let mut tasks = [None, None];
-        if state.has_ended {
-            tasks = [state.renewal.take(), state.watch.take()];
-        }
         let is_member = state.chores.member().is_some();
         let is_scheduled = state.chores.is_scheduled();
+        let is_watched = state.watch.is_some();
         drop(state);
-        drop(tasks);
         if is_member {
             self.leave_group();
         }
@@ -996,16 +987,10 @@ impl Holder {
             self.schedule();
         }
         wake_all(wakers);
-        (items, before)
-    }
-
-    /// Keeps a task until the holder ends.
-    pub(super) fn keep(&self, task: Running, place: fn(&mut State) -> &mut Option<Running>) {
-        let mut task = Some(task);
-        let mut state = self.state.lock();
-        if !state.has_ended {
-            mem::swap(place(&mut state), &mut task);
+        if is_watched {
+            self.review_watch();
         }
+        (items, before)
     }
 
     /// Whether its lease has to expire after an unclean end, so that a lock-delay follows.
@@ -1102,7 +1087,10 @@ impl Holder {
     pub(crate) fn detach(&self) -> HolderId {
         let mut state = self.state.lock();
         state.is_detached = true;
-        state.id
+        let id = state.id;
+        drop(state);
+        self.review_watch();
+        id
     }
 }
 

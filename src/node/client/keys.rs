@@ -12,7 +12,6 @@ use super::Coordinator;
 use super::calls::Order;
 use super::calls::Outcome;
 use super::holder::Holder as GuardHolder;
-use super::upkeep::LONGEST_PAUSE;
 use crate::engine::seam::coordination::{
     Answer, KeyFailure, KeyOp, KeyReply, KeyResult, Slot, Target,
 };
@@ -184,21 +183,8 @@ impl Coordinator {
         (token, owner): (Token, OwnerId),
     ) -> KeyResult {
         let item = &self.item_of(target, token, BY_TOKEN);
-        loop {
-            let op = Op::Lease(LeaseOp::AwaitChange(owner));
-            let outcome = self.ask_one(op, item).await;
-            // The node has no room for a watch.
-            let is_unchanged = matches!(outcome.result, Ok(Found::Nothing));
-            if !is_unchanged {
-                return self.reply(item, &outcome);
-            }
-            if !self
-                .sleep_until(self.now().saturating_add(LONGEST_PAUSE))
-                .await
-            {
-                return Err(KeyFailure::Closed);
-            }
-        }
+        let op = Op::Lease(LeaseOp::AwaitChange(owner));
+        self.reply(item, &self.ask_one(op, item).await)
     }
 
     fn reply(&self, item: &Item, outcome: &Outcome) -> KeyResult {

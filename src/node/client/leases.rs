@@ -32,7 +32,7 @@ use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{AskOptions, LeaseOp};
 use crate::node::wire::{Found, Item, Op};
-use crate::queue::{Acquired, LockName};
+use crate::queue::Acquired;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, MutexGuard};
 use crate::table::{FIRST_HOLD, Handle};
@@ -51,8 +51,6 @@ pub(super) struct Leases {
     index: BTreeMap<(Key, OwnerId, u64), Weak<Holder>>,
     /// A reentrant request was made. Until then, no lease has two holders here.
     has_reentries: bool,
-    /// The holders that watch a lease by its token (`watches.rs`).
-    pub(super) watchers: BTreeMap<LockName, Weak<Holder>>,
 }
 
 impl Leases {
@@ -209,8 +207,6 @@ impl Drop for Holder {
             && let Some(entry) = state.entry_in_index()
         {
             self.coordinator.leases.lock().index.remove(&entry);
-        } else if let Some(lease) = state.lease_by_token() {
-            self.coordinator.forget_watcher(lease, self);
         }
     }
 }

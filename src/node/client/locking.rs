@@ -260,10 +260,19 @@ impl Holder {
                 .map(|grant| (grant.step, grant.lost())),
             _ => None,
         };
-        let wakers = failure.map(|(step, cause)| self.fail(&mut state, step, cause, Loss::Expired));
+        let Some((step, cause)) = failure else {
+            return error;
+        };
+        let wakers = self.fail(&mut state, step, cause, Loss::Expired);
+        let first = state.check();
         drop(state);
-        wake_all(wakers.unwrap_or_default());
-        error
+        wake_all(wakers);
+        self.review_watch();
+        match first {
+            // This node may know only of the abort that has followed a wound on another one.
+            Err(wound @ TransactionError::Aborted { by: Some(_) }) => wound.into(),
+            _ => error,
+        }
     }
 }
 
@@ -569,7 +578,11 @@ impl<'h> Locking<'h> {
             state.name_hold(Some(hold.number));
             state.note_whole(outcome, drift);
         }
+        let has_age = state.age().is_some();
         drop(state);
+        if has_age {
+            self.holder.watch_for_wounds(items, outcomes);
+        }
         if let Some(outcome) = granted {
             self.holder.enter_session(outcome);
         }

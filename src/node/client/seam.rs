@@ -156,7 +156,7 @@ impl RemoteGuard for Holder {
     }
 
     fn signal(&self) -> Arc<Signal> {
-        Holder::signal(&self.share())
+        Holder::signal(self)
     }
 
     fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, patience: Patience) -> Asking<Acquired> {

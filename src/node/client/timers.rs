@@ -209,3 +209,14 @@ impl Coordinator {
         wake_all(wakers);
     }
 }
+
+/// The result of the future that is ready first. The second is polled only while the first waits.
+pub(super) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
+    let mut first = pin!(first);
+    let mut second = pin!(second);
+    poll_fn(|context| match first.as_mut().poll(context) {
+        Poll::Pending => second.as_mut().poll(context),
+        ready @ Poll::Ready(_) => ready,
+    })
+    .await
+}

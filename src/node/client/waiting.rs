@@ -1,4 +1,4 @@
-//! One wait for a lock, and the work beside it: the search for deadlocks, and the watch for wounds.
+//! One wait for a lock, and the search for deadlocks beside it.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -9,11 +9,9 @@ use super::deadlock::{Detection, News};
 use super::delivery::Call;
 use super::holder::{Holder, State};
 use super::turns::Waited;
-use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
-use crate::engine::seam::coordination::Boxed;
 use crate::error::AcquireError;
+use crate::node::wire::Item;
 use crate::node::wire::waits::{Queued, Turn};
-use crate::node::wire::{Item, Op};
 use crate::queue::Standing;
 use crate::sync::Mutex;
 use crate::types::Timestamp;
@@ -58,7 +56,6 @@ impl Holder {
         // No cycle begins at a holder that is in the way of nothing.
         let is_in_way = self.len() > 0 || placeholders.is_some();
         let mut detection = pin!(Detection::new(self, item, placeholders, &news).run());
-        let mut wounds: Vec<Boxed<'_, ()>> = vec![];
         poll_fn(|context| {
             let answer = call.poll_until(end, context);
             if let Some(queued) = call.take_queued() {
@@ -79,12 +76,6 @@ impl Holder {
                 self.state.lock().end_turn(&[item.target.key]);
                 return Poll::Ready(Err(AcquireError::Deadlock { cycle }));
             }
-            let watched = news.lock().watched.take();
-            if let Some(watched) = watched {
-                let watch = |lock| Box::pin(self.watch_for_wound(lock)) as _;
-                wounds = watched.into_iter().map(watch).collect();
-            }
-            wounds.retain_mut(|watch| watch.as_mut().poll(context).is_pending());
             Poll::Pending
         })
         .await
@@ -100,24 +91,5 @@ impl Holder {
             .requests()
             .waited
             .note_joined(queued.joined);
-    }
-
-    /// Checks the holder's locks as soon as the node of this one has wounded it.
-    async fn watch_for_wound(&self, lock: Item) {
-        let coordinator = &self.coordinator;
-        let items = [lock];
-        loop {
-            let start = coordinator.now();
-            let watch = coordinator.call(Op::Watch, None, &items, coordinator.call_timeout());
-            let mut pause = SHORTEST_PAUSE;
-            if watch.await[0].result.is_err() {
-                // The holder notes the result, which ends its wait.
-                let _ = self.confirm(None).await;
-                pause = LONGEST_PAUSE;
-            }
-            if !coordinator.sleep_until(start.saturating_add(pause)).await {
-                return;
-            }
-        }
     }
 }

@@ -1,37 +1,155 @@
-//! The report of a loss. A request waits on the node of each lease for its end
-//! (`server/watches.rs`), and a timer waits for the known deadline.
+//! The holders that are *watched*: for the report of a loss, for a wound, or during a long wait.
+//!
+//! One call places the watches of a holder on its nodes, which then send hints (`feeds.rs`). Each
+//! event ends in a *review* of the holder. That begins the calls that are due, reports a deadline
+//! that has passed, and sets the time of the next review. Holders that are reviewed together share
+//! their calls.
+//!
+//! | event | then |
+//! |---|---|
+//! | a first signal; a lock on a node that may wound | it places its watches |
+//! | a hint of a loss or a wound; the end of a feed | it places them again, which finds the loss |
+//! | a hint of new blockers; the end of a feed | its wait searches again (`deadlock.rs`) |
+//! | its deadline is near | it checks whether another caller has prolonged its leases |
+//! | it is wounded | it frees its locks on all nodes |
+//! | it has ended, or no caller could ask any more | it is no longer watched |
 //!
 //! 1. *Nothing waits for an answer beyond the known deadline.* So a loss is reported then, however
 //!    late or often the caller asks.
-//! 2. *A watch by token outlasts its signals for a while.* A caller that polls drops each signal
-//!    before any answer can come. Its next call finds the same watch.
+//! 2. *A watch outlasts its signals.* A caller that polls drops each signal before any answer can
+//!    come. Its next call finds the same watch: while its guard lives, or by token for [`LINGER`].
 //! 3. *A watch by token sees no renewals*, unless they pass through this node. So it checks the
-//!    lease each time that a third of the known time has passed. If that time runs out without an
-//!    answer near its end, the lease is `Unwatched`: its holder may have renewed it.
+//!    lease each time that half of the known time has passed. If that time runs out without an
+//!    answer near its end, the lease is `Unwatched`: its holder may have renewed it. A node that
+//!    has answered the check before gets a [`GRACE`] for the last one, despite rule 1.
+//!
+//! A lease in a cohort has no timer and makes no check: its group has it reviewed (`groups.rs`).
+//!
+//! The lock of [`Watches`] comes before that of a holder's state.
 
-use std::future::poll_fn;
-use std::ptr;
-use std::task::Poll;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::{replace, take};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
+use super::batches::Batch;
+use super::calls::Outcome;
+use super::feeds::Feeds;
 use super::holder::{Holder, Kind, State, Terms};
 use super::locks::Locks;
-use super::tasks::race;
-use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
+use super::upkeep::LONGEST_PAUSE;
+use super::watching::{Leases, Stir, Subject, Watching, Wounds};
 use super::{Coordinator, NEVER};
-use crate::engine::seam::coordination::{Confirmed, Target};
-use crate::error::TransactionError;
-use crate::node::wire::leases::LeaseOp;
-use crate::node::wire::{Found, Op};
+use crate::engine::seam::coordination::{Confirmed, Place, Target};
+use crate::error::{AcquireError, TransactionError};
+use crate::node::wire::leases::{Event, Hint, LeaseOp};
+use crate::node::wire::waits::Question;
+use crate::node::wire::{Found, Item, Op};
 use crate::queue::{LockName, Signal, add_watch};
 use crate::sync::Arc;
+use crate::sync::shrink::shrink;
+use crate::sync::wake::wake_all;
 use crate::table::BY_TOKEN;
-use crate::types::{Loss, Timestamp, Token};
+use crate::types::{Loss, SharedSort, Timestamp, Token};
 
-/// A set with more leases is checked once a second instead.
-const MOST_WATCHED: usize = 16;
 /// A watch by token goes on for so long after the last call that has asked for it.
 const LINGER: Duration = Duration::from_secs(30);
+/// A lease may be renewed just before its deadline, and a watch by token has to ask for that.
+const GRACE: Duration = Duration::from_millis(250);
+/// A coordinator remembers so many nodes that never wound.
+const MOST_PEACEFUL: usize = 1024;
+
+/// The watches of a coordinator. It knows each holder by the number of its id.
+#[derive(Default)]
+pub(super) struct Watches {
+    holders: foldhash::HashMap<u64, Arc<Holder>>,
+    by_token: BTreeMap<LockName, Arc<Holder>>,
+    /// The next review of each holder that needs one.
+    reviews: BTreeSet<(Timestamp, u64)>,
+    /// The times of the timers that are set.
+    timers: BTreeSet<Timestamp>,
+    pub(super) feeds: Feeds,
+    /// The origins of nodes without wound-wait.
+    peaceful: BTreeSet<u64>,
+}
+
+/// A call that a review begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Errand {
+    Check,
+    WatchLeases(Loss),
+    WatchWounds,
+}
+
+impl Watches {
+    fn holder(&self, number: u64) -> Option<Arc<Holder>> {
+        self.holders.get(&number).cloned()
+    }
+
+    /// The time for a further timer, unless one is set for the first review.
+    fn next_timer(&mut self) -> Option<Timestamp> {
+        let &(first, _) = self.reviews.first()?;
+        let is_needed = self.timers.first().is_none_or(|&set| first < set);
+        (is_needed && self.timers.insert(first)).then_some(first)
+    }
+
+    /// Returns the feeds that have lost their last member.
+    fn remove(&mut self, holder: &Holder, state: &mut State) -> SmallVec<[u64; 1]> {
+        let Some(mut watching) = state.watch.take() else {
+            return SmallVec::new();
+        };
+        let number = watching.number;
+        self.holders.remove(&number);
+        shrink(&mut self.holders);
+        self.reviews.remove(&(watching.review_at, number));
+        if let Some(lease) = state.lease_by_token() {
+            self.forget_token(lease, holder);
+        }
+        (watching.feeds).retain(|feed| self.feeds.leave(*feed, number));
+        watching.feeds
+    }
+
+    /// Takes a holder off that list, unless a later one has replaced it.
+    fn forget_token(&mut self, lease: LockName, holder: &Holder) {
+        if (self.by_token.get(&lease)).is_some_and(|own| std::ptr::eq(&raw const **own, holder)) {
+            self.by_token.remove(&lease);
+        }
+    }
+}
+
+impl State {
+    /// The lease of a holder that has only its token.
+    fn lease_by_token(&self) -> Option<LockName> {
+        let lock = self.locks.iter().next()?;
+        lock.is_by_token.then_some((lock.key(), lock.token))
+    }
+
+    fn watched_leases(&mut self) -> Option<&mut Leases> {
+        match &mut self.watch.as_mut()?.subject {
+            Subject::Leases(leases) => Some(leases),
+            _ => None,
+        }
+    }
+
+    fn needs_watch(&self, now: Timestamp) -> bool {
+        let Some(watching) = &self.watch else {
+            return false;
+        };
+        let is_needed = match (&watching.subject, self.check()) {
+            _ if watching.wait.is_some() => true,
+            (Subject::Leases(leases), checked) => match leases.lingers_until {
+                Some(end) => now < end || leases.has_signal(),
+                None => checked.is_ok() && (!self.is_detached || leases.has_signal()),
+            },
+            // A transaction may roll a loss back.
+            (Subject::Wounds(_), Ok(()) | Err(TransactionError::Lost { .. })) => !self.is_detached,
+            _ => false,
+        };
+        is_needed && watching.number == self.id.number()
+    }
+}
 
 impl Coordinator {
     /// A holder for a lease whose guard is not here. It only checks and watches that.
@@ -48,15 +166,7 @@ impl Coordinator {
     }
 
     pub(super) fn watcher_of(&self, lease: LockName) -> Option<Arc<Holder>> {
-        self.leases.lock().watchers.get(&lease)?.upgrade()
-    }
-
-    /// Takes a holder off the list, unless a later one has replaced it.
-    pub(super) fn forget_watcher(&self, lease: LockName, holder: &Holder) {
-        let watchers = &mut self.leases.lock().watchers;
-        if (watchers.get(&lease)).is_some_and(|listed| ptr::eq(listed.as_ptr(), holder)) {
-            watchers.remove(&lease);
-        }
+        self.watches.lock().by_token.get(&lease).cloned()
     }
 
     /// A signal for the end of the lease with that token.
@@ -65,38 +175,147 @@ impl Coordinator {
         let holder = self.watcher_of(lease).unwrap_or_else(|| {
             let holder = self.holder_by_token(target, token);
             holder.state.lock().early_loss = Loss::Over;
-            let weak = Arc::downgrade(&holder);
-            self.leases.lock().watchers.insert(lease, weak);
             holder
         });
         let signal = holder.signal();
         if signal.get() == Some(Loss::Unwatched) {
             // The next call may get an answer.
-            self.forget_watcher(lease, &holder);
-            return signal;
+            self.watches.lock().forget_token(lease, &holder);
         }
-        let end = self.now().saturating_add(LINGER);
-        let watcher = Arc::clone(&holder);
-        let linger = self.run(async move {
-            let _signal = watcher.signal();
-            watcher.coordinator.sleep_until(end).await;
-        });
-        holder.keep(linger, |state| &mut state.renewal);
         signal
     }
-}
 
-impl State {
-    /// The lease of a holder that has only its token.
-    pub(super) fn lease_by_token(&self) -> Option<LockName> {
-        let lock = self.locks.iter().next()?;
-        lock.is_by_token.then_some((lock.key(), lock.token))
+    /// Takes the hints of a feed.
+    pub(super) fn take_hints(self: &Arc<Self>, hints: &[Hint]) {
+        let mut holders = vec![];
+        let mut wakers = vec![];
+        let watches = self.watches.lock();
+        for hint in hints {
+            let Some(holder) = watches.holder(hint.holder) else {
+                continue;
+            };
+            let mut state = holder.state.lock();
+            if let (Event::Ended(loss), Some(leases)) = (hint.event, state.watched_leases()) {
+                leases.cause = loss;
+            }
+            match (&mut state.watch, hint.event) {
+                (Some(watching), Event::NewBlockers) => {
+                    wakers.extend(watching.stir(Stir::NewBlockers));
+                }
+                (Some(watching), _) => watching.place_again(Timestamp::ZERO),
+                (None, _) => {}
+            }
+            drop(state);
+            holders.push(holder);
+        }
+        drop(watches);
+        wake_all(wakers);
+        self.review(&holders);
+    }
+
+    /// Lets the members of a feed that is gone place their watches again, at that time.
+    pub(super) fn watch_anew(self: &Arc<Self>, feed: u64, members: &BTreeSet<u64>, at: Timestamp) {
+        let watches = self.watches.lock();
+        let holders = members.iter().filter_map(|&number| watches.holder(number));
+        let holders: Vec<_> = holders.collect();
+        drop(watches);
+        let mut wakers = vec![];
+        for holder in &holders {
+            if let Some(watching) = &mut holder.state.lock().watch {
+                watching.feeds.retain(|own| *own != feed);
+                watching.place_again(at);
+                wakers.extend(watching.stir(Stir::Forgotten));
+            }
+        }
+        wake_all(wakers);
+        self.review(&holders);
+    }
+
+    /// See the head of this file.
+    fn review(self: &Arc<Self>, holders: &[Arc<Holder>]) {
+        let now = self.now();
+        let mut rounds: Vec<(Errand, Vec<_>)> = vec![];
+        for holder in holders {
+            holder.free_after_wound();
+            let errands = [holder.begin_check(now), holder.begin_placing(now)];
+            for (errand, items) in errands.into_iter().flatten() {
+                let entry = (Arc::clone(holder), items);
+                match rounds.iter_mut().find(|own| own.0 == errand) {
+                    Some((_, entries)) => entries.push(entry),
+                    None => rounds.push((errand, vec![entry])),
+                }
+            }
+        }
+        for (errand, entries) in rounds {
+            self.begin_round(errand, entries);
+        }
+        // Afterwards: an answer that is there at once counts even beyond the deadline.
+        for holder in holders {
+            let next = holder.judge_deadline(now);
+            holder.plan_review(next, now);
+        }
+    }
+
+    fn begin_round(self: &Arc<Self>, errand: Errand, entries: Vec<(Arc<Holder>, Vec<Item>)>) {
+        let op = match errand {
+            Errand::Check => Op::Confirm(None),
+            Errand::WatchLeases(cause) => Op::Lease(LeaseOp::Watch(cause)),
+            Errand::WatchWounds => self.search(Question::Watch),
+        };
+        for batch in Batch::for_each_node(self, entries) {
+            batch.send(self, op.clone(), move |this, answers| {
+                let mut holders = vec![];
+                for (holder, items, outcomes) in answers.each() {
+                    if errand == Errand::Check {
+                        holder.end_check(items, outcomes);
+                    } else {
+                        holder.end_placing(items, outcomes);
+                    }
+                    holders.push(Arc::clone(holder));
+                }
+                this.review(&holders);
+            });
+        }
+    }
+
+    fn review_at(self: &Arc<Self>, at: Timestamp) {
+        self.set_timer(at, move |this| {
+            let now = this.now().max(at);
+            let mut watches = this.watches.lock();
+            watches.timers.remove(&at);
+            let mut due = vec![];
+            while let Some(&(_, number)) = watches.reviews.first().filter(|own| own.0 <= now) {
+                watches.reviews.pop_first();
+                if let Some(holder) = watches.holder(number) {
+                    if let Some(watching) = &mut holder.state.lock().watch {
+                        watching.review_at = NEVER;
+                    }
+                    due.push(holder);
+                }
+            }
+            let next = watches.next_timer();
+            drop(watches);
+            if let Some(next) = next {
+                this.review_at(next);
+            }
+            this.review(&due);
+        });
+    }
+
+    /// Sets all signals. The node was dropped.
+    pub(super) fn close_watches(&self) {
+        let watches = take(&mut *self.watches.lock());
+        let mut holders: Vec<_> = watches.holders.into_iter().collect();
+        holders.order_by_key(|&(number, _)| number);
+        for (_, holder) in holders {
+            if (holder.state.lock().watched_leases()).is_some_and(|own| own.is_awaited()) {
+                holder.lose(Loss::Closed);
+            }
+        }
     }
 }
 
 impl Holder {
-    pub(super) fn review_watch(self: &Arc<Self>) {}
-
     /// The deadline of the locks. That of a lease may come from another hold on this node, which
     /// can't be left unnoticed.
     fn safe_until(&self) -> Option<Timestamp> {
@@ -160,10 +379,6 @@ impl Holder {
         answer.unwrap_or(Err(TransactionError::Unanswered))
     }
 
-    fn is_by_token(&self) -> bool {
-        self.state.lock().lease_by_token().is_some()
-    }
-
     /// For a holder by token: the deadline that the guards of its lease on this node know.
     fn deadline_of_guards(&self) -> Option<Timestamp> {
         let (key, token) = self.state.lock().lease_by_token()?;
@@ -176,89 +391,292 @@ impl Holder {
         self.safe_until().max(self.deadline_of_guards())
     }
 
+    /// The time before its deadline in which that is near.
+    fn near(&self) -> Duration {
+        (self.ttl / 4).min(LONGEST_PAUSE)
+    }
+
+    /// Changes its watch, which begins if it has none. The caller has to review it.
+    fn change_watch<R>(&self, change: impl FnOnce(&mut Watching, Option<Loss>) -> R) -> R {
+        let coordinator = &self.coordinator;
+        let mut watches = coordinator.watches.lock();
+        let mut state = self.state.lock();
+        let number = state.id.number();
+        let mut idle = SmallVec::new();
+        if state.watch.as_ref().is_none_or(|own| own.number != number) {
+            idle = watches.remove(self, &mut state);
+            watches.holders.insert(number, self.share());
+            if let Some(lease) = state.lease_by_token() {
+                // One that it replaces is still among the holders.
+                watches.by_token.insert(lease, self.share());
+            }
+        }
+        let loss = state.loss;
+        let watching = state.watch.get_or_insert_with(|| {
+            Box::new(Watching {
+                number,
+                feeds: SmallVec::new(),
+                review_at: NEVER,
+                place_at: NEVER,
+                subject: Subject::Nothing,
+                wait: None,
+            })
+        });
+        let result = change(watching, loss);
+        drop((state, watches));
+        for feed in idle {
+            coordinator.close_feed_later(feed);
+        }
+        result
+    }
+
+    /// Reviews it, if it is watched. To be called when it has ended or failed, or has an earlier
+    /// deadline.
+    #[inline(never)]
+    pub(super) fn review_watch(&self) {
+        if self.state.lock().watch.is_some() {
+            self.coordinator.review(&[self.share()]);
+        }
+    }
+
+    /// Has it reviewed by that time, or ends its watch if that is no longer needed.
+    fn plan_review(&self, at: Timestamp, now: Timestamp) {
+        let coordinator = &self.coordinator;
+        let mut watches = coordinator.watches.lock();
+        let mut state = self.state.lock();
+        let mut idle = SmallVec::new();
+        let is_needed = state.needs_watch(now) && !coordinator.is_closed();
+        let may_place = state.check().is_ok();
+        match &mut state.watch {
+            Some(watching) if is_needed => {
+                let at = at.min(if may_place { watching.place_at } else { NEVER });
+                // A review that comes too early only plans the next one.
+                if at < watching.review_at {
+                    let before = replace(&mut watching.review_at, at);
+                    watches.reviews.remove(&(before, watching.number));
+                    watches.reviews.insert((at, watching.number));
+                }
+            }
+            _ => idle = watches.remove(self, &mut state),
+        }
+        let timer = watches.next_timer();
+        drop((state, watches));
+        for feed in idle {
+            coordinator.close_feed_later(feed);
+        }
+        if let Some(at) = timer {
+            coordinator.review_at(at);
+        }
+    }
+
     /// A signal that is set when a lock is over, or is no longer known to be safe.
-    pub(super) fn signal(self: &Arc<Self>) -> Arc<Signal> {
+    pub(super) fn signal(&self) -> Arc<Signal> {
         let signal = Signal::new();
         // A session that is over has ended its leases.
         let _ = self.check();
-        let mut state = self.state.lock();
-        if let Some(loss) = state.loss {
-            signal.set(loss);
-            return signal;
-        }
-        add_watch(&mut state.signals, Arc::downgrade(&signal), |watch| watch);
-        let is_watched = std::mem::replace(&mut state.is_watched, true);
-        drop(state);
-        if !is_watched {
-            let holder = scopeguard::guard(Arc::clone(self), |holder| {
-                if holder.coordinator.is_closed() {
-                    holder.lose(Loss::Closed);
+        let is_by_token = self.state.lock().lease_by_token().is_some();
+        let lingers_until = is_by_token.then(|| self.coordinator.now().saturating_add(LINGER));
+        self.change_watch(|watching, loss| {
+            if !matches!(watching.subject, Subject::Leases(_)) {
+                // By token, a check comes first: the node can't tell why a lease was over before.
+                watching.place_at = if is_by_token { NEVER } else { Timestamp::ZERO };
+                watching.subject = Subject::Leases(Leases {
+                    signals: vec![],
+                    cause: Loss::Revoked,
+                    checked: Timestamp::ZERO,
+                    is_checking: false,
+                    was_answered: false,
+                    is_ending: false,
+                    lingers_until,
+                });
+            }
+            if let Subject::Leases(leases) = &mut watching.subject {
+                leases.lingers_until = lingers_until;
+                match loss {
+                    Some(loss) => drop(signal.set(loss)),
+                    None => add_watch(&mut leases.signals, Arc::downgrade(&signal), |own| own),
                 }
-            });
-            let watch = self.coordinator.run(async move { holder.watch().await });
-            self.keep(watch, |state| &mut state.watch);
-        } else if !self.is_by_token() {
-            // After a pause of the process, the timer of the watch may not have gone off yet.
-            self.lose_unless(self.safe_until());
+            }
+        });
+        // After the signal is there: a close that comes later finds it.
+        if self.coordinator.is_closed() {
+            self.lose(Loss::Closed);
         }
+        self.review_watch();
         signal
     }
 
-    /// Runs for as long as a signal is kept.
-    async fn watch(&self) {
-        if self.is_by_token() && self.deadline().is_none() {
-            match self.check_until(self.deadline_of_guards()).await {
-                Ok(_) => self.state.lock().early_loss = Loss::Revoked,
-                Err(_) if self.watched_until().is_none() => return self.lose(Loss::Unwatched),
-                Err(TransactionError::Unanswered) => {}
-                // The holder has noted the loss.
-                Err(_) => return,
-            }
+    /// The check of its leases, if one is due.
+    fn begin_check(&self, now: Timestamp) -> Option<(Errand, Vec<Item>)> {
+        self.state.lock().watched_leases()?;
+        if self.is_in_cohort() {
+            return None;
         }
-        let count = self.state.lock().locks.iter().count();
-        let mut events: Vec<_> = match count {
-            0..=MOST_WATCHED => (0..count).map(|at| Box::pin(self.await_loss(at))).collect(),
-            _ => vec![],
+        let until = self.deadline().and_then(|_| self.watched_until());
+        let mut state = self.state.lock();
+        state.check().ok()?;
+        let leases = state.watched_leases().filter(|own| own.is_awaited())?;
+        let due = match until {
+            Some(until) => leases.next_check(until, self.near()),
+            None if leases.is_checking => NEVER,
+            None if leases.checked == Timestamp::ZERO => now,
+            None => leases.checked.saturating_add(LONGEST_PAUSE),
         };
-        let events = poll_fn(|context| {
-            let mut polled = events.iter_mut().map(|own| own.as_mut().poll(context));
-            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
-        });
-        race(events, self.await_deadline(count > MOST_WATCHED)).await;
+        if now < due {
+            return None;
+        }
+        leases.checked = now;
+        leases.is_checking = true;
+        Some((Errand::Check, state.locks.items(self.head(&state))))
     }
 
-    /// Waits for the end of its lock with that index, and reports it.
-    async fn await_loss(&self, at: usize) {
+    fn end_check(&self, items: &[Item], outcomes: &[Outcome]) {
+        // The holder notes a loss.
+        let is_answered = self.end_call(&Op::Confirm(None), items, outcomes).is_ok();
+        let Some(until) = self.watched_until() else {
+            return self.lose(Loss::Unwatched);
+        };
+        let mut state = self.state.lock();
+        if let Some(leases) = state.watched_leases() {
+            leases.is_checking = false;
+            leases.was_answered = is_answered;
+            if is_answered {
+                leases.is_ending = until.saturating_duration_since(leases.checked) <= self.near();
+            }
+        }
+        if is_answered && state.early_loss == Loss::Over {
+            state.early_loss = Loss::Revoked;
+            if let Some(watching) = &mut state.watch {
+                watching.place_again(Timestamp::ZERO);
+            }
+        }
+    }
+
+    /// Reports a loss if the known deadline has passed. Returns when that has to be judged again.
+    fn judge_deadline(&self, now: Timestamp) -> Timestamp {
+        let mut state = self.state.lock();
+        let is_lost = state.check().is_err();
+        let Some(leases) = state.watched_leases().filter(|own| own.is_awaited()) else {
+            return NEVER;
+        };
+        let is_unsure = leases.lingers_until.is_some() && !leases.is_ending;
+        let last = leases.lingers_until.filter(|&end| now < end);
+        let last = last.unwrap_or(NEVER);
+        let has_grace = leases.lingers_until.is_some() && leases.is_checking && leases.was_answered;
+        let grace = has_grace.then(|| leases.checked.saturating_add(GRACE));
+        drop(state);
+        let Some(until) = self.watched_until().filter(|_| !is_lost) else {
+            return last;
+        };
+        if let Some(end) = grace.filter(|&end| until <= now && now < end) {
+            return end;
+        }
+        if until <= now && is_unsure && self.deadline_of_guards().is_none() {
+            self.lose(Loss::Unwatched);
+        }
+        if self.lose_unless(Some(until)).is_none() || self.is_in_cohort() {
+            return last;
+        }
+        // No event tells it that another guard has left, on whose deadline it counts.
+        let own = self.deadline().filter(|&own| now < own);
+        let own = own.unwrap_or(now.saturating_add(LONGEST_PAUSE));
+        let mut state = self.state.lock();
+        let check =
+            (state.watched_leases()).map_or(NEVER, |own| own.next_check(until, self.near()));
+        let check = if check <= now { NEVER } else { check };
+        until.min(own).min(check).min(last)
+    }
+
+    /// The call that places its watches, if that is due.
+    fn begin_placing(&self, now: Timestamp) -> Option<(Errand, Vec<Item>)> {
+        let mut state = self.state.lock();
+        state.check().ok()?;
+        let watching = state.watch.as_mut().filter(|own| own.place_at <= now)?;
+        watching.place_at = NEVER;
+        let (errand, first) = match &mut watching.subject {
+            Subject::Nothing => return None,
+            Subject::Leases(leases) => {
+                let cause = replace(&mut leases.cause, Loss::Revoked);
+                (Errand::WatchLeases(cause), 0)
+            }
+            Subject::Wounds(wounds) => (Errand::WatchWounds, wounds.next_step),
+        };
+        let mut items = state.locks.items(self.head(&state));
+        items.retain(|item| item.step >= first);
+        if let Some(Subject::Wounds(wounds)) = state.watch.as_mut().map(|own| &mut own.subject) {
+            wounds.next_step = items.last()?.step + 1;
+        }
+        Some((errand, items))
+    }
+
+    /// Takes the outcomes of a call that has placed watches. The caller has to review it.
+    pub(super) fn end_placing(&self, items: &[Item], outcomes: &[Outcome]) {
         let coordinator = &self.coordinator;
-        let item = || self.items().into_iter().nth(at);
-        while let Some(sent) = item() {
-            let start = coordinator.now();
-            let outcome = coordinator
-                .ask_one(Op::Lease(LeaseOp::AwaitLoss), &sent)
-                .await;
-            let mut pause = LONGEST_PAUSE;
-            match outcome.result {
-                // An upgrade may have replaced the token.
-                Ok(Found::Loss(_)) if item().is_some_and(|own| own.token != sent.token) => {
-                    pause = Duration::ZERO;
+        let mut feeds = vec![];
+        for (item, outcome) in items.iter().zip(outcomes) {
+            match outcome.result.as_ref().map_err(|error| &**error) {
+                Ok(&Found::Feed(feed)) => feeds.push((feed, &item.target.place)),
+                Ok(Found::Graph(graph)) => {
+                    feeds.extend(graph.feeds.iter().map(|(feed, place)| (*feed, place)));
+                    if let Some(node) = outcome.node.filter(|_| !graph.wounds) {
+                        let peaceful = &mut coordinator.watches.lock().peaceful;
+                        if peaceful.len() >= MOST_PEACEFUL {
+                            peaceful.clear();
+                        }
+                        peaceful.insert(node);
+                    }
                 }
-                Ok(Found::Loss(loss)) => return self.report(loss),
-                _ => {}
+                Ok(&Found::Loss(loss)) => self.report(item, loss),
+                Err(&AcquireError::Aborted { by }) => {
+                    self.note_abort(item, TransactionError::Aborted { by });
+                }
+                _ => self.place_again(coordinator.now().saturating_add(LONGEST_PAUSE)),
             }
-            if !coordinator.sleep_until(start.saturating_add(pause)).await {
-                return;
+        }
+        if let Some(item) = items.first() {
+            self.join_feeds(item.id.number(), &feeds);
+        }
+    }
+
+    fn place_again(&self, at: Timestamp) {
+        if let Some(watching) = &mut self.state.lock().watch {
+            watching.place_again(at);
+        }
+    }
+
+    fn join_feeds(&self, number: u64, feeds: &[(u64, &Place)]) {
+        let coordinator = &self.coordinator;
+        let now = coordinator.now();
+        let mut watches = coordinator.watches.lock();
+        let mut state = self.state.lock();
+        let mut requests = vec![];
+        if let Some(watching) = state.watch.as_mut().filter(|own| own.number == number) {
+            for &feed in feeds {
+                if !watching.feeds.contains(&feed.0) {
+                    watching.feeds.push(feed.0);
+                }
+                requests.extend(watches.feeds.join(feed, number, now));
             }
+        }
+        drop((state, watches));
+        for request in requests {
+            coordinator.listen(request);
         }
     }
 
     /// Reports a loss that a shard has named. That says `Revoked` of any lease that it has not seen
     /// end.
-    fn report(&self, loss: Loss) {
+    fn report(&self, item: &Item, loss: Loss) {
+        let until = self.deadline().unwrap_or(NEVER);
         let now = self.coordinator.now();
         let mut state = self.state.lock();
-        state.read_cohort();
+        // An upgrade may have replaced the token.
+        if (state.locks.only()).is_some_and(|own| own.token != item.token) {
+            drop(state);
+            return self.place_again(Timestamp::ZERO);
+        }
         let loss = match loss {
-            Loss::Revoked if state.until <= now => state.expiry(state.until, self.slack()),
+            Loss::Revoked if until <= now => state.expiry(until, self.slack()),
             loss => loss,
         };
         drop(state);
@@ -267,50 +685,98 @@ impl Holder {
         }
     }
 
-    /// Reports a loss when the known deadline has passed. Shortly before, it asks whether another
-    /// caller has prolonged the locks. If it `polls`, it asks all the time.
-    async fn await_deadline(&self, polls: bool) {
+    /// Watches for a wound on the nodes that have granted these locks to a transaction with an age.
+    #[cold]
+    pub(super) fn watch_for_wounds(&self, items: &[Item], outcomes: &[Outcome]) {
         let coordinator = &self.coordinator;
-        let near = (self.ttl / 4).min(LONGEST_PAUSE);
-        let left_at = |now| (self.watched_until().unwrap_or(NEVER)).saturating_duration_since(now);
-        let is_by_token = self.is_by_token();
-        let check_after = |now: Timestamp| now.saturating_add(left_at(now) / 3);
-        let mut next_check = check_after(coordinator.now());
-        // The last answer has found the locks near their end.
-        let mut is_ending = false;
-        while self.keeps_signal() {
-            let now = coordinator.now();
-            let left = left_at(now);
-            let is_near = left <= near;
-            let is_due = is_near || polls || is_by_token && next_check <= now;
-            // The holder notes the result.
-            if is_due && self.check_until(self.watched_until()).await.is_ok() {
-                is_ending = left_at(now) <= near;
-                next_check = check_after(now);
+        let watches = coordinator.watches.lock();
+        let is_peaceful =
+            |node: Option<u64>| node.is_some_and(|own| watches.peaceful.contains(&own));
+        let granted = items.iter().zip(outcomes.iter().map(|own| own.node));
+        let exposed: Vec<_> = granted.filter(|&(_, node)| !is_peaceful(node)).collect();
+        drop(watches);
+        if exposed.is_empty() {
+            return;
+        }
+        let later = coordinator.now().saturating_add(LONGEST_PAUSE);
+        let mut firsts = vec![];
+        self.change_watch(|watching, _| {
+            if let Subject::Nothing = watching.subject {
+                watching.subject = Subject::Wounds(Wounds::default());
             }
-            if left_at(now).is_zero() {
-                if is_by_token && !is_ending && self.deadline_of_guards().is_none() {
-                    return self.lose(Loss::Unwatched);
-                }
-                if self.lose_unless(self.watched_until()).is_none() {
-                    return;
-                }
-            }
-            let pause = if is_near {
-                (left / 2).max(SHORTEST_PAUSE).min(left)
-            } else {
-                left.saturating_sub(near).min(LONGEST_PAUSE)
-            };
-            if !coordinator.sleep_until(now.saturating_add(pause)).await {
+            let Subject::Wounds(wounds) = &mut watching.subject else {
                 return;
+            };
+            for (item, node) in exposed {
+                if node.is_some_and(|own| wounds.nodes.contains(&own)) {
+                    watching.place_at = watching.place_at.min(later);
+                } else {
+                    wounds.nodes.extend(node);
+                    firsts.push(item.clone());
+                }
             }
+        });
+        if firsts.is_empty() {
+            self.review_watch();
+        } else {
+            let entries = firsts.into_iter().map(|item| (self.share(), vec![item]));
+            coordinator.begin_round(Errand::WatchWounds, entries.collect());
         }
     }
 
-    fn keeps_signal(&self) -> bool {
+    /// Notes that the node of that item has aborted it. A `prepare` finds that out by itself.
+    fn note_abort(&self, item: &Item, error: TransactionError) {
         let mut state = self.state.lock();
-        state.signals.retain(|signal| signal.strong_count() > 0);
-        state.is_watched = !state.signals.is_empty();
-        state.is_watched
+        if state.id == item.id && !state.is_prepared {
+            let wakers = self.fail(&mut state, 0, error, Loss::Revoked);
+            drop(state);
+            wake_all(wakers);
+        }
+    }
+
+    /// A wound has freed the locks on one node. This frees the others, once. The holder still lists
+    /// them, so its restart brings that abort along.
+    fn free_after_wound(&self) {
+        let mut state = self.state.lock();
+        if let Err(TransactionError::Aborted { by: Some(_) }) = state.check()
+            && let Some(watching) = &mut state.watch
+            && let Subject::Wounds(_) = replace(&mut watching.subject, Subject::Nothing)
+        {
+            watching.place_at = NEVER;
+            let items = state.locks.items(self.head(&state));
+            drop(state);
+            self.give_up(Op::Abort, items);
+        }
+    }
+
+    /// From now on, until [`end_long_wait`](Self::end_long_wait), hints stir its wait.
+    pub(super) fn begin_long_wait(&self) {
+        self.change_watch(|watching, _| _ = watching.wait.get_or_insert_default());
+    }
+
+    pub(super) fn end_long_wait(&self) {
+        let wait = (self.state.lock().watch.as_mut()).and_then(|own| own.wait.take());
+        drop(wait);
+        self.review_watch();
+    }
+
+    /// Lets its long wait search again, if it is in one.
+    pub(super) fn stir(&self, stir: Stir) {
+        let waker = (self.state.lock().watch.as_mut()).and_then(|own| own.stir(stir));
+        wake_all(waker.into_iter().collect());
+    }
+
+    /// Takes what has stirred its long wait since the last time.
+    pub(super) fn poll_stir(&self, context: &Context<'_>) -> Poll<Stir> {
+        let waker = context.waker().clone();
+        let mut state = self.state.lock();
+        let Some(wait) = state.watch.as_mut().and_then(|own| own.wait.as_mut()) else {
+            return Poll::Pending;
+        };
+        let before = wait.waker.replace(waker);
+        let stir = wait.stir.take();
+        drop(state);
+        drop(before);
+        stir.map_or(Poll::Pending, Poll::Ready)
     }
 }

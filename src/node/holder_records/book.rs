@@ -274,7 +274,7 @@ impl Shard {
         self.is_gone.store(true, Ordering::SeqCst);
     }
 
-    pub(super) fn is_gone(&self) -> bool {
+    pub(in crate::node) fn is_gone(&self) -> bool {
         self.is_gone.load(Ordering::SeqCst)
     }
 

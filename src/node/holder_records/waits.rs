@@ -22,6 +22,11 @@ impl Holders {
         })
     }
 
+    /// Whether the node has a record of the holder, or has had one lately.
+    pub(in crate::node) fn knows(&self, id: HolderId) -> bool {
+        self.stripe(id).contains_key(&id)
+    }
+
     /// Whether the node knows the holder, and that has not given up the step.
     pub(in crate::node) fn may_ask(&self, engine: &Engine, id: HolderId, step: u64) -> bool {
         let mut may_ask = false;

@@ -2,10 +2,15 @@
 //! when it is asked for, so none has to be withdrawn.
 
 use std::collections::VecDeque;
+use std::hash::BuildHasher;
 use std::sync::Weak;
 
+use foldhash::fast::FixedState;
+
+use super::Server;
 use super::serve::{Serving, done};
 use super::waits::Present;
+use crate::engine::Engine;
 use crate::engine::deadlock::{Candidate, Obstacle};
 use crate::engine::seam::coordination::Place;
 use crate::error::Cycle;
@@ -35,6 +40,9 @@ impl Serving<'_> {
         server.stamps.observe(search.sent, self.arrived);
         // The order of ids is not the same in each run.
         pieces.order_by_key(|piece| piece.index);
+        if let Question::Watch = search.question {
+            return self.watch_holders(pieces);
+        }
         let mut listed = Listed::default();
         let mut holders = foldhash::HashSet::default();
         let mut of_items = pieces
@@ -46,7 +54,6 @@ impl Serving<'_> {
             let here = item.target.place.first();
             let mut graph = Box::new(Graph {
                 read: server.stamps.at(self.arrived),
-                generation: server.holders.generation(),
                 ..Graph::default()
             });
             let mut needs_proof = false;
@@ -78,6 +85,7 @@ impl Serving<'_> {
                 }
                 Question::Break(order) => self.break_wait(item, order),
                 Question::Report(cycle) => self.take_report(item, cycle),
+                Question::Watch => {}
             }
             self.add(piece, done(Ok(Found::Graph(graph))), needs_proof);
         }
@@ -90,15 +98,13 @@ impl Serving<'_> {
 
     /// Lets the holder's locks lead to its wait, and *then* looks for their waiters.
     fn announce(&self, item: &Item, address: &WaitAddress, graph: &mut Graph) {
-        // Also if a wound has ended the holder here already.
-        graph.wounds = self.engine.detector.wounds();
         let Some(core) = self.address(item.id, item.ttl).publish() else {
             return;
         };
         let mut waits = self.server.waits.lock();
         // Its core leads to a wait on this node.
         if (waits.of(item.id)).is_none_or(|wait| wait.address.step != address.step) {
-            graph.is_new = waits.announce(item.id, address, self.arrived);
+            waits.announce(item.id, address, self.arrived);
         }
         drop(waits);
         graph.is_awaited = self.engine.waits().may_be_awaited(&core);
@@ -118,82 +124,14 @@ impl Serving<'_> {
         }
     }
 
-    /// The wait of a waiter that is in its queue. Its blockers that wait here are added to `next`.
+    /// Reads a wait for the reply.
     fn read(&mut self, waiter: &Arc<Waiter>, here: &Place, next: &mut Waiters) -> Option<Wait> {
-        let id = id_of(waiter.request.core()?);
-        let own = self.describe(waiter, here)?;
-        let Candidate {
-            age, mut standing, ..
-        } = Candidate::of(waiter);
-        standing.rule = self.engine.detector.rule_for(standing.rule);
-        standing.is_spared &= !self.engine.detector.is_on();
-        let mut bytes = WAIT_BYTES + own.address.place.start().len();
-        let mut wait = Wait {
-            id,
-            address: own.address,
-            key: waiter.key(),
-            number: waiter.number(),
-            joined: own.joined,
-            arrived: own.arrived,
-            age,
-            standing,
-            range: self.server.placeholders.range_of(id),
-            edges: vec![],
-        };
-        for obstacle in self.engine.waits().obstacles(waiter)? {
-            // The range's own wait meets the earlier waiters there in its time.
-            if obstacle.may_pass && waiter.request.is_placeholder() {
-                continue;
-            }
-            let to = id_of(&obstacle.core);
-            bytes += EDGE_BYTES;
-            if let Some(address) = self.address_of(&obstacle, here, next) {
-                bytes += address.place.start().len();
-                wait.edges.push(Edge {
-                    to,
-                    address,
-                    token: obstacle.token,
-                    may_pass: obstacle.may_pass,
-                });
-            }
-        }
+        let wait = self.server.read(self.engine, waiter, here, next)?;
+        let edges = wait.edges.iter();
+        let edges = edges.map(|edge| EDGE_BYTES + edge.address.place.start().len());
+        let bytes = WAIT_BYTES + wait.address.place.start().len() + edges.sum::<usize>();
         self.room = self.room.saturating_sub(bytes);
         Some(wait)
-    }
-
-    /// Where a blocker waits, if it may.
-    fn address_of(&self, of: &Obstacle, here: &Place, next: &mut Waiters) -> Option<WaitAddress> {
-        if let Some(waiter) = of.core.waiter()
-            && let Some(wait) = self.describe(&waiter, here)
-        {
-            next.push_back(waiter);
-            return Some(wait.address);
-        }
-        let id = id_of(&of.core);
-        self.server.waits.lock().announced(id).cloned()
-    }
-
-    /// `None` if its coordinator has gone on to a later step, or has yet to be acknowledged.
-    fn describe(&self, waiter: &Arc<Waiter>, here: &Place) -> Option<Present> {
-        let core = waiter.request.core()?;
-        let id = id_of(core);
-        let weak = Arc::downgrade(waiter);
-        if core.state.lock().is_coordinated && !waiter.request.is_placeholder() {
-            let waits = self.server.waits.lock();
-            let wait = waits.of(id).filter(|wait| wait.waiter.ptr_eq(&weak))?;
-            let last = waits.announced(id).map_or(0, |address| address.step);
-            return (last <= wait.address.step).then(|| wait.clone());
-        }
-        Some(Present {
-            waiter: weak,
-            address: WaitAddress {
-                place: here.clone(),
-                // It has no steps. This tells it from the next wait with its number.
-                step: waiter.since.as_nanos(),
-            },
-            joined: Stamp::default(),
-            arrived: Stamp::default(),
-        })
     }
 
     /// The waiter whose number is the step of the item.
@@ -230,5 +168,121 @@ impl Serving<'_> {
                 self.engine.waits().let_pass(&waiter);
             }
         }
+    }
+}
+
+impl Server {
+    /// The wait of a waiter that is in its queue. Its blockers that wait here are added to `next`.
+    fn read(
+        &self,
+        engine: &Engine,
+        waiter: &Arc<Waiter>,
+        here: &Place,
+        next: &mut Waiters,
+    ) -> Option<Wait> {
+        let id = id_of(waiter.request.core()?);
+        let own = self.describe(waiter, here)?;
+        let Candidate {
+            age, mut standing, ..
+        } = Candidate::of(waiter);
+        standing.rule = engine.detector.rule_for(standing.rule);
+        standing.is_spared &= !engine.detector.is_on();
+        let mut wait = Wait {
+            id,
+            address: own.address,
+            key: waiter.key(),
+            number: waiter.number(),
+            joined: own.joined,
+            arrived: own.arrived,
+            age,
+            standing,
+            range: self.placeholders.range_of(id),
+            edges: vec![],
+        };
+        for obstacle in engine.waits().obstacles(waiter)? {
+            // The range's own wait meets the earlier waiters there in its time.
+            if obstacle.may_pass && waiter.request.is_placeholder() {
+                continue;
+            }
+            let to = id_of(&obstacle.core);
+            if let Some(address) = self.address_of(&obstacle, here, next) {
+                wait.edges.push(Edge {
+                    to,
+                    address,
+                    token: obstacle.token,
+                    may_pass: obstacle.may_pass,
+                });
+            }
+        }
+        Some(wait)
+    }
+
+    /// Where a blocker waits, if it may.
+    fn address_of(&self, of: &Obstacle, here: &Place, next: &mut Waiters) -> Option<WaitAddress> {
+        if let Some(waiter) = of.core.waiter()
+            && let Some(wait) = self.describe(&waiter, here)
+        {
+            next.push_back(waiter);
+            return Some(wait.address);
+        }
+        let id = id_of(&of.core);
+        self.waits.lock().announced(id).cloned()
+    }
+
+    /// `None` if its coordinator has gone on to a later step, or has yet to be acknowledged.
+    fn describe(&self, waiter: &Arc<Waiter>, here: &Place) -> Option<Present> {
+        let core = waiter.request.core()?;
+        let id = id_of(core);
+        let weak = Arc::downgrade(waiter);
+        if core.state.lock().is_coordinated && !waiter.request.is_placeholder() {
+            let waits = self.waits.lock();
+            let wait = waits.of(id).filter(|wait| wait.waiter.ptr_eq(&weak))?;
+            let last = waits.announced(id).map_or(0, |address| address.step);
+            return (last <= wait.address.step).then(|| wait.clone());
+        }
+        Some(Present {
+            waiter: weak,
+            address: WaitAddress {
+                place: here.clone(),
+                // It has no steps. This tells it from the next wait with its number.
+                step: waiter.since.as_nanos(),
+            },
+            joined: Stamp::default(),
+            arrived: Stamp::default(),
+        })
+    }
+
+    /// Changes with the edges of a holder's wait and placeholders on this node. It is 0 without any
+    /// edge, and `None` if the holder does not wait here.
+    ///
+    /// A blocker without locks or without a coordinator makes no search of its own. So its edges
+    /// count too.
+    pub(super) fn digest_of_blockers(&self, engine: &Engine, id: HolderId) -> Option<u64> {
+        let own = self.waits.lock().of(id).map(|wait| wait.waiter.clone());
+        let mut open: Waiters = own.and_then(|own| own.upgrade()).into_iter().collect();
+        open.extend(self.placeholders.of(id).into_values());
+        if open.is_empty() {
+            return None;
+        }
+        // The digest has no places.
+        let here = Place::Slot([0; 4]);
+        let mut listed = Listed::default();
+        let mut digest = 0_u64;
+        while let Some(waiter) = open.pop_front() {
+            let mut next = Waiters::new();
+            if listed.insert(waiter.number())
+                && let Some(wait) = self.read(engine, &waiter, &here, &mut next)
+            {
+                for edge in &wait.edges {
+                    let facts = (wait.id, edge.to, edge.address.step, edge.token.0);
+                    digest = digest.wrapping_add(FixedState::default().hash_one(facts));
+                }
+            }
+            open.extend(next.into_iter().filter(|blocker| {
+                let id = blocker.request.core().map(|core| id_of(core));
+                id.is_some_and(|id| !self.waits.lock().has_locks(id))
+            }));
+        }
+        Some(digest)
     }
 }

@@ -3,20 +3,32 @@
 //!
 //! They have a step of their own, and go with its rollback. A request adds them, *then* checks the
 //! step. A rollback is noted, *then* looks for them. The lock of the holder orders the two.
+//!
+//! The first request gives them a few seconds. A range that waits for longer sends a request for
+//! each piece, which waits beside its placeholder. They go with the last of these *keepers*.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::time::Duration;
+
+use scopeguard::guard;
 
 use super::Server;
-use super::serve::{Serving, done};
+use super::serve::{Serving, border_in, done};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Bounds, Detail, Place};
+use crate::error::AcquireError;
 use crate::node::holder_records::Piece;
-use crate::node::wire::{Found, Item};
+use crate::node::wire::waits::Queued;
+use crate::node::wire::{Found, Item, Verdict};
 use crate::queue::{Order, Waiter};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::transaction::InSpace;
 use crate::types::{HolderId, SharedSort, Timestamp};
+
+/// A sweep keeps the holder of a range that waits for so long. The next one comes before.
+const KEPT: Duration = Duration::from_secs(5);
 
 /// See the head of this file. No waiter joins or leaves under its lock.
 #[derive(Default)]
@@ -30,9 +42,20 @@ pub(super) struct Placeholders {
 #[derive(Default)]
 struct OfRange {
     heard: Timestamp,
+    /// The number of the requests that wait beside them.
+    keepers: usize,
     whole: Option<Place>,
     /// By the first position of their pieces.
     waiters: BTreeMap<Box<[u8]>, Arc<Waiter>>,
+}
+
+impl OfRange {
+    /// Takes them out of their queues, with an answer that ends their keepers.
+    fn withdraw(self, engine: &Engine) {
+        for waiter in self.waiters.values() {
+            engine.waits().leave(waiter, Some(AcquireError::TimedOut));
+        }
+    }
 }
 
 impl Placeholders {
@@ -83,26 +106,6 @@ impl Placeholders {
         self.is_used.store(true, Ordering::SeqCst);
         change(all.entry(range).or_default())
     }
-
-    /// Drops those that were not sent again since then. Returns whether any are left.
-    pub(super) fn keep_since(&self, engine: &Engine, oldest: Timestamp) -> bool {
-        let mut idle = vec![];
-        let mut all = self.all.lock();
-        all.retain(|_, range| {
-            if range.heard < oldest {
-                idle.extend(range.waiters.values().cloned());
-            }
-            range.heard >= oldest
-        });
-        self.is_used.store(!all.is_empty(), Ordering::SeqCst);
-        drop(all);
-        // In an order that is the same in each run.
-        idle.order_by_key(|waiter| waiter.number());
-        for waiter in &idle {
-            engine.waits().leave(waiter, None);
-        }
-        self.is_used()
-    }
 }
 
 impl Serving<'_> {
@@ -110,14 +113,9 @@ impl Serving<'_> {
     #[cold]
     pub(super) fn keep_place(&mut self, pieces: &[Piece<'_>], since: u64) {
         let id = pieces[0].item.id;
-        // The range's own requests come before its placeholders.
-        let next = self.engine.queues().take_number();
-        let mut waits = self.server.waits.lock();
-        let number = waits.number_of(id, since).unwrap_or(next);
-        waits.keep_turn(id, since, number, self.arrived);
-        drop(waits);
+        self.keep_turn(id, since);
         for piece in pieces {
-            // Only the order depends on it, and the next retry tries again.
+            // Only the order depends on it, and its keeper tries again.
             let _ = self.add_placeholder(piece);
             self.add(piece, done(Ok(Found::Nothing)), false);
         }
@@ -125,7 +123,37 @@ impl Serving<'_> {
         self.server.sweep_later(self.engine);
     }
 
-    fn add_placeholder(&self, piece: &Piece<'_>) -> Option<()> {
+    /// The range's own requests come before its placeholders.
+    fn keep_turn(&self, id: HolderId, since: u64) {
+        let next = self.engine.queues().take_number();
+        let mut waits = self.server.waits.lock();
+        let number = waits.number_of(id, since).unwrap_or(next);
+        waits.keep_turn(id, since, number, self.arrived);
+    }
+
+    /// Keeps the placeholder of a piece until its shard leaves.
+    pub(super) async fn wait_in_place(&mut self, piece: &Piece<'_>, since: u64) {
+        let (server, engine) = (self.server, self.engine);
+        let item = piece.item;
+        if let Some(border) = border_in(item, &piece.shard) {
+            let borders = server.borders(&item.target.place.to_span(), border, &mut self.room);
+            return self.add(piece, done(Ok(Found::Borders(borders))), false);
+        }
+        let range = (item.id, item.step);
+        self.keep_turn(item.id, since);
+        server.placeholders.change(range, |own| own.keepers += 1);
+        let _keeper = guard((), |()| server.drop_keeper(engine, range));
+        let waiter = self.add_placeholder(piece);
+        self.withdraw_placeholders_of(item.id);
+        server.sweep_later(engine);
+        if let Some(waiter) = waiter {
+            server.acknowledge(engine, self.request, Queued::default());
+            poll_fn(|context| waiter.poll_answered(context)).await;
+        }
+        self.add(piece, Verdict::Later, false);
+    }
+
+    fn add_placeholder(&self, piece: &Piece<'_>) -> Option<Arc<Waiter>> {
         let item = piece.item;
         let Detail::InSpace(whole) = &item.target.detail else {
             return None;
@@ -140,8 +168,8 @@ impl Serving<'_> {
                 .get_or_insert_with(|| Place::of(Span::of_positions(&whole.interval)));
             range.waiters.get(span.start()).cloned()
         });
-        if known.is_some_and(|waiter| !waiter.is_answered()) {
-            return Some(());
+        if let Some(known) = known.filter(|waiter| !waiter.is_answered()) {
+            return Some(known);
         }
         let bounds = Bounds {
             space: whole.space,
@@ -159,12 +187,14 @@ impl Serving<'_> {
         let waiter =
             address.add_placeholder(&piece.shard, key, &place, (item.step, item.mode), order)?;
         let replaced = placeholders.change((item.id, item.step), |range| {
-            range.waiters.insert(span.start().into(), waiter)
+            range
+                .waiters
+                .insert(span.start().into(), Arc::clone(&waiter))
         });
         if let Some(replaced) = replaced {
             self.engine.waits().leave(&replaced, None);
         }
-        Some(())
+        Some(waiter)
     }
 
     /// Drops the placeholders that the holders of this request have given up.
@@ -187,6 +217,55 @@ impl Serving<'_> {
 }
 
 impl Server {
+    fn drop_keeper(&self, engine: &Engine, range: (HolderId, u64)) {
+        let mut all = self.placeholders.all.lock();
+        let Some(own) = all.get_mut(&range) else {
+            return;
+        };
+        own.keepers = own.keepers.saturating_sub(1);
+        if own.keepers == 0 {
+            let gone = all.remove(&range);
+            drop(all);
+            gone.unwrap_or_default().withdraw(engine);
+        }
+    }
+
+    /// Drops the placeholders that have no keeper, and were not sent since then. Returns whether any
+    /// are left.
+    pub(super) fn keep_placeholders_since(&self, engine: &Engine, oldest: Timestamp) -> bool {
+        let placeholders = &self.placeholders;
+        let mut idle = vec![];
+        let mut kept = vec![];
+        let mut all = placeholders.all.lock();
+        all.retain(|&(id, _), range| {
+            let is_kept = range.keepers > 0 || range.heard >= oldest;
+            if is_kept {
+                kept.push((id, range.waiters.values().next().cloned()));
+            } else {
+                idle.extend(range.waiters.values().cloned());
+            }
+            is_kept
+        });
+        (placeholders.is_used).store(!all.is_empty(), Ordering::SeqCst);
+        drop(all);
+        let now = engine.time.now();
+        let until = engine.time.after(engine.time.tick_of(now), KEPT);
+        for (id, waiter) in kept {
+            self.waits.lock().use_turn(id, now);
+            // The holder may have no lock here, whose heartbeats would keep it known.
+            if let Some(core) = waiter.as_ref().and_then(|own| own.request.core()) {
+                let mut state = core.state.lock();
+                state.kept_until = state.kept_until.max(until);
+            }
+        }
+        // In an order that is the same in each run.
+        idle.order_by_key(|waiter| waiter.number());
+        for waiter in &idle {
+            engine.waits().leave(waiter, None);
+        }
+        placeholders.is_used()
+    }
+
     /// Takes out the placeholders of the steps that the holder has given up.
     pub(in crate::node) fn withdraw_placeholders(&self, engine: &Engine, id: HolderId) {
         let placeholders = &self.placeholders;
@@ -195,9 +274,7 @@ impl Server {
                 continue;
             }
             let range = placeholders.all.lock().remove(&(id, step));
-            for waiter in range.unwrap_or_default().waiters.values() {
-                engine.waits().leave(waiter, None);
-            }
+            range.unwrap_or_default().withdraw(engine);
         }
     }
 }

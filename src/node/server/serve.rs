@@ -111,11 +111,14 @@ impl<'r> Serving<'r> {
                     own.iter()
                         .for_each(|piece| self.keep_lease(piece, *heartbeat, *number));
                 }
+                &Op::Lease(LeaseOp::Watch(cause)) => {
+                    own.iter().for_each(|piece| self.watch_lease(piece, cause));
+                }
                 Op::Lease(op) if op.waits() => return false,
                 Op::Lease(op) => own.iter().for_each(|piece| self.call_lease(piece, *op)),
                 Op::Search(_) => break,
-                Op::Watch => return false,
-                Op::KeepPlace(since) => self.keep_place(own, *since),
+                Op::KeepPlace { waits: true, .. } => return false,
+                Op::KeepPlace { since, .. } => self.keep_place(own, *since),
                 _ if matches!(own, [piece] if self.judge_hold(piece)) => {}
                 _ => {
                     self.judge_pieces(own);

@@ -17,13 +17,10 @@ use crate::error::AcquireError;
 use crate::node::holder_records::{Piece, Queueing, WaitingLock};
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::waits::{Queued, WaitAddress};
-use crate::node::wire::{Ask, Found, Item, Op, Request, Verdict};
+use crate::node::wire::{Ask, Item, Op, Request, Verdict};
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::types::{Key, Timestamp};
-
-/// No message says that a watch is no longer needed. So it ends after this, and may be sent anew.
-const LONGEST_WATCH: Duration = Duration::from_millis(500);
 
 impl Serving<'_> {
     /// Carries out a request that may wait.
@@ -32,11 +29,18 @@ impl Serving<'_> {
         self.find_pieces(&mut pieces);
         match (self.request.op, pieces.first()) {
             (Op::Lock(ask), Some(piece)) => self.wait_for_lock(piece, ask).await,
-            (Op::Watch, Some(piece)) => self.wait_for_wound(piece).await,
+            (&Op::KeepPlace { since, .. }, Some(piece)) => {
+                Box::pin(self.wait_in_place(piece, since)).await;
+            }
             (&Op::Lease(LeaseOp::Upgrade { order, ttl, .. }), Some(piece)) => {
                 Box::pin(self.wait_for_upgrade(piece, order, ttl)).await;
             }
-            (Op::Lease(op), Some(piece)) => Box::pin(self.watch(piece, *op)).await,
+            (&Op::Lease(LeaseOp::AwaitNews { feed, seen }), Some(piece)) => {
+                Box::pin(self.await_news(piece, feed, seen)).await;
+            }
+            (&Op::Lease(LeaseOp::AwaitChange(owner)), Some(piece)) => {
+                Box::pin(self.await_change(piece, owner)).await;
+            }
             _ => {}
         }
         self.finish();
@@ -151,18 +155,6 @@ impl Serving<'_> {
         }
         true
     }
-
-    /// Its verdict is a hint. The coordinator then checks its locks.
-    async fn wait_for_wound(&mut self, piece: &Piece<'_>) {
-        let address = self.address(piece.item.id, piece.item.ttl);
-        if let Some(coordinator) = self.engine.any_coordinator() {
-            self.server
-                .acknowledge(self.engine, self.request, Queued::default());
-            let wound = poll_fn(|context| address.poll_abort(context));
-            let error = coordinator.within(LONGEST_WATCH, wound).await;
-            self.add(piece, done(error.map_or(Ok(Found::Nothing), Err)), false);
-        }
-    }
 }
 
 impl Server {
@@ -189,13 +181,19 @@ impl Server {
         Some(queued)
     }
 
-    /// Drops what no coordinator has sent again since then. Returns whether anything is left.
+    /// Drops what no coordinator has needed since then. Returns whether anything is left.
     pub(super) fn keep_waits_since(&self, engine: &Engine, oldest: Timestamp) -> bool {
-        let has_placeholders = self.placeholders.keep_since(engine, oldest);
+        let has_feeds = self.sweep_feeds(engine);
+        let has_placeholders = self.keep_placeholders_since(engine, oldest);
+        let mut announcers = self.waits.lock().announced_before(oldest);
+        announcers.retain(|&id| self.holders.knows(id));
+        self.waits
+            .lock()
+            .keep_announced(&announcers, engine.time.now());
         let has_waits = self.waits.lock().keep_since(oldest);
         if !has_waits && engine.queues().waiting() == 0 {
             self.proofs.clear();
         }
-        has_placeholders || has_waits
+        has_feeds || has_placeholders || has_waits
     }
 }

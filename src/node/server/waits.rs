@@ -131,10 +131,19 @@ impl Waits {
         self.of(id).filter(|wait| wait.address.step == step)?;
         let wait = self.present.remove(&id)?;
         self.with_locks.remove(&wait.arrived);
+        self.use_turn(id, now);
+        Some(wait)
+    }
+
+    pub(super) fn use_turn(&mut self, id: HolderId, now: Timestamp) {
         if let Some(turn) = self.turns.get_mut(&id) {
             turn.used = now;
         }
-        Some(wait)
+    }
+
+    /// Whether the holder waits here, and has locks.
+    pub(super) fn has_locks(&self, id: HolderId) -> bool {
+        (self.of(id)).is_some_and(|wait| self.with_locks.contains_key(&wait.arrived))
     }
 
     pub(super) fn of(&self, id: HolderId) -> Option<&Present> {
@@ -154,14 +163,26 @@ impl Waits {
         !self.announced.is_empty()
     }
 
-    /// Notes where a holder waits. False if that is no news.
-    pub(super) fn announce(&mut self, id: HolderId, at: &WaitAddress, heard: Timestamp) -> bool {
-        let known = self.announced(id).map(|known| known.step);
-        if known <= Some(at.step) {
+    /// Notes where a holder waits. That is kept for as long as the node knows the holder.
+    pub(super) fn announce(&mut self, id: HolderId, at: &WaitAddress, heard: Timestamp) {
+        if self.announced(id).is_none_or(|known| known.step <= at.step) {
             let address = at.clone();
             self.announced.insert(id, Announcement { address, heard });
         }
-        known < Some(at.step)
+    }
+
+    /// The holders whose announcements would be dropped.
+    pub(super) fn announced_before(&self, oldest: Timestamp) -> Vec<HolderId> {
+        let old = self.announced.iter().filter(|(_, own)| own.heard < oldest);
+        old.map(|(&id, _)| id).collect()
+    }
+
+    pub(super) fn keep_announced(&mut self, ids: &[HolderId], now: Timestamp) {
+        for id in ids {
+            if let Some(announcement) = self.announced.get_mut(id) {
+                announcement.heard = now;
+            }
+        }
     }
 
     /// Where the holder has last said that it waits. That wait may be over.

@@ -1,95 +1,155 @@
-//! The requests that wait for the end of a lease, or for another holder of a key.
+//! The calls that place watches in a feed (`feeds.rs`), and the request that waits for another
+//! holder of a key.
 //!
 //! A watch costs its journal nothing until it has news. So a node that is deposed without knowing
 //! it reports none: its guards then go by their deadlines and their renewals.
 
 use std::future::poll_fn;
-use std::time::Duration;
+use std::task::{Context, Poll};
 
-use super::serve::Serving;
+use scopeguard::guard;
+
+use super::serve::{Serving, done};
+use crate::engine::seam::coordination::Place;
 use crate::node::holder_records::{Failure, Piece};
-use crate::node::wire::leases::LeaseOp;
-use crate::node::wire::waits::Queued;
+use crate::node::wire::waits::{Graph, Queued};
 use crate::node::wire::{Done, Found, Verdict};
 use crate::table::{BY_TOKEN, FIRST_HOLD};
 use crate::types::{Loss, OwnerId, Tick, Token};
 
-/// The engine has no signal for a grant. So a watch reads a key so often that has no such signal.
-const PAUSE: Duration = Duration::from_millis(20);
-
 impl Serving<'_> {
-    /// The verdict of a watch, if it has news. `loss` is how its lease has ended.
-    fn news(
-        &self,
+    /// Gives the verdict of a watch if it has `news`, or can't have any. False otherwise.
+    fn report(
+        &mut self,
         piece: &Piece<'_>,
-        op: LeaseOp,
-        loss: Loss,
-        horizon: Tick,
-    ) -> Result<Option<Done>, Failure> {
-        let LeaseOp::AwaitChange(owner) = op else {
-            let is_lost = match piece.confirm_hold(self.engine, None) {
-                Err(Failure::Over) => true,
-                Err(failure) => return Err(failure),
-                // Its strongest hold has lapsed.
-                Ok(_) => piece.item.step == BY_TOKEN && loss == Loss::Expired,
-            };
-            return Ok(is_lost.then(|| self.safe_until(Found::Loss(loss), Tick::ZERO)));
-        };
-        let longest = self.longest(piece, horizon)?;
-        let seen = match &longest.result {
-            Ok(Found::Leases(leases)) => leases.first().map(|own| (own.token, own.owner)),
-            _ => None,
-        };
-        let is_same = seen.unwrap_or((Token::NONE, OwnerId(0))) == (piece.item.token, owner);
-        Ok((!is_same).then_some(longest))
-    }
-
-    /// Gives the verdict of a watch if it has news, or can't have any. False otherwise.
-    fn report(&mut self, piece: &Piece<'_>, op: LeaseOp, loss: Loss) -> bool {
+        news: impl FnOnce(&Self, Tick) -> Result<Option<Done>, Failure>,
+    ) -> bool {
         let horizon = self.horizon(piece).ok_or(Failure::Later);
-        let news = horizon.and_then(|horizon| self.news(piece, op, loss, horizon));
-        let Some(news) = news.transpose() else {
+        let Some(news) = horizon.and_then(|horizon| news(self, horizon)).transpose() else {
             return false;
         };
         self.judge_lease(piece, |_, _| news);
         true
     }
 
-    pub(super) async fn watch(&mut self, piece: &Piece<'_>, op: LeaseOp) {
-        let engine = self.engine;
+    /// `loss` is how the lease has ended, if it is over.
+    fn report_loss(&mut self, piece: &Piece<'_>, loss: Loss) -> bool {
+        self.report(piece, |this, _| {
+            let is_lost = match piece.confirm_hold(this.engine, None) {
+                Err(Failure::Over) => true,
+                Err(failure) => return Err(failure),
+                // Its strongest hold has lapsed.
+                Ok(_) => piece.item.step == BY_TOKEN && loss == Loss::Expired,
+            };
+            Ok(is_lost.then(|| this.safe_until(Found::Loss(loss), Tick::ZERO)))
+        })
+    }
+
+    /// Watches a lease for its end, or for a guard also for its transfer.
+    pub(super) fn watch_lease(&mut self, piece: &Piece<'_>, cause: Loss) {
         let _pin = self.pin(piece);
-        let Some(coordinator) = engine.any_coordinator() else {
-            return self.add(piece, Verdict::Later, false);
-        };
-        let name = piece.name(engine);
-        let mut loss = Loss::Revoked;
-        let mut is_acknowledged = false;
-        while !self.report(piece, op, loss) {
-            let signal = (piece.item.token != Token::NONE).then(|| {
-                let signal = engine.queues().signal(&name, Tick::ENDLESS);
-                if name.hold == FIRST_HOLD || matches!(op, LeaseOp::AwaitChange(_)) {
-                    engine.queues().watch_transfer(&name, &signal);
+        if self.report_loss(piece, cause) {
+            return;
+        }
+        let queues = self.engine.queues();
+        let name = piece.name(self.engine);
+        let signal = queues.signal(&name, Tick::ENDLESS);
+        if name.hold == FIRST_HOLD {
+            queues.watch_transfer(&name, &signal);
+        }
+        let feed = self.feed_of(piece);
+        let lease = (name.key, name.token, name.hold);
+        if feed.watch_lease(piece.item.id, lease, &signal).is_none() {
+            self.add(piece, done(Ok(Found::Feed(feed.number))), false);
+        } else if !self.report_loss(piece, Loss::Revoked) {
+            // The engine has no room for the signal.
+            self.add(piece, Verdict::Later, false);
+        }
+    }
+
+    /// Watches the holders of these pieces for a wound, and their waits for new blockers. The first
+    /// piece of a range answers for all that are here.
+    pub(super) fn watch_holders(&mut self, pieces: &[Piece<'_>]) {
+        let (server, engine) = (self.server, self.engine);
+        let wounds = engine.detector.wounds();
+        let mut aborts = foldhash::HashMap::default();
+        let mut named = foldhash::HashSet::default();
+        for of_item in pieces.chunk_by(|one, next| one.index == next.index) {
+            let first = &of_item[0];
+            let item = first.item;
+            let abort = aborts.entry(item.id).or_insert_with(|| {
+                let feed = self.feed_of(first);
+                if let Some(digest) = server.digest_of_blockers(engine, item.id) {
+                    feed.watch_wait(item.id, digest, self.arrived);
                 }
-                signal
+                let address = self.address(item.id, item.ttl);
+                wounds.then(|| address.poll_abort(&Context::from_waker(&feed.alert_of(item.id))))
             });
+            if let Some(Poll::Ready(error)) = abort {
+                self.add(first, done(Err(error.clone())), true);
+                continue;
+            }
+            let mut graph = Box::new(Graph {
+                wounds,
+                ..Graph::default()
+            });
+            for piece in of_item {
+                let feed = self.feed_of(piece).number;
+                if named.insert((item.id, feed))
+                    && let Some(span) = item.target.place.to_span().within(&piece.shard.span)
+                {
+                    graph.feeds.push((feed, Place::of(span).first()));
+                }
+            }
+            self.add(first, done(Ok(Found::Graph(graph))), false);
+        }
+    }
+
+    fn report_change(&mut self, piece: &Piece<'_>, owner: OwnerId) -> bool {
+        self.report(piece, |this, horizon| {
+            let longest = this.longest(piece, horizon)?;
+            let seen = match &longest.result {
+                Ok(Found::Leases(leases)) => leases.first().map(|own| (own.token, own.owner)),
+                _ => None,
+            };
+            let is_same = seen.unwrap_or((Token::NONE, OwnerId(0))) == (piece.item.token, owner);
+            Ok((!is_same).then_some(longest))
+        })
+    }
+
+    /// Waits until the longest lease of the key has another token than the item, or another owner.
+    pub(super) async fn await_change(&mut self, piece: &Piece<'_>, owner: OwnerId) {
+        let engine = self.engine;
+        let queues = engine.queues();
+        let _pin = self.pin(piece);
+        let name = piece.name(engine);
+        let is_free = piece.item.token == Token::NONE;
+        let mut is_acknowledged = false;
+        while !self.report_change(piece, owner) {
+            let signal = if is_free {
+                queues.signal_of_grant(name.key)
+            } else {
+                let signal = queues.signal(&name, Tick::ENDLESS);
+                queues.watch_transfer(&name, &signal);
+                signal
+            };
+            let signal = guard(signal, |signal| {
+                if is_free {
+                    queues.unwatch(name.key, &signal);
+                }
+            });
+            if signal.get().is_some() {
+                // The key has changed just now, or the engine has no room for the signal.
+                if !self.report_change(piece, owner) {
+                    self.add(piece, Verdict::Later, false);
+                }
+                return;
+            }
             if !std::mem::replace(&mut is_acknowledged, true) {
                 self.server
                     .acknowledge(engine, self.request, Queued::default());
             }
-            match signal {
-                // One that is set already says nothing new, or has no room.
-                Some(signal) if signal.get().is_none() => {
-                    loss = match poll_fn(|context| signal.poll(context)).await {
-                        // The shard has left, and may thaw.
-                        Loss::Moved | Loss::Closed => Loss::Revoked,
-                        loss => loss,
-                    };
-                }
-                _ if coordinator
-                    .sleep_until(coordinator.now().saturating_add(PAUSE))
-                    .await => {}
-                _ => return self.add(piece, Verdict::Later, false),
-            }
+            poll_fn(|context| signal.poll(context)).await;
         }
     }
 }

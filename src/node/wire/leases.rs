@@ -7,10 +7,11 @@
 //! - hold: number, lease, option of (span of its shard, incarnation, count of departures, time that
 //!   the part lasts, option of the time until the end of its `max_hold`)
 //! - part: incarnation, count of departures, option of the list of departed keys
+//! - news: number, list of (number of a holder; then 0 and a loss, 1 aborted, or 2 new blockers)
 
 use std::time::Duration;
 
-use super::{Digest, MOST_BYTES};
+use super::{Digest, MOST_BYTES, MOST_ITEMS};
 use crate::engine::seam::coordination::Conditions;
 use crate::node::bytes::{Reader, Writer};
 use crate::queue::MOST_DEPARTURES;
@@ -103,8 +104,14 @@ pub(crate) enum LeaseOp {
     Holder,
     /// Those with a higher token than the item. A full reply may lack further ones.
     Holders,
-    /// Waits until the lease is over, or for a guard until it is transferred.
-    AwaitLoss,
+    /// Has the feed of its shard watch the lease (`server/feeds.rs`). If the lease is over, or for
+    /// a guard transferred, it has ended in this way.
+    Watch(Loss),
+    /// Waits for the hints of a feed after the first `seen`. Finds nothing if the feed is over.
+    AwaitNews {
+        feed: u64,
+        seen: u64,
+    },
     /// Waits until the longest lease of the key has another token than the item, or another owner.
     AwaitChange(OwnerId),
     /// The item has the id of a group, a span, and as its step the departures that are known.
@@ -126,7 +133,7 @@ impl LeaseOp {
 
     /// Whether it only waits for an event.
     pub(crate) fn is_watch(self) -> bool {
-        matches!(self, Self::AwaitLoss | Self::AwaitChange(_))
+        matches!(self, Self::AwaitNews { .. } | Self::AwaitChange(_))
     }
 
     pub(crate) fn is_for_group(self) -> bool {
@@ -186,6 +193,29 @@ pub(crate) struct Hold {
     pub(crate) standing: Option<Standing>,
 }
 
+/// The next hints of a feed.
+#[derive(Clone, Debug)]
+pub(crate) struct News {
+    /// The number of all its hints up to the last of these.
+    pub(crate) seen: u64,
+    pub(crate) hints: Vec<Hint>,
+}
+
+/// Says that a holder should ask again. No journal has confirmed it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hint {
+    /// The number of its id.
+    pub(crate) holder: u64,
+    pub(crate) event: Event,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Event {
+    Ended(Loss),
+    Aborted,
+    NewBlockers,
+}
+
 /// Why a call has changed nothing, although its lease may be in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
@@ -221,7 +251,11 @@ impl Writer {
             LeaseOp::LiftDelay => self.put([10]),
             LeaseOp::Holders => self.put([11]),
             LeaseOp::Holder => self.put([16]),
-            LeaseOp::AwaitLoss => self.put([12]),
+            LeaseOp::Watch(cause) => {
+                self.put([12]);
+                self.loss(cause);
+            }
+            LeaseOp::AwaitNews { feed, seen } => self.numbers([20, feed, seen]),
             LeaseOp::AwaitChange(owner) => self.numbers([13, owner.0]),
             LeaseOp::KeepGroup(heartbeat) => {
                 self.put([14]);
@@ -265,6 +299,21 @@ impl Writer {
         self.number(part.departures);
         self.option(part.departed.as_deref(), |out, keys| {
             out.list(keys, |out, &key| out.key(key));
+        });
+    }
+
+    pub(in crate::node) fn news(&mut self, news: &News) {
+        self.number(news.seen);
+        self.list(&news.hints, |out, hint| {
+            out.number(hint.holder);
+            match hint.event {
+                Event::Ended(loss) => {
+                    out.put([0]);
+                    out.loss(loss);
+                }
+                Event::Aborted => out.put([1]),
+                Event::NewBlockers => out.put([2]),
+            }
         });
     }
 
@@ -312,7 +361,11 @@ impl Reader<'_> {
             [10] => LeaseOp::LiftDelay,
             [11] => LeaseOp::Holders,
             [16] => LeaseOp::Holder,
-            [12] => LeaseOp::AwaitLoss,
+            [12] => LeaseOp::Watch(self.loss()?),
+            [20] => LeaseOp::AwaitNews {
+                feed: self.number()?,
+                seen: self.number()?,
+            },
             [13] => LeaseOp::AwaitChange(OwnerId(self.number()?)),
             [14] => LeaseOp::KeepGroup(self.heartbeat()?),
             [24] => LeaseOp::KeepLease(self.heartbeat()?, self.number()?),
@@ -372,6 +425,21 @@ impl Reader<'_> {
         let [code] = self.take()?;
         let all = [Refusal::InSession, Refusal::NoMemory];
         all.into_iter().find(|&own| own as u8 == code)
+    }
+
+    pub(in crate::node) fn news(&mut self) -> Option<News> {
+        let seen = self.number()?;
+        let hints = self.at_most(MOST_ITEMS, |reader| {
+            let holder = reader.number()?;
+            let event = match reader.take()? {
+                [0] => Event::Ended(reader.loss()?),
+                [1] => Event::Aborted,
+                [2] => Event::NewBlockers,
+                _ => return None,
+            };
+            Some(Hint { holder, event })
+        })?;
+        Some(News { seen, hints })
     }
 
     pub(in crate::node) fn loss(&mut self) -> Option<Loss> {

@@ -3,12 +3,12 @@
 //!
 //! - operation: 0 lock, flag "waits", option of age, option of (least token, lock-delay, minimum
 //!   hold); 1 confirm, option of TTL; 2 prepare; 3 commit; 4 abort; 5 roll back, two steps; 10 a
-//!   search (`waits.rs`); 11 watch; 12 keep a place, step; 13 a call for a lease (`leases.rs`)
+//!   search (`waits.rs`); 12 keep a place, step, flag "waits"; 13 a call for a lease (`leases.rs`)
 //! - detail: 0; 1 and a name; 2, the name of a space as a key, start, option of end, flag "numeric"
 //! - routes: list of spans, list of (span, leader `u64`)
-//! - result: 0; 1 a lock; 6 a token in eight bytes; 7 a list of borders; 8 a graph; 9 a hold; 10 a
-//!   list of leases; 11 a refusal; 12 a loss; 13 a digest in eight bytes; or from 16 on an error
-//!   with its fields, see [`Writer::refusal`]
+//! - result: 0; 1 a lock; 4 a feed; 5 its news; 6 a token in eight bytes; 7 a list of borders; 8 a
+//!   graph; 9 a hold; 10 a list of leases; 11 a refusal; 12 a loss; 13 a digest in eight bytes; or
+//!   from 16 on an error with its fields, see [`Writer::refusal`]
 //! - span: 0 and two slots as `u64`; 1 and one key; 2 and two keys
 
 use std::ops::Bound;
@@ -71,12 +71,11 @@ impl Writer {
                 self.put([10]);
                 self.search(search);
             }
-            Op::Watch => self.put([11]),
             Op::Lease(op) => {
                 self.put([13]);
                 self.lease_op(*op);
             }
-            Op::KeepPlace(since) => self.numbers([12, *since]),
+            Op::KeepPlace { since, waits } => self.numbers([12, *since, (*waits).into()]),
         }
     }
 
@@ -190,6 +189,11 @@ impl Writer {
                 self.put([12]);
                 self.loss(*loss);
             }
+            Ok(Found::Feed(feed)) => self.numbers([4, *feed]),
+            Ok(Found::News(news)) => {
+                self.put([5]);
+                self.news(news);
+            }
             Ok(Found::Part(part)) => {
                 self.put([13]);
                 self.part(part);
@@ -262,8 +266,10 @@ impl Reader<'_> {
             [4] => Op::Abort,
             [5] => Op::Rollback(self.number()?..self.number()?),
             [10] => Op::Search(Arc::new(self.search(routing)?)),
-            [11] => Op::Watch,
-            [12] => Op::KeepPlace(self.number()?),
+            [12] => Op::KeepPlace {
+                since: self.number()?,
+                waits: self.is_set()?,
+            },
             [13] => Op::Lease(self.lease_op()?),
             _ => return None,
         })
@@ -396,6 +402,8 @@ impl Reader<'_> {
                 None,
                 FencingToken::new(self.hash()?).ok()?.to_token(),
             )),
+            [4] => Ok(Found::Feed(self.number()?)),
+            [5] => Ok(Found::News(Box::new(self.news()?))),
             [7] => Ok(Found::Borders(self.borders(routing)?)),
             [8] => Ok(Found::Graph(Box::new(self.graph(routing)?))),
             [9] => Ok(Found::Hold(Box::new(self.granted_hold(routing)?))),

@@ -6,9 +6,10 @@
 //! - standing: stamp, locks, a byte of 1 "restarted" and 2 "spared", rule for victims from 0 to 2
 //! - acknowledgement: two stamps, flag "needs a search"
 //! - search: stamp, then 0 announce, address, most waits; 1 follow, most waits; 2 confirm; 3 break,
-//!   step, option of the next member's id and token, stamp, option of a cycle; 4 report, cycle
+//!   step, option of the next member's id and token, stamp, option of a cycle; 4 report, cycle;
+//!   5 watch
 //! - cycle: list of (owner, key)
-//! - graph: stamp, generation, flags "awaited", "new" and "wounds", two lists of waits
+//! - graph: stamp, list of (feed, span), flags "awaited" and "wounds", two lists of waits
 //! - wait: id, address, key, number, two stamps, option of age, standing, option of the span of its
 //!   range, list of edges
 //! - edge: id, address, token or 0, flag "may pass"
@@ -78,6 +79,8 @@ pub(crate) enum Question {
     Break(Break),
     /// Says that the item's request has failed with this cycle, on its coordinator.
     Report(Cycle),
+    /// Has the feeds of the items' shards watch their holders (`server/feeds.rs`).
+    Watch,
 }
 
 #[derive(Clone, Debug)]
@@ -96,12 +99,10 @@ pub(crate) struct Break {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Graph {
     pub(crate) read: Stamp,
-    /// Changes when a shard comes to the node or leaves it.
-    pub(crate) generation: u64,
+    /// The feeds that watch the holder, each with a place in its shard. A reply names each once.
+    pub(crate) feeds: Vec<(u64, Place)>,
     /// A waiter here may wait for the holder that has announced its wait.
     pub(crate) is_awaited: bool,
-    /// The node did not have that announcement.
-    pub(crate) is_new: bool,
     /// The node may wound that holder.
     pub(crate) wounds: bool,
     pub(crate) waits: Vec<Wait>,
@@ -114,7 +115,7 @@ impl Graph {
     #[cold]
     pub(crate) fn merge(&mut self, other: &Self) {
         self.is_awaited |= other.is_awaited;
-        self.is_new |= other.is_new;
+        self.feeds.extend_from_slice(&other.feeds);
         self.waits.extend_from_slice(&other.waits);
         self.placeholders.extend_from_slice(&other.placeholders);
     }
@@ -216,6 +217,7 @@ impl Writer {
                 self.cycle(cycle);
             }
             Question::Confirm => self.put([2]),
+            Question::Watch => self.put([5]),
             Question::Break(order) => {
                 self.numbers([3, order.step]);
                 self.option(order.next, |out, (id, token)| {
@@ -231,8 +233,11 @@ impl Writer {
     #[cold]
     pub(super) fn graph(&mut self, graph: &Graph) {
         self.stamp(graph.read);
-        self.number(graph.generation);
-        self.put([graph.is_awaited, graph.is_new, graph.wounds].map(u8::from));
+        self.list(&graph.feeds, |out, (feed, place)| {
+            out.number(*feed);
+            out.any_span(&place.to_span());
+        });
+        self.put([graph.is_awaited, graph.wounds].map(u8::from));
         self.list(&graph.waits, Self::wait);
         self.list(&graph.placeholders, Self::wait);
     }
@@ -337,6 +342,7 @@ impl Reader<'_> {
                 cycle: self.option(Self::cycle)?,
             }),
             [4] => Question::Report(self.cycle()?),
+            [5] => Question::Watch,
             _ => return None,
         };
         Some(Search { sent, question })
@@ -346,9 +352,13 @@ impl Reader<'_> {
     pub(super) fn graph(&mut self, routing: Routing) -> Option<Graph> {
         Some(Graph {
             read: self.stamp()?,
-            generation: self.number()?,
+            feeds: self.at_most(self.len(), |reader| {
+                Some((
+                    reader.number()?,
+                    Place::of(reader.any_span(routing)?).first(),
+                ))
+            })?,
             is_awaited: self.is_set()?,
-            is_new: self.is_set()?,
             wounds: self.is_set()?,
             waits: self.at_most(self.len(), |reader| reader.wait(routing))?,
             placeholders: self.at_most(self.len(), |reader| reader.wait(routing))?,

@@ -337,6 +337,11 @@ impl World {
         }
     }
 
+    /// The number of entries in all logs.
+    pub(crate) fn entries(&self) -> usize {
+        self.network().logs.iter().map(Vec::len).sum()
+    }
+
     /// The number of locks on all nodes.
     pub(crate) fn locks(&self) -> usize {
         self.nodes.iter().map(|node| node.len()).sum()

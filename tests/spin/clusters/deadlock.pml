@@ -7,8 +7,10 @@
  * Checked: a victim's cycle has existed at one instant, it has no second victim, and no cycle is
  * left in the end.
  *
- * Left out: the searches that a timer repeats, so none of this relies on them. A deposed leader,
- * which confirms nothing. Further locks and shared modes, which only add edges.
+ * A holder announces its wait again when the feed of that shard has ended.
+ *
+ * Left out: the searches after a pause or for new blockers, so none of this relies on them. A
+ * deposed leader, which confirms nothing. Further locks and shared modes, which only add edges.
  */
 
 #define N 3

@@ -10,21 +10,82 @@
 //!
 //! Only earlier requests can refuse it again, and those that it waits for.
 
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
 use scopeguard::guard;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FIRST_WINDOW, Locking};
-use crate::engine::seam::coordination::Target;
+use crate::engine::seam::coordination::{Place, Target};
 use crate::error::AcquireError;
-use crate::node::client::tasks::race;
-use crate::node::wire::{Item, Op};
+use crate::node::client::NEVER;
+use crate::node::client::holder::Holder;
+use crate::node::client::timers::race;
+use crate::node::client::watching::Stir;
+use crate::node::wire::{Found, Item, Op};
 
-/// Between two renewals of the placeholders. A node drops them after several times as long.
+/// After this, the placeholders get their keepers. A node drops them after several times as long.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause after a refusal.
 const MOST_TICKS: u32 = 16;
+
+impl Holder {
+    /// Keeps the placeholders of a range, by one request that waits for each piece. Ends only when
+    /// the node is dropped.
+    async fn keep_places(&self, whole: Item, since: u64) -> Result<(), AcquireError> {
+        let coordinator = &self.coordinator;
+        (coordinator.sleep_until(coordinator.now().saturating_add(PAUSE))).await;
+        let mut keepers = vec![Box::pin(self.keep_place(whole, since))];
+        poll_fn(|context| {
+            let mut at = 0;
+            while let Some(keeper) = keepers.get_mut(at) {
+                let Poll::Ready(pieces) = keeper.as_mut().poll(context) else {
+                    at += 1;
+                    continue;
+                };
+                let further =
+                    (pieces?.into_iter()).map(|own| Box::pin(self.keep_place(own, since)));
+                keepers.splice(at..=at, further);
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Keeps the placeholder of one piece. Returns its parts, if it lies in several shards.
+    async fn keep_place(&self, piece: Item, since: u64) -> Result<Vec<Item>, AcquireError> {
+        let coordinator = &self.coordinator;
+        let items = [piece];
+        loop {
+            let op = Op::KeepPlace { since, waits: true };
+            let mut call = coordinator.call(op, None, &items, coordinator.call_timeout());
+            let outcomes = poll_fn(|context| {
+                let outcomes = call.poll_until(NEVER, context);
+                // That node may not have known the holder when its wait was announced.
+                if call.take_queued().is_some() {
+                    self.stir(Stir::Forgotten);
+                }
+                outcomes.map(Option::unwrap_or_default)
+            });
+            if let Some(Ok(Found::Borders(borders))) = outcomes.await.pop().map(|own| own.result)
+                && let spans = items[0].target.place.divide(&borders)
+                && spans.len() > 1
+            {
+                let part = |span| {
+                    let mut part = items[0].clone();
+                    part.target.place = Place::Range(span);
+                    part
+                };
+                return Ok(spans.into_iter().map(part).collect());
+            }
+            if !(coordinator.sleep_until(coordinator.now().saturating_add(PAUSE))).await {
+                return Err(AcquireError::Closed);
+            }
+        }
+    }
+}
 
 impl Locking<'_> {
     /// Locks the pieces into which the range of that item was divided.
@@ -43,15 +104,13 @@ impl Locking<'_> {
         let _withdrawal = guard(items.to_vec(), |items| {
             holder.send_rollback(holder.state.lock(), step..step + 1, items);
         });
-        let place = || coordinator.call(Op::KeepPlace(since), None, &items, PAUSE);
-        place().await;
-        let renewals = async {
-            while (coordinator.sleep_until(coordinator.now().saturating_add(PAUSE))).await {
-                place().await;
-            }
-            Err(AcquireError::Closed)
+        let op = Op::KeepPlace {
+            since,
+            waits: false,
         };
-        race(self.wait_for_pieces(), renewals).await
+        coordinator.call(op, None, &items, PAUSE).await;
+        let [whole] = items;
+        race(self.wait_for_pieces(), holder.keep_places(whole, since)).await
     }
 
     async fn wait_for_pieces(&mut self) -> Result<(), AcquireError> {
