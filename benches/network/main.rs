@@ -4,46 +4,52 @@
 //! It starts the etcd and the PostgreSQL that it finds first in `PATH`: one server of each, on
 //! loopback. Both sync each write to the disk. The nodes have a secret, and the default options.
 //!
-//! In the tables `pairs`, each task locks a new key of 40 bytes and releases it. It waits until
-//! each of the two is durable. The contender is the cheapest such lock in the store, without
-//! waiters, modes or transactions. It has one connection to etcd, or 64 to PostgreSQL. Figures are
-//! medians of 7 interleaved rounds of 2 s, after one that warms up. A ratio is the figure of
-//! `tenure` over that of the store.
+//! | tables | measure |
+//! |---|---|
+//! | `pairs` | tasks that lock and free keys, beside the same in the store |
+//! | `renewals` | failed calls and lost leases of 32 and 320 clients, also amid restarts |
+//! | `holding` | the memory of held leases, and the CPU time that they take at rest |
 //!
-//! The tables `renewals` count failed calls and lost leases of 32 and 320 clients.
+//! CPU time, context switches and memory are read from `/proc`. Without that they are not a number.
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss)]
 
 mod contenders;
+mod holding;
 mod members;
 mod pairs;
 mod renewals;
 mod stores;
+mod usage;
+
+use std::cell::LazyCell;
 
 use clap::Parser;
 use tenure_harness::plan::Plan;
 
 use self::stores::Server;
 
+fn runtime() -> tokio::runtime::Runtime {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.enable_all().build().expect("a runtime")
+}
+
 fn main() {
     members::run_if_child();
+    holding::run_if_child();
     let plan = Plan::parse().of_bench();
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.enable_all().build().expect("a runtime");
+    let runtime = runtime();
     for store in stores::NAMES {
-        let [pairs, renewals] = ["pairs", "renewals"].map(|table| format!("{store}: {table}"));
-        let wanted = [&pairs, &renewals].map(|table| plan.wants(table));
-        if wanted == [false; 2] {
-            continue;
+        let server = LazyCell::new(|| Server::start(store));
+        let server = || &*server;
+        pairs::run(&plan, store, &runtime, &server);
+        let renewals = format!("{store}: renewals");
+        if plan.wants(&renewals) {
+            renewals::run(&plan, &renewals, &runtime, server());
         }
-        let server = Server::start(store);
-        if wanted[0] {
-            pairs::run(&plan, &pairs, &runtime, &server);
-        }
-        if wanted[1] {
-            renewals::run(&plan, &renewals, &runtime, &server);
-        }
+        // Last, since it leaves the store much to clean up.
+        holding::run(&plan, store, &server);
     }
     plan.finish();
 }

@@ -22,6 +22,12 @@ fn network() -> Network {
     Network::new(Security::secret("the secret of a benchmark").expect("it is long enough"))
 }
 
+/// A client with its own node, threads and connections.
+pub(crate) fn connect(name: &str, address: &str) -> Client {
+    let connecting = network().connect(node(name), [address]);
+    connecting.wait().expect("the client connects")
+}
+
 fn etcd(store: &str, name: &str) -> Etcd {
     Etcd::new([store], name).expect("a name")
 }
@@ -52,7 +58,6 @@ pub(crate) fn run_if_child() {
 pub(crate) struct Members {
     name: String,
     store: String,
-    network: Network,
     /// Each with its address, the oldest first.
     processes: Vec<(Child, String)>,
 }
@@ -62,7 +67,6 @@ impl Members {
         let mut members = Self {
             name: unique("bench"),
             store: server.address(),
-            network: network(),
             processes: vec![],
         };
         let Self { name, store, .. } = &members;
@@ -98,9 +102,19 @@ impl Members {
         self.add();
     }
 
+    /// The ids of their processes.
+    pub(crate) fn ids(&self) -> Vec<u32> {
+        self.processes.iter().map(|(child, _)| child.id()).collect()
+    }
+
+    /// The name of the cluster, and an address, for [`connect`].
+    pub(crate) fn contact(&self) -> (&str, &str) {
+        (&self.name, &self.processes[0].1)
+    }
+
     pub(crate) fn client(&self) -> Client {
-        let connecting = (self.network).connect(node(&self.name), [&self.processes[0].1]);
-        connecting.wait().expect("the client connects")
+        let (name, address) = self.contact();
+        connect(name, address)
     }
 }
 

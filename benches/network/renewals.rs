@@ -54,7 +54,7 @@ pub(crate) fn run(plan: &Plan, name: &str, runtime: &Runtime, server: &Server) {
                 if restarts {
                     members.replace_one();
                 }
-                sleep(plan.size(TTL * 2 / 3, TTL / 100));
+                sleep(plan.size(TTL * 2 / 5, TTL / 100));
             }
             let rate = load.pairs.load(Ordering::Relaxed) as f64 / begin.elapsed().as_secs_f64();
             let lost = leases.iter().filter(|lease| !lease.is_live()).count();
