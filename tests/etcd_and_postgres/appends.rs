@@ -18,7 +18,7 @@ fn append_around_a_base(store: &impl Store) {
     }
     let records = store.records(ME, 0).unwrap();
     let numbers: Vec<_> = records.iter().map(|(number, _)| *number).collect();
-    assert_eq!(numbers, Vec::from_iter(11..=20));
+    assert_eq!(numbers, (11..=20).collect::<Vec<_>>());
 }
 
 #[test]

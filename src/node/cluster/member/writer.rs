@@ -7,7 +7,7 @@
 //!
 //! One append is under way at a time. After one with several callers, the writer *gathers*: it
 //! waits briefly for their next calls. Otherwise they would form two groups, each waiting for the
-//! append of the other, and the store would get twice the writes. A lone caller never waits for that.
+//! append of the other, and the store would get twice the writes. A lone caller never waits.
 //!
 //! The writer has four states:
 //!

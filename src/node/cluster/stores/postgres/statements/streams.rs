@@ -34,8 +34,8 @@ const TABLE: &str = "tenure_cluster_records";
 
 // In each statement, `$1` is the cluster and `$2` the session.
 
-/// `$3` the number, `$4` the record. Returns a row if it has added the record. Only the first records
-/// of a stream are ever removed, so one that is missing after the one before it is the next.
+/// `$3` the number, `$4` the record. Returns a row if it has added the record. A stream has no
+/// holes, so a record is new if the one before it is there and it is not.
 const APPEND_NEXT: &str = "
     INSERT INTO tenure_cluster_records (cluster, session, number, record)
     SELECT $1, $2, $3, $4 FROM tenure_cluster_sessions
