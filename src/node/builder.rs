@@ -326,7 +326,7 @@ impl NodeBuilder {
     /// | a key that the transaction has in that mode | none |
     /// | one lock, a renewal, a release, `is_live`, a call by key or token | one |
     /// | a refusal, `unlock`, the upgrade of a lease | two |
-    /// | the automatic renewals that are due at about the same time | one to each node |
+    /// | the renewal of all leases with `auto_renew` and one TTL | one to each node |
     /// | a range across nodes | two, and then one to each node |
     /// | a wait, an observer | one |
     /// | a wait of a transaction with other locks | also a few to each of their nodes |
@@ -334,8 +334,8 @@ impl NodeBuilder {
     /// | `lost` by token | also a check whenever half of the known time has passed |
     ///
     /// A request has up to 2,048 locks or 256 KiB. A heartbeat, `prepare` or commit sends a digest
-    /// in place of the locks. It names them in a second request only if the digest differs, as
-    /// after a move. With a journal, each call but a transaction's grant waits for one commit.
+    /// or the shards in place of the locks. It names them in a second request only after a change,
+    /// such as a move. With a journal, each call but a transaction's grant waits for one commit.
     ///
     /// A shard remembers each ended lease of a coordinator for a TTL.
     pub fn coordinating(mut self) -> Self {

@@ -11,7 +11,6 @@
 //! The records of a shard come last (`records.rs`). They read each key again that a coordinator has
 //! changed, while no such call runs. So a delta has a recorded lock together with its record.
 
-use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -619,7 +618,7 @@ impl JournalHandler<'_> {
             }
         }
         reading.rows.retain_mut(|(key, row)| {
-            let mut old = Cow::Borrowed(image.row(*key));
+            let mut old = image.prolonged_row(*key);
             for (&(_, token), &until) in of_key(&prolonged, *key) {
                 old.to_mut().prolong(token, until);
                 row.prolong(token, until);

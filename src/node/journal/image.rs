@@ -1,15 +1,18 @@
 //! The image of a shard: its locks and their holders, as far as deltas have committed. Plain maps,
 //! without a clock.
 
+mod heartbeats;
 mod operations;
 mod recent;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, btree_map, hash_map};
 use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
+use self::heartbeats::Heartbeats;
 use self::recent::Recent;
 use super::delta::operation::{Frees, Operation, Operations};
 use super::delta::{
@@ -56,6 +59,7 @@ pub(super) struct Image {
     pub(super) ends: Ends,
     /// The locks that the records list.
     listed: Listed,
+    heartbeats: Heartbeats,
     /// When the records are next checked for those to forget, if there are any.
     purge_at: Option<Timestamp>,
 }
@@ -219,6 +223,7 @@ impl Image {
             .unwrap_or(shifted(now.max(Timestamp::from_nanos(1)), -self.offset))
     }
 
+    /// Its deadlines may lack a heartbeat (`heartbeats.rs`).
     pub(super) fn row(&self, key: Key) -> &Row {
         debug_assert!(self.is_filed());
         self.rows.get(&key).unwrap_or(&Row::Free)
@@ -234,7 +239,7 @@ impl Image {
     }
 
     /// In the order of their keys.
-    pub(super) fn rows(&self) -> impl Iterator<Item = (Key, &Row)> {
+    pub(super) fn rows(&self) -> impl Iterator<Item = (Key, Cow<'_, Row>)> {
         debug_assert!(self.is_filed());
         debug_assert!(
             !self.rows.values().any(Row::is_free),
@@ -242,14 +247,16 @@ impl Image {
         );
         let mut rows: Vec<_> = self.rows.iter().map(|(&key, row)| (key, row)).collect();
         rows.sort_unstable_by_key(|(key, _)| *key);
-        rows.into_iter()
+        (rows.into_iter()).map(|(key, row)| (key, self.with_heartbeats(key, row)))
     }
 
     /// The deadline of a lease, or of a lock in a space.
     pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Timestamp> {
         let of_lease = match self.recent.on(key).find(|(_, own)| own.token == token) {
             Some((_, grant)) => Some(grant.deadline),
-            None => self.rows.get(&key).and_then(|row| row.deadline(token)),
+            None => {
+                (self.rows.get(&key)).and_then(|row| self.with_heartbeats(key, row).deadline(token))
+            }
         };
         of_lease.or_else(|| Some(self.ranges.get(&lock)?.remaining.after_origin()))
     }
@@ -266,8 +273,8 @@ impl Image {
                 next = Some(time);
             }
         };
-        for row in self.rows.values() {
-            row.each_deadline(&mut note);
+        for (&key, row) in &self.rows {
+            self.with_heartbeats(key, row).each_deadline(&mut note);
         }
         for (_, grant) in self.recent.held() {
             note(grant.deadline);
@@ -348,6 +355,7 @@ impl Image {
     }
 
     fn set_row(&mut self, key: Key, row: Row) {
+        self.settle_before_row(key, &row);
         if row.is_free() {
             self.rows.remove(&key);
         } else {
@@ -362,7 +370,7 @@ impl Image {
             self.set_row(key, row);
         }
         for patch in changes.patches {
-            self.set_row(patch.key, patch.apply(self.row(patch.key)));
+            self.set_row(patch.key, patch.apply(&self.prolonged_row(patch.key)));
         }
         for (lock, range) in changes.ranges {
             match range {
@@ -397,6 +405,7 @@ impl Image {
     fn change_holder(&mut self, mut change: HolderChange, routing: Routing) {
         debug_assert!(self.is_filed(), "a holder changes after its grants");
         let holder = change.holder;
+        self.settle_before_change(&change);
         self.purge_by(change.kept_until);
         let record = self.records.entry(holder).or_insert_with(Record::empty);
         record.ttl = change.ttl;
@@ -436,7 +445,7 @@ impl Image {
         }
         record.add_released(change.released);
         if let Some(until) = change.prolonged {
-            record.prolong(&mut self.rows, &mut self.ranges, until);
+            self.take_heartbeat(holder, until);
         }
     }
 
@@ -474,6 +483,11 @@ impl Image {
 
     #[inline(never)]
     fn purge_records(&mut self, now: Timestamp) {
+        // A session that has had no heartbeat for a TTL is judged by the deadlines in its rows.
+        let is_due = |holder| (self.records.get(holder)).is_none_or(|own| own.kept_until <= now);
+        if self.heartbeats.keys().any(is_due) {
+            self.settle_heartbeats();
+        }
         self.file_recent();
         let mut records = std::mem::take(&mut self.records);
         records.retain(|&holder, record| {
@@ -526,7 +540,8 @@ impl Image {
         };
         for (&key, row) in &self.rows {
             if has_key(span, key, row.name(), routes) {
-                part.rows.insert(key, row.clone());
+                part.rows
+                    .insert(key, self.with_heartbeats(key, row).into_owned());
             }
         }
         for (&lock, range) in &self.ranges {
@@ -578,6 +593,8 @@ impl Image {
     /// Adds the image of a neighboring span, whose times change by `shift`.
     pub(super) fn absorb(&mut self, mut other: Self, shift: i128) {
         debug_assert!(self.is_filed() && other.is_filed());
+        self.settle_heartbeats();
+        other.settle_heartbeats();
         if shift != 0 {
             for row in other.rows.values_mut() {
                 row.convert_times(|time| shifted(time, shift));
@@ -605,7 +622,10 @@ impl Image {
     /// Adds the whole image to a snapshot, at that reading of this node's clock.
     pub(super) fn add_to(&self, snapshot: &mut Delta, span: Span, now: Timestamp) {
         let mut changes = Changes {
-            rows: self.rows().map(|(key, row)| (key, row.clone())).collect(),
+            rows: self
+                .rows()
+                .map(|(key, row)| (key, row.into_owned()))
+                .collect(),
             ..Changes::default()
         };
         for (&lock, range) in &self.ranges {

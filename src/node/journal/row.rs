@@ -248,6 +248,15 @@ impl Row {
         }
     }
 
+    /// Whether [`prolong`](Self::prolong) would change it.
+    pub(super) fn is_prolonged_by(&self, token: Token, until: Timestamp) -> bool {
+        let Self::Full(row) = self else {
+            return self.deadline(token).is_some_and(|own| own < until);
+        };
+        let mut holds = row.leases[row.holds_of(token)].iter();
+        holds.any(|hold| hold.remaining < within_max_hold(hold, until))
+    }
+
     /// Makes the lease with that token last until then, as far as its maximum hold allows.
     pub(super) fn prolong(&mut self, token: Token, until: Timestamp) {
         match self {
@@ -263,10 +272,7 @@ impl Row {
             Self::Full(row) => {
                 let own = row.holds_of(token);
                 for hold in &mut row.leases[own] {
-                    let most = hold.options.and_then(|options| options.max_hold);
-                    hold.remaining = hold
-                        .remaining
-                        .max(until.since_origin().min(most.unwrap_or(Nanos::MAX)));
+                    hold.remaining = hold.remaining.max(within_max_hold(hold, until));
                 }
             }
         }
@@ -306,6 +312,11 @@ impl FullRow {
         let first = self.leases.partition_point(|hold| hold.token < token);
         first..self.leases.partition_point(|hold| hold.token <= token)
     }
+}
+
+fn within_max_hold(hold: &Saved, until: Timestamp) -> Nanos {
+    let most = hold.options.and_then(|options| options.max_hold);
+    until.since_origin().min(most.unwrap_or(Nanos::MAX))
 }
 
 /// Changes each time of a hold.

@@ -139,7 +139,7 @@ impl JournalHandler<'_> {
         };
         for (key, row) in image.rows() {
             let needs_name = routes.needs_name(key);
-            self.pin_row(&mut pins, key, row);
+            self.pin_row(&mut pins, key, &row);
             parts.add_row(key, row.to_full(key), needs_name);
         }
         parts.add_ranges_and_holders(image, routes);

@@ -323,3 +323,14 @@ fn the_wait_of_a_transaction_renews_its_locks_beyond_the_end_of_its_automatic_re
     assert!(world.run_for(4 * MILLIS, wait.as_mut()).is_none());
     assert!(is_held(&world, 0));
 }
+
+#[test]
+fn the_next_leader_has_the_deadline_of_a_lease_that_was_shortened_in_a_group() {
+    let world = Timed::new();
+    let leases = renewed(&world, 300);
+    let shortening = (world.client()).set_ttl_async(key(1), leases[1].token(), TTL / 10);
+    world.run(shortening).unwrap();
+    fail_over(&world);
+    world.pass(MILLIS / 5);
+    assert!(!is_held(&world, 1) && is_held(&world, 4));
+}
