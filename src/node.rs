@@ -124,6 +124,7 @@ use crate::types::{Epoch, FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
 ///
 /// - The upper bits of a token are the epoch of its shard. Tokens are raised by
 ///   [epochs](Self::raise_epoch) only: a call with `at_least` fails if the next token is lower.
+///   The request of a [coordinator](NodeBuilder::coordinating) may skip up to 2^20 tokens.
 /// - A token that is not live is `Expired`, never `NeverGranted`: another node may have granted it.
 /// - A [space](crate::Space#on-a-node) is in the shard of its name, or under [`Routing::Ranges`] in
 ///   those of its positions.

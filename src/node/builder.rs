@@ -298,8 +298,8 @@ impl NodeBuilder {
     ///    that TTL.
     /// 2. A request misses a loss in another shard. A failed `lock_all`, `prepare` or renewal may
     ///    have changed some locks. A try behind a waiting range may name that range. `at_least`
-    ///    raises no counter, and an unknown token may be `Expired`. A pool's members are not in the
-    ///    order of joining. Under `Ranges`, a long key needs its name.
+    ///    skips 2^20 tokens at most, and an unknown token may be `Expired`. A pool's members are
+    ///    not in the order of joining. Under `Ranges`, a long key needs its name.
     /// 3. A cycle through a lease, a permit or a limit of capacity lasts until `max_wait`, even
     ///    with `deadlock_detection`. A wait keeps its place between two timeouts only in a loop.
     /// 4. Another node's `set_ttl` does not stop `auto_renew`.

@@ -191,6 +191,12 @@ impl Gate {
             .then_some(Token(counter.0.wrapping_add(self.0 << OFFSET_SHIFT)))
     }
 
+    /// The counter that gives that token, if the gate is open and its epoch has it.
+    pub(crate) fn counter_of(self, token: Token) -> Option<Token> {
+        let counter = Token(token.0.wrapping_sub(self.0 << OFFSET_SHIFT));
+        (counter.0.cast_signed() > 0 && self.token(counter).is_some()).then_some(counter)
+    }
+
     /// Why [`token`](Self::token) gave none.
     pub(crate) fn no_token(self) -> NoToken {
         match self.check() {

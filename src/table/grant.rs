@@ -507,7 +507,7 @@ impl<L: Layout> Table<L> {
     ) -> Result<Option<u64>, Refused> {
         debug_assert!(word.is_normal(), "only a NORMAL bucket gives tokens");
         let base = local.array.base;
-        // The counters of a node are never raised: that would use up the epochs of other shards.
+        // A grant raises no counter of a node: that would use up the epochs of other shards.
         let at_least = if self.routes.is_some() {
             Token::NONE
         } else {

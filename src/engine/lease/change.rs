@@ -10,7 +10,7 @@ use crate::engine::MAX_AT_LEAST;
 use crate::error::{AcquireError, RenewError};
 use crate::queue::{Acquired, Request};
 use crate::table::{Ended, Handle, Layout, Name, RaiseFailure as Refused, RenewalFailure};
-use crate::types::{FencingToken, Mode, Tick, Token};
+use crate::types::{FencingToken, Key, Mode, Tick, Token};
 
 /// Why a counter was not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +101,16 @@ impl<L: Layout> LeaseHandler<'_, L> {
         })
     }
 
+    /// Makes `next` the key's next counter, unless that would skip more than `most`.
+    pub(crate) fn raise_counter(self, key: Key, next: Token, most: u64) {
+        let table = &self.engine.table;
+        let last = Token(next.0.saturating_sub(1));
+        self.engine.with_cold(self.engine.time.now(), |thread| {
+            // The grant reports a token that is too low.
+            let _ = table.raise(thread, table.hash(key), last, most);
+        });
+    }
+
     /// Gives all later grants of the key a higher token than `to`, if the lease is live. It may
     /// have ended by the time that this returns: only a renewal afterwards shows that it lasted so
     /// long.
@@ -109,8 +119,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         // A caller without a lease must not use up tokens.
         self.validate(name, now).map_err(RaiseFailure::Ended)?;
         if self.engine.shards().is_node() {
-            // The counters of a node are never raised: that would use up the epochs of other
-            // shards.
+            // A renewal raises no counter of a node: that would use up the epochs of other shards.
             let wanted = FencingToken::granted(to);
             let too_far = RaiseFailure::Other(RenewError::RaiseTooFar { wanted, most: 0 });
             return if to <= name.token {

@@ -39,6 +39,10 @@ use crate::types::{FencingToken, HolderId, Key, Mode, Tick, Timestamp, Token};
 /// searches for them.
 const FEW_LOCKS: usize = 16;
 
+/// A request with `at_least` skips so many tokens at most. They count against the epochs of all
+/// shards of the node, which have 2^39 tokens or more.
+const MOST_SKIPPED: u64 = 1 << 20;
+
 /// The part of a request besides its key.
 #[derive(Debug)]
 pub(in crate::node) enum Target {
@@ -494,6 +498,7 @@ impl Call<'_> {
     /// Prepares the key's queue for the options of a lease, if the request has any.
     fn prepare_options(
         &mut self,
+        shard: &Shard,
         book: &mut Book,
         (key, mode): (Key, Mode),
         may_wait: bool,
@@ -501,10 +506,24 @@ impl Call<'_> {
         let Some(options) = self.queueing.as_ref().and_then(|own| own.options.as_ref()) else {
             return Ok(());
         };
+        if options.conditions.at_least != Token::NONE {
+            self.raise_counter(shard, key, options.conditions.at_least);
+        }
         if options.conditions.is_reentrant {
             self.list_own_leases(book, key, options.conditions.enters);
         }
         self.keep_out_of_groups(book, (key, mode), may_wait)
+    }
+
+    /// Lets the key's next token reach `at_least`, if that is near. Otherwise the request fails.
+    #[cold]
+    fn raise_counter(&self, shard: &Shard, key: Key, at_least: Token) {
+        let map = self.engine.node().routes.map();
+        let counter = (map.find(shard.span.start())).and_then(|own| own.gate.counter_of(at_least));
+        drop(map);
+        if let Some(counter) = counter {
+            (self.engine.leases()).raise_counter(key, counter, MOST_SKIPPED);
+        }
     }
 
     /// Does what needs the coordinator of a new lease, which only its record names.
@@ -581,7 +600,7 @@ impl Call<'_> {
             return Err(AcquireError::Prepared);
         }
         self.check_further(further, &request)?;
-        self.prepare_options(book, (key, asked.mode), may_wait)?;
+        self.prepare_options(shard, book, (key, asked.mode), may_wait)?;
         let entered = self.enter(request, asked, may_wait)?;
         let span = self.span_of(asked).unwrap_or_else(|| shard.span.clone());
         match entered {

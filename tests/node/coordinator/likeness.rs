@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use fastrand::Rng;
-use tenure::{AcquireError, LockManager, Mode, ReleaseError};
+use tenure::{AcquireError, FencingToken, LockManager, Mode, ReleaseError};
 use tenure_test_support::effort::sample;
 
 use crate::coordinator::world::{CLIENT, Message, TTL, World, poll};
@@ -121,6 +121,21 @@ fn a_request_for_at_least_the_last_token_gets_a_higher_one() {
             }
         };
         run_amid_failovers(&world, &mut rng, program);
+    }
+}
+
+#[test]
+fn a_request_for_a_token_a_little_above_the_last_one_gets_it() {
+    for has_journals in [false, true] {
+        let world = World::new(has_journals);
+        let request = || world.client().acquire(KEY, 1, TTL);
+        let mut last = world.run(request()).unwrap().token();
+        for gap in [0, 1, 2, 1_000, 1_000_000] {
+            let wanted = FencingToken::new(last.get() + gap).unwrap();
+            let token = world.run(request().at_least(wanted)).unwrap().token();
+            assert!(token >= wanted && token > last);
+            last = token;
+        }
     }
 }
 
