@@ -126,7 +126,7 @@ impl Call<'_> {
                 }
                 // A retry. A journal lists a released hold for as long as others keep its lease.
                 Err(TransactionError::Lost { .. })
-                    if lock.extent().is_none() && self.is_released_by_end(lock.id()) =>
+                    if lock.key.space_of_lock().is_none() && self.is_released_by_end(lock.id()) =>
                 {
                     draft.add(lock, rest);
                 }
