@@ -14,6 +14,7 @@ use tenure_test_support::stores::done;
 use tenure_test_support::stores::switch::Switch;
 use tenure_test_support::timeout::{TIMEOUT, eventually};
 
+use crate::proxy::Proxy;
 use crate::{LONG, SLOTS, connect, join, member, plain, server};
 
 /// The address for a waiter in a process of its own.
@@ -183,6 +184,21 @@ fn assert_turns_outlast(server: &Node, clients: &[&Node], outage: impl FnOnce())
         tokens.collect::<Vec<_>>()
     });
     assert!(tokens.is_sorted(), "{tokens:?}");
+}
+
+#[test]
+fn waits_keep_their_turns_through_a_partition_that_outlasts_the_call_timeout() {
+    let (server, listener) = server(&plain());
+    let proxy = Proxy::to(listener.local_address());
+    let direct = connect(&plain(), listener.address());
+    let cut = connect(&plain().patience(SHORT), &proxy.address);
+    assert_turns_outlast(&server, &[&direct, &cut], || {
+        proxy.set_cut_off(true);
+        await_waiters(&server, 2);
+        eventually("the timeout", || !cut.peers()[0].is_connected);
+        thread::sleep(SHORT);
+        proxy.set_cut_off(false);
+    });
 }
 
 #[test]

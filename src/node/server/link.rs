@@ -30,7 +30,7 @@ use crate::node::wire::link::{AnswerHead, Event, FrameHead, Lane, Push, WINDOW, 
 use crate::node::wire::{Reply, RequestName, Routes, Verdict};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
-use crate::types::{Nanos, SharedSort, Timestamp};
+use crate::types::{HolderId, Nanos, SharedSort, Timestamp};
 
 /// Three keep-alives of a coordinator that waits for locks.
 const SILENCE: Nanos = Nanos(1_500_000_000);
@@ -70,6 +70,7 @@ pub(super) type Answers = SmallVec<[(Outlet, Vec<u8>); 1]>;
 /// A request that waits.
 pub(super) struct Wait {
     pub(super) slot: u32,
+    pub(super) holder: HolderId,
     /// Set if it is in the way of others, and its shard has a journal.
     pub(super) logged: Option<Arc<Shard>>,
     pub(super) _task: Task,

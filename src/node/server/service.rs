@@ -177,6 +177,7 @@ impl Server {
         let start = task.waker();
         let wait = Wait {
             slot: name.slot,
+            holder: request.items[0].id,
             logged: shard.flatten().filter(|shard| shard.logged().is_some()),
             _task: task,
         };
@@ -321,7 +322,17 @@ impl Server {
             }
             vec![]
         });
-        drop(ended);
+        self.drop_withdrawn(ended);
+    }
+
+    /// Drops the waits of a coordinator that may only be cut off, and keeps their turns.
+    fn drop_withdrawn(&self, withdrawn: Vec<Wait>) {
+        let mut waits = self.waits.lock();
+        for wait in &withdrawn {
+            waits.note_withdrawn(wait.holder);
+        }
+        drop(waits);
+        drop(withdrawn);
     }
 
     /// Withdraws the waits of a coordinator whose connection has closed, unless it has a new one.
@@ -336,7 +347,7 @@ impl Server {
         let Some(link) = link else { return };
         let _postponed = postpone();
         let now = engine.time.precise_now();
-        drop(self.change(engine, &link, now, |link| link.close_stream(stream, now)));
+        self.drop_withdrawn(self.change(engine, &link, now, |link| link.close_stream(stream, now)));
     }
 
     /// Drops all links. The node was dropped.

@@ -10,15 +10,22 @@
 //! | it has joined on the shard's last node | made of that time, below those of all newcomers |
 //! | neither | that comes next |
 //!
+//! A turn that is forgotten here counts as one of the last node, and so passes all waiters. So that
+//! of a coordinator that is cut off is kept for as long as an earlier one waits.
+//!
 //! No other lock is taken inside the lock of [`Waits`], and no waiter is dropped there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
+use std::time::Duration;
 
 use crate::node::wire::waits::{Queued, Stamp, Turn, WaitAddress};
 use crate::queue::{FIRST_NUMBER, Waiter};
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Timestamp};
+
+/// After this, the coordinator of a withdrawn wait counts as dead.
+const LONGEST_OUTAGE: Duration = Duration::from_secs(3_600);
 
 /// See the head of this file.
 #[derive(Default)]
@@ -57,6 +64,8 @@ struct KnownTurn {
     used: Timestamp,
     /// Its deadlock was counted.
     was_victim: bool,
+    /// Its link has taken it out of its queue, and its caller may still wait.
+    is_withdrawn: bool,
 }
 
 struct Announcement {
@@ -100,8 +109,15 @@ impl Waits {
                 number,
                 used,
                 was_victim: false,
+                is_withdrawn: false,
             };
             self.turns.insert(id, turn);
+        }
+    }
+
+    pub(super) fn note_withdrawn(&mut self, id: HolderId) {
+        if let Some(turn) = self.turns.get_mut(&id) {
+            turn.is_withdrawn = true;
         }
     }
 
@@ -193,8 +209,16 @@ impl Waits {
     /// Drops what was not used since then. Returns whether anything is left.
     pub(super) fn keep_since(&mut self, oldest: Timestamp) -> bool {
         self.announced.retain(|_, own| own.heard >= oldest);
-        self.turns
-            .retain(|id, turn| turn.used >= oldest || self.present.contains_key(id));
+        let is_in_use =
+            |id: &_, turn: &KnownTurn| turn.used >= oldest || self.present.contains_key(id);
+        let in_use = self.turns.iter().filter(|(id, turn)| is_in_use(id, turn));
+        let first = in_use.map(|(_, turn)| turn.number).min();
+        self.turns.retain(|id, turn| {
+            is_in_use(id, turn)
+                || turn.is_withdrawn
+                    && first.is_some_and(|first| first < turn.number)
+                    && turn.used.saturating_add(LONGEST_OUTAGE) >= oldest
+        });
         let numbers = self.turns.values().map(|turn| turn.number);
         self.taken = numbers.filter(|&number| number < FIRST_NUMBER).collect();
         shrink(&mut self.announced);
