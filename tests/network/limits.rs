@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::Mode;
+use tenure::node::inspect::Query;
 use tenure::node::network::{Listener, Network, NetworkError, Security};
 use tenure_test_support::timeout::{TIMEOUT, eventually};
 
@@ -115,12 +116,15 @@ fn peers_that_are_silent_or_trickle_are_closed_and_an_idle_client_is_not() {
 #[test]
 fn a_peer_that_reads_no_answers_is_closed_while_others_are_served() {
     let (_server, listener) = server(&plain());
-    let client = connect(&plain(), listener.address());
+    let client = connect(&plain().patience(TIMEOUT), listener.address());
+    // So a short question has a long answer.
+    let mut work = client.transaction(2, LONG);
+    let keys = (0..100).map(|key| (format!("{key:0160}"), Mode::Shared));
+    work.lock_all(keys).wait().unwrap();
     let (sender, calls) = mpsc::channel();
-    let recorder = node().coordinating().build().unwrap();
+    let recorder = node().build().unwrap();
     recorder.forward_with(Duration::from_millis(1), move |call| _ = sender.send(call));
-    let keys: Vec<_> = (0..2_000_u64).map(|key| (key, Mode::Shared)).collect();
-    _ = recorder.transaction(2, LONG).lock_all(keys).wait();
+    _ = recorder.inspect().locks(Query::new()).wait();
     let request = framed(calls.recv().unwrap().bytes());
 
     let mut deaf = admitted(&listener);

@@ -44,8 +44,9 @@ use super::security::Stream;
 const TICK: Duration = Duration::from_secs(1);
 /// So many ticks may pass without a whole frame, or while the socket takes no byte.
 const SILENT_TICKS: u32 = 5;
-/// After so many bytes in one go, the other connections of the thread have their turn.
-const BATCH: usize = 64 << 10;
+/// After so many bytes or frames in one go, the other connections of the thread have their turn.
+const BATCH_BYTES: usize = 64 << 10;
+const BATCH_FRAMES: usize = 16;
 
 /// The reading side, and the owner of the socket. Dropping it cuts the connection.
 pub(super) struct Connection {
@@ -182,7 +183,7 @@ impl Connection {
         }
         _ = self.socket.0.lock().poll_closed(context)?;
         let mut bytes = 0;
-        while bytes < BATCH {
+        while bytes < BATCH_BYTES && frames.len() < BATCH_FRAMES {
             let frame = match self.frames.poll_next_unpin(context)? {
                 Poll::Ready(Some(frame)) => frame,
                 Poll::Ready(None) => return Poll::Ready(Ok(Batch::PeerHasClosed)),
