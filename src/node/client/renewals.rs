@@ -204,6 +204,8 @@ impl Coordinator {
                 holder.loosen();
             } else if left.is_zero() {
                 holder.leave_group();
+                // So that the loss is reported with its cause, and not only by the release.
+                _ = holder.live_until();
             } else if let Some(group) = self.join_automatic_group(&holder) {
                 groups.insert(holder.ttl, group);
             }
