@@ -86,6 +86,14 @@ impl End {
         }
     }
 
+    /// That of a holder that has released its only lock, which has that [`fingerprint`].
+    #[inline]
+    pub(crate) fn of_one(id: HolderId, lock: u64) -> Self {
+        let mut released = Fingerprints::new();
+        released.push(lock);
+        Self::new(id, Ending::Committed, released)
+    }
+
     /// Whether an image may free that lock because of this end. A large transaction has noted its
     /// releases instead.
     #[inline]
@@ -152,24 +160,22 @@ const GROWTH: usize = 4;
 
 /// The ends of a shard, in *generations* that are dropped together. In an export, the times are
 /// those of a clock whose origin is the moment of the export.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ends(Vec<(Timestamp, Vec<Arc<End>>)>);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Ends<T = Arc<End>>(Vec<(Timestamp, Vec<T>)>);
 
-impl Ends {
-    /// The time of the generation that is remembered for at least a TTL from now, and for a quarter
-    /// more at most.
-    pub(crate) fn generation(now: Timestamp, ttl: Duration) -> Timestamp {
-        let ttl = nanos(ttl);
-        let width = (ttl.0 / 8).next_power_of_two();
-        Timestamp::from_nanos(now.saturating_plus(ttl).as_nanos() | (width - 1))
+impl<T> Default for Ends<T> {
+    fn default() -> Self {
+        Self(vec![])
     }
+}
 
+impl<T> Ends<T> {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn push(&mut self, until: Timestamp, end: Arc<End>) {
+    pub(crate) fn push(&mut self, until: Timestamp, end: T) {
         match self.0.last_mut() {
             Some((last, ends)) if *last == until && ends.len() < ends.capacity() => ends.push(end),
             _ => self.push_slow(until, end),
@@ -177,7 +183,7 @@ impl Ends {
     }
 
     #[inline(never)]
-    fn push_slow(&mut self, until: Timestamp, end: Arc<End>) {
+    fn push_slow(&mut self, until: Timestamp, end: T) {
         let at = self.0.partition_point(|(time, _)| *time <= until);
         let last = self.0[..at].last_mut().filter(|(time, _)| *time == until);
         let mut chunk = match last {
@@ -195,7 +201,7 @@ impl Ends {
     }
 
     /// Each end, with the time until which it is remembered. The oldest come first.
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (Timestamp, &Arc<End>)> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (Timestamp, &T)> {
         let generations = self.0.iter();
         generations.flat_map(|(until, ends)| ends.iter().map(move |end| (*until, end)))
     }
@@ -213,6 +219,16 @@ impl Ends {
             return std::mem::take(self);
         }
         Self(self.0.drain(..due).collect())
+    }
+}
+
+impl Ends {
+    /// The time of the generation that is remembered for at least a TTL from now, and for a quarter
+    /// more at most.
+    pub(crate) fn generation(now: Timestamp, ttl: Duration) -> Timestamp {
+        let ttl = nanos(ttl);
+        let width = (ttl.0 / 8).next_power_of_two();
+        Timestamp::from_nanos(now.saturating_plus(ttl).as_nanos() | (width - 1))
     }
 
     /// Adds the ends of a neighboring shard, except those that it has for as long. Returns these.

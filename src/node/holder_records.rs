@@ -8,6 +8,7 @@
 //! | this file | the indexes of the node; the sweep |
 //! | `record.rs` | one record: its locks, their steps, and its request that waits |
 //! | `book.rs`, `record_map.rs` | the records of one shard, and how they split and merge |
+//! | `resting.rs` | the leases and calls that are nothing but their record |
 //! | `ended.rs` | the index of the transactions that have ended |
 //! | `call.rs` | a call for one transaction, and the operations on one of its locks |
 //! | `evaluate.rs` | the *evaluator*: checks, renewals and rollbacks in one book |
@@ -33,8 +34,8 @@
 //!    keeps no opinion.
 //! 2. *The node keeps only what a coordinator has said*: age, TTL, automatic renewal, `prepare`,
 //!    rollbacks and ends. These are true whichever node leads, and any late copy of the call would
-//!    say the same. They are in the transaction's [`TransactionCore`], which its records share.
-//!    It also keeps the wound of a shard without a journal, since no failover undoes that.
+//!    say the same. They are in the [`TransactionCore`] of an active holder, which its records
+//!    share. It also keeps the wound of a shard without a journal, since no failover undoes that.
 //! 3. *A lease and its record change together*, under the lock of the shard's book. So an
 //!    export or a cut finds both or neither. Only a hand-over and a wound come from other threads:
 //!    each reader of a record first lets it [catch up](book::Book::catch_up) with those.
@@ -44,7 +45,7 @@
 //!    while it adds its ranges.
 //! 4. *No call follows a record that has left.* Its coordinator asks the next node, which answers
 //!    from its own record. So an abort or a wound ends only the records here.
-//! 5. Each record is in a shard that the transaction's [`Holder`] leads to.
+//! 5. Each record is in a shard that the stripe of its holder leads to.
 //!
 //! # Locks
 //!
@@ -72,6 +73,7 @@ mod reentries;
 #[cfg(all(test, not(tenure_loom)))]
 pub(crate) mod remote;
 mod request;
+mod resting;
 mod seam;
 mod verdicts;
 mod waits;
@@ -85,6 +87,7 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 use foldhash::fast::{FixedState, RandomState};
+use smallvec::SmallVec;
 
 pub(super) use self::book::Shard;
 pub(super) use self::call::Address;
@@ -97,6 +100,7 @@ pub(super) use self::request::{Asked, Target, WaitingLock};
 pub(super) use self::verdicts::{Piece, Shards};
 use super::export_content::{SavedHolders, SavedRecord};
 use super::journal::Log;
+use super::stored_record::HolderKind;
 use crate::engine::Engine;
 use crate::queue::{TransactionCore, Waiter};
 use crate::routing::{Routing, ShardedLock, Span, SpanMap};
@@ -109,7 +113,15 @@ const STRIPES: usize = if MODELLED { 1 } else { 64 };
 /// The least time between two sweeps, for each holder and shard that the last one has visited.
 const SWEEP_PAUSE: Duration = Duration::from_micros(20);
 
-type Stripe = HashMap<HolderId, Holder, RandomState>;
+/// The holders at rest, each with the shard of its record, or one that this has replaced.
+type Resting = HashMap<HolderId, Arc<Shard>, RandomState>;
+
+/// A holder is in one of the two maps at most.
+#[derive(Debug, Default)]
+struct Stripe {
+    active: HashMap<HolderId, Holder, RandomState>,
+    resting: Resting,
+}
 
 /// See the head of this file.
 pub(crate) struct Holders {
@@ -130,12 +142,13 @@ pub(crate) struct Holders {
     next_sweep: AtomicU64,
 }
 
-/// A transaction in the index of the node.
+/// An active holder in the index of the node.
 #[derive(Debug)]
 struct Holder {
     core: Arc<TransactionCore>,
+    kind: HolderKind,
     /// Those with its records, or those that they have replaced.
-    shards: Vec<Arc<Shard>>,
+    shards: SmallVec<[Arc<Shard>; 6]>,
     /// The [`Holders::generation`] at which `shards` was brought up to date.
     generation: u64,
     /// Its locks are in its core, where waiters and timers find them. Most transactions never wait.
@@ -228,12 +241,27 @@ impl Holders {
         self.sweep_at(engine, engine.time.tick_of(reading).saturating_add(1));
     }
 
+    /// Makes the holders at rest active whose time is up. Returns the tick of the next one.
+    fn wake_due(&self, engine: &Engine, shards: &[Arc<Shard>], tick: Tick) -> Tick {
+        let mut next = Tick::ENDLESS;
+        let mut due = vec![];
+        for shard in shards {
+            let _postponed = crate::sync::wake::postpone();
+            shard.visit(|_, book| next = next.min(book.check_resting(engine, tick, &mut due)));
+        }
+        due.order();
+        for id in due {
+            self.activate(engine, id);
+        }
+        next
+    }
+
     /// Forgets idle transactions in the order of their ids. Each frees a timer and leaves notes, so
     /// the order of the stripes would keep a simulation from replaying.
     fn forget_in_order(&self, engine: &Engine, tick: Tick) {
         let mut due = vec![];
         for stripe in &self.stripes {
-            for (&id, holder) in &*stripe.lock() {
+            for (&id, holder) in &stripe.lock().active {
                 if holder.core.state.lock().kept_until <= tick {
                     due.push(id);
                 }
@@ -242,7 +270,7 @@ impl Holders {
         due.order();
         for id in due {
             let _postponed = crate::sync::wake::postpone();
-            let mut stripe = self.stripe(id);
+            let stripe = &mut self.stripe(id).active;
             if let Some(holder) = stripe.get_mut(&id)
                 && call::Call::new(engine, self, id, holder)
                     .forget_if_idle(tick)
@@ -264,23 +292,25 @@ impl Holders {
             return;
         }
         self.next_sweep.store(Tick::ENDLESS.0, Ordering::SeqCst);
+        let shards = self.shards_in(&self.routing.whole());
+        let mut next = self.wake_due(engine, &shards, tick);
         if time.is_simulated() {
             self.forget_in_order(engine, tick);
         }
-        let mut next = Tick::ENDLESS;
         let mut visited = 0;
         for stripe in &self.stripes {
             let _postponed = crate::sync::wake::postpone();
             let mut stripe = stripe.lock();
-            visited += stripe.len();
-            stripe.retain(|&id, holder| {
+            visited += stripe.active.len() + stripe.resting.len();
+            stripe.drop_departed();
+            stripe.active.retain(|&id, holder| {
                 let due = call::Call::new(engine, self, id, holder).forget_if_idle(tick);
                 next = next.min(due.unwrap_or(Tick::ENDLESS));
                 due.is_some()
             });
-            shrink(&mut stripe);
+            shrink(&mut stripe.active);
+            shrink(&mut stripe.resting);
         }
-        let shards = self.shards_in(&self.routing.whole());
         visited += shards.len();
         let mut first_end = self.ended.sweep_shardless(now);
         for shard in shards {

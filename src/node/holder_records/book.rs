@@ -390,7 +390,10 @@ impl Book {
             }
         }
         record.add_step(key, step);
-        let mut state = record.core.state.lock();
+        let Some(core) = record.core.active() else {
+            return debug_assert!(false, "a holder is active while it asks");
+        };
+        let mut state = core.state.lock();
         state.upgrading.take_if(|own| *own == key);
         // After a wound, the record releases it.
         if !matches!(state.phase, Phase::Aborted(_)) {
@@ -452,7 +455,11 @@ impl Book {
                 self.enter(id, waiter.key(), &granted, waiting.step, place);
                 self.note_told(id, waiter.key(), waiting.told.as_ref());
             }
-            None => record.core.state.lock().upgrading = None,
+            None => {
+                if let Some(core) = record.core.active() {
+                    core.state.lock().upgrading = None;
+                }
+            }
         }
     }
 
@@ -541,7 +548,7 @@ impl Book {
             "no call has seen the new book"
         );
         for (id, record) in old.records.iter().collect::<BTreeMap<_, _>>() {
-            let mut part = Record::new(Arc::clone(&record.core));
+            let mut part = Record::new(record.core.clone());
             part.absorb(engine, record, span);
             part.drop_released_pieces(engine, ended, id, span);
             // Each part refuses the late requests of steps that were rolled back.

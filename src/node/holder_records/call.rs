@@ -4,16 +4,20 @@ use std::collections::hash_map::Entry;
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use super::book::{Book, Shard, State};
 use super::ended::EndsOfHolder;
 use super::queueing::Queueing;
 use super::record::{Lock, Record};
-use super::{Holder, Holders};
+use super::resting::Core;
+use super::{Holder, Holders, Stripe};
 use crate::engine::Engine;
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::ended_transactions::{End, Ending, Ends, Fingerprints};
 use crate::node::released_locks::{Released, Rest};
+use crate::node::stored_record::HolderKind;
 use crate::queue::{LockName, Phase, TransactionCore};
 use crate::routing::{ShardedLockReadGuard, Span};
 use crate::sync::wake::postpone;
@@ -24,6 +28,8 @@ use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Timestamp};
 /// Where the core of a transaction comes from, if the node does not know it.
 #[derive(Clone, Copy)]
 pub(super) enum NewCore<'c> {
+    /// Then there is no call.
+    None,
     WithTtl(Duration),
     OfGuard(&'c Arc<TransactionCore>),
 }
@@ -64,11 +70,12 @@ pub(super) struct Call<'c> {
 
 impl Holder {
     #[inline]
-    pub(super) fn new(holders: &Holders, core: Arc<TransactionCore>) -> Self {
+    pub(super) fn new(generation: u64, core: Arc<TransactionCore>) -> Self {
         Self {
             core,
-            shards: Vec::with_capacity(16),
-            generation: holders.generation.load(Ordering::SeqCst),
+            kind: HolderKind::Transaction,
+            shards: SmallVec::new(),
+            generation,
             is_published: false,
             has_ranges: false,
             turn: None,
@@ -76,16 +83,16 @@ impl Holder {
             upgrade: None,
         }
     }
+}
 
-    /// The tick until which it is kept after a call: a little more than a TTL.
-    #[inline]
-    pub(super) fn kept_after_call(&self, engine: &Engine, now: Timestamp) -> Tick {
-        let time = &engine.time;
-        let ttl = nanos(self.core.ttl);
-        time.tick_of(now.saturating_plus(ttl).saturating_plus(ttl / 16))
-            .saturating_add(2)
-            .min(time.last_tick())
-    }
+/// The tick until which a holder is kept after a call: a little more than its TTL.
+#[inline]
+pub(super) fn kept_after_call(engine: &Engine, ttl: Duration, now: Timestamp) -> Tick {
+    let time = &engine.time;
+    let ttl = nanos(ttl);
+    time.tick_of(now.saturating_plus(ttl).saturating_plus(ttl / 16))
+        .saturating_add(2)
+        .min(time.last_tick())
 }
 
 impl Holders {
@@ -105,7 +112,7 @@ impl Holders {
         result.expect("a call runs once")
     }
 
-    /// Runs `f` once, as a call. The transaction is then kept for that time, or else for its TTL.
+    /// Runs `f` as a call. The transaction is then kept for that time, or else for its TTL.
     #[inline(never)]
     pub(super) fn call_with(
         &self,
@@ -117,19 +124,26 @@ impl Holders {
     ) {
         let _postponed = postpone();
         let now = engine.time.now();
-        let mut stripe = self.stripe(id);
-        let mut entry = match stripe.entry(id) {
+        let Stripe { active, resting } = &mut *self.stripe(id);
+        let mut entry = match active.entry(id) {
             Entry::Occupied(known) => known,
             Entry::Vacant(vacant) => {
-                let core = match new {
-                    NewCore::WithTtl(ttl) => engine.transactions().core_for_records(id, ttl, now),
-                    NewCore::OfGuard(core) => Arc::clone(core),
+                let holder = match (Stripe::wake(resting, engine, self, id), new) {
+                    (Some(holder), _) => holder,
+                    (None, NewCore::None) => return,
+                    (None, NewCore::WithTtl(ttl)) => {
+                        let core = engine.transactions().core_for_records(id, ttl, now);
+                        Holder::new(self.generation(), core)
+                    }
+                    (None, NewCore::OfGuard(core)) => {
+                        Holder::new(self.generation(), Arc::clone(core))
+                    }
                 };
-                vacant.insert_entry(Holder::new(self, core))
+                vacant.insert_entry(holder)
             }
         };
         // A block, since `drop` would copy the call.
-        let (is_needed, kept_until) = {
+        let (is_needed, kept_until, at_rest) = {
             let mut call = Call::new(engine, self, id, entry.get_mut());
             if call.holder.has_ranges {
                 call.use_ranges();
@@ -138,12 +152,16 @@ impl Holders {
             let kept_until = call.begin(now, kept_for);
             f(&mut call);
             call.finish();
-            (call.is_needed(), kept_until)
+            (call.is_needed(), kept_until, call.lay_to_rest())
         };
         if is_needed {
             self.sweep_at(engine, kept_until);
-        } else {
+        }
+        if !is_needed || at_rest.is_some() {
             engine.transactions().end(&entry.remove().core);
+        }
+        if let Some(shard) = at_rest {
+            resting.insert(id, shard);
         }
     }
 }
@@ -193,7 +211,7 @@ impl<'c> Call<'c> {
         let core = &self.holder.core;
         let until = match kept_for {
             Some(kept_for) => time.after(time.tick_of(now) + 1, kept_for),
-            None => self.holder.kept_after_call(self.engine, now),
+            None => kept_after_call(self.engine, core.ttl, now),
         };
         let mut state = core.state.lock();
         state.kept_until = state.kept_until.max(until);
@@ -327,7 +345,7 @@ impl<'c> Call<'c> {
         );
         book.records.get_or_insert_with(self.id, || {
             self.holder.shards.push(Arc::clone(shard));
-            Record::new(Arc::clone(&self.holder.core))
+            Record::new(Core::Active(Arc::clone(&self.holder.core)))
         })
     }
 
@@ -369,7 +387,7 @@ impl<'c> Call<'c> {
     fn refresh(&mut self) {
         self.holder.generation = self.holders.generation.load(Ordering::SeqCst);
         let id = self.id;
-        let mut shards = vec![];
+        let mut shards = SmallVec::new();
         let mut visited = foldhash::HashSet::default();
         for listed in std::mem::take(&mut self.holder.shards) {
             listed.visit(|shard, book| {
@@ -389,7 +407,7 @@ impl<'c> Call<'c> {
         self.engine.transactions().enlist(&self.holder.core);
         self.each_record(|call, _, book| {
             let record = &book.records[&call.id];
-            let mut state = record.core.state.lock();
+            let mut state = call.holder.core.state.lock();
             state.locks.extend(record.locks().iter().map(Lock::id));
         });
     }
@@ -548,7 +566,7 @@ impl<'c> Call<'c> {
                 self.note_moved(shard, lock);
                 let rest = book
                     .records
-                    .get_or_insert_with(self.id, || Record::new(Arc::clone(&record.core)));
+                    .get_or_insert_with(self.id, || Record::new(record.core.clone()));
                 rest.role.join(&record.role);
                 rest.insert(lock.clone());
             }

@@ -118,7 +118,7 @@ impl Call<'_> {
         for lock in record.locks() {
             let rest = lock.extent().map(|_| self.rest_of(shard, lock));
             let rest = rest.as_deref().unwrap_or_default();
-            match self.check(lock) {
+            match self.checker().check(lock) {
                 Ok(_) => draft.add(lock, rest),
                 Err(TransactionError::Moved { .. }) => draft.unchecked.push(lock.id()),
                 Err(TransactionError::Lost { .. }) if self.is_remainder(lock.id()) => {

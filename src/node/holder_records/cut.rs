@@ -45,7 +45,6 @@ impl Book {
             .is_some_and(|notes| !notes.keys.is_empty());
         let needs_rows = has_keys || !cut.has_read_nothing();
         if needs_rows {
-            cut.file_recent();
             cut.is_unfinished = !self.read_notes(engine, cut, &mut changed);
         }
         if !cut.is_unfinished {
@@ -74,7 +73,7 @@ impl Book {
     /// Makes the image's records of these transactions agree with the book.
     #[inline(never)]
     fn write_changes(&mut self, engine: &Engine, cut: &mut ShardCut<'_>, mut changed: Changed) {
-        cut.file_recent();
+        cut.file_guards();
         let mut ends = vec![];
         if let Some(notes) = self.notes.as_ref().filter(|_| !cut.is_unfinished) {
             ends.extend(notes.ends.iter().map(|own| own.end.id));
@@ -98,6 +97,7 @@ impl Book {
             // An end takes the locks that are over out of the image's record.
             if !has_end || self.records.contains_key(&id) {
                 let keys = own.iter().filter_map(|(_, key)| *key);
+                cut.file(id);
                 self.write_change(engine, cut, id, keys, has_end);
             }
         }
@@ -192,6 +192,9 @@ impl Book {
         ids: &[HolderId],
         changed: &mut Changed,
     ) -> bool {
+        if key.space_of_lock().is_some() {
+            ids.iter().for_each(|&id| cut.file(id));
+        }
         let is_in_space = key.space_of_lock().is_some()
             && (engine.spaces().of(key).is_some()
                 || ids.iter().any(|&id| cut.lists_range(id, key)));
@@ -242,25 +245,21 @@ impl Book {
             return self.write_ended(cut, id, keys, has_end);
         };
         let time = &engine.time;
-        let state = record.core.state.lock();
-        let header = Header::Caller {
-            role: record.role.clone(),
-            age: state.age,
-            // Its end follows, if a wound has taken it.
-            phase: match state.phase {
-                Phase::Prepared => Phase::Prepared,
-                _ => Phase::Active,
-            },
-            renewed_until: time.start_of(state.renew_until),
-            undone: cut.new_rollbacks(id, state.undone.to_vec()),
-        };
-        let kept_until = time.start_of(state.kept_until);
-        drop(state);
-        let holder = Holder {
-            id,
-            is_session: false,
-        };
-        let mut change = HolderChange::new(holder, record.core.ttl, kept_until, header);
+        let mut change = record.core.read(|state| {
+            let header = Header::Caller {
+                role: record.role.clone(),
+                age: state.age,
+                // Its end follows, if a wound has taken it.
+                phase: match state.phase {
+                    Phase::Prepared => Phase::Prepared,
+                    _ => Phase::Active,
+                },
+                renewed_until: time.start_of(state.renew_until),
+                undone: cut.new_rollbacks(id, state.undone.to_vec()),
+            };
+            let kept_until = time.start_of(state.kept_until);
+            HolderChange::new(Holder::of_caller(id), record.core.ttl(), kept_until, header)
+        });
         if !cut.is_unfinished {
             record.is_changed = false;
             let prolonged = std::mem::take(&mut record.prolonged);

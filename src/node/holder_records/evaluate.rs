@@ -10,17 +10,39 @@ use std::time::Duration;
 use super::book::{Book, Shard};
 use super::call::Call;
 use super::record::Lock;
+use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::queue::LockName;
 use crate::sync::Arc;
 use crate::table::Wanted;
 use crate::transaction::handler::lost;
-use crate::types::Tick;
+use crate::types::{HolderId, Tick, Timestamp};
 
 type Until = Result<Tick, TransactionError>;
 
-impl Call<'_> {
-    /// The tick until which a lock of a serving book lasts.
+/// Checks and renews the locks of serving books.
+#[derive(Clone, Copy)]
+pub(super) struct Checker<'e> {
+    pub(super) engine: &'e Engine,
+    /// A reading of the clock.
+    pub(super) now: Timestamp,
+    /// The answer waits for a journal. So it holds beyond the term.
+    pub(super) is_durable: bool,
+}
+
+impl Checker<'_> {
+    /// Whether its lease has further holds. The journal would prolong all of them, so a renewal has
+    /// to name its own (`server/leases.rs`).
+    #[inline]
+    pub(super) fn was_entered(&self, lock: &Lock) -> bool {
+        let engine = self.engine;
+        !lock.is_in_place(engine, self.now)
+            && engine
+                .queues()
+                .was_entered(&engine.name(lock.key, lock.token))
+    }
+
+    /// The tick until which a lock lasts.
     #[inline]
     pub(super) fn check(&self, lock: &Lock) -> Until {
         let engine = self.engine;
@@ -73,29 +95,21 @@ impl Call<'_> {
     }
 
     /// Checks all locks of a record, and renews them if there is a TTL. Returns the tick until
-    /// which they are safe. A loss comes before other errors.
-    #[inline]
-    pub(super) fn confirm_record(
-        &mut self,
+    /// which they are safe. A loss comes before other errors. `moved` gets the ranges that have a
+    /// piece elsewhere.
+    pub(super) fn confirm(
+        &self,
         shard: &Shard,
         book: &mut Book,
+        id: HolderId,
         ttl: Option<Duration>,
+        moved: &mut dyn FnMut(&Lock),
     ) -> Until {
-        let mut confirmed = self.confirm_locks(shard, book, ttl);
-        // A hand-over may have upgraded a lock just now.
-        if confirmed.is_err() && !book.waiting.is_empty() {
-            book.catch_up(self.id);
-            confirmed = self.confirm_locks(shard, book, ttl);
-        }
         if ttl.is_some() {
-            book.note_changed(self.id);
+            book.note_changed(id);
         }
-        confirmed
-    }
-
-    fn confirm_locks(&mut self, shard: &Shard, book: &mut Book, ttl: Option<Duration>) -> Until {
         debug_assert!(book.is_serving(), "only a serving book confirms a lock");
-        let Some(record) = book.records.get_mut(&self.id) else {
+        let Some(record) = book.records.get_mut(&id) else {
             return Ok(Tick::ENDLESS);
         };
         let Some(any) = record.locks().first().map(Lock::id) else {
@@ -114,7 +128,7 @@ impl Call<'_> {
             };
             match confirmed {
                 Ok(deadline) => first = first.min(deadline),
-                Err(TransactionError::Moved { .. }) => self.note_moved(shard, lock),
+                Err(TransactionError::Moved { .. }) => moved(lock),
                 Err(_) if matches!(kept, Err(TransactionError::Lost { .. })) => {}
                 Err(error) => kept = Err(error),
             }
@@ -127,7 +141,7 @@ impl Call<'_> {
                 // A lock that another owner has got by a transfer is not prolonged.
                 let keys: Vec<_> = record.locks().iter().map(|lock| lock.key).collect();
                 for key in keys {
-                    book.note(self.id, key);
+                    book.note(id, key);
                 }
             }
         }
@@ -145,6 +159,37 @@ impl Call<'_> {
             }
             _ => Err(TransactionError::AuthorityLost),
         }
+    }
+}
+
+impl<'c> Call<'c> {
+    #[inline]
+    pub(super) fn checker(&self) -> Checker<'c> {
+        Checker {
+            engine: self.engine,
+            now: self.now,
+            is_durable: self.is_durable,
+        }
+    }
+
+    /// See [`Checker::confirm`].
+    #[inline]
+    pub(super) fn confirm_record(
+        &mut self,
+        shard: &Shard,
+        book: &mut Book,
+        ttl: Option<Duration>,
+    ) -> Until {
+        let checker = self.checker();
+        let id = self.id;
+        let moved = &mut |lock: &Lock| self.note_moved(shard, lock);
+        let confirmed = checker.confirm(shard, book, id, ttl, moved);
+        if confirmed.is_ok() || book.waiting.is_empty() {
+            return confirmed;
+        }
+        // A hand-over may have upgraded a lock just now.
+        book.catch_up(id);
+        checker.confirm(shard, book, id, ttl, moved)
     }
 
     /// Prolongs the locks of a shard that does not serve, if it may thaw.

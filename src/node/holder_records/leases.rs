@@ -21,7 +21,7 @@ use super::verdicts::Piece;
 use crate::engine::ticks::nanos;
 use crate::engine::{Engine, Seen};
 use crate::error::AcquireError;
-use crate::node::ended_transactions::Ending;
+use crate::node::ended_transactions::{End, Ending};
 use crate::node::stored_record::{Facts, Receipt};
 use crate::node::wire::Digest;
 use crate::node::wire::leases::{LeaseOp, RELEASE_MEMORY, Refusal};
@@ -239,11 +239,12 @@ impl Address<'_> {
                 return Err(Failure::Later);
             }
             // A late copy. The guard is gone, and so is its record.
-            if call.has_lasting_end() {
+            if has_lasting_end(&call.ends) {
                 return Err(Failure::Over);
             }
             let record = call.record_in(&piece.shard, &mut book);
             record.role.add_kind(piece.item.kind);
+            call.holder.kind = piece.item.kind;
             book.catch_up(call.id);
             let result = f(call, &mut book);
             book.note(call.id, piece.item.target.key);
@@ -255,12 +256,14 @@ impl Address<'_> {
     /// commit then releases it, and leaves less behind.
     pub(in crate::node) fn lists(self, piece: &Piece<'_>) -> bool {
         let lock = (piece.item.target.key, piece.item.token);
-        piece.item.step == FIRST_HOLD
-            && self.evaluate(|call| {
-                let book = piece.shard.lock();
-                let listed = book.record(call.id).and_then(|record| record.get(lock.0));
-                call.has_lasting_end() || listed.is_some_and(|own| own.id() == lock)
-            })
+        if piece.item.step != FIRST_HOLD {
+            return false;
+        }
+        // An end is listed before the book lets go of its record.
+        let book = piece.shard.lock();
+        let listed = book.record(self.id).and_then(|record| record.get(lock.0));
+        listed.is_some_and(|own| own.id() == lock)
+            || has_lasting_end(&self.holders.ended.of(self.id))
     }
 
     /// Leaves the hold of a guard. After an `unclean` end, its lock-delay begins.
@@ -391,13 +394,13 @@ impl Address<'_> {
     }
 }
 
-impl Call<'_> {
-    /// Whether the holder has ended. A commit that has left with its shard does not count: a
-    /// failover may have undone it, together with the adoption of the token that its retry names.
-    fn has_lasting_end(&self) -> bool {
-        (self.ends.iter()).any(|end| !end.is_shardless || end.ending != Ending::Committed)
-    }
+/// Whether their holder has ended. A commit that has left with its shard does not count: a failover
+/// may have undone it, together with the adoption of the token that its retry names.
+fn has_lasting_end(ends: &[Arc<End>]) -> bool {
+    (ends.iter()).any(|end| !end.is_shardless || end.ending != Ending::Committed)
+}
 
+impl Call<'_> {
     /// Gives up the guard's changes of its mode up to that one. False if it had before.
     fn pass(&mut self, book: &mut Book, order: u64) -> bool {
         let is_new = !book.has_passed(self.id, order);

@@ -116,20 +116,7 @@ impl Holders {
         id: HolderId,
         mut f: impl FnMut(&mut Call<'_>),
     ) {
-        if let Some(ttl) = self.ttl_of(id) {
-            self.call_with(
-                engine,
-                id,
-                NewCore::WithTtl(ttl),
-                Some(Duration::ZERO),
-                &mut f,
-            );
-        }
-    }
-
-    #[inline(never)]
-    fn ttl_of(&self, id: HolderId) -> Option<Duration> {
-        self.stripe(id).get(&id).map(|holder| holder.core.ttl)
+        self.call_with(engine, id, NewCore::None, Some(Duration::ZERO), &mut f);
     }
 
     /// Adds a record or an end to a book that arrives.
@@ -198,6 +185,7 @@ impl Holders {
             }
             let record = call.record_in(shard, &mut book);
             record.role.join(&saved.role);
+            call.holder.kind = call.holder.kind.max(saved.role.kind());
             for (lock, rest) in &saved.released {
                 record.add_note(*lock, rest);
                 call.holder.has_ranges |= !rest.is_empty();
@@ -244,7 +232,7 @@ impl Holders {
                     "the directory has only open and frozen shards"
                 );
 
-                for lock in book.records.values_mut().flat_map(Record::locks_mut) {
+                for lock in book.records.iter_mut().flat_map(|(_, own)| own.locks_mut()) {
                     lock.keep_name(engine);
                 }
                 for (part, span) in books.iter_mut().zip(spans) {
@@ -282,7 +270,11 @@ impl Holders {
         // The records take their wounds first.
         let mut wounded = vec![];
         for (id, record) in shard.lock().records.iter() {
-            if record.core.check_running().is_err() {
+            if record
+                .core
+                .active()
+                .is_some_and(|core| core.check_running().is_err())
+            {
                 wounded.push(id);
             }
         }
@@ -372,8 +364,10 @@ impl Holders {
             }
             for (_, record) in old.records.iter() {
                 for lock in record.locks() {
-                    if !engine.spaces().has_piece_of(lock.id()) {
-                        record.core.state.lock().unlist(lock.id());
+                    if let Some(core) = record.core.active()
+                        && !engine.spaces().has_piece_of(lock.id())
+                    {
+                        core.state.lock().unlist(lock.id());
                     }
                 }
             }
@@ -436,19 +430,13 @@ impl Holders {
         let mut found = None;
         for shard in self.shards_in(&engine.span_of(lock)?) {
             shard.visit(|_, book| {
-                let mut own = book
-                    .records
-                    .iter()
-                    .map(|(_, record)| record)
-                    .filter(|record| record.core.owner == owner);
+                let mut own = book.records.iter().filter(|(id, _)| id.owner() == owner);
                 let record =
-                    own.find(|record| record.get(lock.0).is_some_and(|own| own.id() == lock));
-                if found.is_none() {
-                    found = record.map(|record| Arc::clone(&record.core));
-                }
+                    own.find(|(_, record)| record.get(lock.0).is_some_and(|own| own.id() == lock));
+                found = found.or(record.map(|(id, _)| id));
             });
         }
-        found
+        self.activate(engine, found?)
     }
 }
 
@@ -461,12 +449,18 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
     let mut locks: Vec<_> = record.locks().iter().collect();
     locks.order_by_key(|lock| lock.key);
     let time = &engine.time;
-    let core = &record.core;
-    let state = core.state.lock();
-    let kept_for = time.until(state.kept_until.saturating_sub(1), now);
+    let ttl = record.core.ttl();
+    let saved = record.core.read(|state| SavedRecord {
+        age: state.age,
+        phase: state.phase,
+        renewed_for: time.until(state.renew_until, now),
+        undone: state.undone.to_vec(),
+        ..SavedRecord::new(id, ttl, time.until(state.kept_until.saturating_sub(1), now))
+    });
+    let kept_for = saved.kept_for;
     // Locks that have ended get no new time, or frequent moves would keep their record for ever.
     let kept_for = if locks.iter().any(|lock| is_live(engine, lock.id())) {
-        kept_for.max(core.ttl)
+        kept_for.max(ttl)
     } else {
         // The next node would keep them for a further TTL. A call that names one finds the loss
         // without them.
@@ -481,14 +475,11 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
         details: (locks.iter())
             .filter_map(|lock| Some((lock.id(), lock.details()?)))
             .collect(),
-        age: state.age,
-        phase: state.phase,
-        renewed_for: time.until(state.renew_until, now),
+        kept_for,
         locks: locks
             .iter()
             .map(|lock| (lock.id(), lock.steps.clone()))
             .collect(),
-        undone: state.undone.to_vec(),
         released: record
             .released()
             .map(|(lock, rest)| (lock, rest.to_vec()))
@@ -496,7 +487,7 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
         earlier: upgraded
             .map(|lock| (lock.id(), lock.earlier().to_vec()))
             .collect(),
-        ..SavedRecord::new(id, core.ttl, kept_for)
+        ..saved
     }
 }
 
@@ -532,9 +523,10 @@ impl Call<'_> {
             return;
         }
         record.insert(lock);
-        transactions.link(&record.core, name);
+        let core = &self.holder.core;
+        transactions.link(core, name);
         let mode = transactions.mode_of(name.0, name.1);
-        let mut state = record.core.state.lock();
+        let mut state = core.state.lock();
         // The same key may be that of a lost range in another shard.
         if mode.is_some() || !state.locks.contains_key(&name.0) {
             state.locks.insert(name.0, name.1);

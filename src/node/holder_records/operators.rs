@@ -10,14 +10,16 @@ use crate::engine::Engine;
 use crate::engine::seam::coordination::{Detail, Place};
 use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::{Ending, Ends};
-use crate::queue::{LockName, TransactionCore, Waiter};
+use crate::queue::{LockName, Phase, Waiter};
 use crate::sync::Arc;
 use crate::types::{HolderId, OwnerId, Tick, Timestamp};
 
 /// A lock as its record has it. It may be lost.
 pub(in crate::node) struct Recorded {
-    pub(in crate::node) core: Arc<TransactionCore>,
+    pub(in crate::node) id: HolderId,
+    pub(in crate::node) is_prepared: bool,
     pub(in crate::node) name: Option<Arc<[u8]>>,
+    ttl: Duration,
     first_deadline: Tick,
 }
 
@@ -27,7 +29,7 @@ impl Recorded {
         let time = &engine.time;
         let deadline = Some(self.first_deadline).filter(|&tick| tick > Tick::ZERO)?;
         let end = time.start_of(deadline.min(time.last_tick()));
-        Some(end.saturating_minus(nanos(self.core.ttl)))
+        Some(end.saturating_minus(nanos(self.ttl)))
     }
 }
 
@@ -72,9 +74,11 @@ impl Holders {
     /// Visits the locks of the holders in one part. It holds a book for one record at a time.
     pub(in crate::node) fn each_lock(&self, part: usize, visit: Visit<'_>) {
         let mut records = vec![];
-        for (&id, holder) in &*self.stripes[part].lock() {
-            records.extend(holder.shards.iter().map(|shard| (id, Arc::clone(shard))));
+        let stripe = self.stripes[part].lock();
+        for &id in stripe.active.keys().chain(stripe.resting.keys()) {
+            records.extend(stripe.shards_of(id).into_iter().map(|shard| (id, shard)));
         }
+        drop(stripe);
         for (id, listed) in records {
             listed.visit(|_, book| {
                 let Some(record) = book.record(id).filter(|_| book.is_serving()) else {
@@ -82,7 +86,9 @@ impl Holders {
                 };
                 for lock in record.locks() {
                     visit(lock.id(), id.owner(), &|| Recorded {
-                        core: Arc::clone(&record.core),
+                        id,
+                        is_prepared: record.core.read(|state| state.phase == Phase::Prepared),
+                        ttl: record.core.ttl(),
                         name: lock.name.clone(),
                         first_deadline: lock.first_deadline,
                     });
@@ -93,11 +99,11 @@ impl Holders {
 
     /// Whether the holder has a lock whose name neither its key nor its record has.
     pub(in crate::node) fn lacks_names(&self, id: HolderId) -> bool {
-        let shards = self.stripe(id).get(&id).map(|own| own.shards.clone());
+        let shards = self.stripe(id).shards_of(id);
         let is_nameless =
             |lock: &Lock| lock.name.is_none() && lock.key.hides_name() && lock.extent().is_none();
         let mut lacks = false;
-        for listed in shards.into_iter().flatten() {
+        for listed in shards {
             listed.visit(|_, book| {
                 let record = book.record(id);
                 lacks |= record.is_some_and(|record| record.locks().iter().any(is_nameless));
@@ -112,7 +118,7 @@ impl Holders {
         id: HolderId,
         waiter: &Arc<Waiter>,
     ) -> Option<Arc<[u8]>> {
-        let shards = self.stripe(id).get(&id)?.shards.clone();
+        let shards = self.stripe(id).shards_of(id);
         let mut name = None;
         for listed in shards {
             listed.visit(|_, book| {

@@ -5,12 +5,13 @@ use std::ops::Range;
 
 use foldhash::fast::RandomState;
 
+use super::resting::Core;
 use crate::checkpoint::Bounds;
 use crate::engine::Engine;
 use crate::node::ended_transactions::fingerprint;
 use crate::node::released_locks::Released;
 use crate::node::stored_record::{Details, Role};
-use crate::queue::{Acquired, LockName, Steps, TransactionCore, Undone, Waiter};
+use crate::queue::{Acquired, LockName, Steps, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::{FIRST_HOLD, Handle, HeldName};
@@ -209,7 +210,7 @@ pub(super) struct Waiting {
 /// See the head of `holder_records.rs`.
 #[derive(Debug)]
 pub(super) struct Record {
-    pub(super) core: Arc<TransactionCore>,
+    pub(super) core: Core,
     pub(super) role: Role,
     locks: Locks,
     /// The journal has yet to get a heartbeat that has made all locks last until this tick, or 0.
@@ -308,7 +309,7 @@ impl Index {
 
 impl Record {
     #[inline]
-    pub(super) fn new(core: Arc<TransactionCore>) -> Self {
+    pub(super) fn new(core: Core) -> Self {
         Self {
             core,
             role: Role::Transaction,
@@ -487,7 +488,7 @@ impl Record {
     pub(super) fn has_past(&self) -> bool {
         self.role.has_decisions()
             || self.released().next().is_some()
-            || !self.core.state.lock().undone.is_empty()
+            || self.core.read(|state| !state.undone.is_empty())
     }
 
     pub(super) fn has_released(&self, lock: LockName) -> bool {

@@ -24,25 +24,34 @@ pub(super) struct RecordMap {
     few: Vec<Option<(HolderId, Record)>>,
     /// A byte for each of these: the tag of its id, or 0 for a hole.
     tags: u64,
-    others: foldhash::HashMap<HolderId, Record>,
+    /// Boxed, since a third of a map is empty.
+    others: foldhash::HashMap<HolderId, Box<Record>>,
 }
 
 impl RecordMap {
     pub(super) fn iter(&self) -> impl Iterator<Item = (HolderId, &Record)> {
         let few = self.few.iter().flatten().map(|(id, record)| (*id, record));
-        few.chain(self.others.iter().map(|(id, record)| (*id, record)))
+        few.chain(self.others.iter().map(|(id, record)| (*id, &**record)))
     }
 
-    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Record> {
-        let few = self.few.iter_mut().flatten().map(|(_, record)| record);
-        few.chain(self.others.values_mut())
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (HolderId, &mut Record)> {
+        let few = self
+            .few
+            .iter_mut()
+            .flatten()
+            .map(|(id, record)| (*id, record));
+        few.chain(
+            self.others
+                .iter_mut()
+                .map(|(id, record)| (*id, &mut **record)),
+        )
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn get(&self, id: &HolderId) -> Option<&Record> {
         match self.position(id) {
             Some(at) => Some(&self.few[at].as_ref()?.1),
-            None => self.others.get(id),
+            None => Some(self.others.get(id)?),
         }
     }
 
@@ -51,7 +60,7 @@ impl RecordMap {
         match self.position(id) {
             Some(at) => Some(&mut self.few[at].as_mut()?.1),
             None if self.others.is_empty() => None,
-            None => self.others.get_mut(id),
+            None => Some(self.others.get_mut(id)?),
         }
     }
 
@@ -70,7 +79,7 @@ impl RecordMap {
         debug_assert!(!self.contains_key(&id), "one record for each holder");
         let at = (!self.tags & HIGH_BITS).trailing_zeros() as usize / 8;
         if at == self.few.len() && !self.add_holes() {
-            return self.others.entry(id).or_insert(new());
+            return self.others.entry(id).or_insert(Box::new(new()));
         }
         debug_assert!(self.few[at].is_none(), "a place without a tag is a hole");
         self.tags |= tag_of(&id) << (8 * at);
@@ -99,7 +108,9 @@ impl RecordMap {
     ) -> &mut Record {
         match self.position(&id) {
             Some(at) => &mut self.few[at].get_or_insert_with(|| (id, new())).1,
-            None if self.others.contains_key(&id) => self.others.entry(id).or_insert_with(new),
+            None if self.others.contains_key(&id) => {
+                self.others.entry(id).or_insert_with(|| Box::new(new()))
+            }
             None => self.insert_with(id, new),
         }
     }
@@ -130,7 +141,7 @@ impl RecordMap {
     pub(super) fn remove(&mut self, id: &HolderId) -> Option<Record> {
         match self.position(id) {
             Some(at) => Some(self.untag(at).take()?.1),
-            None => self.others.remove(id),
+            None => Some(*self.others.remove(id)?),
         }
     }
 
@@ -139,7 +150,7 @@ impl RecordMap {
     pub(super) fn remove_after(&mut self, id: &HolderId, f: impl FnOnce(&Record)) {
         let at = self.position(id);
         let own = at.and_then(|at| Some(&self.few[at].as_ref()?.1));
-        if let Some(record) = own.or_else(|| self.others.get(id)) {
+        if let Some(record) = own.or_else(|| Some(self.others.get(id)?)) {
             f(record);
         }
         match at {

@@ -20,14 +20,13 @@ use super::book::{Book, Place, Shard, State};
 use super::call::{Address, Call};
 use super::queueing::Queueing;
 use super::record::{Lock, Record, Waiting};
+use super::resting::Core;
 use super::verdicts::Piece;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::{Facts, HolderKind};
 use crate::node::wire::leases::AskOptions;
-use crate::queue::{
-    Acquired, Age, Entered, PlainRequest, Request, TransactionCore, WaitPolicy, Waiter, Work,
-};
+use crate::queue::{Acquired, Age, Entered, PlainRequest, Request, WaitPolicy, Waiter, Work};
 use crate::routing::{KnownGate, Span};
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Ordering};
@@ -124,22 +123,58 @@ impl Asked {
         }
     }
 
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn plain(&self, core: &TransactionCore) -> PlainRequest {
-        PlainRequest {
-            key: self.key,
-            owner: core.owner,
-            ttl: core.ttl,
-            at_least: Token::NONE,
+    /// The bytes of a key that needs them to be routed.
+    #[inline]
+    fn routing_name(&self, engine: &Engine) -> Option<Arc<[u8]>> {
+        let routes = engine.shards().routes()?;
+        match &self.target {
+            _ if !routes.needs_name(self.key) => None,
+            Target::Named(name) => Some(Arc::clone(name)),
+            _ => routes.name_of(self.key),
         }
     }
 
-    /// Like [`grant`](Self::grant), for an exclusive lock that a short walk can grant.
+    /// Grants a new lock on a key, if the table can by itself. The caller notes it in the book.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn grant(
+        &self,
+        engine: &Engine,
+        shard: &Shard,
+        gate: &mut KnownGate,
+        plain: &PlainRequest,
+        now: Timestamp,
+    ) -> Option<Acquired> {
+        if self.upgrades.is_some()
+            || !table_can_hold(self.mode)
+            || self.key.space_of_lock().is_some()
+        {
+            return None;
+        }
+        gate.refresh(&*engine.shards().routes()?, &shard.span);
+        let granted = self.grant_fast(engine, plain, gate, now);
+        granted.or_else(|| self.grant_plain(engine, shard, plain))
+    }
+
+    /// Makes that grant a lock of a record whose holder has not published its locks.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn add_to(&self, record: &mut Record, engine: &Engine, granted: &Acquired) {
+        let lock = record.insert_fast(Lock {
+            name: self.routing_name(engine),
+            ..Lock::new(
+                self.key,
+                granted,
+                SmallVec::from_buf([(self.step, self.mode)]),
+            )
+        });
+        lock.note_told(self.told());
+    }
+
+    /// For an exclusive lock that a short walk can grant.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn grant_fast(
         &self,
         engine: &Engine,
-        core: &TransactionCore,
+        plain: &PlainRequest,
         gate: &KnownGate,
         now: Timestamp,
     ) -> Option<Acquired> {
@@ -150,17 +185,20 @@ impl Asked {
             None if engine.shards().wants_name_of(self.key) => return None,
             None => Given::Nameless,
         };
-        engine.grant_recorded(now, &self.plain(core), given, gate)
+        engine.grant_recorded(now, plain, given, gate)
     }
 
-    /// Asks the table alone. The caller notes a grant in the book.
     #[inline(never)]
-    fn grant(&self, engine: &Engine, shard: &Shard, core: &TransactionCore) -> Option<Acquired> {
-        let plain = self.plain(core);
+    fn grant_plain(
+        &self,
+        engine: &Engine,
+        shard: &Shard,
+        plain: &PlainRequest,
+    ) -> Option<Acquired> {
         let _recording = shard.journal.as_ref().map(|_| engine.record(self.key));
         let given = self.name().map_or(Given::Pinned, Given::Bytes);
-        match engine.queues().grant_plain(&plain, self.mode, given) {
-            Err(Conflict::Other) if self.name().is_some() => self.grant_slow(engine, &plain, given),
+        match engine.queues().grant_plain(plain, self.mode, given) {
+            Err(Conflict::Other) if self.name().is_some() => self.grant_slow(engine, plain, given),
             granted => granted.ok(),
         }
     }
@@ -227,6 +265,16 @@ impl Address<'_> {
     ) {
         let time = &self.engine.time;
         if time.nearest_ttl(self.ttl) != self.ttl {
+            return;
+        }
+        if let [piece] = pieces
+            && piece.item.kind == HolderKind::Lease
+            && asked(piece).is_none_or(|asked| {
+                self.ask_at_rest(&piece.shard, &asked, |token, until| {
+                    granted(piece, token, until)
+                })
+            })
+        {
             return;
         }
         self.holders.call(self.engine, self.id, self.ttl, |call| {
@@ -404,34 +452,27 @@ impl Call<'_> {
         let key = asked.key;
         let mode = asked.mode;
         book.note_kind(self.id, key, asked.kind);
-        book.gate.refresh(&*engine.shards().routes()?, &shard.span);
+        let plain = self.plain(key);
+        self.holder.kind = asked.kind;
         let core = &self.holder.core;
         let record = book.records.get_or_insert_with(self.id, || {
             self.holder.shards.push(Arc::clone(shard));
-            Record::new(Arc::clone(core))
+            Record::new(Core::Active(Arc::clone(core)))
         });
         record.role.add_kind(asked.kind);
         let is_special = self.is_prepared
             || record.role.has_decisions()
-            || asked.upgrades.is_some()
-            || !table_can_hold(mode)
             || (self.queueing.as_ref()).is_some_and(|own| own.options.is_some());
-        if is_special || key.space_of_lock().is_some() || record.get(key).is_some() {
+        if is_special || record.get(key).is_some() {
             return None;
         }
-        let granted = asked.grant_fast(engine, core, &book.gate, self.now);
-        let granted = granted.or_else(|| asked.grant(engine, shard, core))?;
-        let step = (asked.step, mode);
-        let name = self.name_of(asked);
+        let granted = asked.grant(engine, shard, &mut book.gate, &plain, self.now)?;
         if self.holder.is_published {
-            book.enter(self.id, key, &granted, step, Place::Key(name));
+            let place = Place::Key(asked.routing_name(engine));
+            book.enter(self.id, key, &granted, (asked.step, mode), place);
             book.note_told(self.id, key, asked.told());
         } else {
-            let lock = record.insert_fast(Lock {
-                name,
-                ..Lock::new(key, &granted, SmallVec::from_buf([step]))
-            });
-            lock.note_told(asked.told());
+            asked.add_to(record, engine, &granted);
             if matches!(mode, Mode::Permit { .. }) {
                 core.state.lock().has_permit = true;
             }
@@ -458,19 +499,10 @@ impl Call<'_> {
         drop(book);
         self.answer(asked.key, granted.token, asked.step).ok()?;
         self.is_durable = !asked.is_provisional() && shard.journal.is_some();
-        let until = self.within_term((asked.key, granted.token), granted.deadline);
+        let until = self
+            .checker()
+            .within_term((asked.key, granted.token), granted.deadline);
         Some((granted.token, until.ok()?))
-    }
-
-    /// The bytes of a key that needs them to be routed.
-    #[inline(never)]
-    fn name_of(&self, asked: &Asked) -> Option<Arc<[u8]>> {
-        let routes = self.engine.shards().routes()?;
-        match &asked.target {
-            _ if !routes.needs_name(asked.key) => None,
-            Target::Named(name) => Some(Arc::clone(name)),
-            _ => routes.name_of(asked.key),
-        }
     }
 
     /// The key of the lock. A range gets another one if the transaction has other bounds under the
@@ -573,7 +605,7 @@ impl Call<'_> {
         let mut request = Request::in_mode(self.plain(key), asked.mode);
         if let Some(lock) = record.get(key) {
             let token = lock.token;
-            self.check(lock).map_err(|error| match error {
+            self.checker().check(lock).map_err(|error| match error {
                 TransactionError::Moved { .. } => self.refusal(asked),
                 other => other.into(),
             })?;
@@ -607,7 +639,7 @@ impl Call<'_> {
             Entered::Granted(granted) => {
                 let place = match asked.target {
                     Target::InSpace(_) => Place::InSpace(&span),
-                    _ => Place::Key(self.name_of(asked)),
+                    _ => Place::Key(asked.routing_name(engine)),
                 };
                 book.enter(self.id, key, &granted, step, place);
                 book.note_told(self.id, key, asked.told());
@@ -623,7 +655,7 @@ impl Call<'_> {
                     waiter,
                     step,
                     span,
-                    name: self.name_of(asked),
+                    name: asked.routing_name(engine),
                     told: asked.told().cloned(),
                 });
                 let mut pending = Pending::new(waiting);
@@ -805,7 +837,7 @@ impl Call<'_> {
                 let Some(lock) = lock.filter(|lock| Some(lock.token) == granted) else {
                     return;
                 };
-                let checked = self.check(lock).map(|_| lock.token);
+                let checked = self.checker().check(lock).map(|_| lock.token);
                 let is_over = matches!(checked, Err(TransactionError::Lost { .. }));
                 // No caller has its token. An upgrade stays.
                 if (is_cancelled || is_over) && waiter.request.upgrade.is_none() {

@@ -106,6 +106,10 @@ impl Address<'_> {
         summary: &Summary,
         shards: &mut Shards,
     ) -> Option<Tick> {
+        if let Some((shard, until)) = self.use_at_rest(op, |_, lock| is_summed_up(lock, summary)) {
+            shards.push(shard);
+            return Some(until);
+        }
         let found = &mut Comparison {
             summary,
             digest: Digest::default(),
@@ -128,6 +132,16 @@ impl Address<'_> {
         pieces: &[Piece<'_>],
     ) -> Vec<Finding> {
         let op = request.op;
+        if let [piece] = pieces
+            && let Some((_, until)) = self.use_at_rest(op, |shard, lock| {
+                Arc::ptr_eq(shard, &piece.shard)
+                    && lock.id() == piece.lock()
+                    && !lacks_step(lock, piece.item)
+            })
+        {
+            let is_held = matches!(op, Op::Confirm(_));
+            return vec![Ok(is_held.then_some((piece.item.token, until)))];
+        }
         let mut shards: Shards = pieces.iter().map(|own| Arc::clone(&own.shard)).collect();
         shards.order_by(|one, other| one.span.start().cmp(other.span.start()));
         shards.dedup_by_key(|shard| Arc::as_ptr(shard));
@@ -144,7 +158,7 @@ impl Address<'_> {
 
     pub(super) fn core(self) -> Option<Arc<TransactionCore>> {
         Some(Arc::clone(
-            &self.holders.stripe(self.id).get(&self.id)?.core,
+            &self.holders.stripe(self.id).active.get(&self.id)?.core,
         ))
     }
 
@@ -191,7 +205,7 @@ impl Call<'_> {
                     found.digest.add(lock.id(), step);
                 }
             } else {
-                self.compare_steps(shard, record, lock, found);
+                self.compare_steps(shard, lock, found);
             }
         }
         if found.digest != before {
@@ -201,13 +215,7 @@ impl Call<'_> {
 
     /// Adds a range, or a lock that has answered several requests.
     #[inline(never)]
-    fn compare_steps(
-        &self,
-        shard: &Shard,
-        record: &Record,
-        lock: &Lock,
-        found: &mut Comparison<'_>,
-    ) {
+    fn compare_steps(&self, shard: &Shard, lock: &Lock, found: &mut Comparison<'_>) {
         let known = lock
             .steps
             .partition_point(|step| step.0 <= found.summary.last_step);
@@ -216,7 +224,7 @@ impl Call<'_> {
         }
         for &(step, _) in &lock.steps[..known] {
             // A lock keeps some steps that were rolled back, beside one that stands.
-            if lock.steps.len() == 1 || !record.core.state.lock().undone.contains(step) {
+            if lock.steps.len() == 1 || !self.holder.core.state.lock().undone.contains(step) {
                 found.digest.add(lock.id(), step);
             }
         }
@@ -252,25 +260,16 @@ impl Call<'_> {
         Ok(Some(self.holder.core.ttl))
     }
 
-    /// Whether the record's lock has further holds. The journal would prolong all of them, so the
-    /// call has to name its own (`server/leases.rs`).
-    fn has_entered_lease(&self, book: &Book) -> bool {
-        let engine = self.engine;
-        let record = &book.records[&self.id];
-        record.role.kind() == HolderKind::Lease
-            && record.locks().iter().any(|lock| {
-                !lock.is_in_place(engine, self.now)
-                    && engine
-                        .queues()
-                        .was_entered(&engine.name(lock.key, lock.token))
-            })
-    }
-
     fn confirm_all(&mut self, ttl: Option<Duration>, found: &mut Comparison<'_>) -> Option<Tick> {
         let mut first = Some(Tick::ENDLESS);
         self.each_record(|call, shard, book| {
             if book.is_serving() {
-                if call.has_entered_lease(book) {
+                if call.holder.kind == HolderKind::Lease
+                    && book.records[&call.id]
+                        .locks()
+                        .iter()
+                        .any(|lock| call.checker().was_entered(lock))
+                {
                     first = None;
                     return;
                 }
@@ -389,7 +388,7 @@ impl Call<'_> {
         }
         match lock {
             Some(lock) if !lacks_step(lock, piece.item) => {
-                Ok(Some((lock.token, self.confirm_lock(lock, ttl)?)))
+                Ok(Some((lock.token, self.checker().confirm_lock(lock, ttl)?)))
             }
             _ => Err(self.missing(piece.lock())),
         }
@@ -580,6 +579,15 @@ impl Call<'_> {
         };
         pieces.iter().map(judge).collect()
     }
+}
+
+/// Whether the summary has just that lock.
+fn is_summed_up(lock: &Lock, summary: &Summary) -> bool {
+    let mut digest = Digest::default();
+    for &(step, _) in lock.steps.iter().filter(|own| own.0 <= summary.last_step) {
+        digest.add(lock.id(), step);
+    }
+    digest == summary.digest && digest != Digest::default()
 }
 
 /// Whether the holder counts on a step that the lock has not answered.

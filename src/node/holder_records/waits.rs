@@ -15,7 +15,7 @@ impl Holders {
     /// Whether a holder that waits here has just so many keys on this node, and no range.
     pub(in crate::node) fn has_keys(&self, id: HolderId, count: usize) -> bool {
         let stripe = self.stripe(id);
-        stripe.get(&id).is_some_and(|holder| {
+        stripe.active.get(&id).is_some_and(|holder| {
             !holder.has_ranges
                 && !holder.shards.iter().any(|shard| shard.is_gone())
                 && holder.core.state.lock().locks.len() == count

@@ -376,7 +376,6 @@ impl Describer<'_> {
             None => engine.transactions().publisher(lease.owner, name),
             Some(_) => None,
         };
-        let core = recorded.map(|own| &own.core).or(guard.as_ref());
         let session = lease
             .session
             .or_else(|| engine.sessions().arrived_with(lease.owner, name));
@@ -387,6 +386,8 @@ impl Describer<'_> {
             .and_then(|own| own.granted(engine));
         let now = engine.time.now();
         let lock = Lock {
+            holder: recorded.map(|own| own.id),
+            is_prepared: recorded.is_some_and(|own| own.is_prepared),
             token: Some(FencingToken::granted(name.1)),
             remaining: Some(lease.remaining),
             age: lease
@@ -396,7 +397,7 @@ impl Describer<'_> {
             ..self.lock(key, row, lease.owner, lease.mode)
         };
         let session = session.map(|core| engine.sessions().future_id(&core));
-        Some(self.with_holder(lock, core, session))
+        Some(self.with_holder(lock, guard.as_ref(), session))
     }
 
     /// `None` also if the waiter has its answer.

@@ -397,7 +397,14 @@ impl JournalHandler<'_> {
         };
         let mut changes = None;
         if !reading.has_only_operations() {
-            image.file_recent();
+            reading
+                .rows
+                .iter()
+                .for_each(|(key, _)| image.file_key(*key));
+            reading
+                .holders
+                .keys()
+                .for_each(|&own| image.file_holder(own));
             changes = self.compare(&span, image, std::mem::take(reading)).boxed();
         }
         let operations = first_operation..output.operations.list.len();

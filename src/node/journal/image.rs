@@ -1,9 +1,9 @@
 //! The image of a shard: its locks and their holders, as far as deltas have committed. Plain maps,
 //! without a clock.
 
+mod grants;
 mod heartbeats;
 mod operations;
-mod recent;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, btree_map, hash_map};
@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
+use self::grants::{Grants, Lookup};
 use self::heartbeats::Heartbeats;
-use self::recent::Recent;
 use super::delta::operation::{Frees, Operation, Operations};
 use super::delta::{
     Changes, Delta, Header, Holder, HolderChange, Home, LAST_TIME, Listing, Section, SessionState,
@@ -28,7 +28,7 @@ use crate::node::released_locks::{Released, Rest};
 use crate::queue::LockName;
 use crate::routing::{Router, Routing, Span};
 use crate::sync::shrink::shrink;
-use crate::types::{Key, Nanos, Timestamp, Token};
+use crate::types::{HolderId, Key, Nanos, Timestamp, Token};
 
 /// The least time between two checks of the records, in nanoseconds for each of them.
 const PURGE_PAUSE: Nanos = Nanos(20_000);
@@ -54,9 +54,11 @@ pub(super) struct Image {
     rows: Rows,
     pub(super) ranges: BTreeMap<LockName, SavedRange>,
     records: Records,
-    /// The last grants, which are in neither `rows` nor `records` yet (`recent.rs`).
-    recent: Recent,
+    /// The leases that are in neither `rows` nor `records` (`grants.rs`).
+    grants: Grants,
     pub(super) ends: Ends,
+    /// The ends that have come in their short form, until they are filed.
+    commits: Ends<(HolderId, u64)>,
     /// The locks that the records list.
     listed: Listed,
     heartbeats: Heartbeats,
@@ -225,17 +227,20 @@ impl Image {
 
     /// Its deadlines may lack a heartbeat (`heartbeats.rs`).
     pub(super) fn row(&self, key: Key) -> &Row {
-        debug_assert!(self.is_filed());
+        debug_assert!(!self.grants.has(Lookup::Key(key)), "the key is filed");
         self.rows.get(&key).unwrap_or(&Row::Free)
     }
 
     pub(super) fn record(&self, holder: Holder) -> Option<&Record> {
-        debug_assert!(self.is_filed());
+        debug_assert!(
+            holder.is_session || !self.grants.has(Lookup::Holder(holder.id)),
+            "the holder is filed"
+        );
         self.records.get(&holder)
     }
 
     pub(super) fn has_row(&self, key: Key) -> bool {
-        self.rows.contains_key(&key) || self.recent.on(key).next().is_some()
+        self.rows.contains_key(&key) || self.grants.has(Lookup::Key(key))
     }
 
     /// In the order of their keys.
@@ -252,8 +257,8 @@ impl Image {
 
     /// The deadline of a lease, or of a lock in a space.
     pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Timestamp> {
-        let of_lease = match self.recent.on(key).find(|(_, own)| own.token == token) {
-            Some((_, grant)) => Some(grant.deadline),
+        let of_lease = match self.grants.find(Lookup::Key(key), |own| own.token == token) {
+            Some(grant) => Some(grant.deadline),
             None => {
                 (self.rows.get(&key)).and_then(|row| self.with_heartbeats(key, row).deadline(token))
             }
@@ -264,7 +269,8 @@ impl Image {
     /// The first end of a lock, a lock-delay or a session after that time. In a large image, one
     /// counts as imminent.
     pub(super) fn next_deadline(&self, after: Timestamp) -> Option<Timestamp> {
-        if self.rows.len() + self.ranges.len() + self.records.len() > MOST_SEARCHED {
+        let leases = self.rows.len() + self.grants.all().len();
+        if leases + self.ranges.len() + self.records.len() > MOST_SEARCHED {
             return Some(after);
         }
         let mut next = None;
@@ -276,7 +282,7 @@ impl Image {
         for (&key, row) in &self.rows {
             self.with_heartbeats(key, row).each_deadline(&mut note);
         }
-        for (_, grant) in self.recent.held() {
+        for grant in self.grants.all() {
             note(grant.deadline);
         }
         for range in self.ranges.values() {
@@ -365,11 +371,12 @@ impl Image {
 
     #[inline(never)]
     fn apply_changes(&mut self, changes: Changes, routing: Routing) {
-        self.file_recent();
         for (key, row) in changes.rows {
+            self.file_key(key);
             self.set_row(key, row);
         }
         for patch in changes.patches {
+            self.file_key(patch.key);
             self.set_row(patch.key, patch.apply(&self.prolonged_row(patch.key)));
         }
         for (lock, range) in changes.ranges {
@@ -403,8 +410,11 @@ impl Image {
     }
 
     fn change_holder(&mut self, mut change: HolderChange, routing: Routing) {
-        debug_assert!(self.is_filed(), "a holder changes after its grants");
         let holder = change.holder;
+        self.file_holder(holder);
+        for ((key, _), _) in &change.listed {
+            self.file_key(*key);
+        }
         self.settle_before_change(&change);
         self.purge_by(change.kept_until);
         let record = self.records.entry(holder).or_insert_with(Record::empty);
@@ -456,10 +466,14 @@ impl Image {
     /// When [`purge`](Self::purge) has work.
     #[inline]
     pub(super) fn next_purge(&self) -> Option<Timestamp> {
-        match (self.purge_at, self.ends.first_due()) {
-            (Some(records), Some(ends)) => Some(records.min(ends)),
-            (records, ends) => records.or(ends),
-        }
+        let earlier = |one: Option<Timestamp>, other| match (one, other) {
+            (Some(one), Some(other)) => Some(one.min(other)),
+            _ => one.or(other),
+        };
+        earlier(
+            self.purge_at,
+            earlier(self.ends.first_due(), self.commits.first_due()),
+        )
     }
 
     /// Forgets the holders that have no lock, and need not be remembered at that time.
@@ -467,16 +481,21 @@ impl Image {
     /// Each replica does this by its own clock. A holder with a lock always stays, also if that
     /// lock looks expired here: a heartbeat may be on its way.
     pub(super) fn purge(&mut self, now: Timestamp) {
-        if self.ends.first_due().is_some_and(|due| due <= now) {
+        if self.next_purge().is_some_and(|due| due <= now) {
             self.ends.take_due(now);
-            self.recent.shrink();
+            self.commits.take_due(now);
+            self.grants.shrink();
         }
         if self.purge_at.is_some_and(|due| due <= now.min(LAST_TIME)) {
             self.purge_records(now);
         }
         shrink(&mut self.rows);
         // A collection that has become empty keeps some memory.
-        if self.ends.is_empty() && self.rows.is_empty() && self.rows.capacity() > 0 {
+        if self.ends.is_empty()
+            && self.commits.is_empty()
+            && self.rows.is_empty()
+            && self.rows.capacity() > 0
+        {
             self.rows = HashMap::default();
         }
     }
@@ -488,9 +507,11 @@ impl Image {
         if self.heartbeats.keys().any(is_due) {
             self.settle_heartbeats();
         }
-        self.file_recent();
         let mut records = std::mem::take(&mut self.records);
         records.retain(|&holder, record| {
+            if self.pack(holder.id, record) {
+                return false;
+            }
             if record.kept_until > now {
                 return true;
             }

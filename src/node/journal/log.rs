@@ -10,6 +10,7 @@
 //! | | something earlier | a gap |
 //! | nothing | | it replaces all that is earlier |
 
+use std::borrow::Cow;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, atomic};
 use std::time::Duration;
@@ -212,12 +213,12 @@ impl State {
         &'s mut self,
         span: &'s Span,
     ) -> impl Iterator<Item = &'s (Span, Image)> {
-        self.images.change_in(span, Image::file_recent);
+        self.images.change_in(span, Image::file_all);
         self.images.overlapping(span)
     }
 
     fn take(&mut self, span: &Span, routes: Router<'_>) -> Vec<(Span, Image)> {
-        self.images.change_in(span, Image::file_recent);
+        self.images.change_in(span, Image::file_all);
         self.images
             .take(span, |image, part| image.within(part, routes))
     }
@@ -331,7 +332,7 @@ impl State {
             for (own, mut image) in self.take(&part.span, routes) {
                 image.offset = offset;
                 image.apply(&mut section.clone(), operations, routes.routing);
-                image.file_recent();
+                image.file_all();
                 self.put(own.clone(), image.within(&own, routes));
                 outcome = Outcome::Applied;
             }
@@ -422,7 +423,7 @@ impl State {
         let mut image = Image::default();
         image.offset = offset;
         image.apply(section, operations, routes.routing);
-        image.file_recent();
+        image.file_all();
         for part in outdated {
             self.take(&part, routes);
             if part == span {
@@ -694,20 +695,24 @@ impl JournalHandler<'_> {
     /// All images. Fails after a gap or a damaged entry, which a replica that installs them would
     /// not know of.
     pub(crate) fn snapshot(self, log: &Log) -> Result<Delta, ShardError> {
-        let mut state = log.state.lock();
+        let state = log.state.lock();
         let now = self.engine.time.now();
         state.sequence.check_gap()?;
         state.sequence.check_last_entry()?;
         for (span, _) in state.gaps.iter() {
             state.check_gaps(span)?;
         }
-        state.images.values_mut().for_each(Image::file_recent);
         let mut snapshot = Delta {
             index: state.sequence.applied(),
             ..Delta::default()
         };
         for (own, image) in state.images.iter() {
-            image.add_to(&mut snapshot, own.clone(), now);
+            // The image stays as small as it is.
+            let mut filed = Cow::Borrowed(image);
+            if !image.is_filed() {
+                filed.to_mut().file_all();
+            }
+            filed.add_to(&mut snapshot, own.clone(), now);
         }
         for &(ref own, epoch) in state.forgotten.iter() {
             let version = Version { epoch, number: 0 };

@@ -84,9 +84,16 @@ impl ShardCut<'_> {
         self.reading.has_only_operations()
     }
 
-    /// Called before the records are compared with those of the image.
-    pub(crate) fn file_recent(&mut self) {
-        self.image.file_recent();
+    /// Called before the image's record of that holder is read.
+    pub(crate) fn file(&mut self, id: HolderId) {
+        self.image.file_holder(Holder::of_caller(id));
+    }
+
+    /// The same for the guards that the cut has met.
+    pub(crate) fn file_guards(&mut self) {
+        for &holder in self.reading.holders.keys() {
+            self.image.file_holder(holder);
+        }
     }
 
     /// The keys that were read before, of leases and of ranges.
@@ -269,6 +276,7 @@ impl ShardCut<'_> {
         let ended: foldhash::HashSet<_> = operations
             .filter_map(|operation| match operation {
                 Operation::End { end, .. } => Some(Holder::of_caller(end.id)),
+                Operation::Commit { id, .. } => Some(Holder::of_caller(*id)),
                 _ => None,
             })
             .collect();

@@ -116,7 +116,7 @@ impl JournalHandler<'_> {
         let now = engine.time.now();
         state.time_updates.led_since = now;
         state.images.change_in(span, |image| {
-            image.file_recent();
+            image.file_all();
             if let Some(time) = image.paused_at {
                 image.offset = now.signed() - time.signed();
             }

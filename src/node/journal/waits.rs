@@ -31,6 +31,9 @@ use crate::routing::{NotServed, Record, ShardMap, ShardState, Span};
 use crate::sync::wake::{discard, postpone, wake_all};
 use crate::types::{Epoch, Tick, Timestamp};
 
+/// A flush that a second caller joins gets room for so many shards.
+const USUAL_SHARDS: usize = 32;
+
 /// The target of a wait. In a [`Wait`], it lies in one shard.
 #[derive(Debug)]
 enum Wanted {
@@ -47,6 +50,8 @@ pub(super) struct Wait {
     /// The tick at which it began.
     pub(super) since: Tick,
     wanted: Vec<Wanted>,
+    /// The shards of the flushes that have joined it.
+    joined: Vec<Span>,
     /// Its caller may have dropped it.
     commit: Weak<Commit>,
     kind: Kind,
@@ -112,10 +117,11 @@ impl Wanted {
 impl Wait {
     /// The spans whose records its round has to read. The note of a key leads to its records.
     pub(super) fn spans(&self) -> impl Iterator<Item = &Span> {
-        self.wanted.iter().filter_map(|wanted| match wanted {
+        let own = self.wanted.iter().filter_map(|wanted| match wanted {
             Wanted::At(..) => None,
             Wanted::In(span, _) => Some(span),
-        })
+        });
+        own.chain(&self.joined)
     }
 
     /// The first deadline of its locks in the images.
@@ -123,6 +129,13 @@ impl Wait {
         let mut until = Timestamp::MAX;
         for wanted in &self.wanted {
             until = until.min(durable_until(state, wanted, now)?);
+        }
+        for span in self
+            .joined
+            .iter()
+            .filter(|own| state.led.rank_of(own).is_none())
+        {
+            durable_until(state, &Wanted::In(span.clone(), None), now)?;
         }
         Ok(until)
     }
@@ -156,10 +169,11 @@ impl Log {
         let mut inbox = self.inbox.lock();
         inbox.is_stalled = false;
         inbox.waits.retain(|wait| {
-            let Some(closed) = wait.wanted.iter().find(|wanted| wanted.overlaps(span)) else {
+            let closed = wait.wanted.iter().find(|wanted| wanted.overlaps(span));
+            if closed.is_none() && !wait.joined.iter().any(|own| own.overlaps(span)) {
                 return true;
-            };
-            let failure = CommitFailure::NotServed(refusal, closed.lock());
+            }
+            let failure = CommitFailure::NotServed(refusal, closed.and_then(Wanted::lock));
             if let Some(waker) = wait.answer(Err(failure)) {
                 wakers.push(waker);
             }
@@ -231,7 +245,6 @@ impl JournalHandler<'_> {
         spans: impl Iterator<Item = &'s Span>,
         is_awaited: bool,
     ) -> Arc<Commit> {
-        let wanted = spans.map(|span| Wanted::In(span.clone(), None));
         let mut inbox = log.inbox.lock();
         let next = inbox.rounds + 1;
         // Its first caller has set the alarm.
@@ -240,7 +253,10 @@ impl JournalHandler<'_> {
             && last.round == next
             && let Some(commit) = last.commit.upgrade()
         {
-            last.wanted.extend(wanted);
+            if last.joined.is_empty() {
+                last.joined.reserve(USUAL_SHARDS);
+            }
+            spans.for_each(|span| last.joined.push(span.clone()));
             if is_awaited {
                 let wakers = inbox.add_caller();
                 drop(inbox);
@@ -251,6 +267,7 @@ impl JournalHandler<'_> {
             return commit;
         }
         drop(inbox);
+        let wanted = spans.map(|span| Wanted::In(span.clone(), None));
         self.begin_shared_flush(log, wanted.collect(), is_awaited)
     }
 
@@ -394,6 +411,7 @@ impl JournalHandler<'_> {
                     round,
                     since,
                     wanted,
+                    joined: vec![],
                     commit,
                     kind,
                 });

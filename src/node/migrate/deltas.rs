@@ -1,6 +1,6 @@
 //! Deltas and snapshots of formats 1 to 3. Their head and most of their parts are those of today
 //! (`journal/format.rs`). Each record in them but a session poses as a transaction (`records.rs`).
-//! Format 3 differs in nothing else.
+//! Apart from that, format 3 is a subset of today's.
 //!
 //! In formats 1 and 2, a list of sections follows the head. A section has: span, version, time of
 //! the cut, start, list of rows, list of locks in spaces, list of holders.
@@ -73,7 +73,7 @@ fn decode_records(section: &mut Section, operations: &mut Operations) {
         let (head, step) = match operation {
             Operation::Grant { head, grant } => (*head, Some(grant.step)),
             Operation::Renew { head, .. } => (*head, None),
-            Operation::Release { .. } | Operation::End { .. } => continue,
+            _ => continue,
         };
         let head = &mut operations.heads[head];
         let mut header = head.header();

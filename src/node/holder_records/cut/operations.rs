@@ -10,10 +10,11 @@ use crate::engine::ticks::nanos;
 use crate::node::holder_records::book::{Book, Notes};
 use crate::node::holder_records::record::{Lock, Record};
 use crate::node::holder_records::record_map::RecordMap;
+use crate::node::holder_records::resting::Core;
 use crate::node::journal::{Head, NotedEnd, ShardCut};
 use crate::queue::Phase;
 use crate::sync::shrink::shrink;
-use crate::types::{HolderId, Key, Tick, Timestamp};
+use crate::types::{HolderId, Key, Nanos, Tick, Timestamp};
 
 /// More noted keys than a few deltas take are read as rows. The search for operations visits them
 /// all for each delta.
@@ -103,15 +104,25 @@ impl Shipper<'_, '_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn head(&mut self, id: HolderId, record: &Record) -> Head {
         let time = &self.engine.time;
-        let state = record.core.state.lock();
+        let kind = record.role.kind();
+        if record.role.has_decisions() {
+            self.changed.push((id, None));
+        }
+        let core = match record.core {
+            Core::Active(ref core) => core,
+            Core::AtRest { ttl, kept_until } => {
+                return Head::plain(id, kind, Nanos(ttl.get()), time.start_of(kept_until));
+            }
+        };
+        let state = core.state.lock();
         let undone = state.undone.as_slice();
-        if undone.len() > 1 || record.role.has_decisions() {
+        if undone.len() > 1 {
             self.changed.push((id, None));
         }
         Head {
             id,
-            kind: record.role.kind(),
-            ttl: nanos(record.core.ttl),
+            kind,
+            ttl: nanos(core.ttl),
             kept_until: time.start_of(state.kept_until),
             age: state.age,
             renewed_until: time.start_of(state.renew_until),

@@ -43,6 +43,12 @@ pub(in crate::node) enum Operation {
         until: Timestamp,
         end: Arc<End>,
     },
+    /// The short form of an end that [has released one lock](End::of_one), and frees that.
+    Commit {
+        id: HolderId,
+        lock: u64,
+        until: Timestamp,
+    },
 }
 
 /// The leases that an end frees, among those that the image lists for its holder.
@@ -153,30 +159,35 @@ impl Names {
     pub(in crate::node) fn get(&self, name: Name) -> Option<&[u8]> {
         self.0.get(name.start..name.end)
     }
-
-    /// Drops that name, and all later ones.
-    #[inline]
-    pub(in crate::node) fn truncate(&mut self, name: Name) {
-        self.0.truncate(name.start);
-    }
-
-    /// Drops all names but these, which get new places.
-    pub(in crate::node) fn keep_only<'n>(&mut self, names: impl Iterator<Item = &'n mut Name>) {
-        let old = std::mem::replace(self, Self(Vec::with_capacity(self.len())));
-        for name in names {
-            *name = self.add(old.get(*name));
-        }
-    }
-}
-
-impl Grant {
-    #[inline]
-    pub(in crate::node) fn lock(&self) -> LockName {
-        (self.key, self.token)
-    }
 }
 
 impl Head {
+    /// That of an active holder without an age, an automatic renewal or a rollback.
+    #[inline]
+    pub(in crate::node) fn plain(
+        id: HolderId,
+        kind: HolderKind,
+        ttl: Nanos,
+        kept_until: Timestamp,
+    ) -> Self {
+        Self {
+            id,
+            kind,
+            ttl,
+            kept_until,
+            age: None,
+            renewed_until: Timestamp::ZERO,
+            undone: 0..0,
+            is_prepared: false,
+        }
+    }
+
+    /// Whether it is a [`plain`](Self::plain) one, or a prepared one that is otherwise the same.
+    #[inline]
+    pub(in crate::node) fn is_plain(&self) -> bool {
+        self.age.is_none() && self.renewed_until == Timestamp::ZERO && self.undone.is_empty()
+    }
+
     #[inline]
     pub(in crate::node) fn header(&self) -> Header {
         let mut undone = vec![];

@@ -24,6 +24,7 @@
 //! | 1, renewal | index of its head |
 //! | 2, release | differences of the owner and of the id's number; key; difference of the token |
 //! | 3, end | the end, shared unless the image adds to it. The flags say what it frees |
+//! | 3, a short end | differences of the owner and of the id's number; a fingerprint in eight bytes |
 
 use super::{Known, Written};
 use crate::node::bytes::{MODES, Reader, Writer, flag, index_of, shared_start};
@@ -59,6 +60,7 @@ const HAS_NAME: u64 = 8;
 const MODE_SHIFT: u32 = 4;
 const FREES_ALL: u64 = 8;
 const FREES_ALL_AS_RELEASED: u64 = 16;
+const IS_SHORT: u64 = 32;
 
 /// The last value of each kind.
 #[derive(Default)]
@@ -236,6 +238,11 @@ impl<'d> Encoder<'_, 'd> {
                 self.id(id);
                 self.out.key(key);
                 self.out.difference(&mut self.last.token, token.0);
+            }
+            Operation::Commit { id, lock, until } => {
+                write_tag(out, END | IS_SHORT, &mut last.remembered_until, until);
+                self.id(id);
+                self.out.put(lock.to_le_bytes());
             }
             Operation::End {
                 frees,
@@ -433,6 +440,11 @@ impl Decoder<'_, '_> {
                 id: self.id()?,
                 lock: (self.reader.key()?, self.token()?),
                 is_remembered: tag & IS_REMEMBERED != 0,
+            },
+            (END, IS_SHORT) => Operation::Commit {
+                until: read_time(self.reader, has_time, &mut self.last.remembered_until)?,
+                id: self.id()?,
+                lock: self.reader.hash()?,
             },
             (END, flags) => {
                 let until = read_time(self.reader, has_time, &mut self.last.remembered_until)?;

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use smallvec::SmallVec;
-
+use super::grants::{Item, Lookup};
 use super::{Image, Record, Records, Rows};
 use crate::node::ended_transactions::{End, fingerprint};
-use crate::node::journal::delta::operation::{Frees, Grant, Head, Names, Operation, Operations};
-use crate::node::journal::row::{PlainLease, PlainRow};
-use crate::node::journal::{Holder, Home, Listing};
+use crate::node::journal::delta::operation::{Frees, Head, Operation, Operations};
+use crate::node::journal::{Holder, Listing};
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, Timestamp};
 
@@ -40,15 +38,6 @@ fn free(rows: &mut Rows, (key, token): LockName, freed: &mut Vec<Key>) -> bool {
     was_plain
 }
 
-impl Record {
-    pub(super) fn unlist(&mut self, lock: LockName, is_remembered: bool) {
-        self.locks.remove(lock);
-        if is_remembered {
-            self.add_released([(fingerprint(lock), vec![])]);
-        }
-    }
-}
-
 impl Image {
     /// Whether a grant can stand for a new lease in that mode. The image may still have leases that
     /// are over or weaker by now, and must never have two that exclude each other.
@@ -62,11 +51,10 @@ impl Image {
             self.rows.get(&key).is_none_or(|row| row.admits(mode))
         };
         let record = self.records.get(&Holder::of_caller(id));
-        let mut recent = self.recent.on(key);
+        let is_rival = |own: &Item| own.id == id || !is_exclusive && !mode.is_compatible(own.mode);
         fits_row
             && record.is_none_or(|record| record.locks.of_key(key).next().is_none())
-            && recent
-                .all(|(own, grant)| own != id && (is_exclusive || mode.is_compatible(grant.mode)))
+            && self.grants.find(Lookup::Key(key), is_rival).is_none()
     }
 
     /// Whether a release can stand for the end of that lease.
@@ -78,8 +66,8 @@ impl Image {
     pub(in crate::node::journal) fn can_free(&self, id: HolderId, lock: LockName) -> bool {
         let (key, token) = lock;
         let Some(record) = self.records.get(&Holder::of_caller(id)) else {
-            let mut recent = self.recent.on(key);
-            return recent.any(|(own, grant)| own == id && grant.token == token);
+            let is_own = |own: &Item| own.id == id && own.token == token;
+            return self.grants.find(Lookup::Key(key), is_own).is_some();
         };
         record.locks.get(lock).is_some_and(Listing::has_steps)
             && self.rows.get(&key).is_some_and(|row| row.has_plain(token))
@@ -113,7 +101,7 @@ impl Image {
     pub(in crate::node::journal) fn count_of(&self, id: HolderId) -> usize {
         match self.records.get(&Holder::of_caller(id)) {
             Some(record) => record.locks.len(),
-            None => self.recent.held().filter(|(own, _)| *own == id).count(),
+            None => self.grants.count(Lookup::Holder(id)),
         }
     }
 
@@ -127,21 +115,21 @@ impl Image {
         match *operation {
             Operation::Grant { head, ref grant } => {
                 let head = &all.heads[head];
-                let is_known = self.rows.contains_key(&grant.key)
-                    || self.records.contains_key(&Holder::of_caller(head.id));
-                if is_known || !self.recent.add(head, grant, &all.names) {
-                    self.file_recent();
-                    self.file(head, grant, &all.names);
+                let holder = Holder::of_caller(head.id);
+                let name = all.names.get(grant.name);
+                let is_known =
+                    self.rows.contains_key(&grant.key) || self.records.contains_key(&holder);
+                if is_known || !self.grants.add(head, grant, name) {
+                    self.file_key(grant.key);
+                    self.file_holder(holder);
+                    self.file(&Item::new(head, grant), name.map(Arc::from));
                 }
             }
             Operation::Renew { head, until } => {
                 let head = &all.heads[head];
-                match self.recent.renew(head, until) {
-                    Some(true) => return,
-                    Some(false) => {}
-                    None => self.file_recent(),
+                if matches!(self.grants.renew(head, until), None | Some(0)) {
+                    self.renew(head, until);
                 }
-                self.renew(head, until);
             }
             Operation::Release {
                 id,
@@ -158,45 +146,50 @@ impl Image {
                     end = self.with_listed_locks(&end);
                 }
                 let frees_all = frees != Frees::Named;
-                if !self
-                    .recent
-                    .end(end.id, |lock| frees_all || end.stands_for_release(lock))
-                {
-                    self.file_recent();
-                }
-                if !self.records.is_empty() {
+                let is_freed = |lock| frees_all || end.stands_for_release(lock);
+                if !self.grants.end(end.id, is_freed, freed) {
                     self.end(&end, frees_all, freed);
                 }
                 self.ends.push(until, end);
+            }
+            Operation::Commit { id, lock, until } => {
+                if !self.grants.end(id, |own| fingerprint(own) == lock, freed) {
+                    self.end(&End::of_one(id, lock), false, freed);
+                }
+                self.commits.push(until, (id, lock));
             }
         }
     }
 
     #[inline(never)]
     fn renew(&mut self, head: &Head, until: Timestamp) {
+        self.file_holder(Holder::of_caller(head.id));
         self.purge_by(head.kept_until);
         update(&mut self.records, head).prolong(&mut self.rows, &mut self.ranges, until);
     }
 
     #[inline(never)]
     fn release(&mut self, id: HolderId, lock: LockName, is_remembered: bool, freed: &mut Vec<Key>) {
-        if let Some(kept_until) = self.recent.release(lock, is_remembered) {
-            self.purge_by(kept_until);
-        } else if let Some(record) = self.records.get_mut(&Holder::of_caller(id)) {
+        self.file_holder(Holder::of_caller(id));
+        if let Some(record) = self.records.get_mut(&Holder::of_caller(id)) {
             free(&mut self.rows, lock, freed);
-            record.unlist(lock, is_remembered);
+            record.locks.remove(lock);
+            if is_remembered {
+                record.add_released([(fingerprint(lock), vec![])]);
+            }
         }
     }
 
     /// The end with the leases that it is about to free among its released locks.
     #[cold]
     fn with_listed_locks(&mut self, end: &End) -> Arc<End> {
-        self.file_recent();
+        self.file_holder(Holder::of_caller(end.id));
         let mut released = end.released.to_vec();
         if let Some(record) = self.record(Holder::of_caller(end.id)) {
             for (&lock, listing) in record.locks.iter() {
+                let row = self.rows.get(&lock.0);
                 let is_freed =
-                    self.row(lock.0).has_plain(lock.1) || self.ranges.contains_key(&lock);
+                    row.is_some_and(|row| row.has_plain(lock.1)) || self.ranges.contains_key(&lock);
                 if listing.has_steps() && (is_freed || self.deadline(lock).is_none()) {
                     released.extend(self.names_of(end.id, lock).map(fingerprint));
                 }
@@ -205,40 +198,14 @@ impl Image {
         Arc::new(End::new(end.id, end.ending.clone(), released.into()))
     }
 
-    /// Adds a grant to the row of its key and to the record of its holder.
-    #[inline(never)]
-    pub(super) fn file(&mut self, head: &Head, grant: &Grant, names: &Names) {
-        let name = names.get(grant.name).map(Arc::from);
-        let listing = Listing {
-            kept_steps: 0,
-            kept_tokens: 0,
-            steps: SmallVec::from_buf([(grant.step, grant.mode)]),
-            earlier: vec![],
-            home: name.clone().map(Home::Name),
-            details: None,
-        };
-        self.purge_by(head.kept_until);
-        let record = update(&mut self.records, head);
-        record.locks.insert(grant.lock(), listing);
-        let new = PlainRow {
-            token: grant.token,
-            lease: PlainLease {
-                owner: head.id.owner(),
-                deadline: grant.deadline,
-                mode: grant.mode,
-            },
-            name,
-        };
-        self.rows
-            .entry(grant.key)
-            .or_default()
-            .insert(grant.key, new);
-    }
-
     /// The record stays if it has a live lock: shards that have merged may differ in that.
     #[inline(never)]
     fn end(&mut self, end: &End, frees_all: bool, freed: &mut Vec<Key>) {
         let holder = Holder::of_caller(end.id);
+        self.file_holder(holder);
+        if self.records.is_empty() {
+            return;
+        }
         let Entry::Occupied(mut record) = self.records.entry(holder) else {
             return;
         };

@@ -194,7 +194,7 @@ impl ShardCut<'_> {
             .extract_if(self.first_operation.., |own| match own {
                 Operation::Grant { head, grant } => takes(grant.key, operations.heads[*head].id),
                 Operation::Release { id, lock, .. } => takes(lock.0, *id),
-                Operation::Renew { .. } | Operation::End { .. } => false,
+                Operation::Renew { .. } | Operation::End { .. } | Operation::Commit { .. } => false,
             });
         self.output.size -= OPERATION_SIZE * removed.count();
     }
@@ -226,11 +226,21 @@ impl ShardCut<'_> {
             count += 1;
         }
         for NotedEnd { until, end, .. } in ends.drain(..count) {
-            self.output.operations.list.push(Operation::End {
-                frees: Frees::Named,
-                until,
-                end,
-            });
+            self.output
+                .operations
+                .list
+                .push(match (&end.ending, &end.released[..]) {
+                    (Ending::Committed, &[lock]) => Operation::Commit {
+                        id: end.id,
+                        lock,
+                        until,
+                    },
+                    _ => Operation::End {
+                        frees: Frees::Named,
+                        until,
+                        end,
+                    },
+                });
         }
     }
 }

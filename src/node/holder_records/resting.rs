@@ -1,0 +1,340 @@
+//! The leases and calls that are *at rest*. Most of them never wait, and no other thread looks for
+//! them. So such a holder is only its one record, and the stripe of its id names that shard.
+//!
+//! | a holder | event | then |
+//! |---|---|---|
+//! | unknown | it is granted a free key, without options | at rest |
+//! | at rest | its lease is checked or renewed | at rest |
+//! | at rest | its lease is released in force | unknown, and its end is listed |
+//! | at rest | any [`Call`]; a sweep finds it due, and without a lease | active |
+//! | active | a call ends, and a record can say all that its core does | at rest |
+//!
+//! The first three are what a call would do. They leave each error, and each retry, to a call.
+//!
+//! All changes between the states hold the stripe, *then* the book. A cut holds only the book, and
+//! reads either form of the record.
+
+use std::collections::hash_map::Entry;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::book::{Book, Shard};
+use super::call::{Address, Call, kept_after_call};
+use super::evaluate::Checker;
+use super::record::{Lock, Record};
+use super::request::Asked;
+use super::{Holder, Holders, Stripe};
+use crate::engine::Engine;
+use crate::engine::ticks::nanos;
+use crate::node::ended_transactions::{End, Ends, fingerprint};
+use crate::node::stored_record::HolderKind;
+use crate::node::wire::Op;
+use crate::queue::{Phase, Published, TransactionCore};
+use crate::sync::Arc;
+use crate::sync::wake::postpone;
+use crate::types::{HolderId, Tick, Token};
+
+/// The state of a record's holder.
+#[derive(Clone, Debug)]
+pub(super) enum Core {
+    /// All records of the holder share it.
+    Active(Arc<TransactionCore>),
+    AtRest {
+        /// In nanoseconds.
+        ttl: NonZeroU64,
+        kept_until: Tick,
+    },
+}
+
+impl Core {
+    #[inline]
+    fn at_rest(ttl: Duration, kept_until: Tick) -> Self {
+        let ttl = NonZeroU64::new(nanos(ttl).0).unwrap_or(NonZeroU64::MIN);
+        Self::AtRest { ttl, kept_until }
+    }
+
+    #[inline]
+    pub(super) fn ttl(&self) -> Duration {
+        match self {
+            Self::Active(core) => core.ttl,
+            Self::AtRest { ttl, .. } => Duration::from_nanos(ttl.get()),
+        }
+    }
+
+    /// It is there during each call of the holder, and while that waits.
+    #[inline]
+    pub(super) fn active(&self) -> Option<&Arc<TransactionCore>> {
+        match self {
+            Self::Active(core) => Some(core),
+            Self::AtRest { .. } => None,
+        }
+    }
+
+    /// Reads its state, or the one that it would have if it were active.
+    pub(super) fn read<R>(&self, read: impl FnOnce(&Published) -> R) -> R {
+        match *self {
+            Self::Active(ref core) => read(&core.state.lock()),
+            Self::AtRest { kept_until, .. } => read(&Published {
+                kept_until,
+                ..Published::default()
+            }),
+        }
+    }
+}
+
+impl Address<'_> {
+    /// Asks the table for the lease of a holder that the node does not know. `granted` gets its
+    /// token, and the tick until which that is safe. False if the request needs a call instead.
+    #[inline]
+    pub(super) fn ask_at_rest(
+        self,
+        shard: &Arc<Shard>,
+        asked: &Asked,
+        granted: impl FnOnce(Token, Tick),
+    ) -> bool {
+        let Self {
+            engine,
+            holders,
+            id,
+            ttl,
+        } = self;
+        // A search that follows owners has to find the coordinator of each lock.
+        if asked.age.is_some() || engine.detector.is_on() {
+            return false;
+        }
+        let _postponed = postpone();
+        let now = engine.time.now();
+        let stripe = &mut *holders.stripe(id);
+        let Entry::Vacant(vacant) = stripe.resting.entry(id) else {
+            return false;
+        };
+        if stripe.active.contains_key(&id) || !holders.ended.of(id).is_empty() {
+            return false;
+        }
+        let mut book = shard.lock();
+        if !book.is_serving() {
+            return true;
+        }
+        let Some(lease) = asked.grant(engine, shard, &mut book.gate, &self.plain(asked.key), now)
+        else {
+            return true;
+        };
+        let kept_until = kept_after_call(engine, ttl, now);
+        let new = || Record::new(Core::at_rest(ttl, kept_until));
+        let record = book.records.insert_with(id, new);
+        record.role.add_kind(asked.kind);
+        asked.add_to(record, engine, &lease);
+        book.note(id, asked.key);
+        drop(book);
+        vacant.insert(Arc::clone(shard));
+        holders.sweep_at(engine, kept_until);
+        let checker = Checker {
+            engine,
+            now,
+            is_durable: shard.journal.is_some(),
+        };
+        if let Ok(until) = checker.within_term((asked.key, lease.token), lease.deadline) {
+            granted(lease.token, until);
+        }
+        true
+    }
+
+    /// Checks, renews or releases the lease of a holder at rest, if the request `names` just that.
+    /// Returns its shard, and the tick until which it is safe. `None` if that needs a call.
+    #[inline]
+    pub(super) fn use_at_rest(
+        self,
+        op: &Op,
+        names: impl FnOnce(&Arc<Shard>, &Lock) -> bool,
+    ) -> Option<(Arc<Shard>, Tick)> {
+        let Self {
+            engine,
+            holders,
+            id,
+            ..
+        } = self;
+        if !matches!(op, Op::Commit | Op::UnawaitedCommit | Op::Confirm(_)) {
+            return None;
+        }
+        let _postponed = postpone();
+        let mut stripe = holders.stripe(id);
+        let shard = stripe.resting.get(&id)?;
+        let mut book = shard.lock();
+        let is_serving = book.is_serving();
+        let record = book.records.get_mut(&id).filter(|_| is_serving)?;
+        debug_assert!(
+            record.core.active().is_none(),
+            "an active holder is not at rest"
+        );
+        let own_ttl = record.core.ttl();
+        let is_simple = record.is_simple();
+        let [lock] = record.locks_mut() else {
+            return None;
+        };
+        if !is_simple || lock.rare.is_some() || !names(shard, lock) {
+            return None;
+        }
+        let now = engine.time.now();
+        let checker = Checker {
+            engine,
+            now,
+            is_durable: shard.journal.is_some(),
+        };
+        let name = lock.id();
+        let Op::Confirm(ttl) = *op else {
+            checker.within_term(name, checker.check(lock).ok()?).ok()?;
+            let until = Ends::generation(now, own_ttl);
+            let end = holders
+                .ended
+                .list(&Arc::new(End::of_one(id, fingerprint(name))), 1);
+            book.release_committed(engine, id, now);
+            book.add_end(until, &end);
+            drop(book);
+            holders.sweep_after(engine, until);
+            return Some((stripe.resting.remove(&id)?, Tick::ZERO));
+        };
+        if checker.was_entered(lock) {
+            return None;
+        }
+        let until = checker
+            .confirm(shard, &mut book, id, ttl, &mut |_| {})
+            .ok()?;
+        if let Core::AtRest { kept_until, .. } = &mut book.records.get_mut(&id)?.core {
+            *kept_until = kept_after_call(engine, own_ttl, now).max(*kept_until);
+        }
+        Some((Arc::clone(shard), until))
+    }
+}
+
+impl Stripe {
+    /// Gives a holder at rest a core. `None` if it is not at rest, or its shard has left.
+    #[inline]
+    pub(super) fn wake(
+        resting: &mut super::Resting,
+        engine: &Engine,
+        holders: &Holders,
+        id: HolderId,
+    ) -> Option<Holder> {
+        if resting.is_empty() {
+            return None;
+        }
+        holders.wake_in(engine, id, &resting.remove(&id)?)
+    }
+
+    /// Forgets the holders at rest whose shards have left.
+    pub(super) fn drop_departed(&mut self) {
+        self.resting.retain(|id, listed| {
+            let mut is_here = !listed.is_gone();
+            if !is_here {
+                listed.visit(|_, book| is_here |= book.records.contains_key(id));
+            }
+            is_here
+        });
+    }
+
+    /// The shards that have the records of a holder, or that have been replaced by those.
+    pub(super) fn shards_of(&self, id: HolderId) -> SmallVec<[Arc<Shard>; 4]> {
+        let active = self.active.get(&id).into_iter().flat_map(|own| &own.shards);
+        active.chain(self.resting.get(&id)).cloned().collect()
+    }
+}
+
+impl Holders {
+    #[inline(never)]
+    fn wake_in(&self, engine: &Engine, id: HolderId, listed: &Arc<Shard>) -> Option<Holder> {
+        let generation = self.generation();
+        let mut holder = None;
+        // After a split, both halves may have a record without a lease.
+        listed.visit(|shard, book| {
+            let Some(record) = book.records.get_mut(&id) else {
+                return;
+            };
+            let ttl = record.core.ttl();
+            let holder: &mut Holder = holder.get_or_insert_with(|| {
+                let core = (engine.transactions()).core_for_records(id, ttl, engine.time.now());
+                Holder::new(generation, core)
+            });
+            if let Core::AtRest { kept_until, .. } = record.core {
+                let mut state = holder.core.state.lock();
+                state.kept_until = state.kept_until.max(kept_until);
+            }
+            record.core = Core::Active(Arc::clone(&holder.core));
+            holder.kind = record.role.kind();
+            holder.shards.push(Arc::clone(shard));
+        });
+        holder
+    }
+
+    /// The core of a holder that the node knows. One at rest becomes active.
+    pub(super) fn activate(&self, engine: &Engine, id: HolderId) -> Option<Arc<TransactionCore>> {
+        let _postponed = postpone();
+        let stripe = &mut *self.stripe(id);
+        if let Some(holder) = Stripe::wake(&mut stripe.resting, engine, self, id) {
+            stripe.active.insert(id, holder);
+        }
+        Some(Arc::clone(&stripe.active.get(&id)?.core))
+    }
+}
+
+impl Call<'_> {
+    /// Lets the holder's record stand for its core, if it can. Returns the shard of that record.
+    /// The caller then drops the holder.
+    #[inline]
+    pub(super) fn lay_to_rest(&self) -> Option<Arc<Shard>> {
+        let holder = &*self.holder;
+        let (HolderKind::Lease | HolderKind::Call, [shard]) = (holder.kind, &holder.shards[..])
+        else {
+            return None;
+        };
+        let is_sought = holder.is_published && self.engine.detector.is_on();
+        let is_waiting = holder.turn.is_some() || holder.upgrade.is_some();
+        if is_sought || is_waiting || holder.has_ranges || !self.ends.is_empty() {
+            return None;
+        }
+        let mut book = Some(shard.lock()).filter(|book| book.is_serving())?;
+        let record = book.records.get_mut(&self.id)?;
+        let state = holder.core.state.lock();
+        let is_plain = state.phase == Phase::Active
+            && state.undone.is_empty()
+            && state.age.is_none()
+            && state.renew_until == Tick::ZERO
+            && record.waiting().is_none();
+        is_plain.then(|| {
+            record.core = Core::at_rest(holder.core.ttl, state.kept_until);
+            Arc::clone(shard)
+        })
+    }
+}
+
+impl Book {
+    /// Keeps each record at rest for as long as its lease lasts, and adds the others whose time is
+    /// up to `due`. Returns the tick of the next check.
+    pub(super) fn check_resting(
+        &mut self,
+        engine: &Engine,
+        tick: Tick,
+        due: &mut Vec<HolderId>,
+    ) -> Tick {
+        let mut next = Tick::ENDLESS;
+        for (id, record) in self.records.iter_mut() {
+            let lease = record.locks().first().map(Lock::id);
+            let Core::AtRest { kept_until, .. } = &mut record.core else {
+                continue;
+            };
+            if *kept_until <= tick
+                && let Some((key, token)) = lease
+                && let Some(deadline) = engine.transactions().deadline(key, token)
+            {
+                *kept_until = deadline + 1;
+            }
+            if *kept_until <= tick {
+                due.push(id);
+            } else {
+                next = next.min(*kept_until);
+            }
+        }
+        next
+    }
+}
