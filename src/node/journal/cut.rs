@@ -327,7 +327,6 @@ impl JournalHandler<'_> {
         output.sections.reserve(shards);
         output.operations.list.reserve(4 * shards);
         output.operations.heads.reserve(shards);
-        output.last_heads.reserve(shards);
         if self.node.routes.has_ranges() {
             output.operations.names.reserve(NAMES_SIZE * shards);
         }

@@ -168,7 +168,9 @@ impl<'r> Serving<'r> {
             }
             deposed != Some(piece.index)
         });
-        pieces.order_by_key(|piece| piece.item.id);
+        if !pieces.is_sorted_by_key(|piece| piece.item.id) {
+            pieces.order_by_key(|piece| piece.item.id);
+        }
     }
 
     /// Whether the item has a token of a later epoch, which another leader has granted.

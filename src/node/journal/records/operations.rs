@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{CHANGE_SIZE, Likely, NotedEnd, ShardCut, size_of_rest};
 use crate::node::ended_transactions::{End, Ending, fingerprint};
 use crate::node::journal::delta::operation::{Frees, Grant, Head, Operation};
+use crate::node::stored_record::HolderKind;
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, Timestamp};
 
@@ -49,7 +50,11 @@ impl ShardCut<'_> {
     fn index_of(&mut self, head: &Head) -> usize {
         let output = &mut *self.output;
         let heads = &mut output.operations.heads;
-        let index = output.last_heads.entry(head.id).or_insert(heads.len());
+        // A lease is in one shard, and mostly has one operation.
+        let index = match head.kind {
+            HolderKind::Lease => &mut heads.len(),
+            _ => output.last_heads.entry(head.id).or_insert(heads.len()),
+        };
         if heads.get(*index) != Some(head) {
             *index = heads.len();
             heads.push(head.clone());

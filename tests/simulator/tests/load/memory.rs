@@ -1,6 +1,7 @@
 //! The heap of all nodes together, while callers ask for more than a server can give.
 
 mod held_leases;
+mod held_records;
 
 use std::alloc::System;
 use std::time::Duration;
