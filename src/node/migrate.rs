@@ -11,3 +11,5 @@
 pub(super) mod deltas;
 pub(super) mod exports;
 mod records;
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;

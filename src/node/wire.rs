@@ -156,8 +156,6 @@ pub(crate) struct Ask {
     /// The request has one item, and waits in its queue.
     pub(crate) waits: bool,
     pub(crate) age: Option<u64>,
-    /// The grant of a lease is durable before the reply.
-    pub(crate) is_lease: bool,
     /// Set for a lease that has options or a session.
     pub(crate) options: Option<Arc<AskOptions>>,
     /// Set for a wait, and for the pieces of a range that waits.

@@ -260,7 +260,7 @@ impl Coordinator {
         let since = self.now();
         for (op, items) in self.change(|calls, moment| calls.refuse_waits(moment.now)) {
             let Op::Lock(ask) = op else { continue };
-            let op = match (ask.options, ask.is_lease) {
+            let op = match (ask.options, items[0].is_lease()) {
                 (Some(_), _) => Op::Lease(LeaseOp::Withdraw),
                 (None, true) => Op::Abort,
                 (None, false) => Op::Rollback(items[0].step..items[0].step + 1),

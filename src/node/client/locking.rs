@@ -312,7 +312,6 @@ impl<'h> Locking<'h> {
         let op = Op::Lock(Ask {
             waits,
             age: state.age(),
-            is_lease: !holder.is_transaction(),
             options: self.options.cloned(),
             turn,
         });

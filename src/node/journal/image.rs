@@ -37,7 +37,8 @@ const PURGE_PAUSE: Nanos = Nanos(20_000);
 const MOST_SEARCHED: usize = 4096;
 
 type Rows = HashMap<Key, Row, RandomState>;
-type Records = HashMap<Holder, Record, RandomState>;
+/// Boxed, since a third of a map is empty.
+type Records = HashMap<Holder, Box<Record>, RandomState>;
 
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
@@ -236,7 +237,7 @@ impl Image {
             holder.is_session || !self.grants.has(Lookup::Holder(holder.id)),
             "the holder is filed"
         );
-        self.records.get(&holder)
+        Some(self.records.get(&holder)?)
     }
 
     pub(super) fn has_row(&self, key: Key) -> bool {
@@ -417,7 +418,10 @@ impl Image {
         }
         self.settle_before_change(&change);
         self.purge_by(change.kept_until);
-        let record = self.records.entry(holder).or_insert_with(Record::empty);
+        let record = self
+            .records
+            .entry(holder)
+            .or_insert_with(|| Box::new(Record::empty()));
         record.ttl = change.ttl;
         record.kept_until = change.kept_until;
         record.header.update(change.header);
@@ -543,7 +547,11 @@ impl Image {
     /// In the order of their holders.
     pub(super) fn sorted_records(&self) -> Vec<(&Holder, &Record)> {
         debug_assert!(self.is_filed());
-        let mut records: Vec<_> = self.records.iter().collect();
+        let records = self
+            .records
+            .iter()
+            .map(|(holder, record)| (holder, &**record));
+        let mut records: Vec<_> = records.collect();
         records.sort_by_key(|(holder, _)| **holder);
         records
     }
@@ -591,7 +599,7 @@ impl Image {
         part
     }
 
-    fn add_record(&mut self, holder: Holder, other: Record) {
+    fn add_record(&mut self, holder: Holder, other: Box<Record>) {
         self.purge_by(other.kept_until);
         for (lock, listing) in other.locks.iter() {
             self.listed.list(lock.0, holder, listing);

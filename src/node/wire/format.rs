@@ -239,7 +239,7 @@ impl Reader<'_> {
         let mut op = self.operation(routing)?;
         match &mut op {
             _ if !has_options => {}
-            Op::Lock(ask) if ask.is_lease => {
+            Op::Lock(ask) => {
                 self.further_options(Arc::make_mut(ask.options.get_or_insert_default()))?;
             }
             _ => return None,

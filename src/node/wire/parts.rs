@@ -50,8 +50,7 @@ impl Writer {
             Op::Lock(ask) => {
                 self.put([0, ask.waits.into()]);
                 self.option(ask.age, Self::number);
-                let conditions = || ask.options.as_ref().map(|options| options.conditions);
-                let conditions = ask.is_lease.then(|| conditions().unwrap_or_default());
+                let conditions = ask.options.as_ref().map(|options| options.conditions);
                 self.option(conditions, |out, conditions| {
                     out.token(conditions.at_least);
                     out.time(conditions.lock_delay);
@@ -250,7 +249,6 @@ impl Reader<'_> {
         Some(Ask {
             waits,
             age,
-            is_lease: conditions.is_some(),
             options: conditions.and_then(|conditions| AskOptions::of(conditions, None)),
             turn: None,
         })

@@ -16,7 +16,9 @@ use crate::types::{HolderId, Key, Mode, Timestamp};
 #[inline]
 pub(super) fn update<'r>(records: &'r mut Records, head: &Head) -> &'r mut Record {
     let holder = Holder::of_caller(head.id);
-    let record = records.entry(holder).or_insert_with(Record::empty);
+    let record = records
+        .entry(holder)
+        .or_insert_with(|| Box::new(Record::empty()));
     record.ttl = head.ttl.to_duration();
     record.kept_until = head.kept_until;
     record.header.update(head.header());
