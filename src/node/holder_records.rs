@@ -29,8 +29,8 @@
 //!
 //! # Invariants
 //!
-//! 1. *A record has only what its shard has decided*: grants, losses, wounds, facts and receipts. It
-//!    goes when the shard closes. An import builds it from its bytes alone. So a deposed leader
+//! 1. *A record has only what its shard has decided*: grants, losses, wounds, facts and receipts.
+//!    It goes when the shard closes. An import builds it from its bytes alone. So a deposed leader
 //!    keeps no opinion.
 //! 2. *The node keeps only what a coordinator has said*: age, TTL, automatic renewal, `prepare`,
 //!    rollbacks and ends. These are true whichever node leads, and any late copy of the call would

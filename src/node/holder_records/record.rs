@@ -1,17 +1,19 @@
 //! The record of one holder in one shard.
 
 use std::collections::{BTreeSet, HashMap};
+use std::num::NonZeroU64;
 use std::ops::Range;
+use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
-use super::resting::Core;
 use crate::checkpoint::Bounds;
 use crate::engine::Engine;
+use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::fingerprint;
 use crate::node::released_locks::Released;
 use crate::node::stored_record::{Details, Role};
-use crate::queue::{Acquired, LockName, Steps, Undone, Waiter};
+use crate::queue::{Acquired, LockName, Published, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::{FIRST_HOLD, Handle, HeldName};
@@ -205,6 +207,54 @@ pub(super) struct Waiting {
     pub(super) name: Option<Arc<[u8]>>,
     /// The name that only operators need.
     pub(super) told: Option<Arc<[u8]>>,
+}
+
+/// The state of a record's holder (`resting.rs`).
+#[derive(Clone, Debug)]
+pub(super) enum Core {
+    /// All records of the holder share it.
+    Active(Arc<TransactionCore>),
+    AtRest {
+        /// In nanoseconds.
+        ttl: NonZeroU64,
+        kept_until: Tick,
+    },
+}
+
+impl Core {
+    #[inline]
+    pub(super) fn at_rest(ttl: Duration, kept_until: Tick) -> Self {
+        let ttl = NonZeroU64::new(nanos(ttl).0).unwrap_or(NonZeroU64::MIN);
+        Self::AtRest { ttl, kept_until }
+    }
+
+    #[inline]
+    pub(super) fn ttl(&self) -> Duration {
+        match self {
+            Self::Active(core) => core.ttl,
+            Self::AtRest { ttl, .. } => Duration::from_nanos(ttl.get()),
+        }
+    }
+
+    /// It is there during each call of the holder, and while that waits.
+    #[inline]
+    pub(super) fn active(&self) -> Option<&Arc<TransactionCore>> {
+        match self {
+            Self::Active(core) => Some(core),
+            Self::AtRest { .. } => None,
+        }
+    }
+
+    /// Reads its state, or the one that it would have if it were active.
+    pub(super) fn read<R>(&self, read: impl FnOnce(&Published) -> R) -> R {
+        match *self {
+            Self::Active(ref core) => read(&core.state.lock()),
+            Self::AtRest { kept_until, .. } => read(&Published {
+                kept_until,
+                ..Published::default()
+            }),
+        }
+    }
 }
 
 /// See the head of `holder_records.rs`.

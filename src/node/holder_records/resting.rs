@@ -15,74 +15,23 @@
 //! reads either form of the record.
 
 use std::collections::hash_map::Entry;
-use std::num::NonZeroU64;
-use std::time::Duration;
 
 use smallvec::SmallVec;
 
 use super::book::{Book, Shard};
 use super::call::{Address, Call, kept_after_call};
 use super::evaluate::Checker;
-use super::record::{Lock, Record};
+use super::record::{Core, Lock, Record};
 use super::request::Asked;
 use super::{Holder, Holders, Stripe};
 use crate::engine::Engine;
-use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::{End, Ends, fingerprint};
 use crate::node::stored_record::HolderKind;
 use crate::node::wire::Op;
-use crate::queue::{Phase, Published, TransactionCore};
+use crate::queue::{Phase, TransactionCore};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::types::{HolderId, Tick, Token};
-
-/// The state of a record's holder.
-#[derive(Clone, Debug)]
-pub(super) enum Core {
-    /// All records of the holder share it.
-    Active(Arc<TransactionCore>),
-    AtRest {
-        /// In nanoseconds.
-        ttl: NonZeroU64,
-        kept_until: Tick,
-    },
-}
-
-impl Core {
-    #[inline]
-    fn at_rest(ttl: Duration, kept_until: Tick) -> Self {
-        let ttl = NonZeroU64::new(nanos(ttl).0).unwrap_or(NonZeroU64::MIN);
-        Self::AtRest { ttl, kept_until }
-    }
-
-    #[inline]
-    pub(super) fn ttl(&self) -> Duration {
-        match self {
-            Self::Active(core) => core.ttl,
-            Self::AtRest { ttl, .. } => Duration::from_nanos(ttl.get()),
-        }
-    }
-
-    /// It is there during each call of the holder, and while that waits.
-    #[inline]
-    pub(super) fn active(&self) -> Option<&Arc<TransactionCore>> {
-        match self {
-            Self::Active(core) => Some(core),
-            Self::AtRest { .. } => None,
-        }
-    }
-
-    /// Reads its state, or the one that it would have if it were active.
-    pub(super) fn read<R>(&self, read: impl FnOnce(&Published) -> R) -> R {
-        match *self {
-            Self::Active(ref core) => read(&core.state.lock()),
-            Self::AtRest { kept_until, .. } => read(&Published {
-                kept_until,
-                ..Published::default()
-            }),
-        }
-    }
-}
 
 impl Address<'_> {
     /// Asks the table for the lease of a holder that the node does not know. `granted` gets its
@@ -323,11 +272,12 @@ impl Book {
             let Core::AtRest { kept_until, .. } = &mut record.core else {
                 continue;
             };
-            if *kept_until <= tick
-                && let Some((key, token)) = lease
-                && let Some(deadline) = engine.transactions().deadline(key, token)
-            {
-                *kept_until = deadline + 1;
+            if let Some((key, token)) = lease.filter(|_| *kept_until <= tick) {
+                // A look at a queue is no change for its journal.
+                let _recording = engine.record(key);
+                if let Some(deadline) = engine.transactions().deadline(key, token) {
+                    *kept_until = deadline + 1;
+                }
             }
             if *kept_until <= tick {
                 due.push(id);

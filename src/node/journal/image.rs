@@ -14,7 +14,7 @@ use foldhash::fast::RandomState;
 
 use self::grants::{Grants, Lookup};
 use self::heartbeats::Heartbeats;
-use super::delta::operation::{Frees, Operation, Operations};
+use super::delta::operation::{Frees, Head, Operation, Operations};
 use super::delta::{
     Changes, Delta, Header, Holder, HolderChange, Home, LAST_TIME, Listing, Section, SessionState,
     Start, Version, shifted,
@@ -143,6 +143,19 @@ impl Record {
             self.released.get_or_insert_default().add(lock, &rest);
         }
     }
+}
+
+/// Gives the record of a holder that head. It is made if there is none.
+#[inline]
+fn update<'r>(records: &'r mut Records, head: &Head) -> &'r mut Record {
+    let holder = Holder::of_caller(head.id);
+    let record = records
+        .entry(holder)
+        .or_insert_with(|| Box::new(Record::empty()));
+    record.ttl = head.ttl.to_duration();
+    record.kept_until = head.kept_until;
+    record.header.update(head.header());
+    record
 }
 
 /// The holds of one key.

@@ -24,7 +24,7 @@
 //! | 1, renewal | index of its head |
 //! | 2, release | differences of the owner and of the id's number; key; difference of the token |
 //! | 3, end | the end, shared unless the image adds to it. The flags say what it frees |
-//! | 3, a short end | differences of the owner and of the id's number; a fingerprint in eight bytes |
+//! | 3, short end | differences of the owner and of the id's number; a fingerprint in eight bytes |
 
 use super::{Known, Written};
 use crate::node::bytes::{MODES, Reader, Writer, flag, index_of, shared_start};

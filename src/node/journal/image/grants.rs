@@ -16,7 +16,7 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use smallvec::{SmallVec, smallvec};
 
-use super::{Image, Record};
+use super::{Image, Record, update};
 use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::End;
 use crate::node::journal::delta::operation::{Grant, Head};
@@ -436,7 +436,7 @@ impl Image {
         };
         let head = item.head();
         self.purge_by(head.kept_until);
-        let record = super::operations::update(&mut self.records, &head);
+        let record = update(&mut self.records, &head);
         record.locks.insert(item.lock(), listing);
         let new = PlainRow {
             token: item.token,

@@ -5,25 +5,12 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use super::grants::{Item, Lookup};
-use super::{Image, Record, Records, Rows};
+use super::{Image, Rows, update};
 use crate::node::ended_transactions::{End, fingerprint};
 use crate::node::journal::delta::operation::{Frees, Head, Operation, Operations};
 use crate::node::journal::{Holder, Listing};
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, Timestamp};
-
-/// Gives the record of a holder that head. It is made if there is none.
-#[inline]
-pub(super) fn update<'r>(records: &'r mut Records, head: &Head) -> &'r mut Record {
-    let holder = Holder::of_caller(head.id);
-    let record = records
-        .entry(holder)
-        .or_insert_with(|| Box::new(Record::empty()));
-    record.ttl = head.ttl.to_duration();
-    record.kept_until = head.kept_until;
-    record.header.update(head.header());
-    record
-}
 
 /// Takes a lease out of its row if it is plain, and returns whether it was. A key that this leaves
 /// without a row is added to `freed`.
