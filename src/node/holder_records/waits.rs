@@ -24,7 +24,8 @@ impl Holders {
 
     /// Whether the node has a record of the holder, or has had one lately.
     pub(in crate::node) fn knows(&self, id: HolderId) -> bool {
-        self.stripe(id).contains_key(&id)
+        let stripe = self.stripe(id);
+        stripe.active.contains_key(&id) || stripe.resting.contains_key(&id)
     }
 
     /// Whether the node knows the holder, and that has not given up the step.
