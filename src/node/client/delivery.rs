@@ -7,6 +7,7 @@
 //! A frame leaves at once, unless the network has asked to be woken for it. Its task then takes all
 //! requests that have come meanwhile. The requests of sequels that run together share frames too.
 
+use std::borrow::Cow;
 use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll, Wake, Waker};
@@ -292,16 +293,19 @@ impl Coordinator {
         self.delivery.lock().calls.node_at(position)
     }
 
-    /// A call that begins at its first poll. [`Order`] describes the arguments.
+    /// A call that begins at its first poll. [`Order`] describes the arguments. Items that it owns
+    /// are not copied, and [come back](Call::with_items).
     pub(super) fn call<'c>(
         &'c self,
         op: Op,
         earlier: Option<Arc<Earlier>>,
-        items: &'c [Item],
+        items: impl Into<Cow<'c, [Item]>>,
         timeout: Duration,
     ) -> Call<'c> {
+        let items = items.into();
         Call {
             coordinator: self,
+            count: items.len(),
             items,
             stage: Stage::New(op, earlier, timeout),
             newcomer: None,
@@ -327,7 +331,9 @@ enum Stage {
 /// Resolves to the outcome of each item. Dropping it cancels the call.
 pub(super) struct Call<'c> {
     coordinator: &'c Coordinator,
-    items: &'c [Item],
+    /// Those that it owns are with the calls while it is under way.
+    items: Cow<'c, [Item]>,
+    count: usize,
     stage: Stage,
     newcomer: Option<&'c dyn Newcomer>,
     timer: Timer<'c>,
@@ -356,7 +362,10 @@ impl<'c> Call<'c> {
                 let order = Order {
                     op,
                     earlier,
-                    items: self.items.to_vec(),
+                    items: match &mut self.items {
+                        Cow::Borrowed(items) => items.to_vec(),
+                        Cow::Owned(items) => mem::take(items),
+                    },
                     timeout,
                     cleans_up_since: None,
                 };
@@ -386,7 +395,25 @@ impl<'c> Call<'c> {
         self.stage = Stage::Ended {
             has_sent: call.has_sent,
         };
+        self.take_back(call.items);
         Poll::Ready(call.outcomes)
+    }
+
+    fn take_back(&mut self, mut items: Vec<Item>) {
+        if let Cow::Owned(own) = &mut self.items {
+            items.truncate(self.count);
+            *own = items;
+        }
+    }
+
+    /// Resolves to its items too.
+    pub(super) async fn with_items(&mut self) -> (Vec<Item>, Vec<Outcome>) {
+        let outcomes = (&mut *self).await;
+        if let Stage::Ended { has_sent: false } = self.stage {
+            // Its drop needs them.
+            return (self.items.to_vec(), outcomes);
+        }
+        (mem::take(&mut self.items).into_owned(), outcomes)
     }
 
     /// Polls the call. `None` once the `limit` has passed; it may be polled again then.
@@ -403,7 +430,7 @@ impl<'c> Call<'c> {
         }
         if self.coordinator.is_closed() {
             let closed = Outcome::failed(AcquireError::Closed);
-            return Poll::Ready(Some(vec![closed; self.items.len()]));
+            return Poll::Ready(Some(vec![closed; self.count]));
         }
         Poll::Ready(None)
     }
@@ -423,8 +450,7 @@ impl<'c> Call<'c> {
             Stage::Begun(id) => self.coordinator.outcomes_so_far(id),
             _ => None,
         };
-        outcomes
-            .unwrap_or_else(|| vec![Outcome::failed(AcquireError::Unanswered); self.items.len()])
+        outcomes.unwrap_or_else(|| vec![Outcome::failed(AcquireError::Unanswered); self.count])
     }
 }
 
@@ -434,12 +460,15 @@ impl Drop for Call<'_> {
             Stage::New(..) => false,
             Stage::Begun(id) => {
                 let call = (self.coordinator).change(|calls, moment| calls.take(id, moment.now));
-                call.is_none_or(|call| call.has_sent)
+                call.is_none_or(|call| {
+                    self.take_back(call.items);
+                    call.has_sent
+                })
             }
             Stage::Ended { has_sent } => has_sent,
         };
         if !has_sent && let Some(holder) = self.newcomer {
-            holder.forget_unsent(self.items);
+            holder.forget_unsent(&self.items);
         }
     }
 }

@@ -677,7 +677,10 @@ impl Holder {
         loop {
             let items = self.begin_call(op)?;
             let left = end.saturating_duration_since(start);
-            let outcomes = (coordinator.call(op.clone(), self.earlier(), &items, left)).await;
+            let (items, outcomes) = (coordinator
+                .call(op.clone(), self.earlier(), items, left)
+                .with_items())
+            .await;
             if let Some(result) = self.conclude(op, &items, &outcomes, end) {
                 return result;
             }

@@ -8,6 +8,7 @@
 
 mod ranges;
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -293,7 +294,7 @@ struct Locking<'h> {
 }
 
 impl<'h> Locking<'h> {
-    fn ask<'c>(&self, items: &'c [Item], waits: bool) -> Call<'c>
+    fn ask<'c>(&self, items: Cow<'c, [Item]>, waits: bool) -> Call<'c>
     where
         'h: 'c,
     {
@@ -438,7 +439,7 @@ impl<'h> Locking<'h> {
         let items = [self.begin_first()?];
         let item = &items[0];
         let end = self.end.unwrap_or(NEVER);
-        let mut call = self.ask(&items, self.end.is_some());
+        let mut call = self.ask(Cow::Borrowed(&items), self.end.is_some());
         // Most requests never join a queue.
         let prompt = poll_fn(|context| match call.poll_until(end, context) {
             Poll::Pending if self.end.is_some() && (call.is_queued() || holder.expects_cycle()) => {
@@ -466,8 +467,8 @@ impl<'h> Locking<'h> {
     /// Tries so many targets at once. False if it has to wait for one, and has given back some.
     async fn try_together(&mut self, count: usize) -> Result<bool, AcquireError> {
         let holder = self.holder;
-        let mut items = self.begin_next(count)?;
-        let mut outcomes = self.ask(&items, false).await;
+        let items = self.begin_next(count)?;
+        let (mut items, mut outcomes) = self.ask(items.into(), false).with_items().await;
         loop {
             let settled = count_settled(&items, &outcomes);
             self.hold(&items[..settled], &outcomes[..settled])?;
@@ -521,7 +522,7 @@ impl<'h> Locking<'h> {
                 all.push((item, outcome));
             }
         }
-        let outcomes = self.ask(&pieces, false).await;
+        let (pieces, outcomes) = self.ask(pieces.into(), false).with_items().await;
         all.extend(pieces.into_iter().zip(outcomes));
         all.sort_by(|one, other| one.0.target.place.start().cmp(other.0.target.place.start()));
         Ok(all.into_iter().unzip())

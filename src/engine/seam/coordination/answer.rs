@@ -60,9 +60,12 @@ impl<T: Clone> Answer<T> {
 
     pub(crate) fn poll_ref(&self, context: &Context<'_>) -> Poll<T> {
         let waker = context.waker().clone();
-        let old = self.0.lock().waker.replace(waker);
+        let mut state = self.0.lock();
+        let old = state.waker.replace(waker);
+        let result = state.result.clone();
+        drop(state);
         drop(old);
-        self.now().map_or(Poll::Pending, Poll::Ready)
+        result.map_or(Poll::Pending, Poll::Ready)
     }
 }
 
