@@ -59,8 +59,8 @@
 //! # Locks
 //!
 //! No mutex of this layer is held while another one is taken, a sequel is run or dropped, or the
-//! [`Host`] is called. `retries.rs`, `renewals.rs`, `groups.rs` and `watches.rs` have exceptions,
-//! and the drop of a holder takes the list of leases.
+//! [`Host`] is called. `leases.rs`, `retries.rs`, `renewals.rs`, `groups.rs` and `watches.rs` have
+//! exceptions, and the drop of a holder takes the list of leases.
 
 mod batches;
 mod caller;
