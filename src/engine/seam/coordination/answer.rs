@@ -22,13 +22,7 @@ impl<T> Answer<T> {
         })))
     }
 
-    /// An answer that has yet to come, and the function that gives it.
-    pub(crate) fn pending() -> (Self, impl FnOnce(T)) {
-        let (answer, slot) = Self::with_slot();
-        (answer, move |result| slot.fill(result))
-    }
-
-    /// The same, for a giver that has to name its type.
+    /// An answer that has yet to come, and the place for its result.
     pub(crate) fn with_slot() -> (Self, Slot<T>) {
         let shared = Arc::new(Mutex::new(State {
             result: None,

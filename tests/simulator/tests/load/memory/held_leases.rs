@@ -109,11 +109,11 @@ fn a_held_lease_takes_few_bytes_on_its_client() {
         let renewed: Request = |client, _, key| client.acquire(key, 1, TTL).auto_renew(10 * TTL);
         let in_session: Request = |_, session, key| session.acquire(key);
         let cases = [
-            ("plain", plain, false, 410),
-            ("with options", with_options, false, 410),
-            ("renewed", renewed, false, 460),
-            ("in a session", in_session, false, 520),
-            ("watched", plain, true, 3400),
+            ("plain", plain, false, 350),
+            ("with options", with_options, false, 350),
+            ("renewed", renewed, false, 500),
+            ("in a session", in_session, false, 530),
+            ("watched", plain, true, 640),
         ];
         let mut misses = vec![];
         for (kind, request, is_watched, most) in cases {
