@@ -141,10 +141,11 @@ fn ranges_that_wait_across_shards_cost_the_same_however_many_they_are() {
     assert_constant(|world, count| {
         let wait = |number: usize| -> Waiting<'_> {
             let space = world.client().space(format!("rows{number}"));
-            let mut writer = world.client().transaction(0, LONG);
+            let owner = 2 * number as u64;
+            let mut writer = world.client().transaction(owner, LONG);
             (world.run(writer.lock_bytes(&space, "k", Exclusive))).unwrap();
             Box::pin(async move {
-                let mut scan = world.client().transaction(1, LONG);
+                let mut scan = world.client().transaction(owner + 1, LONG);
                 _ = scan.lock_byte_range(&space, "b".."t", Shared).await;
                 drop(writer);
             })
