@@ -19,11 +19,13 @@
 //! | `leases.rs`, `sessions.rs` | the guards of leases; sessions |
 //! | `keys.rs` | calls by key and by token |
 //! | `divided.rs` | the end of a range whose first shard does not answer |
-//! | `delivery.rs` | a request for each node, retried until it is answered |
-//! | `heartbeats.rs` | a renewal whose answer may come after its caller has left |
-//! | `peers.rs` | flow control: which copies may go to a slow or silent node |
-//! | `packing.rs`, `routes.rs` | which items travel together, and in which form |
-//! | `timers.rs` | timers, for futures and for background work |
+//! | `heartbeats.rs`, `caller.rs` | a renewal whose answer may come after its caller has left |
+//! | `calls.rs` | requests and their links to the nodes, as plain data |
+//! | `delivery.rs` | the lock around those; the future or the *sequel* that follows a call |
+//! | `timers.rs`, `deadlines.rs` | timers, for futures and for background work |
+//!
+//! There is no executor. A caller polls the future of its own call. Background work is state that
+//! sequels advance, on the thread that brings an answer or an alarm.
 //!
 //! `node/wire.rs` has the messages, `node/server.rs` the side that serves, and
 //! `manager/coordinated.rs` that of the guards.
@@ -60,7 +62,8 @@
 //!
 //! No mutex of this layer is held while another one is taken, a sequel is run or dropped, or the
 //! [`Host`] is called. `leases.rs`, `retries.rs`, `renewals.rs`, `groups.rs` and `watches.rs` have
-//! exceptions, and the drop of a holder takes the list of leases.
+//! exceptions, and the drop of a holder takes the list of leases. The calls ask their
+//! [`Whereabouts`] under their lock.
 
 mod batches;
 mod caller;

@@ -85,7 +85,8 @@ impl Server {
         });
         drop((replaced, cancelled));
         let mut routes = self.routes_for(engine, head);
-        frame.requests.each(head, |request| {
+        let expected = head.expected.map(|expected| expected.node);
+        frame.requests.each(head.origin, expected, |request| {
             let is_misrouted = self.carry_out(engine, &link, request, now);
             if is_misrouted && let Some(item) = request.items.first() {
                 self.add_all_routes(engine, item.target.place.start(), &mut routes);

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::link::FrameHead;
 use super::waits::Queued;
 use super::{
     Borders, Digest, Done, Earlier, Item, MOST_ITEMS, Op, Reply, Request, RequestId, RequestName,
@@ -95,15 +94,19 @@ impl Requests {
         self.heads.is_empty()
     }
 
-    /// Visits them in their order.
+    /// Visits them in their order. They have come from that origin, for the `expected` node.
     #[inline]
-    pub(crate) fn each(&self, frame: &FrameHead<'_>, mut visit: impl FnMut(&Request<'_>)) {
+    pub(crate) fn each(
+        &self,
+        origin: u64,
+        expected: Option<u64>,
+        mut visit: impl FnMut(&Request<'_>),
+    ) {
         let items: SmallVec<[_; 8]> = self.items.iter().collect();
-        let expected = frame.expected.map(|expected| expected.node);
         for head in &self.heads {
             visit(&Request {
                 id: RequestId {
-                    origin: frame.origin,
+                    origin,
                     name: head.name,
                 },
                 expected: expected.filter(|_| head.is_for_expected),

@@ -209,6 +209,8 @@ impl Group {
         let transport = Arc::clone(&wire);
         client.forward_with(CALL_TIMEOUT, move |call| {
             transport.is_used.store(true, Ordering::Relaxed);
+            // No further request joins a call that was read, such as one that is lost.
+            _ = call.bytes();
             transport.sent.lock().unwrap().push(call.clone());
             let route = *transport.route.lock().unwrap();
             transport.deliver(call, route);
