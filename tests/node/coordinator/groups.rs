@@ -334,3 +334,14 @@ fn the_next_leader_has_the_deadline_of_a_lease_that_was_shortened_in_a_group() {
     world.pass(MILLIS / 5);
     assert!(!is_held(&world, 1) && is_held(&world, 4));
 }
+
+#[test]
+fn the_watch_of_a_lease_in_a_group_names_its_revocation() {
+    let world = Timed::new();
+    let leases = renewed(&world, 3);
+    let lost = leases[1].lost();
+    world.pass(3 * MILLIS);
+    revoke(&world, 1);
+    world.pass(20);
+    assert_eq!(lost.now(), Some(Loss::Revoked));
+}

@@ -91,9 +91,15 @@ impl Log {
 
     /// The bytes of the entries that commit during the call.
     pub(super) fn bytes_of(&self, call: impl FnOnce()) -> usize {
+        self.sizes_of(call).iter().sum()
+    }
+
+    /// The bytes of each of them.
+    pub(super) fn sizes_of(&self, call: impl FnOnce()) -> Vec<usize> {
         let before = self.entries.borrow().len();
         call();
-        self.entries.borrow()[before..].iter().map(Vec::len).sum()
+        let entries = self.entries.borrow();
+        entries[before..].iter().map(Vec::len).collect()
     }
 
     pub(super) fn snapshot(&self, at: usize) -> Vec<u8> {

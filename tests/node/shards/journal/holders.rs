@@ -150,14 +150,18 @@ fn a_heartbeat_is_one_row_for_its_holder_on_each_leader() {
         group.commit(0);
         for next in [1, 2, 0] {
             group.pass(20, || ());
-            let bytes = group.bytes_of(|| {
+            let sizes = group.sizes_of(|| {
                 if is_session {
                     group.run(session.keep_alive_async()).unwrap();
                 } else {
                     group.run(transaction.keep_alive_async()).unwrap();
                 }
             });
-            assert!(bytes < 250, "{bytes}");
+            // A session checks its leases by name on a new leader, which proves its lead once more.
+            let is_checked = is_session && next != 1;
+            let (heartbeat, proof) = sizes.split_at(sizes.len() - usize::from(is_checked));
+            assert!(heartbeat.iter().sum::<usize>() < 250, "{sizes:?}");
+            assert!(proof.iter().sum::<usize>() < 150, "{sizes:?}");
             group.take_over(next);
         }
         group.route(Route::Nowhere);
