@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tenure::node::network::Client;
-use tenure::{Lease, Lost};
+use tenure::{Lease, Lost, Timestamp};
 use tenure_harness::plan::Plan;
 use tenure_harness::table::{Table, Target};
 use tenure_harness::turns::quantile;
@@ -108,7 +108,8 @@ pub(crate) fn run_if_child() {
     });
     let cores = quantile(&cores.collect::<Vec<_>>(), 0.5);
     let bytes = Usage::of(&processes).since(empty).resident_bytes;
-    let live = held.iter_mut().flatten().map(Held::is_live);
+    let now = client.now();
+    let live = held.iter_mut().flatten().map(|held| held.is_live(now));
     let figures = Figures {
         bytes_per_lease: Some(bytes / order.leases as f64),
         cores: Some(cores),
@@ -125,10 +126,11 @@ struct Held {
 }
 
 impl Held {
-    fn is_live(&mut self) -> bool {
+    /// Unlike [`Lease::is_live`], it asks no member.
+    fn is_live(&mut self, now: Timestamp) -> bool {
         let mut context = Context::from_waker(Waker::noop());
         let poll = |lost: &mut Lost| Pin::new(lost).poll(&mut context).is_ready();
-        !self.lost.as_mut().is_some_and(poll) && !self.lease.remaining().is_zero()
+        !self.lost.as_mut().is_some_and(poll) && now < self.lease.deadline()
     }
 }
 
@@ -156,7 +158,7 @@ async fn take(client: Client, task: u64, count: usize, are_renewed: bool) -> Vec
             lease: lease.into_owned(),
         };
         // The first poll begins the watch.
-        if held.is_live() {
+        if held.is_live(client.now()) {
             all.push(held);
         }
     }
