@@ -380,11 +380,13 @@ impl Address<'_> {
                 engine.requests().enter_upgrade(&request)
             } else {
                 let queues = engine.queues();
-                let granted = queues.upgrade_now(&request).map(Entered::Granted);
-                granted.map_err(|denied| {
-                    let deadlock = queues.deadlock_of_upgrade(&request);
-                    deadlock.unwrap_or_else(|| denied.into())
-                })
+                // In the order of a manager, whose try begins as a wait.
+                match queues.deadlock_of_upgrade(&request) {
+                    Some(deadlock) => Err(deadlock),
+                    None => {
+                        (queues.upgrade_now(&request).map(Entered::Granted)).map_err(Into::into)
+                    }
+                }
             };
             if let Ok(Entered::Waiting(waiter)) = &entered {
                 call.holder.upgrade = Some(Arc::clone(waiter));

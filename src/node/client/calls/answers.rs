@@ -1,6 +1,6 @@
 //! What an answer means for its link and its requests.
 
-use super::link::{Inbox, UNKNOWN};
+use super::link::{Inbox, Kind, UNKNOWN};
 use super::packing::Form;
 use super::requests::{FIRST_PAUSE, Setback, Stage};
 use super::{Calls, Moment};
@@ -205,6 +205,9 @@ impl Calls {
         if sender != taker {
             // They ride on a later frame.
             link.cancelled.append(&mut frame.cancelled);
+            // The link's own node may have counted on this frame for its next answer.
+            let has_waits = !link.of_kind(Kind::Wait).is_empty();
+            link.pace.needs_frame |= has_waits && !frame.requests.is_empty();
             self.links.mark_ready(sender);
             self.links
                 .look_at(taker, frame.sent.saturating_plus(frame.timeout));

@@ -100,7 +100,8 @@ impl Calls {
         if moment.node.has_shard_at(position) {
             return Some(self.identity.origin);
         }
-        self.routes.nodes.at(position)
+        // An answer may have named this node for a shard that has left since.
+        (self.routes.nodes.at(position)).filter(|&node| node != self.identity.origin)
     }
 }
 

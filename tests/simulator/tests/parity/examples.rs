@@ -8,7 +8,9 @@ use crate::Program;
 use crate::cluster::Setting;
 use crate::differences::Difference;
 use crate::program::Operation::{self, Acquire, Begin, Guard, Key, Open, Pass, Token, Transaction};
-use crate::program::{Caller, GuardCall, KeyCall, Request, Time, TokenCall, TransactionCall};
+use crate::program::{
+    Caller, GuardCall, KeyCall, Request, Reshape, SetCall, Time, TokenCall, TransactionCall,
+};
 
 const FIRST: Caller = Caller {
     node: 0,
@@ -152,5 +154,65 @@ fn each_unlock_of_a_lost_lock_fails_and_a_heartbeat_renews_the_others() {
         Pass(4),
         Transaction(0, TransactionCall::KeepAlive),
         Key(SECOND, 4, KeyCall::Holders),
+    ]);
+}
+
+#[test]
+fn a_try_to_upgrade_behind_the_upgrade_of_its_own_lease_is_a_deadlock() {
+    agrees(&[
+        Acquire(FIRST, request(IntentionShared, 20)),
+        Acquire(SECOND, request(Shared, 9)),
+        Guard(true, 0, GuardCall::Upgrade(Time(5))),
+        Acquire(SECOND, reentrant(IntentionShared, 9)),
+        Guard(
+            true,
+            0,
+            GuardCall::TryUpgrade(Mode::IntentionExclusive, Time(5)),
+        ),
+    ]);
+}
+
+#[test]
+fn a_member_asks_another_node_at_once_for_a_shard_that_has_come_and_gone() {
+    let move_shard = |from, to, at| {
+        Operation::Reshape(Reshape {
+            kind: 2,
+            from,
+            to,
+            at,
+        })
+    };
+    agrees(&[
+        Operation::AcquireAll(1, [0, 3], 1, Time(20)),
+        move_shard(2, 0, 22),
+        Operation::Set(0, SetCall::Release),
+        move_shard(0, 2, 52),
+        Key(SECOND, 0, KeyCall::Holders),
+    ]);
+}
+
+#[test]
+fn waiters_that_come_back_after_a_failover_are_all_told_of_their_grants() {
+    let waiter = |request| Request {
+        key: 4,
+        waits: true,
+        ..request
+    };
+    let holder = Request {
+        key: 4,
+        owner: 2,
+        ..request(Exclusive, 3)
+    };
+    agrees(&[
+        Acquire(FIRST, holder),
+        Acquire(FIRST, waiter(request(Exclusive, 20))),
+        Acquire(FIRST, waiter(reentrant(Exclusive, 5))),
+        Operation::Reshape(Reshape {
+            kind: 4,
+            from: 2,
+            to: 0,
+            at: 48,
+        }),
+        Pass(3),
     ]);
 }
