@@ -15,7 +15,7 @@ fn stored(name: &str) -> Vec<u8> {
     .unwrap()
 }
 
-/// The owner 120 has a set. 106 and 107 have each entered a lease.
+/// The owner 120 has a set. 106 and 107 each have a further hold, and 106 has left another one.
 fn assert_has_roles(export: &Export) {
     let records = &export.shard.holders.records;
     let of_owner = |owner| records.iter().filter(move |own| own.id.owner().0 == owner);
@@ -26,7 +26,10 @@ fn assert_has_roles(export: &Export) {
     );
     for owner in [106, 107] {
         let (lease, _) = of_owner(owner).find_map(|own| own.locks.first()).unwrap();
-        let entries = of_owner(owner).filter_map(|own| own.role.facts()?.entry);
+        let facts = of_owner(owner).filter_map(|own| own.role.facts());
+        let entries = facts
+            .filter(|own| !own.is_released)
+            .filter_map(|own| own.entry);
         assert!(entries.map(|entry| entry.lease).eq([*lease]), "{owner}");
     }
     let mut undone = records.iter().flat_map(|own| &own.undone);
