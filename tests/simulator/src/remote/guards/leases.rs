@@ -24,12 +24,26 @@ impl Guards {
         let mode = self.mode();
         self.asks(owner, row, mode, 0);
         let request = self.server.node.acquire(&self.server.rows[row], owner, ttl);
+        let is_renewed = self.client.chance(40);
+        // Far longer than a run, so that a lease that stays in its group would stop the audit.
+        let request = if is_renewed {
+            request.auto_renew(1000 * ttl)
+        } else {
+            request
+        };
         let lease = self.wait(owner, &[row], mode, request.mode(mode)).await;
         let mut lease = lease
             .inspect_err(|error| self.judge(owner, error, error.remedy(), 0))
             .ok()?;
         self.got(owner, row, lease.token());
         for _ in 0..self.client.pick(&[0, 1, 3]) {
+            if is_renewed {
+                // Long enough for the lease to join its group, and to get a heartbeat there.
+                for _ in 0..3 {
+                    self.count_on(row, &lease);
+                    self.client.sleep(self.client.setting.ttl / 4).await;
+                }
+            }
             let until = self.count_on(row, &lease);
             self.client.sleep(self.client.pick(&[3, 20])).await;
             if lease.mode() == Mode::Shared && self.client.chance(50) {
