@@ -163,6 +163,24 @@ check fails M_order_digest_has_no_token -DDIGEST_WITHOUT_TOKEN
 check fails M_order_summary_that_differs_is_a_loss -DNO_NAMES
 check fails M_order_verdict_is_not_durable -DVERDICT_NOT_DURABLE
 
+model=link
+check holds link
+check fails M_link_sends_a_request_once -DREQUEST_SENT_ONCE
+check fails M_link_sends_a_cancellation_once -DCANCEL_SENT_ONCE
+check fails M_link_acknowledges_earlier_frames_too -DEARLIER_FRAMES_TOO
+check fails M_link_keeps_no_replies -DREPLIES_NOT_KEPT
+check fails M_link_sees_a_gap_only_by_a_reply -DGAP_NEEDS_A_REPLY
+check fails M_link_has_no_keep_alive -DNO_KEEP_ALIVE
+check fails M_link_says_nothing_again -DNOT_SAID_AGAIN
+check fails M_link_returns_to_an_old_incarnation -DLATE_INCARNATION
+check fails M_link_is_acknowledged_for_another_incarnation -DANY_ACKNOWLEDGEMENT
+check fails M_link_withdraws_no_wait -DNO_WITHDRAWAL
+check fails M_link_withdraws_without_a_reply -DSILENT_WITHDRAWAL
+check fails M_link_cancels_once -DCANCELS_ONCE
+check fails M_link_calls_a_function_twice -DFUNCTION_STAYS
+check fails M_link_drops_a_replaced_function -DFUNCTION_REPLACED
+check fails M_link_is_forgotten_with_its_function -DFUNCTION_FORGOTTEN
+
 model=jobs
 check holds jobs
 check fails M_jobs_replace_each_other -DREPLACES
