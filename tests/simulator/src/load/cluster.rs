@@ -54,8 +54,11 @@ pub struct Cluster {
     calls: Receiver<(usize, Forwarded)>,
     /// For each client, the number of calls that it has sent to the servers in turn.
     turns: Vec<usize>,
+    /// For each client, the time until which its messages are lost.
+    cut_off_until: Vec<Millis>,
     under_way: BTreeMap<Millis, Vec<Packet>>,
     disk_busy_until: Millis,
+    logs_stalled_until: Millis,
     uncommitted: VecDeque<Uncommitted>,
     /// The entries of all logs.
     committed: Vec<Proposal>,
@@ -94,8 +97,10 @@ impl Cluster {
             leaders,
             calls,
             turns: vec![0; clients.len()],
+            cut_off_until: vec![0; clients.len()],
             under_way: BTreeMap::new(),
             disk_busy_until: 0,
+            logs_stalled_until: 0,
             uncommitted: VecDeque::new(),
             committed: vec![],
         }
@@ -130,7 +135,7 @@ impl Cluster {
             client.advance();
         }
         let now = self.now;
-        let is_due = |entry: &&Uncommitted| entry.due <= now;
+        let is_due = |entry: &&Uncommitted| entry.due.max(self.logs_stalled_until) <= now;
         let due = self.uncommitted.iter().take_while(is_due).count();
         let entries = self.uncommitted.drain(..due);
         self.committed.extend(entries.map(|entry| entry.proposal));
@@ -198,7 +203,7 @@ impl Cluster {
     fn post(&mut self, packet: Packet) {
         let (Packet::Request(_, message) | Packet::Reply(message)) = &packet;
         self.traffic.bytes += message.bytes.len();
-        if self.rng.u8(..100) >= self.loss {
+        if self.rng.u8(..100) >= self.loss && self.now >= self.cut_off_until[message.client] {
             let due = self.now + self.setting.latency + self.rng.u64(..=self.jitter);
             self.under_way.entry(due).or_default().push(packet);
         }
@@ -230,6 +235,18 @@ impl Cluster {
     pub fn stall(&mut self, server: usize, time: Millis) {
         self.disturb(time);
         self.servers[server].stalled_until = self.now + time;
+    }
+
+    /// Loses all messages from and to a client for so long, as if its process had died.
+    pub fn cut_off(&mut self, client: usize, time: Millis) {
+        self.disturb(time);
+        self.cut_off_until[client] = self.now + time;
+    }
+
+    /// Commits no entry for so long.
+    pub fn stall_logs(&mut self, time: Millis) {
+        self.disturb(time);
+        self.logs_stalled_until = self.now + time;
     }
 
     /// Ends a server's process, with its queue and its uncommitted entries. The next server is

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tenure_simulator::load::{SECOND, Setting, Task, World};
+use tenure_simulator::load::{Millis, SECOND, Setting, Task, World};
 
 use crate::overload::hold_leases;
 
@@ -97,4 +97,41 @@ fn transactions_are_kept_while_commits_take_700_ms() {
         println!("{lost} of 20 transactions are lost");
         assert_eq!(lost, 0);
     });
+}
+
+/// The requests in 80 s. Every 500 ms one of so many callers comes, and gives up after 1 s.
+fn requests_of_impatient_callers(setting: Setting, callers: usize, stall: Millis) -> usize {
+    setting.run(async move |world| {
+        let call = async |world: &World, key| {
+            let request = world.client(0).acquire(world.setting.key(key), 1, TTL);
+            world.timeout(SECOND, request).await.is_some()
+        };
+        assert!(call(world, callers).await);
+        world.sleep(SECOND).await;
+        world.cluster().take_traffic();
+        world.cluster().stall_logs(stall);
+        let end = world.now() + 80 * SECOND;
+        for key in 0..callers {
+            world.spawn(async move |world| assert_eq!(call(world, key).await, stall == 0));
+            world.sleep(500).await;
+        }
+        world.sleep_until(end).await;
+        world.cluster().take_traffic().requests
+    })
+}
+
+#[test]
+fn callers_that_give_up_on_a_stalled_log_cause_few_messages() {
+    for polls in [false, true] {
+        let setting = Setting {
+            polls,
+            ..Setting::new(1, 1)
+        };
+        for callers in [4, 160] {
+            let [healthy, stalled] = [0, 81 * SECOND]
+                .map(|stall| requests_of_impatient_callers(setting, callers, stall));
+            println!("{callers} callers: {healthy} requests; {stalled} while the log stalls");
+            assert!(stalled <= 5 * healthy);
+        }
+    }
 }
