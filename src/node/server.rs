@@ -20,6 +20,7 @@
 //! | `names.rs` | the labels of clients, and the names of keys in deadlocks |
 //! | `graph.rs` | answers to a search for deadlocks |
 
+mod credits;
 mod draft;
 mod feeds;
 mod flushes;

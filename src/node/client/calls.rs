@@ -11,6 +11,7 @@
 //! | `packing.rs`, `routes.rs` | which items travel together, and to which node |
 //! | `requests.rs` | a request on its way between the links |
 //! | `link.rs` | the state of one link |
+//! | `admission.rs`, `hot_keys.rs` | the credits for new work, and its refusal; waits on a slow node |
 //! | `frames.rs` | the next frames of a link |
 //! | `answers.rs`, `outcomes.rs` | what an answer means for its requests, and for their items |
 //! | `silence.rs` | lost frames, keep-alives, and the search for a node's successor |
@@ -19,6 +20,7 @@
 //!
 //! | stage | event | next stage |
 //! |---|---|---|
+//! | new | it is new work, and its link is overloaded | refused |
 //! | unsent | its link has an open frame or room for one, and a credit if it needs one | sent |
 //! | sent | a node has taken its frame | taken, on the link of that node |
 //! | sent | its frame is lost | unsent |
@@ -37,8 +39,10 @@
 //! 4. *A wait for a lock has no timeout.* It ends with its verdict, or with its caller.
 //! 5. *Links share no window and no credits.* So a dead node slows no call to another one.
 
+mod admission;
 mod answers;
 mod frames;
+mod hot_keys;
 mod link;
 mod outcomes;
 mod packing;
@@ -53,6 +57,7 @@ use std::time::Duration;
 use slab::Slab;
 use smallvec::SmallVec;
 
+use self::hot_keys::HotKeys;
 use self::link::Links;
 pub(crate) use self::outcomes::Outcome;
 use self::packing::Form;
@@ -200,6 +205,7 @@ pub(super) struct Calls {
     all: Slab<Box<Call>>,
     requests: Slab<Open>,
     links: Links,
+    hot_keys: HotKeys,
     routes: Routes,
     timeouts: Deadlines,
     pauses: Deadlines,
@@ -223,6 +229,7 @@ impl Calls {
             is_closed: false,
             all: Slab::new(),
             requests: Slab::new(),
+            hot_keys: HotKeys::default(),
             routes: Routes::default(),
             timeouts: Deadlines::default(),
             pauses: Deadlines::default(),
@@ -300,6 +307,7 @@ impl Calls {
     /// Takes out a call, and cancels its requests. The caller drops it outside of the lock.
     pub(super) fn take(&mut self, id: CallId, now: Timestamp) -> Option<Box<Call>> {
         for request in mem::take(&mut self.get_mut(id)?.open) {
+            self.note_given_up(request, now);
             self.abandon(request, now);
         }
         Some(self.remove(id.0.slot))
@@ -418,6 +426,7 @@ impl Calls {
             } else {
                 AcquireError::Unanswered
             };
+            self.note_given_up(request, now);
             self.fail(request, error, now);
         }
     }

@@ -55,8 +55,9 @@ impl Delivery {
 
 /// A holder that asks for further locks.
 pub(super) trait Newcomer: Sync {
-    /// Without locks, its request is *new work*, which needs a credit.
-    fn has_locks(&self) -> bool;
+    /// Without a lock on its node, a request is *new work*, which needs a credit. `node` runs only
+    /// if the holder has any lock.
+    fn has_lock_on(&self, node: &dyn Fn() -> Option<u64>) -> bool;
 
     /// Gives up the steps of these items, which are its newest, and which no node has seen.
     fn forget_unsent(&self, items: &[Item]);
@@ -369,7 +370,8 @@ impl<'c> Call<'c> {
                     timeout,
                     cleans_up_since: None,
                 };
-                let is_new_work = self.newcomer.is_some_and(|holder| !holder.has_locks());
+                let node = || (self.coordinator).node_at(self.items.first()?.target.place.start());
+                let is_new_work = (self.newcomer).is_some_and(|holder| !holder.has_lock_on(&node));
                 (self.coordinator).begin(order, Awaiter::Future(None), is_new_work)
             }
             Stage::Begun(id) => id,

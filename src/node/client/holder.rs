@@ -1098,8 +1098,14 @@ impl Holder {
 }
 
 impl Newcomer for Holder {
-    fn has_locks(&self) -> bool {
-        self.len() > 0
+    fn has_lock_on(&self, node: &dyn Fn() -> Option<u64>) -> bool {
+        if self.len() == 0 {
+            return false;
+        }
+        let node = node();
+        let state = self.state.lock();
+        let mut locks = state.locks.iter();
+        locks.any(|lock| lock.seen().map(|seen| seen.node) == node)
     }
 
     fn forget_unsent(&self, items: &[Item]) {

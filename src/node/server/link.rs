@@ -26,13 +26,13 @@ use smallvec::SmallVec;
 use super::outbox::Outbox;
 use super::task::Task;
 use crate::node::holder_records::Shard;
-use crate::node::wire::link::{AnswerHead, Event, FrameHead, Lane, Push, WINDOW, write_answer};
+use crate::node::wire::link::{Allowance, AnswerHead, Event, FrameHead, Lane, Push, write_answer};
 use crate::node::wire::{Reply, RequestName, Routes, Verdict};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Nanos, SharedSort, Timestamp};
 
-/// Three keep-alives of a coordinator that waits for locks.
+/// Three keep-alives of a coordinator that waits for locks, unless the node has asked for pauses.
 const SILENCE: Nanos = Nanos(1_500_000_000);
 const IDLE: Nanos = Nanos(5_000_000_000);
 const MEMORY: Nanos = Nanos(30_000_000_000);
@@ -98,7 +98,7 @@ pub(super) struct Link {
     answer_by: Timestamp,
     untold_frames: usize,
     untold_waits: usize,
-    credits: usize,
+    allowance: Allowance,
     newest_frame: u64,
     heard: Timestamp,
     checked: Timestamp,
@@ -125,7 +125,7 @@ impl Link {
             answer_by: NEVER,
             untold_frames: 0,
             untold_waits: 0,
-            credits: 0,
+            allowance: Allowance::default(),
             newest_frame: 0,
             heard: now,
             checked: now,
@@ -142,12 +142,12 @@ impl Link {
         &mut self,
         head: &FrameHead<'_>,
         outlet: Option<Outlet>,
-        credits: usize,
+        allowance: Allowance,
         now: Timestamp,
     ) -> Option<Stream> {
         self.serving += 1;
         self.heard = now;
-        self.credits = credits;
+        self.allowance = allowance;
         self.newest_frame = self.newest_frame.max(head.number);
         if let Some(expected) = head.expected
             && expected.node == self.ends.node
@@ -197,7 +197,7 @@ impl Link {
         let taken = Event::Taken(head.lane, head.number);
         self.outbox.writer(now).event(&taken);
         self.untold_frames += 1;
-        let is_full = self.untold_frames >= WINDOW / 2;
+        let is_full = self.untold_frames >= self.allowance.window() / 2;
         self.answer_within(if is_full { Nanos::ZERO } else { FRAME_DELAY }, now);
     }
 
@@ -228,7 +228,7 @@ impl Link {
         if reply.verdicts.is_empty() {
             self.untold_waits += 1;
             let needs_search = reply.queued.as_ref().is_some_and(|own| own.needs_search);
-            if !needs_search && self.untold_waits < self.credits / 2 {
+            if !needs_search && self.untold_waits < self.allowance.credits / 2 {
                 delay = WAIT_DELAY;
             }
         }
@@ -310,7 +310,7 @@ impl Link {
         if self.is_local() || self.waits.is_empty() && self.replies.is_empty() {
             return NEVER;
         }
-        self.heard.saturating_plus(SILENCE)
+        (self.heard).saturating_plus(SILENCE.max(self.allowance.pause * 3))
     }
 
     pub(super) fn is_silent(&self, now: Timestamp) -> bool {
@@ -411,7 +411,7 @@ impl Link {
             node: self.ends.node,
             push,
             incarnation: self.ends.incarnation,
-            credits: self.credits,
+            allowance: self.allowance,
             newest_frame: self.newest_frame,
             unacknowledged: self.outbox.unacknowledged(),
             routes: self.routes.take(),

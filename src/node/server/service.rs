@@ -10,23 +10,19 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use super::Server;
+use super::credits::Credits;
 use super::draft::Draft;
 use super::link::{Ends, Link, Outlet, Stream, Wait};
 use super::serve::Serving;
 use super::task::Task;
 use crate::engine::Engine;
-use crate::node::wire::link::Frame;
+use crate::node::wire::link::{Allowance, Frame};
 use crate::node::wire::waits::Queued;
 use crate::node::wire::{Reply, Request, Verdict};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::{catch_panic, postpone, run_unless_postponed};
 use crate::sync::{Arc, Mutex, Ordering};
 use crate::types::{SharedSort, Timestamp};
-
-/// The links of a node share so many credits, within these bounds for each.
-const CREDITS: usize = 1 << 14;
-const FEWEST_CREDITS: usize = 16;
-const MOST_CREDITS: usize = 1 << 12;
 
 /// For so long, the node remembers the turn of a wait that has left.
 const TURN_MEMORY: Duration = Duration::from_secs(5);
@@ -36,6 +32,7 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct Links {
     /// By the origins of their coordinators.
     by_origin: foldhash::HashMap<u64, Arc<SharedLink>>,
+    credits: Credits,
     incarnations: u64,
     is_closed: bool,
 }
@@ -73,9 +70,9 @@ impl Server {
         let now = engine.time.precise_now();
         let is_polled = outlet.is_none();
         let is_empty = frame.requests.is_empty() && frame.cancelled.is_empty();
-        let (link, credits) = self.link_of(engine, frame, now);
+        let (link, allowance) = self.link_of(engine, frame, now);
         let (replaced, cancelled) = self.change(engine, &link, now, |link| {
-            let replaced = link.begin_frame(head, outlet, credits, now);
+            let replaced = link.begin_frame(head, outlet, allowance, now);
             if !is_empty {
                 link.note_taken(head, now);
             }
@@ -104,10 +101,13 @@ impl Server {
         engine: &Engine,
         frame: &Frame<'_>,
         now: Timestamp,
-    ) -> (Arc<SharedLink>, usize) {
+    ) -> (Arc<SharedLink>, Allowance) {
         let head = &frame.head;
         let mut links = self.links.lock();
-        let credits = (CREDITS / links.by_origin.len().max(1)).clamp(FEWEST_CREDITS, MOST_CREDITS);
+        if head.origin != engine.origin {
+            (links.credits).note_frame(head, frame.requests.len(), now);
+        }
+        let allowance = links.credits.allowance(links.by_origin.len());
         let known = links.by_origin.get(&head.origin).cloned();
         // Now and then too, so that the label is not forgotten.
         let notes_label = known.is_none() || head.number.is_multiple_of(61);
@@ -132,7 +132,7 @@ impl Server {
         if notes_label {
             self.names.lock().note_client(head.origin, head.label);
         }
-        (link, credits)
+        (link, allowance)
     }
 
     /// Returns whether the request has come to a wrong node.

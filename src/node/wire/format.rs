@@ -90,6 +90,10 @@ struct RequestHead {
 }
 
 impl Requests {
+    pub(crate) fn len(&self) -> usize {
+        self.heads.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.heads.is_empty()
     }

@@ -6,16 +6,16 @@
 //! A frame is a compact frame (`bytes.rs`) whose magic is `tenureCO`. Its byte of flags says which
 //! of the fields in brackets follow. `format.rs` has the requests and replies.
 //!
-//! - frame: fingerprint `u128`, origin in eight bytes, lane, number, flags, \[expected node in
-//!   eight bytes, incarnation, parcels received\], \[label\], \[place\], list of the names of
-//!   cancelled requests, their number as a `u16`, requests
+//! - frame: fingerprint `u128`, origin in eight bytes, time in four, lane, number, flags,
+//!   \[expected node in eight bytes, incarnation, parcels received\], \[label\], \[place\], list of
+//!   the names of cancelled requests, their number as a `u16`, requests
 //!
 //! An answer is the magic `tnR`, the version as a byte, four bytes of the cluster's fingerprint,
 //! its content, and XXH3 of all that.
 //!
 //! - content: the origins of the coordinator and the node in eight bytes each, flags, incarnation,
-//!   credits, newest frame, first parcel that is kept, parcels sent, \[lane, routes\], number of
-//!   its first parcel, list of parcels as strings
+//!   credits, pause in nanoseconds, newest frame, first parcel that is kept, parcels sent,
+//!   \[lane, routes\], number of its first parcel, list of parcels as strings
 //! - parcel: events up to its end, each with a first byte: 0 taken, lane, frame; 1 in doubt, name;
 //!   2 reply; 3 acknowledgement of a wait, reply
 
@@ -32,12 +32,38 @@ use crate::node::bytes::{self, Reader, Writer};
 use crate::node::label::label_of;
 use crate::routing::{Routing, ShardError};
 use crate::sync::Mutex;
+use crate::types::{Nanos, Timestamp};
 
 const FRAME: bytes::Frame = bytes::Frame::of_protocol(*b"tenureCO");
 const ANSWER_MAGIC: [u8; 3] = *b"tnR";
 
 /// So many frames of a link may be on their way. Later requests wait, and share the next frame.
-pub(crate) const WINDOW: usize = 8;
+const WINDOW: usize = 8;
+/// A node asks for no longer one.
+pub(crate) const LONGEST_PAUSE: Nanos = Nanos(8_000_000_000);
+
+/// What a node lets a link send (`server/credits.rs`).
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Allowance {
+    /// So many requests for new work may be unanswered.
+    pub(crate) credits: usize,
+    /// Between two of those, or two keep-alives. Zero unless the node is overloaded.
+    pub(crate) pause: Nanos,
+    /// The node has had a queue lately.
+    pub(crate) is_slow: bool,
+}
+
+impl Allowance {
+    /// So many frames may be on their way. A slow node gets fewer and larger ones.
+    pub(crate) fn frames(self) -> usize {
+        (self.credits / 8).max(2)
+    }
+
+    /// So many of those may follow each other at once.
+    pub(crate) fn window(self) -> usize {
+        self.frames().min(WINDOW)
+    }
+}
 
 /// The coordinator's number for a link. The node only repeats it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +81,8 @@ pub(crate) struct Expected {
 #[derive(Debug)]
 pub(crate) struct FrameHead<'f> {
     pub(crate) origin: u64,
+    /// The [`stamp`](Self::stamp) of its sending.
+    pub(crate) sent: u32,
     pub(crate) lane: Lane,
     /// The frames of a coordinator count up across its links.
     pub(crate) number: u64,
@@ -67,6 +95,13 @@ pub(crate) struct FrameHead<'f> {
     pub(crate) label: Option<&'f str>,
     /// Where the transport has sent it. Set if the answer is likely to need routes.
     pub(crate) place: Option<Place>,
+}
+
+impl FrameHead<'_> {
+    /// A time in milliseconds. It wraps.
+    pub(crate) fn stamp(time: Timestamp) -> u32 {
+        (time.as_nanos() / 1_000_000) as u32
+    }
 }
 
 /// A frame that was read.
@@ -94,8 +129,7 @@ pub(crate) struct AnswerHead {
     pub(crate) push: Push,
     /// Rises when the node has forgotten the link, and with it all requests.
     pub(crate) incarnation: u64,
-    /// So many requests for new work may be unanswered.
-    pub(crate) credits: usize,
+    pub(crate) allowance: Allowance,
     /// The highest number of a frame that has arrived.
     pub(crate) newest_frame: u64,
     /// The parcels that were sent, and are not known to have arrived.
@@ -194,6 +228,7 @@ impl FrameWriter {
         let mut out = Writer::new(FRAME, FRAME.known, capacity);
         out.put(fingerprint.to_le_bytes());
         out.put(head.origin.to_le_bytes());
+        out.put(head.sent.to_le_bytes());
         out.numbers([head.lane.0.into(), head.number]);
         out.put([pack([
             head.expected.is_some(),
@@ -280,8 +315,10 @@ pub(in crate::node) fn write_answer(
         head.push == Push::Never,
         head.routes.is_some(),
         (head.routes.as_ref()).is_some_and(|(_, routes)| routes.wants_names),
+        head.allowance.is_slow,
     ])]);
-    out.numbers([head.incarnation, head.credits as u64, head.newest_frame]);
+    let Allowance { credits, pause, .. } = head.allowance;
+    out.numbers([head.incarnation, credits as u64, pause.0, head.newest_frame]);
     out.numbers([head.unacknowledged.start, head.unacknowledged.end]);
     if let Some((lane, routes)) = &head.routes {
         out.number(lane.0.into());
@@ -299,11 +336,13 @@ impl<'b> Reader<'b> {
 
     fn link_frame(&mut self, routing: Routing) -> Option<Frame<'b>> {
         let origin = self.hash()?;
+        let sent = self.small()?;
         let lane = self.lane()?;
         let number = self.number()?;
         let [expects, wants_copies, asks_leader, has_label, has_place] = unpack(self.take()?)?;
         let mut head = FrameHead {
             origin,
+            sent,
             lane,
             number,
             expected: None,
@@ -337,7 +376,7 @@ impl<'b> Reader<'b> {
     fn answer(&mut self, routing: Routing) -> Option<Answer> {
         let coordinator = self.hash()?;
         let node = self.hash()?;
-        let [needs_frame, never_pushes, has_routes, wants_names] = unpack(self.take()?)?;
+        let [needs_frame, never_pushes, has_routes, wants_names, is_slow] = unpack(self.take()?)?;
         let mut head = AnswerHead {
             coordinator,
             node,
@@ -348,7 +387,11 @@ impl<'b> Reader<'b> {
                 (true, true) => return None,
             },
             incarnation: self.number()?,
-            credits: self.count(usize::MAX)?,
+            allowance: Allowance {
+                credits: self.count(usize::MAX)?.max(1),
+                pause: Nanos(self.number()?).min(LONGEST_PAUSE),
+                is_slow,
+            },
             newest_frame: self.number()?,
             unacknowledged: self.number()?..self.number()?,
             routes: None,

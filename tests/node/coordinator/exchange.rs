@@ -177,7 +177,8 @@ pub(crate) fn run(variant: u8, mut change: impl FnMut(&mut Vec<u8>)) -> usize {
             deliver(&client, &reply, &mut change, polls, &responder);
         }
     }
-    // A changed request may have locked a key for years. Without replies, each call has to end.
+    // A changed request may have locked a key for years. Without a transport, each call has to end.
+    client.stop_forwarding();
     assert!((0..ROUNDS).any(|_| pass(TTL)), "a caller hangs");
     logs.iter().for_each(LogReplica::deposed);
     for server in &servers {

@@ -11,21 +11,10 @@ use tenure::node::ShardError;
 use tenure_test_support::effort::sample;
 
 use crate::coordinator::exchange;
-use crate::coordinator::messages::{change_content, reseal};
+use crate::coordinator::messages::{ANSWER_HEAD, change_content, number, reseal};
 use crate::coordinator::world::{Message, TTL, World, poll};
 
 const MOST_ITEMS: usize = 2048;
-
-/// In LEB128.
-fn number(mut value: u64) -> Vec<u8> {
-    let mut bytes = vec![];
-    while value >= 0x80 {
-        bytes.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    bytes.push(value as u8);
-    bytes
-}
 
 fn change(random: &mut Rng, bytes: &mut Vec<u8>) {
     for _ in 0..random.usize(1..3) {
@@ -55,7 +44,7 @@ fn run(seed: u64) {
         if random.u8(..rarity) > 0 {
             return;
         }
-        if random.u8(..8) == 0 {
+        if random.u8(..4) == 0 {
             reseal(message, |bytes| change(&mut random, bytes));
         } else {
             change_content(message, |bytes| change(&mut random, bytes));
@@ -93,14 +82,13 @@ fn resealed_messages_without_changes_work() {
 type List<'l> = (&'l str, usize, &'l [u8], &'l [u8], &'l [u8]);
 
 /// Puts each list into the message, which has to be taken at the limit and refused beyond it.
-fn assert_limits(message: &Message, lists: &[List<'_>]) {
+fn assert_limits(message: &Message, put: fn(&mut Vec<u8>, Vec<u8>), lists: &[List<'_>]) {
     for &(name, most, before, entry, after) in lists {
         let world = World::new(false);
         let receive = |stated, count| {
             let mut bytes = message.bytes.clone();
-            change_content(&mut bytes, |content| {
-                *content = [before, &number(stated), &entry.repeat(count), after].concat();
-            });
+            let content = [before, &number(stated), &entry.repeat(count), after];
+            put(&mut bytes, content.concat());
             world.nodes[message.to].receive(&bytes)
         };
         for stated in [most as u64 + 1, u64::MAX] {
@@ -115,7 +103,23 @@ fn assert_limits(message: &Message, lists: &[List<'_>]) {
     }
 }
 
-/// A request and its reply.
+/// Replaces all of a frame behind its number, or the head of an answer and all behind it.
+fn put_content(message: &mut Vec<u8>, new: Vec<u8>) {
+    if message.starts_with(b"tnR") {
+        reseal(message, |bytes| _ = bytes.splice(ANSWER_HEAD.., new));
+    } else {
+        change_content(message, |content| *content = new);
+    }
+}
+
+/// Replaces the parcels of an answer by that one.
+fn put_parcel(message: &mut Vec<u8>, parcel: Vec<u8>) {
+    let head = vec![0, 1, 1, 0, 1, 0, 1, 0, 1];
+    let length = number(parcel.len() as u64);
+    put_content(message, [head, length, parcel].concat());
+}
+
+/// A frame and its answer.
 fn messages() -> [Message; 2] {
     let world = World::new(false);
     assert!(poll(pin!(world.client().acquire("k", 1, TTL))).is_pending());
@@ -128,25 +132,57 @@ fn messages() -> [Message; 2] {
 fn a_list_beyond_its_limit_is_refused() {
     let [request, reply] = messages();
     let item = &[&[0][..], &[1; 16], &[1, b'k', 0, 1]].concat();
+    let one_item = &[&[1][..], item].concat();
+    let request_of = |content: &[u8]| [&[0, 0, 1, 0, 1][..], content].concat();
+    let prepare = &[&[0, 1, 0, 2][..], one_item].concat();
     assert_limits(
         &request,
+        put_content,
         &[
-            ("items", MOST_ITEMS, &[0, 2], item, &[]),
-            ("items of a wait", 1, &[0, 0, 1, 0, 0], item, &[]),
-            ("summaries", MOST_ITEMS, &[8, 2], &[1; 12], &[]),
-            ("rollbacks", MOST_ITEMS, &[4, 2], &[1, 2], &[0, 0]),
-            ("aborts", MOST_ITEMS, &[4, 2, 0], &[1], &[0]),
+            ("cancellations", MOST_ITEMS, &[0], &[0, 1], &[0]),
+            ("requests", MOST_ITEMS, &[0, 0], prepare, &[]),
+            ("items", MOST_ITEMS, &request_of(&[0, 2]), item, &[]),
+            (
+                "items of a wait",
+                1,
+                &request_of(&[0, 0, 1, 0, 0]),
+                item,
+                &[],
+            ),
+            ("summaries", MOST_ITEMS, &request_of(&[4, 2]), &[1; 12], &[]),
+            (
+                "rollbacks",
+                MOST_ITEMS,
+                &request_of(&[2, 2]),
+                &[1, 2],
+                &[&[0][..], one_item].concat(),
+            ),
+            (
+                "aborts",
+                MOST_ITEMS,
+                &request_of(&[2, 2, 0]),
+                &[1],
+                one_item,
+            ),
+        ],
+    );
+    let routes = [4, 1, 1, 0, 1, 0, 0, 0, 0];
+    assert_limits(
+        &reply,
+        put_content,
+        &[
+            ("spans", MOST_ITEMS, &routes[..8], &[1, 0], &[0, 0, 0]),
+            ("leaders", MOST_ITEMS, &routes, &[1, 0, 1], &[0, 0]),
         ],
     );
     assert_limits(
         &reply,
+        put_parcel,
         &[
-            ("verdicts", MOST_ITEMS, &[0], &[1], &[]),
-            ("spans", MOST_ITEMS, &[2], &[1, 0], &[0, 0]),
-            ("leaders", MOST_ITEMS, &[2, 0], &[1, 0, 1], &[0]),
-            ("borders", MOST_ITEMS, &[0, 1, 10, 0], &[1, b'k'], &[]),
-            ("pieces", MOST_ITEMS, &[0, 1, 2, 7], &[1, b'k'], &[]),
-            ("cycle", MOST_ITEMS, &[0, 1, 2, 21], &[1; 17], &[]),
+            ("verdicts", MOST_ITEMS, &[2, 0, 1], &[1], &[]),
+            ("borders", MOST_ITEMS, &[2, 0, 1, 1, 10, 0], &[1, b'k'], &[]),
+            ("pieces", MOST_ITEMS, &[2, 0, 1, 1, 2, 7], &[1, b'k'], &[]),
+            ("cycle", MOST_ITEMS, &[2, 0, 1, 1, 2, 21], &[1; 17], &[]),
         ],
     );
 }

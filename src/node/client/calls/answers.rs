@@ -5,7 +5,7 @@ use super::packing::Form;
 use super::requests::{FIRST_PAUSE, Setback, Stage};
 use super::{Calls, Moment};
 use crate::node::wire::link::{Answer, AnswerHead, Event, Lane, Push};
-use crate::node::wire::{Op, Reply, Routes, Verdict};
+use crate::node::wire::{Op, Reply, RequestName, Routes, Verdict};
 use crate::types::{Nanos, Timestamp};
 
 /// A summary that reaches only wrong nodes is sent so often. Items find their nodes one by one.
@@ -28,11 +28,12 @@ impl Calls {
         {
             return;
         }
+        self.note_allowance(lane, head.allowance, moment.now);
         let link = &mut self.links[lane];
         link.inbox.note_kept(&head.unacknowledged);
         link.pace.heard = moment.now;
+        link.pace.asked = None;
         link.pace.newest_frame = link.pace.newest_frame.max(head.newest_frame);
-        link.credits = head.credits.max(1);
         let mut has_new_leader = false;
         if let Some((_, routes)) = &head.routes {
             has_new_leader = self.learn(head.node, routes, answer);
@@ -41,8 +42,14 @@ impl Calls {
         for parcel in answer.events.chunk_by(|one, next| one.0 == next.0) {
             if self.links[lane].inbox.note(parcel[0].0) {
                 has_news = true;
+                let is_overtaken = self.links[lane].inbox.is_overtaken(parcel[0].0);
                 for (_, event) in parcel {
+                    let wait = is_overtaken.then(|| self.wait_of(event)).flatten();
                     self.take_event(lane, head.node, event, moment);
+                    // A later parcel may have said that a copy of it has joined the queue again.
+                    if let Some(name) = wait.filter(|&name| self.find(name).is_none()) {
+                        self.cancel(lane, name, false, moment.now);
+                    }
                 }
             }
         }
@@ -50,6 +57,15 @@ impl Calls {
             self.follow_routes(*asker, lane, routes, has_new_leader, moment);
         }
         self.plan_next_frame(lane, head, has_news, moment.now);
+    }
+
+    /// The open request of a reply, if that waits.
+    #[cold]
+    fn wait_of(&self, event: &Event) -> Option<RequestName> {
+        let Event::Reply(reply) = event else {
+            return None;
+        };
+        (self.find(reply.name)?.kind != Kind::Prompt).then_some(reply.name)
     }
 
     /// The node has forgotten all requests, unless the answer is an old one. Returns false then.
@@ -151,21 +167,22 @@ impl Calls {
         let passed = (link.frames.front()).filter(|frame| frame.number < head.newest_frame);
         let overdue = passed.map(|frame| frame.sent.saturating_plus(frame.timeout));
         let is_frame_on_its_way = link.pace.last_frame > head.newest_frame;
+        let age = now.nanos_since(link.pace.last_request);
+        // Only clean-ups outlive the call timeout. Their probes fetch their replies.
+        let is_abandoned = age > self.call_timeout && !link.has_waits();
         let pause = match head.push {
+            _ if is_abandoned && !has_news => None,
             Push::NeedsFrame if is_frame_on_its_way => None,
             Push::NeedsFrame if has_news => {
                 link.pace.needs_frame = true;
                 None
             }
             Push::NeedsFrame => Some(REORDERING),
-            Push::Never => {
-                let age = now.nanos_since(link.pace.last_request);
-                Some((age / 2).clamp(FIRST_PAUSE, LONGEST_POLL))
-            }
+            Push::Never => Some((age / 2).clamp(FIRST_PAUSE, LONGEST_POLL)),
             Push::Ready => None,
         };
         let gap = link.inbox.has_gap().then_some(REORDERING);
-        if link.pace.needs_frame || !link.urgent.is_empty() || !link.new_work.is_empty() {
+        if link.pace.needs_frame || link.has_unsent() {
             self.links.mark_ready(lane);
         }
         if let Some(pause) = pause.into_iter().chain(gap).min() {
@@ -325,7 +342,8 @@ impl Calls {
         }
         let addressee = self.addressee(open, open.failures).target.place.start();
         let named = self.routes.leaders.at(addressee);
-        let has_better_address = open.was_passenger || named.is_some() && named != open.leader;
+        let has_better_address =
+            open.was_passenger && !call.is_overdue || named.is_some() && named != open.leader;
         // Not twice in a row: two nodes may name each other.
         let setback = match (is_misrouted, has_better_address) {
             (true, true) if open.setback != Some(Setback::Redirected) => Setback::Redirected,

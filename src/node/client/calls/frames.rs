@@ -4,19 +4,25 @@ use std::mem;
 
 use smallvec::SmallVec;
 
-use super::link::{Joinable, OWN, SHORTEST_TIMEOUT, SentFrame, Size, UNKNOWN};
+use super::link::{Joinable, Kind, OWN, SHORTEST_TIMEOUT, SentFrame, Size, UNKNOWN};
 use super::packing::{Form, summarize};
 use super::requests::{Open, Setback, Stage, spread};
 use super::{Address, Calls, Moment};
 use crate::engine::seam::coordination::Place;
 use crate::error::AcquireError;
-use crate::node::wire::link::{FrameHead, FrameWriter, Lane, OpenFrame, WINDOW};
+use crate::node::wire::link::{FrameHead, FrameWriter, Lane, OpenFrame};
 use crate::node::wire::{MOST_BYTES, MOST_ITEMS, Op, Request, RequestId, RequestName};
 use crate::sync::Arc;
 use crate::types::{Nanos, Timestamp};
 
 /// Requests whose nodes are unknown travel alone, in up to so many frames. Further ones share one.
 const UNKNOWN_WINDOW: usize = 32;
+/// Between two frames beyond the window. So a long path delays no request by a round trip.
+const SPACING: Nanos = Nanos(50_000_000);
+/// A node counts as down after a silence of this length. Its frames are then so far apart.
+const DOWN: Nanos = Nanos(2_000_000_000);
+const DOWN_SPACING: Nanos = Nanos(500_000_000);
+const FEW_CANCELLATIONS: usize = 8;
 /// No less than the bytes of a request besides its lists.
 const REQUEST_SIZE: usize = 64;
 /// The same for an entry of its earlier calls, or for a cancellation.
@@ -67,23 +73,68 @@ impl Calls {
             return;
         }
         self.join_open_frame(lane, moment.now);
-        let window = if lane == UNKNOWN {
-            UNKNOWN_WINDOW
-        } else {
-            WINDOW
-        };
-        while let Some(room @ 1..) = window.checked_sub(self.links[lane].frames.len()) {
-            let is_alone = lane == UNKNOWN && room > 1;
+        while let room @ 1.. = self.room(lane, moment.now) {
+            let is_alone = match lane {
+                UNKNOWN => room > 1 && !self.begins_with_overdue(lane),
+                _ => self.is_down(lane, moment.now),
+            };
             let most = if is_alone { 1 } else { MOST_ITEMS };
             let frame = (self.last_frame + 1, Size::default());
-            let load = self.gather(lane, frame, most);
+            let load = self.gather(lane, frame, most, moment.now);
             if load.requests.is_empty() {
                 break;
             }
             self.send_load(lane, load, moment);
         }
+        if self.links[lane].has_unsent() {
+            self.plan_unsent(lane, moment.now);
+        }
         if self.links[lane].pace.needs_frame {
             self.send_keep_alive(lane, moment);
+        }
+    }
+
+    /// A node that is down gets few and small frames. They may all be in its queue when it is back.
+    #[inline]
+    pub(super) fn is_down(&self, lane: Lane, now: Timestamp) -> bool {
+        let link = &self.links[lane];
+        let silence = link.pace.silence(now);
+        lane != OWN && silence > DOWN && silence > link.pace.timeout()
+    }
+
+    /// Whether the next request is a clean-up that no caller awaits any more.
+    fn begins_with_overdue(&self, lane: Lane) -> bool {
+        let first = self.links[lane].urgent.front();
+        (first.and_then(|&name| self.find(name))).is_some_and(|open| self.all[open.call].is_overdue)
+    }
+
+    /// The number of frames that may go now.
+    #[inline]
+    fn room(&self, lane: Lane, now: Timestamp) -> usize {
+        let link = &self.links[lane];
+        let (allowance, sent) = (link.admission.allowance, link.frames.len());
+        if lane == UNKNOWN {
+            UNKNOWN_WINDOW.saturating_sub(sent)
+        } else if self.is_down(lane, now) {
+            let is_due = now.nanos_since(link.pace.last_request) >= DOWN_SPACING;
+            usize::from(is_due && sent < allowance.window())
+        } else if sent < allowance.window() {
+            allowance.window() - sent
+        } else {
+            let is_due = now.nanos_since(link.pace.last_request) >= SPACING;
+            usize::from(is_due && sent < allowance.frames() && !link.is_silent())
+        }
+    }
+
+    /// Looks at a link with unsent requests again when time alone may let them go.
+    #[cold]
+    fn plan_unsent(&mut self, lane: Lane, now: Timestamp) {
+        let link = &self.links[lane];
+        let spaced = [SPACING, DOWN_SPACING].map(|own| link.pace.last_request.saturating_plus(own));
+        for time in spaced.into_iter().chain([link.resumes_at(now)]) {
+            if time > now {
+                self.links.look_at(lane, time);
+            }
         }
     }
 
@@ -100,7 +151,7 @@ impl Calls {
             return;
         };
         frame.extend(|writer| {
-            let load = self.gather(lane, (joinable.number, joinable.size), MOST_ITEMS);
+            let load = self.gather(lane, (joinable.number, joinable.size), MOST_ITEMS, now);
             let timeout = self.write_load(writer, &load, joinable.leader, None, now);
             joinable.size = load.size;
             let link = &mut self.links[lane];
@@ -114,7 +165,13 @@ impl Calls {
 
     /// Takes the next requests that fit into the frame with that number and size. Renewals and
     /// clean-ups come first.
-    fn gather(&mut self, lane: Lane, (frame, size): (u64, Size), most: usize) -> Load {
+    fn gather(
+        &mut self,
+        lane: Lane,
+        (frame, size): (u64, Size),
+        most: usize,
+        now: Timestamp,
+    ) -> Load {
         let mut load = Load {
             size,
             ..Load::default()
@@ -122,6 +179,7 @@ impl Calls {
         let link = &mut self.links[lane];
         while load.requests.len() < most {
             let needs_credit = link.urgent.is_empty();
+            let lacks_credit = needs_credit && !link.has_credit(now);
             let queue = if needs_credit {
                 &mut link.new_work
             } else {
@@ -141,11 +199,14 @@ impl Calls {
                     load.size.bytes + open.batch.bytes + REQUEST_SIZE + ENTRY_SIZE * entries;
                 let items = load.size.items + open.batch.count;
                 let is_full = load.size.items > 0 && (bytes > MOST_BYTES || items > MOST_ITEMS);
-                if is_full || needs_credit && link.used_credits >= link.credits {
+                if is_full || lacks_credit {
                     break;
                 }
                 open.has_credit = needs_credit;
-                link.used_credits += usize::from(needs_credit);
+                if needs_credit {
+                    link.admission.used_credits += 1;
+                    link.admission.admitted = now;
+                }
                 open.stage = Stage::Sent(frame);
                 load.requests.push(name);
                 load.size.items = items;
@@ -182,6 +243,13 @@ impl Calls {
         let turn = self.requests[load.requests[0].slot as usize].failures;
         let in_turn = load.requests[spread(turn, load.requests.len())].slot;
         if lane != UNKNOWN && self.links[lane].is_silent() {
+            // Each shard of the node may have a successor of its own.
+            let link = &self.links[lane];
+            let members = link.of_kind(Kind::Prompt);
+            let other = members.get(spread(link.search.turn.reverse_bits(), members.len()));
+            let in_turn = *other
+                .filter(|_| self.is_down(lane, moment.now))
+                .unwrap_or(&in_turn);
             return (
                 self.probe_destination(lane, in_turn, false, moment),
                 in_turn,
@@ -207,7 +275,7 @@ impl Calls {
     fn send_load(&mut self, lane: Lane, load: Load, moment: Moment<'_>) {
         let now = moment.now;
         let (destination, addressee) = self.destination_of(lane, &load, moment);
-        let (mut writer, cancelled) = self.begin_frame(lane, &destination, &load);
+        let (mut writer, cancelled) = self.begin_frame(lane, &destination, &load, now);
         let leader = destination.leader;
         let timeout = self.write_load(&mut writer, &load, leader, Some(addressee), now);
         let is_joinable = lane != UNKNOWN && !destination.is_in_doubt;
@@ -329,7 +397,7 @@ impl Calls {
     }
 
     pub(super) fn send_empty(&mut self, lane: Lane, destination: Destination, now: Timestamp) {
-        let (writer, cancelled) = self.begin_frame(lane, &destination, &Load::default());
+        let (writer, cancelled) = self.begin_frame(lane, &destination, &Load::default(), now);
         let frame = SentFrame {
             number: self.last_frame,
             sent: now,
@@ -346,13 +414,19 @@ impl Calls {
         lane: Lane,
         destination: &Destination,
         load: &Load,
+        now: Timestamp,
     ) -> (FrameWriter, Vec<RequestName>) {
         self.last_frame += 1;
+        let most = if self.is_down(lane, now) {
+            FEW_CANCELLATIONS
+        } else {
+            MOST_ITEMS
+        };
         let link = &mut self.links[lane];
         let is_empty = load.requests.is_empty();
         let is_probe = is_empty && destination.is_in_doubt;
         let room = MOST_BYTES.saturating_sub(load.size.bytes) / ENTRY_SIZE;
-        let count = if is_probe { 0 } else { room.min(MOST_ITEMS) };
+        let count = if is_probe { 0 } else { room.min(most) };
         let cancelled = if link.cancelled.len() > count {
             link.cancelled.split_off(link.cancelled.len() - count)
         } else {
@@ -363,6 +437,7 @@ impl Calls {
         let has_place = is_empty || asks_leader || lane == UNKNOWN;
         let head = FrameHead {
             origin: self.identity.origin,
+            sent: FrameHead::stamp(now),
             lane,
             number: self.last_frame,
             expected: link.expected(),
@@ -389,7 +464,11 @@ impl Calls {
             link.pace.needs_frame = false;
             link.pace.last_frame = frame.number;
             link.pace.last_sent = frame.sent;
+            link.pace.asked.get_or_insert(frame.sent);
             link.place = Some(destination.place.clone());
+            if link.cancelled.is_empty() && !link.inbox.has_gap() && !frame.requests.is_empty() {
+                link.pace.frame_at = None;
+            }
         }
         let address = if lane == OWN && !is_probe {
             Address::ThisNode

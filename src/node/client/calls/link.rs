@@ -7,6 +7,7 @@ use std::sync::Weak;
 use slab::Slab;
 use smallvec::SmallVec;
 
+use super::admission::Admission;
 use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
 use crate::node::client::NEVER;
@@ -23,8 +24,6 @@ pub(super) const OWN: Lane = Lane(1);
 pub(super) const SHORTEST_TIMEOUT: Nanos = Nanos(250_000_000);
 const LONGEST_TIMEOUT: Nanos = Nanos(3_000_000_000);
 
-/// The credits of a link before its first answer.
-const FIRST_CREDITS: usize = 256;
 /// With more links, the idle ones are forgotten. Each restart gives a node a new origin.
 const MANY: usize = 1 << 10;
 
@@ -78,8 +77,7 @@ pub(super) struct Link {
     pub(super) joinable: Option<Joinable>,
     /// It is in the list of those that may have a frame to send.
     is_ready: bool,
-    pub(super) credits: usize,
-    pub(super) used_credits: usize,
+    pub(super) admission: Admission,
     /// A place of the node, for a frame without requests.
     pub(super) place: Option<Place>,
     pub(super) inbox: Inbox,
@@ -115,6 +113,8 @@ pub(super) struct Pace {
     pub(super) last_frame: u64,
     pub(super) last_sent: Timestamp,
     pub(super) last_request: Timestamp,
+    /// When the first frame since the last answer was sent.
+    pub(super) asked: Option<Timestamp>,
     /// The node needs a frame at once, for its next answer.
     pub(super) needs_frame: bool,
     /// A frame has to go then, also without requests.
@@ -173,6 +173,12 @@ impl Inbox {
         }
     }
 
+    /// Whether a parcel has come after a later one.
+    #[inline]
+    pub(super) fn is_overtaken(&self, parcel: u64) -> bool {
+        self.received > parcel + 1 || self.beyond.last() > Some(&parcel)
+    }
+
     pub(super) fn has_gap(&self) -> bool {
         self.received < self.sent
     }
@@ -186,6 +192,12 @@ impl Pace {
         self.measured_timeout = nanos(self.round_trip.timeout()).min(LONGEST_TIMEOUT);
     }
 
+    /// For so long, no frame has had an answer.
+    #[inline]
+    pub(super) fn silence(&self, now: Timestamp) -> Nanos {
+        now.nanos_since(self.asked.unwrap_or(now))
+    }
+
     pub(super) fn timeout(&self) -> Nanos {
         self.measured_timeout.max(SHORTEST_TIMEOUT)
     }
@@ -195,7 +207,6 @@ impl Link {
     fn new(node: Option<u64>) -> Self {
         Self {
             node,
-            credits: FIRST_CREDITS,
             ..Self::default()
         }
     }
@@ -214,6 +225,14 @@ impl Link {
 
     pub(super) fn has_requests(&self) -> bool {
         self.members.iter().any(|members| !members.is_empty())
+    }
+
+    pub(super) fn has_waits(&self) -> bool {
+        !self.of_kind(Kind::Wait).is_empty() || !self.of_kind(Kind::Watch).is_empty()
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.urgent.is_empty() || !self.new_work.is_empty()
     }
 
     pub(super) fn requests(&self) -> Vec<u32> {

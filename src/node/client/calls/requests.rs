@@ -6,6 +6,7 @@ use super::link::{Kind, OWN, SHORTEST_TIMEOUT, UNKNOWN};
 use super::packing::{Batch, Form};
 use super::{Calls, Moment};
 use crate::engine::ticks::nanos;
+use crate::error::AcquireError;
 use crate::node::client::deadlines::Ticket;
 use crate::node::pacing::jitter;
 use crate::node::wire::link::Lane;
@@ -15,7 +16,7 @@ use crate::types::{Nanos, Timestamp};
 pub(super) const FIRST_PAUSE: Nanos = Nanos(2_000_000);
 const LONGEST_PAUSE: Nanos = Nanos(1_000_000_000);
 /// That of a clean-up whose caller has gone.
-const LONGEST_IDLE_PAUSE: Nanos = Nanos(8_000_000_000);
+const LONGEST_IDLE_PAUSE: Nanos = Nanos(1 << 33);
 /// A request that is turned away so often is not just in a move or an election.
 const QUICK_BOUNCES: u32 = 24;
 /// A cancellation waits so long for a frame, unless its request is in the way of others.
@@ -25,6 +26,8 @@ const CANCEL_DELAY: Nanos = Nanos(500_000_000);
 pub(super) enum Stage {
     /// It is on no link.
     Paused,
+    /// It is on no link, and is about to fail with `Overloaded`.
+    Refused,
     Unsent,
     /// In the frame with that number.
     Sent(u64),
@@ -55,6 +58,8 @@ pub(super) struct Open {
     pub(super) lane: Lane,
     at: u32,
     pub(super) has_credit: bool,
+    /// In that of its key (`hot_keys.rs`).
+    pub(super) is_in_line: bool,
     /// When its first copy and its last one were sent.
     pub(super) sent: Timestamp,
     pub(super) last_sent: Timestamp,
@@ -111,6 +116,7 @@ impl Calls {
                 lane: UNKNOWN,
                 at: 0,
                 has_credit: false,
+                is_in_line: false,
                 sent: moment.now,
                 last_sent: moment.now,
                 copies: 0,
@@ -128,7 +134,11 @@ impl Calls {
                 self.pause(request, bounces, moment.now);
             } else {
                 let lane = node.map_or(UNKNOWN, |node| self.links.lane_of(node));
-                self.enqueue(request, lane);
+                if self.all[slot].is_new_work && !self.all[slot].has_sent {
+                    self.admit(request, lane, moment.now);
+                } else {
+                    self.enqueue(request, lane);
+                }
             }
         }
     }
@@ -159,9 +169,9 @@ impl Calls {
     pub(super) fn detach(&mut self, request: u32) {
         let open = &mut self.requests[request as usize];
         match std::mem::replace(&mut open.stage, Stage::Paused) {
-            Stage::Paused => return,
+            Stage::Paused | Stage::Refused => return,
             Stage::Taken if open.bounces == 0 => {
-                open.last_queued = self.links[open.lane].pace.heard
+                open.last_queued = self.links[open.lane].pace.heard;
             }
             _ => {}
         }
@@ -181,7 +191,7 @@ impl Calls {
         let open = &mut self.requests[request as usize];
         if std::mem::take(&mut open.has_credit) {
             let link = &mut self.links[open.lane];
-            link.used_credits -= 1;
+            link.admission.used_credits -= 1;
             if !link.new_work.is_empty() {
                 self.links.mark_ready(open.lane);
             }
@@ -257,6 +267,12 @@ impl Calls {
     fn pause(&mut self, request: u32, bounces: u32, now: Timestamp) {
         self.detach(request);
         let open = &self.requests[request as usize];
+        if self.all[open.call].is_overdue {
+            // No caller waits for these, so they all go together.
+            let step = 1 << self.doubled(open, LONGEST_PAUSE, bounces, now).0.ilog2();
+            let end = (now.as_nanos() / step + 1).saturating_mul(step);
+            return self.pause_until(request, Timestamp::from_nanos(end));
+        }
         let mut pause = self.doubled(open, FIRST_PAUSE, bounces, now);
         if bounces < QUICK_BOUNCES {
             pause = pause.min(SHORTEST_TIMEOUT);
@@ -273,17 +289,27 @@ impl Calls {
         // Pauses that end at about the same time share a frame.
         let step = 1 << (pause.0 / 4).max(1).ilog2();
         let end = now.saturating_plus(pause).as_nanos() / step * step;
+        self.pause_until(request, Timestamp::from_nanos(end));
+    }
+
+    pub(super) fn pause_until(&mut self, request: u32, end: Timestamp) {
         let ticket = Ticket {
-            number: open.serial,
+            number: self.requests[request as usize].serial,
             slot: request as usize,
         };
-        self.pauses.add(Timestamp::from_nanos(end), ticket);
+        self.pauses.add(end, ticket);
     }
 
     pub(super) fn end_pause(&mut self, ticket: Ticket, moment: Moment<'_>) {
         let open = self.requests.get(ticket.slot);
-        if open.is_some_and(|open| open.serial == ticket.number && open.stage == Stage::Paused) {
-            self.route(ticket.slot as u32, moment);
+        let request = ticket.slot as u32;
+        match open
+            .filter(|open| open.serial == ticket.number)
+            .map(|open| open.stage)
+        {
+            Some(Stage::Paused) => self.route(request, moment),
+            Some(Stage::Refused) => self.fail(request, AcquireError::Overloaded, moment.now),
+            _ => {}
         }
     }
 
@@ -312,16 +338,26 @@ impl Calls {
     pub(super) fn timeout_of(&self, open: &Open, losses: u32, now: Timestamp) -> Nanos {
         let call = &self.all[open.call];
         let ttl = nanos(call.items[0].ttl);
-        let measured = self.links[open.lane].pace.measured_timeout;
+        let link = &self.links[open.lane];
+        let measured = link.pace.measured_timeout;
         // One further copy has to be in time, however slow the node was.
         let measured = measured.min(call.timeout / 2).min(ttl / 3);
-        (self.doubled(open, SHORTEST_TIMEOUT.min(ttl / 8), losses, now)).max(measured)
+        let timeout =
+            (self.doubled(open, SHORTEST_TIMEOUT.min(ttl / 8), losses, now)).max(measured);
+        if call.is_new_work || call.cleans_up_since.is_some() {
+            // These would keep the queue of an overloaded node full.
+            return timeout.max(link.pause(now));
+        }
+        timeout
     }
 
     /// Takes out a request. Its call has to drop its slot.
     #[inline]
     pub(super) fn remove_request(&mut self, request: u32) -> Open {
         self.detach(request);
+        if self.requests[request as usize].is_in_line {
+            self.leave_line(request);
+        }
         self.requests.remove(request as usize)
     }
 
@@ -370,15 +406,5 @@ impl Calls {
             (Kind::Watch, ..) => open.last_queued,
             _ => Timestamp::ZERO,
         }
-    }
-
-    /// Whether a request has never been sent, although its node answers.
-    pub(super) fn lacks_credit(&self, request: u32, now: Timestamp) -> bool {
-        let open = &self.requests[request as usize];
-        let call = &self.all[open.call];
-        call.is_new_work
-            && !call.has_sent
-            && open.stage == Stage::Unsent
-            && now.nanos_since(self.links[open.lane].pace.heard) < call.timeout / 4
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | a frame is overdue, and the node has got a later one | it is lost; its requests go again |
 //! | frames are overdue, and the node is silent | those of the oldest one go again |
+//! | the node has been silent for seconds | it gets one request at a time (`frames.rs`) |
 //! | requests wait on the node | a keep-alive goes now and then |
 //! | a reply is overdue, or waits are on a node that is silent or in doubt | a *probe* goes |
 //!
@@ -24,6 +25,9 @@ use crate::types::{Nanos, Timestamp};
 /// Between two keep-alives with waits for locks. A node withdraws those after three of these.
 const WAIT_KEEP_ALIVE: Nanos = Nanos(500_000_000);
 const WATCH_KEEP_ALIVE: Nanos = Nanos(1_000_000_000);
+/// A frame is overdue so much later for each further request. A copy of a burst would double the
+/// work of a slow node.
+const SLOWEST_REQUEST: Nanos = Nanos(1_000_000);
 /// A node that was not heard for so long has forgotten the link, so it needs no cancellations.
 const NODE_MEMORY: Nanos = Nanos(30_000_000_000);
 
@@ -34,6 +38,9 @@ impl Calls {
             match self.links[lane].pace.due.take() {
                 Some(due) if due <= moment.now => {
                     self.retry_lost_frames(lane, moment);
+                    if self.links[lane].has_unsent() {
+                        self.links.mark_ready(lane);
+                    }
                     if lane == OWN || lane != UNKNOWN && self.has_transport {
                         self.probe(lane, moment);
                         self.keep_alive(lane, moment);
@@ -57,7 +64,10 @@ impl Calls {
             } else {
                 frame.sent.max(link.pace.heard).max(link.search.resent)
             };
-            let overdue = since.saturating_plus(frame.timeout);
+            let others = frame.requests.len().saturating_sub(1) as u64;
+            let work = SLOWEST_REQUEST * if is_passed { 0 } else { others };
+            let overdue =
+                since.saturating_plus(frame.timeout.saturating_add(work.min(frame.timeout * 8)));
             if overdue > now {
                 link.frames.push_back(frame);
                 self.links.look_at(lane, overdue);
@@ -108,18 +118,23 @@ impl Calls {
     }
 
     /// The time between two keep-alives, if the link needs any.
-    fn keep_alive_pause(&self, lane: Lane) -> Option<Nanos> {
+    fn keep_alive_pause(&self, lane: Lane, now: Timestamp) -> Option<Nanos> {
         let link = &self.links[lane];
-        if link.of_kind(Kind::Wait).is_empty() {
-            let has_watches = lane != OWN && !link.of_kind(Kind::Watch).is_empty();
-            has_watches.then_some(WATCH_KEEP_ALIVE)
-        } else {
+        // A request that the node does not have yet is sent again anyway.
+        let has_taken = |kind| {
+            let mut requests = link.of_kind(kind).iter();
+            requests.any(|&request| self.requests[request as usize].stage == Stage::Taken)
+        };
+        let pause = if has_taken(Kind::Wait) {
             Some(WAIT_KEEP_ALIVE)
-        }
+        } else {
+            (lane != OWN && has_taken(Kind::Watch)).then_some(WATCH_KEEP_ALIVE)
+        };
+        pause.map(|pause| pause.max(link.pause(now)))
     }
 
     fn keep_alive(&mut self, lane: Lane, moment: Moment<'_>) {
-        let pause = self.keep_alive_pause(lane);
+        let pause = self.keep_alive_pause(lane, moment.now);
         let next = |calls: &Self| {
             let pace = &calls.links[lane].pace;
             let regular = pause.map(|pause| pace.last_sent.saturating_plus(pause));
@@ -128,7 +143,9 @@ impl Calls {
         if next(self).is_some_and(|next| next <= moment.now) {
             self.links[lane].inbox.wants_copies = true;
             self.send_keep_alive(lane, moment);
-            if !self.links[lane].cancelled.is_empty() && self.links[lane].place.is_some() {
+            let link = &self.links[lane];
+            if !link.cancelled.is_empty() && link.place.is_some() && !self.is_down(lane, moment.now)
+            {
                 self.links
                     .send_by(lane, moment.now.saturating_plus(Nanos(1)));
             }
@@ -162,7 +179,7 @@ impl Calls {
                 pause = pause.min(SHORTEST_TIMEOUT);
             }
         }
-        if let Some(interval) = self.keep_alive_pause(lane)
+        if let Some(interval) = self.keep_alive_pause(lane, now)
             && now.nanos_since(link.pace.heard) > interval.saturating_add(link.pace.timeout())
         {
             for members in [Kind::Wait, Kind::Watch].map(|kind| link.of_kind(kind)) {

@@ -131,7 +131,9 @@ impl Cluster {
         if self.loss > 0 || self.jitter > 0 {
             self.disturb(0);
         }
-        for client in clients {
+        // Idle clients would take most of the CPU time of a run with slow servers.
+        let turn = self.setting.message_time.max(1);
+        for client in (clients.iter().skip((self.now % turn) as usize)).step_by(turn as usize) {
             client.advance();
         }
         let now = self.now;

@@ -79,8 +79,11 @@ impl Server {
 
     /// Passes the node each message whose time of service is over.
     pub(super) fn serve(&mut self, setting: &Setting, now: Millis) {
-        while !self.queue.is_empty()
-            && *self.busy_until.get_or_insert(now + setting.message_time) <= now
+        while let Some(message) = self.queue.front()
+            && *self
+                .busy_until
+                .get_or_insert(now + setting.time_for(message.bytes.len()))
+                <= now
         {
             self.busy_until = None;
             let Message { client, bytes } = self.queue.pop_front().unwrap();

@@ -19,7 +19,7 @@ pub struct Setting {
     pub clients: usize,
     /// The time of a message on the network.
     pub latency: Millis,
-    /// A server is busy for so long with each message.
+    /// A server is busy for so long with a message of one request. Further ones take their time too.
     pub message_time: Millis,
     /// The disk, which all logs share, is busy for so long with each entry.
     pub entry_time: Millis,
@@ -79,6 +79,12 @@ impl Setting {
             inner => format!("{inner:02}"),
         };
         Span::keys(border(shard).as_str(), border(shard + 1).as_str())
+    }
+
+    /// The time for which a server is busy with a message of that size. One request and its frame
+    /// have under 128 bytes, and each further one has about 50.
+    pub(super) fn time_for(&self, bytes: usize) -> Millis {
+        self.message_time + self.message_time * bytes.saturating_sub(128) as u64 / 96
     }
 
     pub(super) fn logs(&self) -> usize {

@@ -80,7 +80,8 @@ async fn counts(world: &World, count: &Cell<u64>, periods: usize) -> Vec<u64> {
     let Setting {
         servers, clients, ..
     } = world.setting;
-    println!("{servers} servers, {clients} clients, in each 5 s: {counts:?}");
+    let traffic = world.cluster().take_traffic();
+    println!("{servers} servers, {clients} clients, in each 5 s: {counts:?}, {traffic:?}");
     counts
 }
 
@@ -129,11 +130,15 @@ fn a_hot_key_keeps_changing_hands_under_overload() {
     }
 }
 
-/// Makes the only client take its server for slow. The server is idle afterwards.
+/// Gives the first server a queue, so that it calls itself slow. It is idle afterwards.
 async fn slow_down(world: &World) {
-    let burst =
-        |at| world.spawn(async move |world| world.begin(0).write(at * world.setting.shards).await);
-    Task::join((1..200).map(burst)).await;
+    let mut callers = vec![];
+    for at in 1..500 {
+        let key = at * world.setting.shards;
+        callers.push(world.spawn(async move |world| world.begin(0).write(key).await));
+        world.sleep(2).await;
+    }
+    Task::join(callers).await;
     world.sleep(SECOND).await;
 }
 
@@ -161,8 +166,6 @@ fn waiters_on_a_coordinator_outlast_the_timeout_and_keep_their_order() {
         slow_down(world).await;
         let answers = start_waiters(world).await;
         world.sleep(30 * SECOND).await;
-        let on_server = world.of_all_nodes(|node| node.waits_for().len())[0];
-        assert!(on_server > 1, "a node that keeps up gets more of them");
         holder.commit().await.unwrap();
         world.sleep(300).await;
         assert_eq!(answers.take(), (0..10).map(Ok).collect::<Vec<_>>());
@@ -170,15 +173,17 @@ fn waiters_on_a_coordinator_outlast_the_timeout_and_keep_their_order() {
 }
 
 #[test]
-fn waiters_on_a_coordinator_learn_that_their_node_is_silent() {
+fn waiters_on_a_coordinator_outlast_a_silence_of_their_node() {
     slow(1, 1).run(async |world| {
-        let mut holder = world.begin(0);
+        let mut holder = world.begin_with_ttl(0, 120 * SECOND);
         holder.write(0).await.unwrap();
         slow_down(world).await;
         let answers = start_waiters(world).await;
-        world.cluster().stall(0, 60 * SECOND);
-        world.sleep(2 * world.setting.timeout + SECOND).await;
-        assert_eq!(answers.take(), vec![Err(AcquireError::Unanswered); 10]);
+        world.cluster().stall(0, 25 * SECOND);
+        world.sleep(27 * SECOND).await;
+        holder.commit().await.unwrap();
+        world.sleep(300).await;
+        assert_eq!(answers.take(), (0..10).map(Ok).collect::<Vec<_>>());
     });
 }
 

@@ -69,7 +69,7 @@ fn bursts_are_neither_refused_nor_retried() {
             let traffic = world.cluster().take_traffic();
             println!("a burst: {} ms, {traffic:?}", longest(&answers));
             assert_eq!(grants(&answers), 10_000);
-            assert!(traffic.requests < 12_000);
+            assert!(longest(&answers) < 12 * SECOND && traffic.requests < 12_000);
         }
     });
 }
@@ -244,17 +244,27 @@ fn a_dead_node_gets_few_retries_and_slows_no_other() {
     setting.run(async |world| {
         stream(world, 10, 0..2).await;
         world.cluster().stall(0, 100 * SECOND);
-        let dead = world.spawn(async |world| stream(world, 100, (2..1002).step_by(2)).await);
+        let dead = world.spawn(async |world| {
+            let mut callers = vec![];
+            for key in (2..1002).step_by(2) {
+                callers.push(world.spawn(async move |world| {
+                    let request = world.client(0).acquire(world.setting.key(key), 1, TTL);
+                    request.try_async().await.map(drop)
+                }));
+                world.sleep(10).await;
+            }
+            Task::join(callers).await
+        });
         let alive = stream(world, 50, (3..1003).step_by(2)).await;
         assert!(grants(&alive) == 500 && longest(&alive) < 20);
         assert!(
             dead.await
                 .iter()
-                .all(|answer| answer.0 == Err(AcquireError::Unanswered))
+                .all(|answer| *answer == Err(AcquireError::Unanswered))
         );
-        // Two for each grant. Three copies and one clean-up for each other call, and some probes.
+        // Two for each grant. The other calls and their clean-ups share their frames.
         let traffic = world.cluster().take_traffic();
-        assert!(traffic.requests < 3200, "{traffic:?}");
+        assert!(traffic.requests < 1200, "{traffic:?}");
     });
 }
 
@@ -287,8 +297,8 @@ fn late_answers_keep_a_session_and_a_lease() {
             let holders = hold_leases(world, 1, SHORT_TTL).await;
             let session = world.client(0).session(1, SHORT_TTL).unwrap();
             let lease = session.acquire(world.setting.key(0)).await.unwrap();
-            world.cluster().setting.commit_time = 300;
-            world.cluster().setting.latency = if world.setting.polls { 250 } else { 400 };
+            world.cluster().setting.commit_time = if world.setting.polls { 450 } else { 300 };
+            world.cluster().setting.latency = if world.setting.polls { 300 } else { 400 };
             let mut unanswered = 0;
             for _ in 0..15 {
                 unanswered += usize::from(session.keep_alive_async().await.is_err());

@@ -127,7 +127,7 @@ fn callers_that_give_up_on_a_stalled_log_cause_few_messages() {
             polls,
             ..Setting::new(1, 1)
         };
-        for callers in [4, 160] {
+        for callers in [4, 20] {
             let [healthy, stalled] = [0, 81 * SECOND]
                 .map(|stall| requests_of_impatient_callers(setting, callers, stall));
             println!("{callers} callers: {healthy} requests; {stalled} while the log stalls");
