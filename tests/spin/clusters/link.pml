@@ -1,15 +1,16 @@
-/* The link of a client to a node (src/node/client/link.rs, src/node/server/link.rs).
+/* The link of a client to a node (src/node/client/calls.rs, src/node/server/link.rs).
  *
  * A caller waits for one lock. It may leave, and its process may die. Another caller may keep the
- * link busy. Frames and answers are lost, duplicated and reordered. The node may take the client
- * for silent at any time, and may forget the link. Incarnations are only compared for equality,
- * since a node that restarts has no earlier one to count from. Each frame brings a `reply`
- * function, as over `receive_with`.
+ * link busy. The client may cancel the wait and still want it, as when its shard leaves and comes
+ * back. Frames and answers are lost, duplicated and reordered. The node may take the client for
+ * silent at any time, and may forget the link. Each frame brings a `reply` function, as over
+ * `receive_with`.
  *
  * Checked: from any state, some rounds without faults give a living caller its verdict, and end
  * the wait of a caller that has gone. Each `reply` function is called once.
  *
- * Left out: credits, routes, and what a request does. A repeated request is harmless.
+ * Left out: credits, routes, and what a request does. A repeated request is harmless. Each reply is
+ * a parcel of its own, and an answer acknowledges only the last frame.
  */
 
 #ifndef FRAMES
@@ -40,7 +41,10 @@ bool has_answer;
 
 /* The client. `request_in` and `cancel_in` are frames that are not acknowledged yet. */
 bool awaits = true, is_dead, is_busy, request_is_due = true, cancel_is_due, has_gap;
-byte numbers, known, known_since, received, request_in, cancel_in;
+byte numbers, known, request_in, cancel_in;
+/* It has the replies up to `received`, and each with a bit in `arrived`. */
+byte received;
+short arrived;
 
 /* The node. It keeps the replies above `acknowledged`. */
 bool has_link, waits, has_function;
@@ -84,17 +88,16 @@ inline make_frame(is_overdue) {
 
 inline end_call() { awaits = false; request_is_due = false; request_in = 0 }
 
-/* Only a frame that was sent after the last change shows a later incarnation. */
 #ifdef LATE_INCARNATION
-#define IS_RECENT true
+#define IS_NEW (answer.incarnation != known)
 #else
-#define IS_RECENT (answer.frame > known_since)
+#define IS_NEW (answer.incarnation > known)
 #endif
 
 inline take_answer() {
     if
-    :: answer.incarnation != known && IS_RECENT ->
-        known = answer.incarnation; known_since = numbers; received = 0;
+    :: IS_NEW ->
+        known = answer.incarnation; received = 0; arrived = 0;
 #ifndef NOT_SAID_AGAIN
         request_is_due = awaits && !request_in
 #endif
@@ -115,17 +118,26 @@ inline take_answer() {
         has_gap = answer.from > received;
 #endif
         do
-        :: answer.from <= received && received < answer.to ->
-            reply = answer.log >> 2 * received & 3;
-            received++;
+        :: answer.from < answer.to ->
+            reply = (arrived >> answer.from & 1 -> 0 : answer.log >> 2 * answer.from & 3);
+            arrived = arrived | 1 << answer.from;
+            answer.from++;
             if
-            :: awaits && reply == VERDICT -> end_call()
-            :: awaits && reply == LATER -> request_is_due = true
+            :: awaits && reply == VERDICT -> end_call();
+#ifndef OVERTAKEN_VERDICT
+                /* A later reply that has come first may have been the "queued" of a copy. */
+                cancel_is_due = cancel_is_due || arrived >> answer.from
+#endif
+            :: awaits && reply == LATER -> request_is_due = true; request_in = 0
+#ifdef REPLY_ACKNOWLEDGES
+            :: awaits && reply == QUEUED -> request_in = 0
+#endif
 #ifndef CANCELS_ONCE
             :: !awaits && reply == QUEUED -> cancel_is_due = true
 #endif
             :: else
             fi
+        :: answer.from == answer.to && arrived >> received & 1 -> received++
         :: else -> break
         od;
         reply = 0
@@ -173,8 +185,14 @@ inline take_frame() {
     fi;
     sent = (frame.has_gap || sent < acknowledged -> acknowledged : sent);
     if
+    :: frame.has_cancel && waits -> waits = false;
+#ifndef SILENT_CANCELLATION
+        add_reply(LATER)
+#endif
+    :: else
+    fi;
+    if
     :: frame.has_request && !waits -> waits = true; add_reply(QUEUED)
-    :: frame.has_cancel -> waits = false
     :: else
     fi;
     if
@@ -211,11 +229,11 @@ inline carry_answer() {
     if
     :: has_answer ->
         if
-        :: !is_dead -> d_step { take_answer() }
+        :: d_step { copy_answer(late, answer) }
         :: true
         fi;
         if
-        :: d_step { copy_answer(late, answer) }
+        :: d_step { take_answer() }
         :: true
         fi
     :: else
@@ -231,7 +249,7 @@ inline deliver() {
 }
 
 inline calm_down() {
-    has_answer = false;
+    round = 0;
     for (round : 1 .. ROUNDS) {
         if
         :: SENDS -> make_frame(true); take_frame()
@@ -255,16 +273,12 @@ inline calm_down() {
 inline clear() { copy_frame(frame, no_frame); copy_answer(answer, no_answer); has_answer = false }
 
 active proctype link() {
-    if
-    :: is_busy = true
-    :: true
-    fi;
     do
     :: atomic {
         if
-        :: d_step { SENDS && numbers < FRAMES ->
+        :: d_step { numbers < FRAMES ->
             make_frame(true); copy_frame(frames[numbers - 1], frame) }
-        :: d_step { SENDS && numbers < FRAMES && (request_in || cancel_in) ->
+        :: d_step { numbers < FRAMES && (request_in || cancel_in) ->
             make_frame(false); copy_frame(frames[numbers - 1], frame) }
         :: numbers && replies < REPLIES && (has_link || incarnation < INCARNATIONS) ->
             do
@@ -273,17 +287,23 @@ active proctype link() {
             od;
             has_answer = false;
             d_step { copy_frame(frame, frames[round]); round = 0; take_frame() }
-        :: d_step { late.incarnation && !is_dead -> copy_answer(answer, late); take_answer() }
+        :: d_step { late.incarnation -> copy_answer(answer, late); take_answer() }
         :: d_step { waits && replies < REPLIES -> grant() }
         :: d_step { waits && replies < REPLIES -> withdraw() }
         :: d_step { has_link -> forget() }
-        :: d_step { awaits && !is_dead -> end_call(); cancel_is_due = numbers > 0 }
-        :: d_step { awaits && !is_dead -> is_dead = true }
+        :: d_step { awaits -> end_call(); cancel_is_due = numbers > 0 }
+        :: d_step { awaits && numbers == 1 -> cancel_is_due = true }
         fi;
         carry_answer();
         d_step { clear() } }
     :: break
     od;
-    skip;
-    d_step { calm_down() }
+    atomic {
+        if
+        :: is_dead = true
+        :: is_busy = true
+        :: true
+        fi;
+        has_answer = false;
+        d_step { calm_down() } }
 }

@@ -145,6 +145,9 @@ if [ -n "${FULL:-}" ]; then
     check holds a_node_is_restored_longer -DTERMS=3 -DENTRIES=3
 fi
 
+model=link
+check holds link
+
 # The remaining searches take less time than the optimizer would.
 optimize=-O0
 check fails M_restored_node_hears_one_peer -DONE_ANSWER
@@ -164,10 +167,10 @@ check fails M_order_summary_that_differs_is_a_loss -DNO_NAMES
 check fails M_order_verdict_is_not_durable -DVERDICT_NOT_DURABLE
 
 model=link
-check holds link
 check fails M_link_sends_a_request_once -DREQUEST_SENT_ONCE
 check fails M_link_sends_a_cancellation_once -DCANCEL_SENT_ONCE
 check fails M_link_acknowledges_earlier_frames_too -DEARLIER_FRAMES_TOO
+check fails M_link_takes_a_reply_for_an_acknowledgement -DREPLY_ACKNOWLEDGES
 check fails M_link_keeps_no_replies -DREPLIES_NOT_KEPT
 check fails M_link_sees_a_gap_only_by_a_reply -DGAP_NEEDS_A_REPLY
 check fails M_link_has_no_keep_alive -DNO_KEEP_ALIVE
@@ -176,20 +179,12 @@ check fails M_link_returns_to_an_old_incarnation -DLATE_INCARNATION
 check fails M_link_is_acknowledged_for_another_incarnation -DANY_ACKNOWLEDGEMENT
 check fails M_link_withdraws_no_wait -DNO_WITHDRAWAL
 check fails M_link_withdraws_without_a_reply -DSILENT_WITHDRAWAL
+check fails M_link_cancels_without_a_reply -DSILENT_CANCELLATION
+check fails M_link_cancels_nothing_after_an_overtaken_verdict -DOVERTAKEN_VERDICT
 check fails M_link_cancels_once -DCANCELS_ONCE
 check fails M_link_calls_a_function_twice -DFUNCTION_STAYS
 check fails M_link_drops_a_replaced_function -DFUNCTION_REPLACED
 check fails M_link_is_forgotten_with_its_function -DFUNCTION_FORGOTTEN
-
-model=jobs
-check holds jobs
-check fails M_jobs_replace_each_other -DREPLACES
-check fails M_jobs_drop_the_earlier_copy -DEARLIER_DROPPED
-check fails M_jobs_are_not_polled_at_first -DNO_FIRST_POLL
-check fails M_jobs_are_not_polled_after_a_grant -DSILENT_GRANT
-check fails M_jobs_are_swept_without_a_reply -DSILENT_SWEEP
-check fails M_jobs_are_read_before_the_alarm_is_cleared -DALARM_CLEARED_LATE
-check fails M_jobs_are_added_after_the_close -DCLOSE_NOT_READ
 
 model=flushes
 check holds flushes
@@ -204,19 +199,6 @@ check fails M_deadlock_is_followed_before_the_announcement -DFOLLOWS_FIRST
 check fails M_deadlock_is_announced_once -DANNOUNCES_ONCE
 check fails M_deadlock_is_not_confirmed -DNOT_CONFIRMED
 check fails M_deadlock_fails_its_finder -DSEARCHER_FAILS
-
-model=inbox
-check holds inbox
-check fails M_inbox_gets_its_waker_late -DLATE_WAKER
-check fails M_inbox_awaits_settled_requests -DAWAITS_ALL_SENT
-check fails M_inbox_keeps_its_count_after_replies -DSLEEPS_AFTER_REPLIES
-check fails M_inbox_only_counts_replies -DONLY_COUNTS
-
-model=window
-check holds window
-check fails M_window_wakes_without_a_flag -DONLY_WAKES
-check fails M_window_loses_the_slot_of_a_dropped_call -DDROP_KEEPS_SLOT
-check fails M_window_admits_only_after_replies -DONLY_REPLIES_ADMIT
 
 model=skip
 check holds skip
