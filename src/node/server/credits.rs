@@ -9,7 +9,7 @@
 //!
 //! | event | the share |
 //! |---|---|
-//! | all frames are late for [`TARGET`] | is cut, if they were sent after the last cut |
+//! | all frames are late for [`TARGET`] | is cut, if they were sent after the last cut or stall |
 //! | a frame has half of that delay at most | grows |
 //! | a frame is late, but the node was idle | is whole again: the path has become longer |
 //!
@@ -32,6 +32,10 @@ const WHOLE: u64 = ONE * MOST_CREDITS as u64;
 const FEWEST_LATE: u64 = 8;
 /// Any node takes so many requests within the target. A lower count comes from their senders.
 const LEAST_CAPACITY: u64 = 4;
+/// After such a gap between two frames, the next ones may be late from a stall, and not from load.
+const STALL: Nanos = Nanos(1_000_000_000);
+/// A coordinator sends a frame again that is so late.
+const RETRIED: Nanos = Nanos(3_000_000_000);
 /// A large share about doubles within this.
 const GROWTH: Nanos = Nanos(1_000_000_000);
 /// A coordinator's clock may be slower than the node's by one part in so many.
@@ -64,6 +68,7 @@ pub(super) struct Credits {
     heard: Timestamp,
     delay: Nanos,
     late: Option<Late>,
+    /// The last cut, or the end of the last stall.
     cut_at: Timestamp,
 }
 
@@ -86,6 +91,9 @@ impl Credits {
     pub(super) fn note_frame(&mut self, head: &FrameHead<'_>, requests: usize, now: Timestamp) {
         let idle = now.nanos_since(self.heard);
         self.heard = self.heard.max(now);
+        if idle > STALL {
+            self.cut_at = now;
+        }
         self.forget_old_paths(now);
         self.delay = self.delay_of(head, idle, now);
         if self.delay > TARGET {
@@ -135,14 +143,14 @@ impl Credits {
 
     #[cold]
     fn note_late(&mut self, requests: u64, now: Timestamp) {
+        let knows_last_cut =
+            now.nanos_since(self.cut_at) >= self.delay.saturating_add(self.pause());
         let late = self.late.get_or_insert(Late {
             since: now,
             requests: 0,
         });
         late.requests += requests;
         let lasted = now.nanos_since(late.since);
-        let knows_last_cut =
-            now.nanos_since(self.cut_at) >= self.delay.saturating_add(self.pause());
         if lasted < TARGET || late.requests < FEWEST_LATE || !knows_last_cut {
             return;
         }
@@ -153,7 +161,7 @@ impl Credits {
         let links = self.paths.values().filter(is_active).count().max(1) as u64;
         // Each request for new work has a release. So all links together leave a third unused.
         let mut least = capacity / links / 3;
-        if capacity / links < ONE {
+        if capacity / links < ONE && self.delay > RETRIED {
             // Retries can keep the queue of a crowd full at that share too.
             least = least.min(self.share * 2 / 3);
         }

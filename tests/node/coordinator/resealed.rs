@@ -133,14 +133,13 @@ fn a_list_beyond_its_limit_is_refused() {
     let [request, reply] = messages();
     let item = &[&[0][..], &[1; 16], &[1, b'k', 0, 1]].concat();
     let one_item = &[&[1][..], item].concat();
-    let request_of = |content: &[u8]| [&[0, 0, 1, 0, 1][..], content].concat();
+    let request_of = |content: &[u8]| [&[0, 0, 1, 0, 0, 1][..], content].concat();
     let prepare = &[&[0, 1, 0, 2][..], one_item].concat();
     assert_limits(
         &request,
         put_content,
         &[
-            ("cancellations", MOST_ITEMS, &[0], &[0, 1], &[0]),
-            ("requests", MOST_ITEMS, &[0, 0], prepare, &[]),
+            ("cancellations", MOST_ITEMS, &[0], &[0, 1], &[0, 0]),
             ("items", MOST_ITEMS, &request_of(&[0, 2]), item, &[]),
             (
                 "items of a wait",
@@ -166,6 +165,17 @@ fn a_list_beyond_its_limit_is_refused() {
             ),
         ],
     );
+    for count in [MOST_ITEMS, MOST_ITEMS + 1] {
+        let mut bytes = request.bytes.clone();
+        let content = [
+            &[0, 0][..],
+            &(count as u16).to_le_bytes(),
+            &prepare.repeat(count),
+        ];
+        put_content(&mut bytes, content.concat());
+        let answer = World::new(false).nodes[request.to].receive(&bytes);
+        assert_eq!(answer.is_ok(), count == MOST_ITEMS, "requests");
+    }
     let routes = [4, 1, 1, 0, 1, 0, 0, 0, 0];
     assert_limits(
         &reply,

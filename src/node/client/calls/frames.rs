@@ -19,9 +19,9 @@ use crate::types::{Nanos, Timestamp};
 const UNKNOWN_WINDOW: usize = 32;
 /// Between two frames beyond the window. So a long path delays no request by a round trip.
 const SPACING: Nanos = Nanos(50_000_000);
-/// A node counts as down after a silence of this length. Its frames are then so far apart.
+/// A node counts as down after a silence of this length.
 const DOWN: Nanos = Nanos(2_000_000_000);
-const DOWN_SPACING: Nanos = Nanos(500_000_000);
+/// A frame for such a node has so many at most.
 const FEW_CANCELLATIONS: usize = 8;
 /// No less than the bytes of a request besides its lists.
 const REQUEST_SIZE: usize = 64;
@@ -94,7 +94,7 @@ impl Calls {
         }
     }
 
-    /// A node that is down gets few and small frames. They may all be in its queue when it is back.
+    /// A node that is down gets small frames. They may all be in its queue when it is back.
     #[inline]
     pub(super) fn is_down(&self, lane: Lane, now: Timestamp) -> bool {
         let link = &self.links[lane];
@@ -115,14 +115,12 @@ impl Calls {
         let (allowance, sent) = (link.admission.allowance, link.frames.len());
         if lane == UNKNOWN {
             UNKNOWN_WINDOW.saturating_sub(sent)
-        } else if self.is_down(lane, now) {
-            let is_due = now.nanos_since(link.pace.last_request) >= DOWN_SPACING;
-            usize::from(is_due && sent < allowance.window())
         } else if sent < allowance.window() {
             allowance.window() - sent
         } else {
             let is_due = now.nanos_since(link.pace.last_request) >= SPACING;
-            usize::from(is_due && sent < allowance.frames() && !link.is_silent())
+            let answers = !link.is_silent() && !self.is_down(lane, now);
+            usize::from(is_due && sent < allowance.frames() && answers)
         }
     }
 
@@ -130,8 +128,8 @@ impl Calls {
     #[cold]
     fn plan_unsent(&mut self, lane: Lane, now: Timestamp) {
         let link = &self.links[lane];
-        let spaced = [SPACING, DOWN_SPACING].map(|own| link.pace.last_request.saturating_plus(own));
-        for time in spaced.into_iter().chain([link.resumes_at(now)]) {
+        let spaced = link.pace.last_request.saturating_plus(SPACING);
+        for time in [spaced, link.resumes_at(now)] {
             if time > now {
                 self.links.look_at(lane, time);
             }
@@ -141,8 +139,9 @@ impl Calls {
     /// Adds requests to the link's last frame, if the transport has not read that yet.
     #[inline]
     fn join_open_frame(&mut self, lane: Lane, now: Timestamp) {
+        let is_down = self.is_down(lane, now);
         let link = &mut self.links[lane];
-        let Some(mut joinable) = link.joinable.take() else {
+        let Some(mut joinable) = link.joinable.take().filter(|_| !is_down) else {
             return;
         };
         // A frame that was taken for lost has given up its requests.

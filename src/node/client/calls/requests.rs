@@ -269,7 +269,11 @@ impl Calls {
         let open = &self.requests[request as usize];
         if self.all[open.call].is_overdue {
             // No caller waits for these, so they all go together.
-            let step = 1 << self.doubled(open, LONGEST_PAUSE, bounces, now).0.ilog2();
+            let step = 1
+                << self
+                    .doubled(open, LONGEST_PAUSE * 4, bounces, now)
+                    .0
+                    .ilog2();
             let end = (now.as_nanos() / step + 1).saturating_mul(step);
             return self.pause_until(request, Timestamp::from_nanos(end));
         }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | a frame is overdue, and the node has got a later one | it is lost; its requests go again |
 //! | frames are overdue, and the node is silent | those of the oldest one go again |
-//! | the node has been silent for seconds | it gets one request at a time (`frames.rs`) |
+//! | the node has been silent for seconds | each frame has one request (`frames.rs`) |
 //! | requests wait on the node | a keep-alive goes now and then |
 //! | a reply is overdue, or waits are on a node that is silent or in doubt | a *probe* goes |
 //!
