@@ -18,8 +18,6 @@ use super::requests::{Open, Stage};
 use crate::node::wire::link::{Allowance, LONGEST_PAUSE, Lane};
 use crate::types::{Nanos, Timestamp};
 
-/// The credits of a link before its first answer.
-const FIRST_CREDITS: usize = 256;
 /// A refusal takes so long, so that a caller that retries can't spin.
 const REFUSAL_TIME: Nanos = Nanos(50_000_000);
 /// A node may keep up only because waits for its hot keys are refused. So each refusal lets it
@@ -29,33 +27,6 @@ const SPARED_TIME: Nanos = Nanos(30_000_000);
 const PATIENCE: Nanos = Nanos(200_000_000);
 /// A link is overloaded for so long after the last sign of it.
 const MEMORY: Nanos = Nanos(5_000_000_000);
-
-/// See the head of this file.
-pub(super) struct Admission {
-    /// That of the last answer.
-    pub(super) allowance: Allowance,
-    pub(super) used_credits: usize,
-    /// When the last credit was taken.
-    pub(super) admitted: Timestamp,
-    /// The end of the node's last silence.
-    answers_since: Timestamp,
-    overloaded_until: Timestamp,
-}
-
-impl Default for Admission {
-    fn default() -> Self {
-        Self {
-            allowance: Allowance {
-                credits: FIRST_CREDITS,
-                ..Allowance::default()
-            },
-            used_credits: 0,
-            admitted: Timestamp::ZERO,
-            answers_since: Timestamp::ZERO,
-            overloaded_until: Timestamp::ZERO,
-        }
-    }
-}
 
 impl Link {
     /// The pause for which the node has asked, unless it has been silent for long.

@@ -7,13 +7,12 @@ use std::sync::Weak;
 use slab::Slab;
 use smallvec::SmallVec;
 
-use super::admission::Admission;
 use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
 use crate::node::client::NEVER;
 use crate::node::pacing::RoundTrip;
 use crate::node::wire::RequestName;
-use crate::node::wire::link::{Expected, Lane, OpenFrame};
+use crate::node::wire::link::{Allowance, Expected, Lane, OpenFrame};
 use crate::types::{Nanos, Timestamp};
 
 /// The lane of requests whose node is not known, and that of the coordinator's own node.
@@ -24,6 +23,8 @@ pub(super) const OWN: Lane = Lane(1);
 pub(super) const SHORTEST_TIMEOUT: Nanos = Nanos(250_000_000);
 const LONGEST_TIMEOUT: Nanos = Nanos(3_000_000_000);
 
+/// The credits of a link before its first answer.
+const FIRST_CREDITS: usize = 256;
 /// With more links, the idle ones are forgotten. Each restart gives a node a new origin.
 const MANY: usize = 1 << 10;
 
@@ -83,6 +84,33 @@ pub(super) struct Link {
     pub(super) inbox: Inbox,
     pub(super) pace: Pace,
     pub(super) search: Search,
+}
+
+/// The credits of a link (`admission.rs`).
+pub(super) struct Admission {
+    /// That of the last answer.
+    pub(super) allowance: Allowance,
+    pub(super) used_credits: usize,
+    /// When the last credit was taken.
+    pub(super) admitted: Timestamp,
+    /// The end of the node's last silence.
+    pub(super) answers_since: Timestamp,
+    pub(super) overloaded_until: Timestamp,
+}
+
+impl Default for Admission {
+    fn default() -> Self {
+        Self {
+            allowance: Allowance {
+                credits: FIRST_CREDITS,
+                ..Allowance::default()
+            },
+            used_credits: 0,
+            admitted: Timestamp::ZERO,
+            answers_since: Timestamp::ZERO,
+            overloaded_until: Timestamp::ZERO,
+        }
+    }
 }
 
 /// The parcels that have come.
