@@ -62,7 +62,7 @@ use std::task::Waker;
 
 use crossbeam_utils::CachePadded;
 
-pub(crate) use self::departures::MOST_DEPARTURES;
+pub(crate) use self::departures::{Departures, MOST_DEPARTURES};
 pub(crate) use self::holders::{
     GuardedHolds, Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed,
 };

@@ -13,7 +13,7 @@ fn append_around_a_base(store: &impl Store) {
     store.open_session(ME, LONG).unwrap();
     for number in 1..=20 {
         let keep_from = if number < 11 { 1 } else { 11 };
-        let appended = store.append_record(ME, number, &[7; 20_000], keep_from);
+        let appended = store.append_record(ME, number, &vec![7; 20_000], keep_from);
         appended.unwrap();
     }
     let records = store.records(ME, 0).unwrap();

@@ -447,12 +447,11 @@ impl<'h> Locking<'h> {
             }
             other => other,
         });
-        let outcomes = match prompt.await {
-            Some(outcomes) => outcomes,
-            None => {
-                let wait = holder.wait(&mut call, item, self.placeholders.as_deref(), end);
-                (Box::pin(wait).await).inspect_err(|error| holder.leave_turn(item, error))?
-            }
+        let outcomes = if let Some(outcomes) = prompt.await {
+            outcomes
+        } else {
+            let wait = holder.wait(&mut call, item, self.placeholders.as_deref(), end);
+            (Box::pin(wait).await).inspect_err(|error| holder.leave_turn(item, error))?
         };
         match &outcomes[0].result {
             Ok(Found::Borders(borders)) => {

@@ -193,7 +193,9 @@ impl Book {
         changed: &mut Changed,
     ) -> bool {
         if key.space_of_lock().is_some() {
-            ids.iter().for_each(|&id| cut.file(id));
+            for &id in ids {
+                cut.file(id);
+            }
         }
         let is_in_space = key.space_of_lock().is_some()
             && (engine.spaces().of(key).is_some()

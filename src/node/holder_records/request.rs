@@ -270,7 +270,7 @@ impl Address<'_> {
             && piece.item.kind == HolderKind::Lease
             && asked(piece).is_none_or(|asked| {
                 self.ask_at_rest(&piece.shard, &asked, |token, until| {
-                    granted(piece, token, until)
+                    granted(piece, token, until);
                 })
             })
         {

@@ -76,7 +76,7 @@ fn a_delta_of_an_earlier_epoch_changes_no_image() {
 /// A snapshot of slot 0, with one record that lists a lease.
 fn snapshot_with(node: &Node, role: &Role, details: &Details) -> Vec<u8> {
     let lease = Saved {
-        key: node.key(&"a"),
+        key: node.key("a"),
         owner: OwnerId(1),
         token: Token(5),
         mode: Mode::Exclusive,

@@ -152,10 +152,10 @@ impl Client {
 ///
 /// The drop of a guard tells nobody, since that would slow down the guards of all managers.
 async fn serve_last_guards(locks: LockManager, call_timeout: Duration) -> Result<(), NetworkError> {
-    let mut looks = 0_u32;
+    let mut checks = 0_u32;
     while locks.has_owned_guards() {
-        sleep(backoff(FIRST_PAUSE, looks, LONGEST_PAUSE)).await;
-        looks = looks.saturating_add(1);
+        sleep(backoff(FIRST_PAUSE, checks, LONGEST_PAUSE)).await;
+        checks = checks.saturating_add(1);
     }
     dialer::deliver_clean_ups(locks.engine(), call_timeout).await
 }

@@ -117,7 +117,7 @@ impl Dialer {
         let (dialer, threads) = (Arc::clone(self), Arc::clone(threads));
         node.forward_with(call_timeout, move |call| {
             let _running = &threads;
-            dialer.send(call);
+            dialer.send(&call);
         });
         self.batch_calls(node);
     }
@@ -130,7 +130,7 @@ impl Dialer {
     }
 
     /// Sends a call to the node that claims its key, or else to the next one in turn.
-    pub(super) fn send(&self, call: Forwarded) {
+    pub(super) fn send(&self, call: &Forwarded) {
         let table = self.table.load();
         let target = table
             .claimant(call.position())
@@ -141,7 +141,7 @@ impl Dialer {
         }
     }
 
-    fn deliver(&self, target: &Target, call: Forwarded) {
+    fn deliver(&self, target: &Target, call: &Forwarded) {
         if let Some(outlet) = &target.outlet {
             self.batching.note_frame();
             if let Err(reason) = outlet.send(call.bytes()) {

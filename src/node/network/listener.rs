@@ -249,7 +249,7 @@ impl Listener {
     }
 
     /// See [`Dialer::send`].
-    pub(in crate::node) fn send(&self, call: Forwarded) {
+    pub(in crate::node) fn send(&self, call: &Forwarded) {
         self.shared.dialer.send(call);
     }
 }

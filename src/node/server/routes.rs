@@ -2,6 +2,7 @@
 
 use super::Server;
 use crate::engine::Engine;
+use crate::engine::seam::coordination::Place;
 use crate::node::wire::link::FrameHead;
 use crate::node::wire::{Borders, MOST_BYTES, MOST_ITEMS, Routes};
 use crate::routing::Span;
@@ -12,7 +13,7 @@ impl Server {
     #[inline]
     pub(super) fn routes_for(&self, engine: &Engine, head: &FrameHead<'_>) -> Option<Box<Routes>> {
         let is_expected = head.expected.is_some_and(|own| own.node == engine.origin);
-        let Some(position) = head.place.as_ref().map(|place| place.start()) else {
+        let Some(position) = head.place.as_ref().map(Place::start) else {
             return (!is_expected).then(|| Box::new(self.all_routes(engine, &[0; 4])));
         };
         let is_here = self.holders.shard_at(position).is_some();

@@ -108,11 +108,14 @@ impl<'r> Serving<'r> {
                 }
                 Op::Lease(op) if op.is_for_group() => self.call_group(own, *op),
                 Op::Lease(LeaseOp::KeepLease(heartbeat, number)) => {
-                    own.iter()
-                        .for_each(|piece| self.keep_lease(piece, *heartbeat, *number));
+                    for piece in own {
+                        self.keep_lease(piece, *heartbeat, *number);
+                    }
                 }
                 &Op::Lease(LeaseOp::Watch(cause)) => {
-                    own.iter().for_each(|piece| self.watch_lease(piece, cause));
+                    for piece in own {
+                        self.watch_lease(piece, cause);
+                    }
                 }
                 Op::Lease(op) if op.waits() => return false,
                 Op::Lease(op) => own.iter().for_each(|piece| self.call_lease(piece, *op)),

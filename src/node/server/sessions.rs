@@ -21,7 +21,7 @@ use crate::error::AcquireError;
 use crate::node::holder_records::{Failure, Piece};
 use crate::node::wire::leases::{Heartbeat, InSession, LeaseOp, Part, Standing};
 use crate::node::wire::{Found, Verdict};
-use crate::queue::SessionCore;
+use crate::queue::{Departures, SessionCore};
 use crate::sync::Arc;
 use crate::table::Name;
 use crate::types::{HolderId, Key, Nanos, OwnerId, Tick};
@@ -97,7 +97,7 @@ impl Serving<'_> {
         horizon: Tick,
     ) -> Option<Standing> {
         let lasts = self.time_until(core.until().min(horizon));
-        let departures = core.departures(|all| all.count());
+        let departures = core.departures(Departures::count);
         let cap = self.engine.queues().cap_in(name, core)?;
         Some(Standing {
             shard: piece.shard.span.clone(),

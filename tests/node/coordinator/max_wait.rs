@@ -32,7 +32,8 @@ fn pass(node: &Node, clock: &ManualClock, time: Duration) {
 
 #[test]
 fn a_timeout_of_the_caller_counts_in_place_of_max_wait() {
-    let waits: [fn(&Node) -> Result<(), AcquireError>; 6] = [
+    type Wait = fn(&Node) -> Result<(), AcquireError>;
+    let waits: [Wait; 6] = [
         |node| node.acquire("k", 2, TTL).wait_timeout(TIMEOUT).map(drop),
         |node| node.acquire("k", 2, TTL).wait_for(Duration::MAX).map(drop),
         |node| (node.acquire_all(["j", "k"], 2, TTL).wait_timeout(TIMEOUT)).map(drop),

@@ -188,7 +188,7 @@ fn a_watch_by_token_outlasts_a_renewal_just_before_the_deadline() {
     let world = World::new(true);
     let lease = world.run(world.nodes[0].acquire("k", 1, SECOND)).unwrap();
     let lost = world.client().lost("k", lease.token());
-    world.pass(SECOND - 5 * STEP);
+    world.pass(SECOND.saturating_sub(5 * STEP));
     world.run(lease.renew_async(LONG)).unwrap();
     // No message travels meanwhile.
     (0..10).for_each(|_| world.tick());

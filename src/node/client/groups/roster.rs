@@ -214,7 +214,9 @@ impl Roster {
         let lapsed = cohorts.filter(|cohort| cohort.deadline.get().min(limit) <= now);
         let holders: Vec<_> =
             (lapsed.flat_map(|cohort| cohort.members.values()).cloned()).collect();
-        holders.iter().for_each(|holder| self.loosen(holder));
+        for holder in &holders {
+            self.loosen(holder);
+        }
         self.read_loose();
         holders
     }
@@ -323,7 +325,9 @@ impl Roster {
             holders.extend(cohort.members.values().cloned());
         }
         // First: each keeps the deadline that it has read last.
-        holders.iter().for_each(|holder| self.loosen(holder));
+        for holder in &holders {
+            self.loosen(holder);
+        }
         deadline.extend(until);
         holders
     }

@@ -242,7 +242,7 @@ impl Shared {
         } else {
             #[cfg(feature = "network")]
             if let Some(direct) = &self.direct {
-                direct.listener.send(call);
+                direct.listener.send(&call);
             }
         }
     }

@@ -340,20 +340,20 @@ impl Grants {
         Some(count)
     }
 
-    /// Drops the grants of a holder, if its end `frees` all of them. False if it has dropped none.
+    /// Drops the grants of a holder, if its end has released all of them. False if it has dropped none.
     /// The keys that have had rows are added to `freed`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn end(
         &mut self,
         id: HolderId,
-        frees: impl Fn(LockName) -> bool,
+        is_released: impl Fn(LockName) -> bool,
         freed: &mut Vec<Key>,
     ) -> bool {
         let lookup = Lookup::Holder(id);
         let mut count = 0;
         let staying = self.position(lookup, |own| {
             count += 1;
-            !frees(own.lock())
+            !is_released(own.lock())
         });
         if staying.is_some() {
             return false;

@@ -89,11 +89,6 @@ impl Log {
         self.commit(at);
     }
 
-    /// The bytes of the entries that commit during the call.
-    pub(super) fn bytes_of(&self, call: impl FnOnce()) -> usize {
-        self.sizes_of(call).iter().sum()
-    }
-
     /// The bytes of each of them.
     pub(super) fn sizes_of(&self, call: impl FnOnce()) -> Vec<usize> {
         let before = self.entries.borrow().len();
