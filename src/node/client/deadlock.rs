@@ -58,6 +58,7 @@ use crate::engine::ticks::nanos;
 use crate::error::Cycle;
 use crate::node::wire::waits::{Break, Graph, Question, Queued, Search, Stamp, Wait, WaitAddress};
 use crate::node::wire::{Found, Item, MOST_ITEMS, Op};
+use crate::routing::SpanMap;
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Key, Timestamp, Token};
 
@@ -66,6 +67,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// In the first steps of a search, a node sends all its waits if it has no more than these.
 const FEW_WAITS: usize = 64;
 const FIRST_STEPS: usize = 3;
+/// A long wait first names so many of its locks, to find their shards.
+const FIRST_WATCHED: usize = 4;
 /// A node is busy for so long. A search reads so many of them at most.
 const BUSY_TIME: Duration = Duration::from_secs(5);
 const MOST_BUSY: usize = 8;
@@ -148,6 +151,29 @@ pub(super) struct Detection<'w> {
     watched_locks: Option<Vec<Item>>,
 }
 
+/// Takes about so many items, from all parts of the list.
+fn take_spread(items: &mut Vec<Item>, count: usize) -> Vec<Item> {
+    let stride = items.len().div_ceil(count);
+    let mut indexes = 0_usize..;
+    let is_taken = |_: &mut Item| indexes.next().is_some_and(|at| at.is_multiple_of(stride));
+    items.extract_if(.., is_taken).collect()
+}
+
+/// The shards whose feeds these outcomes name.
+fn shards_of(outcomes: &[Outcome]) -> SpanMap<()> {
+    let mut shards = SpanMap::default();
+    for outcome in outcomes {
+        if let Ok(Found::Graph(graph)) = &outcome.result {
+            for (_, shard) in &graph.feeds {
+                for piece in shards.missing(shard) {
+                    shards.insert(piece, ());
+                }
+            }
+        }
+    }
+    shards
+}
+
 impl<'w> Detection<'w> {
     pub(super) fn new(
         holder: &'w Holder,
@@ -215,21 +241,38 @@ impl<'w> Detection<'w> {
         let holder = self.holder;
         let coordinator = &holder.coordinator;
         holder.begin_long_wait();
-        let locks = holder.items();
-        let all = locks.iter().chain(self.placeholders);
-        let places = all.map(|lock| lock.target.place.clone());
-        let places = places.chain([self.awaited.target.place.first()]);
-        let items: Vec<_> = (places.map(|own| self.item_at(self.awaited.id, own))).collect();
-        let op = coordinator.search(Question::Watch);
-        let outcomes = coordinator.call(op, None, &items, self.call_timeout).await;
-        holder.end_placing(&items, &outcomes);
-        holder.review_watch();
-        self.note_failures(&outcomes);
+        let mut unwatched = holder.items();
+        let mut firsts = vec![];
         let mut nodes = foldhash::HashSet::default();
-        let located = locks.into_iter().zip(&outcomes);
-        let firsts = located.filter(|(_, own)| own.node.is_none_or(|node| nodes.insert(node)));
-        let is_watched = outcomes.iter().all(|outcome| outcome.result.is_ok());
-        self.watched_locks = is_watched.then(|| firsts.map(|(lock, _)| lock).collect());
+        let mut others: Vec<_> = (self.placeholders.into_iter())
+            .map(|own| own.target.place.clone())
+            .chain([self.awaited.target.place.first()])
+            .collect();
+        let mut is_watched = true;
+        let mut count = FIRST_WATCHED;
+        // Each answer names its shard, whose other locks need no item.
+        while is_watched && !(unwatched.is_empty() && others.is_empty()) {
+            let locks = take_spread(&mut unwatched, count);
+            let places = locks.iter().map(|lock| lock.target.place.clone());
+            let places = places.chain(take(&mut others));
+            let items: Vec<_> = (places.map(|own| self.item_at(self.awaited.id, own))).collect();
+            let op = coordinator.search(Question::Watch);
+            let outcomes = coordinator.call(op, None, &items, self.call_timeout).await;
+            holder.end_placing(&items, &outcomes);
+            holder.review_watch();
+            self.note_failures(&outcomes);
+            is_watched = outcomes.iter().all(|outcome| outcome.result.is_ok());
+            let shards = shards_of(&outcomes);
+            unwatched.retain(|lock| {
+                let place = &lock.target.place;
+                matches!(place, Place::Range(_)) || shards.find(place.start()).is_none()
+            });
+            let located = locks.into_iter().zip(&outcomes);
+            let new = located.filter(|(_, own)| own.node.is_none_or(|node| nodes.insert(node)));
+            firsts.extend(new.map(|(lock, _)| lock));
+            count = count.saturating_mul(4);
+        }
+        self.watched_locks = is_watched.then_some(firsts);
     }
 
     fn note_failures(&mut self, outcomes: &[Outcome]) {

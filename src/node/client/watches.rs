@@ -615,9 +615,11 @@ impl Holder {
         let mut feeds = vec![];
         for (item, outcome) in items.iter().zip(outcomes) {
             match outcome.result.as_ref().map_err(|error| &**error) {
-                Ok(&Found::Feed(feed)) => feeds.push((feed, &item.target.place)),
+                Ok(&Found::Feed(feed)) => feeds.push((feed, item.target.place.clone())),
                 Ok(Found::Graph(graph)) => {
-                    feeds.extend(graph.feeds.iter().map(|(feed, place)| (*feed, place)));
+                    for (feed, shard) in &graph.feeds {
+                        feeds.push((*feed, Place::of(shard.clone()).first()));
+                    }
                     if let Some(node) = outcome.node.filter(|_| !graph.wounds) {
                         let peaceful = &mut coordinator.watches.lock().peaceful;
                         if peaceful.len() >= MOST_PEACEFUL {
@@ -644,18 +646,18 @@ impl Holder {
         }
     }
 
-    fn join_feeds(&self, number: u64, feeds: &[(u64, &Place)]) {
+    fn join_feeds(&self, number: u64, feeds: &[(u64, Place)]) {
         let coordinator = &self.coordinator;
         let now = coordinator.now();
         let mut watches = coordinator.watches.lock();
         let mut state = self.state.lock();
         let mut requests = vec![];
         if let Some(watching) = state.watch.as_mut().filter(|own| own.number == number) {
-            for &feed in feeds {
+            for feed in feeds {
                 if !watching.feeds.contains(&feed.0) {
                     watching.feeds.push(feed.0);
                 }
-                requests.extend(watches.feeds.join(feed, number, now));
+                requests.extend(watches.feeds.join((feed.0, &feed.1), number, now));
             }
         }
         drop((state, watches));

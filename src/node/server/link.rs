@@ -40,7 +40,9 @@ const MEMORY: Nanos = Nanos(30_000_000_000);
 const CHECK_PAUSE: Nanos = Nanos(500_000_000);
 /// A frame is acknowledged after this, well before its sender takes it for lost.
 const FRAME_DELAY: Nanos = Nanos(100_000_000);
-/// And a wait after this. A shorter one costs no message of its own.
+/// On a long path, its sender allows up to this.
+const LONGEST_FRAME_DELAY: Nanos = Nanos(1_000_000_000);
+/// A wait is acknowledged after this. A shorter one costs no message of its own.
 const WAIT_DELAY: Nanos = Nanos(20_000_000);
 
 const NEVER: Timestamp = Timestamp::from_nanos(u64::MAX);
@@ -198,7 +200,9 @@ impl Link {
         self.outbox.writer(now).event(&taken);
         self.untold_frames += 1;
         let is_full = self.untold_frames >= self.allowance.window() / 2;
-        self.answer_within(if is_full { Nanos::ZERO } else { FRAME_DELAY }, now);
+        // An early answer may use up the way of the reply, which then takes a further round trip.
+        let delay = head.patience.clamp(FRAME_DELAY, LONGEST_FRAME_DELAY);
+        self.answer_within(if is_full { Nanos::ZERO } else { delay }, now);
     }
 
     /// Ends what `begin_frame` has begun. An empty frame asks for a sign of life, or for routes.

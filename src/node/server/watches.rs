@@ -10,7 +10,6 @@ use std::task::{Context, Poll};
 use scopeguard::guard;
 
 use super::serve::{Serving, done};
-use crate::engine::seam::coordination::Place;
 use crate::node::holder_records::{Failure, Piece};
 use crate::node::wire::waits::{Graph, Queued};
 use crate::node::wire::{Done, Found, Verdict};
@@ -95,10 +94,8 @@ impl Serving<'_> {
             });
             for piece in of_item {
                 let feed = self.feed_of(piece).number;
-                if named.insert((item.id, feed))
-                    && let Some(span) = item.target.place.to_span().within(&piece.shard.span)
-                {
-                    graph.feeds.push((feed, Place::of(span).first()));
+                if named.insert((item.id, feed)) {
+                    graph.feeds.push((feed, piece.shard.span.clone()));
                 }
             }
             self.add(first, done(Ok(Found::Graph(graph))), false);

@@ -6,9 +6,10 @@
 //! A frame is a compact frame (`bytes.rs`) whose magic is `tenureCO`. Its byte of flags says which
 //! of the fields in brackets follow. `format.rs` has the requests and replies.
 //!
-//! - frame: fingerprint `u128`, origin in eight bytes, time in four, lane, number, flags,
-//!   \[expected node in eight bytes, incarnation, parcels received\], \[label\], \[place\], list of
-//!   the names of cancelled requests, their number as a `u16`, requests
+//! - frame: fingerprint `u128`, origin in eight bytes, time in four, lane, number, patience in
+//!   milliseconds, flags, \[expected node in eight bytes, incarnation, parcels received\],
+//!   \[label\], \[place\], list of the names of cancelled requests, the number of requests as a
+//!   `u16`, requests
 //!
 //! An answer is the magic `tnR`, the version as a byte, four bytes of the cluster's fingerprint,
 //! its content, and XXH3 of all that.
@@ -36,6 +37,7 @@ use crate::types::{Nanos, Timestamp};
 
 const FRAME: bytes::Frame = bytes::Frame::of_protocol(*b"tenureCO");
 const ANSWER_MAGIC: [u8; 3] = *b"tnR";
+const MILLISECOND: u64 = 1_000_000;
 
 /// So many frames of a link may be on their way. Later requests wait, and share the next frame.
 const WINDOW: usize = 8;
@@ -83,6 +85,8 @@ pub(crate) struct FrameHead<'f> {
     pub(crate) origin: u64,
     /// The [`stamp`](Self::stamp) of its sending.
     pub(crate) sent: u32,
+    /// The node may keep its acknowledgement for so long, to send it with a reply.
+    pub(crate) patience: Nanos,
     pub(crate) lane: Lane,
     /// The frames of a coordinator count up across its links.
     pub(crate) number: u64,
@@ -100,7 +104,7 @@ pub(crate) struct FrameHead<'f> {
 impl FrameHead<'_> {
     /// A time in milliseconds. It wraps.
     pub(crate) fn stamp(time: Timestamp) -> u32 {
-        (time.as_nanos() / 1_000_000) as u32
+        (time.as_nanos() / MILLISECOND) as u32
     }
 }
 
@@ -229,7 +233,11 @@ impl FrameWriter {
         out.put(fingerprint.to_le_bytes());
         out.put(head.origin.to_le_bytes());
         out.put(head.sent.to_le_bytes());
-        out.numbers([head.lane.0.into(), head.number]);
+        out.numbers([
+            head.lane.0.into(),
+            head.number,
+            head.patience.0 / MILLISECOND,
+        ]);
         out.put([pack([
             head.expected.is_some(),
             head.wants_copies,
@@ -339,10 +347,12 @@ impl<'b> Reader<'b> {
         let sent = self.small()?;
         let lane = self.lane()?;
         let number = self.number()?;
+        let patience = Nanos(self.number()?.saturating_mul(MILLISECOND));
         let [expects, wants_copies, asks_leader, has_label, has_place] = unpack(self.take()?)?;
         let mut head = FrameHead {
             origin,
             sent,
+            patience,
             lane,
             number,
             expected: None,

@@ -20,7 +20,7 @@ use crate::engine::seam::coordination::Place;
 use crate::error::Cycle;
 use crate::node::bytes::{Reader, Writer};
 use crate::queue::Standing;
-use crate::routing::Routing;
+use crate::routing::{Routing, Span};
 use crate::types::{HolderId, Key, OwnerId, Token, Victim};
 
 /// A time of the cluster, in nanoseconds.
@@ -99,8 +99,8 @@ pub(crate) struct Break {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Graph {
     pub(crate) read: Stamp,
-    /// The feeds that watch the holder, each with a place in its shard. A reply names each once.
-    pub(crate) feeds: Vec<(u64, Place)>,
+    /// The feeds that watch the holder, each with the span of its shard. A reply names each once.
+    pub(crate) feeds: Vec<(u64, Span)>,
     /// A waiter here may wait for the holder that has announced its wait.
     pub(crate) is_awaited: bool,
     /// The node may wound that holder.
@@ -233,9 +233,9 @@ impl Writer {
     #[cold]
     pub(super) fn graph(&mut self, graph: &Graph) {
         self.stamp(graph.read);
-        self.list(&graph.feeds, |out, (feed, place)| {
+        self.list(&graph.feeds, |out, (feed, shard)| {
             out.number(*feed);
-            out.any_span(&place.to_span());
+            out.any_span(shard);
         });
         self.put([graph.is_awaited, graph.wounds].map(u8::from));
         self.list(&graph.waits, Self::wait);
@@ -353,10 +353,7 @@ impl Reader<'_> {
         Some(Graph {
             read: self.stamp()?,
             feeds: self.at_most(self.len(), |reader| {
-                Some((
-                    reader.number()?,
-                    Place::of(reader.any_span(routing)?).first(),
-                ))
+                Some((reader.number()?, reader.any_span(routing)?))
             })?,
             is_awaited: self.is_set()?,
             wounds: self.is_set()?,

@@ -7,7 +7,7 @@
 //! | the link is | because | new work without a credit |
 //! |---|---|---|
 //! | calm | | waits, so that a burst is served |
-//! | overloaded | callers give up, or one has waited for half the call timeout | fails |
+//! | overloaded | callers give up, or one would wait for half the call timeout | fails |
 //! | silent | the node does not answer | waits: a successor may take it |
 //!
 //! Only a request that was never sent is refused, so it needs no rollback.
@@ -25,6 +25,7 @@ const REFUSAL_TIME: Nanos = Nanos(50_000_000);
 const SPARED_TIME: Nanos = Nanos(30_000_000);
 /// A caller that gives up sooner shows no overload.
 const PATIENCE: Nanos = Nanos(200_000_000);
+const LONGEST_RELEASE_DELAY: Nanos = Nanos(2_000_000_000);
 /// A link is overloaded for so long after the last sign of it.
 const MEMORY: Nanos = Nanos(5_000_000_000);
 
@@ -42,6 +43,13 @@ impl Link {
     #[inline]
     pub(super) fn resumes_at(&self, now: Timestamp) -> Timestamp {
         self.admission.admitted.saturating_plus(self.pause(now))
+    }
+
+    /// Releases that no caller awaits may wait until then for the next new work.
+    #[inline]
+    pub(super) fn releases_by(&self, now: Timestamp) -> Timestamp {
+        let delay = (self.pause(now) * 2).min(LONGEST_RELEASE_DELAY);
+        self.admission.admitted.saturating_plus(delay)
     }
 
     #[inline]
@@ -107,7 +115,8 @@ impl Calls {
         }
         let first = link.new_work.iter().find_map(|&name| self.find(name));
         let since = first.map_or(now, |open| open.sent.max(link.admission.answers_since));
-        let wait = link.resumes_at(now).max(now).nanos_since(since);
+        let line = link.pause(now) * link.new_work.len() as u64;
+        let wait = (link.resumes_at(now).max(now).nanos_since(since)).max(line);
         let is_overloaded = wait > self.call_timeout / 2 || now < link.admission.overloaded_until;
         if is_overloaded {
             self.links[lane].admission.overloaded_until = now.saturating_plus(MEMORY);

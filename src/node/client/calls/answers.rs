@@ -56,7 +56,11 @@ impl Calls {
         if let Some((asker, routes)) = &head.routes {
             self.follow_routes(*asker, lane, routes, has_new_leader, moment);
         }
-        self.plan_next_frame(lane, head, has_news, moment.now);
+        // The search for a deadlock brings a frame anyway.
+        let begins_search = answer.events.iter().any(|(_, event)| {
+            matches!(event, Event::Reply(Reply { queued: Some(own), .. }) if own.needs_search)
+        });
+        self.plan_next_frame(lane, head, has_news && !begins_search, moment.now);
     }
 
     /// The open request of a reply, if that waits.
@@ -162,7 +166,7 @@ impl Calls {
     }
 
     /// Makes sure that the node can go on answering.
-    fn plan_next_frame(&mut self, lane: Lane, head: &AnswerHead, has_news: bool, now: Timestamp) {
+    fn plan_next_frame(&mut self, lane: Lane, head: &AnswerHead, is_urgent: bool, now: Timestamp) {
         let link = &mut self.links[lane];
         let passed = (link.frames.front()).filter(|frame| frame.number < head.newest_frame);
         let overdue = passed.map(|frame| frame.sent.saturating_plus(frame.timeout));
@@ -171,13 +175,16 @@ impl Calls {
         // Only clean-ups outlive the call timeout. Their probes fetch their replies.
         let is_abandoned = age > self.call_timeout && !link.has_waits();
         let pause = match head.push {
-            _ if is_abandoned && !has_news => None,
+            _ if is_abandoned && !is_urgent => None,
             Push::NeedsFrame if is_frame_on_its_way => None,
-            Push::NeedsFrame if has_news => {
+            Push::NeedsFrame if is_urgent => {
                 link.pace.needs_frame = true;
                 None
             }
-            Push::NeedsFrame => Some(REORDERING),
+            Push::NeedsFrame => {
+                link.pace.outlet_at = Some(now.saturating_plus(REORDERING));
+                None
+            }
             Push::Never => Some((age / 2).clamp(FIRST_PAUSE, LONGEST_POLL)),
             Push::Ready => None,
         };
@@ -188,8 +195,11 @@ impl Calls {
         if let Some(pause) = pause.into_iter().chain(gap).min() {
             self.links.send_by(lane, now.saturating_plus(pause));
         }
-        if let Some(overdue) = overdue {
-            self.links.look_at(lane, overdue);
+        for time in [overdue, self.links[lane].pace.outlet_at]
+            .into_iter()
+            .flatten()
+        {
+            self.links.look_at(lane, time);
         }
     }
 

@@ -73,9 +73,11 @@ impl Calls {
             return;
         }
         self.join_open_frame(lane, moment.now);
-        while let room @ 1.. = self.room(lane, moment.now) {
+        while !self.saves_frame(lane, moment.now)
+            && let room @ 1.. = self.room(lane, moment.now)
+        {
             let is_alone = match lane {
-                UNKNOWN => room > 1 && !self.begins_with_overdue(lane),
+                UNKNOWN => room > 1 && !self.begins_with_retry(lane),
                 _ => self.is_down(lane, moment.now),
             };
             let most = if is_alone { 1 } else { MOST_ITEMS };
@@ -94,6 +96,18 @@ impl Calls {
         }
     }
 
+    /// Whether the link has only releases of dropped guards, which can ride on the next new work.
+    /// That halves the frames of a node that has asked for pauses.
+    #[inline]
+    fn saves_frame(&self, lane: Lane, now: Timestamp) -> bool {
+        let link = &self.links[lane];
+        let is_unawaited =
+            |&name| (self.find(name)).is_none_or(|open| !self.all[open.call].op.is_awaited());
+        now < link.releases_by(now)
+            && (link.new_work.is_empty() || !link.has_credit(now))
+            && link.urgent.iter().all(is_unawaited)
+    }
+
     /// A node that is down gets small frames. They may all be in its queue when it is back.
     #[inline]
     pub(super) fn is_down(&self, lane: Lane, now: Timestamp) -> bool {
@@ -102,10 +116,14 @@ impl Calls {
         lane != OWN && silence > DOWN && silence > link.pace.timeout()
     }
 
-    /// Whether the next request is a clean-up that no caller awaits any more.
-    fn begins_with_overdue(&self, lane: Lane) -> bool {
-        let first = self.links[lane].urgent.front();
-        (first.and_then(|&name| self.find(name))).is_some_and(|open| self.all[open.call].is_overdue)
+    /// Whether the next request was turned away before, or is a clean-up that no caller awaits.
+    fn begins_with_retry(&self, lane: Lane) -> bool {
+        let link = &self.links[lane];
+        let first = link.urgent.front().or(link.new_work.front());
+        (first.and_then(|&name| self.find(name))).is_some_and(|open| {
+            let was_turned_away = open.setback.is_some_and(|own| own != Setback::Lost);
+            was_turned_away || self.all[open.call].is_overdue
+        })
     }
 
     /// The number of frames that may go now.
@@ -129,7 +147,7 @@ impl Calls {
     fn plan_unsent(&mut self, lane: Lane, now: Timestamp) {
         let link = &self.links[lane];
         let spaced = link.pace.last_request.saturating_plus(SPACING);
-        for time in [spaced, link.resumes_at(now)] {
+        for time in [spaced, link.resumes_at(now), link.releases_by(now)] {
             if time > now {
                 self.links.look_at(lane, time);
             }
@@ -370,6 +388,7 @@ impl Calls {
         let link = &mut self.links[lane];
         link.pace.needs_frame = false;
         link.pace.frame_at = None;
+        link.pace.outlet_at = None;
         link.search.turn = link.search.turn.wrapping_add(1);
         let turn = link.search.turn;
         let member = link.members.iter().find(|members| !members.is_empty());
@@ -437,6 +456,7 @@ impl Calls {
         let head = FrameHead {
             origin: self.identity.origin,
             sent: FrameHead::stamp(now),
+            patience: link.pace.measured_timeout / 2,
             lane,
             number: self.last_frame,
             expected: link.expected(),
@@ -461,6 +481,7 @@ impl Calls {
         let is_probe = frame.requests.is_empty() && destination.is_in_doubt;
         if !is_probe {
             link.pace.needs_frame = false;
+            link.pace.outlet_at = None;
             link.pace.last_frame = frame.number;
             link.pace.last_sent = frame.sent;
             link.pace.asked.get_or_insert(frame.sent);

@@ -145,6 +145,8 @@ pub(super) struct Pace {
     pub(super) asked: Option<Timestamp>,
     /// The node needs a frame at once, for its next answer.
     pub(super) needs_frame: bool,
+    /// Or then, unless another one goes before.
+    pub(super) outlet_at: Option<Timestamp>,
     /// A frame has to go then, also without requests.
     pub(super) frame_at: Option<Timestamp>,
     /// The first frame that was sent again since the last answer, with its time.

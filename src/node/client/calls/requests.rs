@@ -8,7 +8,6 @@ use super::{Calls, Moment};
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
 use crate::node::client::deadlines::Ticket;
-use crate::node::pacing::jitter;
 use crate::node::wire::link::Lane;
 use crate::node::wire::{Item, Op, RequestName};
 use crate::types::{Nanos, Timestamp};
@@ -267,32 +266,24 @@ impl Calls {
     fn pause(&mut self, request: u32, bounces: u32, now: Timestamp) {
         self.detach(request);
         let open = &self.requests[request as usize];
-        if self.all[open.call].is_overdue {
-            // No caller waits for these, so they all go together.
-            let step = 1
-                << self
-                    .doubled(open, LONGEST_PAUSE * 4, bounces, now)
-                    .0
-                    .ilog2();
-            let end = (now.as_nanos() / step + 1).saturating_mul(step);
-            return self.pause_until(request, Timestamp::from_nanos(end));
-        }
-        let mut pause = self.doubled(open, FIRST_PAUSE, bounces, now);
-        if bounces < QUICK_BOUNCES {
+        let is_overdue = self.all[open.call].is_overdue;
+        let first = if is_overdue {
+            LONGEST_PAUSE * 4
+        } else {
+            FIRST_PAUSE
+        };
+        let mut pause = self.doubled(open, first, bounces, now);
+        if bounces < QUICK_BOUNCES && !is_overdue {
             pause = pause.min(SHORTEST_TIMEOUT);
         }
-        let call = &mut self.all[open.call];
-        // Origins and ids are random, but owners are the same in each run.
-        let seed = call.number ^ call.items[0].id.owner().0.rotate_left(32);
-        let pause = nanos(jitter(pause.to_duration(), seed, bounces));
-        if let Op::Lock(ask) = &mut call.op
+        if let Op::Lock(ask) = &mut self.all[open.call].op
             && let Some(turn) = &mut ask.turn
         {
             turn.pause = u8::try_from(pause.to_duration().as_millis()).unwrap_or(u8::MAX);
         }
-        // Pauses that end at about the same time share a frame.
-        let step = 1 << (pause.0 / 4).max(1).ilog2();
-        let end = now.saturating_plus(pause).as_nanos() / step * step;
+        // Pauses end at multiples of a power of two, so that their requests share a frame.
+        let step = 1 << pause.0.ilog2();
+        let end = (now.as_nanos().saturating_add(step / 2) / step + 1).saturating_mul(step);
         self.pause_until(request, Timestamp::from_nanos(end));
     }
 
@@ -329,7 +320,8 @@ impl Calls {
     ) -> Nanos {
         let call = &self.all[open.call];
         let longest = if call.is_overdue {
-            (now.nanos_since(open.sent) / 2).clamp(LONGEST_PAUSE, LONGEST_IDLE_PAUSE)
+            (now.nanos_since(call.cleans_up_since.unwrap_or(open.sent)) / 2)
+                .clamp(LONGEST_PAUSE, LONGEST_IDLE_PAUSE)
         } else {
             LONGEST_PAUSE.min(self.call_timeout / 8)
         };
@@ -348,11 +340,8 @@ impl Calls {
         let measured = measured.min(call.timeout / 2).min(ttl / 3);
         let timeout =
             (self.doubled(open, SHORTEST_TIMEOUT.min(ttl / 8), losses, now)).max(measured);
-        if call.is_new_work || call.cleans_up_since.is_some() {
-            // These would keep the queue of an overloaded node full.
-            return timeout.max(link.pause(now));
-        }
-        timeout
+        // Earlier copies would keep the queue of an overloaded node full.
+        timeout.max(link.pause(now))
     }
 
     /// Takes out a request. Its call has to drop its slot.

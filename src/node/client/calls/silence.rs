@@ -138,7 +138,10 @@ impl Calls {
         let next = |calls: &Self| {
             let pace = &calls.links[lane].pace;
             let regular = pause.map(|pause| pace.last_sent.saturating_plus(pause));
-            regular.into_iter().chain(pace.frame_at).min()
+            [regular, pace.frame_at, pace.outlet_at]
+                .into_iter()
+                .flatten()
+                .min()
         };
         if next(self).is_some_and(|next| next <= moment.now) {
             self.links[lane].inbox.wants_copies = true;

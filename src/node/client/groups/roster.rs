@@ -267,6 +267,14 @@ impl Roster {
         let Some(name) = state.name() else { return };
         let was_asking = self.asking.remove(&name).is_some();
         if !was_asking && !self.loose.contains_key(&name) {
+            // An earlier answer has admitted it. This one stands for a heartbeat that named none.
+            if let Some(admission) = admission
+                && let Some(cohort) = self.cohorts.get(admission.shard)
+                && (cohort.incarnation, cohort.seen)
+                    == (admission.incarnation, admission.departures)
+            {
+                cohort.deadline.extend(admission.until);
+            }
             return;
         }
         self.len += usize::from(was_asking);

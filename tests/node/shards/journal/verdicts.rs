@@ -65,10 +65,13 @@ fn no_call_succeeds_after_a_wound_whose_shard_has_left() {
         let group = with_two_logs();
         let mut younger = group.begin(9);
         younger.try_lock("a", Mode::Exclusive).unwrap();
+        // The push of the wound is lost.
+        group.route(Route::OneWay);
         let mut older = group[0].transaction(2, TTL).with_age(1);
         older.lock("a", Mode::Exclusive).wait().unwrap();
         group.commit(0);
         group.take_over(1);
+        group.route(Route::Leader);
         group.run(younger.lock("z", Mode::Exclusive)).unwrap();
         let by = Some(2.into());
         assert_eq!(

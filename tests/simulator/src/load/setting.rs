@@ -19,8 +19,10 @@ pub struct Setting {
     pub clients: usize,
     /// The time of a message on the network.
     pub latency: Millis,
-    /// A server is busy for so long with a message of one request. Further ones take their time too.
+    /// A server is busy for so long with a message of one request.
     pub message_time: Millis,
+    /// Beyond these, each 96 bytes of a message take that time again, as a further request would.
+    pub free_bytes: usize,
     /// The disk, which all logs share, is busy for so long with each entry.
     pub entry_time: Millis,
     /// From the write of an entry to its commit.
@@ -51,6 +53,7 @@ impl Setting {
             clients,
             latency: 1,
             message_time: 0,
+            free_bytes: 128,
             entry_time: 0,
             commit_time: 2,
             queue: 1024,
@@ -84,7 +87,8 @@ impl Setting {
     /// The time for which a server is busy with a message of that size. One request and its frame
     /// have under 128 bytes, and each further one has about 50.
     pub(super) fn time_for(&self, bytes: usize) -> Millis {
-        self.message_time + self.message_time * bytes.saturating_sub(128) as u64 / 96
+        let further = bytes.saturating_sub(self.free_bytes) as u64;
+        self.message_time + self.message_time * further / 96
     }
 
     pub(super) fn logs(&self) -> usize {

@@ -113,7 +113,12 @@ fn a_hot_key_recovers_from_a_stall() {
 #[test]
 fn transfers_without_timeouts_recover_from_a_stall() {
     for &(servers, clients) in variants(&[(3, 4), (3, 1), (1, 4), (1, 1)], 0) {
-        recovers(slow(servers, clients), transfer, 2);
+        // One step of a search is one request, however many bytes it has.
+        let setting = Setting {
+            free_bytes: usize::MAX,
+            ..slow(servers, clients)
+        };
+        recovers(setting, transfer, 2);
     }
 }
 
