@@ -11,7 +11,7 @@
 //! | `packing.rs`, `routes.rs` | which items travel together, and to which node |
 //! | `requests.rs` | a request on its way between the links |
 //! | `link.rs` | the state of one link |
-//! | `admission.rs`, `hot_keys.rs` | the credits for new work, and its refusal; waits on a slow node |
+//! | `admission.rs`, `hot_keys.rs` | credits for new work, and its refusal; waits on a slow node |
 //! | `frames.rs` | the next frames of a link |
 //! | `answers.rs`, `outcomes.rs` | what an answer means for its requests, and for their items |
 //! | `silence.rs` | lost frames, keep-alives, and the search for a node's successor |

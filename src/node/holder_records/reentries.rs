@@ -139,8 +139,8 @@ impl Book {
     }
 }
 
-/// Whether a further hold is in that lease. The token in it is out of date if its guard has changed its
-/// mode.
+/// Whether a further hold is in that lease. The token in it is out of date if its guard has changed
+/// its mode.
 fn is_of_lease(engine: &Engine, entered: Token, name: &Name, has_changed: bool) -> bool {
     let present = |token| {
         let found = engine

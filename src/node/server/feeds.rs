@@ -7,9 +7,9 @@
 //! | a transaction | it is wounded or ended on this node |
 //! | a long wait | a sweep finds that it has other blockers (`graph.rs`) |
 //!
-//! A hint is kept until a later request says that it has arrived. A feed ends when its shard leaves,
-//! splits, merges or loses its term, or when no request has waited for [`IDLE`]. Its number is never
-//! used again. So its coordinator finds out, and places all its watches anew.
+//! A hint is kept until a later request says that it has arrived. A feed ends when its shard
+//! leaves, splits, merges or loses its term, or when no request has waited for [`IDLE`]. Its number
+//! is never used again. So its coordinator finds out, and places all its watches anew.
 //!
 //! Only the lock of a signal is taken inside that of a feed.
 

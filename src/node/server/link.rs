@@ -4,7 +4,7 @@
 //! | event | then |
 //! |---|---|
 //! | a request has its verdicts | the reply goes at once |
-//! | a frame has come, or a wait has joined its queue | that is told with the next answer, or soon |
+//! | a frame has come, or a wait has joined its queue | the next answer says so, or one soon |
 //! | the connection closes, or no frame comes for [`SILENCE`] | the waits for locks get `Later` |
 //! | no frame comes for [`MEMORY`], or for [`IDLE`] while nothing waits | the link is forgotten |
 //!

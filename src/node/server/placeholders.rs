@@ -230,8 +230,8 @@ impl Server {
         }
     }
 
-    /// Drops the placeholders that have no keeper, and were not sent since then. Returns whether any
-    /// are left.
+    /// Drops the placeholders that have no keeper, and were not sent since then. Returns whether
+    /// any are left.
     pub(super) fn keep_placeholders_since(&self, engine: &Engine, oldest: Timestamp) -> bool {
         let placeholders = &self.placeholders;
         let mut idle = vec![];

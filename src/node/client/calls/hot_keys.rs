@@ -2,8 +2,8 @@
 //!
 //! A wait gives its credit back when it joins a queue. So credits alone would let waiters in until
 //! their cancellations and searches for deadlocks fill the node, and each hand-over would wait
-//! behind those. Therefore a key has one such wait at a time, and the others stand in a *line* here.
-//! Their holders have no locks, so that hides no cycle.
+//! behind those. Therefore a key has one such wait at a time, and the others stand in a *line*
+//! here. Their holders have no locks, so that hides no cycle.
 //!
 //! A key gets a line while any node is slow, since waits on one node cause messages to the others.
 //! The line stays until it is empty, so that no caller overtakes it.
@@ -19,7 +19,8 @@ use crate::types::{Key, Mode, Timestamp};
 /// See the head of this file.
 #[derive(Default)]
 pub(super) struct HotKeys {
-    /// The slots of the waits, by their keys and serial numbers. The first of each key is under way.
+    /// The slots of the waits, by their keys and serial numbers. The first of each key is under
+    /// way.
     lines: BTreeMap<(Key, u64), u32>,
     pub(super) slow_until: Timestamp,
 }

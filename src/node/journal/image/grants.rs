@@ -340,8 +340,8 @@ impl Grants {
         Some(count)
     }
 
-    /// Drops the grants of a holder, if its end has released all of them. False if it has dropped none.
-    /// The keys that have had rows are added to `freed`.
+    /// Drops the grants of a holder, if its end has released all of them. False if it has dropped
+    /// none. The keys that have had rows are added to `freed`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn end(
         &mut self,
