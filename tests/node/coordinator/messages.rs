@@ -57,7 +57,7 @@ pub(crate) fn change_content(message: &mut Vec<u8>, change: impl FnOnce(&mut Vec
         let mut length_at = None;
         if !bytes.starts_with(b"tnR") {
             start = FRAME_HEAD;
-            let [_lane, _number] = [(); 2].map(|()| read_number(bytes, &mut start));
+            let [_lane, _number, _patience] = [(); 3].map(|()| read_number(bytes, &mut start));
         } else if let Some(at) = last_parcel(bytes) {
             length_at = Some(at);
             start = at;

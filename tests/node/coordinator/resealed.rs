@@ -103,7 +103,7 @@ fn assert_limits(message: &Message, put: fn(&mut Vec<u8>, Vec<u8>), lists: &[Lis
     }
 }
 
-/// Replaces all of a frame behind its number, or the head of an answer and all behind it.
+/// Replaces all of a frame behind its patience, or the head of an answer and all behind it.
 fn put_content(message: &mut Vec<u8>, new: Vec<u8>) {
     if message.starts_with(b"tnR") {
         reseal(message, |bytes| _ = bytes.splice(ANSWER_HEAD.., new));

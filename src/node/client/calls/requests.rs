@@ -15,7 +15,7 @@ use crate::types::{Nanos, Timestamp};
 pub(super) const FIRST_PAUSE: Nanos = Nanos(2_000_000);
 const LONGEST_PAUSE: Nanos = Nanos(1_000_000_000);
 /// That of a clean-up whose caller has gone.
-const LONGEST_IDLE_PAUSE: Nanos = Nanos(1 << 33);
+const LONGEST_IDLE_PAUSE: Nanos = Nanos(1 << 32);
 /// A request that is turned away so often is not just in a move or an election.
 const QUICK_BOUNCES: u32 = 24;
 /// A cancellation waits so long for a frame, unless its request is in the way of others.
