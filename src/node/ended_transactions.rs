@@ -40,12 +40,9 @@ pub(crate) enum Ending {
 }
 
 impl Ending {
-    /// That of a commit. The notes need only have its ranges.
+    /// That of a commit without a loss. The notes need only have its ranges.
     #[inline(never)]
-    pub(crate) fn of_commit(lost: Option<LockName>, notes: &Released) -> Self {
-        if let Some(lock) = lost {
-            return Self::Lost(Box::new(lock));
-        }
+    pub(crate) fn of_commit(notes: &Released) -> Self {
         let partial = notes.partial();
         if partial.is_empty() {
             Self::Committed
@@ -84,6 +81,24 @@ impl End {
             is_shardless: false,
             listings: AtomicU32::new(0),
         }
+    }
+
+    /// That of a commit. The notes need only have its ranges.
+    ///
+    /// An end with a loss stores no rests. So it leaves out each range that has one: it would
+    /// otherwise vouch for pieces that it has not released (I1).
+    #[inline]
+    pub(crate) fn of_commit(
+        id: HolderId,
+        lost: Option<LockName>,
+        notes: &Released,
+        mut released: Fingerprints,
+    ) -> Self {
+        let Some(lock) = lost else {
+            return Self::new(id, Ending::of_commit(notes), released);
+        };
+        released.retain(|own| notes.rest_of(*own).is_none_or(<[_]>::is_empty));
+        Self::new(id, Ending::Lost(Box::new(lock)), released)
     }
 
     /// That of a holder that has released its only lock, which has that [`fingerprint`].

@@ -49,8 +49,7 @@ fn no_test_is_left_out_for_a_difference_that_is_gone() {
     let listed: Vec<_> = sections.flat_map(|own| names(own).skip(1)).collect();
     assert!(!listed.is_empty(), "the list has its form");
     let (_, output) = try_run(listed.iter().copied().chain(["--exact"]));
-    for name in listed {
-        let failure = format!("---- {name} stdout ----");
-        assert!(output.contains(&failure), "take {name} off the list");
-    }
+    let mut passed = listed;
+    passed.retain(|name| !output.contains(&format!("---- {name} stdout ----")));
+    assert!(passed.is_empty(), "take these off the list: {passed:#?}");
 }

@@ -10,7 +10,7 @@ use super::call::Call;
 use super::record::{Lock, Record};
 use crate::checkpoint::Bounds;
 use crate::error::TransactionError;
-use crate::node::ended_transactions::{End, Ending, fingerprint};
+use crate::node::ended_transactions::{End, fingerprint};
 use crate::node::released_locks::Released;
 use crate::queue::LockName;
 use crate::sync::Arc;
@@ -169,12 +169,8 @@ impl Call<'_> {
         let ended = &self.holders.ended;
         for draft in drafts.iter_mut() {
             draft.unchecked.sort_unstable();
-            let ending = Ending::of_commit(draft.lost, &draft.notes);
-            let new = Arc::new(End::new(
-                self.id,
-                ending,
-                SmallVec::from_slice(&draft.released),
-            ));
+            let released = SmallVec::from_slice(&draft.released);
+            let new = Arc::new(End::of_commit(self.id, draft.lost, &draft.notes, released));
             // Counted in advance, and once more for as long as this call lists it.
             let mut counted = draft.shards.len() as u32;
             let end = ended.list(&new, counted + 1);

@@ -130,24 +130,21 @@ impl Holders {
         let transactions = engine.transactions();
         let id = saved.id;
         let mut locks: Vec<_> = saved.locks.iter().collect();
-        let ending = match saved.phase {
+        let released = || saved.released.iter().map(|(lock, _)| *lock).collect();
+        let end = match saved.phase {
             Phase::Active | Phase::Prepared => None,
-            Phase::Aborted(by) => Some(Ending::Aborted(by)),
+            Phase::Aborted(by) => Some(End::new(id, Ending::Aborted(by), released())),
             Phase::Ended => {
                 let lost = locks
                     .iter()
                     .map(|(lock, _)| *lock)
                     .find(|lock| !is_live(engine, *lock));
-                Some(Ending::of_commit(
-                    lost,
-                    &Released::from_slice(&saved.released),
-                ))
+                let notes = Released::from_slice(&saved.released);
+                Some(End::of_commit(id, lost, &notes, released()))
             }
         };
-        if let Some(ending) = ending {
+        if let Some(end) = end.map(Arc::new) {
             let until = engine.time.now().saturating_plus(nanos(saved.kept_for));
-            let released = saved.released.iter().map(|(lock, _)| *lock);
-            let end = Arc::new(End::new(id, ending, released.collect()));
             shard.lock().ends.push(until, self.ended.list(&end, 1));
             locks.retain(|(lock, _)| is_live(engine, *lock));
             if locks.is_empty() {

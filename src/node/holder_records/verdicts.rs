@@ -512,10 +512,13 @@ impl Call<'_> {
         let lock = piece.lock();
         let rest = commits.released.rest_of(fingerprint(lock));
         let span = piece.item.target.place.to_span().within(&piece.shard.span);
-        if rest.is_none_or(|rest| self.has_lost_piece(lock, rest, span.as_ref())) {
+        // An end names only its first loss, and then leaves out the ranges with a rest.
+        let may_be_left_out = commits.lost.is_some() && lock.0.space_of_lock().is_some();
+        if rest.map_or(!may_be_left_out, |rest| {
+            self.has_lost_piece(lock, rest, span.as_ref())
+        }) {
             return Err(self.missing(lock));
         }
-        // An end names only its first loss, and then has no rests.
         commits
             .lost
             .map_or(Ok(None), |(key, token)| Err(lost(key, token)))

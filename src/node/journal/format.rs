@@ -439,7 +439,7 @@ impl Reader<'_> {
             [0] => Ending::Committed,
             [1] => Ending::Lost(Box::new(self.lock()?)),
             [2] => Ending::Aborted(self.owner()?),
-            [3] => Ending::of_commit(None, &Released::from_slice(&self.released()?)),
+            [3] => Ending::of_commit(&Released::from_slice(&self.released()?)),
             _ => return None,
         };
         Some(Arc::new(End::new(id, ending, self.hashes()?)))

@@ -374,7 +374,9 @@ impl Link {
     pub(super) fn take_answers(&mut self, now: Timestamp) -> Answers {
         let mut answers = Answers::new();
         while self.serving == 0 {
-            let is_due = self.answer_by <= now || self.outbox.has_unsent();
+            // A clock at its very end reads `NEVER`.
+            let is_late = self.answer_by <= now && self.answer_by != NEVER;
+            let is_due = is_late || self.outbox.has_unsent();
             let keeps_one =
                 !is_due && self.stream.is_none() && self.has_pending() && !self.is_silent(now);
             let outlet = if self.replies.len() > usize::from(keeps_one)
