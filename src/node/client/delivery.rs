@@ -54,13 +54,16 @@ impl Delivery {
 }
 
 /// A holder that asks for further locks.
-pub(super) trait Newcomer: Sync {
+pub(super) trait Asker: Sync {
     /// Without a lock on its node, a request is *new work*, which needs a credit. `node` runs only
     /// if the holder has any lock.
     fn has_lock_on(&self, node: &dyn Fn() -> Option<u64>) -> bool;
 
     /// Gives up the steps of these items, which are its newest, and which no node has seen.
     fn forget_unsent(&self, items: &[Item]);
+
+    /// Takes an acknowledgement of its wait that no poll has taken.
+    fn note_queued(&self, queued: &Queued);
 }
 
 type Ended = Vec<(Sequel, Vec<Item>, Vec<Outcome>)>;
@@ -309,7 +312,8 @@ impl Coordinator {
             count: items.len(),
             items,
             stage: Stage::New(op, earlier, timeout),
-            newcomer: None,
+            asker: None,
+            may_be_new_work: false,
             timer: self.timer(),
             queued: None,
         }
@@ -336,7 +340,8 @@ pub(super) struct Call<'c> {
     items: Cow<'c, [Item]>,
     count: usize,
     stage: Stage,
-    newcomer: Option<&'c dyn Newcomer>,
+    asker: Option<&'c dyn Asker>,
+    may_be_new_work: bool,
     timer: Timer<'c>,
     /// The last acknowledgement of its wait, until the caller takes it.
     queued: Option<Box<Queued>>,
@@ -351,10 +356,15 @@ impl Future for Call<'_> {
 }
 
 impl<'c> Call<'c> {
-    /// Marks a request that may be new work. That may be held back or refused. If it ends
+    /// Names the holder of a request for locks. New work may be held back or refused. If that ends
     /// before anything was sent, the holder forgets its steps, which then need no rollback.
-    pub(super) fn flag_as_new_work(&mut self, holder: &'c dyn Newcomer) {
-        self.newcomer = Some(holder);
+    pub(super) fn set_asker(&mut self, holder: &'c dyn Asker, may_be_new_work: bool) {
+        self.asker = Some(holder);
+        self.may_be_new_work = may_be_new_work;
+    }
+
+    fn newcomer(&self) -> Option<&'c dyn Asker> {
+        self.asker.filter(|_| self.may_be_new_work)
     }
 
     fn poll_outcomes(&mut self, context: &Context<'_>) -> Poll<Vec<Outcome>> {
@@ -371,7 +381,8 @@ impl<'c> Call<'c> {
                     cleans_up_since: None,
                 };
                 let node = || (self.coordinator).node_at(self.items.first()?.target.place.start());
-                let is_new_work = (self.newcomer).is_some_and(|holder| !holder.has_lock_on(&node));
+                let is_new_work =
+                    (self.newcomer()).is_some_and(|holder| !holder.has_lock_on(&node));
                 (self.coordinator).begin(order, Awaiter::Future(None), is_new_work)
             }
             Stage::Begun(id) => id,
@@ -463,14 +474,18 @@ impl Drop for Call<'_> {
             Stage::Begun(id) => {
                 let call = (self.coordinator).change(|calls, moment| calls.take(id, moment.now));
                 call.is_none_or(|call| {
+                    self.queued = call.queued.or(self.queued.take());
                     self.take_back(call.items);
                     call.has_sent
                 })
             }
             Stage::Ended { has_sent } => has_sent,
         };
-        if !has_sent && let Some(holder) = self.newcomer {
+        if !has_sent && let Some(holder) = self.newcomer() {
             holder.forget_unsent(&self.items);
+        }
+        if let (Some(holder), Some(queued)) = (self.asker, &self.queued) {
+            holder.note_queued(queued);
         }
     }
 }

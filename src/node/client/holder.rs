@@ -18,7 +18,7 @@ use super::caller::Caller;
 use super::calls::Order;
 use super::calls::Outcome;
 use super::chores::Chores;
-use super::delivery::Newcomer;
+use super::delivery::Asker;
 use super::locks::{Grant, Head, Locks};
 use super::turns::Requests;
 use super::watching::Watching;
@@ -28,6 +28,7 @@ use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{AskOptions, LeaseOp};
+use crate::node::wire::waits::Queued;
 use crate::node::wire::{Earlier, Found, Item, MOST_ITEMS, Op};
 use crate::queue::SessionCore;
 use crate::sync::wake::wake_all;
@@ -1097,7 +1098,7 @@ impl Holder {
     }
 }
 
-impl Newcomer for Holder {
+impl Asker for Holder {
     fn has_lock_on(&self, node: &dyn Fn() -> Option<u64>) -> bool {
         if self.len() == 0 {
             return false;
@@ -1112,6 +1113,18 @@ impl Newcomer for Holder {
         if let Some(first) = items.iter().map(|item| item.step).min() {
             self.take_from(&mut self.state.lock(), first);
         }
+    }
+
+    fn note_queued(&self, queued: &Queued) {
+        let coordinator = &self.coordinator;
+        coordinator
+            .stamps
+            .observe(queued.arrived, coordinator.now());
+        self.state
+            .lock()
+            .requests()
+            .waited
+            .note_joined(queued.joined);
     }
 }
 

@@ -320,9 +320,7 @@ impl<'h> Locking<'h> {
         drop(state);
         let coordinator = &holder.coordinator;
         let mut call = coordinator.call(op, earlier, items, coordinator.call_timeout());
-        if !has_place {
-            call.flag_as_new_work(holder);
-        }
+        call.set_asker(holder, !has_place);
         call
     }
 

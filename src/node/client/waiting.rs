@@ -6,12 +6,12 @@ use std::task::Poll;
 
 use super::calls::Outcome;
 use super::deadlock::{Detection, News};
-use super::delivery::Call;
+use super::delivery::{Asker, Call};
 use super::holder::{Holder, State};
 use super::turns::Waited;
 use crate::error::AcquireError;
 use crate::node::wire::Item;
-use crate::node::wire::waits::{Queued, Turn};
+use crate::node::wire::waits::Turn;
 use crate::queue::Standing;
 use crate::sync::Mutex;
 use crate::types::Timestamp;
@@ -79,17 +79,5 @@ impl Holder {
             Poll::Pending
         })
         .await
-    }
-
-    fn note_queued(&self, queued: &Queued) {
-        let coordinator = &self.coordinator;
-        coordinator
-            .stamps
-            .observe(queued.arrived, coordinator.now());
-        self.state
-            .lock()
-            .requests()
-            .waited
-            .note_joined(queued.joined);
     }
 }

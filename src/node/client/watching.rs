@@ -116,7 +116,8 @@ impl Leases {
         let half = (until.saturating_duration_since(self.checked) / 2).max(SHORTEST_PAUSE);
         let halfway = self.checked.saturating_add(half).min(until);
         if self.lingers_until.is_none() {
-            return halfway.max(until.saturating_sub(near));
+            let first = until.saturating_sub(near);
+            return if self.checked < first { first } else { halfway };
         }
         // So that checks by token share their requests.
         bring_forward(halfway, halfway.nanos_since(self.checked))

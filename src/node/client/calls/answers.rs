@@ -4,6 +4,7 @@ use super::link::{Inbox, Kind, UNKNOWN};
 use super::packing::Form;
 use super::requests::{FIRST_PAUSE, Setback, Stage};
 use super::{Calls, Moment};
+use crate::engine::seam::coordination::Place;
 use crate::node::wire::link::{Answer, AnswerHead, Event, Lane, Push};
 use crate::node::wire::{Op, Reply, RequestName, Routes, Verdict};
 use crate::types::{Nanos, Timestamp};
@@ -305,14 +306,20 @@ impl Calls {
     fn note_queued(&mut self, request: u32, reply: &Reply) {
         let open = &mut self.requests[request as usize];
         let call = &mut self.all[open.call];
+        let mut has_work = true;
         if let (Op::Lock(ask), Some(queued)) = (&mut call.op, &reply.queued)
             && let Some(turn) = &mut ask.turn
         {
             turn.joined.get_or_insert(queued.joined);
+            // Without a lock or the placeholders of a range, it begins no search for a deadlock.
+            let is_range = matches!(call.items[0].target.place, Place::Range(_));
+            has_work = turn.standing.locks > 0 || is_range;
         }
         if !call.op.is_watch() {
             call.queued.clone_from(&reply.queued);
-            call.wake(&mut self.effects);
+            if has_work {
+                call.wake(&mut self.effects);
+            }
         }
         if reply.verdicts.is_empty() {
             open.bounces = 0;
