@@ -10,7 +10,7 @@
 //! | a first signal; a lock on a node that may wound | it places its watches |
 //! | a hint of a loss or a wound; the end of a feed | it places them again, which finds the loss |
 //! | a hint of new blockers; the end of a feed | its wait searches again (`deadlock.rs`) |
-//! | its deadline is near | it checks whether another caller has prolonged its leases |
+//! | its deadline is near; a hint of a new one | it checks its leases |
 //! | it is wounded | it frees its locks on all nodes |
 //! | it has ended, or no caller could ask any more | it is no longer watched |
 //!
@@ -195,15 +195,17 @@ impl Coordinator {
                 continue;
             };
             let mut state = holder.state.lock();
-            if let (Event::Ended(loss), Some(leases)) = (hint.event, state.watched_leases()) {
-                leases.cause = loss;
+            match (hint.event, state.watched_leases()) {
+                (Event::Ended(loss), Some(leases)) => leases.cause = loss,
+                (Event::NewDeadline, Some(leases)) => leases.is_outdated = true,
+                _ => {}
             }
             match (&mut state.watch, hint.event) {
                 (Some(watching), Event::NewBlockers) => {
                     wakers.extend(watching.stir(Stir::NewBlockers));
                 }
+                (None, _) | (_, Event::NewDeadline) => {}
                 (Some(watching), _) => watching.place_again(Timestamp::ZERO),
-                (None, _) => {}
             }
             drop(state);
             holders.push(holder);
@@ -485,6 +487,7 @@ impl Holder {
                     cause: Loss::Revoked,
                     checked: Timestamp::ZERO,
                     is_checking: false,
+                    is_outdated: false,
                     was_answered: false,
                     is_ending: false,
                     lingers_until,
@@ -527,6 +530,7 @@ impl Holder {
         }
         leases.checked = now;
         leases.is_checking = true;
+        leases.is_outdated = false;
         Some((Errand::Check, state.locks.items(self.head(&state))))
     }
 

@@ -33,6 +33,7 @@ pub(super) enum Subject {
     Wounds(Wounds),
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Leases {
     pub(super) signals: Vec<Weak<Signal>>,
     /// How a lease has ended that its node calls over: by the last hint.
@@ -40,6 +41,8 @@ pub(super) struct Leases {
     /// When the last check has begun.
     pub(super) checked: Timestamp,
     pub(super) is_checking: bool,
+    /// A hint of a new deadline has come since then.
+    pub(super) is_outdated: bool,
     /// The last check that has ended had an answer.
     pub(super) was_answered: bool,
     /// The last answer has found the lease near its end.
@@ -110,6 +113,9 @@ impl Leases {
 
     /// The time of the next check. That of a guard comes only within `near` of its deadline.
     pub(super) fn next_check(&self, until: Timestamp, near: Duration) -> Timestamp {
+        if self.is_outdated && !self.is_checking {
+            return Timestamp::ZERO;
+        }
         if self.is_checking || until <= self.checked {
             return NEVER;
         }

@@ -4,6 +4,7 @@
 //! | a watch of | gives a hint when |
 //! |---|---|
 //! | a lease | the engine sets its signal |
+//! | a guard's lease | also, another coordinator renews it or sets its TTL, by its token |
 //! | a transaction | it is wounded or ended on this node |
 //! | a long wait | a sweep finds that it has other blockers (`graph.rs`) |
 //!
@@ -33,6 +34,7 @@ use crate::queue::Signal;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
+use crate::table::FIRST_HOLD;
 use crate::types::{HolderId, Key, Loss, SharedSort, Timestamp, Token};
 
 const IDLE: Duration = Duration::from_secs(10);
@@ -47,8 +49,8 @@ pub(super) struct Feeds(Mutex<Registry>);
 
 #[derive(Default)]
 struct Registry {
-    /// By the origin of the coordinator and the address of the shard.
-    all: foldhash::HashMap<(u64, usize), Arc<Feed>>,
+    /// By the address of the shard and the origin of the coordinator.
+    all: BTreeMap<(usize, u64), Arc<Feed>>,
     count: u64,
 }
 
@@ -69,7 +71,8 @@ struct State {
     /// When it began, or when the last request has left.
     heard: Timestamp,
     is_over: bool,
-    leases: foldhash::HashMap<HoldName, Arc<Signal>>,
+    /// Each with the number of its holder.
+    leases: foldhash::HashMap<HoldName, (u64, Arc<Signal>)>,
     /// The digest of each one's blockers, and when that was made.
     waits: BTreeMap<HolderId, (u64, Timestamp)>,
 }
@@ -127,7 +130,8 @@ impl Feed {
         lease: HoldName,
         signal: &Arc<Signal>,
     ) -> Option<Loss> {
-        self.state.lock().leases.insert(lease, Arc::clone(signal));
+        let watch = (id.number(), Arc::clone(signal));
+        self.state.lock().leases.insert(lease, watch);
         let alert = self.alert(id, Some(lease));
         let polled = signal.poll(&Context::from_waker(&alert));
         polled.is_ready().then(|| self.take_loss(&lease))?
@@ -136,7 +140,7 @@ impl Feed {
     /// Ends the watch of a lease, if its signal is set. That may be a later one than the caller's.
     fn take_loss(&self, lease: &HoldName) -> Option<Loss> {
         let leases = &mut self.state.lock().leases;
-        let loss = leases.get(lease)?.get()?;
+        let loss = leases.get(lease)?.1.get()?;
         leases.remove(lease);
         shrink(leases);
         Some(match loss {
@@ -206,8 +210,8 @@ impl Feed {
     }
 }
 
-fn name_of(origin: u64, shard: &Arc<Shard>) -> (u64, usize) {
-    (origin, Arc::as_ptr(shard).addr())
+fn name_of(origin: u64, shard: &Arc<Shard>) -> (usize, u64) {
+    (Arc::as_ptr(shard).addr(), origin)
 }
 
 impl Feeds {
@@ -216,7 +220,6 @@ impl Feeds {
         let mut registry = self.0.lock();
         if (registry.all.get(&name)).is_some_and(|own| Arc::ptr_eq(own, feed)) {
             registry.all.remove(&name);
-            shrink(&mut registry.all);
         }
         drop(registry);
         let mut state = feed.state.lock();
@@ -238,7 +241,7 @@ impl Server {
     pub(super) fn sweep_feeds(&self, engine: &Engine) -> bool {
         let now = engine.time.now();
         let registry = self.feeds.0.lock();
-        let all = (registry.all.iter()).map(|(&(origin, _), feed)| (origin, Arc::clone(feed)));
+        let all = (registry.all.iter()).map(|(&(_, origin), feed)| (origin, Arc::clone(feed)));
         let mut all: Vec<_> = all.collect();
         drop(registry);
         // Origins and addresses are not the same in each run.
@@ -295,6 +298,25 @@ impl Serving<'_> {
         drop(registry);
         self.server.sweep_later(self.engine);
         feed
+    }
+
+    /// Tells the watched guard of a lease that this request has moved its deadline. The request's
+    /// own coordinator knows that.
+    pub(super) fn hint_deadline(&self, piece: &Piece<'_>) {
+        let lease = (piece.item.target.key, piece.item.token, FIRST_HOLD);
+        let of_shard = name_of(0, &piece.shard)..=name_of(u64::MAX, &piece.shard);
+        let registry = self.server.feeds.0.lock();
+        let others =
+            (registry.all.range(of_shard)).filter(|(name, _)| name.1 != self.request.id.origin);
+        let mut feeds: Vec<_> = others.map(|(_, feed)| Arc::clone(feed)).collect();
+        drop(registry);
+        feeds.order_by_key(|feed| feed.number);
+        for feed in feeds {
+            let holder = feed.state.lock().leases.get(&lease).map(|watch| watch.0);
+            if let Some(holder) = holder {
+                feed.hint(holder, Event::NewDeadline);
+            }
+        }
     }
 
     /// Waits for the hints of a feed after the first `seen`.

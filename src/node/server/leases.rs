@@ -14,7 +14,7 @@ use crate::node::wire::waits::Queued;
 use crate::node::wire::{Done, Found, Op, Verdict};
 use crate::queue::Entered;
 use crate::routing::ShardState;
-use crate::table::{Given, Pin};
+use crate::table::{BY_TOKEN, Given, Pin};
 use crate::types::{Nanos, Tick};
 
 impl Serving<'_> {
@@ -128,6 +128,9 @@ impl Serving<'_> {
                 let _pin = self.pin(piece);
                 let confirmed = piece.confirm_hold(engine, ttl);
                 self.judge_lease(piece, |this, horizon| Ok(this.found(&confirmed?, horizon)));
+                if item.step == BY_TOKEN && ttl.is_some() {
+                    self.hint_deadline(piece);
+                }
             }
             Op::Commit | Op::UnawaitedCommit | Op::Abort if item.names_hold => {
                 if address.lists(piece) {
@@ -159,6 +162,9 @@ impl Serving<'_> {
             }
             _ => Ok(this.changed(&address.change_lease(piece, op)?, horizon)),
         });
+        if let LeaseOp::SetTtl(_) = op {
+            self.hint_deadline(piece);
+        }
     }
 
     /// The lease of the key that lasts longest, if it has one.

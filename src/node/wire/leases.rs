@@ -214,6 +214,8 @@ pub(crate) enum Event {
     Ended(Loss),
     Aborted,
     NewBlockers,
+    /// Another coordinator has moved the deadline of a guard's lease, by its token.
+    NewDeadline,
 }
 
 /// Why a call has changed nothing, although its lease may be in force.
@@ -313,6 +315,7 @@ impl Writer {
                 }
                 Event::Aborted => out.put([1]),
                 Event::NewBlockers => out.put([2]),
+                Event::NewDeadline => out.put([3]),
             }
         });
     }
@@ -435,6 +438,7 @@ impl Reader<'_> {
                 [0] => Event::Ended(reader.loss()?),
                 [1] => Event::Aborted,
                 [2] => Event::NewBlockers,
+                [3] => Event::NewDeadline,
                 _ => return None,
             };
             Some(Hint { holder, event })

@@ -216,3 +216,14 @@ fn waiters_that_come_back_after_a_failover_are_all_told_of_their_grants() {
         Pass(3),
     ]);
 }
+
+#[test]
+fn a_watched_guard_hears_of_a_late_renewal_by_another_node() {
+    agrees(&[
+        Acquire(FIRST, request(Exclusive, 3)),
+        Guard(true, 0, GuardCall::Watch),
+        Pass(3),
+        Token(SECOND, 0, TokenCall::Renew(Time(20))),
+        Pass(5),
+    ]);
+}
