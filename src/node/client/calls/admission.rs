@@ -115,8 +115,8 @@ impl Calls {
         }
         let first = link.new_work.iter().find_map(|&name| self.find(name));
         let since = first.map_or(now, |open| open.sent.max(link.admission.answers_since));
-        let line = link.pause(now) * link.new_work.len() as u64;
-        let wait = (link.resumes_at(now).max(now).nanos_since(since)).max(line);
+        let backlog = link.pause(now) * link.new_work.len() as u64;
+        let wait = (link.resumes_at(now).max(now).nanos_since(since)).max(backlog);
         let is_overloaded = wait > self.call_timeout / 2 || now < link.admission.overloaded_until;
         if is_overloaded {
             self.links[lane].admission.overloaded_until = now.saturating_plus(MEMORY);
