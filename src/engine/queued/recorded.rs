@@ -7,7 +7,7 @@ use super::{LockedKey, QueueHandler};
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{KeyQueue, Seat, Stripe};
 use crate::table::{Contents, Handle, Layout, Table};
-use crate::types::{Key, Token};
+use crate::types::{Key, Tick, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// The lease, if it has one hold and no options. This visits no other lease of a queue, and
@@ -42,6 +42,11 @@ impl<L: Layout> QueueHandler<'_, L> {
             })
         });
         lease.filter(|lease| lease.token == token)
+    }
+
+    /// The end of a lease that its queue has, with that of its session. This leaves no note.
+    pub(crate) fn queued_until(self, key: Key, token: Token) -> Option<Tick> {
+        self.peek_at_queue(key, |queue| Some(queue.holders.get(token)?.until()))
     }
 
     /// Whether a release has left further holds of its lease, or a delay. This leaves no note.

@@ -274,8 +274,12 @@ impl Book {
             };
             if let Some((key, token)) = lease.filter(|_| *kept_until <= tick) {
                 // A look at a queue is no change for its journal.
-                let _recording = engine.record(key);
-                if let Some(deadline) = engine.transactions().deadline(key, token) {
+                let queued = engine.queues().queued_until(key, token);
+                let deadline = queued.filter(|&until| until > tick).or_else(|| {
+                    let _recording = engine.record(key);
+                    engine.transactions().deadline(key, token)
+                });
+                if let Some(deadline) = deadline {
                     *kept_until = deadline + 1;
                 }
             }

@@ -111,10 +111,13 @@ impl Record {
 
     /// When a purge has to look at it again.
     fn next_check(&self, now: Timestamp) -> Timestamp {
-        if self.kept_until > now {
+        if self.kept_until <= now {
+            self.remembered_until()
+        } else if self.locks.is_empty() {
             self.kept_until
         } else {
-            self.remembered_until()
+            // Most are renewed for good. So one purge serves all that are due within this time.
+            self.kept_until.saturating_plus(nanos(self.ttl) / 2)
         }
     }
 

@@ -86,7 +86,9 @@ impl Image {
         let is_shorter = |(key, token): LockName| {
             (self.rows.get(&key)).is_some_and(|row| row.is_prolonged_by(token, until))
         };
-        if change.listed.iter().any(|&(lock, _)| is_shorter(lock)) {
+        // Its own heartbeat may prolong them at least as much.
+        let is_covered = change.prolonged.is_some_and(|own| own >= until);
+        if !is_covered && change.listed.iter().any(|&(lock, _)| is_shorter(lock)) {
             self.settle_heartbeats();
         }
     }
