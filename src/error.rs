@@ -571,8 +571,8 @@ impl fmt::Display for AcquireError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotForwarding => f.write_str(
-                "the key's shard is not on this node, which can't reach other nodes: call `forward_with`, or open \
-                 the shard here",
+                "the key's shard is not on this node, which can't reach other nodes: after a `close`, connect \
+                 again; otherwise call `forward_with`, or open the shard here",
             ),
             Self::TooManyLocks { limit } => write!(
                 f,

@@ -139,6 +139,10 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(crate) fn deadlock_of_upgrade(self, request: &Request) -> Option<AcquireError> {
         let key = request.plain.key;
         self.with_key(key, self.engine.table.hash(key), |locked| {
+            if !locked.queue()?.queue.has_upgraders() {
+                return None;
+            }
+            locked.take_over_token(request.upgrade?).ok()?;
             let mut queued = locked.queue()?;
             let other = queued.deadlocked_upgrader(request)?;
             Some(queued.deadlock_of(&[request.plain.owner, other]))

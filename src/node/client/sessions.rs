@@ -24,6 +24,7 @@ use crate::node::wire::leases::{InSession, LeaseOp};
 use crate::node::wire::{Found, Item, Op};
 use crate::queue::{SessionCore, Signal, add_watch};
 use crate::sync::Arc;
+use crate::sync::wake::postpone;
 use crate::types::{HolderId, Loss, Nanos, Tick, Timestamp, Token};
 
 const ENDED: Confirmed = Confirmed {
@@ -268,6 +269,8 @@ impl Coordinator {
         let Some(group) = self.groups.lock().remove(&GroupName::Session(session.id)) else {
             return Answer::ready(Ok(ENDED));
         };
+        // A waiter that is woken would withdraw by itself, in any order.
+        let _postponed = postpone();
         group.alarm.clear(self);
         let roster = std::mem::replace(&mut *group.roster.lock(), Roster::new());
         let (mut items, reached, requests) = self.take_members(&group, roster);
@@ -282,7 +285,9 @@ impl Coordinator {
         let timer = self.set_timer(self.now().saturating_add(self.call_timeout()), move |_| {
             overdue.tell(Err(TransactionError::Unanswered));
         });
-        tally.begin();
+        for _ in &requests {
+            tally.begin();
+        }
         let end = move |this: &Arc<Self>, ended: Result<(), TransactionError>| {
             if let Some(answered) = tally.end(ended.map(|()| true)) {
                 this.cancel_timer(timer);
@@ -290,7 +295,10 @@ impl Coordinator {
             }
         };
         let ttl = session.ttl;
-        self.give_up_then(Op::Abort, None, requests, ttl, end.clone());
+        // The last one first, so that none of them is granted because another one has left.
+        for request in requests.into_iter().rev() {
+            self.give_up_then(Op::Abort, None, vec![request], ttl, end.clone());
+        }
         let unclean = !is_closed;
         let order = Order {
             op: Op::Lease(LeaseOp::EndSession { unclean }),

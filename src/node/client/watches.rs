@@ -196,7 +196,11 @@ impl Coordinator {
             };
             let mut state = holder.state.lock();
             match (hint.event, state.watched_leases()) {
-                (Event::Ended(loss), Some(leases)) => leases.cause = loss,
+                (Event::Ended(loss), Some(leases)) => {
+                    leases.cause = loss;
+                    // A check may find that end first.
+                    state.early_loss = loss;
+                }
                 (Event::NewDeadline, Some(leases)) => leases.is_outdated = true,
                 _ => {}
             }
@@ -619,7 +623,10 @@ impl Holder {
         let mut feeds = vec![];
         for (item, outcome) in items.iter().zip(outcomes) {
             match outcome.result.as_ref().map_err(|error| &**error) {
-                Ok(&Found::Feed(feed)) => feeds.push((feed, item.target.place.clone())),
+                Ok(&Found::Feed(feed)) => {
+                    self.state.lock().early_loss = Loss::Revoked;
+                    feeds.push((feed, item.target.place.clone()));
+                }
                 Ok(Found::Graph(graph)) => {
                     for (feed, shard) in &graph.feeds {
                         feeds.push((*feed, Place::of(shard.clone()).first()));

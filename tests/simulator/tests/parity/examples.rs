@@ -9,7 +9,8 @@ use crate::cluster::Setting;
 use crate::differences::Difference;
 use crate::program::Operation::{self, Acquire, Begin, Guard, Key, Open, Pass, Token, Transaction};
 use crate::program::{
-    Caller, GuardCall, KeyCall, Request, Reshape, SetCall, Time, TokenCall, TransactionCall,
+    Caller, GuardCall, KeyCall, Request, Reshape, SessionCall, SetCall, Time, TokenCall,
+    TransactionCall,
 };
 
 const FIRST: Caller = Caller {
@@ -225,5 +226,47 @@ fn a_watched_guard_hears_of_a_late_renewal_by_another_node() {
         Pass(3),
         Token(SECOND, 0, TokenCall::Renew(Time(20))),
         Pass(5),
+    ]);
+}
+
+#[test]
+fn a_try_to_upgrade_finds_its_cycle_with_a_lease_that_could_have_waited() {
+    let patient = Request {
+        waits: true,
+        ..request(Shared, 20)
+    };
+    agrees(&[
+        Acquire(FIRST, request(Shared, 20)),
+        Acquire(SECOND, patient),
+        Guard(true, 1, GuardCall::Upgrade(Time(20))),
+        Guard(true, 0, GuardCall::TryUpgrade(Exclusive, Time(5))),
+    ]);
+}
+
+#[test]
+fn the_end_of_a_session_grants_none_of_its_waiters() {
+    let waiter = |mode| Request {
+        waits: true,
+        session: Some(0),
+        ..request(mode, 20)
+    };
+    agrees(&[
+        Acquire(FIRST, request(Shared, 9)),
+        Open(1, 2, Time(20), Some(Time(20))),
+        Acquire(SECOND, waiter(Exclusive)),
+        Acquire(SECOND, waiter(Shared)),
+        Operation::Session(true, 0, SessionCall::Drop),
+        Acquire(SECOND, request(Shared, 20)),
+    ]);
+}
+
+#[test]
+fn a_watch_by_token_names_the_expiry_of_a_lease_that_another_node_has_shortened() {
+    agrees(&[
+        Acquire(FIRST, request(Shared, 20)),
+        Pass(1),
+        Token(FIRST, 0, TokenCall::Watch),
+        Token(SECOND, 0, TokenCall::SetTtl(Time(9))),
+        Pass(16),
     ]);
 }
