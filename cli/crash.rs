@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use self::args::Kind;
 pub(crate) use self::args::{Args, CHILD, Shard};

@@ -251,7 +251,7 @@ impl<T> Fenced<T> {
     #[must_use]
     pub const fn with_highest(value: T, highest: Option<FencingToken>) -> Self {
         Self {
-            guarded: parking_lot::const_mutex(Guarded { highest, value }),
+            guarded: parking_lot::Mutex::new(Guarded { highest, value }),
         }
     }
 

@@ -816,7 +816,7 @@ impl Queues {
         if of_key >= per_key {
             return Err(per_key);
         }
-        let counted = self.written().counts.waiting.fetch_update(
+        let counted = self.written().counts.waiting.try_update(
             Ordering::Relaxed,
             Ordering::Relaxed,
             |waiting| (waiting < in_all).then_some(waiting + 1),

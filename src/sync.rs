@@ -298,13 +298,13 @@ mod noted {
                 }
 
                 #[track_caller]
-                pub(crate) fn fetch_update(
+                pub(crate) fn try_update(
                     &self,
                     success: Ordering,
                     failure: Ordering,
                     update: impl FnMut($value) -> Option<$value>,
                 ) -> Result<$value, $value> {
-                    let result = self.0.fetch_update(success, failure, update);
+                    let result = self.0.try_update(success, failure, update);
                     if result.is_ok() {
                         note(true);
                     }

@@ -5,7 +5,7 @@ use std::hash::Hash;
 use std::slice;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_distr::Zipf;
 use tenure::ToKey;
 

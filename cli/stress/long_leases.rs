@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use tenure::{AcquireError, FencingToken, LockManager};
 
 use super::checker::{check_grant, check_holder};

@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tenure::{
     AcquireError, FencingToken, Key, LockManager, Mode, OwnerId, Space, Transaction,

@@ -18,7 +18,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tenure::{FencingToken, Mode, OwnerId};
 
 use self::client::{Client, Reply};

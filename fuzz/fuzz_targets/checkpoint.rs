@@ -244,7 +244,7 @@ fn read(input: Input) {
         }
         Input::Generated(content, changes, options) => {
             let content = content.repaired();
-            let mut bytes = postcard::to_allocvec(&content).expect("a vector has room");
+            let mut bytes = postcard::to_vec(&content).expect("a vector has room");
             let changed = !changes.is_empty();
             for (at, to) in changes {
                 if let Some(at) = usize::from(at).checked_rem(bytes.len()) {
@@ -254,7 +254,7 @@ fn read(input: Input) {
             let read = Checkpoint::from_bytes(&sealed(&bytes));
             if changed {
                 // With the old checksum, the change is detected.
-                let whole = sealed(&postcard::to_allocvec(&content).expect("a vector has room"));
+                let whole = sealed(&postcard::to_vec(&content).expect("a vector has room"));
                 let mut torn = whole.clone();
                 let body = 12..12 + bytes.len();
                 torn[body].copy_from_slice(&bytes);

@@ -77,7 +77,7 @@ impl Name {
 
 fn assert_round_trip(key: Key) {
     assert_eq!(Key::from_raw(key.as_raw()), key);
-    let bytes = postcard::to_allocvec(&key).expect("a vector has room");
+    let bytes = postcard::to_vec(&key).expect("a vector has room");
     assert_eq!(postcard::from_bytes(&bytes), Ok(key));
     let text = serde_json::to_string(&key).expect("it can be written");
     assert_eq!(serde_json::from_str::<Key>(&text).expect(&text), key);

@@ -233,7 +233,7 @@ impl Pair {
 
 /// The value survives serialization as postcard and as JSON.
 fn assert_round_trip<T: Serialize + DeserializeOwned + Debug + PartialEq>(value: &T) {
-    let bytes = postcard::to_allocvec(value).expect("a vector has room");
+    let bytes = postcard::to_vec(value).expect("a vector has room");
     assert_eq!(postcard::from_bytes::<T>(&bytes).as_ref(), Ok(value));
     let text = serde_json::to_string(value).expect("it can be written");
     assert_eq!(&serde_json::from_str::<T>(&text).expect(&text), value);

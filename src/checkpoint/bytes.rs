@@ -86,8 +86,8 @@ impl Checkpoint {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend(FORMAT.to_le_bytes());
-        let mut bytes =
-            postcard::to_extend(self, bytes).expect("a vector has room, and all lengths are known");
+        postcard::to_extend(self, &mut bytes)
+            .expect("a vector has room, and all lengths are known");
         bytes.extend(checksum(&bytes));
         bytes
     }
@@ -126,8 +126,8 @@ impl Checkpoint {
         if checksum(&bytes[..bytes.len() - CHECKSUM_BYTES]) != *sum {
             return Err(RestoreError::Damaged);
         }
-        let (Stored(fields), rest) =
-            postcard::take_from_bytes(content).map_err(|error| malformed(error.to_string()))?;
+        let (Stored(fields), rest) = postcard::take_from_bytes(content)
+            .map_err(|error| malformed(format!("its fields can't be decoded ({error})")))?;
         if !rest.is_empty() {
             return Err(malformed(format!("{} bytes too many", rest.len())));
         }

@@ -78,7 +78,7 @@ impl ManualClock {
         // The closure never returns `None`, so this can't fail.
         let _ = self
             .nanos
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |nanos| {
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |nanos| {
                 Some(Timestamp::from_nanos(nanos).saturating_add(by).as_nanos())
             });
     }

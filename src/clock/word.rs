@@ -128,7 +128,7 @@ impl TickWord {
     /// Applies `change`, and returns the word before it, or `None` if `change` returned `None`.
     fn update(&self, change: impl FnMut(u64) -> Option<u64>) -> Option<u64> {
         self.0
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, change)
+            .try_update(Ordering::AcqRel, Ordering::Acquire, change)
             .ok()
     }
 }

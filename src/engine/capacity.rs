@@ -175,7 +175,7 @@ impl Capacity {
         }
         let (Ok(used) | Err(used)) =
             self.used
-                .fetch_update(Ordering::AcqRel, Ordering::Acquire, |used| {
+                .try_update(Ordering::AcqRel, Ordering::Acquire, |used| {
                     Some(used + self.loan_size(used).cast_signed())
                 });
         thread.loan.start(self.loan_size(used));
@@ -293,7 +293,7 @@ impl Capacity {
     /// first waiter, and otherwise 0.
     fn take_free(&self, ignored: i64) -> bool {
         self.used
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |used| {
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |used| {
                 self.has_free_slot(used - ignored).then_some(used + 1)
             })
             .is_ok()

@@ -454,16 +454,13 @@ impl<'b> Reader<'b> {
 
     /// A list of hashes.
     #[inline]
-    pub(super) fn hashes<const N: usize>(&mut self) -> Option<SmallVec<[u64; N]>> {
+    pub(super) fn hashes<const N: usize>(&mut self) -> Option<SmallVec<u64, N>> {
         let count = usize::try_from(self.number()?).ok()?;
         let bytes = self
             .bytes
             .split_off(..count.checked_mul(size_of::<u64>())?)?;
-        let mut hashes = SmallVec::from_elem(0, count);
-        for (hash, bytes) in hashes.iter_mut().zip(bytes.as_chunks().0) {
-            *hash = u64::from_le_bytes(*bytes);
-        }
-        Some(hashes)
+        let words = bytes.as_chunks().0.iter();
+        Some(words.map(|bytes| u64::from_le_bytes(*bytes)).collect())
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]

@@ -25,7 +25,7 @@ fn mix(word: u64) -> u64 {
 }
 
 /// The [`fingerprint`]s of some locks. Most ends have few in one journal.
-pub(crate) type Fingerprints = SmallVec<[u64; 4]>;
+pub(crate) type Fingerprints = SmallVec<u64, 4>;
 
 /// How a transaction has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -148,7 +148,7 @@ struct Holder {
     core: Arc<TransactionCore>,
     kind: HolderKind,
     /// Those with its records, or those that they have replaced.
-    shards: SmallVec<[Arc<Shard>; 6]>,
+    shards: SmallVec<Arc<Shard>, 6>,
     /// The [`Holders::generation`] at which `shards` was brought up to date.
     generation: u64,
     /// Its locks are in its core, where waiters and timers find them. Most transactions never wait.

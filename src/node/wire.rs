@@ -38,7 +38,7 @@ pub(crate) const MOST_ITEMS: usize = 2048;
 pub(crate) const MOST_BYTES: usize = 256 << 10;
 
 /// The indexes of some items. A few take no allocation.
-pub(crate) type Indexes = SmallVec<[usize; 6]>;
+pub(crate) type Indexes = SmallVec<usize, 6>;
 
 /// Positions within a range at which shards end, in their order.
 pub(crate) type Borders = Box<[Box<[u8]>]>;
@@ -278,7 +278,7 @@ impl Request<'_> {
     }
 }
 
-pub(crate) type Verdicts = SmallVec<[Verdict; 1]>;
+pub(crate) type Verdicts = SmallVec<Verdict, 1>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {

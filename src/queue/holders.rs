@@ -934,7 +934,7 @@ impl Holders {
     /// In the order of their tokens. It sorts them.
     #[inline(never)]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Holder> {
-        let mut sorted: SmallVec<[_; 4]> = self.unordered().collect();
+        let mut sorted: SmallVec<_, 4> = self.unordered().collect();
         sorted.sort_unstable_by_key(|holder| holder.token);
         sorted.into_iter()
     }

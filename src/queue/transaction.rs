@@ -34,7 +34,7 @@ use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Token, Victim};
 
 /// The steps at which a coordinator has asked for a lock, each with its mode.
-pub(crate) type Steps = SmallVec<[(u64, Mode); 1]>;
+pub(crate) type Steps = SmallVec<(u64, Mode), 1>;
 
 /// See the head of this file.
 #[derive(Debug)]

@@ -22,7 +22,7 @@ use crate::resources::NotDurable;
 use crate::{Acquire, AcquireError, FencingToken, Key, Lease, LockManager, OwnerId};
 
 /// How long outcomes are kept by default.
-const KEPT: Duration = Duration::from_secs(24 * 3600);
+const KEPT: Duration = Duration::from_hours(24);
 
 /// How often a caller waits for a new lease, if its lease expires while another process has the
 /// database's lock. After that it continues, since the database keeps other callers out, and the

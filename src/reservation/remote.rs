@@ -49,7 +49,7 @@ use super::{Block, ReservationError};
 const LONGEST_NAME: usize = 512;
 
 /// A dead holder keeps its shard for a term, so longer ones are mistakes.
-const LONGEST_TERM: Duration = Duration::from_secs(24 * 3600);
+const LONGEST_TERM: Duration = Duration::from_hours(24);
 
 /// Why a backend could not be set up.
 ///
@@ -312,7 +312,7 @@ pub(super) use backend;
 
 /// The moment at which a wait of that length is over.
 pub(crate) fn deadline_after(after: Duration) -> Instant {
-    const FAR: Duration = Duration::from_secs(365 * 24 * 3600);
+    const FAR: Duration = Duration::from_hours(8760);
     Instant::now() + after.min(FAR)
 }
 

@@ -325,7 +325,7 @@ pub fn update<V: ToSql + ?Sized>(
 #[must_use]
 pub fn is_stale(error: &Error) -> bool {
     matches!(error, Error::SqliteFailure(code, Some(message))
-        if code.extended_code == rusqlite::ffi::SQLITE_CONSTRAINT_TRIGGER
+        if code.extended_code.get() == rusqlite::ffi::SQLITE_CONSTRAINT_TRIGGER
             && message.contains(STALE_TOKEN))
 }
 

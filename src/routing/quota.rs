@@ -100,9 +100,7 @@ struct Slot<'r>(&'r AtomicU64);
 impl Slot<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn change(self, new: impl FnMut(u64) -> Option<u64>) -> bool {
-        let changed = self
-            .0
-            .fetch_update(Ordering::AcqRel, Ordering::Relaxed, new);
+        let changed = self.0.try_update(Ordering::AcqRel, Ordering::Relaxed, new);
         changed.is_ok()
     }
 

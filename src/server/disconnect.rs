@@ -16,7 +16,6 @@
 //! A close within a transaction would make a client send the rest elsewhere, without its `MULTI`.
 //! One within a pipeline makes some send all of it again. So those run to their end, or get errors.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::{Duration, Instant};
 
@@ -166,9 +165,9 @@ impl Disconnect {
 }
 
 /// Disconnects the clients whenever the node is cut off, and the subscribers when it falls behind.
-pub(super) async fn disconnect_when_unfit(node: &Node) -> Infallible {
+pub(super) async fn disconnect_when_unfit(node: &Node) -> ! {
     let Some(group) = node.router.group() else {
-        return pending().await;
+        pending::<!>().await
     };
     let mut was_cut_off = false;
     loop {

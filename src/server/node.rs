@@ -100,7 +100,7 @@ impl Node {
 
     pub(super) fn summary(&self, access: &Access<'_>) -> Summary {
         let group = self.router.group();
-        let (held, memory, databases) = group.map(|group| group.held()).unwrap_or_default();
+        let (held, memory, databases) = group.map_or_default(|group| group.held());
         let mut summary = Summary {
             held,
             memory: self.stats.memory.get() + memory as u64,

@@ -5,7 +5,6 @@
 //! on that: a client that takes another node for the master has its commands forwarded.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,9 +112,9 @@ impl Announcer {
         }
     }
 
-    pub(super) async fn run(&mut self) -> Infallible {
+    pub(super) async fn run(&mut self) -> ! {
         let Some(mut master) = self.group.as_ref().map(|group| group.master.subscribe()) else {
-            return pending().await;
+            pending::<!>().await
         };
         loop {
             self.announce();

@@ -61,7 +61,7 @@ impl Round {
     fn take_stripe(&self) -> Option<usize> {
         let left = self
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                 left.checked_sub(1)
             });
         Some(left.ok()? - 1)

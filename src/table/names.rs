@@ -127,7 +127,7 @@ impl<L: Layout> Table<L> {
         if let Some(told) = self.told() {
             let new = if is_wanted { WANTED } else { UNWANTED };
             let change = |old| matches!(old, UNASKED | UNWANTED).then_some(new);
-            let _ = (told.telling).fetch_update(Ordering::Relaxed, Ordering::Relaxed, change);
+            let _ = (told.telling).try_update(Ordering::Relaxed, Ordering::Relaxed, change);
         }
     }
 

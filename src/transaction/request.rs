@@ -612,7 +612,7 @@ impl<'t> LockRequest<'t> {
             } else {
                 state.core.clone()
             },
-            age: state.rare.as_ref().map(|rare| rare.age).unwrap_or_default(),
+            age: state.rare.as_ref().map_or_default(|rare| rare.age),
             locks,
             position,
             is_in_space,

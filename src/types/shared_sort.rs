@@ -10,7 +10,7 @@ use std::mem;
 
 use smallvec::SmallVec;
 
-type Positions = SmallVec<[usize; 16]>;
+type Positions = SmallVec<usize, 16>;
 
 /// Stable sorts.
 pub(crate) trait SharedSort<T> {

@@ -42,7 +42,7 @@ impl Deadlines {
     pub(super) fn visit(&self, cell: u32, now: u64) -> Option<u64> {
         let state = self.of(cell);
         let due = |deadline| (deadline <= now).then_some(Self::FREE);
-        let ended = state.fetch_update(Ordering::SeqCst, Ordering::SeqCst, due);
+        let ended = state.try_update(Ordering::SeqCst, Ordering::SeqCst, due);
         // A deadline that was not due stays, and comes back as the error.
         ended.err()
     }

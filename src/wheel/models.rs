@@ -253,7 +253,7 @@ fn two_early_registrations_against_the_advance_that_takes_them() {
             thread::spawn(move || {
                 let state = &engine.cells[0].deadline;
                 let shorter = |old| (deadline < old).then_some(deadline);
-                let _ = state.fetch_update(Ordering::AcqRel, Ordering::Acquire, shorter);
+                let _ = state.try_update(Ordering::AcqRel, Ordering::Acquire, shorter);
                 fence(Ordering::SeqCst);
                 let word = engine.wheel(0).load(Ordering::Acquire);
                 if !engine.wheel.covers(word, Tick(deadline)) {

@@ -181,7 +181,7 @@ impl Link {
             let link = u64::from(first) << self.shift();
             // Sets this half of the links. Races with a push that sets the other half: the loser
             // tries again, so both take effect. Relaxed: the CAS below publishes the link.
-            next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |word| {
+            next.try_update(Ordering::Relaxed, Ordering::Relaxed, |word| {
                 Some(word & mask | link)
             })
             .expect("the update is unconditional");

@@ -253,7 +253,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         // dropped: `revisit` sees the deadline that it was wanted for. If this comes first, the
         // registrar's CAS fails, and it checks the new word. Partner: the acquire in
         // `Wheel::register_at`, so the old link has been read before a registrar overwrites it.
-        word.fetch_update(Ordering::AcqRel, Ordering::Acquire, |word| {
+        word.try_update(Ordering::AcqRel, Ordering::Acquire, |word| {
             Some(new.in_place_of(Word(word)).0)
         })
         .expect("the update is unconditional");

@@ -38,7 +38,7 @@ impl Recorder for Recording {
         let labels = key.labels().map(|label| format!(" {}", label.value()));
         let name = key.name().to_owned() + &labels.collect::<String>();
         let mut counts = self.counts.lock().expect("no panic");
-        Counter::from_arc(Arc::clone(counts.entry(name).or_default()))
+        Counter::from_arc(Arc::<AtomicU64>::clone(counts.entry(name).or_default()))
     }
 
     fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {
@@ -48,7 +48,7 @@ impl Recorder for Recording {
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
         let mut times = self.times.lock().expect("no panic");
         let times = times.entry(key.name().to_owned()).or_default();
-        Histogram::from_arc(Arc::clone(times))
+        Histogram::from_arc(Arc::<Times>::clone(times))
     }
 }
 

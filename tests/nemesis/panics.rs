@@ -85,7 +85,7 @@ fn kill_at(point: &'static str, doomed: &'static str) -> Arc<AtomicUsize> {
         // A second panic would end the process.
         if is_doomed
             && !thread::panicking()
-            && countdown.fetch_update(Ordering::AcqRel, Ordering::Acquire, shorter) == Ok(1)
+            && countdown.try_update(Ordering::AcqRel, Ordering::Acquire, shorter) == Ok(1)
         {
             // Without the panic hook, which would print.
             resume_unwind(Box::new(Killed));

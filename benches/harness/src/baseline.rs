@@ -60,11 +60,11 @@ impl<K: Copy + Hash + Ord + Send + Sync> BaselineKey for K {
 }
 
 impl BaselineKey for [u8] {
-    type Stored = SmallVec<[u8; 48]>;
+    type Stored = SmallVec<u8, 48>;
 
     #[inline(always)]
     fn store(&self) -> Self::Stored {
-        SmallVec::from_slice(self)
+        SmallVec::from(self)
     }
 
     #[inline(always)]

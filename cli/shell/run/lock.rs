@@ -7,7 +7,6 @@
 //! machine fails.
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::time::Duration;
 use std::{env, io, process};
@@ -218,7 +217,7 @@ impl<'a> Lock<'a> {
 
     /// Renews the lease until the future is dropped. It retries after any failure: the caller
     /// watches the deadline.
-    pub(super) async fn keep(&mut self, lease: &Lease) -> Infallible {
+    pub(super) async fn keep(&mut self, lease: &Lease) -> ! {
         let interval = self.schedule.renewal_interval();
         let limit = self.schedule.renewal_timeout();
         while !lease.is_gone.get() {

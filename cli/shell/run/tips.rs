@@ -1,7 +1,6 @@
 //! Tips for arguments in the form of `flock`. For these, clap would suggest passing the flag as the
 //! command.
 
-use std::convert::Infallible;
 use std::ffi::OsStr;
 
 use clap::builder::TypedValueParser;
@@ -39,14 +38,9 @@ pub(super) fn arguments() -> [Arg; 6] {
 struct Tip(&'static str);
 
 impl TypedValueParser for Tip {
-    type Value = Infallible;
+    type Value = !;
 
-    fn parse_ref(
-        &self,
-        _: &Command,
-        _: Option<&Arg>,
-        _: &OsStr,
-    ) -> Result<Infallible, clap::Error> {
+    fn parse_ref(&self, _: &Command, _: Option<&Arg>, _: &OsStr) -> Result<!, clap::Error> {
         let text = format!("{}\n", self.0);
         Err(clap::Error::raw(ErrorKind::UnknownArgument, text))
     }

@@ -44,7 +44,10 @@ impl Tree {
 
     /// Visits each descendant once.
     fn scan(&mut self, visit: impl Fn(&Process)) {
-        let mut system = System::new();
+        // It fails only on systems whose processes `sysinfo` can't list.
+        let Ok(mut system) = System::new() else {
+            return;
+        };
         let details = ProcessRefreshKind::nothing().without_tasks();
         system.refresh_processes_specifics(ProcessesToUpdate::All, true, details);
         let identity = |process: &Process| (process.pid(), process.start_time());

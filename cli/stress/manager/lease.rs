@@ -6,7 +6,7 @@
 use std::thread;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use tenure::{AcquireError, Lease, Loss, Mode, OwnerId};
 
 use super::latencies::Kind;

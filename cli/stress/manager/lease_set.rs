@@ -7,7 +7,7 @@
 //! The guard of a crashed holder is dropped after its deadline. If it were forgotten, its memory
 //! would never be freed.
 
-use rand::Rng;
+use rand::RngExt;
 use tenure::{AcquireError, FencingToken, Mode, MultiLease, Session, Timestamp};
 
 use super::latencies::Kind;

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use tenure::{AcquireError, Mode, Savepoint, Transaction, TransactionError};
 
 use super::waiting::{MAX_WORK, Part, Turn};

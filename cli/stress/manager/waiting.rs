@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tenure::{AcquireError, Loss, Lost, OwnerId};
 
@@ -99,7 +99,7 @@ impl Part {
     /// Up to four of its keys, each once, in any order.
     pub(super) fn pick_several(&self, worker: &mut Worker) -> Vec<&'static CheckedKey> {
         let number = worker.rng.random_range(1..=4);
-        self.keys.choose_multiple(&mut worker.rng, number).collect()
+        self.keys.sample(&mut worker.rng, number).collect()
     }
 
     /// Now and then revokes the leases of one of its keys.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use tenure::{
     AcquireError, FencingToken, Lease, Mode, Node, OwnerId, ReleaseError, RenewError, Session,
     Timestamp, Transaction, ValidateError,

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tenure::Timestamp;
 use tenure::node::{Export, ShardError, Span};
 

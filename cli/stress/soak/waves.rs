@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tenure::{Lease, Mode, Timestamp};
 
 use crate::stress::checker::{self, CheckedKey, Claim, Lifetime};

@@ -141,7 +141,7 @@ impl StateMachine for State {
 
     fn snapshot(&self) -> Result<Bytes> {
         let locks = Bytes::from(self.locks.snapshot()?);
-        Ok(postcard::to_allocvec(&(&*self.data.lock(), locks))?.into())
+        Ok(postcard::to_vec(&(&*self.data.lock(), locks))?.into())
     }
 
     fn restore(&self, index: u64, snapshot: &[u8]) -> Result<()> {

@@ -25,7 +25,8 @@ impl Connection {
     }
 
     pub(crate) async fn send(&mut self, message: &impl Serialize) -> Result<()> {
-        let mut bytes = postcard::to_extend(message, vec![0; 4])?;
+        let mut bytes = vec![0; 4];
+        postcard::to_extend(message, &mut bytes)?;
         let length = u32::try_from(bytes.len() - 4)?;
         bytes[..4].copy_from_slice(&length.to_be_bytes());
         Ok(self.0.write_all(&bytes).await?)

@@ -13,7 +13,7 @@ fn readings_agree_with_the_other_clocks_until_the_machine_is_suspended() {
         assert!(now.saturating_add(slack) >= before, "{now} after {before}");
         assert!(now <= after, "{now} before {after}");
     }
-    let day = Duration::from_secs(24 * 3600);
+    let day = Duration::from_hours(24);
     boot.suspend(day);
     let ahead = boot
         .now()

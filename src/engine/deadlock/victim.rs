@@ -18,7 +18,7 @@ impl Candidate {
     /// Unless a coordinator runs it, its beginning is a number of this manager's waiters.
     pub(crate) fn of(waiter: &Waiter) -> Self {
         let work = waiter.request.work.as_ref();
-        let age = work.map(|work| work.age).unwrap_or_default();
+        let age = work.map_or_default(|work| work.age);
         Self {
             age: age.given,
             owner: waiter.request.plain.owner,

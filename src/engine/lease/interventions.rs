@@ -135,7 +135,7 @@ impl Interventions {
         let Some(slots) = self.slots.get() else {
             return;
         };
-        for slot in slots.iter() {
+        for slot in slots {
             slot.counter.0.fetch_add(FINISHED, Ordering::SeqCst);
         }
     }

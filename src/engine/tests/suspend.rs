@@ -7,7 +7,7 @@ use crate::clock::BootClock;
 use crate::reservation::{Block, Reservation, ReservationError};
 use crate::{AcquireError, CoarseClock, LockManager};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 const TTL: Duration = Duration::from_secs(3600);
 /// In real time: long enough for any scheduler, and reached only if the test fails.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -240,7 +240,7 @@ impl<K, V> MultiGuard<'_, K, V> {
     /// Returns the [slots](Self::slot) of all keys that are locked for writing, in the order in
     /// which the call has named them. A key that was named twice comes once.
     pub fn slots(&mut self) -> impl ExactSizeIterator<Item = &mut Option<V>> {
-        let mut slots = SmallVec::<[_; FEW]>::new();
+        let mut slots = SmallVec::<_, FEW>::new();
         for Named { name, key } in &mut self.holds {
             if let Some(slot) = key.value_mut() {
                 slots.push((name.position, slot));

@@ -114,7 +114,7 @@ pub(super) struct Call {
     further: Vec<usize>,
     pub(super) outcomes: Vec<Outcome>,
     /// The slots of its requests.
-    open: SmallVec<[u32; 4]>,
+    open: SmallVec<u32, 4>,
     timeout: Nanos,
     gives_up: Timestamp,
     cleans_up_since: Option<Timestamp>,
@@ -164,7 +164,7 @@ pub(super) enum Address {
 /// The work that a change leaves to its caller, outside of the lock.
 #[derive(Default)]
 pub(super) struct Effects {
-    pub(super) frames: SmallVec<[(Address, Arc<OpenFrame>); 1]>,
+    pub(super) frames: SmallVec<(Address, Arc<OpenFrame>), 1>,
     pub(super) wakers: Vec<Waker>,
     pub(super) sequels: Vec<(Sequel, Vec<Item>, Vec<Outcome>)>,
     /// The error of each request that has had no verdict.

@@ -43,8 +43,8 @@ const FIRST_WINDOW: usize = 16;
 const FRESH_PART: u32 = 25;
 
 /// The locks that a request has yet to ask for. The next one is the last.
-pub(super) type Targets = SmallVec<[(Target, Mode); 1]>;
-pub(super) type Tokens = SmallVec<[FencingToken; 1]>;
+pub(super) type Targets = SmallVec<(Target, Mode), 1>;
+pub(super) type Tokens = SmallVec<FencingToken, 1>;
 
 impl Target {
     fn is_range(&self) -> bool {
@@ -113,7 +113,7 @@ impl Holder {
         options: Option<&Arc<AskOptions>>,
     ) -> Result<Tokens, AcquireError> {
         self.check()?;
-        let keys: SmallVec<[Key; 1]> = wanted.iter().map(|(target, _)| target.key).collect();
+        let keys: SmallVec<Key, 1> = wanted.iter().map(|(target, _)| target.key).collect();
         let given_up = keys.first().filter(|_| patience != Patience::None);
         let first = self.begin_request(wanted, given_up)?;
         let unfinished = guard((), |()| self.give_up_request(first));

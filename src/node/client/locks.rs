@@ -19,7 +19,7 @@ use crate::types::{FencingToken, Key, Mode, Token};
 const MOST_SCANNED: usize = 16;
 
 /// The [`Lock::grant`]s of one key, in their order.
-type Grants = SmallVec<[u64; 2]>;
+type Grants = SmallVec<u64, 2>;
 
 /// See the head of this file.
 #[derive(Default)]

@@ -96,7 +96,7 @@ impl Watches {
     }
 
     /// Returns the feeds that have lost their last member.
-    fn remove(&mut self, holder: &Holder, state: &mut State) -> SmallVec<[u64; 1]> {
+    fn remove(&mut self, holder: &Holder, state: &mut State) -> SmallVec<u64, 1> {
         let Some(mut watching) = state.watch.take() else {
             return SmallVec::new();
         };

@@ -18,7 +18,7 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct Watching {
     /// That of its id. A restart begins another watch.
     pub(super) number: u64,
-    pub(super) feeds: SmallVec<[u64; 1]>,
+    pub(super) feeds: SmallVec<u64, 1>,
     pub(super) review_at: Timestamp,
     /// When it has to place its watches next.
     pub(super) place_at: Timestamp,

@@ -26,7 +26,7 @@ use crate::types::{Epoch, SharedSort};
 
 const DEFAULT_SHARDS: u32 = 64;
 const SHORTEST_TERM: Duration = Duration::from_millis(10);
-const LONGEST_TERM: Duration = Duration::from_secs(24 * 60 * 60);
+const LONGEST_TERM: Duration = Duration::from_hours(24);
 const LONGEST_ADDRESS: usize = 1024;
 
 /// The options of a member. See [`Cluster::builder`].

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use foldhash::SharedSeed;
 use foldhash::fast::{RandomState, SeedableRandomState};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::ended::Ended;
 use super::record::{Lock, Record, Waiting};
@@ -58,7 +58,7 @@ pub(super) struct Book {
     pub(super) gate: KnownGate,
     pub(super) records: RecordMap,
     /// Each with the spans that its session knows: those of the shards that it has asked in.
-    pub(super) sessions: HashMap<HolderId, SmallVec<[Span; 1]>, RandomState>,
+    pub(super) sessions: HashMap<HolderId, SmallVec<Span, 1>, RandomState>,
     pub(super) ends: Ends,
     /// The requests that wait.
     pub(super) waiting: BTreeSet<(Key, HolderId)>,
@@ -89,7 +89,7 @@ pub(super) struct Notes {
     /// Some were made before a split, and may be of the other half.
     pub(super) has_foreign: bool,
     /// The transactions whose lock on a key has begun, changed or ended. One may come twice.
-    pub(super) keys: HashMap<Key, SmallVec<[HolderId; 1]>, SeedableRandomState>,
+    pub(super) keys: HashMap<Key, SmallVec<HolderId, 1>, SeedableRandomState>,
     /// The last few of those notes, which are not in the map. Most cuts find no others.
     pub(super) recent: Vec<(Key, HolderId)>,
     /// The leases that the image may have, and that their holders have released.
@@ -381,7 +381,7 @@ impl Book {
                 lock.deadline = granted.deadline;
             }
             None => {
-                let mut lock = Lock::new(key, granted, smallvec![]);
+                let mut lock = Lock::new(key, granted, SmallVec::new());
                 match place {
                     Place::Key(name) => lock.name = name,
                     Place::InSpace(extent) => lock.rare().extent = Some(extent.clone()),
@@ -519,7 +519,7 @@ impl Book {
         let spans = self.sessions.entry(id).or_default();
         let is_new = !spans.iter().any(|known| known.contains(span));
         if is_new {
-            *spans = smallvec![span.clone()];
+            *spans = SmallVec::inline([span.clone()]);
         }
         is_new
     }
@@ -606,7 +606,7 @@ impl Book {
                 .keys
                 .entry(key)
                 .or_default()
-                .extend_from_slice(holders);
+                .extend_from_slice_copy(holders);
         }
         for &(key, id) in &old.recent {
             notes.keys.entry(key).or_default().push(id);

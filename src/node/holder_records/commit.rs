@@ -16,8 +16,8 @@ use crate::queue::LockName;
 use crate::sync::Arc;
 use crate::types::{HolderId, Tick};
 
-pub(super) type Names = SmallVec<[LockName; 16]>;
-pub(super) type Drafts = SmallVec<[Draft; 1]>;
+pub(super) type Names = SmallVec<LockName, 16>;
+pub(super) type Drafts = SmallVec<Draft, 1>;
 
 /// The locks that a call has found in the records that are served.
 #[derive(Default)]
@@ -49,8 +49,8 @@ impl Validation {
 /// The end of some records, before it is listed.
 #[derive(Default)]
 pub(super) struct Draft {
-    pub(super) shards: SmallVec<[Arc<Shard>; 12]>,
-    released: SmallVec<[u64; 12]>,
+    pub(super) shards: SmallVec<Arc<Shard>, 12>,
+    released: SmallVec<u64, 12>,
     /// The notes of those released locks that may have a rest.
     notes: Released,
     lost: Option<LockName>,
@@ -169,7 +169,7 @@ impl Call<'_> {
         let ended = &self.holders.ended;
         for draft in drafts.iter_mut() {
             draft.unchecked.sort_unstable();
-            let released = SmallVec::from_slice(&draft.released);
+            let released = SmallVec::from(&draft.released[..]);
             let new = Arc::new(End::of_commit(self.id, draft.lost, &draft.notes, released));
             // Counted in advance, and once more for as long as this call lists it.
             let mut counted = draft.shards.len() as u32;

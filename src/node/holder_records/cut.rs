@@ -113,7 +113,7 @@ impl Book {
     }
 
     /// Takes the notes of one key.
-    fn take_notes(&mut self, key: Key) -> SmallVec<[HolderId; 1]> {
+    fn take_notes(&mut self, key: Key) -> SmallVec<HolderId, 1> {
         let Some(notes) = &mut self.notes else {
             return SmallVec::new();
         };
@@ -175,7 +175,7 @@ impl Book {
                 let granted = waiting.and_then(|waiting| waiting.waiter.untaken());
                 granted.is_some_and(|granted| granted.token == token)
             });
-            for id in found.map(|&(_, id)| id).collect::<SmallVec<[_; 1]>>() {
+            for id in found.map(|&(_, id)| id).collect::<SmallVec<_, 1>>() {
                 self.catch_up(id);
             }
         }
@@ -213,7 +213,11 @@ impl Book {
             if let Some(notes) = &mut self.notes
                 && !later.is_empty()
             {
-                notes.keys.entry(key).or_default().extend_from_slice(&later);
+                notes
+                    .keys
+                    .entry(key)
+                    .or_default()
+                    .extend_from_slice_copy(&later);
             }
             return false;
         }

@@ -19,7 +19,7 @@ use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Timestamp};
 
 /// Most holders have one end on a node, or none.
-pub(super) type EndsOfHolder = SmallVec<[Arc<End>; 2]>;
+pub(super) type EndsOfHolder = SmallVec<Arc<End>, 2>;
 
 type Stripe = HashTable<Arc<End>>;
 

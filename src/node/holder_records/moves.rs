@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::book::{Book, Shard, State};
 use super::call::{Call, NewCore};
@@ -45,7 +45,7 @@ impl Holders {
         let now = engine.time.now();
         let mut book = shard.lock();
         let sessions = arrival.sessions.iter();
-        let recorded = sessions.map(|&id| (id, smallvec![shard.span.clone()]));
+        let recorded = sessions.map(|&id| (id, SmallVec::inline([shard.span.clone()])));
         book.sessions.extend(recorded);
         let mut aborted = vec![];
         for (left, end) in arrival.holders.ends.iter() {
@@ -386,7 +386,7 @@ impl Holders {
             call.holder.is_published = true;
             for (name, mode) in locks {
                 // A lock without a step would count as that of a guard on another node.
-                let lock = Lock::adopted(engine, *name, smallvec![(0, *mode)]);
+                let lock = Lock::adopted(engine, *name, SmallVec::inline([(0, *mode)]));
                 if lock.extent().is_some() {
                     call.use_ranges();
                 }

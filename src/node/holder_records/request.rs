@@ -70,7 +70,7 @@ pub(in crate::node) struct Asked {
 struct Pending {
     waiting: Arc<Waiting>,
     /// Those whose records have noted the waiter.
-    shards: SmallVec<[Arc<Shard>; 1]>,
+    shards: SmallVec<Arc<Shard>, 1>,
 }
 
 /// The result of an attempt.
@@ -162,7 +162,7 @@ impl Asked {
             ..Lock::new(
                 self.key,
                 granted,
-                SmallVec::from_buf([(self.step, self.mode)]),
+                SmallVec::inline([(self.step, self.mode)]),
             )
         });
         lock.note_told(self.told());

@@ -184,7 +184,7 @@ impl Stripe {
     }
 
     /// The shards that have the records of a holder, or that have been replaced by those.
-    pub(super) fn shards_of(&self, id: HolderId) -> SmallVec<[Arc<Shard>; 4]> {
+    pub(super) fn shards_of(&self, id: HolderId) -> SmallVec<Arc<Shard>, 4> {
         let active = self.active.get(&id).into_iter().flat_map(|own| &own.shards);
         active.chain(self.resting.get(&id)).cloned().collect()
     }

@@ -24,7 +24,7 @@ use crate::types::{HolderId, Key, Mode, SharedSort, Tick, Token};
 /// takes many requests, and would otherwise take time in the square of its locks.
 const RENEWALS_PER_NAME: usize = 32;
 
-pub(in crate::node) type Shards = SmallVec<[Arc<Shard>; 8]>;
+pub(in crate::node) type Shards = SmallVec<Arc<Shard>, 8>;
 
 /// The part of an item that is in one shard.
 pub(in crate::node) struct Piece<'r> {

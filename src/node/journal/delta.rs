@@ -238,7 +238,7 @@ pub(crate) struct HolderChange {
     pub(crate) header: Header,
     pub(crate) unlisted: Vec<LockName>,
     /// A listed lock that the image lacks is lost.
-    pub(crate) listed: SmallVec<[(LockName, Listing); 1]>,
+    pub(crate) listed: SmallVec<(LockName, Listing), 1>,
     /// See [`SavedRecord::released`](crate::node::export_content::SavedRecord).
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
     /// A heartbeat: all its locks last until then, or longer.

@@ -468,7 +468,7 @@ impl Image {
             let kept = std::mem::take(&mut listing.kept_steps);
             if let Some(old) = record.locks.get(lock) {
                 let kept = &old.steps[..kept.min(old.steps.len())];
-                listing.steps.insert_from_slice(0, kept);
+                listing.steps.insert_from_slice_copy(0, kept);
             }
             self.listed.list(lock.0, holder, &listing);
             record.locks.insert(lock, listing);

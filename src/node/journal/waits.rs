@@ -69,9 +69,9 @@ enum Kind {
 
 /// The parts of a wait.
 #[derive(Default)]
-struct ByLog(SmallVec<[(Arc<Log>, Vec<Wanted>); 1]>);
+struct ByLog(SmallVec<(Arc<Log>, Vec<Wanted>), 1>);
 
-type Entered = SmallVec<[(Arc<Log>, Duties); 1]>;
+type Entered = SmallVec<(Arc<Log>, Duties), 1>;
 
 /// The work that a new wait leaves until all locks are free.
 struct Duties {
@@ -284,7 +284,7 @@ impl JournalHandler<'_> {
             self.put_off(log);
             Kind::CleanUp
         };
-        let by_log = ByLog(SmallVec::from_buf([(Arc::clone(log), wanted)]));
+        let by_log = ByLog(SmallVec::inline([(Arc::clone(log), wanted)]));
         let (commit, logs) = self.enter(by_log, Timestamp::MAX, kind);
         self.follow_waits(logs);
         commit

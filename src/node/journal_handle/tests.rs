@@ -94,7 +94,7 @@ fn snapshot_with(node: &Node, role: &Role, details: &Details) -> Vec<u8> {
     let holder = Holder::of_caller(HolderId::new(1, 7));
     let mut record = HolderChange::new(holder, TTL, lease.remaining.after_origin(), header);
     let listing = Listing {
-        steps: Steps::from_buf([(1, Mode::Exclusive)]),
+        steps: Steps::inline([(1, Mode::Exclusive)]),
         details: Some(Box::new(details.clone())),
         ..Listing::default()
     };

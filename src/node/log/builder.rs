@@ -67,7 +67,7 @@ impl LogBuilder {
     /// The replica measures its commits. On a [slow log](LogReplica#slow-logs), it waits longer
     /// before it retries, takes over or gives up.
     pub fn patience(mut self, timeout: Duration) -> Self {
-        self.base_timeout = timeout.clamp(Duration::from_millis(1), Duration::from_secs(86_400));
+        self.base_timeout = timeout.clamp(Duration::from_millis(1), Duration::from_hours(24));
         self
     }
 

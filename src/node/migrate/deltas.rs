@@ -62,7 +62,7 @@ pub(in crate::node) fn read(
 /// Gives the records of a section their roles. It leaves the rollbacks of the heads, which other
 /// sections may share.
 fn decode_records(section: &mut Section, operations: &mut Operations) {
-    let mut changes = section.changes.take().map(|own| *own).unwrap_or_default();
+    let mut changes = section.changes.take().map_or_default(|own| *own);
     for change in &mut changes.holders {
         if let Header::Caller { role, undone, .. } = &mut change.header {
             let steps = change.listed.iter().flat_map(|(_, own)| &own.steps);

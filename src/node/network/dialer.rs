@@ -4,7 +4,6 @@
 //! their states. All changes are made under the lock of `peers`, which then publishes a new
 //! [`Table`]. A call reads only that. The node is never called under the lock.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -310,7 +309,7 @@ impl Dialer {
         }
     }
 
-    async fn dial_while_in_doubt(self: &Arc<Self>, address: &Arc<str>) -> Infallible {
+    async fn dial_while_in_doubt(self: &Arc<Self>, address: &Arc<str>) -> ! {
         let mut attempt = 0_u32;
         loop {
             self.wait_for(|peers| peers.doubt(address).map(drop)).await;

@@ -27,9 +27,9 @@ pub(super) struct Reliance {
 pub(super) struct Draft {
     pub(super) reply: Reply,
     /// Those of one journal are together.
-    pub(super) reliances: SmallVec<[Reliance; 6]>,
+    pub(super) reliances: SmallVec<Reliance, 6>,
     /// Each with the indexes of its reliances.
-    flushes: SmallVec<[(Arc<Commit>, Range<usize>); 1]>,
+    flushes: SmallVec<(Arc<Commit>, Range<usize>), 1>,
     is_awaited: bool,
 }
 

@@ -67,7 +67,7 @@ impl Outlet {
     }
 }
 
-pub(super) type Answers = SmallVec<[(Outlet, Vec<u8>); 1]>;
+pub(super) type Answers = SmallVec<(Outlet, Vec<u8>), 1>;
 
 /// A request that waits.
 pub(super) struct Wait {

@@ -86,7 +86,7 @@ impl Outbox {
         self.first..self.sent
     }
 
-    pub(super) fn parcels(&self, numbers: &Range<u64>) -> SmallVec<[&[u8]; 2]> {
+    pub(super) fn parcels(&self, numbers: &Range<u64>) -> SmallVec<&[u8], 2> {
         let indexes = (numbers.start - self.first) as usize..(numbers.end - self.first) as usize;
         self.kept.range(indexes).map(|own| &own.0[..]).collect()
     }

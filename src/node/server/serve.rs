@@ -22,7 +22,7 @@ use crate::types::{Epoch, FencingToken, HolderId, Nanos, SharedSort, Tick, Times
 /// With more pieces of ranges, the coordinator asks again for the rest.
 const MOST_PIECES: usize = 1 << 14;
 
-pub(super) type Pieces<'r> = SmallVec<[Piece<'r>; 8]>;
+pub(super) type Pieces<'r> = SmallVec<Piece<'r>, 8>;
 
 /// The verdicts on one request.
 pub(super) struct Serving<'r> {

@@ -106,7 +106,7 @@ impl Requests {
         expected: Option<u64>,
         mut visit: impl FnMut(&Request<'_>),
     ) {
-        let items: SmallVec<[_; 8]> = self.items.iter().collect();
+        let items: SmallVec<_, 8> = self.items.iter().collect();
         for head in &self.heads {
             visit(&Request {
                 id: RequestId {

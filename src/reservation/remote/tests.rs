@@ -80,7 +80,7 @@ impl Remote for StoreClient {
 }
 
 const SECOND: Duration = Duration::from_secs(1);
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 fn options() -> CounterOptions {
     let candidate = Candidate::new("orders/7");

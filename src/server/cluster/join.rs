@@ -344,7 +344,7 @@ impl<'m> Openings<'m> {
         }
     }
 
-    async fn follow_routes(&mut self) -> std::convert::Infallible {
+    async fn follow_routes(&mut self) -> ! {
         let member = self.member;
         let mut reported = None;
         loop {

@@ -72,7 +72,7 @@ pub(super) struct Journal {
 }
 
 fn encode(head: Head) -> Vec<u8> {
-    postcard::to_allocvec(&head).expect("numbers serialize")
+    postcard::to_vec(&head).expect("numbers serialize")
 }
 
 fn damaged(name: &str) -> io::Error {

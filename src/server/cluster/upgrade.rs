@@ -69,8 +69,7 @@ pub(super) async fn load(
         .list(&opened)
         .await?
         .pop_last()
-        .map(|(name, _)| name)
-        .unwrap_or_default();
+        .map_or_default(|(name, _)| name);
     for part in 0.. {
         let name = format!(
             "{cluster}/moved/{shard}/{}/{part:06}",

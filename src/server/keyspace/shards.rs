@@ -109,7 +109,7 @@ pub(crate) enum Unserved {
 /// Exclusive access to all keyspaces, for one command or transaction.
 pub(crate) struct Access<'s> {
     by_shard: MutexGuard<'s, Keyspaces>,
-    used: RefCell<SmallVec<[usize; 1]>>,
+    used: RefCell<SmallVec<usize, 1>>,
     channels: &'s Channels,
     /// For the subscribers of this node, when the command has ended.
     messages: RefCell<Vec<Message>>,

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 /// One for each shard that a command has used.
-pub(crate) type Tickets = SmallVec<[Ticket; 1]>;
+pub(crate) type Tickets = SmallVec<Ticket, 1>;
 
 /// What has become of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

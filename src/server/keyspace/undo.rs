@@ -15,7 +15,7 @@ use crate::server::table::{Database, Db, Entry, Kind, Record, Table};
 #[derive(Debug)]
 pub(super) enum Undo {
     /// With the name and the token.
-    Remove(SmallVec<[u8; 64]>, u64),
+    Remove(SmallVec<u8, 64>, u64),
     Put(Record),
     Restore(Entry),
     Refill(Database),

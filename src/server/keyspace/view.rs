@@ -385,7 +385,7 @@ impl<'s> View<'s> {
             return false;
         };
         if entry.kind().is_lock() {
-            let renewed: SmallVec<[_; 1]> = entry
+            let renewed: SmallVec<_, 1> = entry
                 .iter()
                 .map(|holder| holder.with_deadline(deadline))
                 .collect();

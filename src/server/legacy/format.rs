@@ -12,6 +12,7 @@
 //! The header of a journal is a record of its synced length. An error within that length is damage,
 //! and one beyond it is a write that a crash has cut off.
 
+use postcard::{DecodeError, DeserializerError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -188,7 +189,7 @@ fn is_cut_off(bytes: &[u8]) -> bool {
     let value = postcard::from_bytes::<Change>(record.get(PREFIX..).unwrap_or_default());
     record.len() < u32::from_le_bytes(*length) as usize
         && *format == 1
-        && value == Err(postcard::Error::DeserializeUnexpectedEnd)
+        && matches!(value, Err(DeserializerError::Decode(DecodeError::Pop(_))))
 }
 
 #[cfg(test)]

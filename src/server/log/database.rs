@@ -96,7 +96,7 @@ fn convert(folder: &Path) -> impl Fn(rusqlite::Error) -> io::Error {
     move |error| {
         let codes = error
             .sqlite_error()
-            .map(|error| (error.code, error.extended_code));
+            .map(|error| (error.code, error.extended_code.get()));
         let kind = match codes {
             Some((ErrorCode::DatabaseBusy, _)) => return in_use(folder),
             Some((ErrorCode::DiskFull, _)) => io::ErrorKind::StorageFull,

@@ -126,7 +126,8 @@ fn checksum(index: u64, bytes: &[u8]) -> [u8; 4] {
 }
 
 pub(super) fn seal(index: u64, value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = postcard::to_extend(value, vec![0; 4]).expect("these types all serialize");
+    let mut bytes = vec![0; 4];
+    postcard::to_extend(value, &mut bytes).expect("these types all serialize");
     let sum = checksum(index, &bytes[4..]);
     bytes[..4].copy_from_slice(&sum);
     bytes

@@ -30,7 +30,7 @@ impl Reserve {
         // No zeros and no repeats: a file system that compresses would not store them.
         let mut number = crate::server::keyspace::random();
         let mut block = vec![0; BLOCK];
-        for word in block.chunks_exact_mut(8) {
+        for word in block.as_chunks_mut::<8>().0 {
             number = (number ^ number >> 29)
                 .wrapping_mul(0x5851_f42d_4c95_7f2d)
                 .wrapping_add(1);

@@ -243,9 +243,9 @@ impl Writer {
             }
             match next {
                 Some(Request::Read(range, size, reply)) => {
-                    match self.disk.database.read(range, size) {
-                        Ok(entries) => _ = reply.send(Ok(entries)),
-                        Err(error) => return Err(error),
+                    {
+                        let entries = self.disk.database.read(range, size)?;
+                        _ = reply.send(Ok(entries));
                     }
                 }
                 Some(Request::Close) => return Ok(()),

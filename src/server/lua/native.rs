@@ -207,7 +207,7 @@ impl Call<'_> {
     pub(super) fn error(&self, message: &str) -> Error {
         let caller = self.lua.inspect_stack(1, |frame| frame.source().what);
         let position = self.position().filter(|_| caller != Some("C"));
-        let prefix = position.map(|position| position.prefix).unwrap_or_default();
+        let prefix = position.map_or_default(|position| position.prefix);
         match self.new_string((prefix + message).as_bytes()) {
             Ok(message) => self.raise(message),
             Err(error) => error,
@@ -275,8 +275,7 @@ impl Call<'_> {
         };
         let prefix = self
             .position()
-            .map(|position| position.prefix)
-            .unwrap_or_default();
+            .map_or_default(|position| position.prefix);
         self.new_string(&[prefix.as_bytes(), text].concat())
     }
 }

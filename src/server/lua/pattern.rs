@@ -181,7 +181,7 @@ fn brackets(pattern: &[u8]) -> Result<(Set, &[u8]), &'static str> {
         (set, members) = match members {
             [] => return Ok((set.inverted_if(is_inverted), &pattern[end + 1..])),
             // A range has taken the first half of `%%`, so the second half escapes the bracket.
-            [b'%'] => (set.with([b']']), &[][..]),
+            [b'%'] => (set.with(*b"]"), &[][..]),
             [b'%', letter, rest @ ..] => (set.with_class(*letter), rest),
             [low, b'-', high, rest @ ..] => (set.with(*low..=*high), rest),
             [byte, rest @ ..] => (set.with([*byte]), rest),

@@ -79,7 +79,7 @@ fn command(call: &Call<'_>) -> Result<std::result::Result<Value, Value>> {
         let text = b"ERR Please specify at least one argument for this redis lib call";
         return error_to_lua(call, text).map(Err);
     }
-    let mut owners = SmallVec::<[Word; 8]>::new();
+    let mut owners = SmallVec::<Word, 8>::new();
     for value in &call.args {
         owners.push(match (value, as_number(value)) {
             (Value::String(text), _) => Word::String(text.as_bytes()),
@@ -97,7 +97,7 @@ fn command(call: &Call<'_>) -> Result<std::result::Result<Value, Value>> {
         Word::String(bytes) => &**bytes,
         Word::Number(text) => text.as_bytes(),
     });
-    let words: SmallVec<[&[u8]; 8]> = words.collect();
+    let words: SmallVec<&[u8], 8> = words.collect();
     // One long string can be passed thousands of times, and the host may copy each.
     let size = words
         .iter()

@@ -1,6 +1,5 @@
 //! Accepts clients over TCP, TLS and a Unix socket.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -138,7 +137,7 @@ impl Listeners {
         node: &Arc<Node>,
         shutdown: Shutdown,
         connections: &mut JoinSet<()>,
-    ) -> Infallible {
+    ) -> ! {
         loop {
             let accepted = tokio::select! {
                 accepted = self.next() => accepted,

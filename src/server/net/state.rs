@@ -421,7 +421,7 @@ impl<'n> ConnectionState<'n> {
                         command = &copy;
                     }
                     let ranges = parser.arguments.iter();
-                    let words: SmallVec<[&[u8]; 8]> =
+                    let words: SmallVec<&[u8], 8> =
                         ranges.map(|range| &command[range.clone()]).collect();
                     let progress = self.run(&words, since);
                     unheld += u64::from(progress == Progress::Answered);

@@ -23,7 +23,7 @@ impl Validity {
             .iter()
             .filter_map(|bytes| Certificate::from_der(bytes).ok());
         let all: Vec<_> = certificates
-            .map(|certificate| certificate.tbs_certificate.validity)
+            .map(|certificate| certificate.tbs_certificate().validity().to_owned())
             .collect();
         Self {
             begin: all

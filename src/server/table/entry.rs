@@ -232,7 +232,7 @@ impl Entry {
             return Box::new(index.ranks.range(keys).map(|(_, _, token)| &records[token]));
         }
         let few = self.holders().take(FEW);
-        let mut few: SmallVec<[_; FEW]> = few
+        let mut few: SmallVec<_, FEW> = few
             .filter(|record| ranks.contains(&record.rank()))
             .collect();
         few.sort_unstable_by_key(|record| (record.rank(), record.member()));

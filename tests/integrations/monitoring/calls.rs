@@ -69,7 +69,7 @@ impl Bank {
         }
         for call in calls {
             let fewer = |left: usize| left.checked_sub(1);
-            let is_wrong = (self.misroutes).fetch_update(Ordering::SeqCst, Ordering::SeqCst, fewer);
+            let is_wrong = (self.misroutes).try_update(Ordering::SeqCst, Ordering::SeqCst, fewer);
             let is_second = call.span().as_slots().unwrap().start >= 8;
             let server = &self.servers[usize::from(is_second != is_wrong.is_ok())];
             let bytes = call.bytes().to_vec();

@@ -154,11 +154,11 @@ fn events_and_snapshots_tell_of_a_lifted_delay_as_of_one_that_is_past() {
 #[test]
 fn stored_commands_and_outcomes_keep_their_discriminants() {
     let key = Key::from_raw(7);
-    let discriminant = |command: &Command| postcard::to_allocvec(command).expect("memory")[0];
+    let discriminant = |command: &Command| postcard::to_vec(command).expect("memory")[0];
     assert_eq!(discriminant(&Command::Revoke { key }), 3);
     assert_eq!(discriminant(&Command::Advance), 6);
     assert_eq!(discriminant(&Command::LiftDelay { key }), 7);
-    let discriminant = |outcome: &Outcome| postcard::to_allocvec(outcome).expect("memory")[0];
+    let discriminant = |outcome: &Outcome| postcard::to_vec(outcome).expect("memory")[0];
     let refused = Outcome::Refused(Refusal::Permits { of: 0 });
     assert_eq!(
         (discriminant(&Outcome::NotHeld), discriminant(&refused)),
@@ -166,7 +166,7 @@ fn stored_commands_and_outcomes_keep_their_discriminants() {
     );
     let remaining = MINUTE;
     let lifted = Outcome::DelayLifted { remaining };
-    let bytes = postcard::to_allocvec(&lifted).expect("memory");
+    let bytes = postcard::to_vec(&lifted).expect("memory");
     assert_eq!(bytes[0], 9);
     assert_eq!(postcard::from_bytes(&bytes), Ok(lifted));
 }

@@ -44,7 +44,7 @@ fn a_stored_check_passes_in_this_version() {
         (KeyHash::Xxh3, 0x9f07_77b2_1f0e_fa39),
     ] {
         let stored = (8_u8, keys, Duration::from_millis(1), 1_u64 << 20);
-        let bytes = postcard::to_allocvec(&stored).expect("it has a form");
+        let bytes = postcard::to_vec(&stored).expect("it has a form");
         let replica = Replica::new(SEED.with_key_hash(hash)).expect("valid");
         assert_eq!(postcard::from_bytes(&bytes), Ok(replica.settings_check()));
     }

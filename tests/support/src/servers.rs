@@ -538,8 +538,7 @@ impl Kind {
             // Debian keeps its programs out of PATH, by version. initdb and postgres must be of the
             // same.
             let mut versions: Vec<PathBuf> = fs::read_dir("/usr/lib/postgresql")
-                .map(|entries| entries.flatten().map(|entry| entry.path()).collect())
-                .unwrap_or_default();
+                .map_or_default(|entries| entries.flatten().map(|entry| entry.path()).collect());
             let number = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u32>().ok();
             versions.sort_by_key(|path| std::cmp::Reverse(number(path)));
             directories.splice(0..0, versions.iter().map(|path| path.join("bin")));

@@ -150,7 +150,7 @@ impl<L: Locks> Batches for Client<'_, '_, L> {
     }
 }
 
-type Tokens = SmallVec<[u64; KEYS]>;
+type Tokens = SmallVec<u64, KEYS>;
 
 /// The answers that the tasks of a client have not yet taken.
 struct Inbox {

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tenure::Mode::{self, Exclusive, IntentionExclusive, IntentionShared, Shared};
 
 use crate::attempt::Step;

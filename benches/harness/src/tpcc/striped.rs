@@ -46,7 +46,7 @@ struct Stripe {
 
 /// A key that has a holder.
 struct Lock {
-    key: SmallVec<[u8; KEY_BYTES]>,
+    key: SmallVec<u8, KEY_BYTES>,
     /// Unique in the stripe, so that a release compares no key.
     number: u64,
     /// By [`Kind`].
@@ -120,7 +120,7 @@ impl Striped {
             Entry::Vacant(entry) => {
                 *last_number += 1;
                 let lock = Lock {
-                    key: SmallVec::from_slice(key),
+                    key: SmallVec::from(key),
                     number: *last_number,
                     holders: [0; 4],
                     queue: VecDeque::new(),
@@ -177,7 +177,7 @@ impl Striped {
             return;
         }
         let is_next = |waiter: &&Waiter, holders| waiter.kind.is_compatible_with(holders);
-        let mut woken = SmallVec::<[Sender<()>; 8]>::new();
+        let mut woken = SmallVec::<Sender<()>, 8>::new();
         while let Some(next) = lock
             .queue
             .front()

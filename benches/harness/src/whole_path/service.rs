@@ -13,7 +13,7 @@ use super::{
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than any run.
-const TERM: Duration = Duration::from_secs(86_400);
+const TERM: Duration = Duration::from_hours(24);
 
 /// The servers and their logs.
 pub struct Service {

@@ -72,7 +72,7 @@ impl Content {
 
 /// The bytes with their length and checksum.
 pub(super) fn seal(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    let bytes = postcard::to_allocvec(value).map_err(io::Error::other)?;
+    let bytes = postcard::to_vec(value).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
     Ok([
         &length.to_le_bytes()[..],

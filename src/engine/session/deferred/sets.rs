@@ -173,7 +173,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             .deadline()
             .is_some_and(|deadline| engine.time.is_before(now, deadline))
             && engine.time.vouches_for_all(now);
-        let mut queued = SmallVec::<[(Key, Token); 4]>::new();
+        let mut queued = SmallVec::<(Key, Token), 4>::new();
         if releases {
             // The last key first: a waiter for an earlier one then finds the later ones free.
             for lease in record.leases.iter().rev() {

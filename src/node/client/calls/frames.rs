@@ -39,7 +39,7 @@ pub(super) struct Destination {
 /// The requests for one frame.
 #[derive(Default)]
 struct Load {
-    requests: SmallVec<[RequestName; 2]>,
+    requests: SmallVec<RequestName, 2>,
     /// With those that the frame has already.
     size: Size,
 }
@@ -174,7 +174,7 @@ impl Calls {
             let link = &mut self.links[lane];
             if let Some(sent) = link.frames.back_mut() {
                 sent.timeout = sent.timeout.min(timeout);
-                sent.requests.extend_from_slice(&load.requests);
+                sent.requests.extend_from_slice_copy(&load.requests);
             }
             link.joinable = Some(joinable);
         });
@@ -363,8 +363,8 @@ impl Calls {
     #[inline]
     fn write_request(&self, writer: &mut FrameWriter, name: RequestName, open: &Open) {
         let call = &self.all[open.call];
-        let mut items = SmallVec::<[_; 16]>::new();
-        let mut summaries = SmallVec::<[_; 1]>::new();
+        let mut items = SmallVec::<_, 16>::new();
+        let mut summaries = SmallVec::<_, 1>::new();
         for own in open.batch.parts(&call.items) {
             match open.batch.form {
                 Form::Summaries => summaries.push(summarize(&call.items, own)),

@@ -44,7 +44,7 @@ pub(super) struct SentFrame {
     pub(super) number: u64,
     pub(super) sent: Timestamp,
     pub(super) timeout: Nanos,
-    pub(super) requests: SmallVec<[RequestName; 2]>,
+    pub(super) requests: SmallVec<RequestName, 2>,
     pub(super) cancelled: Vec<RequestName>,
 }
 
@@ -280,7 +280,7 @@ pub(super) struct Links {
     all: Slab<Link>,
     lanes: foldhash::HashMap<u64, Lane>,
     /// Those that may have a frame to send.
-    pub(super) ready: SmallVec<[Lane; 4]>,
+    pub(super) ready: SmallVec<Lane, 4>,
     /// No link is due before this.
     pub(super) due: Timestamp,
 }

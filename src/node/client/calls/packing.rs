@@ -47,7 +47,7 @@ impl Calls {
         chosen: impl Iterator<Item = usize>,
         least: Form,
         moment: Moment<'_>,
-        batches: &mut SmallVec<[Batch; 4]>,
+        batches: &mut SmallVec<Batch, 4>,
     ) {
         for index in chosen {
             let item = &items[index];
@@ -82,7 +82,7 @@ impl Calls {
                 _ => batches.push(Batch {
                     node,
                     form,
-                    members: Indexes::from_slice(&[index]),
+                    members: Indexes::from(&[index]),
                     count: 1,
                     bytes,
                 }),

@@ -151,7 +151,7 @@ impl Locking<'_> {
         let holder = self.holder;
         let given_back = holder.items().into_iter().filter(|item| item.step >= first);
         let pieces = given_back.map(|item| (Target { key, ..item.target }, item.mode));
-        self.wanted.insert_many(0, pieces.rev());
+        self.wanted.splice(..0, pieces.rev());
         Ok(holder
             .coordinator
             .await_ending(holder.roll_back(first))

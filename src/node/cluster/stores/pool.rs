@@ -208,7 +208,7 @@ impl Removed {
 
 /// Zero would mean no limit to `PostgreSQL`, and a deadline has to fit the clock.
 pub(super) fn bounded(timeout: Duration) -> Duration {
-    timeout.clamp(Duration::from_millis(1), Duration::from_secs(24 * 3600))
+    timeout.clamp(Duration::from_millis(1), Duration::from_hours(24))
 }
 
 pub(super) fn store_error(fault: Fault) -> StoreError {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{Image, Record, update};
 use crate::engine::ticks::nanos;
@@ -174,7 +174,7 @@ impl Index {
     }
 
     #[inline(never)]
-    fn positions(&self, items: &[Item], lookup: Lookup) -> SmallVec<[u32; 4]> {
+    fn positions(&self, items: &[Item], lookup: Lookup) -> SmallVec<u32, 4> {
         let candidates = match lookup {
             Lookup::Key(key) => self.by_key.iter_hash(self.hasher.hash_one(key)),
             Lookup::Holder(id) => self.by_holder.iter_hash(self.hasher.hash_one(id)),
@@ -415,7 +415,7 @@ impl Image {
     /// Files these grants, and all that share a key or a holder with one that is filed.
     #[inline(never)]
     fn file_linked(&mut self, first: Lookup) {
-        let mut left: SmallVec<[_; 4]> = smallvec![first];
+        let mut left: SmallVec<_, 4> = SmallVec::inline([first]);
         while let Some(lookup) = left.pop() {
             while let Some(at) = self.grants.position(lookup, |_| true) {
                 let name = self.grants.name_of(&self.grants.items[at]);
@@ -430,7 +430,7 @@ impl Image {
     #[inline(never)]
     pub(super) fn file(&mut self, item: &Item, name: Option<Arc<[u8]>>) {
         let listing = Listing {
-            steps: SmallVec::from_buf([(item.step, item.mode)]),
+            steps: SmallVec::inline([(item.step, item.mode)]),
             home: name.clone().map(Home::Name),
             ..Listing::default()
         };

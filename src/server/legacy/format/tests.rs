@@ -1,7 +1,7 @@
 use super::*;
 
 fn encode_as(format: u8, value: &impl Serialize) -> Vec<u8> {
-    let bytes = postcard::to_allocvec(value).expect("in memory");
+    let bytes = postcard::to_vec(value).expect("in memory");
     [&[format], &checksum(format, &bytes)[..8], &bytes].concat()
 }
 

@@ -6,12 +6,12 @@ fn keys_and_seeds_survive_text_and_bytes() {
         let both = (Key(raw), HashSeed::new(raw));
         let text = serde_json::to_string(&both).unwrap();
         assert_eq!(both, serde_json::from_str(&text).unwrap());
-        let bytes = postcard::to_allocvec(&both).unwrap();
+        let bytes = postcard::to_vec(&both).unwrap();
         assert_eq!(both, postcard::from_bytes(&bytes).unwrap());
     }
     let seven = serde_json::to_string(&Key(7)).unwrap();
     assert_eq!(seven, "\"0x00000000000000000000000000000007\"");
-    assert_eq!(postcard::to_allocvec(&Key(7)).unwrap(), [7]);
+    assert_eq!(postcard::to_vec(&Key(7)).unwrap(), [7]);
 }
 
 #[test]

@@ -105,7 +105,7 @@ pub fn the_longest_values_are_stored(fixture: &impl Fixture) {
     assert!(entries.len() == 5 && entries.iter().all(|entry| entry.1 == value));
     store.open_session(session, LONG).unwrap();
     store.put_blob(session, 0, &value).unwrap();
-    assert!(store.blob(session, 0).unwrap() == Some(value));
+    assert_eq!(store.blob(session, 0).unwrap(), Some(value));
 }
 
 pub fn a_session_is_listed_until_it_is_closed(fixture: &impl Fixture) {

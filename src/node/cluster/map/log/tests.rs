@@ -80,7 +80,7 @@ fn commit(log: &mut Log, store: &Memory, change: impl FnOnce(&mut Map)) {
     change(&mut next);
     log.propose(store, &next).unwrap();
     follow(log, store).unwrap();
-    assert!(*log.map == next);
+    assert_eq!(*log.map, next);
 }
 
 fn created(map: Map) -> (Log, Memory) {
