@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A longer duration means "never", and is cut to this century, so that no deadline overflows.
-const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const LONGEST: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// Reads `300us`, `20ms`, `1.5s` or `1h30m`. Only zero needs no unit: tools differ in whether a
 /// bare number is seconds or milliseconds.

@@ -91,7 +91,7 @@ async fn propose(replica: LogReplica, log: Log) {
 
 /// Your state machine. For an entry of your own, give the replica its index and no bytes.
 async fn apply(replica: LogReplica, log: Log) {
-    for index in 1.. {
+    for index in 1..=u64::MAX {
         let entry = log.committed(index).await.expect("the log stays open");
         let applied = replica.apply(index, &entry);
         applied.expect("the log keeps its order");

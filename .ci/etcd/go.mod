@@ -1,7 +1,7 @@
 // The etcd that tests run. Debian's is too old. `bash .ci/need etcd` builds it.
 module etcd
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

@@ -41,7 +41,7 @@ jobs:
     timeout-minutes: 90
     container:
       # The compiler of the budgets in benches/instructions.txt, on Debian, as root.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Tests make network namespaces and mount small volumes. `--init` reaps the processes that they kill.
       options: --privileged --init
     steps:
@@ -67,6 +67,6 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95.0 --profile minimal --no-self-update
-      - run: cargo +1.95.0 run --locked --features demo
-      - run: cargo +1.95.0 test --locked --no-fail-fast --features histograms,metrics,retry,tokio,tracing
+      - run: rustup toolchain install 1.100.1 --profile minimal --no-self-update
+      - run: cargo +1.100.1 run --locked --features demo
+      - run: cargo +1.100.1 test --locked --no-fail-fast --features histograms,metrics,retry,tokio,tracing

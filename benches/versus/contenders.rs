@@ -37,7 +37,7 @@ pub(crate) const TENURE: &str = "tenure";
 pub(crate) const HOLDER: u64 = 1;
 
 /// The TTL of leases that stay held while others are measured.
-pub(crate) const HELD_TTL: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const HELD_TTL: Duration = Duration::from_hours(24);
 
 /// Of the baseline. A mutex is smaller than a shard of `dashmap`, so there can be more of them.
 const MUTEXES: u32 = 64;

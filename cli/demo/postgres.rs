@@ -116,7 +116,7 @@ impl Connection {
 
 /// The client's errors name only the step that failed. The reason is in their source.
 fn describe(error: &tokio_postgres::Error) -> Failure {
-    let reason = error.source().map(ToString::to_string).unwrap_or_default();
+    let reason = error.source().map_or_default(ToString::to_string);
     format!("PostgreSQL: {error}: {reason}").into()
 }
 

@@ -15,7 +15,7 @@ use super::tally::{Count, Tally, Violation};
 use super::worker::Worker;
 
 /// Long enough that no lease expires, however slow the machine is.
-const TTL: Duration = Duration::from_secs(7 * 24 * 3600);
+const TTL: Duration = Duration::from_hours(7 * 24);
 /// One acquisition in so many is timed while the table fills. Two clock readings for each would
 /// slow it down.
 const TIMED_EVERY: usize = 16;

@@ -25,7 +25,7 @@ use crate::table::{Layout, Origin, Wide};
 use crate::types::{FencingToken, HashSeed, KeyHash, Nanos, Prevention, Timestamp, Token, Victim};
 
 pub(crate) const DEFAULT_TICK: Duration = Duration::from_millis(1);
-const DEFAULT_MAX_TTL: Duration = Duration::from_hours(8784);
+const DEFAULT_MAX_TTL: Duration = Duration::from_hours(366 * 24);
 const MAX_RESOLUTION: Duration = Duration::from_secs(3600);
 /// 8 KiB: the buckets of few leases stay in the first-level cache, and two threads seldom write to
 /// the same cache line.

@@ -16,7 +16,7 @@ use crate::types::{Nanos, Timestamp, Token};
 pub(super) const MOST_LEASES: usize = 1 << 20;
 
 /// The longest TTL, lock-delay and minimum hold: 366 days, if that many ticks can be counted.
-const LONGEST: Duration = Duration::from_hours(8784);
+const LONGEST: Duration = Duration::from_hours(366 * 24);
 
 /// Ticks that are reserved for times beyond a lease's deadline. So no time that a replica computes
 /// is cut off at the end of what its manager can count, which depends on when that was built.

@@ -312,7 +312,7 @@ pub(super) use backend;
 
 /// The moment at which a wait of that length is over.
 pub(crate) fn deadline_after(after: Duration) -> Instant {
-    const FAR: Duration = Duration::from_hours(8760);
+    const FAR: Duration = Duration::from_hours(365 * 24);
     Instant::now() + after.min(FAR)
 }
 

@@ -77,8 +77,9 @@ impl Root {
     fn new(words: &[u64]) -> Self {
         let lowest = words.first().copied().unwrap_or(0);
         let range = words.last().map_or(0, |highest| highest - lowest);
-        let shift =
-            range.bit_width().saturating_sub((words.len() | 1).ilog2() + 2);
+        let shift = range
+            .bit_width()
+            .saturating_sub((words.len() | 1).ilog2() + 2);
         let mut firsts = vec![0; (range >> shift) as usize + 1];
         for word in words {
             firsts[((word - lowest) >> shift) as usize] += 1;

@@ -19,7 +19,7 @@ pub use self::literal::{
 pub use self::store_url::check_store;
 
 /// A longer duration means "never", and is cut to this century, so that no deadline overflows.
-pub const MAX_DURATION: Duration = Duration::from_hours(876000);
+pub const MAX_DURATION: Duration = Duration::from_hours(100 * 365 * 24);
 /// A larger size means "no limit", and is cut to this one, so that the limits that are its
 /// multiples don't overflow.
 pub const MAX_SIZE: usize = usize::MAX >> 10;

@@ -120,7 +120,12 @@ impl Key {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn parts(parts: &[Self], seed: &HashSeed) -> Self {
         let mut bytes = [0; 3 * size_of::<Self>()];
-        for (chunk, part) in bytes.as_chunks_mut::<{ size_of::<Self>() }>().0.iter_mut().zip(parts) {
+        for (chunk, part) in bytes
+            .as_chunks_mut::<{ size_of::<Self>() }>()
+            .0
+            .iter_mut()
+            .zip(parts)
+        {
             chunk.copy_from_slice(&part.0.to_le_bytes());
         }
         let bytes = &bytes[..size_of_val(parts)];

@@ -16,7 +16,7 @@ use tenure_test_support::setup::share;
 
 const NANO: Duration = Duration::from_nanos(1);
 /// What the longest TTL is by default.
-const YEAR: Duration = Duration::from_secs(366 * 24 * 3600);
+const YEAR: Duration = Duration::from_hours(366 * 24);
 
 fn durations() -> [Duration; 13] {
     let longest = Duration::from_nanos(u64::MAX);

@@ -13,6 +13,7 @@ use tenure_test_support::task::on_wake;
 /// A waker that does something when it is dropped as well, be it woken or not.
 struct OnDrop<F: Fn() + Send + Sync + 'static>(F);
 
+#[expect(clippy::manual_noop_waker, reason = "its drop does something")]
 impl<F: Fn() + Send + Sync + 'static> Wake for OnDrop<F> {
     fn wake(self: Arc<Self>) {}
 }

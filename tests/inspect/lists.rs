@@ -300,7 +300,7 @@ fn ranges_are_listed_with_their_bounds() {
         .unwrap();
     let locks = world.list(Query::new().prefix("rows["));
     // A piece on each of two nodes.
-    assert_ne!(locks, [] as [tenure::node::inspect::Lock; 0]);
+    assert!(!locks.is_empty());
     for lock in &locks {
         assert_eq!(lock.client.as_deref(), Some("scanner"));
         assert_eq!(lock.key.range.as_ref().unwrap().space, client.key("rows"));

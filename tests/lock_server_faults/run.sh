@@ -21,7 +21,7 @@
 #   TENURE_BENCH_PERCENT   the size of each run (100)
 #   TMPDIR                 chooses the disk
 #
-# Needs root, for namespaces, and Go 1.26 or later.
+# Needs root, for namespaces, and Go 1.27 or later.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"

@@ -19,7 +19,7 @@ use tenure_test_support::effort::sample;
 
 const SEED: HashSeed = HashSeed::new(0x5eed);
 const TICK: u64 = 1_000_000;
-const MAX_TTL: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_TTL: Duration = Duration::from_hours(366 * 24);
 
 /// What happens to all replicas, or to one.
 #[derive(Clone, Debug)]

@@ -221,7 +221,7 @@ impl LeaseTable for Pipelined {
             .0
             .with_connection(|connection| pipeline.query(connection));
         let both = |pair: &&[bool]| pair.iter().all(|yes| *yes);
-        answers.chunks_exact(2).filter(both).count() as u64
+        answers.as_chunks::<2>().0.iter().filter(both).count() as u64
     }
 }
 

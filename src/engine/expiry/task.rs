@@ -24,7 +24,7 @@ const MOST_BUSY_STEPS: u32 = 256;
 /// The resolution of Tokio's timers.
 const SHORTEST_SLEEP: Duration = Duration::from_millis(1);
 /// Within the range of Tokio's timers.
-const LONGEST_SLEEP: Duration = Duration::from_hours(8760);
+const LONGEST_SLEEP: Duration = Duration::from_hours(365 * 24);
 
 /// The work of a task.
 #[derive(Clone, Copy)]

@@ -381,7 +381,7 @@ fn a_walk_passes_over_leases_of_a_session_that_is_over() {
     assert_eq!(scanned(&engine), 1);
     assert!(session.close());
     assert_eq!(scanned(&engine), 0);
-    assert_eq!(save(&engine).leases, [] as [checkpoint::content::Saved; 0]);
+    assert!(save(&engine).leases.is_empty());
 }
 
 /// A session's timer may be set while a thread with a clock that is ahead finds the session over.

@@ -39,7 +39,7 @@ impl<'h> Watch<'h> {
         let waker = context.waker().clone();
         let mut state = holder.state.lock();
         let old = state.requests().waker.replace(waker);
-        let due = Some(state.renew_at).filter(|_| self.renews && !state.locks.is_empty());
+        let due = (self.renews && !state.locks.is_empty()).then_some(state.renew_at);
         drop(state);
         drop(old);
         if let Err(error) = holder.check() {

@@ -113,7 +113,6 @@ impl Routes {
     }
 
     /// All shards, in the order of their spans.
-    #[must_use]
     pub fn shards(&self) -> impl ExactSizeIterator<Item = Route> {
         // The list gives the iterator its exact size.
         let records: Vec<_> = self.map.shards.iter().collect();

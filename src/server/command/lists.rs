@@ -141,7 +141,7 @@ pub(super) fn trim(call: &mut Call<'_>) -> CommandResult {
         let dropped = if start > stop {
             slice(Some(list), (0, -1), false)
         } else {
-            let head = slice(Some(list).filter(|_| start > 0), (0, start - 1), false);
+            let head = slice((start > 0).then_some(list), (0, start - 1), false);
             [head, slice(Some(list), (stop.saturating_add(1), -1), false)].concat()
         };
         let dropped = tokens(&dropped);

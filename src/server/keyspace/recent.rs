@@ -102,14 +102,14 @@ mod tests {
             recent.add(message("a", text), at(second));
             recent.add(message("ab", text), at(second));
         }
-        assert_eq!(recent.missed(false, b"a", at(10)), [] as [&server::table::batch::Message; 0]);
+        assert!(recent.missed(false, b"a", at(10)).is_empty());
         recent.open_gap(Duration::from_secs(2), at(10));
         assert_eq!(
             recent.missed(false, b"a", at(39)),
             [&message("a", "1"), &message("a", "0")]
         );
-        assert_eq!(recent.missed(true, b"a", at(39)), [] as [&server::table::batch::Message; 0]);
-        assert_eq!(recent.missed(false, b"a", at(40)), [] as [&server::table::batch::Message; 0]);
+        assert!(recent.missed(true, b"a", at(39)).is_empty());
+        assert!(recent.missed(false, b"a", at(40)).is_empty());
     }
 
     #[test]

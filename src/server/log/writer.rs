@@ -243,10 +243,8 @@ impl Writer {
             }
             match next {
                 Some(Request::Read(range, size, reply)) => {
-                    {
-                        let entries = self.disk.database.read(range, size)?;
-                        _ = reply.send(Ok(entries));
-                    }
+                    let entries = self.disk.database.read(range, size)?;
+                    _ = reply.send(Ok(entries));
                 }
                 Some(Request::Close) => return Ok(()),
                 Some(Request::Write(..)) | None => {}

@@ -273,9 +273,7 @@ impl Call<'_> {
         let Some(text) = rest.and_then(|rest| rest.splitn(2, |&byte| byte == b' ').nth(1)) else {
             return Ok(Value::String(message.clone()));
         };
-        let prefix = self
-            .position()
-            .map_or_default(|position| position.prefix);
+        let prefix = self.position().map_or_default(|position| position.prefix);
         self.new_string(&[prefix.as_bytes(), text].concat())
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub(crate) const TOKEN_MARGIN: u64 = 1_000_000_000_000;
 
 /// From 1970 to 2026.
-const CLOCK_ORIGIN: Duration = Duration::from_hours(490896);
+const CLOCK_ORIGIN: Duration = Duration::from_hours(20_454 * 24);
 
 /// The microseconds since 2026.
 pub(crate) fn token_of_time(now: SystemTime) -> u64 {

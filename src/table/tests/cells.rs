@@ -98,7 +98,7 @@ fn a_timer_that_is_stopped_is_no_timer_and_gives_its_cell_back() {
         bench.local.tick = Tick(20);
         let visited = bench.table.visit(&mut bench.local, at);
         assert_eq!(visited, Visit::Nothing);
-        assert_eq!(bench.local.due, [] as [table::local::Due; 0]);
+        assert!(bench.local.due.is_empty());
         bench.local.tick = Tick::ZERO;
     });
 }

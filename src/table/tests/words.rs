@@ -150,7 +150,7 @@ fn a_timer_is_due_at_its_very_tick() {
                 Visit::At(Tick(later))
             );
         }
-        assert_eq!(bench.local.due, [] as [table::local::Due; 0]);
+        assert!(bench.local.due.is_empty());
         bench.local.tick = Tick(deadline + 5_000);
         assert_eq!(bench.table.visit(&mut bench.local, at), Visit::Nothing);
         assert_eq!(std::mem::take(&mut bench.local.due), [due]);

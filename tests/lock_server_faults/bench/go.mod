@@ -1,7 +1,7 @@
 // A module of its own, so that the fault tests do not depend on etcd's client.
 module tenure/tests/lock_server_faults/bench
 
-go 1.26.0
+go 1.27.0
 
 require (
 	go.etcd.io/etcd/client/v3 v3.6.17

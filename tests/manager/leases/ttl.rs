@@ -7,7 +7,7 @@ use std::time::Duration;
 use tenure::{AcquireError, Clock, LockManager, ManualClock, RenewError, Timestamp, ValidateError};
 use tenure_test_support::setup::{just_under, manual_with, ms};
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 const NANOSECOND: Duration = Duration::from_nanos(1);
 const HOUR: u64 = 3_600_000_000_000;
 

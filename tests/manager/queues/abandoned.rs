@@ -17,7 +17,7 @@ fn the_keys_of_an_abandoned_acquisition_are_free_after_a_ttl() {
         let keys = two_keys(&locks);
         let blocker = locks.try_acquire(keys[1], 9, HOUR).expect("it is free");
         let mut all = Task::pending(locks.acquire_all(keys, 1, SECOND));
-        let blocker = Some(blocker).filter(|_| !granted);
+        let blocker = (!granted).then_some(blocker);
         clock.advance(ms(999));
         locks.advance();
         let early = locks.try_acquire(keys[0], 2, HOUR).map(drop);

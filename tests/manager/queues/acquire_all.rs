@@ -162,7 +162,7 @@ fn acquire_all_waits_for_longer_than_the_longest_ttl() {
 #[test]
 fn acquire_all_works_as_long_as_acquire_does() {
     let clock = ManualClock::new();
-    let day = Duration::from_secs(24 * 3600);
+    let day = Duration::from_hours(24);
     clock.set(Timestamp::from_nanos(u64::MAX - day.as_nanos() as u64));
     let builder = LockManager::builder().clock(clock.clone()).driver(false);
     let manager = builder.build().expect("in order");

@@ -503,7 +503,7 @@ fn a_lease_that_is_entered_again_is_free_after_its_last_release() {
         assert!(manager.try_acquire("k", 1, ms(5)).is_err(), "not asked for");
         let mut waiting = Task::pending(manager.acquire("k", 2, ms(20)));
         let third = again(30).try_now().expect("its own, before all who wait");
-        assert!(outer.deadline() == third.deadline());
+        assert_eq!(outer.deadline(), third.deadline());
         outer.release().expect("live");
         assert!(waiting.poll().is_none());
         drop(inner);

@@ -12,7 +12,7 @@ use tenure_test_support::observed::assert_says;
 use crate::replica::SEED;
 
 const MS: Duration = Duration::from_millis(1);
-const LONGEST: Duration = Duration::from_secs(366 * 24 * 3600);
+const LONGEST: Duration = Duration::from_hours(366 * 24);
 
 fn at(millis: u64) -> Timestamp {
     Timestamp::from_nanos(millis * 1_000_000)
@@ -298,7 +298,7 @@ fn any_tick_takes_the_longest_times() {
             Outcome::Refused(Refusal::TtlTooLong { max, .. }) => max,
             other => panic!("{other:?}"),
         };
-        assert!(ttl >= Duration::from_secs(39 * 24 * 3600), "{ttl:?}");
+        assert!(ttl >= Duration::from_hours(39 * 24), "{ttl:?}");
         replica.apply(&ask(ttl), at(1), 2).unwrap();
         let checkpoint = replica.checkpoint();
         assert!(checkpoint.leases().all(|lease| lease.remaining >= ttl));

@@ -96,6 +96,7 @@ fn a_waiter_of_a_full_manager_takes_over_its_keys_own_slot() {
 /// Uses the manager when it is dropped, as a waker may (I10).
 struct Drops(Arc<LockManager>);
 
+#[expect(clippy::manual_noop_waker, reason = "its drop does something")]
 impl Wake for Drops {
     fn wake(self: Arc<Self>) {}
 }

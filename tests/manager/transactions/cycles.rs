@@ -109,7 +109,10 @@ fn a_cycle_through_permits_is_found_within_a_third_of_the_ttl() {
     let mut second = Task::new(two.lock("row", Shared));
     let at_once = second.poll();
     pass(&locks, &clock, 11);
-    assert!(is_deadlock(&first.poll()) != is_deadlock(&at_once.or_else(|| second.poll())));
+    assert_ne!(
+        is_deadlock(&first.poll()),
+        is_deadlock(&at_once.or_else(|| second.poll()))
+    );
 }
 
 #[test]

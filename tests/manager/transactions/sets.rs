@@ -79,7 +79,10 @@ fn a_cycle_through_a_set_and_a_permit_is_found_within_a_third_of_the_ttl() {
     let mut first = Task::new(one.lock(1_u64, Exclusive));
     let at_once = first.poll();
     pass(&locks, &clock, 11);
-    assert!(is_deadlock(&second.poll()) != is_deadlock(&at_once.or_else(|| first.poll())));
+    assert_ne!(
+        is_deadlock(&second.poll()),
+        is_deadlock(&at_once.or_else(|| first.poll()))
+    );
 }
 
 #[test]

@@ -231,7 +231,7 @@ impl World {
         self.judge(answer, is_live, reach);
         self.client(at).has_waited = false;
         for member in members {
-            let asked = Some(node).filter(|_| !has_lapse);
+            let asked = (!has_lapse).then_some(node);
             let has_left =
                 (self.spec.lock(member.id)).is_some_and(|lock| self.spec.has_left(lock, node));
             if !has_left {

@@ -185,7 +185,10 @@ pub fn the_longest_records_and_many_short_ones_are_read_in_order(fixture: &impl 
     }
     store.close_session(session).unwrap();
     for after in [0, 4, 8, 149] {
-        assert_eq!(all_records(&fixture.store(), session, after), records[after as usize..]);
+        assert_eq!(
+            all_records(&fixture.store(), session, after),
+            records[after as usize..]
+        );
     }
 }
 
