@@ -220,7 +220,7 @@ impl LeaseTable for Pipelined {
         let answers: Vec<bool> = self
             .0
             .with_connection(|connection| pipeline.query(connection));
-        let both = |pair: &&[bool]| pair.iter().all(|yes| *yes);
+        let both = |pair: &&[bool; 2]| **pair == [true; 2];
         answers.as_chunks::<2>().0.iter().filter(both).count() as u64
     }
 }

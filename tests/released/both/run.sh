@@ -14,7 +14,8 @@ old=${OLD_BUILD:-$PWD/target/62ec134f}
 mkdir -p "$old/source"
 git archive 62ec134f | tar -x -C "$old/source"
 (cd "$old/source" && CARGO_INCREMENTAL=0 cargo build --locked --package tenure --lib --features network --target-dir "$old/target")
-rustc --edition 2024 -L "dependency=$old/target/debug/deps" --extern "tenure=$old/target/debug/libtenure.rlib" \
+outputs=("$old"/target/debug/build/*/*/out)
+rustc --edition 2024 "${outputs[@]/#/-Ldependency=}" --extern "tenure=$old/target/debug/libtenure.rlib" \
     -o "$old/old" "$here/old.rs"
 
 TENURE_OLD_PROGRAM=$old/old cargo test --test data "$@" -- --ignored both_programs

@@ -17,6 +17,7 @@ for crate in fastrand parking_lot rusqlite tempfile tenure tokio; do
     library=$(grep -o "[^\"]*/lib$crate-[0-9a-f]*\.rlib" "$scratch/built" | tail -n 1)
     libraries+=(--extern "$crate=$library")
 done
+outputs=("${library%/*/*/out/*}"/*/*/out)
 
 cp -r "$here"/{run,no_run} "$scratch"
 cd "$scratch"
@@ -35,7 +36,7 @@ for file in {run,no_run}/*.rs; do
 done
 echo "fn main() -> std::process::ExitCode { match &*std::env::var(\"EXAMPLE\").unwrap() { $arms _ => panic!() } }" >>main.rs
 rustc --edition 2024 --cap-lints allow --cfg 'feature="etcd"' --cfg 'feature="postgres"' \
-    -L "dependency=${library%/*}" "${libraries[@]}" main.rs
+    "${outputs[@]/#/-Ldependency=}" "${libraries[@]}" main.rs
 
 failed=0
 for file in run/*.rs; do
