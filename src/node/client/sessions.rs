@@ -295,10 +295,7 @@ impl Coordinator {
             }
         };
         let ttl = session.ttl;
-        // The last one first, so that none of them is granted because another one has left.
-        for request in requests.into_iter().rev() {
-            self.give_up_then(Op::Abort, None, vec![request], ttl, end.clone());
-        }
+        let withdrawn = end.clone();
         let unclean = !is_closed;
         let order = Order {
             op: Op::Lease(LeaseOp::EndSession { unclean }),
@@ -330,6 +327,11 @@ impl Coordinator {
                 },
             );
         });
+        // After the leases have ended, or a waiter behind one of these could join them. The last
+        // one first, so that none of them is granted because another one has left.
+        for request in requests.into_iter().rev() {
+            self.give_up_then(Op::Abort, None, vec![request], ttl, withdrawn.clone());
+        }
         answer
     }
 

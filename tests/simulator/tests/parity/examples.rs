@@ -270,3 +270,23 @@ fn a_watch_by_token_names_the_expiry_of_a_lease_that_another_node_has_shortened(
         Pass(16),
     ]);
 }
+
+#[test]
+fn a_session_ends_its_leases_before_its_waiters_leave() {
+    let waiter = |mode, session| Request {
+        waits: true,
+        session,
+        ..request(mode, 20)
+    };
+    let lingering = Request {
+        min_hold: Some(Time(20)),
+        ..waiter(Shared, Some(0))
+    };
+    agrees(&[
+        Open(0, 1, Time(5), None),
+        Acquire(FIRST, lingering),
+        Acquire(FIRST, waiter(Exclusive, Some(0))),
+        Acquire(SECOND, waiter(Shared, None)),
+        Operation::Session(true, 0, SessionCall::Close),
+    ]);
+}
