@@ -9,6 +9,9 @@
 //! | the same request | that takes it over, and no message is sent |
 //! | another call about the holder's locks, or the end of [`GRACE`] | it is given up first |
 //!
+//! A `Deadlock` right after a takeover may be older than its call, and its cycle over. Then the
+//! call asks anew. That happens once in a transaction, or a loop might never hear of its cycle.
+//!
 //! Giving it up rolls back all steps from its first one on. So that happens under the lock of
 //! [`Parking`], which each such call takes before it makes a step. This lock comes before all
 //! others, and wakers and the transport are postponed while it is held.
@@ -26,7 +29,7 @@ use crate::engine::seam::coordination::{Asking, Detail, Patience};
 use crate::error::AcquireError;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
-use crate::types::FencingToken;
+use crate::types::{FencingToken, Timestamp};
 
 /// The longest time between two waits of a loop.
 const GRACE: Duration = Duration::from_millis(5);
@@ -115,9 +118,11 @@ impl Holder {
     ) -> Result<Vec<FencingToken>, AcquireError> {
         let parked = (parking.request.lock()).take_if(|own| is_same(&own.wanted, &wanted));
         if let Some(parked) = parked {
+            let start = self.coordinator.now();
             match self.await_or_park(&parking, parked.request, &wanted).await {
                 // These limits count for each call.
                 Err(AcquireError::TimedOut | AcquireError::Unanswered) => {}
+                Err(AcquireError::Deadlock { .. }) if self.doubts_deadlock(start) => {}
                 answer => return answer,
             }
         }
@@ -133,6 +138,12 @@ impl Holder {
         } else {
             request.await
         }
+    }
+
+    /// Whether to ask anew for a request that was taken over at that time.
+    fn doubts_deadlock(&self, start: Timestamp) -> bool {
+        self.coordinator.now() <= start.saturating_add(GRACE)
+            && !mem::replace(&mut self.state.lock().requests().has_doubted, true)
     }
 
     fn await_or_park<'h>(

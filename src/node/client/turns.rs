@@ -34,6 +34,8 @@ pub(super) struct Requests {
     pub(super) newest_range: Option<Arc<Bounds>>,
     /// Set once a request of a transaction has failed or was dropped.
     pub(super) parking: Option<Arc<Parking>>,
+    /// It has asked anew after a `Deadlock` (`retries.rs`).
+    pub(super) has_doubted: bool,
 }
 
 /// What a holder keeps of its waits.

@@ -363,6 +363,12 @@ fn contending_transactions_finish_through_any_faults() {
     seeds::simulate(100, EVENTS, |seed| vec![Plan::of_seed(seed)]);
 }
 
+/// In this plan, the verdict comes just after the victim's next wait has begun.
+#[test]
+fn a_loop_of_short_waits_is_not_told_of_a_cycle_that_had_ended_before_its_call() {
+    Plan::of_seed(9390).run();
+}
+
 #[test]
 fn seeds_replay() {
     for seed in 0..sample(20) {
