@@ -17,7 +17,7 @@ use siphasher::sip::SipHasher24;
 #[cfg(fuzzing)]
 use tenure::fuzzing::ended_locks;
 use tenure::node::{Export, Routing, ShardError, Span};
-use tenure::{AcquireError, Holder, Key, KeyHash, ManualClock, Mode, Node, Timestamp};
+use tenure::{AcquireError, Holder, Key, KeyHash, ManualClock, Mode, Node, RenewError, Timestamp};
 
 use self::released::{FINGERPRINT, Setup};
 
@@ -134,7 +134,9 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, setup: Setup, optio
         );
         if number.is_multiple_of(2) {
             let renewed = node.renew(lease.key, lease.token, TTL);
-            assert!(renewed.is_ok(), "{renewed:?}");
+            // An import puts the leases of a coordinator's session into that again.
+            let is_in_session = matches!(renewed, Err(RenewError::InSession { .. }));
+            assert!(renewed.is_ok() || is_in_session, "{renewed:?}");
         }
     }
     if options & 16 != 0 {
