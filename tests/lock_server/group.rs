@@ -277,9 +277,10 @@ fn waiters_and_connections_go_on_when_the_leader_shuts_down_and_watches_fail() {
     waiter.send("TENURE.LOCK job b PX 600000 WAIT 25000");
     wait_until(|| group.metric(leader, "tenure_waiting") > 0.0);
     group.take(leader).end();
-    assert_ne!(
-        group.status(one, "leader"),
-        group.addresses[leader],
+    // The third node may not have heard of the successor yet.
+    assert!(
+        group.status(one, "leader") != group.addresses[leader]
+            || group.status(other, "leader") != group.addresses[leader],
         "without an election timeout"
     );
     assert_eq!(transact(&mut watcher, &["DEL job"]), Nil);
