@@ -8,6 +8,8 @@
 //! |---|---|
 //! | `pairs` | tasks that lock and free keys, beside the same in the store |
 //! | `renewals` | failed calls and lost leases of 32 and 320 clients, also amid restarts |
+//! | `failovers` | the longest time without a grant of any key, for each fault of a member |
+//! | `three etcd nodes` | the same for locks in etcd itself |
 //! | `holding` | the memory of held leases, and the CPU time that they take at rest |
 //!
 //! CPU time, context switches and memory are read from `/proc`. Without that they are not a number.
@@ -16,6 +18,8 @@
 #![allow(clippy::cast_precision_loss)]
 
 mod contenders;
+mod etcd_failovers;
+mod failovers;
 mod holding;
 mod members;
 mod pairs;
@@ -48,8 +52,10 @@ fn main() {
         if plan.wants(&renewals) {
             renewals::run(&plan, &renewals, &runtime, server());
         }
+        failovers::run(&plan, store, &runtime, &server);
         // Last, since it leaves the store much to clean up.
         holding::run(&plan, store, &server);
     }
+    etcd_failovers::run(&plan, &runtime);
     plan.finish();
 }

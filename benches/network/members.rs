@@ -1,18 +1,24 @@
 //! The processes of the members: this program, with [`MEMBER`] set. All options are the defaults.
 
 use std::env;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Write};
 use std::process::{self, Child, Command, Stdio};
+use std::time::Duration;
 
-use tenure::node::cluster::{Cluster, Etcd, Postgres};
+use tenure::node::cluster::{Cluster, Etcd, Postgres, SessionId, Store};
 use tenure::node::network::{Client, Network, Security};
 use tenure::node::{Node, NodeBuilder, Routing};
+use tenure::recipes::Election;
 use tenure_test_support::servers::unique;
 
 use crate::stores::Server;
 
-/// The name of the cluster, and the address of its store.
+/// The name of the cluster, the member's address, that of its socket, and that of its store.
 const MEMBER: &str = "TENURE_BENCH_MEMBER";
+
+/// The TTL that the manual advises.
+pub(crate) const SHORT_TTL: Duration = Duration::from_secs(5);
+pub(crate) const ELECTION: &str = "leader";
 
 fn node(cluster: &str) -> NodeBuilder {
     Node::builder(cluster, Routing::Hashed { slots: 1024 })
@@ -36,23 +42,62 @@ fn postgres(store: &str, name: &str) -> Postgres {
     Postgres::new(store.parse().expect("settings"), name).expect("a name")
 }
 
-/// Joins, prints its address, and leaves when its input ends.
+/// Joins, and prints its address. It campaigns at a line of input, and leaves when that ends.
 pub(crate) fn run_if_child() {
     let Ok(member) = env::var(MEMBER) else { return };
-    let (name, store) = member.split_once(' ').expect("two parts");
-    let own = "127.0.0.1:0";
+    let [name, own, socket, store] = member.splitn(4, ' ').collect::<Vec<_>>()[..] else {
+        panic!("{MEMBER} has four parts");
+    };
     let builder = if store.starts_with("http") {
         Cluster::builder(node(name), etcd(store, name), own)
     } else {
         Cluster::builder(node(name), postgres(store, name), own)
     };
-    let joining = builder.listen(&network()).join();
+    let network = network().bind(socket.parse().expect("an address"));
+    let joining = builder.listen(&network).join();
     let member = joining.wait().expect("the member joins");
     member.rebalance().wait().expect("an even spread");
     println!("{}", member.address());
-    _ = io::stdin().read_line(&mut String::new());
+    let mut leadership = None;
+    for _ in io::stdin().lines() {
+        let campaign = Election::new(member.node(), ELECTION).campaign(1, SHORT_TTL);
+        leadership = Some(campaign.auto_renew(Duration::MAX).wait().expect("it leads"));
+        println!("leads");
+    }
+    drop(leadership);
     member.leave().wait().expect("the member leaves");
     process::exit(0)
+}
+
+/// Returns the name of a new cluster.
+pub(crate) fn found(server: &Server) -> String {
+    let (name, store) = (unique("bench"), server.address());
+    let founding = if store.starts_with("http") {
+        Cluster::found(etcd(&store, &name), &name)
+    } else {
+        Cluster::found(postgres(&store, &name), &name)
+    };
+    founding.wait().expect("the cluster is new");
+    name
+}
+
+pub(crate) fn spawn(name: &str, address: &str, socket: &str, store: &str) -> Child {
+    Command::new(env::current_exe().expect("this program"))
+        .env(MEMBER, format!("{name} {address} {socket} {store}"))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("a process")
+}
+
+/// Waits for the next line of a member: its address, and then that it leads.
+pub(crate) fn next_line(child: &mut Child) -> String {
+    let mut lines = BufReader::new(child.stdout.as_mut().expect("a pipe")).lines();
+    lines.next().expect("the member runs").expect("text")
+}
+
+pub(crate) fn campaign(child: &mut Child) {
+    writeln!(child.stdin.as_mut().expect("a pipe")).expect("the member runs");
 }
 
 pub(crate) struct Members {
@@ -65,17 +110,10 @@ pub(crate) struct Members {
 impl Members {
     pub(crate) fn start(server: &Server) -> Self {
         let mut members = Self {
-            name: unique("bench"),
+            name: found(server),
             store: server.address(),
             processes: vec![],
         };
-        let Self { name, store, .. } = &members;
-        let founding = if store.starts_with("http") {
-            Cluster::found(etcd(store, name), name)
-        } else {
-            Cluster::found(postgres(store, name), name)
-        };
-        founding.wait().expect("the cluster is new");
         for _ in 0..3 {
             members.add();
         }
@@ -83,14 +121,9 @@ impl Members {
     }
 
     fn add(&mut self) {
-        let mut child = Command::new(env::current_exe().expect("this program"))
-            .env(MEMBER, format!("{} {}", self.name, self.store))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("a process");
-        let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
-        let address = lines.next().expect("the member joins").expect("text");
+        let any = "127.0.0.1:0";
+        let mut child = spawn(&self.name, any, any, &self.store);
+        let address = next_line(&mut child);
         self.processes.push((child, address));
     }
 
@@ -125,4 +158,14 @@ impl Drop for Members {
             _ = child.wait();
         }
     }
+}
+
+/// The sessions of the cluster's members.
+pub(crate) fn sessions(server: &Server, name: &str) -> Vec<SessionId> {
+    let store = server.address();
+    let read = match server {
+        Server::Etcd(_) => etcd(&store, name).read(0),
+        Server::Postgres(_) => postgres(&store, name).read(0),
+    };
+    read.expect("the store answers").sessions
 }

@@ -1,5 +1,8 @@
 //! The servers of the stores. Both sync each write to the disk.
 
+use std::net::SocketAddr;
+
+use tenure_test_support::proxy::Proxy;
 use tenure_test_support::servers::{Etcd, Postgres};
 
 pub(crate) const NAMES: [&str; 2] = ["etcd", "PostgreSQL"];
@@ -26,6 +29,20 @@ impl Server {
             Self::Etcd(server) => server.endpoint(),
             Self::Postgres(server) => server.config(),
         }
+    }
+
+    pub(crate) fn socket(&self) -> SocketAddr {
+        let address = match self {
+            Self::Etcd(server) => server.endpoint().replace("http://", ""),
+            Self::Postgres(server) => format!("127.0.0.1:{}", server.port()),
+        };
+        address.parse().expect("an address")
+    }
+
+    /// Its [`address`](Self::address) by way of that proxy.
+    pub(crate) fn address_through(&self, proxy: &Proxy) -> String {
+        let (_, port) = proxy.address.rsplit_once(':').expect("a port");
+        (self.address()).replace(&self.socket().port().to_string(), port)
     }
 
     /// The writes so far, as the server counts them: revisions, or transactions that have an id.

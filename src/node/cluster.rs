@@ -533,7 +533,15 @@ impl Cluster {
     ///
     /// [`ClusterError::TermLost`] if it could not reach the store in time. It has stopped then too.
     pub fn leave(&self) -> Pending<()> {
-        self.submit(|state, reply| state.leave_replies.push(reply))
+        let left = self.submit(|state, reply| state.leave_replies.push(reply));
+        // The member's own threads may all be waiting for the store.
+        let timeout = self.shared().leave_timeout;
+        let (reply, pending) = channel();
+        let body = Box::new(move || reply.send(left.wait_timeout(timeout)));
+        match threads::spawn("tenure-leave", body) {
+            Ok(()) => pending,
+            Err(error) => Pending::ready(Err(error)),
+        }
     }
 
     fn reshape(&self, goal: Option<Goal>) -> Pending<()> {

@@ -40,6 +40,7 @@
 // dialer       the connections of a node to listeners
 // handshake    the start of one of those
 // peers        its addresses, and the nodes to which they lead
+// monitor      the heartbeats by which members notice a failure
 // lineage      tells two clusters with one name apart
 // batching     which thread makes the frames of calls
 // table        which connection gets a call
@@ -68,6 +69,7 @@ mod handshake;
 mod inbound;
 mod lineage;
 mod listener;
+mod monitor;
 mod options;
 mod peers;
 mod pending;
@@ -86,6 +88,7 @@ pub use self::client::Client;
 pub use self::control::fuzz_control;
 pub use self::error::NetworkError;
 pub use self::listener::Listener;
+pub(super) use self::monitor::{Endpoint, Hearing, Monitor, Monitored};
 use self::options::Options;
 pub use self::peers::Peer;
 pub use self::pending::Pending;
@@ -159,7 +162,9 @@ impl Network {
     /// Sets how many connections a listener keeps. It refuses further ones at once. Default: half
     /// of the files that the process may open, and 10,000 at most.
     ///
-    /// Each client and each other node takes one. A connection counts once it has passed the check
+    /// Each client and each other node takes one, and each member of a cluster a further one for
+    /// its heartbeats.
+    /// A connection counts once it has passed the check
     /// of its [`Security`].
     pub fn max_connections(mut self, connections: usize) -> Self {
         self.0.max_connections = Some(connections);

@@ -291,7 +291,6 @@ fn a_recovery_with_wrong_options_changes_nothing() {
     let a = done(volatile(store.connect(), "a").join());
     done(a.served());
     let (before, builder) = (store.read(0).unwrap(), || volatile(store.connect(), "b"));
-    assert_refused!(builder().term(SHORT).recover(SHORT, 1), OtherTerm { .. });
     assert_refused!(builder().recover(SHORT, u64::MAX), BadOption { .. });
     assert_refused!(builder().first_epoch(0).recover(SHORT, 1), BadOption { .. });
     assert_eq!(store.read(0).unwrap(), before);

@@ -256,7 +256,6 @@ fn a_node_with_other_settings_is_refused() {
     let node = |more| node(&name, &etcd.endpoint(), more);
     let _first = node("--password secret").start();
     node("--password secret --token-suffix :fence").exits(1, r#"has the token suffix ":token""#);
-    node("--password secret --term 9s").exits(1, "--term: the cluster has a term of 5s");
     node("").exits(1, "the other nodes run with passwords");
 }
 

@@ -1,6 +1,9 @@
 //! Three members in processes of their own, on a real etcd or `PostgreSQL`. They are killed, paused
 //! and cut off while clients compete for keys. The judge knows only what the clients were told.
 //!
+//! A default cluster has a term that no fault outlasts, so each takeover follows an eviction. The
+//! others have a short term, and have to wait for it.
+//!
 //! Set `TENURE_CHAOS_ROUNDS` for more rounds of all faults.
 
 use std::io::{self, BufRead, BufReader};
@@ -13,9 +16,9 @@ use std::{env, thread};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tenure::node::Node;
-use tenure::node::cluster::{Cluster, Etcd, Postgres};
+use tenure::node::cluster::{Cluster, Etcd, Hooks, Postgres, Store};
 use tenure::node::network::{Network, Security};
-use tenure::{FencingToken, Mode};
+use tenure::{FencingToken, Mode, Timestamp};
 use tenure_test_support::servers::{self, unique};
 use tenure_test_support::stores::done;
 use tenure_test_support::timeout::{TIMEOUT, eventually};
@@ -23,7 +26,7 @@ use tenure_test_support::timeout::{TIMEOUT, eventually};
 use crate::proxy::Proxy;
 use crate::{ANY_PORT, LONG, SECRET, node};
 
-/// The cluster, the member's address, the port of its store, and the kind of that.
+/// The cluster, the member's address, the port of its store, the kind of that, and the set-up.
 const MEMBER: &str = "TENURE_TEST_MEMBER";
 const TERM: Duration = Duration::from_secs(2);
 /// Longer than a failover, so that a lock that one has lost gets a second holder.
@@ -38,6 +41,16 @@ enum Fault {
     CutOffFromStore,
     CutOffFromCallers,
     CutOffFromAll,
+    LosesAnswersOfStore,
+    /// The store ends a session of a healthy member, as after any wrong suspicion.
+    WrongSuspicion,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum SetUp {
+    Default,
+    WithHooks,
+    WithoutJournal,
 }
 
 fn network() -> Network {
@@ -55,8 +68,8 @@ fn postgres_at(port: &str, name: &str) -> Postgres {
 
 fn run_if_member() {
     let Ok(member) = env::var(MEMBER) else { return };
-    let [name, address, port, kind] = member.split(' ').collect::<Vec<_>>()[..] else {
-        panic!("{MEMBER} has four words");
+    let [name, address, port, kind, set_up] = member.split(' ').collect::<Vec<_>>()[..] else {
+        panic!("{MEMBER} has five words");
     };
     thread::spawn(|| {
         _ = io::stdin().read_line(&mut String::new());
@@ -67,7 +80,21 @@ fn run_if_member() {
         _ => Cluster::builder(node(), postgres_at(port, name), address),
     };
     let network = network().bind(ANY_PORT.parse().unwrap());
-    let member = done(builder.term(TERM).listen(&network).join());
+    let builder = match set_up {
+        "Default" => builder.term(LONG),
+        "WithoutJournal" => builder.term(TERM).lose_locks_on_crash(),
+        _ => {
+            let hooks = Hooks::new();
+            let builder = builder.term(TERM).hooks(&hooks);
+            thread::spawn(move || {
+                while let Ok(hook) = hooks.next().wait() {
+                    hook.complete();
+                }
+            });
+            builder
+        }
+    };
+    let member = done(builder.listen(&network).join());
     println!("\n{MEMBER} {}", member.listener().unwrap().local_address());
     loop {
         thread::park();
@@ -83,13 +110,16 @@ struct Member {
 }
 
 impl Member {
-    fn start(name: &str, kind: &str, store: SocketAddr) -> Self {
+    fn start(name: &str, kind: &str, store: SocketAddr, set_up: SetUp) -> Self {
         let (front, back) = (Proxy::new(), Proxy::to(store));
         let port = back.address.rsplit(':').next().unwrap();
         let mut command = Command::new(env::current_exe().unwrap());
         command
             .args([thread::current().name().unwrap(), "--exact", "--nocapture"])
-            .env(MEMBER, format!("{name} {} {port} {kind}", front.address))
+            .env(
+                MEMBER,
+                format!("{name} {} {port} {kind} {set_up:?}", front.address),
+            )
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
         Self {
@@ -115,6 +145,8 @@ impl Member {
                 self.back.set_cut_off(is_on);
                 self.front.set_cut_off(is_on);
             }
+            Fault::LosesAnswersOfStore => self.back.hold_answers(is_on),
+            Fault::WrongSuspicion => {}
         }
     }
 }
@@ -143,6 +175,12 @@ struct Tenancy {
     until: Instant,
 }
 
+/// A deadline of that client, in real time.
+fn told(client: &Node, deadline: Timestamp) -> Instant {
+    let now = Instant::now();
+    now + deadline.saturating_duration_since(client.precise_now())
+}
+
 #[derive(Default)]
 struct History(Mutex<Vec<Tenancy>>);
 
@@ -151,9 +189,7 @@ impl History {
     fn step(&self, client: &Node, owner: u64, random: &mut fastrand::Rng) {
         let key = random.u64(..2 * KEYS);
         let pause = Duration::from_millis(random.u64(..30));
-        let expiry = Instant::now() + TTL;
-        let note = |key, token, from, until: Instant| {
-            let until = until.min(expiry);
+        let note = |key, token, from, until| {
             self.0.lock().push(Tenancy {
                 key,
                 token,
@@ -164,11 +200,12 @@ impl History {
         if random.bool() {
             if let Ok(lease) = client.try_acquire(key, owner, TTL) {
                 let from = Instant::now();
+                let told = told(client, lease.deadline());
                 if random.u8(..12) == 0 {
-                    return note(key, lease.detach(), from, expiry);
+                    return note(key, lease.detach(), from, told);
                 }
                 thread::sleep(pause);
-                note(key, lease.token(), from, Instant::now());
+                note(key, lease.token(), from, told.min(Instant::now()));
             }
         } else {
             let mut transfer = client.transaction(owner, TTL);
@@ -178,9 +215,10 @@ impl History {
                 && transfer.prepare().is_ok()
             {
                 let from = Instant::now();
+                let told = told(client, transfer.deadline().unwrap());
                 thread::sleep(pause);
-                note(keys[0], one, from, Instant::now());
-                note(keys[1], other, from, Instant::now());
+                note(keys[0], one, from, told.min(Instant::now()));
+                note(keys[1], other, from, told.min(Instant::now()));
                 _ = transfer.commit();
             }
         }
@@ -198,7 +236,7 @@ impl History {
         });
     }
 
-    fn judge(self) {
+    fn judge(self, has_journal: bool) {
         let mut all = self.0.into_inner();
         // A grant that came after its deadline entitles to nothing.
         all.retain(|tenancy| tenancy.from < tenancy.until);
@@ -208,19 +246,23 @@ impl History {
             assert!(pair[0].token < pair[1].token, "a token fell: {pair:?}");
         }
         let stolen = all.iter().find(|tenancy| tenancy.key >= KEYS);
-        assert!(stolen.is_none(), "two holders: {stolen:?}");
+        assert!(stolen.is_none() || !has_journal, "two holders: {stolen:?}");
         println!("{} grants", all.len());
     }
 }
 
-fn assert_safe_under_faults(kind: &str, store: &str) {
+fn assert_safe_under_faults(kind: &str, store: &str, set_up: SetUp) {
     let name = unique("chaos");
     let port = store.rsplit(':').next().unwrap();
     done(match kind {
         "etcd" => Cluster::found(etcd_at(port, &name), "bank"),
         _ => Cluster::found(postgres_at(port, &name), "bank"),
     });
-    let mut members = [(); 3].map(|()| Member::start(&name, kind, store.parse().unwrap()));
+    let mut members = [(); 3].map(|()| Member::start(&name, kind, store.parse().unwrap(), set_up));
+    let judge: Box<dyn Store> = match kind {
+        "etcd" => Box::new(etcd_at(port, &name)),
+        _ => Box::new(postgres_at(port, &name)),
+    };
     let addresses = members
         .each_ref()
         .map(|member| member.front.address.clone());
@@ -229,7 +271,10 @@ fn assert_safe_under_faults(kind: &str, store: &str) {
         connecting.wait().unwrap()
     };
     let keeper = connect(TIMEOUT);
-    let kept = (KEYS..2 * KEYS).map(|key| keeper.try_acquire(key, 0, LONG).unwrap());
+    let has_journal = set_up != SetUp::WithoutJournal;
+    let kept = (KEYS..2 * KEYS)
+        .filter(|_| has_journal)
+        .map(|key| keeper.try_acquire(key, 0, LONG).unwrap());
     let kept: Vec<_> = kept.collect();
     let clients = [(); 3].map(|()| connect(TERM / 2));
     let (history, is_over) = (History::default(), AtomicBool::new(false));
@@ -245,13 +290,17 @@ fn assert_safe_under_faults(kind: &str, store: &str) {
                 }
             });
         }
-        let faults = [
+        let mut faults = vec![
             Fault::Kill,
             Fault::Pause,
             Fault::CutOffFromStore,
             Fault::CutOffFromCallers,
             Fault::CutOffFromAll,
+            Fault::LosesAnswersOfStore,
         ];
+        if set_up == SetUp::Default {
+            faults.extend([Fault::WrongSuspicion; 3]);
+        }
         for (turn, &fault) in faults
             .iter()
             .cycle()
@@ -261,31 +310,52 @@ fn assert_safe_under_faults(kind: &str, store: &str) {
             history.await_all_keys(&format!("all keys before {fault:?}"));
             let victim = &mut members[turn % 3];
             victim.set(fault, true);
-            thread::sleep(TERM);
-            // A member that has its store keeps its shards.
-            if !matches!(fault, Fault::CutOffFromCallers) {
-                history.await_all_keys(&format!("all keys during {fault:?}"));
+            if matches!(fault, Fault::WrongSuspicion) {
+                let sessions = judge.read(0).unwrap().sessions;
+                (judge.close_session(sessions[turn % sessions.len()])).unwrap();
+            } else {
+                thread::sleep(TERM);
             }
+            history.await_all_keys(&format!("all keys during {fault:?}"));
             victim.set(fault, false);
         }
         history.await_all_keys("all keys at the end");
     });
-    history.judge();
+    history.judge(has_journal);
     for lease in kept {
         lease.release().unwrap();
     }
 }
 
-#[test]
-fn kills_pauses_and_partitions_on_etcd_give_no_second_holder() {
+fn assert_safe_on_etcd(set_up: SetUp) {
     run_if_member();
     let server = servers::Etcd::start();
-    assert_safe_under_faults("etcd", server.endpoint().trim_start_matches("http://"));
+    let address = server.endpoint();
+    assert_safe_under_faults("etcd", address.trim_start_matches("http://"), set_up);
+}
+
+fn assert_safe_on_postgres(set_up: SetUp) {
+    run_if_member();
+    let server = servers::Postgres::start();
+    assert_safe_under_faults("postgres", &format!("127.0.0.1:{}", server.port()), set_up);
+}
+
+#[test]
+fn kills_pauses_and_partitions_on_etcd_give_no_second_holder() {
+    assert_safe_on_etcd(SetUp::Default);
 }
 
 #[test]
 fn kills_pauses_and_partitions_on_postgres_give_no_second_holder() {
-    run_if_member();
-    let server = servers::Postgres::start();
-    assert_safe_under_faults("postgres", &format!("127.0.0.1:{}", server.port()));
+    assert_safe_on_postgres(SetUp::Default);
+}
+
+#[test]
+fn a_cluster_without_a_journal_has_no_second_holder_either() {
+    assert_safe_on_etcd(SetUp::WithoutJournal);
+}
+
+#[test]
+fn a_cluster_with_hooks_has_no_second_holder_either() {
+    assert_safe_on_postgres(SetUp::WithHooks);
 }

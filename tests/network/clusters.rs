@@ -115,13 +115,19 @@ fn connected(client: &Client) -> usize {
         .count()
 }
 
-fn connect_to_all(members: &[Cluster]) -> Client {
+pub(crate) fn connect_to_all(members: &[Cluster]) -> Client {
     let client = connect(&plain(), members[0].address());
     eventually("all members", || connected(&client) == members.len());
     client
 }
 
-fn key_of(member: &Cluster) -> u64 {
+/// Waits until a member that callers had yet to reach has its share of the shards.
+pub(crate) fn await_shards(member: &Cluster) {
+    eventually("its shards", || member.check_within(LONG).is_ok());
+    done(member.rebalance());
+}
+
+pub(crate) fn key_of(member: &Cluster) -> u64 {
     let is_own = |key: &u64| {
         let route = member.owner_of(*key).unwrap();
         route.address.as_deref() == Some(member.address())
@@ -249,11 +255,18 @@ fn members_with_and_without_a_listener_lock_each_other_s_keys() {
 #[test]
 fn a_member_that_cannot_reach_a_listener_takes_no_detour() {
     let store = Memory::new();
-    let nowhere = Proxy::new();
-    let hidden = Cluster::builder(node(), store.connect(), &nowhere.address);
-    let hidden = join(hidden.listen(&plain().bind(ANY_PORT.parse().unwrap())));
+    let front = Proxy::new();
+    let hidden = Cluster::builder(node(), store.connect(), &front.address);
+    let hidden = done(
+        hidden
+            .listen(&plain().bind(ANY_PORT.parse().unwrap()))
+            .join(),
+    );
+    front.lead_to(hidden.listener().unwrap().local_address());
     let caller = join(member(store.connect()).listen(&plain().patience(Duration::from_secs(1))));
-    done(hidden.served());
+    await_shards(&hidden);
+    // One accuser evicts no member that has its store.
+    front.set_cut_off(true);
     let refused = caller.node().try_acquire(key_of(&hidden), 1, LONG);
     assert!(
         matches!(refused, Err(AcquireError::Unanswered)),
@@ -341,10 +354,10 @@ fn a_name_that_has_led_to_another_member_is_dialed_until_its_own_member_answers(
         is_misled(client.peers()) && is_misled(other.listener().unwrap().peers())
     });
     done(other.served());
-    let lease = client.try_acquire(key_of(&other), 1, LONG).unwrap();
+    let lease = client.try_acquire("held", 1, LONG).unwrap();
 
     name.lead_to(named.listener().unwrap().local_address());
-    done(named.served());
+    await_shards(&named);
     for caller in [client.node(), other.node()] {
         let lease = caller.try_acquire(key_of(&named), 1, LONG).unwrap();
         lease.release().unwrap();

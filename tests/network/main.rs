@@ -3,9 +3,9 @@
 #[cfg(all(feature = "etcd", feature = "postgres", target_os = "linux"))]
 mod chaos;
 mod clusters;
+mod evictions;
 mod limits;
 mod logs;
-mod proxy;
 mod security;
 mod shutdowns;
 mod waits;
@@ -15,6 +15,7 @@ use std::time::Duration;
 use tenure::node::cluster::{Cluster, ClusterBuilder, Store};
 use tenure::node::network::{Client, Listener, Network, Security};
 use tenure::node::{Node, NodeBuilder, Routing};
+use tenure_test_support::proxy;
 use tenure_test_support::stores::done;
 
 const SLOTS: u32 = 1024;

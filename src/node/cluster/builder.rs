@@ -40,6 +40,8 @@ pub struct ClusterBuilder {
     shards: Shards,
     first_epoch: Epoch,
     join_timeout: Duration,
+    leave_timeout: Duration,
+    waits_for_term: bool,
     only_routes: bool,
     /// `None` for that of the cluster.
     has_journal: Option<bool>,
@@ -76,6 +78,8 @@ impl ClusterBuilder {
             shards: Shards::Default,
             first_epoch: Epoch(1),
             join_timeout: Duration::from_secs(30),
+            leave_timeout: Duration::from_secs(10),
+            waits_for_term: false,
             only_routes: false,
             has_journal: None,
             has_own_transport: false,
@@ -89,9 +93,22 @@ impl ClusterBuilder {
     /// Sets the *term* of a member's authority lease: how long it keeps its shards without reaching
     /// the store, from 10 ms to a day. Default: 10 s.
     ///
-    /// The shards of a dead member are not served for this long. All members need the same term.
+    /// The shards of a dead member are not served for this long, unless the others can
+    /// [evict](super#evictions) it. Members may have different terms, so a rolling restart changes
+    /// the term. Meanwhile, a failover without a journal takes up to twice the longer one.
     pub fn term(mut self, term: Duration) -> Self {
         self.term = term;
+        self
+    }
+
+    /// Makes the others wait for this member's whole term when it fails, and never
+    /// [evict](super#evictions) it.
+    ///
+    /// Choose it if your program takes [`Cluster::routes`] or [`Cluster::owner_of`] as proof that
+    /// it alone has a shard, and has no [`hooks`](Self::hooks). It also keeps the shards on a
+    /// member that is paused for less than a term.
+    pub fn wait_for_term(mut self) -> Self {
+        self.waits_for_term = true;
         self
     }
 
@@ -134,6 +151,16 @@ impl ClusterBuilder {
     /// s.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
         self.join_timeout = timeout;
+        self
+    }
+
+    /// Sets how long [`Cluster::leave`] waits, before it fails with [`ClusterError::TimedOut`].
+    /// Default: 10 s.
+    ///
+    /// Keep it below the time after which your supervisor kills the process. Raise it for slow
+    /// [hooks](Self::hooks), or millions of locks.
+    pub fn leave_timeout(mut self, timeout: Duration) -> Self {
+        self.leave_timeout = timeout;
         self
     }
 
@@ -226,7 +253,8 @@ impl ClusterBuilder {
     /// store is [`Memory`](super::Memory). The first member sets the options and the shards.
     ///
     /// The answer comes when the store lists the member. Its shards follow: see
-    /// [`Cluster::served`].
+    /// [`Cluster::served`]. A member that listens takes none until callers reach it at its address,
+    /// and [`Cluster::check_within`] says so.
     ///
     /// # Errors
     ///
@@ -240,8 +268,9 @@ impl ClusterBuilder {
     /// - [`ClusterError::Thread`].
     /// - [`ClusterError::Store`] if the store refuses the member, or is unavailable for too long.
     /// - [`ClusterError::NotFounded`] at once if the store has no cluster. Nothing is written then.
-    /// - [`ClusterError::OtherFingerprint`], [`ClusterError::OtherTerm`] or
-    ///   [`ClusterError::OtherJournal`] if the member does not fit the cluster.
+    /// - [`ClusterError::OtherFingerprint`] or [`ClusterError::OtherJournal`] if the member does
+    ///   not fit the cluster.
+    /// - [`ClusterError::AddressTaken`] if a running member listens at the same address.
     /// - [`ClusterError::OtherProtocol`] if members of an earlier release still run after two
     ///   terms.
     /// - `ClusterError::Network` also if the members that listen refuse its secret or certificate.
@@ -345,7 +374,7 @@ impl ClusterBuilder {
             first_epoch: self.first_epoch,
             skipped_epochs,
             max_epoch: node.last_epoch(),
-            wait: longest_ttl.saturating_add(self.term + margin),
+            wait: longest_ttl.saturating_add(margin),
             timeout: self.join_timeout,
         };
         let (reply, pending) = channel();
@@ -412,18 +441,23 @@ impl ClusterBuilder {
             only_routes: self.only_routes,
             journaling: OnceLock::new(),
             stream_ends: StreamEnds::default(),
+            guards_data: self.waits_for_term || self.hooks.is_some(),
+            has_own_transport: self.has_own_transport,
+            leave_timeout: self.leave_timeout,
             hooks: self.hooks,
             term: self.term,
             margin,
             routes: arc_swap::ArcSwap::default(),
             memory,
             #[cfg(feature = "network")]
-            direct: listener.map(|listener| Direct::new(listener, self.term)),
+            direct: (listener.map(|listener| Direct::new(listener, self.term))).transpose()?,
             state: parking_lot::Mutex::default(),
             changed: parking_lot::Condvar::new(),
         });
         shared.start_forwarding();
         shared.start_reports();
+        #[cfg(feature = "network")]
+        shared.start_heartbeats();
         let (reply, pending) = channel();
         let joining = Joining {
             cluster: Cluster(Arc::new(Handle {

@@ -37,10 +37,11 @@ pub enum ClusterError {
     AlreadyFounded,
     /// The store has a cluster with another name, routing, number of epoch bits, or hash seed.
     OtherFingerprint,
-    /// The cluster has another term. All members need the same one.
-    OtherTerm {
-        /// The cluster's term.
-        term: Duration,
+    /// Another running member has published the same address. Callers could not tell them apart.
+    #[non_exhaustive]
+    AddressTaken {
+        /// The address of the listener.
+        address: String,
     },
     /// The cluster has a journal and this member is to
     /// [have none](super::ClusterBuilder::lose_locks_on_crash), or the other way round.
@@ -116,6 +117,16 @@ pub enum ClusterError {
     /// The member has no term, and serves no shard until it has one again. Only
     /// [`check_within`](super::Cluster::check_within) says so.
     NoTerm,
+    /// The other members or the clients don't reach the member at its address, so it takes no shard.
+    /// Only [`check_within`](super::Cluster::check_within) says so.
+    #[non_exhaustive]
+    Unreachable {
+        /// The address of its listener.
+        address: String,
+    },
+    /// The member serves no key yet: its shards are on their way, or wait for the term of a dead
+    /// member. Only [`check_within`](super::Cluster::check_within) says so.
+    NotServing,
     /// The appends of the journal take longer than the limit of
     /// [`check_within`](super::Cluster::check_within).
     #[non_exhaustive]
@@ -148,9 +159,11 @@ impl fmt::Display for ClusterError {
                 "the store has a cluster with another name, routing, `epoch_bits`, `key_hash` or hash seed: build the node like \
                  the others, or use another store",
             ),
-            Self::OtherTerm { term } => {
-                write!(f, "the cluster has a term of {term:?}: join with that term")
-            }
+            Self::AddressTaken { address } => write!(
+                f,
+                "another running member has the address {address}: give each member an address that leads to it alone, \
+                 such as the IP address of its pod, and not that of a load balancer or a Service"
+            ),
             Self::OtherJournal { has_journal: true } => {
                 f.write_str("the cluster has a journal: join without `lose_locks_on_crash`")
             }
@@ -207,6 +220,12 @@ impl fmt::Display for ClusterError {
             Self::Stopped => f.write_str("the member has stopped: join again"),
             Self::TimedOut => f.write_str("the time to wait has passed; the change may still happen"),
             Self::NoTerm => f.write_str("the member has no term, and tries to join again: see `last_error`"),
+            Self::Unreachable { address } => write!(
+                f,
+                "callers don't reach this member at {address}, so it takes no shard: check that the address leads here, \
+                 the firewall, and the certificate"
+            ),
+            Self::NotServing => f.write_str("the member serves no key yet: wait for its shards"),
             Self::SlowCommits { delay } => write!(
                 f,
                 "an append of the journal takes {delay:.1?} or more: check the store, and see `last_error`"

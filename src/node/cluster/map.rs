@@ -8,6 +8,7 @@
 //! | `log.rs` | the entries of the store's log, which carry these changes |
 //! | `spread.rs` | which member gets a shard, in a takeover or a rebalancing |
 //! | `restarts.rs` | the members that may be dead, since their address has restarted |
+//! | `accusations.rs` | which members take shards, and which are evicted |
 //!
 //! # Phases of a shard
 //!
@@ -37,6 +38,8 @@
 //! The store lists a dead member for up to a term, and leases that are handed to it are lost. So a
 //! shard is frozen only after its target has answered the offer.
 
+#[cfg(feature = "network")]
+pub(super) mod accusations;
 pub(super) mod format;
 #[cfg(fuzzing)]
 pub(super) mod fuzzing;
@@ -59,40 +62,58 @@ pub(crate) struct Map {
     pub(crate) settings: Settings,
     /// The members have changed, and the shards have yet to be spread evenly.
     pub(crate) is_uneven: bool,
+    /// A holder may rely on another term than a member's own (`member/term_change.rs`).
+    pub(crate) has_mixed_terms: bool,
     pub(crate) members: SlabMap<SessionId, Membership>,
     pub(crate) shards: Records,
 }
 
-/// Set once, by the first member.
+/// Set by the first member. Only the term changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
     /// The first member's session. It distinguishes this cluster from one that was created anew
     /// under the same name. Each recovery adds 1.
     pub(crate) cluster_id: u64,
     pub(crate) fingerprint: u128,
+    /// The longest term that a holder may rely on.
     pub(crate) term: Duration,
     pub(crate) has_journal: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Membership {
     pub(crate) address: String,
     /// The log's last index when it joined.
     pub(crate) joined: u64,
     pub(crate) is_leaving: bool,
     pub(crate) only_routes: bool,
+    pub(crate) term: Duration,
+    /// Its session may be ended at any time (`member/journaled.rs`).
+    pub(crate) is_fenced: bool,
+    pub(crate) standing: Standing,
+    /// The members that it does not hear.
+    pub(crate) accused: Vec<SessionId>,
+    /// The members whose accusations of it it has read.
+    pub(crate) answered: Vec<SessionId>,
+}
+
+/// See `accusations.rs`. A member without a listener is always fit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    #[default]
+    Fit,
+    /// It is not known that callers reach it, so it takes no shard.
+    Unfit,
+    /// Its session is to be closed.
+    Evicted,
 }
 
 impl Settings {
     /// Fails unless a member with those settings fits this cluster.
     pub(crate) fn admits(&self, member: &Self) -> Result<(), ClusterError> {
-        let Self {
-            term, has_journal, ..
-        } = *self;
+        let has_journal = self.has_journal;
         if self.fingerprint != member.fingerprint {
             Err(ClusterError::OtherFingerprint)
-        } else if term != member.term {
-            Err(ClusterError::OtherTerm { term })
         } else if has_journal != member.has_journal {
             Err(ClusterError::OtherJournal { has_journal })
         } else {
@@ -115,7 +136,7 @@ impl Settings {
 
 impl Membership {
     fn takes_shards(&self) -> bool {
-        !self.is_leaving && !self.only_routes
+        !self.is_leaving && !self.only_routes && self.standing == Standing::Fit
     }
 }
 
@@ -135,11 +156,22 @@ impl Map {
             .is_some_and(Membership::takes_shards)
     }
 
+    pub(crate) fn is_fit(&self, session: SessionId) -> bool {
+        let member = self.members.get(&session);
+        member.is_some_and(|member| member.standing == Standing::Fit)
+    }
+
     /// The members that do not only route.
     pub(crate) fn servers(&self) -> impl Iterator<Item = (&SessionId, &Membership)> {
         self.members
             .iter()
             .filter(|(_, member)| !member.only_routes)
+    }
+
+    /// Whether both maps have the same servers, of which the same ones take shards.
+    pub(crate) fn has_servers_of(&self, other: &Self) -> bool {
+        let role = |(&session, member): (&SessionId, &Membership)| (session, member.takes_shards());
+        self.servers().map(role).eq(other.servers().map(role))
     }
 
     pub(crate) fn has_active_member(&self) -> bool {
@@ -225,7 +257,11 @@ impl Map {
     /// Whether this can be a later state of `earlier`: it covers all its slots or keys, each at a
     /// higher epoch or unchanged.
     pub(crate) fn follows(&self, earlier: &Self) -> bool {
-        if self.settings != earlier.settings {
+        let settings = Settings {
+            term: earlier.settings.term,
+            ..self.settings
+        };
+        if settings != earlier.settings {
             return false;
         }
         for old in earlier.shards.missing_in(&self.shards) {

@@ -4,6 +4,9 @@
 //! |---|---|
 //! | `worker.rs` | the thread that reads the log, and proposes changes of the map |
 //! | `term.rs` | the thread that keeps the session alive |
+//! | `term_change.rs` | members with different terms |
+//! | `suspicion.rs` | accuses the members that are not heard, and evicts them |
+//! | `trouble.rs` | tells the others when the store does not answer |
 //! | `writer.rs` | the thread that stores the journal's deltas |
 //! | `shared.rs` | the state that these threads and the member's handles share |
 //! | `registration.rs` | the worker's state for one session in the store |
@@ -14,14 +17,15 @@
 //! | `tokens.rs` | raises an epoch before its tokens run out |
 //! | `request.rs` | a caller's move, split or merge, as a goal for the map |
 //! | `lookup.rs` | a caller that waits until a key is served |
-//! | `direct.rs` | the listener, and the addresses of the other members' listeners |
+//! | `direct.rs` | the listener, and the endpoints of the other members' listeners |
 //! | `shared/in_process.rs` | carries calls between the members on one `Memory` |
 //! | `health.rs` | the health check, and the reports for metrics and events |
 //! | `blobs.rs` | cuts the locks of moving shards into the blobs of the store |
 //!
 //! # The path of a failover
 //!
-//! 1. `Worker::round` reads the store, which no longer lists the dead member's session.
+//! 1. The dead member's session ends with its term. Or `Suspicion::draft` evicts the member, and
+//!    `Worker::close_evicted` ends the session. `Worker::round` reads that it is missing.
 //! 2. `Worker::take_over` gives its shards to other members in a draft of the map, at the next
 //!    epoch. `Worker::propose` appends that change to the log.
 //! 3. Each new owner reads the change, and calls `LocalShards::follow`.
@@ -42,7 +46,12 @@ mod pending_hooks;
 mod registration;
 pub(super) mod request;
 pub(super) mod shared;
+#[cfg(feature = "network")]
+mod suspicion;
 pub(super) mod term;
+mod term_change;
 mod tokens;
+#[cfg(feature = "network")]
+mod trouble;
 pub(super) mod worker;
 mod writer;

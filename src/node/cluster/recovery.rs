@@ -35,7 +35,7 @@ pub(super) struct Recovery {
     pub(super) first_epoch: Epoch,
     pub(super) skipped_epochs: u64,
     pub(super) max_epoch: Epoch,
-    /// The length of step 3.
+    /// The length of step 3, less the term.
     pub(super) wait: Duration,
     /// How long the store may be unavailable.
     pub(super) timeout: Duration,
@@ -45,8 +45,8 @@ pub(super) struct Recovery {
 struct Progress {
     /// The id of the new cluster, once the store was read.
     cluster_id: Option<u64>,
-    /// When step 2 ended.
-    drained: Option<Instant>,
+    /// When step 2 ended, and the length of step 3.
+    drained: Option<(Instant, Duration)>,
 }
 
 impl Recovery {
@@ -58,7 +58,7 @@ impl Recovery {
 
     /// Returns whether the log has the new cluster.
     fn advance(&self, progress: &mut Progress) -> Result<bool, ClusterError> {
-        if (progress.drained).is_some_and(|drained| drained.elapsed() < self.wait) {
+        if (progress.drained).is_some_and(|(drained, wait)| drained.elapsed() < wait) {
             return Ok(false);
         }
         let changes = self.store.read(0)?;
@@ -83,7 +83,9 @@ impl Recovery {
             };
             barrier.append(&*self.store, changes.last)?;
         } else if progress.drained.is_none() {
-            progress.drained = changes.sessions.is_empty().then(Instant::now);
+            let term = next.settings.term.max(self.settings.term);
+            let wait = self.wait.saturating_add(term);
+            progress.drained = changes.sessions.is_empty().then(|| (Instant::now(), wait));
         } else {
             Log::found(&*self.store, changes.last, &next)?;
             return Ok(true);

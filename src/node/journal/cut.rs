@@ -241,7 +241,11 @@ impl JournalHandler<'_> {
             }
             inbox.pace.begin_round();
             inbox.rounds += 1;
-            (inbox.rounds, std::mem::take(&mut inbox.needs_commit))
+            // The clock is read after each answer that the round confirms.
+            let is_proven = |until| until > Timestamp::ZERO && time.precise_now() < until;
+            let needs_commit = std::mem::take(&mut inbox.needs_commit)
+                && !inbox.lead_proven_until.is_some_and(is_proven);
+            (inbox.rounds, needs_commit)
         };
         self.collect();
         let mut inbox = log.inbox.lock();

@@ -34,7 +34,7 @@ use crate::queue::{LockName, Phase, SessionCore};
 use crate::routing::{Router, Span};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::{postpone, run_unless_postponed, wake_all};
-use crate::types::{Key, Tick};
+use crate::types::{Key, Tick, Timestamp};
 
 /// The notes of the threads are taken after this time, unless a cut comes first.
 const DELAY: Duration = Duration::from_millis(1);
@@ -59,9 +59,10 @@ pub(super) struct Inbox {
     pub(super) deferred: Vec<Span>,
     /// The number of rounds that have begun.
     pub(super) rounds: u64,
-    /// A flush waits for a delta even if nothing has changed, and so proves the lead.
-    pub(super) flushes_commit: bool,
-    /// Such a flush counts on the next round.
+    /// No other node leads the shards before this time. After it, a flush waits for a delta even if
+    /// nothing has changed, and so proves the lead. `None` if a term is proof enough.
+    pub(super) lead_proven_until: Option<Timestamp>,
+    /// A flush that may need such proof counts on the next round.
     pub(super) needs_commit: bool,
     /// The oldest first.
     pub(super) waits: VecDeque<Wait>,

@@ -160,8 +160,9 @@ impl Log {
         inbox.alarm = None;
     }
 
-    pub(crate) fn let_flushes_commit(&self) {
-        self.inbox.lock().flushes_commit = true;
+    /// Makes each flush from that time on wait for a commit.
+    pub(crate) fn let_flushes_commit_from(&self, time: Timestamp) {
+        self.inbox.lock().lead_proven_until = Some(time);
     }
 
     pub(crate) fn fail_waits_in(&self, span: &Span, refusal: NotServed) {
@@ -406,7 +407,7 @@ impl JournalHandler<'_> {
                     let remaining = inbox.waits.len();
                     inbox.waits.reserve(remaining);
                 }
-                inbox.needs_commit |= kind != Kind::Locks && inbox.flushes_commit;
+                inbox.needs_commit |= kind != Kind::Locks && inbox.lead_proven_until.is_some();
                 inbox.waits.push_back(Wait {
                     round,
                     since,

@@ -156,7 +156,9 @@ impl LogBuilder {
         let journal = Journal::new(&self.node);
         journal.log().set_chained();
         journal.log().set_timeout(self.base_timeout * TIMEOUT);
-        journal.log().let_flushes_commit();
+        journal
+            .log()
+            .let_flushes_commit_from(crate::Timestamp::ZERO);
         journal.log().set_least_pause(self.base_timeout);
         self.node.logs.add(self.id, &self.spans)?;
         self.node.start_coordinating();

@@ -14,6 +14,8 @@
 //!   option of cluster id, the listener's own address as a string
 //! - 3, news: 1 if the listener is closing, list of addresses, list of span and epoch, list of
 //!   span, id of the log that begins with it, and option of its identity
+//! - 4, monitoring (`monitor.rs`): the origin of the dialer's node
+//! - 5, heartbeat: 1 if the listener's store does not answer
 //!
 //! A later release may add bytes at the end, and further kinds after the handshake, without a new
 //! version. Both are skipped.
@@ -46,6 +48,8 @@ pub(super) enum Control {
     Refusal(Refusal),
     Welcome(Welcome),
     News(News),
+    Monitoring { origin: u64 },
+    Heartbeat { is_troubled: bool },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -268,6 +272,18 @@ pub(super) fn refusal(refusal: Refusal) -> Vec<u8> {
     out.finish()
 }
 
+pub(super) fn monitoring(origin: u64) -> Vec<u8> {
+    let mut out = begin(4);
+    out.number(origin);
+    out.finish()
+}
+
+pub(super) fn heartbeat(is_troubled: bool) -> Vec<u8> {
+    let mut out = begin(5);
+    out.put([is_troubled.into()]);
+    out.finish()
+}
+
 pub(super) fn is_control(frame: &[u8]) -> bool {
     frame.starts_with(&FRAME.magic)
 }
@@ -285,6 +301,12 @@ pub(super) fn read(frame: &[u8]) -> Option<Control> {
         }),
         [2] => Control::Welcome(Welcome::read(&mut reader)?),
         [3] => Control::News(News::read(&mut reader)?),
+        [4] => Control::Monitoring {
+            origin: reader.number()?,
+        },
+        [5] => Control::Heartbeat {
+            is_troubled: reader.take()? != [0],
+        },
         _ => return None,
     })
 }
@@ -304,6 +326,8 @@ pub fn fuzz_control(bytes: &[u8]) {
         Control::Hello { label } => hello(&label),
         Control::Refusal(reason) => refusal(reason),
         Control::Welcome(welcome) => welcome.write(),
+        Control::Monitoring { origin } => monitoring(origin),
+        Control::Heartbeat { is_troubled } => heartbeat(is_troubled),
         Control::News(news) => {
             _ = news.claims.find(bytes);
             news.write()

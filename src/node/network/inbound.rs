@@ -17,6 +17,7 @@ use super::admission::{Admission, Handshake};
 use super::connection::{Connection, Outlet, in_time};
 use super::control::{self, Control, LONGEST_HELLO, Refusal};
 use super::events::{Events, Refused};
+use super::monitor::Audience;
 use super::queue::{Budget, Dropped};
 use super::security::Security;
 use crate::node::{Node, transport};
@@ -33,6 +34,7 @@ pub(super) struct Service {
     pub(super) admission: Arc<Admission>,
     pub(super) budget: Budget,
     pub(super) events: Arc<Events>,
+    pub(super) audience: Arc<Audience>,
     /// Set before the first connection is accepted.
     pub(super) welcome: OnceLock<Bytes>,
     /// Each connection that was let in has a receiver.
@@ -104,7 +106,14 @@ impl Service {
                 Err(reason) => events.dropped(reason),
             }
         });
+        let heartbeats = Arc::downgrade(&outlet);
         let reading = connection.read_all(|frames| {
+            // A monitor sends nothing else.
+            if control::is_control(&frames[0])
+                && let Some(Control::Monitoring { origin }) = control::read(&frames[0])
+            {
+                return self.audience.note(origin, &heartbeats);
+            }
             // The connection stays: a later version may send messages that this one does not know.
             if served.receive(frames.iter().map(AsRef::as_ref)).is_err() {
                 self.events.bad_message();

@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::num::NonZero;
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -31,6 +31,7 @@ use super::error::NetworkError;
 use super::events::Events;
 use super::inbound::{DRAIN, Service};
 use super::lineage::Lineage;
+use super::monitor::{Endpoint, Monitor};
 use super::options::Options;
 use super::peers::Peer;
 use super::pending::Pending;
@@ -48,6 +49,8 @@ const LONGEST_NEWS_PAUSE: Duration = Duration::from_secs(1);
 const SETTLING: Duration = Duration::from_secs(1);
 /// After `accept` has failed, as it does when the process has no file left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+/// Between two events for such failures.
+const WARNING_PAUSE: Duration = Duration::from_secs(1);
 
 /// Serves a node's shards over the network; see [`Network::listen`](super::Network::listen).
 ///
@@ -104,6 +107,7 @@ impl Listener {
                 admission: Admission::new(options.max_connections),
                 budget: Budget::default(),
                 events: Arc::new(Events::of(node)),
+                audience: Arc::default(),
                 welcome: OnceLock::new(),
                 news: watch::Sender::new(Bytes::new()),
             },
@@ -232,6 +236,31 @@ impl Listener {
         })
     }
 
+    /// Starts a monitor, which also sends this listener's heartbeats. It stops with the listener.
+    pub(in crate::node) fn monitor(&self) -> Result<Monitor, NetworkError> {
+        let service = &self.shared.service;
+        Monitor::new(
+            &service.security,
+            &service.events.label,
+            self.endpoint().origin,
+            &service.audience,
+            &self.shared.closed,
+        )
+    }
+
+    pub(in crate::node) fn endpoint(&self) -> Endpoint {
+        Endpoint {
+            address: Arc::clone(&self.shared.address),
+            origin: self.shared.service.node.locks.engine().origin,
+        }
+    }
+
+    /// Whether a node has a connection for its calls.
+    pub(in crate::node) fn has_callers(&self) -> bool {
+        let service = &self.shared.service;
+        service.news.receiver_count() > service.audience.len()
+    }
+
     pub(super) fn carry_calls(&self) {
         let Shared {
             dialer, service, ..
@@ -262,10 +291,18 @@ impl Shared {
                 None => Poll::Ready(None),
             })
         };
+        let mut last_warning = None::<Instant>;
         while let Some(accepted) = accept().await {
-            let Ok((socket, from)) = accepted else {
-                sleep(ACCEPT_PAUSE).await;
-                continue;
+            let (socket, from) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    if last_warning.is_none_or(|last| last.elapsed() >= WARNING_PAUSE) {
+                        last_warning = Some(Instant::now());
+                        self.service.events.accept_failed(&error);
+                    }
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
             };
             let handshake = self.service.admission.begin(from.ip());
             let has_displaced = handshake.has_displaced;

@@ -67,6 +67,14 @@ impl ConnectionProbe {
         });
     }
 
+    pub(in crate::node) fn accept_failed(&self, error: &dyn Display) {
+        self.report(|reporter| {
+            reporter.emit(|| Event::AcceptFailed {
+                error: error.to_string(),
+            });
+        });
+    }
+
     pub(in crate::node) fn closed(&self) {
         self.report(|reporter| reporter.add(Series::Inbound, -1));
     }

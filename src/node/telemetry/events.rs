@@ -76,6 +76,8 @@ events! {
     PeerLeft INFO "peer left" { address: String }
     // Another member's registration has ended: it has crashed, or is partitioned.
     PeerLost WARN "peer lost" { address: String }
+    // The members have ended the session of that one, which may be this one, before its term.
+    Evicted WARN "member evicted" { address: String }
     StoreFailed WARN "store call failed" { error: String }
 
     // Each retry of the coordinator.
@@ -87,6 +89,9 @@ events! {
     Accepted DEBUG "connection accepted" { from: SocketAddr, peer: String }
     // Once a second at most for each reason, so that strangers can't fill the log.
     ConnectionRefused WARN "connection refused" { from: SocketAddr, reason: &'static str }
+    // The system has given the listener no connection, as when the process has no file left. Once a
+    // second at most.
+    AcceptFailed WARN "accept failed" { error: String }
     Connected INFO "connected" { address: String }
     // An outbound connection has ended or was not made. A listener that shuts down causes no event.
     // Neither do further failures in a row, but for a first refusal.

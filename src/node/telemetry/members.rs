@@ -112,6 +112,15 @@ impl MemberProbe {
         }
     }
 
+    pub(in crate::node) fn evicted(&self, address: &str) {
+        if let Some(reporter) = self.reporter() {
+            reporter.count(Series::Evictions);
+            reporter.emit(|| Event::Evicted {
+                address: address.to_owned(),
+            });
+        }
+    }
+
     /// Reports a member that is in the map no more. Unless it `has_left`, its session has run out.
     pub(in crate::node) fn peer_gone(&self, address: &str, has_left: bool) {
         if let Some(reporter) = self.reporter() {

@@ -126,6 +126,9 @@ metrics! {
     Counter "tenure_member_lapses_total" "Lapses of the member's term." {
         Lapses
     }
+    Counter "tenure_member_evictions_total" "Evictions of any member that this member has seen." {
+        Evictions
+    }
     Gauge "tenure_member_cluster_size" "The members in the routes of this member." {
         Members
     }

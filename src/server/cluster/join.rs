@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::committer::Committer;
 use super::journal::{Journal, JournalError};
@@ -55,7 +55,6 @@ async fn read_head(options: &ClusterConfig) -> Result<Changes, ServerError> {
 
 fn cluster_error(error: ClusterError) -> ServerError {
     match error {
-        ClusterError::OtherTerm { .. } => refused("term", error),
         // The library's advice names a call that the server does not have.
         ClusterError::RolledBack { .. } => refused("store", ROLLED_BACK),
         _ => refused("store", error),
@@ -278,6 +277,7 @@ async fn join_store(
         .own_transport()
         .shards(count)
         .term(options.term)
+        .leave_timeout(3 * options.term)
         .join()
         .await;
     joined.map_err(cluster_error)
@@ -287,9 +287,7 @@ async fn run(member: Arc<Member>, lifecycle: Lifecycle) -> Result<(), ServerErro
     let mut openings = Openings::new(&member);
     let leave = async {
         let _ = lifecycle.leave.await;
-        timeout(3 * member.config.term, member.cluster.leave())
-            .await
-            .unwrap_or(Err(ClusterError::TimedOut))
+        member.cluster.leave().await
     };
     let left = tokio::select! {
         never = openings.follow_routes() => match never {},

@@ -242,6 +242,24 @@ check fails M_shard_is_sealed_while_it_is_served -DEARLY_SEAL
 check fails M_shard_is_sealed_without_its_short_locks -DNO_LAST_BATCH
 check fails M_shard_is_sealed_with_any_head -DSEAL_NO_COMPARE
 
+model=eviction
+check holds eviction
+check holds eviction_spares_a_member_that_needs_its_term -DUNFENCED
+check fails M_eviction_of_a_member_that_needs_its_term -DUNFENCED -DEVICTS_ANY
+check fails M_eviction_of_a_member_that_tells_before_the_commit -DTELLS_EARLY
+check fails M_eviction_leaves_the_stream_open -DANY_SESSION
+check fails M_eviction_follows_the_read_of_the_stream -DREADS_EARLY
+check fails M_eviction_leaves_answers_without_a_proof -DNO_PROOF
+check fails M_eviction_proof_counts_from_the_confirmation -DPROOF_FROM_THE_END
+check fails M_eviction_successor_does_not_wait -DNO_WAIT
+
+model=accusations
+check holds accusations
+check fails M_accusations_of_one_member_are_a_majority -DONE_ACCUSER
+check fails M_accusations_need_a_majority_of_the_dead -DONLY_MAJORITY
+check fails M_accusations_are_not_answered -DNO_ANSWERS
+check fails M_accusations_of_evicted_members_count -DEVICTED_VOTE
+
 model=shard_move
 check holds member_moves
 check fails M_member_thaws_before_it_reads_its_entry -DEARLY_THAW

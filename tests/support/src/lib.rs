@@ -17,6 +17,7 @@ pub mod ledger;
 pub mod lock_modes;
 pub mod observed;
 pub mod process;
+pub mod proxy;
 #[cfg(unix)]
 pub mod secured;
 pub mod seeds;

@@ -1024,7 +1024,7 @@ fn children(parent: u32) -> Vec<u32> {
 }
 
 /// A port that no process listens on now.
-fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let ports = u32::from(PORTS.end - PORTS.start);
     // Test processes run beside each other: each begins somewhere else.

@@ -7,9 +7,12 @@
 //!
 //! - settings: numbers for the cluster id, the fingerprint's low and high half, and the term in
 //!   nanoseconds
-//! - flags, one byte: 1 the spread is uneven, 2 the members follow, 4 the cluster has a journal
-//! - members: their count; for each its session, the index at which it joined, flags (1 it is
-//!   leaving, 2 it only routes), and its address
+//! - flags, one byte: 1 the spread is uneven, 2 the members follow, 4 the cluster has a journal, 8
+//!   the terms are mixed
+//! - members: their count; for each its session, the index at which it joined, flags, its address,
+//!   and what its flags announce. These are 1 it is leaving, 2 it only routes, 4 it is fenced, 8 it
+//!   is unfit, 16 it is evicted, 32 its term follows (otherwise it has that of the settings), and
+//!   64 the lists of the sessions that it accuses and answers follow
 //! - shards: records in rising order, to the end. Each replaces all shards that it overlaps
 //!
 //! A record begins with a byte of flags, and leaves out what the record before it implies:
@@ -33,7 +36,7 @@
 use std::time::Duration;
 
 use super::record::{BlobRange, Bound, Phase, Record, are_in_order, bounds};
-use super::{Map, Membership, Settings};
+use super::{Map, Membership, Settings, Standing};
 use crate::node::Span;
 use crate::node::bytes::{Reader, Writer};
 use crate::node::cluster::SessionId;
@@ -42,9 +45,16 @@ use crate::types::{Epoch, SlabMap};
 const UNEVEN: u8 = 1;
 const MEMBERS: u8 = 2;
 const JOURNAL: u8 = 4;
+const MIXED_TERMS: u8 = 8;
 
 const LEAVING: u8 = 1;
 const ONLY_ROUTES: u8 = 2;
+const FENCED: u8 = 4;
+const UNFIT: u8 = 8;
+const EVICTED: u8 = 16;
+const OWN_TERM: u8 = 32;
+const ACCUSATIONS: u8 = 64;
+const MEMBER_FLAGS: u8 = 127;
 
 const KEYS: u8 = 1;
 const START: u8 = 2;
@@ -64,14 +74,13 @@ pub(crate) fn encode(base: &Map, next: &Map) -> Vec<u8> {
     let has_members = next.members != base.members;
     out.put([flag(UNEVEN, next.is_uneven)
         | flag(MEMBERS, has_members)
-        | flag(JOURNAL, settings.has_journal)]);
+        | flag(JOURNAL, settings.has_journal)
+        | flag(MIXED_TERMS, next.has_mixed_terms)]);
     if has_members {
         out.number(next.members.len() as u64);
         for (session, member) in &next.members {
             out.number(session.get());
-            out.number(member.joined);
-            out.put([flag(LEAVING, member.is_leaving) | flag(ONLY_ROUTES, member.only_routes)]);
-            out.whole_string(member.address.as_bytes());
+            put_member(&mut out, member, settings.term);
         }
     }
     let mut before = None;
@@ -88,7 +97,7 @@ pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
     let cluster_id = input.number()?;
     let fingerprint = u128::from(input.number()?) | u128::from(input.number()?) << 64;
     let term = Duration::from_nanos(input.number()?);
-    let flags = read_flags(&mut input, UNEVEN | MEMBERS | JOURNAL)?;
+    let flags = read_flags(&mut input, UNEVEN | MEMBERS | JOURNAL | MIXED_TERMS)?;
     let settings = Settings {
         cluster_id,
         fingerprint,
@@ -98,7 +107,7 @@ pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
     let members = if flags & MEMBERS == 0 {
         base.members.clone()
     } else {
-        read_members(&mut input)?
+        read_members(&mut input, term)?
     };
     let mut changed: Vec<Record> = Vec::new();
     while !input.rest().is_empty() {
@@ -112,6 +121,7 @@ pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
     Some(Map {
         settings,
         is_uneven: flags & UNEVEN != 0,
+        has_mixed_terms: flags & MIXED_TERMS != 0,
         members,
         shards,
     })
@@ -119,6 +129,28 @@ pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
 
 pub(crate) fn flag(bit: u8, is_set: bool) -> u8 {
     if is_set { bit } else { 0 }
+}
+
+fn put_member(out: &mut Writer, member: &Membership, usual_term: Duration) {
+    let has_accusations = !member.accused.is_empty() || !member.answered.is_empty();
+    let flags = flag(LEAVING, member.is_leaving)
+        | flag(ONLY_ROUTES, member.only_routes)
+        | flag(FENCED, member.is_fenced)
+        | flag(UNFIT, member.standing == Standing::Unfit)
+        | flag(EVICTED, member.standing == Standing::Evicted)
+        | flag(OWN_TERM, member.term != usual_term)
+        | flag(ACCUSATIONS, has_accusations);
+    out.number(member.joined);
+    out.put([flags]);
+    out.whole_string(member.address.as_bytes());
+    if flags & OWN_TERM != 0 {
+        out.number(member.term.as_nanos() as u64);
+    }
+    if has_accusations {
+        for sessions in [&member.accused, &member.answered] {
+            out.list(sessions, |out, session| out.number(session.get()));
+        }
+    }
 }
 
 fn put_bound(out: &mut Writer, bound: Bound<'_>) {
@@ -216,18 +248,38 @@ fn read_session(input: &mut Reader<'_>) -> Option<SessionId> {
     SessionId::new(input.number()?)
 }
 
-fn read_members(input: &mut Reader<'_>) -> Option<SlabMap<SessionId, Membership>> {
+fn read_members(
+    input: &mut Reader<'_>,
+    usual_term: Duration,
+) -> Option<SlabMap<SessionId, Membership>> {
     let mut members = SlabMap::new();
     for _ in 0..input.number()? {
         let session = read_session(input)?;
         let joined = input.number()?;
-        let flags = read_flags(input, LEAVING | ONLY_ROUTES)?;
-        let member = Membership {
+        let flags = read_flags(input, MEMBER_FLAGS)?;
+        let mut member = Membership {
             joined,
             is_leaving: flags & LEAVING != 0,
             only_routes: flags & ONLY_ROUTES != 0,
+            is_fenced: flags & FENCED != 0,
+            standing: match flags & (UNFIT | EVICTED) {
+                0 => Standing::Fit,
+                UNFIT => Standing::Unfit,
+                // Only a fenced member may lose its session early.
+                EVICTED if flags & FENCED != 0 => Standing::Evicted,
+                _ => return None,
+            },
             address: read_text(input)?.to_owned(),
+            term: usual_term,
+            ..Membership::default()
         };
+        if flags & OWN_TERM != 0 {
+            member.term = Duration::from_nanos(input.number()?);
+        }
+        if flags & ACCUSATIONS != 0 {
+            member.accused = input.list(read_session)?;
+            member.answered = input.list(read_session)?;
+        }
         members.insert(session, member);
     }
     Some(members)

@@ -26,6 +26,8 @@ pub(crate) struct Restarts(SlabMap<SessionId, Timestamp>);
 pub(crate) enum Suspicion {
     Restarted,
     Replaced,
+    /// It has yet to answer an accusation (`accusations.rs`). Only a takeover heeds this.
+    Accused,
 }
 
 pub(crate) type Suspects = SlabMap<SessionId, Suspicion>;

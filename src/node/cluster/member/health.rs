@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::shared::Shared;
 use crate::Timestamp;
 use crate::engine::Engine;
-use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{Phase, Record};
+use crate::node::cluster::map::{Map, Membership, Standing};
 use crate::node::cluster::{Cluster, ClusterError, SessionId, Status, StoreError};
 use crate::node::pacing::LastCommit;
 use crate::node::telemetry::{MapCounts, MemberStatus, Move, Source, StoreFailure, Telemetry};
@@ -20,6 +20,10 @@ impl Cluster {
     ///
     /// - The reason why the member has [stopped](Status::Stopped).
     /// - [`ClusterError::NoTerm`] while it is [rejoining](Status::Rejoining).
+    /// - [`ClusterError::Unreachable`] while callers don't reach its listener, and
+    ///   `ClusterError::Network` while they would refuse its certificate.
+    /// - [`ClusterError::NotServing`] until it serves its first shard, or the other members serve
+    ///   all and it is due none.
     /// - [`ClusterError::SlowCommits`] if an append of its journal, or a caller's wait for one, has
     ///   been under way for longer than `limit`. An append that has taken longer counts until the
     ///   next one ends, or for as long again as it took.
@@ -43,6 +47,7 @@ impl Cluster {
             Status::Rejoining => return Err(ClusterError::NoTerm),
             Status::Joined => {}
         }
+        self.shared().check_serving()?;
         let delay = self.shared().commit_delay();
         if delay > limit {
             return Err(ClusterError::SlowCommits { delay });
@@ -52,6 +57,36 @@ impl Cluster {
 }
 
 impl Shared {
+    fn check_serving(&self) -> Result<(), ClusterError> {
+        if self.only_routes {
+            return Ok(());
+        }
+        let session = self.current_term().ok_or(ClusterError::NoTerm)?.session;
+        #[cfg(feature = "network")]
+        if let Some(direct) = &self.direct
+            && !(self.routes.load().map().is_fit(session) && direct.is_called())
+        {
+            let address = direct.listener.address().to_owned();
+            return Err(ClusterError::Unreachable { address });
+        }
+        if self.state.lock().ready_session != Some(session) {
+            return Err(ClusterError::NotServing);
+        }
+        Ok(())
+    }
+
+    /// Notes whether the member with that session has begun to serve.
+    pub(super) fn observe_readiness(&self, map: &Map, session: SessionId) {
+        if self.state.lock().ready_session == Some(session) || !map.is_fit(session) {
+            return;
+        }
+        let is_settled = !map.is_uneven && map.is_quiet(self.node.last_epoch());
+        let serves = |record: &Record| record.owner == session && map.is_open(record);
+        if is_settled || (map.shards.count_of(session) > 0 && map.shards.iter().any(serves)) {
+            self.state.lock().ready_session = Some(session);
+        }
+    }
+
     fn commit_delay(&self) -> Duration {
         let Some(writer) = self.writer() else {
             return Duration::ZERO;
@@ -139,6 +174,10 @@ impl Shared {
             }
         }
         for (session, member) in &map.members {
+            let is_evicted = |member: &Membership| member.standing == Standing::Evicted;
+            if is_evicted(member) && !before.members.get(session).is_some_and(is_evicted) {
+                self.probe.evicted(&member.address);
+            }
             if !before.members.contains_key(session) && is_peer(&member.address) {
                 self.probe.peer_joined(&member.address);
             }

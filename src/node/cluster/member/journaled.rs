@@ -48,9 +48,23 @@
 //! A change that was not acknowledged may be lost. No holder was given a deadline beyond the
 //! owner's term for it, and that term is over before a takeover. A move loses no change. So a
 //! takeover need not wait for the sender's term.
+//!
+//! # Why a fenced member may lose its session at any time
+//!
+//! A member is *fenced* if it tells its callers nothing that rests on its term alone: it
+//! coordinates, has no hooks, and gets calls only by its listener. The others may then evict it.
+//!
+//! 8. Each deadline that it gives is acknowledged, so rules 1 to 7 keep it. It may go on granting
+//!    until it notices its eviction, but no record of those grants is confirmed.
+//! 9. An answer that changes nothing, such as `Held` or that of `validate`, needs a confirmed record
+//!    too. One whose append began less than [`PROOF_OF_LEAD`] before will do. A successor lets more
+//!    than that time pass between its read of the takeover and its first grant.
+//!
+//! `tests/spin/clusters/eviction.pml` checks these.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use super::blobs::{self, Blobs, Items};
 use super::shared::Shared;
@@ -61,7 +75,12 @@ use crate::node::cluster::map::record::{BlobRange, Phase, Record};
 use crate::node::cluster::{SessionId, Store, StoreError};
 use crate::node::{Journal, ShardError, Span};
 use crate::types::{Epoch, SlabMap};
-use crate::{DurableError, Flush};
+use crate::{DurableError, Flush, Timestamp};
+
+/// Rule 9. It bounds the records of a member that only refuses or validates.
+pub(super) const PROOF_OF_LEAD: Duration = Duration::from_millis(100);
+/// The same, for a successor whose clock is a tenth faster.
+const END_OF_PROOF: Duration = Duration::from_millis(110);
 
 pub(super) struct Journaled {
     writer: Arc<Writer>,
@@ -90,6 +109,8 @@ struct Source {
 struct Adoption {
     epoch: Epoch,
     is_stored: Arc<AtomicBool>,
+    /// The former owner answers for the shard no longer from then on.
+    free_from: Timestamp,
 }
 
 impl Journaled {
@@ -176,16 +197,18 @@ impl Journaled {
                 sources.entry(source).or_default().push(record);
             }
         }
+        let seen = shared.node.precise_now();
         for (&source, records) in &sources {
             match read(shared, store, map, source) {
-                Ok(journal) => self.adopt_from(&journal, records),
+                Ok(journal) => self.adopt_from(&journal, records, seen),
                 Err(error) => shared.report(error),
             }
         }
     }
 
-    /// Has the writer copy these shards from the journal of their former owner.
-    fn adopt_from(&mut self, journal: &Journal, records: &[&Record]) {
+    /// Has the writer copy these shards from the journal of their former owner. This member had
+    /// `seen` their records by that time.
+    fn adopt_from(&mut self, journal: &Journal, records: &[&Record], seen: Timestamp) {
         let mut commands = Vec::new();
         for record in records {
             let span = &record.span;
@@ -196,6 +219,10 @@ impl Journaled {
             let adoption = Adoption {
                 epoch: record.epoch,
                 is_stored: Arc::clone(&is_stored),
+                free_from: match record.phase {
+                    Phase::Recovering(_) => seen.saturating_add(END_OF_PROOF),
+                    _ => seen,
+                },
             };
             self.adopted.insert(span.clone(), adoption);
             commands.push(Command::Adopt {
@@ -214,10 +241,11 @@ impl Journaled {
         adoption.filter(|adoption| adoption.epoch == record.epoch)
     }
 
-    /// Whether the stream of this session has the shard.
-    pub(super) fn has_stored(&self, record: &Record) -> bool {
-        self.adoption(record)
-            .is_some_and(|adoption| adoption.is_stored.load(Ordering::SeqCst))
+    /// Whether the stream of this session has the shard, and its former owner answers no more.
+    pub(super) fn may_open(&self, record: &Record, now: Timestamp) -> bool {
+        self.adoption(record).is_some_and(|adoption| {
+            adoption.is_stored.load(Ordering::SeqCst) && now >= adoption.free_from
+        })
     }
 
     pub(super) fn lead(&mut self, span: &Span, epoch: Epoch) -> Result<(), ShardError> {

@@ -36,7 +36,7 @@ use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{BlobRange, Phase, Record, bounds};
 use crate::node::cluster::{ClusterError, SessionId, Store};
 use crate::node::telemetry::Move;
-use crate::node::{Export, Node, ShardError, Span};
+use crate::node::{Export, Node, ShardError, ShardState, Span};
 use crate::types::{Epoch, SlabMap};
 use crate::{DurableError, Flush, Timestamp};
 
@@ -71,7 +71,9 @@ pub(super) struct LocalShards {
     /// The shards whose locks are in this session's stream, and whose hook is complete.
     ready: BTreeSet<Span>,
     /// The changes that the last member waits for before it leaves.
-    last_flushes: Option<Vec<Flush>>,
+    last_flushes: Vec<Flush>,
+    /// None of them has failed.
+    is_sealed: bool,
     failed_uploads: u32,
     backoff_until: Timestamp,
 }
@@ -119,7 +121,8 @@ impl LocalShards {
             backoffs: SlabMap::new(),
             journaled,
             ready: BTreeSet::new(),
-            last_flushes: None,
+            last_flushes: Vec::new(),
+            is_sealed: false,
             failed_uploads: 0,
             backoff_until: Timestamp::ZERO,
         }
@@ -169,6 +172,10 @@ impl LocalShards {
         self.is_withheld
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
     /// Whether the session has the stream that it needs, if any, to enter the map.
     pub(super) fn has_stream(&self) -> bool {
         let journaled = self.journaled.as_ref();
@@ -180,23 +187,45 @@ impl LocalShards {
         journaled.is_some_and(|journaled| journaled.is_handing_over(map))
     }
 
-    /// Whether the stream has all that was done before the first call. Fails if the store has not
-    /// taken it in time.
-    pub(super) fn is_flushed(&mut self) -> Result<bool, ClusterError> {
-        if self.journaled.is_none() {
-            return Ok(true);
-        }
-        let flushes = self.last_flushes.get_or_insert_with(|| {
-            let mut flushes = Vec::new();
-            for span in self.held.keys() {
-                flushes.push(self.shared.node.flush(span));
+    /// Freezes the shards that are open. The caller has to close them afterwards.
+    fn freeze_open(&self) -> Result<(), ShardError> {
+        let mut open = Vec::new();
+        for shard in self.shared.node.shards() {
+            if shard.state == ShardState::Open {
+                open.push(shard.span);
             }
-            flushes
-        });
+        }
+        self.shared.node.freeze_all(&open)
+    }
+
+    /// With a journal: freezes all shards for good, and begins to store their last changes.
+    pub(super) fn seal(&mut self) {
+        let Some(journaled) = &self.journaled else {
+            return;
+        };
+        self.is_sealed = self.freeze_open().is_ok();
+        for span in self.held.keys() {
+            // A shard in its last epoch can't be handed over.
+            let flush = journaled.writer().journal.hand_over(span);
+            self.is_sealed &= flush.is_ok();
+            (self.last_flushes).push(flush.unwrap_or_else(|_| self.shared.node.flush(span)));
+        }
+    }
+
+    /// Whether the stream has each lock of the shards, and they can get no other.
+    pub(super) fn is_sealed(&self) -> bool {
+        self.is_sealed && self.last_flushes.is_empty()
+    }
+
+    /// Whether the last changes of [`seal`](Self::seal) have an outcome. Fails if the store has not
+    /// taken them in time.
+    pub(super) fn is_flushed(&mut self) -> Result<bool, ClusterError> {
+        let flushes = &mut self.last_flushes;
         while let Some(flushed) = flushes.last().and_then(Flush::now) {
             if flushed == Err(DurableError::Stalled) {
                 return Err(ClusterError::TermLost);
             }
+            self.is_sealed &= flushed.is_ok();
             flushes.pop();
         }
         Ok(flushes.is_empty())
@@ -207,16 +236,7 @@ impl LocalShards {
     pub(super) fn freeze_if_empty(&self) -> bool {
         let node = &self.shared.node;
         // This count may miss a grant. It only spares the export of many locks.
-        if !node.is_empty() {
-            return false;
-        }
-        let mut open = Vec::new();
-        for span in self.held.keys() {
-            if !self.frozen.contains_key(span) {
-                open.push(span.clone());
-            }
-        }
-        if node.freeze_all(&open).is_err() {
+        if !node.is_empty() || self.freeze_open().is_err() {
             return false;
         }
         self.held.iter().all(|(span, &epoch)| {
@@ -464,7 +484,7 @@ impl LocalShards {
         self.ready.clear();
         for record in incoming {
             if self.pending_hooks.may_serve(&self.shared, map, record)
-                && journaled.has_stored(record)
+                && journaled.may_open(record, self.shared.node.precise_now())
             {
                 self.ready.insert(record.span.clone());
             }

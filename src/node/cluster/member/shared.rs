@@ -42,6 +42,8 @@ pub(crate) struct Term {
     pub(crate) renewed: Timestamp,
     pub(crate) is_lost: bool,
     pub(crate) is_withheld: bool,
+    /// A keep-alive has had no answer, and none has succeeded since.
+    pub(crate) has_timed_out: bool,
 }
 
 pub(crate) struct Shared {
@@ -52,6 +54,10 @@ pub(crate) struct Shared {
     pub(crate) journaling: OnceLock<Journaling>,
     pub(crate) stream_ends: StreamEnds,
     pub(crate) hooks: Option<Hooks>,
+    /// The application relies on the term for data of its own.
+    pub(crate) guards_data: bool,
+    pub(crate) has_own_transport: bool,
+    pub(crate) leave_timeout: Duration,
     pub(crate) term: Duration,
     pub(crate) margin: Duration,
     /// A shard with fewer tokens left gets a new epoch.
@@ -79,6 +85,8 @@ pub(crate) enum Journaling {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) term: Option<Term>,
+    /// It is never reset.
+    pub(super) has_had_term: bool,
     /// Calls that the worker has yet to take.
     pub(crate) requests: Vec<Request>,
     pub(crate) lookups: Vec<Lookup>,
@@ -87,9 +95,13 @@ pub(crate) struct State {
     /// When this member's term last continued after an outage of the store, or what looked like
     /// one.
     pub(crate) outage_ended: Option<Timestamp>,
-    /// How many keep-alives have succeeded since the writer began its append. `None` between
-    /// appends.
-    pub(crate) renewals_in_append: Option<u32>,
+    /// `None` between appends.
+    pub(super) record: Option<RecordUnderWay>,
+    /// When a call of the store was last seen to be slow.
+    #[cfg(feature = "network")]
+    pub(super) slow_at: Option<Timestamp>,
+    /// The last session in which this member has served a shard, or was due none.
+    pub(super) ready_session: Option<SessionId>,
     /// When the writer began the change that it is storing.
     pub(super) append_began: Option<Timestamp>,
     pub(super) last_append: LastCommit,
@@ -106,6 +118,15 @@ pub(crate) struct State {
     /// Counts failed calls of the store, and has the last error.
     pub(crate) failures: u64,
     pub(crate) last_error: Option<Arc<StoreError>>,
+}
+
+/// The record that the writer is appending.
+#[derive(Clone, Copy)]
+pub(super) struct RecordUnderWay {
+    #[cfg_attr(not(feature = "network"), expect(dead_code))]
+    pub(super) began: Timestamp,
+    /// How many keep-alives have succeeded since.
+    pub(super) renewals: u32,
 }
 
 /// A caller that waits for routes above a version.
@@ -128,6 +149,15 @@ impl Shared {
 
     pub(crate) fn has_journal(&self) -> bool {
         !matches!(self.journaling.get(), None | Some(Journaling::None))
+    }
+
+    /// Whether the others may evict this member (`journaled.rs`).
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.listens()
+            && self.writer().is_some()
+            && self.node.locks.engine().coordinator().is_some()
+            && !self.guards_data
+            && !self.has_own_transport
     }
 
     /// `None` without a journal, and on a member that only routes.
@@ -222,13 +252,13 @@ impl Shared {
     }
 
     #[cfg(feature = "network")]
-    fn listens(&self) -> bool {
+    pub(super) fn listens(&self) -> bool {
         self.direct.is_some()
     }
 
     #[cfg(not(feature = "network"))]
     #[expect(clippy::unused_self)]
-    fn listens(&self) -> bool {
+    pub(super) fn listens(&self) -> bool {
         false
     }
 
@@ -260,7 +290,7 @@ impl Shared {
     ) -> Result<(), StoreError> {
         #[cfg(feature = "network")]
         if let Some(direct) = &self.direct {
-            direct.follow(store, session, map)?;
+            direct.follow(store, session, map, !self.only_routes)?;
         }
         Ok(())
     }

@@ -24,6 +24,9 @@
 //!    clock reading is older.
 //! 4. The thread does no work on shards, so a long export can't starve the keep-alive.
 //!
+//! A keep-alive whose answer is lost still prolongs the session, and so delays the takeover. So after
+//! a timeout, the next one is sent only when the store has answered a read in time.
+//!
 //! A member whose journal is *stalled* sends no keep-alives, so that its shards go to a member that
 //! can make locks durable. That is a crash to the others, and a lapse to the node. A journal counts
 //! as stalled by the keep-alives that have overtaken its append, so an outage of the whole store
@@ -43,14 +46,9 @@ const LONGEST_WAIT: Duration = Duration::from_secs(1);
 /// must send its waiters elsewhere in the end. So it gives up so many terms after its last renewal.
 pub(super) const TERMS_TO_TRY: u32 = 3;
 
-/// A journal is stalled when its append has outlasted the keep-alives of a term.
 const RENEWALS_PER_TERM: u32 = 4;
-
-impl State {
-    pub(super) fn is_stalled(&self) -> bool {
-        (self.renewals_in_append).is_some_and(|renewals| renewals >= RENEWALS_PER_TERM)
-    }
-}
+/// The keep-alives of a fenced member also tell its peers that it has the store (`trouble.rs`).
+const FENCED_PACE: Duration = Duration::from_millis(500);
 
 pub(crate) fn draw_session() -> SessionId {
     let random = RandomState::new().hash_one(0_u8) >> 1;
@@ -58,6 +56,34 @@ pub(crate) fn draw_session() -> SessionId {
 }
 
 impl Shared {
+    /// The time from one keep-alive to the next.
+    pub(super) fn pace(&self) -> Duration {
+        let usual = self.term / RENEWALS_PER_TERM;
+        if self.is_fenced() {
+            usual.min(FENCED_PACE)
+        } else {
+            usual
+        }
+    }
+
+    /// Whether the journal's append has outlasted the keep-alives of a term.
+    pub(super) fn is_stalled(&self, state: &State) -> bool {
+        let per_term = self.term.as_nanos() / self.pace().as_nanos();
+        (state.record).is_some_and(|record| u128::from(record.renewals) >= per_term)
+    }
+
+    /// Fails unless the store answers a read within the time that a keep-alive has.
+    fn check_answers(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let began = Instant::now();
+        store.read(u64::MAX >> 1)?;
+        if began.elapsed() > self.term / RENEWALS_PER_TERM {
+            return Err(StoreError::unavailable(
+                "its answers take over a quarter of the term",
+            ));
+        }
+        Ok(())
+    }
+
     fn end_of_term(&self, renewed: Timestamp) -> Timestamp {
         renewed.saturating_add(self.term.saturating_sub(self.margin))
     }
@@ -90,8 +116,12 @@ impl Shared {
             renewed,
             is_lost: false,
             is_withheld: true,
+            has_timed_out: false,
         };
-        self.update(|state| state.term = Some(term));
+        self.update(|state| {
+            state.term = Some(term);
+            state.has_had_term = true;
+        });
         Ok(session)
     }
 
@@ -136,8 +166,14 @@ impl Shared {
 
     /// Keeps the session alive, and extends the node's term. Returns whether that has worked.
     pub(super) fn renew(&self, store: &dyn Store, session: SessionId) -> bool {
+        let checked = if self.current_term().is_some_and(|term| term.has_timed_out) {
+            self.check_answers(store)
+        } else {
+            Ok(())
+        };
         let started = self.node.precise_now();
-        let answer = store.keep_alive(session, self.term);
+        let answer = checked.and_then(|()| store.keep_alive(session, self.term));
+        let took = (self.node.precise_now()).saturating_duration_since(started);
         let mut state = self.state.lock();
         let Some(term) = state.term.as_mut().filter(|term| term.session == session) else {
             return false;
@@ -147,6 +183,8 @@ impl Shared {
             Err(StoreError::SessionEnded) => true,
             Err(_) => started >= term.renewed.saturating_add(TERMS_TO_TRY * self.term),
         };
+        // A call that fails at once has not reached the store.
+        term.has_timed_out = answer.is_err() && (term.has_timed_out || took >= self.pace() / 2);
         let is_renewed = answer.is_ok() && !term.is_lost;
         let is_withheld = term.is_withheld;
         if is_renewed {
@@ -156,8 +194,8 @@ impl Shared {
             if now >= before.saturating_add(self.term / 4 * 3) {
                 state.outage_ended = Some(now);
             }
-            if let Some(renewals) = &mut state.renewals_in_append {
-                *renewals = renewals.saturating_add(1);
+            if let Some(record) = &mut state.record {
+                record.renewals = record.renewals.saturating_add(1);
             }
         } else if term.is_lost {
             state.is_woken = true;
@@ -193,7 +231,7 @@ pub(crate) fn keep(shared: &Shared, store: &dyn Store) {
             shared.changed.wait(&mut state);
             continue;
         };
-        let due = (term.renewed.saturating_add(shared.term / RENEWALS_PER_TERM)).max(next_try);
+        let due = (term.renewed.saturating_add(shared.pace())).max(next_try);
         let idle = due
             .saturating_duration_since(shared.node.precise_now())
             .min(LONGEST_WAIT);
@@ -203,7 +241,7 @@ pub(crate) fn keep(shared: &Shared, store: &dyn Store) {
             continue;
         }
         // A withheld term has no shards to give up.
-        let gives_up = state.is_stalled()
+        let gives_up = shared.is_stalled(&state)
             && !term.is_withheld
             && shared.routes.load().has_successor_of(term.session);
         drop(state);
@@ -217,7 +255,7 @@ pub(crate) fn keep(shared: &Shared, store: &dyn Store) {
             if !gives_up {
                 shared.renew(store, term.session);
             }
-            next_try = shared.node.precise_now().saturating_add(shared.term / 32);
+            next_try = shared.node.precise_now().saturating_add(shared.pace() / 8);
             announced = None;
         } else if store.wait(last_read, idle) {
             announced = Some(last_read);

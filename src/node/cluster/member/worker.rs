@@ -7,8 +7,8 @@
 //!
 //! A member has three roles in turn:
 //!
-//! 1. `Member`: it serves shards. After a call of `leave` it hands them over, until it has none. It
-//!    stops if no member can take them.
+//! 1. `Member`: it serves shards. After a call of `leave` it hands them over, until it has none. If
+//!    no member can take them, it is `Sealing` instead: it stores their last changes, and stops.
 //! 2. `Flushing`: it waits until the drops, rollbacks and releases that its node has begun so far
 //!    are answered, for a term at most. A delivery is not enough: the shard may have moved.
 //! 3. `Left`: it has no session, and asks the store nothing. Its node's calls are still carried.
@@ -22,12 +22,14 @@
 //!    (`local_shards.rs`).
 //! 3. Any other change of the owner needs a read that misses the owner's session. Its term has
 //!    ended by then, never to run again, and no holder was given a deadline beyond that term.
+//!    Or it was evicted, and nothing that it does from then on reaches a caller (`journaled.rs`).
 //! 4. The holders of the leases in an export know deadlines within the term that the sender had at
 //!    the export. That term may outlast the target's. So the target renews its session before it
 //!    imports, and rule 3 then covers these deadlines. A shard that is `Arriving` opens without its
 //!    leases only a whole term after this member first saw its blob range.
-//! 5. A member closes its session early only after its term, or if its shards have no lock. It has
-//!    then handed them over, or it has frozen them *before* it found them empty.
+//! 5. A member closes its session early only after its term, or if no lock relies on the term. It
+//!    has then handed its shards over. Or it has frozen them *before* it found them empty, or stored
+//!    all their locks in its journal.
 //! 6. A member that reclaims a shard for its next session is that shard's owner still, so rule 2
 //!    covers it.
 //!
@@ -58,6 +60,9 @@ use super::lookup::Lookup;
 use super::registration::Registration;
 use super::request::{self, Request};
 use super::shared::{Shared, Term};
+#[cfg(feature = "network")]
+use super::suspicion::{self, Suspicion, Times};
+use super::term_change::TermChange;
 use super::tokens::{self, TokenWatch};
 use crate::Timestamp;
 use crate::node::Span;
@@ -65,8 +70,8 @@ use crate::node::cluster::journal::stream_ends::Gone;
 use crate::node::cluster::journal::sweeper::Sweeper;
 use crate::node::cluster::map::log::Log;
 use crate::node::cluster::map::record::{BlobRange, NO_OWNER, Phase, Record};
-use crate::node::cluster::map::restarts::{Restarts, Suspects};
-use crate::node::cluster::map::{Map, Membership, spread};
+use crate::node::cluster::map::restarts::{self, Restarts, Suspects};
+use crate::node::cluster::map::{Map, Membership, Standing, spread};
 use crate::node::cluster::pending::Reply;
 use crate::node::cluster::{Cluster, ClusterError, Routes, SessionId, Store, StoreError};
 use crate::node::telemetry::MemberStatus;
@@ -108,6 +113,11 @@ pub(crate) struct Worker {
     /// When each owner that has gone may be taken over.
     grace_periods: SlabMap<SessionId, Timestamp>,
     restarts: Restarts,
+    #[cfg(feature = "network")]
+    suspicion: Suspicion,
+    #[cfg(feature = "network")]
+    times: Times,
+    term_change: TermChange,
     requests: Vec<Request>,
     lookups: Vec<Lookup>,
     leave_replies: Vec<Reply<()>>,
@@ -129,6 +139,7 @@ pub(crate) struct Worker {
 #[derive(Clone, Copy)]
 enum Role {
     Member,
+    Sealing,
     /// Waits for the clean-ups that the node has begun by that time on its clock.
     Flushing {
         begun_by: Timestamp,
@@ -159,6 +170,14 @@ impl Worker {
             former: Vec::new(),
             grace_periods: SlabMap::new(),
             restarts: Restarts::default(),
+            #[cfg(feature = "network")]
+            suspicion: Suspicion::default(),
+            #[cfg(feature = "network")]
+            times: Times {
+                read: Instant::now(),
+                append: Duration::ZERO,
+            },
+            term_change: TermChange::default(),
             requests: Vec::new(),
             lookups: Vec::new(),
             leave_replies: Vec::new(),
@@ -237,8 +256,10 @@ impl Worker {
     fn round(&mut self) -> Result<Next, ClusterError> {
         let store_has_failed = self.take_calls()?;
         self.check_term()?;
-        if matches!(self.role, Role::Left) {
-            return Ok(Next::Never);
+        match self.role {
+            Role::Left => return Ok(Next::Never),
+            Role::Sealing => return self.advance_role().map(|()| Next::Soon),
+            Role::Member | Role::Flushing { .. } => {}
         }
         let is_check_due =
             !self.is_cut_off && self.log.is_created() && Instant::now() >= self.next_check;
@@ -254,6 +275,10 @@ impl Worker {
         } else {
             self.log.last
         };
+        #[cfg(feature = "network")]
+        {
+            self.times.read = Instant::now();
+        }
         let read = self.store.read(after);
         self.is_cut_off = read.is_err();
         let mut changes = match read {
@@ -298,6 +323,10 @@ impl Worker {
             self.give_up_term()?;
             return self.failed(StoreError::SessionEnded);
         }
+        if let Some(next) = self.close_evicted(&changes.sessions) {
+            return next;
+        }
+        self.shared.observe_readiness(&self.log.map, session);
         self.close_former_sessions();
         let is_new = self.joining.is_some() && !self.log.map.members.contains_key(&session);
         match (self.shared).follow_addresses(&*self.store, session, &self.log.map) {
@@ -307,7 +336,33 @@ impl Worker {
             Err(error) if is_new => return self.failed(error),
             Err(error) => self.shared.report(error),
         }
+        #[cfg(feature = "network")]
+        if let Some(direct) = &self.shared.direct
+            && let Err(error) = suspicion::check_address(direct, &self.log.map, session)
+        {
+            self.end_session();
+            return Err(error);
+        }
         self.work(&changes.sessions)
+    }
+
+    /// Closes the sessions of the evicted members, also this member's own. `None` if there are none.
+    fn close_evicted(&mut self, sessions: &[SessionId]) -> Option<Result<Next, ClusterError>> {
+        let mut next = None;
+        for (&session, member) in &Arc::clone(&self.log.map).members {
+            if member.standing != Standing::Evicted {
+                continue;
+            }
+            // It has shown that it won't reclaim its shards.
+            self.grace_periods.insert(session, Timestamp::ZERO);
+            if sessions.contains(&session) {
+                if let Err(error) = self.store.close_session(session) {
+                    return Some(self.failed(error));
+                }
+                next = Some(Ok(Next::Now));
+            }
+        }
+        next
     }
 
     /// Follows the user's choice, or else the cluster's. A choice that does not fit is refused with
@@ -530,7 +585,7 @@ impl Worker {
             self.answer_calls(registration.id, sessions);
             self.draft(&registration, sessions)
         } else {
-            if !self.leave_replies.is_empty() && self.shared.state.lock().is_stalled() {
+            if !self.leave_replies.is_empty() && self.shared.is_stalled(&self.shared.state.lock()) {
                 return Err(ClusterError::TermLost);
             }
             // This may last. Meanwhile waiters and guards have to find the next owners.
@@ -545,7 +600,7 @@ impl Worker {
         }
         let next = if !is_settled {
             self.propose(&draft)?
-        } else if (has_stream && self.are_shards_changing()) || !self.leave_replies.is_empty() {
+        } else if (has_stream && self.are_shards_changing()) || self.is_waiting() {
             Next::Soon
         } else {
             Next::Later
@@ -564,6 +619,24 @@ impl Worker {
         Ok(next)
     }
 
+    /// Whether this member is leaving, or waits for the answer to an accusation.
+    fn is_waiting(&self) -> bool {
+        #[cfg(feature = "network")]
+        if self.suspicion.is_waiting() {
+            return true;
+        }
+        !self.leave_replies.is_empty()
+    }
+
+    /// Whether it is known if this member takes shards.
+    fn knows_standing(&self, session: SessionId) -> bool {
+        #[cfg(feature = "network")]
+        if self.suspicion.is_stranded() {
+            return true;
+        }
+        self.log.map.is_fit(session)
+    }
+
     /// Whether a shard waits for a transition, and there is a member that can make it.
     fn are_shards_changing(&self) -> bool {
         let map = &self.log.map;
@@ -579,7 +652,7 @@ impl Worker {
 
     /// Whether no holder relies on the leases in a blob range any more (rule 4).
     fn have_leases_ended(&self, blob_range: BlobRange) -> bool {
-        let longest = self.shared.term + self.shared.margin;
+        let longest = self.log.map.settings.term + self.shared.margin;
         let seen = self.blob_ranges.get(&blob_range);
         seen.is_some_and(|seen| self.shared.node.precise_now() >= seen.saturating_add(longest))
     }
@@ -592,7 +665,9 @@ impl Worker {
             .keys()
             .all(|member| sessions.binary_search(member).is_ok());
         if map.members.contains_key(&session) && is_complete {
-            if let Some(Joining { cluster, reply, .. }) = self.joining.take() {
+            if self.knows_standing(session)
+                && let Some(Joining { cluster, reply, .. }) = self.joining.take()
+            {
                 reply.send(Ok(cluster));
             }
             self.requests
@@ -618,23 +693,29 @@ impl Worker {
         let member = draft
             .members
             .entry(registration.id)
-            .or_insert_with(|| Membership {
-                address: self.shared.address.to_string(),
-                joined: self.log.last,
-                is_leaving: false,
-                only_routes: self.shared.only_routes,
-            });
+            .or_insert_with(|| self.new_membership(registration));
         member.is_leaving = !self.leave_replies.is_empty();
+        let now = self.shared.node.precise_now();
+        self.term_change.draft(&mut draft, now, self.shared.margin);
+        #[cfg(feature = "network")]
+        let has_evicted = (self.suspicion).draft(
+            &self.shared,
+            registration.id,
+            &self.log.map,
+            &mut draft,
+            self.times,
+        );
+        #[cfg(not(feature = "network"))]
+        let has_evicted = false;
         registration.local_shards.draft(&mut draft, &self.log.map);
-        draft.is_uneven |= !draft.servers().eq(self.log.map.servers());
+        draft.is_uneven |= !draft.has_servers_of(&self.log.map);
         spread::withdraw_offers(&mut draft);
         tokens::raise_epochs(&mut draft, &self.tokens.low_shards(&self.shared));
         // The shards that this member is about to reclaim look like orphans, and its load is not
-        // known yet.
-        if registration.local_shards.is_reclaiming() {
+        // known yet. Those of an evicted member are about to become orphans.
+        if registration.local_shards.is_reclaiming() || has_evicted {
             return draft;
         }
-        let now = self.shared.node.precise_now();
         let suspects = self.restarts.suspects(&draft, now, self.shared.term);
         self.take_over(&mut draft, registration.id, &suspects);
         if draft.is_uneven {
@@ -648,6 +729,26 @@ impl Worker {
         draft
     }
 
+    fn new_membership(&self, registration: &Registration) -> Membership {
+        let shared = &self.shared;
+        // One that is about to reclaim shards has lost its session in an outage of the store.
+        let needs_proof =
+            shared.listens() && !shared.only_routes && registration.local_shards.is_empty();
+        Membership {
+            address: shared.address.to_string(),
+            joined: self.log.last,
+            only_routes: shared.only_routes,
+            term: shared.term,
+            is_fenced: shared.is_fenced(),
+            standing: if needs_proof {
+                Standing::Unfit
+            } else {
+                Standing::Fit
+            },
+            ..Membership::default()
+        }
+    }
+
     /// Gives the shards of the members that have gone to others: the first step of a failover.
     fn take_over(&mut self, draft: &mut Map, session: SessionId, suspects: &Suspects) {
         debug_assert!(
@@ -657,18 +758,31 @@ impl Worker {
         let now = self.shared.node.precise_now();
         self.update_grace_periods(draft);
         let max_epoch = self.shared.node.last_epoch();
-        spread::take_over(draft, session, suspects, max_epoch, &|orphan| {
+        let mut suspects = suspects.clone();
+        for (accuser, member) in &draft.members {
+            for accused in &member.accused {
+                if (draft.members.get(accused)).is_some_and(|own| !own.answered.contains(accuser)) {
+                    suspects.insert(*accused, restarts::Suspicion::Accused);
+                }
+            }
+        }
+        spread::take_over(draft, session, &suspects, max_epoch, &|orphan| {
             self.delays_takeover(orphan, session, now)
         });
     }
 
-    /// Gives each owner that has gone a grace period, which ends a term after the last outage.
+    /// Gives each owner that has gone a grace period, which ends a term after the last outage. Mixed
+    /// terms prolong it (`term_change.rs`).
     fn update_grace_periods(&mut self, draft: &Map) {
         let outage_ended = self.shared.state.lock().outage_ended;
-        let new_end = match outage_ended {
+        let mut new_end = match outage_ended {
             Some(ended) => ended.saturating_add(self.shared.term),
             None => Timestamp::ZERO,
         };
+        if draft.has_mixed_terms && !draft.settings.has_journal {
+            let longest = draft.settings.term + self.shared.margin;
+            new_end = new_end.max(self.shared.node.precise_now().saturating_add(longest));
+        }
         let earlier = mem::take(&mut self.grace_periods);
         for (owner, _) in draft.shards.owners() {
             if !draft.members.contains_key(&owner) {
@@ -684,6 +798,7 @@ impl Worker {
     fn delays_takeover(&self, orphan: &Record, session: SessionId, now: Timestamp) -> bool {
         if let Some(&end) = self.grace_periods.get(&orphan.owner)
             && now < end
+            && orphan.phase != Phase::Vacant
         {
             return true;
         }
@@ -704,7 +819,14 @@ impl Worker {
             self.conclude_requests(false);
             return Ok(Next::Soon);
         }
+        #[cfg(feature = "network")]
+        let began = Instant::now();
         let outcome = self.log.propose(&*self.store, draft);
+        #[cfg(feature = "network")]
+        {
+            self.times.append = began.elapsed();
+            self.shared.note_store_delay(self.times.append);
+        }
         self.has_proposed = true;
         self.conclude_requests(outcome.is_ok());
         match outcome {
@@ -725,12 +847,17 @@ impl Worker {
         match self.role {
             Role::Left => {}
             _ if self.leave_replies.is_empty() => {}
-            _ if !has_successors => {
+            Role::Sealing => {
                 if registration.local_shards.is_flushed()? {
-                    node.withdraw_waits();
                     self.leave();
                     return Err(ClusterError::Stopped);
                 }
+            }
+            _ if !has_successors => {
+                node.withdraw_waits();
+                registration.local_shards.seal();
+                self.role = Role::Sealing;
+                self.shared.wake_worker();
             }
             Role::Member if is_handing_over(registration, map, node.last_epoch()) => {}
             Role::Member => {
@@ -766,13 +893,15 @@ impl Worker {
     }
 
     fn end_session(&mut self) {
-        // With a lock left, the session has to run out: its holder relies on the term.
-        let has_no_lock = self.registration.take().is_some_and(|own| {
-            self.log.map.shards.count_of(own.id) == 0 || own.local_shards.freeze_if_empty()
+        // Otherwise the session has to run out: a holder, or the application, relies on the term.
+        let may_close = self.registration.take().is_some_and(|own| {
+            self.log.map.shards.count_of(own.id) == 0
+                || (own.local_shards.is_sealed() && !self.shared.guards_data)
+                || own.local_shards.freeze_if_empty()
         });
         let term = self.shared.update(|state| state.term.take());
         if let Some(Term { session, .. }) = term
-            && has_no_lock
+            && may_close
             && let Err(error) = self.store.close_session(session)
         {
             self.shared.report(error);
@@ -828,7 +957,8 @@ impl Joining {
     }
 
     fn first_map(&self, shared: &Shared, session: SessionId) -> Map {
-        let (owner, phase) = if shared.only_routes {
+        // A listener takes shards only when it is known to be reached.
+        let (owner, phase) = if shared.only_routes || shared.listens() {
             (NO_OWNER, Phase::Vacant)
         } else {
             (session, Phase::Opening)

@@ -28,7 +28,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use super::shared::Shared;
+use super::journaled::PROOF_OF_LEAD;
+use super::shared::{RecordUnderWay, Shared};
+use crate::Timestamp;
 use crate::engine::block_on::block_on;
 use crate::node::ShardError;
 use crate::node::cluster::journal::commands::{Command, Writer};
@@ -74,6 +76,9 @@ impl Writer {
     }
 
     fn serve(&self, shared: &Shared, store: &dyn Store) -> Result<(), ShardError> {
+        if shared.is_fenced() {
+            (self.journal.log()).let_flushes_commit_from(Timestamp::ZERO);
+        }
         let mut session = None;
         let mut stream = None::<Stream>;
         let mut in_flight = None;
@@ -233,12 +238,17 @@ impl Writer {
         let session = open.session;
         shared.begin_append();
         let written = open.write(change, &shared.node, |number, record, keep_from| {
-            shared.state.lock().renewals_in_append = Some(0);
+            let began = shared.node.precise_now();
+            shared.state.lock().record = Some(RecordUnderWay { began, renewals: 0 });
             let appended = self.retry(shared, session, || {
                 stream::append(store, session, number, record, keep_from)
             });
-            shared.state.lock().renewals_in_append = None;
+            shared.state.lock().record = None;
             if appended.is_ok() {
+                if shared.is_fenced() {
+                    let until = began.saturating_add(PROOF_OF_LEAD);
+                    self.journal.log().let_flushes_commit_from(until);
+                }
                 shared.stream_ends.note(session, number);
             }
             appended

@@ -124,11 +124,6 @@ pub fn a_member_that_does_not_fit_is_refused(fixture: &impl Fixture) {
             Err(ClusterError::OtherFingerprint)
         ));
     }
-    let joined = member(fixture.store(), "b").term(LONG / 2).join();
-    assert!(matches!(
-        joined.wait_timeout(TIMEOUT),
-        Err(ClusterError::OtherTerm { term: LONG })
-    ));
     assert_eq!(loads(&first), [64]);
     assert_eq!(fixture.store().read(0).unwrap().sessions.len(), 1);
 }

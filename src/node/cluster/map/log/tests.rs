@@ -38,7 +38,8 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
         address: "a".to_owned(),
         joined: 4,
         is_leaving: true,
-        only_routes: false,
+        term: Duration::from_nanos(100),
+        ..Membership::default()
     };
     Map {
         settings: Settings {
@@ -48,6 +49,7 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
             has_journal: false,
         },
         is_uneven: true,
+        has_mixed_terms: false,
         members: [(session(7), member)].into_iter().collect(),
         shards: spans
             .into_iter()

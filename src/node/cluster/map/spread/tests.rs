@@ -10,8 +10,7 @@ fn successors(phase: Phase, suspects: &[(u64, Suspicion)]) -> Vec<u64> {
     let member = |number: u64| Membership {
         address: number.to_string(),
         joined: number,
-        is_leaving: false,
-        only_routes: false,
+        ..Membership::default()
     };
     let orphan = |slot: u32| Record {
         span: slot.into(),

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-pub(crate) struct Proxy {
-    pub(crate) address: String,
+pub struct Proxy {
+    pub address: String,
     state: Arc<State>,
 }
 
@@ -18,6 +18,8 @@ pub(crate) struct Proxy {
 struct State {
     target: Mutex<Option<SocketAddr>>,
     is_cut_off: AtomicBool,
+    /// The same for the bytes from the target alone.
+    holds_answers: AtomicBool,
     is_dropped: AtomicBool,
     /// All that has passed, if the test asks for it.
     recorded: Mutex<Option<Vec<u8>>>,
@@ -25,8 +27,8 @@ struct State {
 
 impl Proxy {
     /// It closes each connection until it has a target.
-    pub(crate) fn new() -> Self {
-        let listener = TcpListener::bind(crate::ANY_PORT).unwrap();
+    pub fn new() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let proxy = Self {
             address: listener.local_addr().unwrap().to_string(),
             state: Arc::default(),
@@ -38,10 +40,12 @@ impl Proxy {
             {
                 let target = *state.target.lock();
                 if let Some(Ok(server)) = target.map(TcpStream::connect) {
-                    for (from, to) in [(&client, &server), (&server, &client)] {
+                    for (from, to, is_answer) in
+                        [(&client, &server, false), (&server, &client, true)]
+                    {
                         let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
                         let state = Arc::clone(&state);
-                        thread::spawn(move || state.copy(from, to));
+                        thread::spawn(move || state.copy(from, to, is_answer));
                     }
                 }
             }
@@ -49,24 +53,29 @@ impl Proxy {
         proxy
     }
 
-    pub(crate) fn to(target: SocketAddr) -> Self {
+    pub fn to(target: SocketAddr) -> Self {
         let proxy = Self::new();
         proxy.lead_to(target);
         proxy
     }
 
     /// For later connections.
-    pub(crate) fn lead_to(&self, target: SocketAddr) {
+    pub fn lead_to(&self, target: SocketAddr) {
         *self.state.target.lock() = Some(target);
     }
 
     /// What was held up meanwhile arrives afterwards, as over TCP.
-    pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
+    pub fn set_cut_off(&self, is_cut_off: bool) {
         self.state.is_cut_off.store(is_cut_off, Ordering::SeqCst);
     }
 
+    /// Like [`set_cut_off`](Self::set_cut_off), but requests still reach the target.
+    pub fn hold_answers(&self, holds: bool) {
+        self.state.holds_answers.store(holds, Ordering::SeqCst);
+    }
+
     /// Returns all bytes that pass while `action` runs.
-    pub(crate) fn record(&self, action: impl FnOnce()) -> Vec<u8> {
+    pub fn record(&self, action: impl FnOnce()) -> Vec<u8> {
         *self.state.recorded.lock() = Some(vec![]);
         action();
         self.state.recorded.lock().take().unwrap()
@@ -74,12 +83,14 @@ impl Proxy {
 }
 
 impl State {
-    fn copy(&self, mut from: TcpStream, mut to: TcpStream) {
+    fn copy(&self, mut from: TcpStream, mut to: TcpStream, is_answer: bool) {
         _ = to.set_nodelay(true);
         let mut buffer = vec![0; 1 << 16];
         loop {
             let length = from.read(&mut buffer).unwrap_or(0);
-            while self.is_cut_off.load(Ordering::SeqCst) {
+            while self.is_cut_off.load(Ordering::SeqCst)
+                || (is_answer && self.holds_answers.load(Ordering::SeqCst))
+            {
                 thread::sleep(Duration::from_millis(5));
             }
             if let Some(recorded) = &mut *self.recorded.lock() {
@@ -97,6 +108,7 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         self.state.is_dropped.store(true, Ordering::SeqCst);
         self.set_cut_off(false);
+        self.hold_answers(false);
         _ = TcpStream::connect(&self.address);
     }
 }
