@@ -3,9 +3,9 @@
 use std::thread;
 use std::time::Duration;
 
-use tenure::Mode;
 use tenure::node::Node;
-use tenure::node::cluster::{ClusterBuilder, Memory, Store};
+use tenure::node::cluster::{Cluster, ClusterBuilder, ClusterError, Memory, Status, Store};
+use tenure::{AcquireError, Mode};
 use tenure_test_support::stores::{self, LONG, done};
 
 use crate::proxy::{Call, Outcome, Proxy};
@@ -137,12 +137,59 @@ fn the_next_member_serves_at_once_after_the_last_one_has_left_without_a_lock() {
 }
 
 #[test]
-fn the_last_member_lets_its_session_run_out_if_a_key_is_held_or_delayed() {
+fn the_last_member_lets_its_session_run_out_only_for_a_lock_that_no_journal_has() {
     let lease = keeps_its_session(|node| _ = node.try_acquire("key", 1, LONG).unwrap().detach());
-    assert_eq!(lease, [true; 2], "I1");
+    assert_eq!(lease, [false, true], "I1");
     let delay = keeps_its_session(|node| {
         let request = node.acquire("key", 1, LONG).min_hold(LONG);
         request.wait().unwrap().release().unwrap();
     });
-    assert_eq!(delay, [true; 2]);
+    assert_eq!(delay, [false, true]);
+}
+
+#[test]
+fn locks_and_minimum_holds_are_served_at_once_after_all_members_have_left() {
+    let store = Memory::new();
+    let start = || ["a", "b", "c"].map(|own| done(coordinator(store.connect(), own).join()));
+    let members = start();
+    let node = members[0].node();
+    let token = node.try_acquire("held", 1, LONG).unwrap().detach();
+    let request = node.acquire("blocked", 1, LONG).min_hold(LONG);
+    request.wait().unwrap().release().unwrap();
+    for leaving in members.each_ref().map(Cluster::leave) {
+        done(leaving);
+    }
+    // The term is longer than `done` waits.
+    let [member, ..] = &start();
+    done(member.served());
+    member.node().validate("held", token).unwrap();
+    let blocked = member.node().try_acquire("blocked", 2, LONG);
+    assert!(matches!(blocked, Err(AcquireError::Delayed { .. })));
+}
+
+#[test]
+fn the_last_member_lets_its_session_run_out_if_the_application_relies_on_the_term() {
+    let store = Memory::new();
+    let member = done(coordinator(store.connect(), "a").wait_for_term().join());
+    member
+        .node()
+        .acquire("key", 1, LONG)
+        .wait()
+        .unwrap()
+        .detach();
+    done(member.leave());
+    assert_eq!(store.read(0).unwrap().sessions.len(), 1);
+}
+
+#[test]
+fn leave_gives_up_in_time_while_the_store_hangs_and_goes_on_afterwards() {
+    let store = Memory::new();
+    let proxy = Proxy::new(&store);
+    let builder = coordinator(proxy.clone(), "a").leave_timeout(Duration::from_millis(200));
+    let member = done(builder.join());
+    let hanging = proxy.block(|_| true);
+    let left = member.leave().wait();
+    assert!(matches!(left, Err(ClusterError::TimedOut)), "{left:?}");
+    drop(hanging);
+    crate::wait_until(|| matches!(member.status(), Status::Stopped(ClusterError::Stopped)));
 }

@@ -27,6 +27,7 @@ mod placement;
 mod proxy;
 #[cfg(unix)]
 mod restores;
+mod terms;
 
 mod memory {
     tenure_test_support::store_tests!(tenure::node::cluster::Memory);

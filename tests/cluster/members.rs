@@ -46,11 +46,13 @@ fn members_that_leave_at_once_hand_all_leases_to_the_last_one() {
     }
     assert_held(&[&c], &tokens);
     assert_eq!(store.read(0).unwrap().sessions.len(), 1);
-    // Holders count on their leases until the term ends, so the session has to stay.
     done(c.leave());
     assert_eq!(c.node().shards(), []);
-    assert_eq!(store.read(0).unwrap().sessions.len(), 1);
     assert_refused!(c.served(), Stopped);
+    // The term is longer than `done` waits. No lease was durable before the last member left.
+    let d = done(member(store.connect(), "d").join());
+    done(d.served());
+    assert_held(&[&d], &tokens);
 }
 
 #[test]

@@ -154,3 +154,20 @@ fn durable_locks_outlast_etcd_and_their_member() {
     let fixture = On::<servers::Etcd>::server(servers::Etcd::start());
     durable_locks_outlast_the_server_and_their_member(&fixture, &*fixture.server);
 }
+
+#[test]
+fn a_session_ends_with_its_term_after_the_clock_of_postgres_has_stepped_back() {
+    let fixture = On::<servers::Postgres>::new().unwrap();
+    let (store, term) = (fixture.store(), Duration::from_secs(2));
+    let session = tenure::node::cluster::SessionId::new(1).unwrap();
+    let opened = std::time::Instant::now();
+    store.open_session(session, term).unwrap();
+    fixture.server.psql(&[&format!(
+        "UPDATE tenure_cluster_sessions SET renewed = renewed + '1 hour' WHERE cluster = '{}'",
+        fixture.cluster
+    )]);
+    tenure_test_support::timeout::eventually("the end of the session", || {
+        store.read(0).unwrap().sessions.is_empty()
+    });
+    assert!(opened.elapsed() >= term);
+}

@@ -168,13 +168,15 @@ pub fn node() -> NodeBuilder {
 
 /// A member with the defaults: it coordinates, and a new cluster has a journal.
 pub fn coordinator(store: impl Store, address: &str) -> ClusterBuilder {
-    Cluster::builder(node(), store, address).term(LONG)
+    let builder = Cluster::builder(node(), store, address);
+    builder.term(LONG).leave_timeout(LONG)
 }
 
 /// A member that answers only for its own keys, and at once. So a test sees where each lock is.
 pub fn member(store: impl Store, address: &str) -> ClusterBuilder {
     let is_callable = store.in_process().is_some();
-    let builder = Cluster::builder(node().grant_before_durable(), store, address).term(LONG);
+    let builder = Cluster::builder(node().grant_before_durable(), store, address);
+    let builder = builder.term(LONG).leave_timeout(LONG);
     if is_callable {
         builder
     } else {

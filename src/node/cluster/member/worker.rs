@@ -108,6 +108,8 @@ pub(crate) struct Worker {
     registration: Option<Registration>,
     /// The shards of a lost term, until the next session reclaims them.
     retained: Option<LocalShards>,
+    /// The last session has ended while its term was running. So the store has had no outage.
+    has_ended_early: bool,
     /// The lost terms whose sessions the store may still have.
     former: Vec<Term>,
     /// When each owner that has gone may be taken over.
@@ -167,6 +169,7 @@ impl Worker {
             role: Role::Member,
             registration: None,
             retained: None,
+            has_ended_early: false,
             former: Vec::new(),
             grace_periods: SlabMap::new(),
             restarts: Restarts::default(),
@@ -410,7 +413,8 @@ impl Worker {
         let local_shards = if let Some(mut local_shards) = self.retained.take() {
             // After a longer outage the other members have closed their shards too.
             let now = self.shared.node.precise_now();
-            self.shared.state.lock().outage_ended = (!local_shards.is_overdue()).then_some(now);
+            let may_reclaim = !self.has_ended_early && !local_shards.is_overdue();
+            self.shared.state.lock().outage_ended = may_reclaim.then_some(now);
             self.grace_periods.clear();
             local_shards.switch_session(id);
             local_shards
@@ -487,7 +491,8 @@ impl Worker {
         }) = self.registration.take()
         {
             // The store has ended the session early. Only closing the shards stops the node now.
-            if self.shared.node.term_left() != Some(Duration::ZERO) {
+            self.has_ended_early = self.shared.node.term_left() != Some(Duration::ZERO);
+            if self.has_ended_early {
                 local_shards.release()?;
             }
             // The store may have lost the session with other data. Its stream shows that only until

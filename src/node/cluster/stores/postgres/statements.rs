@@ -52,15 +52,21 @@ const CLOSE: &str =
 /// are sent before any row is locked.
 ///
 /// No member could renew its session while the server was down, so a term counts from the server's
-/// start at the earliest.
+/// start at the earliest. After the server's clock has stepped back, that start and the last
+/// renewals lie in the future. The start is then ignored, and the renewals count as made now.
 const READ: &str = "
     SELECT coalesce(last_index, 0), index, entry FROM (SELECT) AS one
     LEFT JOIN tenure_clusters AS head ON head.cluster = $1
     LEFT JOIN tenure_cluster_log AS log ON log.cluster = $1 AND index > $2 ORDER BY index;
-    WITH ended AS (
+    WITH rewound AS (
+        UPDATE tenure_cluster_sessions SET renewed = clock_timestamp() WHERE cluster = $1 AND session = ANY (ARRAY(
+            SELECT session FROM tenure_cluster_sessions WHERE cluster = $1 AND renewed > clock_timestamp()
+            FOR NO KEY UPDATE SKIP LOCKED))),
+    ended AS (
         DELETE FROM tenure_cluster_sessions WHERE cluster = $1 AND session = ANY (ARRAY(
             SELECT session FROM tenure_cluster_sessions
-            WHERE cluster = $1 AND greatest(renewed, pg_postmaster_start_time()) + term < clock_timestamp()
+            WHERE cluster = $1 AND renewed + term < clock_timestamp()
+                AND clock_timestamp() NOT BETWEEN pg_postmaster_start_time() AND pg_postmaster_start_time() + term
             FOR UPDATE SKIP LOCKED))
         RETURNING session, DURABLE),
     confirmed AS (SELECT DURABLE FROM tenure_clusters WHERE cluster = $1 AND last_index > $2 FOR KEY SHARE)
