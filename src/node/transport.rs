@@ -213,6 +213,16 @@ impl Sender {
             coordinator.reconnect(origin);
         }
     }
+
+    /// Says that the transport has learned of a new owner of some shards.
+    #[cfg(feature = "network")]
+    pub(super) fn shards_have_moved(&self) {
+        if let Some(engine) = self.engine.upgrade()
+            && let Some(coordinator) = engine.any_coordinator()
+        {
+            coordinator.follow_shards();
+        }
+    }
 }
 
 /// The arguments of [`Node::forward_with`].

@@ -194,6 +194,12 @@ impl Coordinator {
         self.change(|calls, moment| calls.reconnect(node, moment));
     }
 
+    /// Asks again at once for what a silent node has left unanswered.
+    #[cfg(feature = "network")]
+    pub(in crate::node) fn follow_shards(&self) {
+        self.change(|calls, moment| calls.follow_shards(moment));
+    }
+
     /// Takes the call timeout of the node's transport, if it has one.
     pub(in crate::node) fn set_transport(&self, call_timeout: Option<Duration>) {
         let timeout = call_timeout.unwrap_or(LOCAL_CALL_TIMEOUT);

@@ -4,10 +4,10 @@
 //! their states. All changes are made under the lock of `peers`, which then publishes a new
 //! [`Table`]. A call reads only that. The node is never called under the lock.
 
-use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use std::{io, mem};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
@@ -444,15 +444,17 @@ impl Dialer {
                 return self.disconnect(line, &error);
             }
         }
-        let has_new_addresses = self.update(|peers| {
-            line.target(peers).is_some_and(|target| {
-                let differs = target.news.addresses != news.addresses;
-                target.news = Arc::new(news);
-                differs
-            })
+        let news = Arc::new(news);
+        let before = self.update(|peers| {
+            let target = line.target(peers)?;
+            Some(mem::replace(&mut target.news, Arc::clone(&news)))
         });
-        if has_new_addresses {
+        let Some(before) = before else { return };
+        if before.addresses != news.addresses {
             self.has_new_addresses.notify_waiters();
+        }
+        if !before.claims.iter().eq(news.claims.iter()) {
+            self.answers.shards_have_moved();
         }
     }
 }

@@ -7,6 +7,7 @@
 //! | the node has been silent for seconds | each frame has one request (`frames.rs`) |
 //! | requests wait on the node | a keep-alive goes now and then |
 //! | a reply is overdue, or waits are on a node that is silent or in doubt | a *probe* goes |
+//! | the transport has learned that shards have moved | both happen at once |
 //!
 //! A probe is a frame without requests. It has the address of a request, and goes by turns to the
 //! known leader and to any node. If another node serves that place by now, its routes take the
@@ -115,6 +116,28 @@ impl Calls {
         link.pace.needs_frame = true;
         link.inbox.wants_copies = true;
         self.links.mark_ready(lane);
+    }
+
+    /// Ends the backoff of the links that are silent. The transport knows a new owner of some
+    /// shards, which their next frames and probes may reach.
+    #[cfg(feature = "network")]
+    pub(in crate::node::client) fn follow_shards(&mut self, moment: Moment<'_>) {
+        /// A frame that is younger may just be on its way.
+        const SHORTEST_SILENCE: Nanos = Nanos(50_000_000);
+        for lane in self.links.lanes() {
+            if !self.links[lane].has_requests() {
+                continue;
+            }
+            if lane == UNKNOWN || self.links[lane].pace.silence(moment.now) >= SHORTEST_SILENCE {
+                for frame in mem::take(&mut self.links[lane].frames) {
+                    self.retry_frame(lane, frame, moment);
+                }
+            }
+            let search = &mut self.links[lane].search;
+            search.probes = 0;
+            search.probed = Timestamp::ZERO;
+            self.links.look_at(lane, moment.now);
+        }
     }
 
     /// The time between two keep-alives, if the link needs any.
