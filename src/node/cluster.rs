@@ -17,6 +17,7 @@
 //! | no writes to the store for locks | [`ClusterBuilder::lose_locks_on_crash`] |
 //! | your own data to move with its shard | [`Hooks`] |
 //! | a shard that stays on one member | [`Cluster::pin`] |
+//! | a member that is never [evicted](#evictions) | [`ClusterBuilder::wait_for_term`] |
 //! | a member that takes no shard | [`ClusterBuilder::routes_only`] |
 //! | to continue from a backup of the store | [`ClusterBuilder::recover`] |
 //!
@@ -98,20 +99,51 @@
 //! |---|---|---|
 //! | a term lapses, but its session lives | not served until the next keep-alive | kept |
 //! | the store is down, and sessions end | taken back, unless another member was first | kept |
-//! | a member dies, or alone is partitioned | taken over after its term | lost |
+//! | a member dies, or alone is partitioned | taken over after its eviction or term | lost |
 //! | the store is unreachable for three terms | closed, and the member joins again | lost |
-//! | the last member leaves with locks, or all stop | served again after a term | lost |
+//! | all members crash | served again after their eviction or term | lost |
+//! | the last member leaves with locks | served at once; without a journal after a term | lost |
 //! | the export of a moving shard is lost | opened after a term | lost |
 //!
 //! With a journal, durable locks are kept in each case.
 //!
 //! - After an outage of the store, takeovers wait for a term. Otherwise the first member to
 //!   reconnect would take the shards of all others, although these still run.
-//! - A restarted member gets no shard while the store lists its former session. So a crash loop
-//!   attracts no shards.
+//! - A restarted member gets no shard while the store lists its former session. So a crash loop of
+//!   a member that can't be evicted attracts no shards.
 //! - A member that can renew its session and write its journal keeps its shards, even if its other
 //!   calls of the store fail. Moves and takeovers that need it then wait. Watch
 //!   [`Cluster::last_error`], and drop such a member.
+//!
+//! # Evictions
+//!
+//! Members that listen send each other heartbeats. They *evict* a member whose port is closed, that
+//! is silent for 1.5 s, or that says that the store has not answered it for 1.5 s. That ends its
+//! session, and the store takes no further record from it. So its shards are taken over at once. A
+//! wrong eviction costs a move, and no lock. The evicted member joins again by itself.
+//!
+//! A member is evicted only if nothing relies on its term alone. In these cases the others wait
+//! for the term:
+//!
+//! - The cluster has no journal.
+//! - The member has [`Hooks`], its [own transport](ClusterBuilder::own_transport), or no listener.
+//! - It [grants before durable](NodeBuilder::grant_before_durable).
+//! - It is built with [`wait_for_term`](ClusterBuilder::wait_for_term).
+//!
+//! An eviction needs most of the other members, and two at least. Otherwise the accused member has
+//! half a second to show through the store that it lives. So:
+//!
+//! - A member that hears no other one evicts none of them. Two members alone evict each other only
+//!   if one is dead, paused, or without the store.
+//! - A member that its peers can't call is evicted. If it can't be, it hands its shards over.
+//! - A member takes shards only when half of the others hear it. The only member has to reach
+//!   itself, or be reached by a client.
+//! - An outage of the whole store evicts no member. For 5 s after a slow call of its own, a member
+//!   blames no other for the store.
+//!
+//! An evicted member may not know it yet. Each answer of a coordinator's call still holds. But what
+//! is about one node only may be out of date for up to a term: its routes, [`Node::holder`], and
+//! its lists.
 //!
 //! # Joins and leaves
 //!
@@ -134,14 +166,17 @@
 //!
 //! # Costs
 //!
-//! At rest a member sends four keep-alives a term, and reads four times a second, or eight times a
-//! term if that is more. The number of shards does not matter. A move, split or merge takes each
-//! member time for the shards that change, and little for the others.
+//! At rest a member sends four keep-alives a term, or two a second if it can be evicted. It
+//! exchanges four heartbeats a second with each other listener, on a thread of their own. It reads
+//! four times a second, or eight times a term if that is more. The number of shards does not
+//! matter. A move, split or merge takes each member time for the shards that change, and little for
+//! the others.
 //!
 //! Without a journal the store has no copy of the leases: when a member dies, they are lost. With
 //! one, a member has a third thread, and one append at a time for the changes of all its shards. It
 //! asks four times a term how far the journals of all members are. At rest it appends only the
-//! time, once a second at most, and nothing if it has no lock.
+//! time, once a second at most, and nothing if it has no lock. A member that can be evicted also
+//! confirms refusals and queries by an append, unless it has begun one in the last 100 ms.
 
 // builder    the options of a member, and the start of its threads
 // member/    those threads; its head has the path of a failover
@@ -211,7 +246,7 @@ use crate::node::{Node, NodeBuilder, ShardError, Span};
 /// unless it has a [journal](self#the-journal).
 ///
 /// Dropping the last handle is like a crash: the member's thread closes the shards, and the others
-/// take them over after a term. The drop does not wait for that. To keep the leases,
+/// take them over after its [eviction](self#evictions) or its term. The drop does not wait for that. To keep the leases,
 /// [`leave`](Self::leave) first.
 #[derive(Clone)]
 pub struct Cluster(Arc<Handle>);
@@ -393,7 +428,7 @@ impl Cluster {
 
     /// Waits until every shard is served, and no shard is moving. It reads the store at least once.
     ///
-    /// A member that has just died counts as serving until its term has passed.
+    /// A member that has just died counts as serving until its session has ended.
     ///
     /// # Errors
     ///
@@ -406,7 +441,7 @@ impl Cluster {
     /// once.
     ///
     /// Call it after a `NotServed` error, instead of polling [`owner_of`](Self::owner_of). A member
-    /// that has just died counts as serving until its term has passed. If the caller routes the
+    /// that has just died counts as serving until its session has ended. If the caller routes the
     /// keys, pass `node.shard(slot).key(…)`.
     ///
     /// While shards move in batches, the route may be to a member that has just frozen the shard.
@@ -521,17 +556,20 @@ impl Cluster {
     ///
     /// Once its shards have gone, its waits and campaigns fail with `Closed`, and so do later ones.
     ///
-    /// If another member has just died, this takes up to a term. Before the answer, the member
+    /// If another member has just died, this waits for that failover. Before the answer, the member
     /// waits until the drops, rollbacks and releases that it has begun so far are answered, for a
     /// further term at most. It carries later ones until the last handle is dropped.
     ///
-    /// The last member closes its shards. If they have no lock and no lock-delay, a new member
-    /// serves them at once. Otherwise it waits for a term, and their leases end unless the cluster
-    /// has a [journal](self#the-journal).
+    /// The last member closes its shards. With a [journal](self#the-journal), it stores all their
+    /// locks first, and a new member serves them at once. Without one, their leases end. A new
+    /// member then waits for a term, unless they had no lock and no lock-delay. The same wait
+    /// follows a member with [`Hooks`] or [`wait_for_term`](ClusterBuilder::wait_for_term).
     ///
     /// # Errors
     ///
-    /// [`ClusterError::TermLost`] if it could not reach the store in time. It has stopped then too.
+    /// - [`ClusterError::TimedOut`] after the [`leave_timeout`](ClusterBuilder::leave_timeout),
+    ///   10 s by default. The member goes on leaving until it is dropped, which is like a crash.
+    /// - [`ClusterError::TermLost`] if its session has ended first. It has stopped then too.
     pub fn leave(&self) -> Pending<()> {
         let left = self.submit(|state, reply| state.leave_replies.push(reply));
         // The member's own threads may all be waiting for the store.

@@ -30,7 +30,8 @@ use crate::types::Epoch;
 /// A hook has no timeout. While it is under way, its shard is not served. The member keeps its
 /// term, and serves its other shards. Calls that wait for all shards wait for the hook too:
 /// `served`, `rebalance`, `leave`, and any move, split or merge that is asked for while the shards
-/// are being rebalanced.
+/// are being rebalanced. So raise the [`leave_timeout`](super::ClusterBuilder::leave_timeout) for
+/// slow hooks. A member with hooks is never [evicted](super#evictions).
 ///
 /// A slow hook may also hold up the member's next batch of moves, for a term at most. A leaving
 /// member stays until the next owners have completed their `Serve` hooks, so they can fetch its

@@ -68,6 +68,8 @@ pub trait Store: Send + Sync + 'static {
 
     /// Ends a session now, and removes its blobs. It is no error if the session has ended already.
     ///
+    /// Any member may close the session of any other, also while that one appends a record.
+    ///
     /// # Errors
     ///
     /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
