@@ -69,32 +69,12 @@ fn follows_a_secret_flag(unknown: &str, arguments: &[OsString]) -> bool {
     })
 }
 
-/// The content of a file with secrets. No error has its name, which may be the secret by mistake.
-#[cfg(feature = "serve")]
-pub(crate) fn read_bytes(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
-    use std::io::{Error, Read};
-
-    /// A device such as `/dev/urandom` has no end.
-    const MAX_BYTES: u64 = 16 << 20;
-    let mut bytes = vec![];
-    let file = std::fs::File::open(path);
-    let read = file.and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes));
-    match read.map_err(|error| Error::other(format!("can't read the file: {error}")))? as u64 {
-        MAX_BYTES => Err(Error::other(
-            "the file is too large: name that of the secret",
-        )),
-        _ => Ok(bytes),
-    }
-}
-
-/// As [`read_bytes`], for secrets that have to be text.
+/// The text of a file with secrets. No error has its name, which may be the secret by mistake.
 #[cfg(feature = "serve")]
 pub(crate) fn read(path: &std::path::Path) -> std::io::Result<String> {
-    let text = String::from_utf8(read_bytes(path)?).ok();
-    // UTF-16 without a byte order mark passes for UTF-8 with zeros.
-    text.filter(|text| !text.contains('\0')).ok_or_else(|| {
-        std::io::Error::other("the file is not text in UTF-8: save it in that encoding")
-    })
+    use tenure::secret::files;
+
+    files::text(files::read(path)?)
 }
 
 /// Parses a URL or a connection string of PostgreSQL.

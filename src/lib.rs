@@ -18,6 +18,14 @@
     allow(dead_code, unreachable_pub, unused_imports)
 )]
 
+#[cfg(any(
+    feature = "etcd",
+    feature = "network",
+    feature = "postgres",
+    feature = "server"
+))]
+#[doc(hidden)]
+pub mod address;
 mod checkpoint;
 mod clock;
 mod engine;
@@ -44,7 +52,12 @@ pub mod replica;
 pub mod reservation;
 pub mod resources;
 mod routing;
-#[cfg(any(feature = "network", feature = "server"))]
+#[cfg(any(
+    feature = "etcd",
+    feature = "network",
+    feature = "postgres",
+    feature = "server"
+))]
 #[doc(hidden)]
 pub mod secret;
 #[cfg(feature = "server")]

@@ -1,6 +1,17 @@
 //! Reads secrets, and recognises those that anyone can guess. Public for the program `tenure`, and
 //! not covered by semver.
 
+pub mod files;
+#[cfg(any(
+    feature = "etcd-tls",
+    feature = "network",
+    feature = "postgres-tls",
+    feature = "server"
+))]
+pub mod pem;
+#[cfg(any(feature = "network", feature = "server"))]
+pub mod validity;
+
 use std::collections::HashSet;
 
 /// The samples in the manuals of all releases, and the usual stand-ins.

@@ -51,6 +51,7 @@
 // options      the values of a `Network`
 // security     TLS, or none
 // secret       its keys from a shared secret
+// certificates its certificates, which follow their files
 // events       what operators are told
 // pending      an answer that comes later
 // error        why a call has failed
@@ -58,6 +59,7 @@
 mod address;
 mod admission;
 mod batching;
+mod certificates;
 mod client;
 mod connection;
 mod control;
@@ -121,8 +123,9 @@ use super::{Node, NodeBuilder};
 /// also make a listener keep one frame in memory.
 ///
 /// An idle peer sends a heartbeat each second. A lost connection is tried again after 10 ms, and
-/// then up to once a second. A host name is looked up again each time. An address that may have led
-/// to a wrong node is dialed again after 100 ms, and then ever less often, down to twice a minute.
+/// then up to once a second. A host name is looked up again each time, and its last addresses
+/// serve meanwhile. An address that may have led to a wrong node is dialed again after 100 ms, and
+/// then ever less often, down to twice a minute.
 #[derive(Clone, Debug)]
 #[must_use = "options do nothing until `listen` or `connect`"]
 pub struct Network(Options);
@@ -183,6 +186,7 @@ impl Network {
     /// # Errors
     ///
     /// - [`NetworkError::Exposed`] if the address is beyond loopback, under [`Security::none`].
+    /// - [`NetworkError::Certificate`] if peers would refuse this listener's certificate.
     /// - [`NetworkError::BadAddress`], [`NetworkError::BadOption`], [`NetworkError::Bind`] or
     ///   [`NetworkError::Thread`].
     pub fn listen(
@@ -244,7 +248,13 @@ impl Network {
     /// The first step of a listener. It tells the port.
     pub(super) fn bind_socket(&self, address: &str) -> Result<Bound, NetworkError> {
         self.0.check()?;
-        address::bind(address, self.0.bind, &self.0.security)
+        let security = &self.0.security;
+        let bound = address::bind(address, self.0.bind, security)?;
+        if let Some(certificates) = security.certificates() {
+            certificates.refresh();
+        }
+        security.check_own(&bound.address)?;
+        Ok(bound)
     }
 
     /// The second step. The listener is not open yet, and does not carry the node's calls.

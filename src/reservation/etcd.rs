@@ -3,12 +3,14 @@
 mod store_client;
 
 use std::fmt;
+use std::path::Path;
 use std::time::Duration;
 
 use etcd_client::ConnectOptions;
 
 use self::store_client::{State, StoreClient};
 use super::remote::etcd::{Connection, Servers, version};
+use super::remote::password::Password;
 use super::remote::retry::Retry;
 use super::remote::{Candidate, backend, block_on, check_name, open};
 use super::{ConnectError, Reservation, ReservationError};
@@ -170,7 +172,20 @@ impl EtcdOptions {
     /// Logs in as that user, and again when the server's token has expired. Errors and `Debug`
     /// never show the password.
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.servers.user = Some((name.into(), password.into()));
+        self.servers.user = Some((name.into(), Password::fixed(password.into())));
+        self
+    }
+
+    /// Like [`user`](Self::user), with the password in a file.
+    ///
+    /// The file is read at each login. It may have several passwords, one on each line, and the
+    /// first that works is used.
+    pub fn user_with_password_file(
+        mut self,
+        name: impl Into<String>,
+        file: impl AsRef<Path>,
+    ) -> Self {
+        self.servers.user = Some((name.into(), Password::file(file.as_ref())));
         self
     }
 

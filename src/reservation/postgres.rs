@@ -4,6 +4,7 @@ mod statements;
 mod store_client;
 
 use std::fmt;
+use std::path::Path;
 use std::time::Duration;
 
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
@@ -146,6 +147,15 @@ impl PostgresOptions {
     /// The name is case-sensitive.
     pub fn table(mut self, table: impl Into<String>) -> Self {
         self.table = table.into();
+        self
+    }
+
+    /// Takes the password from a file, in place of the configuration's.
+    ///
+    /// The file is read at each login. It may have several passwords, one on each line, and the
+    /// first that works is used.
+    pub fn password_file(mut self, file: impl AsRef<Path>) -> Self {
+        self.servers.use_password_file(file.as_ref());
         self
     }
 

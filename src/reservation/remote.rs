@@ -3,7 +3,7 @@
 //!
 //! [`etcd`] and [`postgres`] connect, log in, choose among servers, and classify errors. [`retry`]
 //! has the timeouts and retries, and [`runtime`] lets a thread wait for them. [`rest`] checks a
-//! connection that has been idle.
+//! connection that has been idle. [`password`] and `tls` have the credentials, which may change.
 //!
 //! # How to write another backend
 //!
@@ -24,6 +24,7 @@
 
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
+pub(crate) mod password;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
 mod rest;
@@ -50,6 +51,10 @@ const LONGEST_NAME: usize = 512;
 
 /// A dead holder keeps its shard for a term, so longer ones are mistakes.
 const LONGEST_TERM: Duration = Duration::from_hours(24);
+
+/// How long a new connection waits for the lookup of a name whose addresses are known. It is a
+/// small part of a keep-alive's timeout.
+const LOOKUP_PATIENCE: Duration = Duration::from_millis(50);
 
 /// Why a backend could not be set up.
 ///

@@ -47,7 +47,6 @@ mod pings;
 mod pipes;
 mod proposal;
 mod rejoin;
-mod resolver;
 mod skip;
 mod start;
 mod status;

@@ -12,7 +12,6 @@ mod state;
 mod tls;
 #[cfg(unix)]
 mod unix;
-mod validity;
 
 pub(super) use self::listeners::{Listeners, bind};
 pub(super) use self::metrics::serve_metrics;

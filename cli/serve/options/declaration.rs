@@ -149,7 +149,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "PASSWORD", env = "TENURE_STORE_PASSWORD")]
     #[serde(default, deserialize_with = "values::parsed")]
     pub(super) store_password: Option<Password>,
-    /// Read --store-password from this file
+    /// Read --store-password from this file, at each login. With one on each line, all are tried
     #[cfg(feature = "cluster")]
     #[arg(long, value_name = "FILE", env = "TENURE_STORE_PASSWORD_FILE")]
     #[serde(default, deserialize_with = "values::path")]
@@ -486,7 +486,15 @@ impl Options {
                 cluster = cluster.announce(address);
             }
             if let (Some(user), Some(password)) = (&self.store_user, &self.store_password) {
-                cluster = cluster.store_user(user, password.reveal());
+                // A pipe has been read already.
+                cluster = match self
+                    .store_password_file
+                    .as_ref()
+                    .filter(|path| path.is_file())
+                {
+                    Some(file) => cluster.store_user_with_password_file(user, file),
+                    None => cluster.store_user(user, password.reveal()),
+                };
             }
             if let Some(authorities) = &self.store_ca {
                 cluster = cluster.store_ca(authorities);

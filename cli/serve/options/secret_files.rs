@@ -47,14 +47,15 @@ pub(super) fn layer(declared: &[Arg], options: &Options, layers: &[Layer]) -> Re
             origin: origin.to_owned(),
             cause: error.to_string(),
         })?;
-        let texts = texts(field, &text).map_err(|cause| Error::invalid(origin, cause))?;
+        let texts =
+            texts(field, &text, path.is_file()).map_err(|cause| Error::invalid(origin, cause))?;
         layer.set(option, origin.to_owned(), &texts)?;
     }
     Ok(layer)
 }
 
 /// The content of a file as flags would give it.
-fn texts(field: &str, text: &str) -> Result<Vec<String>, &'static str> {
+fn texts(field: &str, text: &str, is_regular: bool) -> Result<Vec<String>, &'static str> {
     let lines: Vec<_> = tenure::secret::lines(text).collect();
     match (field, &lines[..]) {
         (_, []) => Err("the file is empty: fill it, or leave the option out"),
@@ -62,6 +63,8 @@ fn texts(field: &str, text: &str) -> Result<Vec<String>, &'static str> {
             "a line may be one user or several: write one on each line, and one with such a password in --config",
         ),
         ("users", _) | (_, [_]) => Ok(lines.into_iter().map(str::to_owned).collect()),
+        // Each login reads the file again, and tries all its lines.
+        ("store_password", [first, ..]) if is_regular => Ok(vec![(*first).to_owned()]),
         ("group_secret", _) => Ok(vec![text.to_owned()]),
         _ => Err("the file has several lines: keep only that of the secret"),
     }

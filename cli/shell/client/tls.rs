@@ -21,7 +21,7 @@ use tokio_rustls::rustls::{
 pub(super) fn connector(ca_file: Option<&Path>) -> io::Result<TlsConnector> {
     let trusted = match ca_file {
         Some(path) => {
-            let pem = crate::secrets::read_bytes(path)
+            let pem = tenure::secret::files::read(path)
                 .map_err(|error| io::Error::other(format!("--ca-file: {error}")))?;
             CertificateDer::pem_slice_iter(tenure::secret::trim(&pem))
                 .collect::<Result<_, _>>()

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, io};
 
-use tenure::node::network::{Client, Network, Security};
+use tenure::node::network::{Client, Network, NetworkError, Security};
+use tenure::secret::files;
 
+use crate::duration;
 use crate::shell::escape;
-use crate::{duration, secrets};
 
 /// No flag takes the secret itself, since other users of the machine can see flags.
 const SECRET: &str = "TENURE_NETWORK_SECRET";
@@ -59,7 +60,7 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 }
 
 fn read(origin: &str, path: &Path) -> io::Result<Vec<u8>> {
-    secrets::read_bytes(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))
+    files::read(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))
 }
 
 /// The error may quote what a peer has sent.
@@ -78,14 +79,21 @@ impl Options {
                 "--nodes: write HOST:PORT, without a user or a password",
             ));
         }
-        let network = Network::new(self.security()?).connect_timeout(self.timeout);
-        network
-            .discover(nodes.split(',').map(str::trim))
-            .wait()
-            .map_err(failure)
+        let security = self.security()?;
+        let has_none = security.is_none();
+        let network = Network::new(security.unwrap_or_else(Security::none));
+        let network = network.connect_timeout(self.timeout);
+        let client = network.discover(nodes.split(',').map(str::trim)).wait();
+        client.map_err(|error| match error {
+            NetworkError::Refused { address, cause } if has_none => failure(format!(
+                "the handshake with {address} failed ({cause}): give --secret-file or {SECRET}, \
+                 or else --ca-file, --cert-file and --key-file"
+            )),
+            error => failure(error),
+        })
     }
 
-    fn security(&self) -> io::Result<Security> {
+    fn security(&self) -> io::Result<Option<Security>> {
         // A script passes an empty value for a setting that it does not have.
         let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
         let tls = (&self.ca_file, &self.cert_file, &self.key_file);
@@ -99,7 +107,7 @@ impl Options {
             ((None, None, None), None) => match (variable(SECRET), variable(SECRET_FILE)) {
                 (Some(secret), _) => Security::secret(secret.as_encoded_bytes()),
                 (None, Some(path)) => Security::secret(read(SECRET_FILE, path.as_ref())?),
-                (None, None) => Ok(Security::none()),
+                (None, None) => return Ok(None),
             },
             _ => {
                 return Err(failure(
@@ -107,6 +115,6 @@ impl Options {
                 ));
             }
         };
-        security.map_err(failure)
+        security.map(Some).map_err(failure)
     }
 }

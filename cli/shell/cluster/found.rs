@@ -111,14 +111,17 @@ impl Store {
             ));
         }
         let mut cluster = ClusterOptions::new(name, url);
-        let from_file = self
-            .password_file
-            .as_deref()
-            .map(secrets::read)
-            .transpose()?;
+        let file = self.password_file.as_deref();
+        let from_file = file.map(secrets::read).transpose()?;
         let from_file = from_file.as_deref().map(tenure::secret::trim_text);
         match (&self.user, self.password.as_deref().or(from_file)) {
-            (Some(user), Some(password)) => cluster = cluster.store_user(user, password),
+            (Some(user), Some(password)) => {
+                // A pipe has been read already.
+                cluster = match file.filter(|file| self.password.is_none() && file.is_file()) {
+                    Some(file) => cluster.store_user_with_password_file(user, file),
+                    None => cluster.store_user(user, password),
+                };
+            }
             (None, None) => {}
             _ => return Err(failure("give both --store-user and --store-password")),
         }

@@ -1,17 +1,17 @@
 //! Checks, resolves and binds addresses of the form `host:port`.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::error::NetworkError;
 use super::security::Security;
+use crate::address::{LONGEST_HOST, lookup};
 use crate::redact::redact;
 
-/// A name in DNS has up to 253 bytes.
-const LONGEST_HOST: usize = 255;
 /// All clients connect at once after a restart.
 const BACKLOG: u32 = 4096;
 /// The most addresses that a node is given, or takes from one peer.
@@ -27,15 +27,8 @@ pub(in crate::node) struct Bound {
 
 /// The host, without brackets, and the port. `None` if the text is no address.
 pub(super) fn split(address: &str) -> Option<(&str, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let port = port.parse().ok()?;
-    if let Some(inner) = host.strip_prefix('[') {
-        let inner = inner.strip_suffix(']')?;
-        return inner.parse::<Ipv6Addr>().is_ok().then_some((inner, port));
-    }
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-    let is_name = (1..=LONGEST_HOST).contains(&host.len()) && host.bytes().all(is_allowed);
-    is_name.then_some((host, port))
+    let (host, port) = crate::address::split(address).ok()?;
+    Some((host, port?))
 }
 
 fn bad(address: &str, reason: &'static str) -> NetworkError {
@@ -139,16 +132,31 @@ impl Bound {
     }
 }
 
-/// Looks the name up anew, and connects to the first of its addresses that works. Each `attempt`
-/// begins with another one, since a silent one takes all the time.
+/// Connects to the first address of the host that works. Each `attempt` begins with another one,
+/// since a silent one takes all the time. Fails with `ConnectionRefused` only if all have refused.
+///
+/// A known name does not wait for its lookup. It starts over if that shows the host to have moved.
 pub(super) async fn connect(host: &str, port: u16, attempt: u32) -> io::Result<TcpStream> {
-    let mut found: Vec<_> = lookup_host((host, port)).await?.collect();
-    let first = attempt as usize % found.len().max(1);
-    found.rotate_left(first);
-    let socket = TcpStream::connect(&*found).await?;
-    // The system may choose the very port that nobody listens at, and its node could not restart.
-    if socket.local_addr()? == socket.peer_addr()? {
-        return Err(io::ErrorKind::ConnectionRefused.into());
+    let known = lookup::resolve(host, port, Duration::ZERO).await?;
+    tokio::select! {
+        biased;
+        Some(found) = lookup::moved(host, port, &known) => connect_any(&found, attempt).await,
+        connected = connect_any(&known, attempt) => connected,
     }
-    Ok(socket)
+}
+
+async fn connect_any(addresses: &[SocketAddr], attempt: u32) -> io::Result<TcpStream> {
+    let (earlier, later) = addresses.split_at(attempt as usize % addresses.len().max(1));
+    let mut failure = io::Error::from(io::ErrorKind::ConnectionRefused);
+    for address in later.iter().chain(earlier) {
+        match TcpStream::connect(address).await {
+            // The system may choose the very port that nobody listens at, and its node could not
+            // restart.
+            Ok(socket) if socket.local_addr()? == socket.peer_addr()? => {}
+            Ok(socket) => return Ok(socket),
+            Err(error) if failure.kind() == io::ErrorKind::ConnectionRefused => failure = error,
+            Err(_) => {}
+        }
+    }
+    Err(failure)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::dialer::{self, Dialer};
@@ -75,6 +75,9 @@ impl Client {
         node: Option<Node>,
         addresses: Vec<Arc<str>>,
     ) -> Result<Self, NetworkError> {
+        if let Some(certificates) = options.security.certificates().cloned() {
+            _ = spawn_blocking(move || certificates.refresh()).await;
+        }
         let (address, greeted) = greet_any(&options, node.as_ref(), &addresses).await?;
         let node = match node {
             Some(node) => node,

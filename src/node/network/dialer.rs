@@ -80,7 +80,7 @@ impl Line {
 
 impl Dialer {
     pub(super) fn new(security: &Security, threads: &Threads, node: &Node) -> Arc<Self> {
-        Arc::new(Self {
+        let dialer = Arc::new(Self {
             security: security.clone(),
             runtime: threads.handle.clone(),
             origin: node.locks.engine().origin,
@@ -97,7 +97,12 @@ impl Dialer {
             changes: watch::Sender::new(()),
             has_new_addresses: Notify::new(),
             stopped: CancellationToken::new(),
-        })
+        });
+        if let Some(certificates) = security.certificates().cloned() {
+            let events = Events::of(node);
+            dialer.spawn(async move { certificates.follow(&events).await });
+        }
+        dialer
     }
 
     /// Becomes the node's transport. The threads then run for as long as the node lives.
@@ -166,6 +171,9 @@ impl Dialer {
     /// Lets the calls for this node's own shards skip the network, until `forget_own`.
     pub(super) fn set_own_node(self: &Arc<Self>, node: &Node, address: &Arc<str>) {
         self.own_node.store(Some(Arc::new(node.clone())));
+        if let Some(certificates) = self.security.certificates() {
+            certificates.add_listener(address);
+        }
         let own = Target {
             name: Arc::clone(address),
             news: Arc::default(),

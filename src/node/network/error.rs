@@ -27,6 +27,15 @@ pub enum NetworkError {
         /// What is wrong. It never quotes them.
         reason: String,
     },
+    /// Peers would refuse the listener's own certificate. It does not name the listener's address,
+    /// is not valid now, or is not from the listener's own authorities.
+    #[non_exhaustive]
+    Certificate {
+        /// The listener's address.
+        address: String,
+        /// What is wrong, and what to do.
+        reason: String,
+    },
     /// The node could not be built.
     Build(Arc<BuildError>),
     /// A thread could not be started.
@@ -140,6 +149,9 @@ impl fmt::Display for NetworkError {
                 write!(f, "the address {address:?} can't be used: {reason}")
             }
             Self::Tls { reason } => f.write_str(reason),
+            Self::Certificate { address, reason } => {
+                write!(f, "the certificate of the listener at {address} {reason}")
+            }
             Self::Build(error) => write!(f, "could not build the node: {error}"),
             Self::Thread(error) => write!(f, "could not start the network's threads: {error}"),
             Self::Bind { address, cause } => write!(
@@ -150,7 +162,7 @@ impl fmt::Display for NetworkError {
             Self::Exposed { address } => write!(
                 f,
                 "any program that reaches {address} could take and end locks: use `Security::secret` or \
-                 `Security::tls`, or else `Security::open_to_anyone`"
+                 `Security::tls_files`, or else `Security::open_to_anyone`"
             ),
             Self::Unreachable { address, cause } => write!(
                 f,

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::address;
 use super::connection::{Connection, in_time};
@@ -9,6 +10,7 @@ use super::control::{self, Control, News, Refusal, Welcome};
 use super::error::NetworkError;
 use super::queue::LONGEST_FRAME;
 use super::security::Security;
+use crate::address::lookup;
 
 /// A connection whose listener has let this node in.
 pub(super) struct Greeted {
@@ -25,7 +27,7 @@ impl Greeted {
         label: &str,
         attempt: u32,
     ) -> Result<Self, NetworkError> {
-        let opened = in_time(shake_hands(security, address, label, attempt)).await;
+        let opened = look_up_and_shake_hands(security, address, label, attempt).await;
         let address = address.to_owned();
         match opened {
             Ok(Ok(greeted)) if greeted.news.is_closing => Err(closing(&address)),
@@ -57,18 +59,31 @@ pub(super) fn closing(address: &str) -> NetworkError {
     NetworkError::Closed { address }
 }
 
-async fn shake_hands(
+async fn look_up_and_shake_hands(
     security: &Security,
     address: &str,
     label: &str,
     attempt: u32,
 ) -> io::Result<Result<Greeted, Refusal>> {
     let (host, port) = address::split(address).ok_or(io::ErrorKind::InvalidInput)?;
+    // The first lookup of a name may take longer than a handshake.
+    lookup::resolve(host, port, Duration::ZERO).await?;
+    in_time(shake_hands(security, host, port, label, attempt)).await
+}
+
+async fn shake_hands(
+    security: &Security,
+    host: &str,
+    port: u16,
+    label: &str,
+    attempt: u32,
+) -> io::Result<Result<Greeted, Refusal>> {
     let socket = address::connect(host, port, attempt).await?;
     let stream = security.connect(host, socket).await?;
     let mut connection = Connection::new(stream, LONGEST_FRAME);
     connection.send(&control::hello(label)).await?;
-    let welcome = match control::read(&connection.expect().await?) {
+    let first = connection.expect().await;
+    let welcome = match control::read(&first.map_err(|error| security.explain(error))?) {
         Some(Control::Welcome(welcome)) => welcome,
         Some(Control::Refusal(refusal)) => return Ok(Err(refusal)),
         _ => return Ok(Err(Refusal::Protocol)),

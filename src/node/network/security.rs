@@ -1,19 +1,18 @@
 //! Which peers may connect: those with a secret, those with a certificate, or all.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig, crypto, version};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{TlsAcceptor, TlsConnector, rustls};
 
+use super::certificates::{Certificates, refused, server_name};
 use super::error::NetworkError;
 use super::secret;
+use crate::secret::files::Source;
 use crate::secret::{is_guessable, trim};
 
 const SHORTEST_SECRET: usize = 16;
@@ -40,7 +39,7 @@ enum Kind {
         connector: TlsConnector,
         is_guessable: bool,
     },
-    Certificates(TlsAcceptor, TlsConnector),
+    Certificates(Arc<Certificates>),
 }
 
 impl Security {
@@ -86,12 +85,30 @@ impl Security {
         }))
     }
 
-    /// Mutual TLS 1.3. The arguments are PEM texts: the authorities to trust, this process's
-    /// certificate chain, and its private key.
+    /// Mutual TLS 1.3, with certificates that are renewed on disk. The arguments name PEM files:
+    /// the authorities to trust, this process's certificate chain, and its private key.
     ///
     /// Each certificate of these authorities is let in, so use some of your own. A listener's
-    /// certificate has to name the host or IP address by which others call it. It is also shown as
-    /// a client's, so it needs both extended key usages, or none.
+    /// certificate has to name the host or IP address of the listener. It is also shown as a
+    /// client's, so it needs both extended key usages, or none.
+    ///
+    /// Listeners and clients read the files once a second, and take new ones that have stayed the
+    /// same for that time. Open connections go on. The former certificates stay in use while the
+    /// files are incomplete or don't belong together, or if peers would refuse only the new one.
+    ///
+    /// # Errors
+    ///
+    /// [`NetworkError::Tls`] if a file can't be read, or the key is of another certificate.
+    pub fn tls_files(
+        authorities: impl AsRef<Path>,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, NetworkError> {
+        Self::load([authorities.as_ref(), certificate.as_ref(), key.as_ref()].map(Source::file))
+    }
+
+    /// Like [`tls_files`](Self::tls_files), with PEM texts in place of files. A new certificate
+    /// then needs a restart.
     ///
     /// # Errors
     ///
@@ -101,11 +118,7 @@ impl Security {
         certificate: impl AsRef<[u8]>,
         key: impl AsRef<[u8]>,
     ) -> Result<Self, NetworkError> {
-        Self::parse(
-            trim(authorities.as_ref()),
-            trim(certificate.as_ref()),
-            trim(key.as_ref()),
-        )
+        Self::load([authorities.as_ref(), certificate.as_ref(), key.as_ref()].map(Source::fixed))
     }
 
     /// No check and no encryption, for tests and one machine. A listener accepts only a loopback
@@ -122,38 +135,23 @@ impl Security {
         Self(Kind::Open)
     }
 
-    /// The parser's own messages are dropped: they quote the line at fault, which may be the key.
-    fn parse(authorities: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, NetworkError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(authorities).unwrap_or_default());
-        if roots.is_empty() {
-            return Err(missing("the text of the authorities has no certificate"));
+    fn load(sources: [Source; 3]) -> Result<Self, NetworkError> {
+        let certificates = Certificates::load(sources)?;
+        Ok(Self(Kind::Certificates(Arc::new(certificates))))
+    }
+
+    pub(super) fn certificates(&self) -> Option<&Arc<Certificates>> {
+        match &self.0 {
+            Kind::Certificates(certificates) => Some(certificates),
+            _ => None,
         }
-        let roots = Arc::new(roots);
-        let chain =
-            certificates(certificate).ok_or_else(|| missing("the own chain has no certificate"))?;
-        let key = PrivateKeyDer::from_pem_slice(key)
-            .map_err(|_| missing("the text of the key has no unencrypted private key"))?;
-        #[expect(deprecated, reason = "the other provider takes minutes to build")]
-        let provider = Arc::new(crypto::ring::default_provider());
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&version::TLS13])
-            .map_err(refused)?
-            .with_client_cert_verifier(verifier.build().map_err(refused)?)
-            .with_single_cert(chain.clone(), key.clone_key())
-            .map_err(refused)?;
-        // A resumed session would outlast its certificate.
-        server.send_tls13_tickets = 0;
-        let client = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&version::TLS13])
-            .map_err(refused)?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(chain, key)
-            .map_err(refused)?;
-        let (server, client) = (Arc::new(server), Arc::new(client));
-        Ok(Self(Kind::Certificates(server.into(), client.into())))
+    }
+
+    /// Fails if peers would now refuse the certificate of a listener at that address. It verifies
+    /// the chain twice, and reads no file.
+    pub(in crate::node) fn check_own(&self, address: &str) -> Result<(), NetworkError> {
+        self.certificates()
+            .map_or(Ok(()), |certificates| certificates.check_own(address))
     }
 
     /// Refuses a listener's address at which strangers would get in.
@@ -177,9 +175,8 @@ impl Security {
         socket.set_nodelay(true)?;
         Ok(match &self.0 {
             Kind::Loopback | Kind::Open => Box::new(socket),
-            Kind::Secret { acceptor, .. } | Kind::Certificates(acceptor, _) => {
-                Box::new(acceptor.accept(socket).await?)
-            }
+            Kind::Secret { acceptor, .. } => Box::new(acceptor.accept(socket).await?),
+            Kind::Certificates(own) => Box::new(own.acceptor().accept(socket).await?),
         })
     }
 
@@ -192,43 +189,36 @@ impl Security {
         socket.set_nodelay(true)?;
         let (connector, name) = match &self.0 {
             Kind::Loopback | Kind::Open => return Ok(Box::new(socket)),
-            Kind::Secret { connector, .. } => (connector, socket.peer_addr()?.ip().into()),
-            Kind::Certificates(_, connector) => {
-                let name = ServerName::try_from(host.to_owned());
-                let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-                (connector, name.map_err(invalid)?)
+            Kind::Secret { connector, .. } => (connector.clone(), socket.peer_addr()?.ip().into()),
+            Kind::Certificates(own) => {
+                let name = server_name(host);
+                let name = name.ok_or_else(|| refusal("no certificate can name that host"))?;
+                (own.connector(), name)
             }
         };
         let stream = connector.connect(name, socket).await;
         Ok(Box::new(stream.map_err(|error| self.explain(error))?))
     }
 
-    /// Under a secret, the user has no certificate that could be wrong.
-    fn explain(&self, error: io::Error) -> io::Error {
+    /// Puts an error of a handshake in the user's terms.
+    pub(super) fn explain(&self, error: io::Error) -> io::Error {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
         match (&self.0, cause) {
+            // The user has no certificate that could be wrong.
             (Kind::Secret { .. }, Some(rustls::Error::InvalidCertificate(_))) => {
-                io::Error::new(io::ErrorKind::InvalidData, "it has another secret")
+                refusal("it has another secret")
+            }
+            // An alert of TLS reads as the length of a huge frame.
+            (Kind::Loopback | Kind::Open, _) if error.kind() == io::ErrorKind::InvalidData => {
+                refusal("it expects a secret or a certificate, or is another kind of server")
             }
             _ => error,
         }
     }
 }
 
-/// `None` unless there is one at least, and all are complete.
-fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    all.ok().filter(|all| !all.is_empty())
-}
-
-fn missing(what: &str) -> NetworkError {
-    let reason = format!("{what} in PEM: give the whole content of the file, not its path");
-    NetworkError::Tls { reason }
-}
-
-fn refused(error: impl fmt::Display) -> NetworkError {
-    let reason = format!("TLS can't be set up ({error}): give an X.509 v3 certificate and its key");
-    NetworkError::Tls { reason }
+fn refusal(cause: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, cause)
 }
 
 /// Without keys.

@@ -125,6 +125,32 @@ impl ConnectionProbe {
         });
     }
 
+    /// The node's certificate expires so long after 1970.
+    pub(in crate::node) fn certificate_expiry(&self, expiry: Duration) {
+        self.report(|reporter| {
+            reporter.deliver(move |own| own.recorder.record(Series::CertificateExpiry, expiry));
+        });
+    }
+
+    pub(in crate::node) fn certificate_reloaded(&self) {
+        self.report(|reporter| reporter.emit(|| Event::CertificateReloaded {}));
+    }
+
+    pub(in crate::node) fn certificate_not_reloaded(&self, error: &str) {
+        let error = error.to_owned();
+        self.report(|reporter| reporter.emit(|| Event::CertificateNotReloaded { error }));
+    }
+
+    pub(in crate::node) fn certificate_ending(&self, concern: &dyn Display) {
+        let reason = format!("it {concern}");
+        self.report(|reporter| reporter.emit(|| Event::CertificateEnding { reason }));
+    }
+
+    pub(in crate::node) fn certificate_invalid(&self, concern: &dyn Display) {
+        let reason = format!("it {concern}");
+        self.report(|reporter| reporter.emit(|| Event::CertificateInvalid { reason }));
+    }
+
     #[inline]
     pub(in crate::node) fn unsent(&self, why: Unsent) {
         self.report(|reporter| {

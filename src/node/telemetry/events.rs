@@ -92,6 +92,13 @@ events! {
     // Neither do further failures in a row, but for a first refusal.
     ConnectionFailed WARN "connection failed" { error: String }
     MessageDropped DEBUG "message dropped" { reason: &'static str }
+    CertificateReloaded INFO "certificate reloaded" {}
+    // The former one stays in use.
+    CertificateNotReloaded WARN "certificate not reloaded" { error: String }
+    // It is in the last sixth of its lifetime, and in its last 30 days.
+    CertificateEnding WARN "certificate expires soon" { reason: String }
+    // It has expired, or is not valid yet.
+    CertificateInvalid WARN "certificate not valid" { reason: String }
 }
 
 /// Whether any subscriber may want events. It runs none of them.

@@ -98,8 +98,9 @@ mod present {
         pub(in crate::node::telemetry) fn close(&self) {
             self.is_closed.store(true, Ordering::SeqCst);
             for (number, handle) in self.handles.iter().enumerate() {
-                if number == Series::CommitLag as usize {
-                    self.record(Series::CommitLag, Duration::ZERO);
+                let times = [Series::CommitLag, Series::CertificateExpiry];
+                if let Some(time) = times.into_iter().find(|&time| time as usize == number) {
+                    self.record(time, Duration::ZERO);
                 } else if let Handle::Gauge(gauge, share) = handle {
                     change(gauge, -share.swap(0, Ordering::SeqCst));
                 }

@@ -176,6 +176,10 @@ metrics! {
         Inbound(direction = "inbound"),
         Outbound(direction = "outbound"),
     }
+    Gauge "tenure_network_certificate_expiry_timestamp_seconds" "When the certificate expires." {
+        // Zero without a certificate. Nodes with one label don't add up.
+        CertificateExpiry
+    }
     Counter "tenure_network_refusals_total" "Connections that the listener has closed." {
         // A wrong secret, certificate or protocol.
         Stranger(reason = "stranger"),

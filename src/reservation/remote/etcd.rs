@@ -4,6 +4,7 @@
 //! included. So it is given one, and the next one after each failure. Each new connection logs in
 //! anew.
 
+mod channel;
 mod endpoints;
 mod history;
 pub(crate) mod version;
@@ -16,7 +17,9 @@ use etcd_client::{
 };
 use tokio::time::Instant;
 
+use self::channel::WithOwnLookup;
 pub(crate) use self::history::History;
+use super::password::Password;
 use super::rest::{TCP_KEEPALIVE, has_rested, replacement};
 use super::retry::{Fault, Reconnect, unavailable, with_causes};
 use crate::redact::redact;
@@ -36,7 +39,7 @@ pub(crate) struct Servers {
     /// The caller's own, in place of the defaults. The fields below are added to either.
     pub(crate) options: Option<ConnectOptions>,
     /// A name and a password.
-    pub(crate) user: Option<(String, String)>,
+    pub(crate) user: Option<(String, Password)>,
     #[cfg(feature = "etcd-tls")]
     pub(crate) tls: Option<super::Tls>,
 }
@@ -58,23 +61,33 @@ impl Servers {
         Ok(self)
     }
 
-    pub(crate) async fn connect(&self, endpoint: &str) -> Result<Client, Error> {
+    pub(crate) async fn connect(&self, endpoint: &str) -> Result<Client, Fault> {
         let mut options = self.options.clone().unwrap_or_else(|| {
             // A server that is cut off from its cluster then says so at once, and ends its watches.
             let options = ConnectOptions::new().with_require_leader(true);
             // etcd closes an idle connection that sends the pings of HTTP/2.
             options.with_tcp_keepalive(TCP_KEEPALIVE)
         });
-        if let Some((name, password)) = &self.user {
-            options = options
-                .with_user(name, password)
-                .with_auto_token_refresh(true);
-        }
         #[cfg(feature = "etcd-tls")]
         if let Some(tls) = &self.tls {
             options = options.with_tls(tls.for_etcd());
         }
-        Client::connect([endpoint], Some(options)).await
+        let connect =
+            |options| Client::connect_with_balanced_channel([endpoint], options, WithOwnLookup);
+        let Some((name, password)) = &self.user else {
+            return Ok(connect(Some(options)).await?);
+        };
+        options = options.with_auto_token_refresh(true);
+        let mut refusal = String::new();
+        for candidate in password.candidates()? {
+            match connect(Some(options.clone().with_user(name, &candidate))).await {
+                Err(Error::GRpcStatus(status)) if status.message().contains(WRONG_PASSWORD) => {
+                    refusal = format!("etcd: {}", status.message());
+                }
+                connected => return Ok(connected.inspect(|_| password.prefer(&candidate))?),
+            }
+        }
+        Err(Fault::Final(unavailable(refusal)))
     }
 }
 
@@ -213,6 +226,12 @@ impl Reconnect for Connection {
             .map(|endpoint| redact(endpoint))
     }
 
+    fn hosts_to_dial(&self) -> Option<Vec<String>> {
+        let endpoints = self.servers.endpoints.iter();
+        let hosts = endpoints.filter_map(|endpoint| endpoints::host(endpoint));
+        self.client.is_none().then(|| hosts.collect())
+    }
+
     fn disconnect(&mut self) {
         self.client = None;
         self.watch = None;
@@ -277,6 +296,10 @@ const FULL: &str = "database space exceeded";
 /// again. The code is that of a wrong password.
 const OLD_TOKEN: &str = "revision of auth store is old";
 
+/// It is final at a new connection. An open one renews its token with the password of its start,
+/// which may have been replaced since.
+const WRONG_PASSWORD: &str = "invalid user ID or password";
+
 /// A user was given, and the server has none.
 const NO_USERS: &str = "authentication is not enabled";
 
@@ -289,7 +312,9 @@ fn classify(code: i32, message: &str) -> Fault {
                 "{reason} (compact its history and disarm its alarm, or raise its quota)"
             ),
         }),
-        INVALID_ARGUMENT if message.contains(OLD_TOKEN) => Fault::Transient(reason),
+        INVALID_ARGUMENT if message.contains(OLD_TOKEN) || message.contains(WRONG_PASSWORD) => {
+            Fault::Transient(reason)
+        }
         _ if message.contains(NO_USERS) => Fault::Final(unavailable(reason)),
         INVALID_ARGUMENT | PERMISSION_DENIED | UNIMPLEMENTED => Fault::Final(unavailable(reason)),
         _ => Fault::Transient(reason),

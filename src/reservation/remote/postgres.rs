@@ -16,8 +16,8 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
 use self::commit::{DURABLE, is_fsync_off};
-use self::dial::Link;
 pub(crate) use self::dial::Servers;
+use self::dial::{Cause, Link};
 use self::literal::{Literal, Parameter};
 use self::prepared::Prepared;
 use self::request::{Row, Sender};
@@ -87,6 +87,10 @@ enum Notifications {
 impl Reconnect for Connection {
     fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    fn hosts_to_dial(&self) -> Option<Vec<String>> {
+        self.link.is_none().then(|| self.servers.hosts())
     }
 
     fn disconnect(&mut self) {
@@ -166,11 +170,15 @@ impl Connection {
     fn no_server(&self, failures: Vec<dial::Failure>) -> Fault {
         let mut reasons = Vec::new();
         let mut last = None;
-        for (server, error) in failures {
-            match error.map(|error| self.fault(&error)) {
-                Some(Fault::Final(error)) => last = Some(error),
-                Some(Fault::Transient(reason)) => reasons.push(format!("{server}: {reason}")),
-                None => reasons.push(format!("{server}: no answer")),
+        for (server, cause) in failures {
+            let fault = match cause {
+                Cause::Silent => Fault::Transient("no answer".to_owned()),
+                Cause::Client(error) => self.fault(&error),
+                Cause::Own(fault) => fault,
+            };
+            match fault {
+                Fault::Final(error) => last = Some(error),
+                Fault::Transient(reason) => reasons.push(format!("{server}: {reason}")),
             }
         }
         last.map_or_else(|| Fault::Transient(reasons.join("; ")), Fault::Final)

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::address::lookup;
 use crate::reservation::ReservationError;
 
 /// Between two attempts. A server that restarts is back within a second or so.
@@ -63,6 +64,11 @@ pub(crate) trait Reconnect {
         None
     }
 
+    /// The hosts of all servers, if there is no connection.
+    fn hosts_to_dial(&self) -> Option<Vec<String>> {
+        None
+    }
+
     /// Has the next attempt connect anew.
     fn disconnect(&mut self);
 }
@@ -90,6 +96,11 @@ pub(crate) trait Retry: Sized {
         &mut self,
         mut attempt: impl AsyncFnMut(&mut Self) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
+        // The first lookup of a name may take longer than a call. Later ones hold up nothing.
+        let hosts = self.connection().hosts_to_dial();
+        if let Some(hosts) = hosts {
+            Box::pin(lookup::prepare(hosts)).await;
+        }
         let until = Instant::now() + self.connection().timeout();
         // The last attempt alone would hide a refused certificate behind a server that is down.
         let mut reasons = Vec::new();

@@ -11,7 +11,6 @@ use std::io;
 use std::mem;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -50,8 +49,6 @@ impl Local {
             Some(runtime) => runtime,
             None => Builder::new_current_thread()
                 .enable_all()
-                // The thread of a name's lookup ends with it.
-                .thread_keep_alive(Duration::ZERO)
                 .build()
                 .map_err(|error| no_runtime(&error))?,
         };

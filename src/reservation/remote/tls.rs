@@ -1,11 +1,14 @@
 //! The certificates of connections to etcd and `PostgreSQL`.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
+use arc_swap::ArcSwap;
+use tokio_rustls::rustls::{self, ClientConfig};
+
+use crate::secret::files::{Content, Source};
+use crate::secret::pem;
 
 /// TLS to etcd or `PostgreSQL`: the certificate authorities to trust, and a client certificate if
 /// the servers ask for one.
@@ -17,36 +20,63 @@ use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 /// A connection never falls back to plain text. Leave `sslmode=verify-full` and `sslrootcert` out
 /// of a connection string of `PostgreSQL`.
 ///
+/// Each new connection reads the files again, so renewed ones need no restart. While they are
+/// incomplete or don't belong together, the former certificates stay in use.
+///
 /// ```no_run
-/// use std::fs::read;
 /// use tenure::reservation::Tls;
 ///
-/// let tls = Tls::new(read("ca.pem")?)?.identity(read("client.pem")?, read("client.key")?)?;
-/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// let tls = Tls::from_file("ca.pem")?.identity_files("client.pem", "client.key")?;
+/// # Ok::<(), tenure::reservation::TlsError>(())
 /// ```
 #[derive(Clone)]
 pub struct Tls {
-    authorities: Arc<[u8]>,
-    identity: Option<Arc<Identity>>,
-    /// The same, parsed.
-    #[cfg_attr(not(feature = "postgres-tls"), expect(dead_code))]
-    config: Arc<ClientConfig>,
+    /// The authorities. With an identity, its chain and its key follow.
+    sources: Arc<[Source]>,
+    last_good: Arc<ArcSwap<Loaded>>,
 }
 
-/// A client's certificate chain and key, in PEM.
-struct Identity {
-    certificate: Vec<u8>,
-    key: Vec<u8>,
+/// One version of the sources.
+struct Loaded {
+    /// In the order of the sources.
+    texts: Vec<Vec<u8>>,
+    /// The same, parsed.
+    #[cfg_attr(not(feature = "postgres-tls"), expect(dead_code))]
+    config: ClientConfig,
 }
 
 impl Tls {
+    /// Trusts the certificate authorities in that PEM file, as it is at each new connection.
+    ///
+    /// # Errors
+    ///
+    /// [`TlsError::File`] if it can't be read, and [`TlsError::Authorities`] if it has no usable
+    /// certificate.
+    pub fn from_file(authorities: impl AsRef<Path>) -> Result<Self, TlsError> {
+        Self::load([Source::file(authorities.as_ref())].into())
+    }
+
     /// Trusts the certificate authorities in that PEM text.
     ///
     /// # Errors
     ///
     /// [`TlsError::Authorities`] if the text has no usable certificate.
     pub fn new(authorities: impl AsRef<[u8]>) -> Result<Self, TlsError> {
-        Self::parse(authorities.as_ref().into(), None)
+        Self::load([Source::fixed(authorities.as_ref())].into())
+    }
+
+    /// Shows a certificate chain to the servers. The chain and its private key are in these PEM
+    /// files, as they are at each new connection.
+    ///
+    /// # Errors
+    ///
+    /// [`TlsError::File`] if one can't be read, and those of [`identity`](Self::identity).
+    pub fn identity_files(
+        self,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, TlsError> {
+        self.with_identity([certificate.as_ref(), key.as_ref()].map(Source::file))
     }
 
     /// Shows that certificate chain to the servers. The chain and its private key are PEM texts.
@@ -60,21 +90,67 @@ impl Tls {
         certificate: impl AsRef<[u8]>,
         key: impl AsRef<[u8]>,
     ) -> Result<Self, TlsError> {
-        let identity = Identity {
-            certificate: certificate.as_ref().to_vec(),
-            key: key.as_ref().to_vec(),
-        };
-        Self::parse(self.authorities, Some(Arc::new(identity)))
+        self.with_identity([certificate.as_ref(), key.as_ref()].map(Source::fixed))
     }
 
-    /// The parser's own messages are dropped: they quote the line at fault, which may be the whole
-    /// key.
-    fn parse(authorities: Arc<[u8]>, identity: Option<Arc<Identity>>) -> Result<Self, TlsError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(&authorities).unwrap_or_default());
-        if roots.is_empty() {
-            return Err(TlsError::Authorities);
+    fn with_identity(self, [certificate, key]: [Source; 2]) -> Result<Self, TlsError> {
+        Self::load([self.sources[0].clone(), certificate, key].into())
+    }
+
+    fn load(sources: Arc<[Source]>) -> Result<Self, TlsError> {
+        let loaded = Loaded::parse(read(&sources)?)?;
+        Ok(Self {
+            sources,
+            last_good: Arc::new(ArcSwap::from_pointee(loaded)),
+        })
+    }
+
+    /// Reads the files.
+    fn current(&self) -> Arc<Loaded> {
+        let reloaded = read(&self.sources).and_then(|texts| {
+            if texts != self.last_good.load().texts {
+                self.last_good.store(Arc::new(Loaded::parse(texts)?));
+            }
+            Ok(())
+        });
+        #[cfg(feature = "tracing")]
+        if let Err(error) = &reloaded {
+            crate::sync::wake::catch_panic(|| {
+                tracing::warn!(target: "tenure", %error, "store certificate not reloaded");
+            });
         }
+        drop(reloaded);
+        self.last_good.load_full()
+    }
+
+    #[cfg(feature = "etcd-tls")]
+    pub(super) fn for_etcd(&self) -> etcd_client::TlsOptions {
+        use etcd_client::{Certificate, Identity, TlsOptions};
+        let current = self.current();
+        let options = TlsOptions::new().ca_certificate(Certificate::from_pem(&current.texts[0]));
+        match &current.texts[..] {
+            [_, certificate, key] => options.identity(Identity::from_pem(certificate, key)),
+            _ => options,
+        }
+    }
+
+    #[cfg(feature = "postgres-tls")]
+    pub(super) fn for_postgres(&self) -> tokio_postgres_rustls::MakeRustlsConnect {
+        tokio_postgres_rustls::MakeRustlsConnect::new(self.current().config.clone())
+    }
+}
+
+fn read(sources: &[Source]) -> Result<Vec<Vec<u8>>, TlsError> {
+    let contents = sources.iter().map(Source::read);
+    let named =
+        |(content, what): (Content, _)| content.map_err(|reason| TlsError::File { what, reason });
+    let names = ["authorities", "certificate", "key"];
+    contents.zip(names).map(named).collect()
+}
+
+impl Loaded {
+    fn parse(texts: Vec<Vec<u8>>) -> Result<Self, TlsError> {
+        let roots = pem::authorities(&texts[0]).or(Err(TlsError::Authorities))?;
         let refused = |error: rustls::Error| TlsError::Refused {
             reason: error.to_string(),
         };
@@ -84,52 +160,25 @@ impl Tls {
             .with_safe_default_protocol_versions()
             .map_err(refused)?
             .with_root_certificates(roots);
-        let mut config = match &identity {
-            None => builder.with_no_client_auth(),
-            Some(identity) => {
-                let chain = certificates(&identity.certificate).ok_or(TlsError::Certificate)?;
-                let key = PrivateKeyDer::from_pem_slice(&identity.key).or(Err(TlsError::Key))?;
+        let mut config = match &texts[..] {
+            [_, certificate, key] => {
+                let chain = pem::certificates(certificate).or(Err(TlsError::Certificate))?;
+                let key = pem::key(key).or(Err(TlsError::Key))?;
                 builder.with_client_auth_cert(chain, key).map_err(refused)?
             }
+            _ => builder.with_no_client_auth(),
         };
         // PostgreSQL demands it with `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
-        Ok(Self {
-            authorities,
-            identity,
-            config: Arc::new(config),
-        })
+        Ok(Self { texts, config })
     }
-
-    #[cfg(feature = "etcd-tls")]
-    pub(super) fn for_etcd(&self) -> etcd_client::TlsOptions {
-        use etcd_client::{Certificate, Identity, TlsOptions};
-        let options = TlsOptions::new().ca_certificate(Certificate::from_pem(&self.authorities));
-        match &self.identity {
-            Some(identity) => {
-                options.identity(Identity::from_pem(&identity.certificate, &identity.key))
-            }
-            None => options,
-        }
-    }
-
-    #[cfg(feature = "postgres-tls")]
-    pub(super) fn for_postgres(&self) -> tokio_postgres_rustls::MakeRustlsConnect {
-        tokio_postgres_rustls::MakeRustlsConnect::new(ClientConfig::clone(&self.config))
-    }
-}
-
-/// `None` unless there is one at least, and all are complete.
-fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    all.ok().filter(|all| !all.is_empty())
 }
 
 /// Without the key.
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tls")
-            .field("has_identity", &self.identity.is_some())
+            .field("has_identity", &(self.sources.len() > 1))
             .finish_non_exhaustive()
     }
 }
@@ -149,6 +198,14 @@ pub enum TlsError {
         /// The library's message.
         reason: String,
     },
+    /// A file can't be read.
+    #[non_exhaustive]
+    File {
+        /// Its use: `authorities`, `certificate` or `key`. Its path may be a key by mistake.
+        what: &'static str,
+        /// The system's message.
+        reason: String,
+    },
 }
 
 impl fmt::Display for TlsError {
@@ -157,6 +214,12 @@ impl fmt::Display for TlsError {
             Self::Authorities => "certificate of an authority",
             Self::Certificate => "client certificate",
             Self::Key => "unencrypted private key",
+            Self::File { what, reason } => {
+                return write!(
+                    f,
+                    "the file of the {what} can't be read ({reason}): check its path and its permissions"
+                );
+            }
             Self::Refused { reason } => {
                 return write!(
                     f,
@@ -167,7 +230,8 @@ impl fmt::Display for TlsError {
         };
         write!(
             f,
-            "the text has no {missing} in PEM: give the whole content of the file, not its path"
+            "the text has no {missing} in PEM: give the whole content of the file, not its path, \
+             or else the path to `from_file` or `identity_files`"
         )
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::store::{StoreConfig, StoreOptions};
+use super::store::{Password, StoreConfig, StoreOptions};
 use crate::server::credentials::trimmed;
 use crate::server::error::ServerError;
 use crate::server::syntax::{Address, Host, check_cluster_name, check_token_bound, parse_announce};
@@ -51,15 +51,28 @@ impl ClusterOptions {
     /// Logs in to the store as that user. For PostgreSQL, it replaces the user and the password of
     /// the URL. A byte order mark and white space around either are ignored.
     pub fn store_user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.store.user = Some((trimmed(name), trimmed(password)));
+        self.store.user = Some((trimmed(name), Password::Text(trimmed(password))));
+        self
+    }
+
+    /// Like [`store_user`](Self::store_user), with the password in a regular file.
+    ///
+    /// The file is read at each login. It may have several passwords, one on each line, and the
+    /// first that works is used.
+    pub fn store_user_with_password_file(
+        mut self,
+        name: impl Into<String>,
+        file: impl Into<PathBuf>,
+    ) -> Self {
+        self.store.user = Some((trimmed(name), Password::File(file.into())));
         self
     }
 
     /// Connects to the store over TLS only, and trusts only the certificate authorities of that PEM
     /// file.
     ///
-    /// A server's certificate has to name its host or IP address. The file is read once, at the
-    /// start.
+    /// A server's certificate has to name its host or IP address. Each new connection reads the
+    /// file again, and those of [`store_identity`](Self::store_identity).
     pub fn store_ca(mut self, authorities: impl Into<PathBuf>) -> Self {
         self.store.authorities = Some(authorities.into());
         self

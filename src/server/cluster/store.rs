@@ -1,6 +1,5 @@
 //! The cluster's store and its credentials. All connections to it are the library's.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,18 +22,24 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct StoreOptions {
     pub(super) url: String,
     /// A name and a password.
-    pub(super) user: Option<(String, String)>,
+    pub(super) user: Option<(String, Password)>,
     pub(super) authorities: Option<PathBuf>,
     /// A certificate chain and its key.
     pub(super) identity: Option<(PathBuf, PathBuf)>,
 }
 
+#[derive(Clone)]
+pub(super) enum Password {
+    Text(String),
+    File(PathBuf),
+}
+
 /// [`StoreOptions`] that were checked.
 #[derive(Clone)]
 pub(super) struct StoreConfig {
-    /// For `PostgreSQL`, it includes the user.
+    /// For `PostgreSQL`, it includes the user, and a password that is in no file.
     url: StoreUrl,
-    user: Option<(String, String)>,
+    user: Option<(String, Password)>,
     tls: Option<Tls>,
 }
 
@@ -51,9 +56,14 @@ impl StoreOptions {
         let mut url: StoreUrl = self.url.parse().map_err(invalid("store"))?;
         if let Some((name, password)) = &self.user {
             check_user_name(name).map_err(invalid("store-user"))?;
-            check_password(password).map_err(invalid("store-password"))?;
+            if let Password::Text(password) = password {
+                check_password(password).map_err(invalid("store-password"))?;
+            }
             if let StoreUrl::Postgres(config) = &mut url {
-                config.user(name).password(password);
+                config.user(name);
+                if let Password::Text(password) = password {
+                    config.password(password);
+                }
             }
         }
         let tls = match (&self.authorities, &self.identity) {
@@ -78,25 +88,25 @@ fn tls(authorities: &Path, identity: Option<&(PathBuf, PathBuf)>) -> Result<Tls,
     let unusable = |option, path: &Path, cause: &str| {
         ServerError::new(ErrorKind::Tls, format!("{}: {cause}", path.display())).about(option)
     };
-    let read = |option, path| match fs::read(path) {
-        Ok(content) => Ok(crate::secret::trim(&content).to_vec()),
-        Err(error) => Err(unusable(option, path, &error.to_string())),
+    let cause = |error| match error {
+        TlsError::Authorities | TlsError::Certificate => {
+            "the file has no certificate in PEM".to_owned()
+        }
+        TlsError::Key => "the file has no unencrypted private key in PEM".to_owned(),
+        TlsError::File { reason, .. } => reason,
+        other @ TlsError::Refused { .. } => other.to_string(),
     };
-    let no_certificate = "the file has no certificate in PEM";
-    let tls = Tls::new(read("store-ca", authorities)?);
-    let tls = tls.map_err(|_| unusable("store-ca", authorities, no_certificate))?;
+    let tls = Tls::from_file(authorities);
+    let tls = tls.map_err(|error| unusable("store-ca", authorities, &cause(error)))?;
     let Some((certificate, key)) = identity else {
         return Ok(tls);
     };
-    let tls = tls.identity(read("store-cert", certificate)?, read("store-key", key)?);
+    let tls = tls.identity_files(certificate, key);
     tls.map_err(|error| match error {
-        TlsError::Certificate => unusable("store-cert", certificate, no_certificate),
-        TlsError::Key => unusable(
-            "store-key",
-            key,
-            "the file has no unencrypted private key in PEM",
-        ),
-        other => unusable("store-cert", certificate, &other.to_string()),
+        TlsError::Key | TlsError::File { what: "key", .. } => {
+            unusable("store-key", key, &cause(error))
+        }
+        _ => unusable("store-cert", certificate, &cause(error)),
     })
 }
 
@@ -139,14 +149,19 @@ impl StoreConfig {
         let name: String = cluster.bytes().map(escape).collect();
         Ok(match &self.url {
             StoreUrl::Etcd { servers, .. } => {
-                let mut store = Etcd::new(self.endpoints(servers), &name)?;
-                if let Some((name, password)) = &self.user {
-                    store = store.user(name, password);
-                }
+                let store = Etcd::new(self.endpoints(servers), &name)?;
+                let store = match &self.user {
+                    Some((name, Password::Text(text))) => store.user(name, text),
+                    Some((name, Password::File(file))) => store.user_with_password_file(name, file),
+                    None => store,
+                };
                 AnyStore::Etcd(self.tls.iter().fold(store, Etcd::tls))
             }
             StoreUrl::Postgres(config) => {
-                let store = Postgres::new((**config).clone(), &name)?;
+                let mut store = Postgres::new((**config).clone(), &name)?;
+                if let Some((_, Password::File(file))) = &self.user {
+                    store = store.password_file(file);
+                }
                 AnyStore::Postgres(self.tls.iter().fold(store, Postgres::tls))
             }
         })
@@ -157,16 +172,23 @@ impl StoreConfig {
         let builder = LockManager::builder();
         let builder = match &self.url {
             StoreUrl::Etcd { servers, .. } => {
-                let mut options =
-                    reservation::Etcd::options(self.endpoints(servers), name).term(term);
-                if let Some((name, password)) = &self.user {
-                    options = options.user(name, password);
-                }
+                let options = reservation::Etcd::options(self.endpoints(servers), name).term(term);
+                let options = match &self.user {
+                    Some((name, Password::Text(text))) => options.user(name, text),
+                    Some((name, Password::File(file))) => {
+                        options.user_with_password_file(name, file)
+                    }
+                    None => options,
+                };
                 let options = self.tls.iter().fold(options, reservation::EtcdOptions::tls);
                 builder.reservation(options.connect().map_err(io::Error::other)?)
             }
             StoreUrl::Postgres(config) => {
-                let options = reservation::Postgres::options((**config).clone(), name).term(term);
+                let mut options =
+                    reservation::Postgres::options((**config).clone(), name).term(term);
+                if let Some((_, Password::File(file))) = &self.user {
+                    options = options.password_file(file);
+                }
                 let options = self
                     .tls
                     .iter()

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::node::Group;
 use super::types::Batch;
+use super::wire::resolve;
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -51,10 +52,9 @@ pub(super) async fn members_at(group: &Group, address: &str) -> BTreeSet<u64> {
     if !found.is_empty() {
         return found;
     }
-    let resolver = &group.dialer.resolver;
-    let wanted = resolver.resolve(address).await.unwrap_or_default();
+    let wanted = resolve(address).await.unwrap_or_default();
     for (node, at) in members.nodes() {
-        let sockets = resolver.resolve(&at.addr).await.unwrap_or_default();
+        let sockets = resolve(&at.addr).await.unwrap_or_default();
         if sockets.iter().any(|socket| wanted.contains(socket)) {
             found.insert(*node);
         }

@@ -23,7 +23,6 @@ use super::network::Network;
 use super::node::Group;
 use super::options::GroupConfig;
 use super::pings::connect_to_members;
-use super::resolver::Resolver;
 use super::store::Store;
 use super::thread::RaftThread;
 use super::timing::Timing;
@@ -112,7 +111,6 @@ pub(crate) async fn open(
         is_password_optional: config.credentials.are_optional,
         history: Arc::clone(&history),
         timing: Arc::clone(&timing),
-        resolver: Resolver::default(),
         process: random(),
     };
     let contacts = Arc::<Contacts>::default();

@@ -20,7 +20,6 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, client};
 
 use super::history::{Greeting, History};
-use super::resolver::Resolver;
 use super::timing::{Timing, within};
 use crate::server::config::Config;
 
@@ -144,7 +143,6 @@ pub(super) struct Dialer {
     pub(super) is_password_optional: bool,
     pub(super) history: Arc<History>,
     pub(super) timing: Arc<Timing>,
-    pub(super) resolver: Resolver,
     /// A random ID, which distinguishes this process from one with a copy of its directory.
     pub(super) process: u64,
 }
@@ -213,7 +211,7 @@ impl Dialer {
     }
 
     async fn open(&self, address: &str) -> io::Result<Stream> {
-        let addresses = self.resolver.resolve(address).await?;
+        let addresses = resolve(address).await?;
         let start = Instant::now();
         let mut stream = TcpStream::connect(&addresses[..]).await?;
         self.timing.note_handshake(start.elapsed());
@@ -228,6 +226,16 @@ impl Dialer {
         let stream = self.tls.connect(ticket_name(address), stream);
         stream.await.map_err(explain)
     }
+}
+
+/// The addresses of a node. While DNS is down or slow, a name keeps its last ones.
+pub(super) async fn resolve(address: &str) -> io::Result<Vec<std::net::SocketAddr>> {
+    /// How long a name that has addresses waits for newer ones.
+    const PATIENCE: Duration = Duration::from_millis(200);
+    let Ok((host, Some(port))) = crate::address::split(address) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    crate::address::lookup::resolve(host, port, PATIENCE).await
 }
 
 fn ticket_name(address: &str) -> ServerName<'static> {

@@ -1,9 +1,12 @@
-//! Hosts and ports, in the spellings that other servers take.
+//! Hosts and ports: the grammar of `crate::address`, and the further spellings that Redis takes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
 
+use crate::address::{self, Malformed, bracketed};
+
 const EXPECTED: &str = "write HOST:PORT, such as localhost:7379, 10.0.0.1:7379 or [::1]:7379";
+const BAD_PORT: &str = "the port must be a number up to 65535";
 
 /// A host, a port, or both.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,33 +60,23 @@ impl FromStr for Address {
             }
             _ if is_ipv6(text) => (Host::Named(format!("[{text}]")), None),
             Some(("" | "*", port)) => (Host::All, Some(port)),
-            Some((host, port)) if !text.ends_with(']') => (named(host)?, Some(port)),
             _ if is_number(text) => (Host::Omitted, Some(text)),
-            _ => (named(text)?, None),
+            _ => {
+                let (host, port) = address::split(text).map_err(|part| match part {
+                    Malformed::Host => EXPECTED,
+                    Malformed::Port => BAD_PORT,
+                })?;
+                let host = Host::Named(bracketed(host));
+                return Ok(Self { host, port });
+            }
         };
-        let port = port
-            .map(str::parse)
-            .transpose()
-            .map_err(|_| "the port must be a number up to 65535")?;
+        let port = port.map(str::parse).transpose().or(Err(BAD_PORT))?;
         Ok(Self { host, port })
     }
 }
 
 fn is_number(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-fn named(host: &str) -> Result<Host, &'static str> {
-    // The resolver would take `0` for 0.0.0.0, and `10.1` for 10.0.0.1.
-    let is_name = host
-        .chars()
-        .all(|character| character.is_alphanumeric() || "-._".contains(character))
-        && !host.split('.').all(is_number);
-    if is_name || format!("{host}:0").parse::<SocketAddr>().is_ok() {
-        Ok(Host::Named(host.to_owned()))
-    } else {
-        Err(EXPECTED)
-    }
 }
 
 impl Address {
@@ -104,7 +97,7 @@ impl Address {
             (_, Some(ip)) => Ok((ip, port).into()),
             (Host::Omitted, _) => Ok((Ipv4Addr::LOCALHOST, port).into()),
             (Host::All, _) => Ok((Ipv4Addr::UNSPECIFIED, port).into()),
-            (Host::Named(host), _) => format!("{host}:{port}")
+            (Host::Named(host), _) => (host.trim_matches(['[', ']']), port)
                 .to_socket_addrs()
                 .map_err(|error| error.to_string())?
                 .min_by_key(SocketAddr::is_ipv6)

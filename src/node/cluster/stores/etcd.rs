@@ -4,6 +4,7 @@ mod registry;
 mod requests;
 
 use std::fmt;
+use std::path::Path;
 use std::time::Duration;
 
 use self::requests::Requests;
@@ -11,6 +12,7 @@ use super::pool::{Pool, TIMEOUT, check_cluster};
 use crate::node::cluster::{Changes, Registry, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
 use crate::reservation::remote::etcd::{Connection, Servers};
+use crate::reservation::remote::password::Password;
 
 /// The store of one cluster in etcd, under the keys `tenure-cluster/<cluster>/`.
 ///
@@ -86,7 +88,22 @@ impl Etcd {
     /// never show the password.
     #[must_use]
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.servers.user = Some((name.into(), password.into()));
+        self.servers.user = Some((name.into(), Password::fixed(password.into())));
+        Self::of(self.servers, self.cluster, self.timeout)
+    }
+
+    /// Like [`user`](Self::user), with the password in a file.
+    ///
+    /// The file is read at each login. It may have several passwords, one on each line, and the
+    /// first that works is used. So a password can be replaced without an outage: add the new one,
+    /// change it in the server, and remove the old one.
+    #[must_use]
+    pub fn user_with_password_file(
+        mut self,
+        name: impl Into<String>,
+        file: impl AsRef<Path>,
+    ) -> Self {
+        self.servers.user = Some((name.into(), Password::file(file.as_ref())));
         Self::of(self.servers, self.cluster, self.timeout)
     }
 
@@ -99,7 +116,7 @@ impl Etcd {
     }
 
     /// How long a call may take with its retries: 5 s unless set. A keep-alive takes a quarter of
-    /// the term at most.
+    /// the term at most. The first lookup of the servers' names does not count.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self::of(self.servers, self.cluster, timeout)

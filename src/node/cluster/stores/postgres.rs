@@ -4,6 +4,7 @@ mod registry;
 mod statements;
 
 use std::fmt;
+use std::path::Path;
 use std::time::Duration;
 
 use tokio_postgres::Config;
@@ -93,6 +94,17 @@ impl Postgres {
         Ok(Self::of(servers, cluster.to_owned(), TIMEOUT))
     }
 
+    /// Takes the password from a file, in place of the configuration's.
+    ///
+    /// The file is read at each login. It may have several passwords, one on each line, and the
+    /// first that works is used. So a password can be replaced without an outage: add the new one,
+    /// change it in the server, and remove the old one.
+    #[must_use]
+    pub fn password_file(mut self, file: impl AsRef<Path>) -> Self {
+        self.servers.use_password_file(file.as_ref());
+        Self::of(self.servers, self.cluster, self.timeout)
+    }
+
     /// Connects over TLS only, whatever the configuration's `sslmode` is.
     #[cfg(feature = "postgres-tls")]
     #[must_use]
@@ -102,7 +114,7 @@ impl Postgres {
     }
 
     /// How long a call may take with its retries: 5 s unless set. A keep-alive takes a quarter of
-    /// the term at most.
+    /// the term at most. The first lookup of the servers' names does not count.
     ///
     /// It is the server's `statement_timeout` too.
     #[must_use]

@@ -2,8 +2,7 @@
 //!
 //! The client puts `http://` before any text that lacks it, and so takes another scheme for a host.
 
-use std::net::Ipv6Addr;
-
+use crate::address::{bracketed, split};
 use crate::redact::redact;
 use crate::reservation::ConnectError;
 
@@ -47,22 +46,13 @@ fn endpoint(scheme: &str, address: &str) -> Option<String> {
         "https" => ("https://", 443),
         _ => return None,
     };
-    let address = address.trim_end_matches('/');
-    let (host, port) = match address.rsplit_once(':') {
-        Some((host, port)) if !address.ends_with(']') => (host, port.parse().ok()?),
-        _ => (address, default_port),
-    };
-    is_host(host).then(|| format!("{prefix}{host}:{port}"))
+    let (host, port) = split(address.trim_end_matches('/')).ok()?;
+    let port = port.unwrap_or(default_port);
+    Some(format!("{prefix}{}:{port}", bracketed(host)))
 }
 
-fn is_host(host: &str) -> bool {
-    if let Some(inner) = host
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'))
-    {
-        let without_zone = inner.split_once('%').map_or(inner, |(address, _)| address);
-        return without_zone.parse::<Ipv6Addr>().is_ok();
-    }
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    !host.is_empty() && host.bytes().all(is_allowed)
+/// The host of an endpoint that [`parse`] has returned.
+pub(super) fn host(endpoint: &str) -> Option<String> {
+    let address = endpoint.rsplit('/').next()?;
+    split(address).ok().map(|(host, _)| host.to_owned())
 }

@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{Connection, Servers, is_denied};
-use crate::reservation::ConnectError;
 use crate::reservation::remote::retry::{Fault, Reconnect, unavailable};
+use crate::reservation::{ConnectError, ReservationError};
 
 /// The first releases of the minor versions that were fixed; later minor versions always were.
 const FIRST_FIXED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
@@ -45,12 +45,16 @@ pub(crate) async fn ask(servers: Servers, limit: Duration) -> Vec<Result<(), Con
     for server in servers.endpoints.clone() {
         let servers = Arc::clone(&servers);
         asked.spawn(async move {
-            let version = async { version_if_old(servers.connect(&server).await?).await };
+            let version = async { Ok(version_if_old(servers.connect(&server).await?).await?) };
             let answer = timeout(limit, version).await;
             let reason = match answer {
                 Ok(Ok(None)) => return Ok(()),
                 Ok(Ok(Some(version))) => return Err(ConnectError::OldServer { server, version }),
-                Ok(Err(error)) => format!("{server}: {error}"),
+                Ok(Err(
+                    Fault::Transient(reason)
+                    | Fault::Final(ReservationError::Unavailable { reason }),
+                )) => format!("{server}: {reason}"),
+                Ok(Err(Fault::Final(error))) => format!("{server}: {error}"),
                 Err(_) => format!("{server}: no answer within {limit:?}"),
             };
             Err(unavailable(reason).into())

@@ -5,7 +5,7 @@
 //! when one fails or takes long, and the first that accepts wins.
 
 use std::future::Future;
-use std::net::Ipv6Addr;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,18 @@ use tokio::sync::Notify;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::config::{Host, TargetSessionAttrs};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect, TlsStream};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, Error, NoTls, Socket};
 
 use super::commit::drive;
+use crate::address::{is_host, lookup};
 use crate::redact::redact;
 use crate::reservation::ConnectError;
+use crate::reservation::remote::LOOKUP_PATIENCE;
+use crate::reservation::remote::password::Password;
 use crate::reservation::remote::rest::TCP_KEEPALIVE;
+use crate::reservation::remote::retry::Fault;
 
 const DEFAULT_PORT: u16 = 5432;
 
@@ -39,8 +44,15 @@ impl Drop for Link {
     }
 }
 
-/// The address of a server, and its error unless it was silent.
-pub(super) type Failure = (String, Option<Error>);
+/// The address of a server, and why there is no connection to it.
+pub(super) type Failure = (String, Cause);
+
+pub(super) enum Cause {
+    Silent,
+    Client(Error),
+    /// The lookup of its name has failed, or the file of the password can't be used.
+    Own(Fault),
+}
 
 type Linking = Pin<Box<dyn Future<Output = Result<Link, Error>> + Send>>;
 
@@ -51,6 +63,8 @@ type Connector = Arc<dyn Fn(Config, String) -> Linking + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct Servers {
     config: Config,
+    /// In place of that of the configuration.
+    password: Option<Password>,
     connector: Connector,
 }
 
@@ -64,7 +78,8 @@ impl Servers {
         }
         Self {
             config,
-            connector: connector(NoTls),
+            password: None,
+            connector: connector(|| NoTls),
         }
     }
 
@@ -87,7 +102,7 @@ impl Servers {
                         "write an @ in the user or the password as %40",
                     ));
                 }
-                Host::Tcp(name) if !is_host(name) => {
+                Host::Tcp(name) if !name.is_empty() && !is_host(name) => {
                     let forms =
                         "write `host=HOST port=PORT`, or postgres://USER@HOST:PORT/DATABASE";
                     return Err(unusable(name, forms));
@@ -96,6 +111,17 @@ impl Servers {
             }
         }
         Ok(self)
+    }
+
+    pub(crate) fn use_password_file(&mut self, path: &Path) {
+        self.password = Some(Password::file(path));
+    }
+
+    /// The hosts that are looked up, or are IP addresses.
+    pub(super) fn hosts(&self) -> Vec<String> {
+        let configs = by_host(&self.config);
+        let hosts = configs.iter().filter_map(host_to_look_up);
+        hosts.map(str::to_owned).collect()
     }
 
     pub(super) fn application_name(&self) -> &str {
@@ -108,7 +134,8 @@ impl Servers {
     pub(crate) fn require_tls(&mut self, tls: &crate::reservation::Tls) {
         self.config
             .ssl_mode(tokio_postgres::config::SslMode::Require);
-        self.use_connector(tls.for_postgres());
+        let tls = tls.clone();
+        self.connector = connector(move || tls.for_postgres());
     }
 
     pub(crate) fn use_connector<T>(&mut self, tls: T)
@@ -118,7 +145,7 @@ impl Servers {
         T::TlsConnect: Send,
         <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
     {
-        self.connector = connector(tls);
+        self.connector = connector(move || tls.clone());
     }
 
     /// Connects to a server that can be written to: a standby answers too, and may be the first to
@@ -163,37 +190,95 @@ impl Servers {
             } else {
                 limit
             };
-        let mut failures: Vec<Failure> = hosts.iter().map(|host| (address(host), None)).collect();
+        let mut failures: Vec<Failure> = hosts
+            .iter()
+            .map(|host| (address(host), Cause::Silent))
+            .collect();
         let mut hosts = hosts.into_iter().enumerate();
         let mut dialing = JoinSet::new();
         loop {
             let mut turn = until;
             if let Some((index, mut config)) = hosts.next() {
                 config.target_session_attrs(kind);
-                let linking = (self.connector)(config, topic.to_owned());
+                let linking = self.clone().link(config, topic.to_owned());
                 dialing.spawn(async move { (index, linking.await) });
                 turn = until.min(Instant::now() + head_start);
             }
             match timeout_at(turn, dialing.join_next()).await {
                 Ok(Some(Ok((_, Ok(link))))) => return Ok(link),
-                Ok(Some(Ok((index, Err(error))))) => failures[index].1 = Some(error),
+                Ok(Some(Ok((index, Err(cause))))) => failures[index].1 = cause,
                 Ok(None) => return Err(failures),
                 Err(_) if turn == until => return Err(failures),
                 Ok(Some(Err(_))) | Err(_) => {}
             }
         }
     }
+
+    /// Connects to one host, with the first password that it accepts.
+    async fn link(self, config: Config, topic: String) -> Result<Link, Cause> {
+        let mut config = resolved(config).await?;
+        let Some(password) = &self.password else {
+            return (self.connector)(config, topic).await.map_err(Cause::Client);
+        };
+        let mut refusal = Cause::Silent;
+        for candidate in password.candidates().map_err(Cause::Own)? {
+            config.password(&candidate);
+            match (self.connector)(config.clone(), topic.clone()).await {
+                Ok(link) => {
+                    password.prefer(&candidate);
+                    return Ok(link);
+                }
+                Err(error) if is_wrong_password(&error) => refusal = Cause::Client(error),
+                Err(error) => return Err(Cause::Client(error)),
+            }
+        }
+        Err(refusal)
+    }
 }
 
-fn is_host(name: &str) -> bool {
-    let without_zone = name.split_once('%').map_or(name, |(address, _)| address);
-    without_zone.parse::<Ipv6Addr>().is_ok() || !name.contains([':', '/', ',', ' ', '[', '='])
+/// `PgBouncer` has one code for all its errors.
+fn is_wrong_password(error: &Error) -> bool {
+    error.as_db_error().is_some_and(|error| {
+        *error.code() == SqlState::INVALID_PASSWORD
+            || error.message().contains("authentication failed")
+    })
 }
 
 /// A wrong password is not tried twice.
-fn is_refused_login((_, error): &Failure) -> bool {
-    let code = error.as_ref().and_then(Error::code);
-    code.is_some_and(|code| code.code().starts_with("28"))
+fn is_refused_login((_, cause): &Failure) -> bool {
+    matches!(cause, Cause::Client(error)
+        if error.code().is_some_and(|code| code.code().starts_with("28")))
+}
+
+/// Of a configuration from [`by_host`].
+fn host_to_look_up(config: &Config) -> Option<&str> {
+    match (
+        config.get_hosts(),
+        config.get_hostaddrs(),
+        config.get_ports(),
+    ) {
+        ([Host::Tcp(host)], [], [] | [_]) => Some(host),
+        _ => None,
+    }
+}
+
+/// Adds the addresses of the host, since the client would wait for the name server each time. TLS
+/// still checks the name.
+async fn resolved(config: Config) -> Result<Config, Cause> {
+    let Some(host) = host_to_look_up(&config) else {
+        return Ok(config);
+    };
+    let addresses = lookup::resolve(host, 0, LOOKUP_PATIENCE).await;
+    let addresses = addresses.map_err(|error| Cause::Own(Fault::Transient(error.to_string())))?;
+    let mut resolved = config.clone();
+    for (index, address) in addresses.iter().enumerate() {
+        // The client needs a host for each address.
+        if index > 0 {
+            resolved.host(host);
+        }
+        resolved.hostaddr(address.ip());
+    }
+    Ok(resolved)
 }
 
 /// One configuration for each host. An inconsistent one stays whole, so that the client reports its
@@ -277,15 +362,16 @@ fn address(config: &Config) -> String {
     )
 }
 
-fn connector<T>(tls: T) -> Connector
+/// Each connection calls `tls`, so that it gets the current certificates.
+fn connector<T>(tls: impl Fn() -> T + Send + Sync + 'static) -> Connector
 where
-    T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
+    T: MakeTlsConnect<Socket> + Send + 'static,
     T::Stream: Send + 'static,
     T::TlsConnect: Send,
     <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
 {
     Arc::new(move |config, topic| {
-        let tls = tls.clone();
+        let tls = tls();
         Box::pin(async move {
             let (client, connection) = config.connect(tls).await?;
             let notify = Arc::new(Notify::new());
