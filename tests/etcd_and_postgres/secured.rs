@@ -3,6 +3,7 @@
 mod reservations;
 mod stores;
 mod unprivileged;
+mod upkeep;
 
 use tenure::reservation::Tls;
 use tenure_test_support::secured::Certificates;

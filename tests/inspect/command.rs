@@ -327,6 +327,11 @@ fn the_command_needs_the_secret_or_a_certificate() {
         .env("TENURE_NETWORK_SECRET", "wrong-password, of some length"));
     assert_eq!((wrong.status.code(), wrong.stdout.len()), (Some(1), 0));
     assert!(!errors(&wrong).contains("wrong-password"));
+    let without = errors(&run(service
+        .command("hot")
+        .env_remove("TENURE_NETWORK_SECRET")));
+    assert!(without.contains("expects a secret"), "{without}");
+    assert!(without.contains("give --secret-file"), "{without}");
     for (arguments, code, advice) in [
         ("hot --secret-file absent", 1, "--secret-file: can't read"),
         ("hot --ca-file secret", 1, "all of --ca-file"),

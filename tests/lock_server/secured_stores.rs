@@ -83,6 +83,29 @@ fn a_node_uses_an_etcd_with_tls_and_a_password() {
 }
 
 #[test]
+fn a_node_follows_the_file_of_its_password() {
+    let certificates = Certificates::new();
+    let (server, tls) = (secured::postgres(&certificates), tls_flags(&certificates));
+    server.psql(&["GRANT CREATE ON SCHEMA public TO app"]);
+    let store = format!("postgres://127.0.0.1:{}/postgres", server.port());
+    let file = certificates.path().join("password");
+    std::fs::write(&file, format!("hunter2\n{PASSWORD}\n")).expect("a file");
+    let login = format!(
+        "{tls} --store-user app --store-password-file {}",
+        file.display()
+    );
+    found("tenure-test", &store, &login);
+    let mut launch = node(&store, &login);
+    let running = launch.start();
+    std::fs::write(&file, "hunter3").expect("a file");
+    server.psql(&[
+        "ALTER ROLE app PASSWORD 'hunter3'",
+        "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'app'",
+    ]);
+    check(&running, &take(&running));
+}
+
+#[test]
 fn a_node_uses_a_postgres_with_tls_and_never_falls_back_to_plain_text() {
     let certificates = Certificates::new();
     let (server, tls) = (secured::postgres(&certificates), tls_flags(&certificates));

@@ -1,10 +1,13 @@
 //! Nodes and clients on real sockets. In real time.
 
+mod certificates;
 #[cfg(all(feature = "etcd", feature = "postgres", target_os = "linux"))]
 mod chaos;
 mod clusters;
 mod limits;
 mod logs;
+#[cfg(target_os = "linux")]
+mod names;
 mod proxy;
 mod security;
 mod shutdowns;

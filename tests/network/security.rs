@@ -74,22 +74,14 @@ fn a_listener_checks_a_client_that_trusts_it() {
 #[test]
 fn a_client_checks_a_listener_that_trusts_it() {
     let ours = Certificates::new();
-    // That certificate names no address.
-    for (impostor, client) in [
-        (
-            with_secrets(&[OTHER_SECRET, SECRET]),
-            with_secrets(&[SECRET]),
-        ),
-        (
-            with_tls(&ours, &ours, "client"),
-            with_tls(&ours, &ours, "client"),
-        ),
-    ] {
-        let (_server, listener) = server(&impostor);
-        let error = refusal(&client, listener.address());
-        assert!(matches!(error, NetworkError::Refused { .. }), "{error}");
-    }
+    let (_server, impostor) = server(&with_secrets(&[OTHER_SECRET, SECRET]));
+    let error = refusal(&with_secrets(&[SECRET]), impostor.address());
+    assert!(matches!(error, NetworkError::Refused { .. }), "{error}");
+
     let (_server, listener) = server(&with_tls(&ours, &ours, "server"));
+    let unnamed = listener.address().replace("127.0.0.1", "localhost");
+    let error = refusal(&with_tls(&ours, &ours, "client"), &unnamed);
+    assert_says(&error.to_string(), &["not valid for name"]);
     assert_works(&connect(
         &with_tls(&ours, &ours, "client"),
         listener.address(),

@@ -155,3 +155,56 @@ fn each_refusal_of_a_connection_has_its_reason() {
     );
     refused("slow", 1);
 }
+
+#[test]
+#[cfg(unix)]
+fn a_certificate_reports_its_expiry_and_stays_in_use_while_the_files_are_bad() {
+    use std::fs;
+    use std::time::UNIX_EPOCH;
+
+    use tenure_test_support::secured::{Certificates, Mount};
+
+    const EXPIRY: &str = "tenure_network_certificate_expiry_timestamp_seconds";
+    const HOUR: i64 = 3600;
+    let ours = Certificates::new();
+    ours.issue("ending", -23 * HOUR..HOUR);
+    ours.issue("renewed", -HOUR..23 * HOUR);
+    ours.issue("expired", -2 * HOUR..-HOUR);
+    let mount = Mount::new(&[&ours], &ours, "ending");
+    let [authorities, certificate, key] = mount.paths();
+    let network = Network::new(Security::tls_files(authorities, &certificate, &key).unwrap());
+    let (node, listener, observer) = listen("net-certificate", &network, &[]);
+    let now = || UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed();
+    let hours_left = || (observer.get(EXPIRY) - now() + HOUR / 2) / HOUR;
+    let count = |message| observer.events(message).len();
+    eventually("the warning", || count("certificate expires soon") == 1);
+    assert_eq!(hours_left(), 1);
+
+    let client = Mount::new(&[&ours], &ours, "client");
+    let [authorities, own, own_key] = client.paths();
+    let client = Network::new(Security::tls_files(authorities, own, own_key).unwrap());
+    let stays_after = |cause: &str| {
+        eventually(cause, || {
+            let refusals = observer.events("certificate not reloaded");
+            refusals.last().is_some_and(|last| last.contains(cause))
+        });
+        client.discover([listener.address()]).wait().unwrap();
+        assert_eq!(hours_left(), 1);
+    };
+    let renewed = ours.read("renewed.pem");
+    fs::write(&certificate, &renewed[..renewed.len() / 2]).unwrap();
+    stays_after("not valid PEM");
+    fs::write(&certificate, renewed).unwrap();
+    stays_after("and its key");
+    mount.swap(&[&ours], &ours, "client");
+    stays_after("does not name 127.0.0.1");
+    mount.swap(&[&ours], &ours, "expired");
+    stays_after("has expired");
+
+    mount.swap(&[&ours], &ours, "renewed");
+    eventually("the reload", || count("certificate reloaded") == 1);
+    assert_eq!(hours_left(), 23);
+    assert_eq!(count("certificate expires soon"), 1);
+    drop((node, listener));
+    eventually("the gauge to be cleared", || observer.get(EXPIRY) == 0);
+}

@@ -15,6 +15,8 @@ pub mod clock;
 pub mod effort;
 pub mod ledger;
 pub mod lock_modes;
+#[cfg(target_os = "linux")]
+pub mod names;
 pub mod observed;
 pub mod process;
 #[cfg(unix)]

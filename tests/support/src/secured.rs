@@ -3,8 +3,11 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::path::Path;
+use std::ops::Range;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
@@ -13,8 +16,9 @@ use tempfile::TempDir;
 use crate::servers;
 
 pub const PASSWORD: &str = "opensesame";
+const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
 
-/// An authority, and its certificates for a server at 127.0.0.1 and for a client.
+/// An authority, and its certificates for a server at 127.0.0.1 or `store.test`, and for a client.
 pub struct Certificates(TempDir);
 
 impl Certificates {
@@ -25,22 +29,43 @@ impl Certificates {
             ("ca", String::new()),
             (
                 "server",
-                format!("{signed} -addext subjectAltName=IP:127.0.0.1"),
+                format!("{signed} -addext subjectAltName=IP:127.0.0.1,DNS:store.test"),
             ),
             ("client", signed.to_owned()),
         ] {
-            let request = format!(
-                "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
-                 -keyout {name}.key -out {name}.pem {more}"
+            openssl(
+                directory.path(),
+                &format!(
+                    "req -x509 {NEW_KEY} -subj /CN={name} -keyout {name}.key -out {name}.pem {more}"
+                ),
             );
-            let mut openssl = Command::new("openssl");
-            openssl
-                .args(request.split_whitespace())
-                .current_dir(&directory);
-            let made = openssl.output().expect("openssl is installed");
-            assert!(made.status.success(), "{made:?}");
         }
         Self(directory)
+    }
+
+    /// Makes a further certificate for 127.0.0.1. It is valid in these seconds, counted from now.
+    pub fn issue(&self, name: &str, seconds: Range<i64>) {
+        let settings = "[ca]\ndefault_ca=own\n[own]\ndatabase=index\nnew_certs_dir=.\npolicy=any\n\
+                        serial=serial\ndefault_md=sha256\nx509_extensions=names\n\
+                        [any]\ncommonName=supplied\n[names]\nsubjectAltName=IP:127.0.0.1\n";
+        fs::write(self.path().join("settings"), settings).unwrap();
+        fs::write(self.path().join("index"), "").unwrap();
+        openssl(
+            self.path(),
+            &format!("req {NEW_KEY} -subj /CN={name} -keyout {name}.key -out request"),
+        );
+        let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
+        let [from, until] = [seconds.start, seconds.end].map(|offset| {
+            let time = UNIX_EPOCH + Duration::from_secs(now.saturating_add_signed(offset));
+            humantime::format_rfc3339(time)
+                .to_string()
+                .replace(['-', ':', 'T'], "")
+        });
+        let signing = format!(
+            "ca -batch -notext -rand_serial -config settings -cert ca.pem -keyfile ca.key \
+             -startdate {from} -enddate {until} -in request -out {name}.pem"
+        );
+        openssl(self.path(), &signing);
     }
 
     pub fn path(&self) -> &Path {
@@ -49,6 +74,54 @@ impl Certificates {
 
     pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path().join(name)).unwrap()
+    }
+}
+
+fn openssl(directory: &Path, arguments: &str) {
+    let mut openssl = Command::new("openssl");
+    openssl
+        .args(arguments.split_whitespace())
+        .current_dir(directory);
+    let made = openssl.output().expect("openssl is installed");
+    assert!(made.status.success(), "{made:?}");
+}
+
+/// Certificates as Kubernetes mounts them: the files are links into a directory, and the link to
+/// that is replaced.
+pub struct Mount(TempDir);
+
+impl Mount {
+    const FILES: [&str; 3] = ["ca.crt", "tls.crt", "tls.key"];
+
+    /// It has the authorities of `trusted`, and the certificate of `own` with that name.
+    pub fn new(trusted: &[&Certificates], own: &Certificates, name: &str) -> Self {
+        let mount = Self(tempfile::tempdir().unwrap());
+        mount.swap(trusted, own, name);
+        for (file, link) in Self::FILES.iter().zip(mount.paths()) {
+            symlink(Path::new("..data").join(file), link).unwrap();
+        }
+        mount
+    }
+
+    /// Replaces all files at once.
+    pub fn swap(&self, trusted: &[&Certificates], own: &Certificates, name: &str) {
+        let version = tempfile::tempdir_in(&self.0).unwrap().keep();
+        let contents = [
+            trusted.iter().map(|one| one.read("ca.pem")).collect(),
+            own.read(&format!("{name}.pem")),
+            own.read(&format!("{name}.key")),
+        ];
+        for (file, content) in Self::FILES.iter().zip(contents) {
+            fs::write(version.join(file), content).unwrap();
+        }
+        let next = self.0.path().join("..next");
+        symlink(version, &next).unwrap();
+        fs::rename(next, self.0.path().join("..data")).unwrap();
+    }
+
+    /// Of the authorities, the certificate, and the key.
+    pub fn paths(&self) -> [PathBuf; 3] {
+        Self::FILES.map(|file| self.0.path().join(file))
     }
 }
 
