@@ -4,11 +4,11 @@ mod certificates;
 #[cfg(all(feature = "etcd", feature = "postgres", target_os = "linux"))]
 mod chaos;
 mod clusters;
+mod evictions;
 mod limits;
 mod logs;
 #[cfg(target_os = "linux")]
 mod names;
-mod proxy;
 mod security;
 mod shutdowns;
 mod waits;
@@ -18,6 +18,7 @@ use std::time::Duration;
 use tenure::node::cluster::{Cluster, ClusterBuilder, Store};
 use tenure::node::network::{Client, Listener, Network, Security};
 use tenure::node::{Node, NodeBuilder, Routing};
+use tenure_test_support::proxy;
 use tenure_test_support::stores::done;
 
 const SLOTS: u32 = 1024;

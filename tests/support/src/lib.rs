@@ -19,6 +19,7 @@ pub mod lock_modes;
 pub mod names;
 pub mod observed;
 pub mod process;
+pub mod proxy;
 #[cfg(unix)]
 pub mod secured;
 pub mod seeds;
