@@ -68,6 +68,9 @@ impl Client {
     ///
     /// A node that does not reply in time is checked when a request goes to it.
     pub(super) async fn check_servers(&self) -> Result<(), Failure> {
+        // The first lookup of a name may take longer than a request.
+        let hosts = self.endpoints.iter().filter_map(Endpoint::host);
+        tenure::address::lookup::prepare(hosts.map(str::to_owned).collect()).await;
         if self.identity.is_none() {
             return Ok(());
         }

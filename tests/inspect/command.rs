@@ -379,3 +379,19 @@ fn a_name_that_is_cut_off_is_marked() {
     assert!(service.table("locks")[1][0].starts_with(&format!("{}...0x", &name[..1024])));
     assert_eq!(service.json("locks")["locks"][0]["key_is_cut"], true);
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_lookup_of_a_name_does_not_count_against_the_timeout() {
+    tenure_test_support::names::NameServer::run(|names| {
+        let service = Service::with_secret();
+        let address = service.listeners[0]
+            .address()
+            .replace("127.0.0.1", "node.test");
+        names.answer(6, "127.0.0.1");
+        let mut command = service.command(&format!("hot --timeout 5s --nodes {address}"));
+        names.serve(command.env("TENURE_NETWORK_SECRET", SECRET));
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    });
+}

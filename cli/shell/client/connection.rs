@@ -7,6 +7,7 @@ use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::encode::encode;
 use redis_protocol::resp2::types::{OwnedFrame as Frame, Resp2Frame};
 use socket2::{SockRef, TcpKeepalive};
+use tenure::address::{lookup, without_zone};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -19,6 +20,8 @@ use super::tls;
 /// Keeps the connection of a long wait open through a NAT, and detects that the server's machine
 /// has restarted.
 const KEEPALIVE: Duration = Duration::from_secs(15);
+/// How long a name that has addresses waits for newer ones.
+const LOOKUP_PATIENCE: Duration = Duration::from_millis(200);
 const MIN_READ: usize = 16 * 1024;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
@@ -45,13 +48,15 @@ impl Connector {
     pub(super) async fn open(&self, endpoint: &Endpoint) -> io::Result<Connection> {
         let stream: Box<dyn Stream> = match endpoint {
             Endpoint::Tcp(host, port) => {
-                let stream = TcpStream::connect((&**host, *port)).await?;
+                let addresses = lookup::resolve(host, *port, LOOKUP_PATIENCE).await?;
+                let stream = TcpStream::connect(&*addresses).await?;
                 stream.set_nodelay(true)?;
                 let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
                 SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
                 match &self.tls {
                     Some(tls) => {
-                        let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
+                        let name = without_zone(host).to_owned();
+                        let name = ServerName::try_from(name).map_err(io::Error::other)?;
                         Box::new(tls.connect(name, stream).await?)
                     }
                     None => Box::new(stream),

@@ -4,6 +4,7 @@ use std::fmt::{self, Display, Formatter};
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
+use tenure::address::bracketed;
 use tenure::server::syntax::{Address, Host};
 
 use crate::secrets;
@@ -121,6 +122,14 @@ impl Endpoint {
         Self::Tcp(host.trim_matches(['[', ']']).to_owned(), port)
     }
 
+    pub(super) fn host(&self) -> Option<&str> {
+        match self {
+            Self::Tcp(host, _) => Some(host),
+            #[cfg(unix)]
+            Self::Unix(_) => None,
+        }
+    }
+
     /// A server's `HOST:PORT`, in which IPv6 has no brackets.
     pub(super) fn announced(address: &str) -> Option<Self> {
         let (host, port) = address.rsplit_once(':')?;
@@ -132,8 +141,7 @@ impl Endpoint {
 impl Display for Endpoint {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Tcp(host, port) if host.contains(':') => write!(out, "[{host}]:{port}"),
-            Self::Tcp(host, port) => write!(out, "{host}:{port}"),
+            Self::Tcp(host, port) => write!(out, "{}:{port}", bracketed(host)),
             #[cfg(unix)]
             Self::Unix(path) => path.display().fmt(out),
         }

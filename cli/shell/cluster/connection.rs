@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, io};
 
+use tenure::address::{self, lookup};
 use tenure::node::network::{Client, Network, NetworkError, Security};
 use tenure::secret::files;
 
@@ -63,6 +64,18 @@ fn read(origin: &str, path: &Path) -> io::Result<Vec<u8>> {
     files::read(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))
 }
 
+/// The first lookup of a name may take longer than the timeout.
+fn look_up(nodes: &str) -> io::Result<()> {
+    let addresses = nodes.split(',').map(str::trim).flat_map(address::split);
+    let hosts = addresses.map(|(host, _)| host.to_owned()).collect();
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime
+        .enable_time()
+        .build()?
+        .block_on(lookup::prepare(hosts));
+    Ok(())
+}
+
 /// The error may quote what a peer has sent.
 pub(super) fn failure(error: impl Display) -> io::Error {
     io::Error::other(escape::message(&error.to_string()))
@@ -80,6 +93,7 @@ impl Options {
             ));
         }
         let security = self.security()?;
+        look_up(nodes)?;
         let has_none = security.is_none();
         let network = Network::new(security.unwrap_or_else(Security::none));
         let network = network.connect_timeout(self.timeout);

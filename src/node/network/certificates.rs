@@ -184,8 +184,8 @@ impl Loaded {
     fn check_client(&self) -> Result<(), String> {
         let (own, issuers) = (&self.chain[0], &self.chain[1..]);
         let verifier = &self.client_verifier;
-        let verified = verifier.verify_client_cert(own, issuers, UnixTime::now());
-        verified.map(drop).map_err(|error| self.explain(&error))
+        let outcome = verifier.verify_client_cert(own, issuers, UnixTime::now());
+        outcome.map(drop).map_err(|error| self.explain(&error))
     }
 
     /// Checks the chain as a caller of that address does.
@@ -207,7 +207,7 @@ impl Loaded {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => is_anywhere.ok_or_else(unnamed),
-            verified => verified.map(drop).map_err(|error| self.explain(&error)),
+            outcome => outcome.map(drop).map_err(|error| self.explain(&error)),
         }
     }
 

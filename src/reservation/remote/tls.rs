@@ -144,8 +144,8 @@ fn read(sources: &[Source]) -> Result<Vec<Vec<u8>>, TlsError> {
     let contents = sources.iter().map(Source::read);
     let named =
         |(content, what): (Content, _)| content.map_err(|reason| TlsError::File { what, reason });
-    let names = ["authorities", "certificate", "key"];
-    contents.zip(names).map(named).collect()
+    let uses = ["authorities", "certificate", "key"];
+    contents.zip(uses).map(named).collect()
 }
 
 impl Loaded {

@@ -33,6 +33,12 @@ impl NameServer {
         assert!(report.contains("ok. 1 passed"), "{report}");
     }
 
+    /// Makes a command with a cleared environment use it too.
+    pub fn serve(&self, command: &mut Command) {
+        command.env(ANSWERS, &self.0);
+        command.env("LD_PRELOAD", self.0.with_file_name("names.so"));
+    }
+
     /// Each lookup takes so long, and finds that address.
     pub fn answer(&self, seconds: u32, ip: &str) {
         fs::write(&self.0, format!("{seconds} {ip}")).unwrap();
