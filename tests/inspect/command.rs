@@ -327,6 +327,11 @@ fn the_command_needs_the_secret_or_a_certificate() {
         .env("TENURE_NETWORK_SECRET", "wrong-password, of some length"));
     assert_eq!((wrong.status.code(), wrong.stdout.len()), (Some(1), 0));
     assert!(!errors(&wrong).contains("wrong-password"));
+    let without = errors(&run(service
+        .command("hot")
+        .env_remove("TENURE_NETWORK_SECRET")));
+    assert!(without.contains("expects a secret"), "{without}");
+    assert!(without.contains("give --secret-file"), "{without}");
     for (arguments, code, advice) in [
         ("hot --secret-file absent", 1, "--secret-file: can't read"),
         ("hot --ca-file secret", 1, "all of --ca-file"),
@@ -373,4 +378,20 @@ fn a_name_that_is_cut_off_is_marked() {
     let _lease = service.servers[0].try_acquire(&name, 1, TTL).unwrap();
     assert!(service.table("locks")[1][0].starts_with(&format!("{}...0x", &name[..1024])));
     assert_eq!(service.json("locks")["locks"][0]["key_is_cut"], true);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_lookup_of_a_name_does_not_count_against_the_timeout() {
+    tenure_test_support::names::NameServer::run(|names| {
+        let service = Service::with_secret();
+        let address = service.listeners[0]
+            .address()
+            .replace("127.0.0.1", "node.test");
+        names.answer(6, "127.0.0.1");
+        let mut command = service.command(&format!("hot --timeout 5s --nodes {address}"));
+        names.serve(command.env("TENURE_NETWORK_SECRET", SECRET));
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    });
 }
