@@ -30,6 +30,8 @@ const KEYS: u64 = 128;
 const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const COLUMNS: [&str; 3] = ["lost leases", "median, s", "worst, s"];
 
+type Key = String;
+
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
     Kill,
@@ -43,7 +45,7 @@ enum Fault {
     /// The time is that until the next leader leads.
     KillLeader,
     /// The member has so many leases.
-    KillWith(u64),
+    KillWith(usize),
 }
 
 /// A member's process. Only the faults that need proxies have them.
@@ -151,23 +153,26 @@ fn probe(runtime: &Runtime, client: &Client) -> Arc<Gaps> {
     gaps
 }
 
-fn hold(runtime: &Runtime, client: &Client, count: u64, ttl: Duration) -> Vec<Lease<'static>> {
-    const TASKS: u64 = 1024;
-    let take = |task| {
-        let client = client.clone();
+fn hold(runtime: &Runtime, client: &Client, keys: &[Key], ttl: Duration) -> Vec<Lease<'static>> {
+    const TASKS: usize = 1024;
+    let take = |keys: &[Key]| {
+        let (client, keys) = (client.clone(), keys.to_vec());
         runtime.spawn(async move {
             let mut leases = vec![];
-            for number in 0..(count + TASKS - 1 - task) / TASKS {
-                let key = key(task, number as usize);
-                let request = client.acquire(&key, task, ttl).auto_renew(Duration::MAX);
+            for key in &keys {
+                let request = client.acquire(key, 1, ttl).auto_renew(Duration::MAX);
                 leases.push(request.await.expect("the key is free").into_owned());
             }
             leases
         })
     };
-    let tasks: Vec<_> = (0..TASKS).map(take).collect();
+    let tasks: Vec<_> = keys.chunks(keys.len().div_ceil(TASKS)).map(take).collect();
     let taken = tasks.into_iter().map(|task| runtime.block_on(task));
     taken.flat_map(|own| own.expect("the task ends")).collect()
+}
+
+fn all_keys() -> impl Iterator<Item = Key> {
+    (0..usize::MAX).map(|number| key(0, number))
 }
 
 fn count_lost(leases: &[Lease<'_>], client: &Client) -> usize {
@@ -180,14 +185,20 @@ fn measure(plan: &Plan, runtime: &Runtime, server: &Server, fault: Fault) -> (Du
     let name = &members::found(server);
     let mut all = [(); 3].map(|()| Member::start(name, server, fault));
     let client = members::connect(name, &all[1].address);
-    let (count, ttl) = match fault {
-        Fault::KillWith(count) => (3 * count, 6 * SHORT_TTL),
-        _ => (KEYS, SHORT_TTL),
+    let (keys, ttl): (Vec<_>, _) = if let Fault::KillWith(count) = fault {
+        let router = members::router(server, name);
+        let owner = |key: &Key| router.owner_of(key).and_then(|route| route.address);
+        let keys = all_keys().filter(|key| owner(key).as_ref() == Some(&all[0].address));
+        let keys = keys.take(count).collect();
+        router.leave().wait().expect("it leaves");
+        (keys, 6 * SHORT_TTL)
+    } else {
+        (all_keys().take(KEYS as usize).collect(), SHORT_TTL)
     };
-    let leases = hold(runtime, &client, count, ttl);
+    let leases = hold(runtime, &client, &keys, ttl);
     let gaps = probe(runtime, &client);
     // Members have to know the store to be quick. The fault meets the renewals at a random phase.
-    let settling = ttl.mul_f64(rand::random_range(1.2..1.55));
+    let settling = SHORT_TTL.mul_f64(0.2) + ttl.mul_f64(rand::random_range(1.0..1.35));
     gaps.longest_after(plan.size(settling, Duration::ZERO));
     gaps.reset();
     let mut leaderless = None;
@@ -277,7 +288,8 @@ fn saturate(runtime: &Runtime, server: &Server, time: Duration) -> [f64; 3] {
     let name = &members::found(server);
     let all = [(); 3].map(|()| Member::start(name, server, Fault::Kill));
     let client = members::connect(name, &all[0].address);
-    let leases = hold(runtime, &client, KEYS, SHORT_TTL);
+    let keys: Vec<_> = all_keys().take(KEYS as usize).collect();
+    let leases = hold(runtime, &client, &keys, SHORT_TTL);
     let sessions = members::sessions(server, name);
     let gaps = probe(runtime, &client);
     let spins = AtomicU64::new(0);

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::process::{self, Child, Command, Stdio};
 use std::time::Duration;
 
-use tenure::node::cluster::{Cluster, Etcd, Postgres, SessionId, Store};
+use tenure::node::cluster::{Cluster, ClusterBuilder, Etcd, Postgres, SessionId, Store};
 use tenure::node::network::{Client, Network, Security};
 use tenure::node::{Node, NodeBuilder, Routing};
 use tenure::recipes::Election;
@@ -42,19 +42,28 @@ fn postgres(store: &str, name: &str) -> Postgres {
     Postgres::new(store.parse().expect("settings"), name).expect("a name")
 }
 
+fn builder(store: &str, name: &str, address: &str) -> ClusterBuilder {
+    if store.starts_with("http") {
+        Cluster::builder(node(name), etcd(store, name), address)
+    } else {
+        Cluster::builder(node(name), postgres(store, name), address)
+    }
+}
+
+/// A member in this process, which only knows the routes.
+pub(crate) fn router(server: &Server, name: &str) -> Cluster {
+    let builder = builder(&server.address(), name, "router").routes_only();
+    builder.join().wait().expect("it joins")
+}
+
 /// Joins, and prints its address. It campaigns at a line of input, and leaves when that ends.
 pub(crate) fn run_if_child() {
     let Ok(member) = env::var(MEMBER) else { return };
     let [name, own, socket, store] = member.splitn(4, ' ').collect::<Vec<_>>()[..] else {
         panic!("{MEMBER} has four parts");
     };
-    let builder = if store.starts_with("http") {
-        Cluster::builder(node(name), etcd(store, name), own)
-    } else {
-        Cluster::builder(node(name), postgres(store, name), own)
-    };
     let network = network().bind(socket.parse().expect("an address"));
-    let joining = builder.listen(&network).join();
+    let joining = builder(store, name, own).listen(&network).join();
     let member = joining.wait().expect("the member joins");
     member.rebalance().wait().expect("an even spread");
     println!("{}", member.address());

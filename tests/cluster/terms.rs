@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::node::cluster::{Memory, Store};
-use tenure_test_support::stores::{LONG, assert_held, done, eventually, member, take, volatile};
+use tenure_test_support::stores::{LONG, assert_held, done, member, take, volatile};
 
 use crate::proxy::{Call, Outcome, Proxy};
 use crate::wait_until;
@@ -43,7 +43,7 @@ fn without_a_journal_a_deadline_of_a_longer_term_outlasts_a_move_and_a_crash() {
     drop(target);
 
     let successor = start(SHORT, "successor");
-    eventually(|| successor.node().try_acquire("key", 2, LONG).ok());
+    wait_until(|| successor.node().try_acquire("key", 2, LONG).is_ok());
     assert!(now.elapsed() >= promised, "I1");
 }
 

@@ -157,7 +157,9 @@ fn two_members_that_do_not_hear_each_other_evict_neither() {
     let join = |front| join_behind(front, behind(front, store.connect()));
     let members = fronts.each_ref().map(join);
     let before = sessions(&store);
-    fronts.iter().for_each(|front| front.set_cut_off(true));
+    for front in &fronts {
+        front.set_cut_off(true);
+    }
     thread::sleep(SUSPICION);
     assert_eq!(sessions(&store), before);
     assert!(members.iter().all(has_shards));

@@ -197,7 +197,7 @@ impl Coordinator {
     /// Asks again at once for what a silent node has left unanswered.
     #[cfg(feature = "network")]
     pub(in crate::node) fn follow_shards(&self) {
-        self.change(|calls, moment| calls.follow_shards(moment));
+        self.change(Calls::follow_shards);
     }
 
     /// Takes the call timeout of the node's transport, if it has one.

@@ -255,6 +255,11 @@ impl Listener {
         }
     }
 
+    /// Fails if peers would refuse its certificate now.
+    pub(in crate::node) fn check_certificate(&self) -> Result<(), NetworkError> {
+        self.shared.service.security.check_own(self.address())
+    }
+
     /// Whether a node has a connection for its calls.
     pub(in crate::node) fn has_callers(&self) -> bool {
         let service = &self.shared.service;

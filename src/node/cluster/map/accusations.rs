@@ -48,13 +48,13 @@ pub(crate) struct Jury<'j> {
 }
 
 impl Map {
-    pub(crate) fn accuses(&self, accuser: SessionId, accused: SessionId) -> bool {
+    pub(crate) fn accuses(&self, accuser: SessionId, suspect: SessionId) -> bool {
         let member = self.members.get(&accuser);
-        member.is_some_and(|member| member.accused.contains(&accused))
+        member.is_some_and(|member| member.accused.contains(&suspect))
     }
 
-    pub(crate) fn has_answered(&self, accused: SessionId, accuser: SessionId) -> bool {
-        let member = self.members.get(&accused);
+    pub(crate) fn has_answered(&self, suspect: SessionId, accuser: SessionId) -> bool {
+        let member = self.members.get(&suspect);
         member.is_some_and(|member| member.answered.contains(&accuser))
     }
 }

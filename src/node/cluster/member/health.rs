@@ -63,11 +63,12 @@ impl Shared {
         }
         let session = self.current_term().ok_or(ClusterError::NoTerm)?.session;
         #[cfg(feature = "network")]
-        if let Some(direct) = &self.direct
-            && !(self.routes.load().map().is_fit(session) && direct.is_called())
-        {
-            let address = direct.listener.address().to_owned();
-            return Err(ClusterError::Unreachable { address });
+        if let Some(direct) = &self.direct {
+            direct.listener.check_certificate()?;
+            if !(self.routes.load().map().is_fit(session) && direct.is_called()) {
+                let address = direct.listener.address().to_owned();
+                return Err(ClusterError::Unreachable { address });
+            }
         }
         if self.state.lock().ready_session != Some(session) {
             return Err(ClusterError::NotServing);

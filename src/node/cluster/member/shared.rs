@@ -86,7 +86,7 @@ pub(crate) enum Journaling {
 pub(crate) struct State {
     pub(crate) term: Option<Term>,
     /// It is never reset.
-    pub(super) has_had_term: bool,
+    pub(super) first_session: Option<SessionId>,
     /// Calls that the worker has yet to take.
     pub(crate) requests: Vec<Request>,
     pub(crate) lookups: Vec<Lookup>,

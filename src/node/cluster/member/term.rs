@@ -120,7 +120,7 @@ impl Shared {
         };
         self.update(|state| {
             state.term = Some(term);
-            state.has_had_term = true;
+            state.first_session.get_or_insert(session);
         });
         Ok(session)
     }

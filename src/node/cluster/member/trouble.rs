@@ -58,7 +58,8 @@ impl Shared {
 impl Monitored for Shared {
     fn is_troubled(&self) -> bool {
         // Before its first session, a member has no keep-alive that could be late.
-        self.state.lock().has_had_term && self.is_store_overdue() && self.is_fenced()
+        let has_had_session = self.state.lock().first_session.is_some();
+        has_had_session && self.is_store_overdue() && self.is_fenced()
     }
 
     fn wake(&self) {
