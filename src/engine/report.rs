@@ -63,14 +63,14 @@ impl Report {
             Self::Waited(nanos) => {
                 histogram!("tenure_wait_seconds").record(nanos.to_duration());
             }
-            Self::GaveUp => counter!("tenure_waits_given_up").increment(1),
+            Self::GaveUp => counter!("tenure_waits_given_up_total").increment(1),
             Self::Held(nanos) => {
                 histogram!("tenure_hold_seconds").record(nanos.to_duration());
             }
-            Self::Deadlock(..) => counter!("tenure_deadlocks").increment(1),
-            Self::AutoRenewalEnded(..) => counter!("tenure_keepers_given_up").increment(1),
+            Self::Deadlock(..) => counter!("tenure_deadlocks_total").increment(1),
+            Self::AutoRenewalEnded(..) => counter!("tenure_keepers_given_up_total").increment(1),
             Self::Event(event) => {
-                counter!("tenure_events", "kind" => event.kind.name()).increment(1);
+                counter!("tenure_events_total", "kind" => event.kind.name()).increment(1);
             }
         }
     }

@@ -95,14 +95,14 @@ fn a_recorder_gets_changes_times_and_abandoned_waits_and_renewals() {
     assert_eq!(
         counts,
         [
-            ("tenure_events expired", 1),
-            ("tenure_events given_up", 1),
-            ("tenure_events granted", 3),
-            ("tenure_events reclaimed", 2),
-            ("tenure_events released", 2),
-            ("tenure_events renewed", 1),
-            ("tenure_keepers_given_up", 1),
-            ("tenure_waits_given_up", 1),
+            ("tenure_events_total expired", 1),
+            ("tenure_events_total given_up", 1),
+            ("tenure_events_total granted", 3),
+            ("tenure_events_total reclaimed", 2),
+            ("tenure_events_total released", 2),
+            ("tenure_events_total renewed", 1),
+            ("tenure_keepers_given_up_total", 1),
+            ("tenure_waits_given_up_total", 1),
         ]
     );
     let times = recording.times.into_inner().expect("no panic");
