@@ -25,6 +25,12 @@ use crate::{
 ///
 /// Elections of the same name on the same manager are the same election, and so are clones.
 ///
+/// # The TTL in a cluster
+///
+/// Renewals wait while the shard of the key fails over. A leader that renews three times in a TTL
+/// outlasts an outage of almost two thirds of it. So 5 s are enough for a default
+/// [cluster](crate::manual::cluster). One that waits for the term at a failover needs three terms.
+///
 /// # Cost
 ///
 /// A campaign costs one acquisition, and one lookup for observers. Each waiting observer holds one
@@ -40,7 +46,7 @@ use crate::{
 ///
 /// let locks = LockManager::new();
 /// let election = Election::new(&locks, "indexer");
-/// let ttl = Duration::from_secs(10);
+/// let ttl = Duration::from_secs(5);
 ///
 /// let first = election.campaign(1, ttl).wait()?;
 /// assert_eq!(election.leader()?.map(|leader| leader.token), Some(first.token()));
@@ -237,12 +243,12 @@ impl Campaign {
     }
 
     /// Makes the manager keep the leadership alive until it is resigned, or has lasted for
-    /// `max_term`; see [`Acquire::auto_renew`].
+    /// `max_hold`; see [`Acquire::auto_renew`].
     ///
     /// The manager can't know whether the leader still works. A leader that hangs stays the leader
-    /// until `max_term` is over.
-    pub fn auto_renew(self, max_term: Duration) -> Self {
-        let acquire = self.acquire.auto_renew(max_term);
+    /// until `max_hold` is over.
+    pub fn auto_renew(self, max_hold: Duration) -> Self {
+        let acquire = self.acquire.auto_renew(max_hold);
         Self { acquire, ..self }
     }
 
@@ -395,6 +401,10 @@ impl Leadership {
     /// # Errors
     ///
     /// [`RenewError::Expired`] if the leadership is over. Stop leading, and campaign again.
+    ///
+    /// On a coordinating node, [`RenewError::Unanswered`] after a third of the TTL, as during a
+    /// failover. The leadership lasts until its deadline, and a late answer still extends it. So go
+    /// on, until [`lost`](Self::lost) resolves.
     pub fn keep_alive(&self) -> Result<Timestamp, RenewError> {
         self.renew(self.ttl)
     }

@@ -71,7 +71,7 @@ const BLOCK: u64 = 32;
 ///
 /// let locks = LockManager::new();
 /// let pool = ShardPool::new(&locks, "orders", 4);
-/// let ttl = Duration::from_secs(10);
+/// let ttl = Duration::from_secs(5);
 ///
 /// let mut first = pool.join(1, ttl)?;
 /// assert_eq!(first.rebalance()?.gained.len(), 4);
@@ -464,7 +464,8 @@ impl Member {
     /// # Errors
     ///
     /// [`SessionError::Over`] if the membership is over. Stop using all shards, and join again.
-    /// On a coordinating node, [`SessionError::Unanswered`] after a third of the TTL.
+    /// On a coordinating node, [`SessionError::Unanswered`] after a third of the TTL, as during
+    /// a failover. The membership lasts until its deadline, so keep sending heartbeats.
     pub fn keep_alive(&self) -> Result<Timestamp, SessionError> {
         blocking(self.if_live(async { self.session.keep_alive() }))
     }
