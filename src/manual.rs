@@ -40,6 +40,8 @@ page!(faq, "../docs/users/faq.md");
 
 #[cfg(any(all(feature = "etcd-tls", feature = "network"), not(doctest)))]
 page!(stores, "../docs/operators/stores.md");
+page!(kubernetes, "../docs/operators/kubernetes.md");
+#[cfg(any(all(feature = "metrics", feature = "node"), not(doctest)))]
 page!(monitoring, "../docs/operators/monitoring.md");
 #[cfg(any(feature = "node", not(doctest)))]
 page!(inspection, "../docs/operators/inspection.md");

@@ -1,6 +1,7 @@
 //! The metrics and events of nodes, and their health checks: `docs/operators/monitoring.md`.
 
 mod calls;
+mod exporter;
 mod logs;
 mod members;
 #[cfg(feature = "network")]

@@ -35,6 +35,26 @@ pub(super) fn events() -> BTreeMap<String, (String, Vec<String>)> {
     rows(section("## Events", "## Costs")).map(event).collect()
 }
 
+/// Each metric that the alerts use, with each label and value that they name for it.
+pub(super) fn alerted() -> BTreeSet<(&'static str, Option<String>)> {
+    let rules = section("```yaml", "```");
+    assert_eq!(rules.matches("- alert: ").count(), 5);
+    let mut alerted = BTreeSet::new();
+    for (at, _) in rules.match_indices("tenure_") {
+        let rest = &rules[at..];
+        let end = rest.find(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
+        let (name, rest) = rest.split_at(end.unwrap());
+        alerted.insert((name, None));
+        if let Some(selector) = rest.strip_prefix('{') {
+            let (label, _) = selector.split_once(['=', '!']).unwrap();
+            for value in quoted(selector, '"')[0].split('|') {
+                alerted.insert((name, Some(format!("{label}=\"{value}\""))));
+            }
+        }
+    }
+    alerted
+}
+
 /// The type of each series of a node.
 fn series() -> BTreeMap<String, &'static str> {
     let mut series = BTreeMap::new();
@@ -87,21 +107,8 @@ fn the_page_lists_each_event_with_its_level_and_fields() {
 }
 
 #[test]
-fn the_alerts_use_only_series_that_exist() {
-    let (rules, series) = (section("```yaml", "```"), series());
-    assert_eq!(rules.matches("- alert: ").count(), 5);
-    for (at, _) in rules.match_indices("tenure_") {
-        let rest = &rules[at..];
-        let end = rest.find(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
-        let (name, rest) = rest.split_at(end.unwrap());
-        let mut names = series.keys().map(|own| own.split(' ').next().unwrap());
-        assert!(names.any(|own| own == name), "{name}");
-        if let Some(selector) = rest.strip_prefix('{') {
-            let (label, _) = selector.split_once(['=', '!']).unwrap();
-            for value in quoted(selector, '"')[0].split('|') {
-                let wanted = format!("{name} {label}={value}");
-                assert!(series.contains_key(&wanted), "{wanted}");
-            }
-        }
+fn the_name_of_each_counter_and_of_no_other_metric_ends_in_total() {
+    for row in rows(section("## Metrics", "## Events")) {
+        assert_eq!(row[0].ends_with("_total`"), row[1] == "counter", "{row:?}");
     }
 }
