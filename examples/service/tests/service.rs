@@ -182,7 +182,7 @@ fn no_update_is_lost_or_doubled_when_one_leader_is_terminated_and_the_next_is_ki
     // It has resigned: its lead does not last for the rest of the TTL.
     let leader = election.leader().unwrap();
     assert!(leader.is_none_or(|leader| leader.token.get() > first_token));
-    assert!(first.log().contains("member stopped"));
+    assert!(first.log().contains("cause=left"));
 
     let (mut second, second_token) = site.take_leader(&mut replicas);
     second.end_by(Signal::KILL);
