@@ -51,11 +51,12 @@ async fn follow_feed(database: &Database, token: FencingToken) -> Result<()> {
 /// Runs the job once in each period, on one of the replicas. Never returns.
 ///
 /// Each run has a key of its own, and all replicas wait for it. The first one does the run, and the
-/// others find its row. If the first one crashes, the next one does the run.
+/// others find its row. If the first one crashes, the next one does the run. A run is left out
+/// only if no replica lives to do it.
 pub(crate) async fn run_job(locks: &LockManager, database: &Database, seconds: NonZeroU64) {
     let now = || UNIX_EPOCH.elapsed().unwrap_or_default();
-    for run in now().as_secs() / seconds.. {
-        let due = Duration::from_secs(run * seconds.get());
+    let mut due = Duration::from_secs(now().as_secs() / seconds * seconds.get());
+    loop {
         sleep(due.saturating_sub(now())).await;
         let key = format!("report/{}", due.as_secs());
         retry(&key, async || {
@@ -64,6 +65,7 @@ pub(crate) async fn run_job(locks: &LockManager, database: &Database, seconds: N
             until_lost(lease.lost(), report(database, &key, lease.token())).await
         })
         .await;
+        due += Duration::from_secs(seconds.get());
     }
 }
 
@@ -84,7 +86,7 @@ async fn report(database: &Database, key: &str, token: FencingToken) -> Result<(
 async fn until_lost(lost: Lost, work: impl Future<Output = Result<()>>) -> Result<()> {
     tokio::select! {
         biased;
-        loss = lost => bail!("the lock is lost: {loss:?}"),
+        cause = lost => bail!("the lock is lost: {cause:?}"),
         result = work => result,
     }
 }
