@@ -186,6 +186,11 @@ impl Dialer {
         });
     }
 
+    /// Has unanswered calls sent again. The caller holds no lock.
+    pub(super) fn shards_have_moved(&self) {
+        self.answers.shards_have_moved();
+    }
+
     /// The node no longer listens. Its address may become another node's.
     pub(super) fn forget_own(self: &Arc<Self>) {
         self.update(|peers| {

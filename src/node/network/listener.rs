@@ -328,6 +328,8 @@ impl Shared {
             // First, so that no change during the pause is missed.
             let (next_of_shards, next_of_logs) = (shards.next(), logs.next());
             let bytes = self.publish(|_| ()) * (1 + self.service.news.receiver_count());
+            // This node's own calls may wait for a shard that it has just taken over.
+            self.dialer.shards_have_moved();
             #[expect(clippy::cast_precision_loss, reason = "it is an estimate")]
             let sending = Duration::from_secs_f64(bytes as f64 / NEWS_RATE);
             sleep(sending.clamp(SHORTEST_NEWS_PAUSE, LONGEST_NEWS_PAUSE)).await;
