@@ -1,11 +1,14 @@
 //! Nodes and clients on real sockets. In real time.
 
+mod certificates;
 #[cfg(all(feature = "etcd", feature = "postgres", target_os = "linux"))]
 mod chaos;
 mod clusters;
 mod evictions;
 mod limits;
 mod logs;
+#[cfg(target_os = "linux")]
+mod names;
 mod security;
 mod shutdowns;
 mod waits;
