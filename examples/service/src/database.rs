@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use clap::Args;
 use tenure::node::cluster::Postgres;
 use tenure::resources::postgres;
@@ -14,29 +14,39 @@ pub(crate) struct Database {
     /// The connection string, such as "host=db user=jobs".
     #[arg(long = "database", env = "DATABASE", hide_env_values = true)]
     config: Config,
-    /// The file with the password. It is read for each connection, so it can change.
+    /// The file with the password. While that is replaced, it has both, one on each line.
     #[arg(long, env)]
     password_file: Option<PathBuf>,
 }
 
 impl Database {
     pub(crate) fn store(&self, cluster: &str) -> Result<Postgres> {
-        Ok(Postgres::new(self.config()?, cluster)?)
+        let store = Postgres::new(self.config.clone(), cluster)?;
+        Ok(match &self.password_file {
+            Some(file) => store.password_file(file),
+            None => store,
+        })
     }
 
-    /// Opens a connection for fenced reads and writes.
+    /// Opens a connection for fenced reads and writes. Like the store, it reads the file again.
     pub(crate) async fn connect(&self) -> Result<Client> {
-        let (client, connection) = self.config()?.connect(NoTls).await?;
-        tokio::spawn(postgres::drive(connection, drop));
-        Ok(client)
-    }
-
-    fn config(&self) -> Result<Config> {
-        let mut config = self.config.clone();
-        if let Some(file) = &self.password_file {
-            let password = fs::read_to_string(file).context("can't read PASSWORD_FILE")?;
-            config.password(password.trim());
+        let Some(file) = &self.password_file else {
+            return open(&self.config).await;
+        };
+        let passwords = fs::read_to_string(file).context("can't read PASSWORD_FILE")?;
+        let mut result = Err(anyhow!("PASSWORD_FILE is empty"));
+        for password in passwords.lines() {
+            result = open(self.config.clone().password(password)).await;
+            if result.is_ok() {
+                break;
+            }
         }
-        Ok(config)
+        result
     }
+}
+
+async fn open(config: &Config) -> Result<Client> {
+    let (client, connection) = config.connect(NoTls).await?;
+    tokio::spawn(postgres::drive(connection, drop));
+    Ok(client)
 }

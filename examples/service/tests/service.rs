@@ -64,6 +64,12 @@ impl Site {
             secret: unique("secret"),
         };
         fs::write(site.directory.path().join("secret"), &site.secret).unwrap();
+        fs::write(site.directory.path().join("password"), "old\n").unwrap();
+        let rules = site.postgres.psql(&["SHOW hba_file"]);
+        let trusting = fs::read_to_string(&rules).unwrap();
+        fs::write(rules, format!("host all jobs all password\n{trusting}")).unwrap();
+        let role = "CREATE ROLE jobs SUPERUSER LOGIN PASSWORD 'old'";
+        site.postgres.psql(&[role, "SELECT pg_reload_conf()"]);
         assert!(site.command("found").status().unwrap().success());
         site.postgres.psql(&[AUDIT]);
         site
@@ -71,7 +77,9 @@ impl Site {
 
     fn command(&self, name: &str) -> Command {
         let mut command = Command::new(PROGRAM);
-        command.arg(name).env("DATABASE", self.postgres.config());
+        let database = format!("{} user=jobs", self.postgres.config());
+        command.arg(name).env("DATABASE", database);
+        command.env("PASSWORD_FILE", self.directory.path().join("password"));
         command.env("NO_COLOR", "1");
         command
     }
@@ -225,13 +233,24 @@ fn a_replica_is_not_ready_without_its_store_and_not_live_once_that_has_lost_its_
 
     let tables = "SELECT string_agg(tablename, ',') FROM pg_tables WHERE tablename ~ '^tenure_'";
     let tables = site.postgres.psql(&[tables]);
-    site.postgres.kill();
     site.postgres.restart();
     site.postgres.psql(&[&format!("TRUNCATE {tables}")]);
     wait_for("a failed liveness probe", || {
         (replica.get("/livez").0 == 503).then_some(())
     });
     assert_eq!(replica.get("/readyz").0, 503);
+}
+
+#[test]
+fn a_replica_goes_on_with_a_new_password() {
+    let site = Site::new();
+    let (replica, _) = site.take_leader(&mut vec![site.start("a")]);
+    fs::write(site.directory.path().join("password"), "old\nnew\n").unwrap();
+    site.postgres.psql(&["ALTER ROLE jobs PASSWORD 'new'"]);
+    // This ends all connections.
+    site.postgres.restart();
+    let (replica, _) = site.take_leader(&mut vec![replica]);
+    replica.await_readiness(200);
 }
 
 #[test]
