@@ -30,8 +30,6 @@ const USAGE: &str = "give no argument, `file DIRECTORY`, `etcd URL` or `postgres
 const NAME: &str = "EXAMPLE_CLUSTER";
 const SECRET: &str = "EXAMPLE_SECRET";
 const TTL: Duration = Duration::from_secs(60);
-/// The shards of a dead member wait for so long. The default is 10 s.
-const TERM: Duration = Duration::from_secs(3);
 
 /// The options that members and clients have to share.
 fn node(name: &str) -> NodeBuilder {
@@ -67,11 +65,11 @@ fn member(name: &str, kind: &str, place: &str) -> Result<ClusterBuilder> {
 /// The whole of a member's process.
 fn serve(name: &str, kind: &str, place: &str) -> Result<()> {
     let network = Network::new(Security::secret(env::var(SECRET)?)?);
-    let builder = member(name, kind, place)?.term(TERM);
+    let builder = member(name, kind, place)?;
     let member = builder.listen(&network).join().wait()?;
     member.served().wait()?;
     println!("{}", member.address());
-    // The input ends with the parent. A service would wait for `SIGTERM` here.
+    // The input ends with the parent. `examples/service` waits for `SIGTERM` here.
     io::stdin().read_line(&mut String::new())?;
     Ok(member.leave().wait()?)
 }
@@ -88,7 +86,7 @@ fn run(kind: &str, place: &str) -> Result<()> {
     }
 
     // One address is enough, even that of the member that will die.
-    let network = Network::new(Security::secret(&secret)?).patience(10 * TERM);
+    let network = Network::new(Security::secret(&secret)?);
     let client = network.connect(node(&name), [&members[0].address]).wait()?;
     let accounts: Vec<_> = (0..30).map(|number| format!("account/{number}")).collect();
     let mut audit = client.transaction(1, TTL);
