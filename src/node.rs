@@ -64,6 +64,7 @@ mod label;
 mod log;
 mod migrate;
 mod moves;
+mod names;
 #[cfg(feature = "network")]
 pub mod network;
 mod pacing;

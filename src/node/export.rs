@@ -39,6 +39,7 @@ use std::sync::Arc;
 
 use super::bytes::{Frame, MODES, Reader, Writer, index_of};
 use super::export_content::{Epochs, Exported, SavedHolders, SavedRecord, SavedSession};
+use super::label::Client;
 use super::stored_record::SESSION;
 use super::{ShardError, Span, migrate};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
@@ -436,10 +437,11 @@ impl Reader<'_> {
             labels: self.list(Self::name)?,
             ..SavedHolders::default()
         };
+        let mut client = None;
         for _ in 0..self.number()? {
             match self.take()? {
                 [SESSION] => holders.sessions.push(self.saved_session()?),
-                [tag] => holders.records.push(self.saved_record(tag)?),
+                [tag] => holders.records.push(self.saved_record(tag, &mut client)?),
             }
         }
         holders.holds = self.list(Self::numbered_lease)?;
@@ -494,7 +496,11 @@ impl Reader<'_> {
     }
 
     /// The rest of a record whose tag was read.
-    pub(super) fn saved_record(&mut self, tag: u8) -> Option<SavedRecord> {
+    pub(super) fn saved_record(
+        &mut self,
+        tag: u8,
+        last_client: &mut Option<Arc<Client>>,
+    ) -> Option<SavedRecord> {
         Some(SavedRecord {
             role: self.role(tag & !HAS_DETAILS)?,
             earlier: vec![],
@@ -509,7 +515,7 @@ impl Reader<'_> {
             released: self.list(|reader| Some((reader.number()?, reader.pieces()?)))?,
             details: match tag & HAS_DETAILS {
                 0 => vec![],
-                _ => self.list(|reader| Some((reader.lock()?, reader.details()?)))?,
+                _ => self.list(|reader| Some((reader.lock()?, reader.details(last_client)?)))?,
             },
         })
     }

@@ -23,6 +23,7 @@
 //! | `lease_groups.rs` | the leases that belong to a set, or to a session that has moved |
 //! | `moves.rs` | export and import; locks that come from a guard, or go to one |
 //! | `cut.rs` | the changes for a journal |
+//! | `details.rs` | the name, the age and the client of a lock, as they are stored |
 //! | `operators.rs` | the locks in an operator's lists; the end that one asks for |
 //! | `seam.rs` | the calls of the engine |
 //! | `remote.rs` | a coordinator's calls, for unit tests and models |
@@ -58,6 +59,7 @@ mod book;
 mod call;
 mod commit;
 mod cut;
+mod details;
 mod ended;
 mod evaluate;
 mod lease_groups;

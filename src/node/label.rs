@@ -1,4 +1,12 @@
-//! The name of a node for operators.
+//! The name of a node for operators, and the node that has made an id.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use crate::types::HolderId;
+
+/// A coordinator makes fewer ids than this: eight years of a thousand a second.
+const MOST_IDS: u64 = 1 << 38;
 
 /// The most bytes of a label.
 pub(super) const LONGEST_LABEL: usize = 128;
@@ -14,4 +22,45 @@ pub(super) fn label_of(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes)
         .ok()
         .filter(|label| label.len() <= LONGEST_LABEL)
+}
+
+/// One run of a node that coordinates. A restart has the same label, and a new origin.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Client {
+    pub(super) origin: u64,
+    /// `None` stands for the default.
+    pub(super) given_label: Option<Box<str>>,
+}
+
+impl Client {
+    pub(super) fn new(origin: u64, label: Option<&str>) -> Self {
+        Self {
+            origin,
+            given_label: label.map(Into::into),
+        }
+    }
+
+    pub(super) fn label(&self) -> Cow<'_, str> {
+        let given = self.given_label.as_deref();
+        given.map_or_else(|| default_label(self.origin).into(), Cow::Borrowed)
+    }
+
+    /// The numbers of its ids count up from half of its origin, which is random.
+    #[inline]
+    pub(super) fn has_made(&self, id: HolderId) -> bool {
+        id.number().wrapping_sub(self.origin >> 1) < MOST_IDS
+    }
+
+    /// No client with a higher origin has made the id.
+    #[inline]
+    pub(super) fn last_origin_of(id: HolderId) -> u64 {
+        id.number().saturating_mul(2) | 1
+    }
+
+    /// The one that has made the id, among clients in the order of their origins.
+    #[inline]
+    pub(super) fn find(sorted: &[Arc<Self>], id: HolderId) -> Option<&Arc<Self>> {
+        let end = sorted.partition_point(|client| client.origin <= Self::last_origin_of(id));
+        sorted[..end].last().filter(|client| client.has_made(id))
+    }
 }

@@ -298,6 +298,8 @@ impl NodeHandler<'_> {
                 names.push((key, name));
             } else if let Some(label) = label {
                 labels.push((key, label.as_bytes().into()));
+            } else if let Some(name) = engine.node_state().names.lock().blocking(key) {
+                labels.push((key, name));
             }
         }
         saver.ranges = engine.spaces().export(span, saver.now);
@@ -456,7 +458,11 @@ impl NodeHandler<'_> {
             }
         }
         for (key, label) in &export.holders.labels {
-            pins.push(engine.table.pin(*key, Some(label)));
+            let pin = engine.table.pin(*key, Some(label));
+            if pin.is_none() {
+                engine.node_state().names.lock().note_blocking(*key, label);
+            }
+            pins.push(pin);
         }
         // The leases are counted in a record of their own, which stays closed until all are there.
         // Until then it counts as exported, so that a guard of a lease that is coming back does not

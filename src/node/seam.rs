@@ -7,11 +7,12 @@ use std::any::Any;
 use std::sync::OnceLock;
 use std::task::Waker;
 
-use super::client::Coordinator;
+use super::client::{Coordinator, Stamps};
 use super::holder_records::Holders;
 use super::inspect::Inspections;
 use super::journal::note_range;
 use super::moves::Moves;
+use super::names::Names;
 use super::readiness::awaiting::Awaiting;
 use super::telemetry::Telemetry;
 use super::transport::Transport;
@@ -24,7 +25,7 @@ use crate::routing::{Router, Span};
 use crate::sync::wake::discard;
 use crate::sync::{Arc, Mutex};
 use crate::table::Wide;
-use crate::types::{Tick, Timestamp};
+use crate::types::{Nanos, Tick, Timestamp};
 
 /// The state that a node adds to an engine.
 pub(super) struct NodeState {
@@ -35,6 +36,8 @@ pub(super) struct NodeState {
     pub(super) inspections: Inspections,
     /// Whether the records keep the names that coordinators tell. Unset means no.
     pub(super) keeps_names: OnceLock<bool>,
+    pub(super) names: Mutex<Names>,
+    pub(super) stamps: Arc<Stamps>,
     /// Each node has one, for the requests that it serves.
     pub(super) coordinator: OnceLock<Arc<Coordinator>>,
     pub(super) telemetry: Telemetry,
@@ -50,6 +53,8 @@ pub(crate) fn attach(engine: &Engine, label: &str) -> Arc<Holders> {
         holders: Arc::clone(&holders),
         inspections: Inspections::default(),
         keeps_names: OnceLock::new(),
+        names: Mutex::default(),
+        stamps: Arc::default(),
         coordinator: OnceLock::new(),
         telemetry: Telemetry::new(engine, label),
     };
@@ -71,6 +76,12 @@ impl Engine {
     #[inline(never)]
     pub(super) fn keeps_told_names(&self) -> bool {
         self.node_state().keeps_names.get() == Some(&true)
+    }
+
+    /// The time of day at a reading of this node's clock. The nodes agree on it as far as their
+    /// system clocks do.
+    pub(super) fn date_of(&self, time: Timestamp) -> Nanos {
+        Nanos(self.node_state().stamps.at(time).0)
     }
 
     /// The coordinator, whether this node's own guards use it or not.

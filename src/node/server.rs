@@ -17,7 +17,6 @@
 //! | `rejoin_windows.rs` | the order of waiters that come back after a move |
 //! | `placeholders.rs` | the places of ranges that wait across shards |
 //! | `proofs.rs` | the flushes that show waiters that this node still leads |
-//! | `names.rs` | the labels of clients, and the names of keys in deadlocks |
 //! | `graph.rs` | answers to a search for deadlocks |
 
 mod credits;
@@ -29,7 +28,6 @@ mod graph;
 mod leases;
 mod limit;
 mod link;
-mod names;
 mod outbox;
 mod placeholders;
 mod proofs;
@@ -50,7 +48,6 @@ use self::feeds::Feeds;
 use self::flushes::Flushes;
 use self::limit::Limit;
 pub(super) use self::link::{Outlet, Stream};
-use self::names::Names;
 use self::placeholders::Placeholders;
 use self::proofs::Proofs;
 use self::rejoin_windows::RejoinWindows;
@@ -59,6 +56,7 @@ use self::waits::Waits;
 use super::Routing;
 use super::client::{Coordinator, Host, Identity, Stamps, Whereabouts};
 use super::holder_records::Holders;
+use super::label::Client;
 use super::log::Directory;
 use super::wire::link::{Message, OpenFrame, read};
 use crate::engine::Engine;
@@ -66,7 +64,7 @@ use crate::engine::seam::coordination::Place;
 use crate::queue::SessionCore;
 use crate::sync::wake::catch_panic;
 use crate::sync::{Arc, AtomicBool, Mutex};
-use crate::types::{HolderId, Key, Nanos, Timestamp, Victim};
+use crate::types::{Nanos, Timestamp, Victim};
 
 /// See the head of this file.
 pub(super) struct Server {
@@ -77,7 +75,6 @@ pub(super) struct Server {
     pub(super) fingerprint: u128,
     /// The way of the answers to this node's own coordinator.
     own_stream: Stream,
-    names: Mutex<Names>,
     links: Mutex<Links>,
     flushes: Flushes,
     limit: Limit,
@@ -102,7 +99,9 @@ impl Server {
         max_wait: Duration,
         max_pending: usize,
     ) -> Arc<Self> {
-        let stamps = Arc::new(Stamps::default());
+        let own = Client::new(engine.origin, label.as_deref());
+        engine.node_state().names.lock().set_own(own);
+        let stamps = Arc::clone(&engine.node_state().stamps);
         if !engine.time.is_simulated() {
             stamps.set_to_time_of_day(engine.time.precise_now());
         }
@@ -113,7 +112,6 @@ impl Server {
             logs: Arc::clone(logs),
             routing,
             fingerprint,
-            names: Mutex::new(Names::new(engine.origin, label.as_deref())),
             own_stream: Arc::new(move |answer| {
                 if let Some(engine) = weak.upgrade()
                     && let Ok(Some(Message::Answer(answer))) = read(fingerprint, routing, &answer)
@@ -152,16 +150,6 @@ impl Server {
         let is_first = engine.node_state().coordinator.set(coordinator).is_ok();
         debug_assert!(is_first, "a node has one coordinator");
         server
-    }
-
-    /// The label of the coordinator that has made the id, if this node has heard of that.
-    pub(super) fn client_of(&self, id: HolderId) -> Option<String> {
-        self.names.lock().client_of(id)
-    }
-
-    /// The name of a key for which a holder of other locks has waited lately.
-    pub(super) fn awaited_name(&self, key: Key) -> Option<Arc<[u8]>> {
-        self.names.lock().awaited(key)
     }
 }
 

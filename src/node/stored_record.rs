@@ -11,12 +11,15 @@
 //!
 //! - receipt: token `u64` or 0, owner `u64`, mode, time
 //! - facts: flags `u8`; the last change `u64`; the lock that it has entered, and its hold `u64`
-//! - details: flags `u8`; name; time of the grant `u64`; label; permits `u64`; value. The name, the
-//!   label and the value are strings that share no bytes
+//! - details: flags `u8`; name; time of the grant `u64`; client; permits `u64`; value
+//! - client: its origin in eight bytes, option of its label
+//!
+//! The name, the label and the value are strings that share no bytes.
 
 use std::sync::Arc;
 
 use super::bytes::{Reader, Writer, flag};
+use super::label::{Client, label_of};
 use crate::queue::LockName;
 use crate::types::{Mode, Nanos, OwnerId, Token};
 
@@ -40,7 +43,7 @@ const IS_UNCOUNTED: u64 = 16;
 // The flags of details.
 const HAS_NAME: u64 = 1;
 const HAS_GRANT_TIME: u64 = 2;
-const HAS_LABEL: u64 = 4;
+const HAS_CLIENT: u64 = 4;
 const HAS_PERMITS: u64 = 8;
 const HAS_VALUE: u64 = 16;
 
@@ -112,12 +115,24 @@ pub(crate) struct Details {
     pub(crate) name: Option<Arc<[u8]>>,
     /// The time of day of its grant, since the Unix epoch. So no move has to convert it.
     pub(crate) granted_at: Option<Nanos>,
-    /// The label of its client.
-    pub(crate) label: Option<Arc<[u8]>>,
+    /// The coordinator that has asked for it.
+    pub(crate) client: Option<Arc<Client>>,
     /// The number of permits that it stands for.
     pub(crate) permits: Option<u32>,
     /// The bytes that its holder has given it.
     pub(crate) value: Option<Arc<[u8]>>,
+}
+
+impl Details {
+    /// `None` if it says nothing.
+    pub(crate) fn boxed(self) -> Option<Box<Self>> {
+        (self != Self::default()).then(|| Box::new(self))
+    }
+
+    /// Whether it has nothing but what operators see.
+    pub(crate) fn is_for_operators(&self) -> bool {
+        self.permits.is_none() && self.value.is_none()
+    }
 }
 
 impl HolderKind {
@@ -268,10 +283,16 @@ impl Writer {
         }
     }
 
+    pub(super) fn client(&mut self, client: &Client) {
+        self.put(client.origin.to_le_bytes());
+        let label = client.given_label.as_deref().map(str::as_bytes);
+        self.option(label, Self::whole_string);
+    }
+
     pub(super) fn details(&mut self, details: &Details) {
         let flags = flag(HAS_NAME, details.name.is_some())
             | flag(HAS_GRANT_TIME, details.granted_at.is_some())
-            | flag(HAS_LABEL, details.label.is_some())
+            | flag(HAS_CLIENT, details.client.is_some())
             | flag(HAS_PERMITS, details.permits.is_some())
             | flag(HAS_VALUE, details.value.is_some());
         self.put([flags as u8]);
@@ -281,8 +302,8 @@ impl Writer {
         if let Some(time) = details.granted_at {
             self.nanos(time);
         }
-        if let Some(label) = &details.label {
-            self.whole_string(label);
+        if let Some(client) = &details.client {
+            self.client(client);
         }
         if let Some(permits) = details.permits {
             self.number(permits.into());
@@ -334,13 +355,22 @@ impl Reader<'_> {
         })
     }
 
-    pub(super) fn details(&mut self) -> Option<Box<Details>> {
+    /// Most locks have the client of the one before. They share that `last` one.
+    pub(super) fn client(&mut self, last: &mut Option<Arc<Client>>) -> Option<Arc<Client>> {
+        let origin = self.hash()?;
+        let label = self.option(|reader| label_of(reader.whole_string()?))?;
+        last.take_if(|last| last.origin != origin || last.given_label.as_deref() != label);
+        let client = last.get_or_insert_with(|| Arc::new(Client::new(origin, label)));
+        Some(Arc::clone(client))
+    }
+
+    pub(super) fn details(&mut self, last: &mut Option<Arc<Client>>) -> Option<Box<Details>> {
         let flags = self.flags_up_to(HAS_VALUE)?;
         let bytes = |reader: &mut Self| reader.whole_string().map(Arc::from);
         Some(Box::new(Details {
             name: self.if_flagged(flags & HAS_NAME, bytes)?,
             granted_at: self.if_flagged(flags & HAS_GRANT_TIME, Self::nanos)?,
-            label: self.if_flagged(flags & HAS_LABEL, bytes)?,
+            client: self.if_flagged(flags & HAS_CLIENT, |reader| reader.client(last))?,
             permits: self.if_flagged(flags & HAS_PERMITS, |own| own.number()?.try_into().ok())?,
             value: self.if_flagged(flags & HAS_VALUE, bytes)?,
         }))

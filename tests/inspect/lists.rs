@@ -395,29 +395,54 @@ fn a_list_goes_on_behind_the_locks_that_one_request_can_note() {
 }
 
 #[test]
-fn a_renewal_brings_back_the_name_that_a_move_or_failover_has_lost() {
-    for world in [World::new(HASHED), World::with_logs(HASHED)] {
+fn locks_keep_their_names_ages_and_clients_through_moves_and_failovers() {
+    for world in worlds() {
         let client = world.client("worker");
-        let renewing = client.acquire(account(0), 1, TTL).auto_renew(100 * TTL);
-        let _lease = world.run(renewing).unwrap();
         let keys: Vec<_> = (0..12).map(account).collect();
-        let mut transfer = client.transaction(2, TTL);
-        let wanted = keys[1..].iter().map(|key| (key, Mode::Exclusive));
-        world.run(transfer.lock_all(wanted)).unwrap();
+        let session = client.session(2, TTL).unwrap();
+        world.pass(Duration::from_secs(4));
+        let mut transfer = client.transaction(3, TTL);
+        let wanted = keys[4..].iter().map(|key| (key, Mode::Exclusive));
+        let delayed = client.acquire(&keys[1], 1, TTL).lock_delay(TTL);
+        let _guards = (
+            world.run(client.acquire(&keys[0], 1, TTL)).unwrap(),
+            world.run(delayed).unwrap(),
+            world.run(client.acquire(&keys[2], 1, TTL).shared()),
+            world.run(session.acquire(&keys[3])).unwrap(),
+            world.run(transfer.lock_all(wanted)).unwrap(),
+        );
         world.run(transfer.keep_alive_async()).unwrap();
-        for leader in [1, 2] {
-            match world.logs.len() {
-                0 => (0..12).for_each(|at| world.move_shard(at)),
-                _ => world.fail_over(leader),
+        // The client says nothing more, so the other servers know it only from its locks.
+        for round in 1..=3 {
+            world.pass(Duration::from_secs(5));
+            world.reassign(round % 3);
+            let page = world.run(world.inspect().locks(Query::new().prefix("accounts/")));
+            assert_eq!(
+                (names(&page.items), page.is_complete()),
+                (keys.clone(), true)
+            );
+            for lock in &page.items {
+                assert_eq!(lock.client.as_deref(), Some("worker"), "{lock:?}");
+                assert_eq!(lock.age.map(seconds), Some(5 * round as u64), "{lock:?}");
             }
-            assert!(world.all().iter().any(|lock| lock.key.name.is_none()));
-            match leader {
-                1 => _ = world.run(transfer.keep_alive_async()).unwrap(),
-                _ => world.run(transfer.prepare_async()).unwrap(),
-            }
-            world.pass(TTL / 2);
-            assert_eq!(names(&world.list(Query::new().prefix("accounts/"))), keys);
         }
+    }
+}
+
+#[test]
+fn a_server_that_a_client_has_never_called_has_its_label() {
+    for world in worlds() {
+        let client = world.client("worker");
+        let _lease = world.run(client.acquire(account(1), 1, TTL)).unwrap();
+        world.disconnect(&client);
+        let mut nodes = BTreeSet::new();
+        for server in 0..3 {
+            world.reassign(server);
+            let lock = world.all().remove(0);
+            assert_eq!(lock.client.as_deref(), Some("worker"));
+            nodes.insert(lock.node);
+        }
+        assert_eq!(nodes.len(), 3);
     }
 }
 
@@ -452,9 +477,9 @@ fn a_list_by_prefix_counts_the_locks_whose_names_are_unknown() {
     assert_eq!(page(Query::new()).unnamed, 0);
     assert_eq!(world.run(world.inspect().waits(query())).unnamed, 1);
     (0..12).for_each(|at| world.move_shard(at));
-    assert_eq!(page(query().owner(1)).unnamed, 3);
-    assert!(!page(query().owner(1)).is_complete());
-    assert!(page(Query::new().owner(1)).is_complete());
+    assert!(page(query().owner(1)).is_complete());
+    assert!(!page(query().owner(2)).is_complete());
+    assert!(page(Query::new().owner(2)).is_complete());
 }
 
 #[test]

@@ -181,6 +181,22 @@ impl World {
         self.pass(4 * STEP);
     }
 
+    /// Moves each plain shard to the next server, or lets that server lead all logs.
+    pub(crate) fn reassign(&self, leader: usize) {
+        if self.logs.is_empty() {
+            let count = self.table.borrow().len();
+            (0..count).for_each(|at| self.move_shard(at));
+        } else {
+            self.fail_over(leader);
+        }
+    }
+
+    /// Drops all further messages of a client, as if its process had died.
+    pub(crate) fn disconnect(&self, client: &Node) {
+        while self.exchange() {}
+        client.forward_with(CALL_TIMEOUT, drop);
+    }
+
     fn draw(&self) -> u64 {
         let mut state = self.faults.get();
         state ^= state << 13;

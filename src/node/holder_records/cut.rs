@@ -284,14 +284,16 @@ impl Book {
                 }
             }
             if let Some(lock) = record.get_mut(key) {
-                lock.is_shipped = true;
+                if !std::mem::replace(&mut lock.is_shipped, true) {
+                    lock.date_by(engine, || Some(time.now()));
+                }
                 let kept_steps = cut.known_steps(id, lock.id(), &lock.steps);
                 let kept_tokens = cut.known_tokens(id, key, lock.earlier());
                 let listing = Listing {
                     kept_steps,
                     steps: lock.steps[kept_steps..].into(),
                     kept_tokens,
-                    details: lock.details(),
+                    details: lock.details(engine, id, change.ttl),
                     earlier: lock.earlier()[kept_tokens..].to_vec(),
                     home: if is_lost(engine, lock) {
                         lock.span(engine).map(Home::span)
@@ -352,6 +354,7 @@ impl Lock {
             token: self.token,
             handle: self.handle,
             name: self.routing_name(),
+            told: self.told_name(),
         }
     }
 

@@ -196,7 +196,7 @@ impl Holders {
                     lock.rare().earlier.clone_from(&saved.earlier[at].1);
                 }
                 if let Ok(at) = saved.details.binary_search_by_key(name, |(own, _)| *own) {
-                    lock.rare().details = Some(saved.details[at].1.clone());
+                    lock.take_details(engine, &saved.details[at].1);
                 }
                 // No cut reads this shard yet.
                 call.holder.has_ranges |= lock.extent().is_some();
@@ -303,6 +303,8 @@ impl Holders {
             if let Some(record) = book.records.get_mut(&id) {
                 for lock in record.locks_mut() {
                     lock.keep_name(engine);
+                    let name = lock.id();
+                    lock.date_by(engine, || engine.scan().describe(name)?.granted);
                 }
                 saved.insert(id, save(engine, id, record, now));
             }
@@ -470,7 +472,7 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
     SavedRecord {
         role: record.role.clone(),
         details: (locks.iter())
-            .filter_map(|lock| Some((lock.id(), lock.details()?)))
+            .filter_map(|lock| Some((lock.id(), lock.details(engine, id, ttl)?)))
             .collect(),
         kept_for,
         locks: locks

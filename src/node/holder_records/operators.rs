@@ -4,15 +4,13 @@
 use std::time::Duration;
 
 use super::book::Shard;
-use super::record::Lock;
-use super::{Holders, Piece, STRIPES};
+use super::record::{Granted, Lock};
+use super::{Holders, STRIPES};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{Detail, Place};
-use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::{Ending, Ends};
 use crate::queue::{LockName, Phase, Waiter};
 use crate::sync::Arc;
-use crate::types::{HolderId, OwnerId, Tick, Timestamp};
+use crate::types::{HolderId, OwnerId};
 
 /// A lock as its record has it. It may be lost.
 pub(in crate::node) struct Recorded {
@@ -20,16 +18,20 @@ pub(in crate::node) struct Recorded {
     pub(in crate::node) is_prepared: bool,
     pub(in crate::node) name: Option<Arc<[u8]>>,
     ttl: Duration,
-    first_deadline: Tick,
+    granted: Granted,
 }
 
 impl Recorded {
-    /// When this node has granted it, to a tick. `None` if it has come from another node.
-    pub(in crate::node) fn granted(&self, engine: &Engine) -> Option<Timestamp> {
-        let time = &engine.time;
-        let deadline = Some(self.first_deadline).filter(|&tick| tick > Tick::ZERO)?;
-        let end = time.start_of(deadline.min(time.last_tick()));
-        Some(end.saturating_minus(nanos(self.ttl)))
+    /// For how long it has been held, if that is known. The engine may know the age of its lease
+    /// on this node.
+    pub(in crate::node) fn age(&self, engine: &Engine, here: Option<Duration>) -> Option<Duration> {
+        let now = engine.date_of(engine.time.now());
+        let date = self.granted.date(engine, self.ttl);
+        let own = date.map(|date| now.saturating_sub(date).to_duration());
+        match self.granted {
+            Granted::At(_) => own.max(here),
+            Granted::Until(_) | Granted::Unknown => here.or(own),
+        }
     }
 }
 
@@ -47,23 +49,6 @@ type Visit<'v> = &'v mut dyn FnMut(LockName, OwnerId, &dyn Fn() -> Recorded);
 impl Shard {
     pub(in crate::node) fn is_serving(&self) -> bool {
         self.lock().is_serving()
-    }
-}
-
-impl Piece<'_> {
-    /// Gives the item's lock the name that a move or a failover has lost.
-    pub(in crate::node) fn restore_name(&self) {
-        let target = &self.item.target;
-        // Under `Routing::Ranges`, a name is needed for routing, and so is never lost.
-        let (Detail::Name(name), Place::Slot(_)) = (&target.detail, &target.place) else {
-            return;
-        };
-        self.shard.visit(|_, book| {
-            let record = book.records.get_mut(&self.item.id);
-            if let Some(lock) = record.and_then(|record| record.get_mut(target.key)) {
-                lock.note_told(Some(name));
-            }
-        });
     }
 }
 
@@ -90,26 +75,11 @@ impl Holders {
                         is_prepared: record.core.read(|state| state.phase == Phase::Prepared),
                         ttl: record.core.ttl(),
                         name: lock.name.clone(),
-                        first_deadline: lock.first_deadline,
+                        granted: lock.granted,
                     });
                 }
             });
         }
-    }
-
-    /// Whether the holder has a lock whose name neither its key nor its record has.
-    pub(in crate::node) fn lacks_names(&self, id: HolderId) -> bool {
-        let shards = self.stripe(id).shards_of(id);
-        let is_nameless =
-            |lock: &Lock| lock.name.is_none() && lock.key.hides_name() && lock.extent().is_none();
-        let mut lacks = false;
-        for listed in shards {
-            listed.visit(|_, book| {
-                let record = book.record(id);
-                lacks |= record.is_some_and(|record| record.locks().iter().any(is_nameless));
-            });
-        }
-        lacks
     }
 
     /// The name that the holder has given for the key of its waiter.

@@ -17,7 +17,7 @@ use crate::queue::{Acquired, LockName, Published, Steps, TransactionCore, Undone
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::{FIRST_HOLD, Handle, HeldName};
-use crate::types::{Key, Mode, SharedSort, Tick, Timestamp, Token};
+use crate::types::{Key, Mode, Nanos, SharedSort, Tick, Timestamp, Token};
 
 /// A record with more locks has an index.
 const FEW: usize = 16;
@@ -31,14 +31,13 @@ pub(super) struct Lock {
     pub(super) handle: Handle,
     /// It lasts until that tick, unless its cell has changed.
     pub(super) deadline: Tick,
-    /// The deadline with which this node has granted it, or 0.
-    pub(super) first_deadline: Tick,
+    pub(super) granted: Granted,
     /// The identities of the requests that it has answered, in the order of their steps. A lock of
     /// a guard has none.
     pub(super) steps: Steps,
     /// The bytes of a key that needs them to be routed. The table drops them with the lease.
     pub(super) name: Option<Arc<[u8]>>,
-    /// Its coordinator has told that name for operators. No routing needs it, so it is not shipped.
+    /// Its coordinator has told that name for operators. No routing needs it.
     pub(super) is_name_told: bool,
     /// The journal's image may list it.
     pub(super) is_shipped: bool,
@@ -50,6 +49,16 @@ pub(super) struct Lock {
     pub(super) rare: Option<Box<RareLock>>,
 }
 
+/// When a lock was granted, for operators.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Granted {
+    Unknown,
+    /// On this node, with that deadline. So the grant needs no reading of the clock.
+    Until(Tick),
+    /// At that time of day.
+    At(Nanos),
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct RareLock {
     /// Its tokens from before upgrades, in their order.
@@ -58,6 +67,7 @@ pub(super) struct RareLock {
     pub(super) extent: Option<Span>,
     /// For one that was lost before it arrived: the smallest span that had it.
     pub(super) home: Option<Span>,
+    /// Set if they have more than operators need.
     pub(super) details: Option<Box<Details>>,
 }
 
@@ -69,7 +79,7 @@ impl Lock {
             token: granted.token,
             handle: granted.handle,
             deadline: granted.deadline,
-            first_deadline: granted.deadline,
+            granted: Granted::Until(granted.deadline),
             steps,
             name: None,
             is_name_told: false,
@@ -91,6 +101,7 @@ impl Lock {
         };
         let mut lock = Self::new(key, &granted, steps);
         lock.is_shipped = true;
+        lock.granted = Granted::Unknown;
         if engine.spaces().of(key).is_some() {
             lock.rare().extent = engine.span_of(name);
         } else {
@@ -124,10 +135,6 @@ impl Lock {
         self.rare.as_ref()?.extent.as_ref()
     }
 
-    pub(super) fn details(&self) -> Option<Box<Details>> {
-        self.rare.as_ref()?.details.clone()
-    }
-
     /// Whether it is in force, and unchanged in its cell. If not, it may be in force all the same.
     #[inline]
     pub(super) fn is_in_place(&self, engine: &Engine, now: Timestamp) -> bool {
@@ -140,6 +147,12 @@ impl Lock {
     #[inline]
     pub(super) fn routing_name(&self) -> Option<&Arc<[u8]>> {
         self.name.as_ref().filter(|_| !self.is_name_told)
+    }
+
+    /// The name that only operators need.
+    #[inline]
+    pub(super) fn told_name(&self) -> Option<&Arc<[u8]>> {
+        self.name.as_ref().filter(|_| self.is_name_told)
     }
 
     /// Keeps the name that a request has told, if it has none.

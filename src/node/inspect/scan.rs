@@ -380,20 +380,14 @@ impl Describer<'_> {
             .session
             .or_else(|| engine.sessions().arrived_with(lease.owner, name));
         let session = session.filter(|_| !lease.was_transferred);
-        // The first deadline of a lease in a session is the session's.
-        let of_record = recorded
-            .filter(|_| session.is_none())
-            .and_then(|own| own.granted(engine));
         let now = engine.time.now();
+        let age_here = (lease.granted).map(|time| now.saturating_duration_since(time));
         let lock = Lock {
             holder: recorded.map(|own| own.id),
             is_prepared: recorded.is_some_and(|own| own.is_prepared),
             token: Some(FencingToken::granted(name.1)),
             remaining: Some(lease.remaining),
-            age: lease
-                .granted
-                .or(of_record)
-                .map(|time| now.saturating_duration_since(time)),
+            age: recorded.map_or(age_here, |own| own.age(engine, age_here)),
             ..self.lock(key, row, lease.owner, lease.mode)
         };
         let session = session.map(|core| engine.sessions().future_id(&core));
@@ -467,6 +461,7 @@ impl Describer<'_> {
         if is_own {
             return Some(self.node.label().to_owned());
         }
-        self.node.server.client_of(id)
+        let names = engine.node_state().names.lock();
+        Some(names.client_of(id)?.label().into_owned())
     }
 }

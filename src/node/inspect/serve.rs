@@ -152,7 +152,7 @@ fn deadlocks(node: &Node) -> Vec<Deadlock> {
 fn names(node: &Node, keys: &[Key]) -> Vec<(Key, Vec<u8>)> {
     let mut names = vec![];
     for &key in keys {
-        let awaited = node.server.awaited_name(key);
+        let awaited = node.engine().node_state().names.lock().awaited(key);
         names.extend(scan::name_of(node, key, awaited.as_deref()).map(|name| (key, name)));
     }
     keep_fitting(&mut names, |(_, name)| 18 + name.len());

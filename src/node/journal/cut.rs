@@ -574,6 +574,10 @@ impl JournalHandler<'_> {
                 .map(|((_, token), holds)| (token, holds))
                 .collect(),
         };
+        let may_block = row.kept.is_some() || row.leases.iter().any(|own| own.options.is_some());
+        if may_block && row.name.is_none() {
+            row.name = engine.node_state().names.lock().blocking(key);
+        }
         row.transferred.sort_unstable();
         row.numberings.sort_by_key(|(token, _)| *token);
         let mut row = Row::from(row);

@@ -53,6 +53,7 @@ use crate::checkpoint::SavedRange;
 use crate::node::ShardError;
 use crate::node::bytes::{Frame, Reader, Writer, flag};
 use crate::node::ended_transactions::{End, Ending};
+use crate::node::label::Client;
 use crate::node::released_locks::{Released, Rest};
 use crate::node::stored_record::{LOCAL_SESSION, SESSION};
 use crate::queue::LockName;
@@ -85,6 +86,7 @@ struct Written<'d> {
 pub(in crate::node) struct Known {
     heads: Vec<HolderChange>,
     ends: Vec<Arc<End>>,
+    last_client: Option<Arc<Client>>,
 }
 
 fn has_same_head(one: &HolderChange, other: &HolderChange) -> bool {
@@ -514,7 +516,9 @@ impl Reader<'_> {
         let mut change = self.head(known)?;
         change.unlisted = self.list(Self::lock)?;
         for _ in 0..self.number()? {
-            change.listed.push((self.listed(rows)?, self.listing()?));
+            change
+                .listed
+                .push((self.listed(rows)?, self.listing(known)?));
         }
         change.released = self.released()?;
         Some(change)
@@ -528,7 +532,7 @@ impl Reader<'_> {
         Some((*key, row.only_token()?))
     }
 
-    fn listing(&mut self) -> Option<Listing> {
+    fn listing(&mut self, known: &mut Known) -> Option<Listing> {
         let mut listing = Listing {
             kept_steps: self.number()?.try_into().ok()?,
             steps: self.steps()?,
@@ -540,7 +544,9 @@ impl Reader<'_> {
         listing.home = self
             .if_flagged(flags & HAS_HOME, Self::span)?
             .map(Home::span);
-        listing.details = self.if_flagged(flags & HAS_DETAILS, Self::details)?;
+        listing.details = self.if_flagged(flags & HAS_DETAILS, |reader| {
+            reader.details(&mut known.last_client)
+        })?;
         Some(listing)
     }
 

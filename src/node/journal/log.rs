@@ -620,7 +620,7 @@ impl JournalHandler<'_> {
         let span = &section.span;
         for operation in operations.of(section) {
             if let Operation::Grant { grant, .. } = operation
-                && !self.is_routed_to(span, grant.key, operations.names.get(grant.name))
+                && !self.is_routed_to(span, grant.key, operations.routing_name(grant))
             {
                 return false;
             }

@@ -13,6 +13,8 @@ use super::row::Row;
 use super::{JournalHandler, Pins};
 use crate::checkpoint::Bounds;
 use crate::node::ended_transactions::End;
+use crate::node::label::Client;
+use crate::node::stored_record::Details;
 use crate::queue::LockName;
 use crate::routing::Span;
 use crate::table::Handle;
@@ -56,6 +58,8 @@ pub(crate) struct Likely<'l> {
     pub(crate) token: Token,
     pub(crate) handle: Handle,
     pub(crate) name: Option<&'l Arc<[u8]>>,
+    /// The name that only operators need.
+    pub(crate) told: Option<&'l Arc<[u8]>>,
 }
 
 /// An end that no delta has yet.
@@ -297,11 +301,24 @@ impl ShardCut<'_> {
 
     pub(crate) fn add_change(&mut self, change: HolderChange) {
         self.output.size += CHANGE_SIZE + 60 * (change.listed.len() + change.unlisted.len());
+        for (_, listing) in &change.listed {
+            self.output.size += listing.details.as_deref().map_or(0, size_of_details);
+        }
         for (_, rest) in &change.released {
             self.output.size += size_of_rest(rest);
         }
         self.reading.changes.push(change);
     }
+}
+
+/// About the bytes of a client in a delta.
+fn size_of_client(client: &Client) -> usize {
+    11 + client.given_label.as_deref().map_or(0, str::len)
+}
+
+fn size_of_details(details: &Details) -> usize {
+    let name = details.name.as_deref().map_or(0, <[u8]>::len);
+    12 + name + details.client.as_deref().map_or(0, size_of_client)
 }
 
 /// About the bytes that the rest of a released range takes in a delta.

@@ -4,6 +4,7 @@ use crate::node::holder_records::remote::Remote;
 use crate::node::journal::{
     Changes, Header, Holder, HolderChange, Listing, Row, Section, Start, Version,
 };
+use crate::node::label::Client;
 use crate::node::stored_record::{Details, Entry, Facts, Receipt, Role};
 use crate::node::{Export, Routing};
 use crate::queue::{Phase, Steps};
@@ -140,7 +141,7 @@ fn roles_and_details_survive_a_snapshot_a_takeover_and_a_move() {
     let all = Details {
         name: Some(b"a".as_slice().into()),
         granted_at: Some(Nanos(1 << 60)),
-        label: Some(b"worker-3".as_slice().into()),
+        client: Some(Client::new(6, Some("worker-3")).into()),
         permits: Some(7),
         value: Some([0, 255].as_slice().into()),
     };

@@ -178,6 +178,7 @@ fn operations(reader: &mut Reader<'_>, all: &mut Operations, known: &mut Known) 
             deadline: Timestamp::from_nanos(reader.hash()?),
             step: reader.number()?,
             name: all.names.add(reader.option(Reader::whole_string)?),
+            is_name_told: false,
             mode: Mode::Exclusive,
         };
         let head = grantee(reader, &mut all.heads)?;

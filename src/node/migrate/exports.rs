@@ -36,7 +36,7 @@ fn holders(reader: &mut Reader<'_>) -> Option<SavedHolders> {
 }
 
 fn record(reader: &mut Reader<'_>) -> Option<SavedRecord> {
-    let mut saved = reader.saved_record(TRANSACTION)?;
+    let mut saved = reader.saved_record(TRANSACTION, &mut None)?;
     let steps = saved.locks.iter().flat_map(|(_, steps)| steps);
     saved.role = records::decode(&mut saved.undone, steps.map(|step| step.0));
     Some(saved)

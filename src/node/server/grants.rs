@@ -17,13 +17,12 @@ use crate::types::{FencingToken, HolderId, Key, Token};
 impl Serving<'_> {
     /// Asks for the locks of one holder. False if one has to ask a queue, in which it may wait.
     pub(super) fn lock(&mut self, pieces: &[Piece<'_>], ask: &Ask) -> bool {
-        if let Some(session) = ask
-            .options
-            .as_ref()
-            .and_then(|options| options.session.as_ref())
-        {
+        if let Some(options) = &ask.options {
             for piece in pieces {
-                if let Err(error) = self.join_session(piece, session) {
+                note_blocking(self.engine, piece.item, options);
+                if let Some(session) = &options.session
+                    && let Err(error) = self.join_session(piece, session)
+                {
                     self.add(piece, refused(error), true);
                     return true;
                 }
@@ -138,6 +137,18 @@ impl Serving<'_> {
             // The retry finds out why.
             Err(_) => Verdict::Later,
         }
+    }
+}
+
+/// Keeps the name of a key that may stay blocked when its lease and its record are gone.
+fn note_blocking(engine: &Engine, item: &Item, options: &AskOptions) {
+    let conditions = &options.conditions;
+    if !(conditions.min_hold.is_zero() && conditions.lock_delay.is_zero())
+        && let (Detail::Name(name), Place::Slot(_)) = (&item.target.detail, &item.target.place)
+        && engine.keeps_told_names()
+    {
+        let names = &engine.node_state().names;
+        names.lock().note_blocking(item.target.key, name);
     }
 }
 

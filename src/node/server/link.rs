@@ -317,6 +317,10 @@ impl Link {
         (self.heard).saturating_plus(SILENCE.max(self.allowance.pause * 3))
     }
 
+    pub(super) fn heard(&self) -> Timestamp {
+        self.heard
+    }
+
     pub(super) fn is_silent(&self, now: Timestamp) -> bool {
         self.silent_from() <= now
     }

@@ -15,7 +15,6 @@ use crate::error::{AcquireError, TransactionError};
 use crate::node::holder_records::{Address, Piece, Shard, Shards};
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::{Borders, Done, Found, Item, MOST_BYTES, Op, Request, Verdict};
-use crate::routing::Routing;
 use crate::sync::Arc;
 use crate::types::{Epoch, FencingToken, HolderId, Nanos, SharedSort, Tick, Timestamp, Token};
 
@@ -133,9 +132,6 @@ impl<'r> Serving<'r> {
         }
         if !matches!(request.op, Op::Lock(_)) {
             self.add_borders(&pieces);
-            if self.engine.keeps_told_names() {
-                pieces.iter().for_each(Piece::restore_name);
-            }
         }
         self.finish();
         true
@@ -219,21 +215,8 @@ impl<'r> Serving<'r> {
         }
     }
 
-    /// Whether to turn away a summary that was meant for another node. Its coordinator then names
-    /// the locks, and so tells the names that they have lost on their way here.
-    #[cold]
-    fn wants_names(&self, id: HolderId) -> bool {
-        self.engine.keeps_told_names()
-            && self.engine.node().routes.routing != Routing::Ranges
-            && matches!(self.request.op, Op::Confirm(_) | Op::Prepare)
-            && self.server.holders.lacks_names(id)
-    }
-
     fn judge_summaries(&mut self) {
         for (index, summary) in self.request.summaries.iter().enumerate() {
-            if self.request.expected != Some(self.engine.origin) && self.wants_names(summary.id) {
-                continue;
-            }
             let mut shards = Shards::new();
             let address = self.address(summary.id, summary.ttl);
             let Some(until) = address.by_summary(self.request.op, summary, &mut shards) else {

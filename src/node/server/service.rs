@@ -130,7 +130,8 @@ impl Server {
         });
         drop(links);
         if notes_label {
-            self.names.lock().note_client(head.origin, head.label);
+            let names = &engine.node_state().names;
+            names.lock().note_frame(head.origin, head.label, now);
         }
         (link, allowance)
     }
@@ -303,10 +304,13 @@ impl Server {
             return;
         }
         let is_over = state.link.end() <= now;
+        let heard = state.link.heard();
         let mut doubtful = state.link.waits_to_check(now);
         drop(state);
         doubtful.retain(|(_, shard)| self.proofs.is_in_doubt(engine, shard));
         if is_over {
+            let names = &engine.node_state().names;
+            names.lock().note_last_frame(link.ends.coordinator, heard);
             let mut links = self.links.lock();
             links.by_origin.remove(&link.ends.coordinator);
             shrink(&mut links.by_origin);
@@ -349,6 +353,12 @@ impl Server {
         let _postponed = postpone();
         let now = engine.time.precise_now();
         self.drop_withdrawn(self.change(engine, &link, now, |link| link.close_stream(stream, now)));
+    }
+
+    /// The time of a coordinator's last frame, if it has a link.
+    pub(in crate::node) fn heard_from(&self, origin: u64) -> Option<Timestamp> {
+        let link = self.links.lock().by_origin.get(&origin).cloned()?;
+        Some(link.note(|link| link.heard()))
     }
 
     /// Drops all links. The node was dropped.

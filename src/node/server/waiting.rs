@@ -57,7 +57,7 @@ impl Serving<'_> {
             && (engine.keeps_told_names() || engine.shards().wants_name_of(key))
             && ask.turn.is_some_and(|turn| turn.standing.locks > 0)
         {
-            server.names.lock().note_awaited(key, name);
+            engine.node_state().names.lock().note_awaited(key, name);
         }
         let queueing = self.queueing(item, ask, key);
         server.rejoin_windows.pass(key, queueing.position).await;

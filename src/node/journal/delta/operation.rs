@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::{Header, Section};
 use crate::node::ended_transactions::End;
+use crate::node::label::Client;
 use crate::node::stored_record::HolderKind;
 use crate::queue::{LockName, Phase};
 use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
@@ -20,6 +21,10 @@ pub(crate) struct Operations {
     pub(in crate::node) heads: Vec<Head>,
     pub(in crate::node) list: Vec<Operation>,
     pub(in crate::node) names: Names,
+    /// The time of day of the cut, which stands for that of each grant.
+    pub(in crate::node) date: Option<Nanos>,
+    /// Those of the grants, in the order of their origins.
+    pub(in crate::node) clients: Vec<Arc<Client>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,8 +88,10 @@ pub(in crate::node) struct Grant {
     pub(in crate::node) step: u64,
     /// No permit.
     pub(in crate::node) mode: Mode,
-    /// As in a row.
+    /// As in a row, unless it is told.
     pub(in crate::node) name: Name,
+    /// The name is only for operators.
+    pub(in crate::node) is_name_told: bool,
 }
 
 /// The state of a holder besides its locks; see [`HolderChange`](super::HolderChange). Facts and
@@ -107,6 +114,7 @@ impl Operations {
     pub(in crate::node) fn is_like(&self, other: &Self) -> bool {
         let mut pairs = self.list.iter().zip(&other.list);
         self.list.len() == other.list.len()
+            && (self.date, &self.clients) == (other.date, &other.clients)
             && pairs.all(|pair| match pair {
                 (
                     Operation::Grant { head, grant },
@@ -127,6 +135,12 @@ impl Operations {
                 }
                 (own, same) => own == same,
             })
+    }
+
+    /// The name that the key of a grant needs to be routed.
+    #[inline]
+    pub(in crate::node) fn routing_name(&self, grant: &Grant) -> Option<&[u8]> {
+        self.names.get(grant.name).filter(|_| !grant.is_name_told)
     }
 
     #[inline]

@@ -4,10 +4,11 @@
 //! to 0. A field with a flag is left out unless that flag is set. A reader refuses the flags that
 //! it does not know, so a later release can give them fields.
 //!
-//! - 1 if shards are named by positions, or else 0
+//! - flags `u8`: whether shards are named by positions, and whether it has a date
 //! - list of heads: flags `u64`, with the kind of the holder; differences of the owner, of the id's
 //!   number, of the TTL and of the time until which it is remembered; age `u64`; end of automatic
 //!   renewal; steps that were rolled back (two `u64`)
+//! - with a date: the time of day of its grants `u64`; list of their clients, by their origins
 //! - the number of all operations, and that of the bytes of their names at most
 //! - list of sections: flags `u8`; position, or span and start; epoch; number; difference of the
 //!   time of the cut; the lists of rows, locks in spaces, holders and patches; list of operations
@@ -35,6 +36,10 @@ use crate::node::stored_record::HolderKind;
 use crate::routing::Span;
 use crate::types::{Epoch, FencingToken, HolderId, Mode, Nanos, Timestamp, Token};
 
+// The flags of a delta.
+const HAS_POSITIONS: u64 = 1;
+const HAS_DATE: u64 = 2;
+
 // The flags of a head.
 const IS_PREPARED: u64 = 1;
 const HAS_AGE: u64 = 2;
@@ -58,6 +63,8 @@ const HAS_TIME: u64 = 4;
 const IS_REMEMBERED: u64 = 4;
 const HAS_NAME: u64 = 8;
 const MODE_SHIFT: u32 = 4;
+/// Above the three bits of the mode.
+const IS_NAME_TOLD: u64 = 128;
 const FREES_ALL: u64 = 8;
 const FREES_ALL_AS_RELEASED: u64 = 16;
 const IS_SHORT: u64 = 32;
@@ -102,10 +109,16 @@ pub(super) fn write(out: &mut Writer, delta: &Delta) {
         last: Last::default(),
         written: Written::default(),
     };
-    encoder.out.put([delta.has_positions.into()]);
+    let date = delta.operations.date;
+    let flags = flag(HAS_POSITIONS, delta.has_positions) | flag(HAS_DATE, date.is_some());
+    encoder.out.put([flags as u8]);
     encoder.out.number(delta.operations.heads.len() as u64);
     for head in &delta.operations.heads {
         encoder.head(head);
+    }
+    if let Some(date) = date {
+        encoder.out.nanos(date);
+        (encoder.out).list(&delta.operations.clients, |out, client| out.client(client));
     }
     encoder.out.number(delta.operations.list.len() as u64);
     encoder.out.number(delta.operations.names.len() as u64);
@@ -215,7 +228,8 @@ impl<'d> Encoder<'_, 'd> {
             Operation::Grant { head, ref grant } => {
                 let name = names.get(grant.name);
                 let mode = u64::from(index_of(grant.mode)) << MODE_SHIFT;
-                let tag = GRANT | flag(HAS_NAME, name.is_some()) | mode;
+                let flags = flag(HAS_NAME, name.is_some()) | flag(IS_NAME_TOLD, grant.is_name_told);
+                let tag = GRANT | flags | mode;
                 write_tag(out, tag, &mut last.deadline, grant.deadline);
                 out.number(head as u64);
                 out.key(grant.key);
@@ -265,7 +279,8 @@ impl<'d> Encoder<'_, 'd> {
 
 /// Fills in the content of a delta. The images of `log` tell the shards of its positions.
 pub(in crate::node) fn read(reader: &mut Reader<'_>, delta: &mut Delta, log: &Log) -> Option<()> {
-    delta.has_positions = reader.option(|_| Some(()))?.is_some();
+    let flags = reader.flags_up_to(HAS_DATE)?;
+    delta.has_positions = flags & HAS_POSITIONS != 0;
     let state = delta.has_positions.then(|| log.state.lock());
     let mut decoder = Decoder {
         reader,
@@ -275,6 +290,10 @@ pub(in crate::node) fn read(reader: &mut Reader<'_>, delta: &mut Delta, log: &Lo
     let operations = &mut delta.operations;
     for _ in 0..decoder.reader.length_for(&mut operations.heads)? {
         operations.heads.push(decoder.head()?);
+    }
+    if flags & HAS_DATE != 0 {
+        operations.date = Some(decoder.reader.nanos()?);
+        operations.clients = decoder.reader.list(|reader| reader.client(&mut None))?;
     }
     let total = decoder.reader.length_for(&mut operations.list)?;
     let names = usize::try_from(decoder.reader.number()?).ok()?;
@@ -421,7 +440,9 @@ impl Decoder<'_, '_> {
     }
 
     fn operation(&mut self, operations: &mut Operations) -> Option<()> {
-        let Operations { heads, list, names } = operations;
+        let Operations {
+            heads, list, names, ..
+        } = operations;
         let tag = self.reader.number()?;
         let has_time = tag & HAS_TIME != 0;
         list.push(match (tag & KIND, tag & !(KIND | HAS_TIME)) {
@@ -462,13 +483,14 @@ impl Decoder<'_, '_> {
     }
 
     fn grant(&mut self, tag: u64, deadline: Timestamp, names: &mut Names) -> Option<Grant> {
-        let mode = MODES.get(usize::try_from(tag >> MODE_SHIFT).ok()?);
+        let mode = MODES.get(usize::try_from((tag & !IS_NAME_TOLD) >> MODE_SHIFT).ok()?);
         Some(Grant {
             mode: *mode.filter(|mode| !matches!(mode, Mode::Permit { .. }))?,
             key: self.reader.key()?,
             token: self.token()?,
             deadline,
             step: self.reader.number()?,
+            is_name_told: tag & IS_NAME_TOLD != 0,
             name: names.add(if tag & HAS_NAME == 0 {
                 None
             } else {

@@ -19,10 +19,11 @@ use smallvec::SmallVec;
 use super::{Image, Record, update};
 use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::End;
-use crate::node::journal::delta::operation::{Grant, Head};
+use crate::node::journal::delta::operation::{Grant, Head, Operations};
 use crate::node::journal::row::{PlainLease, PlainRow};
 use crate::node::journal::{Header, Holder, Home, Listing, Row};
-use crate::node::stored_record::{HolderKind, Role};
+use crate::node::label::Client;
+use crate::node::stored_record::{Details, HolderKind, Role};
 use crate::queue::{LockName, Phase};
 use crate::sync::shrink::shrinks;
 use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
@@ -70,6 +71,11 @@ pub(super) struct Item {
     /// Its place among the names.
     name: Range<u32>,
     has_name: bool,
+    /// Its name is one of its details, and not that of its row.
+    is_name_told: bool,
+    /// Zero if it is unknown.
+    granted_at: Nanos,
+    client: Option<Arc<Client>>,
     /// It has had a row, so the journal may have a pin of its name.
     was_filed: bool,
     kind: HolderKind,
@@ -80,9 +86,15 @@ pub(super) struct Item {
     rare: Option<Box<Head>>,
 }
 
+/// A time of day that does not pass for an unknown one. A simulation begins at zero.
+#[inline]
+fn known(date: Nanos) -> Nanos {
+    date.max(Nanos(1))
+}
+
 impl Item {
     #[inline]
-    pub(super) fn new(head: &Head, grant: &Grant) -> Self {
+    pub(super) fn new(head: &Head, grant: &Grant, all: &Operations) -> Self {
         Self {
             key: grant.key,
             id: head.id,
@@ -92,6 +104,9 @@ impl Item {
             mode: grant.mode,
             name: 0..0,
             has_name: false,
+            is_name_told: grant.is_name_told,
+            granted_at: all.date.map_or(Nanos::ZERO, known),
+            client: Client::find(&all.clients, head.id).cloned(),
             was_filed: false,
             kind: head.kind,
             is_prepared: head.is_prepared,
@@ -232,7 +247,7 @@ impl Grants {
 
     /// Adds a grant. False if it has to be filed.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn add(&mut self, head: &Head, grant: &Grant, name: Option<&[u8]>) -> bool {
+    pub(super) fn add(&mut self, head: &Head, grant: &Grant, all: &Operations) -> bool {
         let mut sharers = 0;
         let rival = self.position(Lookup::Key(grant.key), |own| {
             sharers += 1;
@@ -240,7 +255,7 @@ impl Grants {
         });
         rival.is_none()
             && (self.renew(head, Timestamp::ZERO)).is_some_and(|count| count < MOST_ALIKE)
-            && self.push(Item::new(head, grant), name)
+            && self.push(Item::new(head, grant, all), all.names.get(grant.name))
     }
 
     /// False if the list is full.
@@ -428,8 +443,15 @@ impl Image {
 
     /// Adds a grant to the row of its key and to the record of its holder.
     #[inline(never)]
-    pub(super) fn file(&mut self, item: &Item, name: Option<Arc<[u8]>>) {
+    pub(super) fn file(&mut self, item: &Item, mut name: Option<Arc<[u8]>>) {
+        let details = Details {
+            name: name.take_if(|_| item.is_name_told),
+            granted_at: Some(item.granted_at).filter(|&date| date > Nanos::ZERO),
+            client: item.client.clone(),
+            ..Details::default()
+        };
         let listing = Listing {
+            details: details.boxed(),
             steps: SmallVec::inline([(item.step, item.mode)]),
             home: name.clone().map(Home::Name),
             ..Listing::default()
@@ -471,11 +493,14 @@ impl Image {
         else {
             return false;
         };
+        let details = listing.details.as_deref();
+        let told = details.and_then(|own| own.name.as_deref());
         let is_plain = undone.is_empty()
             && record.released.is_none()
             && record.locks.len() == 1
             && listing.earlier.is_empty()
-            && listing.details.is_none()
+            && details.is_none_or(Details::is_for_operators)
+            && (told.is_none() || row.name.is_none())
             && listing.home == row.name.clone().map(Home::Name)
             && (row.token, row.lease.owner, row.lease.mode) == (token, id.owner(), mode)
             // A session prolongs the rows of its leases.
@@ -489,6 +514,9 @@ impl Image {
             mode,
             name: 0..0,
             has_name: false,
+            is_name_told: told.is_some(),
+            granted_at: (details.and_then(|own| own.granted_at)).map_or(Nanos::ZERO, known),
+            client: details.and_then(|own| own.client.clone()),
             was_filed: true,
             kind: HolderKind::Lease,
             is_prepared: false,
@@ -496,6 +524,7 @@ impl Image {
             kept_until: record.kept_until,
             rare: None,
         };
-        is_plain && self.grants.push(item, row.name.as_deref()) && self.rows.remove(&key).is_some()
+        let name = row.name.as_deref().or(told);
+        is_plain && self.grants.push(item, name) && self.rows.remove(&key).is_some()
     }
 }

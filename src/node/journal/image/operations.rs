@@ -105,13 +105,13 @@ impl Image {
             Operation::Grant { head, ref grant } => {
                 let head = &all.heads[head];
                 let holder = Holder::of_caller(head.id);
-                let name = all.names.get(grant.name);
                 let is_known =
                     self.rows.contains_key(&grant.key) || self.records.contains_key(&holder);
-                if is_known || !self.grants.add(head, grant, name) {
+                if is_known || !self.grants.add(head, grant, all) {
                     self.file_key(grant.key);
                     self.file_holder(holder);
-                    self.file(&Item::new(head, grant), name.map(Arc::from));
+                    let name = all.names.get(grant.name).map(Arc::from);
+                    self.file(&Item::new(head, grant, all), name);
                 }
             }
             Operation::Renew { head, until } => {

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{CHANGE_SIZE, Likely, NotedEnd, ShardCut, size_of_rest};
+use super::{CHANGE_SIZE, Likely, NotedEnd, ShardCut, size_of_client, size_of_rest};
 use crate::node::ended_transactions::{End, Ending, fingerprint};
 use crate::node::journal::delta::operation::{Frees, Grant, Head, Operation};
+use crate::node::label::Client;
 use crate::node::stored_record::HolderKind;
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, Timestamp};
@@ -101,7 +102,11 @@ impl ShardCut<'_> {
         else {
             return false;
         };
-        self.output.size += likely.name.map_or(0, |name| name.len());
+        let name = likely.name.or(likely.told).map(|name| &**name);
+        self.output.size += name.map_or(0, <[u8]>::len);
+        if Client::find(&self.output.operations.clients, head.id).is_none() {
+            self.add_client_of(head.id);
+        }
         let head = self.index_of(head);
         let grant = Grant {
             key,
@@ -109,14 +114,24 @@ impl ShardCut<'_> {
             deadline: engine.time.start_of(lease.deadline),
             step,
             mode,
-            name: self
-                .output
-                .operations
-                .names
-                .add(likely.name.map(|name| &**name)),
+            name: self.output.operations.names.add(name),
+            is_name_told: likely.told.is_some(),
         };
         self.push(Operation::Grant { head, grant });
         true
+    }
+
+    /// Called for the first grant of each client, and so for the first one of the delta.
+    #[inline(never)]
+    fn add_client_of(&mut self, id: HolderId) {
+        let engine = self.journals.engine;
+        let operations = &mut self.output.operations;
+        (operations.date).get_or_insert_with(|| engine.date_of(engine.time.now()));
+        if let Some(client) = engine.node_state().names.lock().client_of(id) {
+            let at = (operations.clients).partition_point(|own| own.origin < client.origin);
+            operations.clients.insert(at, Arc::clone(client));
+            self.output.size += size_of_client(client);
+        }
     }
 
     /// Adds a holder's new head, and a heartbeat unless `until` is 0.
