@@ -1,5 +1,5 @@
-//! `tenure cluster`: founds a cluster, and lists and ends the locks of nodes that listen on the
-//! library's network.
+//! `tenure cluster`: founds a cluster, and inspects the nodes that listen on the library's
+//! network.
 
 mod connection;
 mod found;
@@ -13,8 +13,12 @@ use std::io::{self, Write};
 use clap::Subcommand;
 use tenure::HolderId;
 use tenure::node::Span;
-use tenure::node::inspect::{Cursor, Inquiry, Inspector, KeyName, Page, Query};
+use tenure::node::inspect::{
+    ClientName, Cursor, Ended, Inquiry, Inspector, KeyName, Overview, Page, ProcessId, Query,
+    SilentMember,
+};
 
+use super::escape::Word;
 use super::print;
 
 /// The exit code if a result is not complete.
@@ -22,7 +26,7 @@ const PARTIAL: i32 = 3;
 /// So many of them are named on the standard error.
 const NAMED_SPANS: usize = 8;
 
-/// Found a cluster, list the locks of the library's nodes, or end a transaction there
+/// Found a cluster, list its members and locks, or end a transaction or a dead client
 ///
 /// The exit code is 3 if some shards have not answered, or a list by prefix may lack some locks.
 #[derive(Debug, clap::Args)]
@@ -55,7 +59,18 @@ enum Command {
 /// The commands that ask running nodes.
 #[derive(Debug, Subcommand)]
 enum Inspection {
-    /// List the locks that are held or waited for
+    /// List the members, and those that have gone lately
+    Members,
+    /// List the shards with their owners, also those of a member that is silent or dead
+    Shards,
+    /// List the clients that have locks or waits, or have called within an hour
+    ///
+    /// A client that was restarted has one row for each PROCESS. SILENT is the time since its last
+    /// call.
+    Clients,
+    /// List the locks that are held or waited for, and the keys that are blocked
+    ///
+    /// A minimum hold or a lock-delay blocks a key after its lease, for the time in LEFT.
     ///
     /// One output is sorted by name, but the next one (--after) does not continue that order.
     Locks(Choice),
@@ -80,6 +95,26 @@ enum Inspection {
         id: HolderId,
 
         /// End it even if it is prepared and so may be writing, or if some shards do not answer
+        #[arg(long)]
+        force: bool,
+    },
+    /// End all locks, sessions and waits of a client that is known to be dead
+    ///
+    /// A restart has the same label. If the label may stand for a process that lives, the command
+    /// ends nothing, lists the processes, and exits with 1: choose one by --process.
+    ///
+    /// Without --force, it also ends nothing if a transaction of the client is prepared (exit code
+    /// 1), or if some shards do not answer (exit code 3).
+    EndClient {
+        /// Its label, from the column CLIENT of a list
+        #[arg(required_unless_present = "process", conflicts_with = "process")]
+        label: Option<String>,
+
+        /// End this process, from the column PROCESS of `clients`
+        #[arg(long, value_name = "ID")]
+        process: Option<ProcessId>,
+
+        /// End it even if it has a prepared transaction, or if some shards do not answer
         #[arg(long)]
         force: bool,
     },
@@ -122,18 +157,22 @@ impl Choice {
         query = self.after.into_iter().fold(query, Query::after);
         let limit = self.limit as usize;
         let mut all = list(inspector, query.clone().limit(limit)).wait();
-        while let Some(next) = all.next.filter(|_| all.items.len() < limit) {
+        let count = |page: &Page<T>| page.items.len() + page.blocked.len();
+        while let Some(next) = all.next.filter(|_| count(&all) < limit) {
             // A silent node costs one timeout, and not one for each page.
             let rest = inspector.clone().except(all.unanswered.iter().cloned());
-            let query = query.clone().after(next).limit(limit - all.items.len());
+            let query = query.clone().after(next).limit(limit - count(&all));
             let page = list(&rest, query).wait();
             all.items.extend(page.items);
+            all.blocked.extend(page.blocked);
             all.unanswered.extend(page.unanswered);
+            all.silent_members.extend(page.silent_members);
             all.next = page.next;
         }
         all.unanswered.sort();
         all.items
             .sort_by_cached_key(|item| (key_of(item).to_string(), key_of(item).key));
+        (all.blocked).sort_by_cached_key(|own| (own.key.to_string(), own.key.key));
         all
     }
 }
@@ -153,6 +192,19 @@ fn inspect(args: &Args, inspection: &Inspection) -> io::Result<i32> {
     let client = args.connection.connect()?;
     let inspector = client.node().inspect().timeout(args.connection.timeout);
     let is_complete = match inspection {
+        Inspection::Members => {
+            let overview = inspector.overview().wait();
+            args.show_overview(&overview, tables::members, json::members)?
+        }
+        Inspection::Shards => {
+            let overview = inspector.overview().wait();
+            args.show_overview(&overview, tables::shards, json::shards)?
+        }
+        Inspection::Clients => {
+            let page = inspector.clients().wait();
+            let table: Printer<Page<_>> = |page, out| tables::clients(&page.items, out);
+            args.show(&page, table, ("clients", json::client))?
+        }
         Inspection::Locks(choice) => {
             let page = choice.read(&inspector, Inspector::locks, |lock| &lock.key);
             args.show(&page, tables::locks, ("locks", json::lock))?
@@ -170,23 +222,49 @@ fn inspect(args: &Args, inspection: &Inspection) -> io::Result<i32> {
             args.show(&page, tables::deadlocks, ("deadlocks", json::deadlock))?
         }
         Inspection::End { id, force } => args.end(&inspector, *id, *force)?,
+        Inspection::EndClient {
+            label,
+            process,
+            force,
+        } => {
+            let by_label = || label.as_deref().unwrap_or_default().into();
+            args.end_client(
+                &inspector,
+                process.map_or_else(by_label, Into::into),
+                *force,
+            )?
+        }
     };
     Ok(if is_complete { 0 } else { PARTIAL })
 }
 
+type Printer<T> = fn(&T, &mut dyn Write) -> io::Result<()>;
+
 impl Args {
+    /// Prints the members or the shards, and returns whether all shards have answered.
+    fn show_overview(
+        &self,
+        overview: &Overview,
+        table: Printer<Overview>,
+        object: Printer<Overview>,
+    ) -> io::Result<bool> {
+        print::to_stdout(|out| if self.json { object } else { table }(overview, out))?;
+        note_spans("no answer for", &overview.unanswered, &[]);
+        Ok(overview.is_complete())
+    }
+
     /// Prints a list, and returns whether it is complete.
     fn show<T>(
         &self,
         page: &Page<T>,
-        table: fn(&[T], &mut dyn Write) -> io::Result<()>,
+        table: Printer<Page<T>>,
         (name, object): (&str, json::Object<T>),
     ) -> io::Result<bool> {
         print::to_stdout(|out| {
             if self.json {
                 json::page(name, page, object, out)
             } else {
-                table(&page.items, out)
+                table(page, out)
             }
         })?;
         if let Some(next) = page.next {
@@ -200,7 +278,11 @@ impl Args {
                 page.unnamed
             ));
         }
-        note_spans("the list is incomplete: no answer for", &page.unanswered);
+        note_spans(
+            "the list is incomplete: no answer for",
+            &page.unanswered,
+            &page.silent_members,
+        );
         Ok(page.is_complete())
     }
 
@@ -218,11 +300,7 @@ impl Args {
         }
         let has_found_nothing = ended.locks == 0 && ended.waits == 0;
         if !force && has_found_nothing && !ended.is_complete() {
-            note_spans(
-                &format!("{id} may be prepared: no answer for"),
-                &ended.unconfirmed,
-            );
-            note("nothing was ended: repeat the command, or give --force");
+            note_refusal(&id.to_string(), &ended);
             return Ok(false);
         }
         print::to_stdout(|out| {
@@ -235,12 +313,59 @@ impl Args {
         if has_found_nothing {
             note(&format!("no lock and no wait was found under the id {id}"));
         }
-        note_spans(
-            "repeat the command: no confirmation from",
-            &ended.unconfirmed,
-        );
+        note_unconfirmed("repeat the command: no confirmation from", &ended);
         Ok(ended.is_complete())
     }
+
+    /// Ends a client, and returns whether all shards have confirmed that.
+    fn end_client(&self, inspector: &Inspector, name: ClientName, force: bool) -> io::Result<bool> {
+        let result = if force {
+            inspector.force_end_client(name).wait()
+        } else {
+            inspector.end_client(name).wait()
+        };
+        let ended = &result.ended;
+        print::to_stdout(|out| match result.process {
+            _ if self.json => json::ended_client(&result, out),
+            Some(process) => tables::ended(process, ended, out),
+            None if result.found.is_empty() => Ok(()),
+            None => tables::clients(&result.found, out),
+        })?;
+        if result.unnamed > 0 {
+            note(&format!(
+                "locks that stay since their clients are unknown: {}",
+                result.unnamed
+            ));
+        }
+        if result.is_ambiguous {
+            return Err(io::Error::other(
+                "nothing was ended, since the label may stand for a process that lives: give the dead one by --process",
+            ));
+        }
+        if ended.is_spared {
+            return Err(io::Error::other(
+                "the client has a prepared transaction, and may be writing: make sure that it is dead, and give --force",
+            ));
+        }
+        if !force && result.process.is_none() && !ended.is_complete() {
+            note_refusal("a transaction of the client", ended);
+            return Ok(false);
+        }
+        if ended.locks == 0 && ended.waits == 0 {
+            note("no lock and no wait was found for that client: see `tenure cluster clients`");
+        }
+        note_unconfirmed("repeat the command: no confirmation from", ended);
+        Ok(ended.is_complete())
+    }
+}
+
+fn note_refusal(subject: &str, ended: &Ended) {
+    note_unconfirmed(&format!("{subject} may be prepared: no answer for"), ended);
+    note("nothing was ended: repeat the command, or give --force");
+}
+
+fn note_unconfirmed(text: &str, ended: &Ended) {
+    note_spans(text, &ended.unconfirmed, &ended.silent_members);
 }
 
 fn note(text: &str) {
@@ -248,7 +373,20 @@ fn note(text: &str) {
     let _ = writeln!(io::stderr(), "tenure: {text}");
 }
 
-fn note_spans(text: &str, spans: &[Span]) {
+fn note_spans(text: &str, spans: &[Span], members: &[SilentMember]) {
+    if !spans.is_empty() {
+        note(&format!("{text} {}", name_spans(spans)));
+    }
+    for member in members {
+        let address = Word(member.address.as_bytes());
+        note(&format!(
+            "the member {address} has {}",
+            name_spans(&member.spans)
+        ));
+    }
+}
+
+fn name_spans(spans: &[Span]) -> String {
     let mut named: Vec<_> = spans
         .iter()
         .take(NAMED_SPANS)
@@ -257,7 +395,5 @@ fn note_spans(text: &str, spans: &[Span]) {
     if spans.len() > NAMED_SPANS {
         named.push(format!("and {} more", spans.len() - NAMED_SPANS));
     }
-    if !named.is_empty() {
-        note(&format!("{text} {}", named.join(", ")));
-    }
+    named.join(", ")
 }

@@ -76,6 +76,17 @@ impl<L: Layout> Transactions<L> {
         own.map(|(_, core)| Arc::clone(core)).collect()
     }
 
+    /// Those whose guards are on this node.
+    pub(crate) fn guarded(&self) -> Vec<Arc<TransactionCore>> {
+        let mut guarded = vec![];
+        for stripe in self.stripes.iter() {
+            let stripe = stripe.lock();
+            let cores = stripe.cores.values();
+            guarded.extend(cores.filter(|core| !core.state.lock().is_recorded).cloned());
+        }
+        guarded
+    }
+
     /// A new id for a transaction of that owner, whose stripe is locked.
     #[inline]
     pub(crate) fn next_id(

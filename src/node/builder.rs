@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::label::{LONGEST_LABEL, default_label};
+use super::label::{cut_label, default_label};
 use super::server::Server;
 use super::{Node, Routing, seam};
 use crate::clock::limits::Drift;
@@ -104,11 +104,7 @@ impl NodeBuilder {
     /// # Ok::<(), tenure::BuildError>(())
     /// ```
     pub fn label(mut self, label: impl Into<String>) -> Self {
-        let mut label = label.into();
-        while label.len() > LONGEST_LABEL {
-            label.pop();
-        }
-        self.label = Some(label);
+        self.label = Some(cut_label(&label.into()).to_owned());
         self
     }
 

@@ -36,8 +36,8 @@ pub(crate) struct Epochs {
 /// The holders of the leases in an export. Each list is sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SavedHolders {
-    /// The names that introspection shows, and those of the keys that may stay blocked. None is
-    /// needed to route its key.
+    /// The names that introspection shows, and those of the keys that may outlast their records.
+    /// None is needed to route its key.
     pub(crate) labels: Vec<(Key, Arc<[u8]>)>,
     pub(crate) records: Vec<SavedRecord>,
     pub(crate) sessions: Vec<SavedSession>,

@@ -95,7 +95,7 @@ pub(super) use self::book::Shard;
 pub(super) use self::call::Address;
 use self::ended::Ended;
 pub(super) use self::leases::{Change, Failure, Sighting, sight};
-pub(super) use self::operators::Recorded;
+pub(super) use self::operators::{Busy, Recorded};
 pub(super) use self::queueing::Queueing;
 use self::reentries::Uncounted;
 pub(super) use self::request::{Asked, Target, WaitingLock};

@@ -1,5 +1,5 @@
-//! The locks of a whole cluster, from any of its nodes: holders, waiters and blockers, and a call
-//! that ends a transaction or session everywhere.
+//! The locks of a whole cluster, from any of its nodes: holders, waiters and blockers, its clients,
+//! members and shards, and calls that end a transaction, a session or a client everywhere.
 //!
 //! Start with [`Node::inspect`]. The manual has [a page for operators](crate::manual::inspection).
 
@@ -7,29 +7,37 @@
 //   broadcast     puts one question to all nodes
 //   probes        where it looks for them
 //   merged        puts their findings together
+//   clients       the public clients, and the choice of one
+//   overview      the public members and shards
 // The nodes that serve
 //   serve         replies to a request
 //   scan          finds the locks of a page
-//   end           ends a holder
+//   tally         counts what each client has
+//   end           ends a holder or a client
 // Both
 //   query, found  the public arguments and results
 //   messages      requests and replies
+//   roster        the map of a cluster, as a member sends it
 //   format        their bytes
 //   spans         sets of positions
 //   state         what a node keeps between messages
 
 mod broadcast;
+mod clients;
 mod end;
 mod format;
 mod found;
 mod merged;
 mod messages;
+mod overview;
 mod probes;
 mod query;
+mod roster;
 mod scan;
 mod serve;
 mod spans;
 mod state;
+mod tally;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -39,15 +47,21 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use self::broadcast::Scope;
+use self::clients::Choice;
+pub use self::clients::{Client, ClientName, EndedClient, ParseProcessIdError, ProcessId};
 use self::format::Message;
 pub(super) use self::format::is_message;
 use self::found::Row;
 pub use self::found::{
-    Cursor, Deadlock, Ended, HotKey, KeyName, Lock, Page, ParseCursorError, Wait,
+    BlockedKey, Cursor, Deadlock, Ended, HotKey, KeyName, Lock, MemberState, Page,
+    ParseCursorError, ShardStatus, SilentMember, Wait,
 };
-use self::messages::{IfPrepared, Listing, Question, Rows};
+use self::merged::Merged;
+use self::messages::{IfPrepared, Listing, Question, Rows, Subject, Whom};
+pub use self::overview::{Member, Overview, Shard};
 use self::query::MOST_ROWS;
 pub use self::query::Query;
+pub(super) use self::roster::{Assignment, Enrolled, Roster};
 use self::spans::Spans;
 pub(super) use self::state::Inspections;
 use super::wire::frame;
@@ -55,7 +69,7 @@ use super::{Node, Routing, ShardError, Span};
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::sync::Arc;
-use crate::types::{HolderId, SlabMap};
+use crate::types::{HolderId, SharedSort, SlabMap};
 
 /// The timeout on a node without a transport.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,6 +109,16 @@ impl Node {
     ) {
         let inspections = &self.engine().node_state().inspections;
         let old = inspections.atlas.lock().replace(Arc::new(shards));
+        drop(old);
+    }
+
+    /// Lets inspections name the members of the node's cluster. `roster` must not own this node.
+    pub(in crate::node) fn set_roster(
+        &self,
+        roster: impl Fn() -> Option<Roster> + Send + Sync + 'static,
+    ) {
+        let inspections = &self.engine().node_state().inspections;
+        let old = inspections.roster.lock().replace(Arc::new(roster));
         drop(old);
     }
 }
@@ -213,7 +237,8 @@ impl Inspector {
         }
     }
 
-    /// Lists a page of the locks that are held or waited for.
+    /// Lists a page of the locks that are held or waited for, and of the keys that are
+    /// [blocked](Page::blocked).
     ///
     /// The holders of a key come together, in the order of their tokens, and then its waiters in
     /// the order of their arrival. Keys come in a fixed order that has no meaning. So a lock that
@@ -223,12 +248,14 @@ impl Inspector {
     pub fn locks(&self, query: Query) -> Inquiry<Page<Lock>> {
         self.inquire(|scope| async move {
             let (found, unanswered) = scope.broadcast(list(query, Rows::All)).await;
-            Page {
-                items: found.items.into_values().map(|item| item.lock).collect(),
-                next: found.last.map(Cursor),
-                unnamed: found.census.unnamed(),
-                unanswered: unanswered.into_vec(),
+            let mut page = empty_page(&found, unanswered);
+            for item in found.items.into_values() {
+                match item.lock.as_blocked() {
+                    Some(key) => page.blocked.push(key),
+                    None => page.items.push(item.lock),
+                }
             }
+            page
         })
     }
 
@@ -241,19 +268,23 @@ impl Inspector {
             let blockers = found.items.values().flat_map(|item| &item.blockers);
             let blockers = blockers.copied().collect();
             let locks = describe(&mut scope, blockers, &mut unanswered).await;
-            let waits = found.items.into_values().map(|item| Wait {
-                blockers: (item.blockers.iter())
-                    .filter_map(|row| Some(named_by(&item.lock, locks.get(row)?.clone())))
-                    .collect(),
-                has_more_blockers: item.has_more_blockers,
-                waiter: item.lock,
-            });
-            Page {
-                items: waits.collect(),
-                next: found.last.map(Cursor),
-                unnamed: found.census.unnamed(),
-                unanswered: unanswered.into_vec(),
+            let mut page = empty_page(&found, unanswered);
+            for item in found.items.into_values() {
+                let mut wait = Wait {
+                    waiter: item.lock,
+                    blockers: vec![],
+                    has_more_blockers: item.has_more_blockers,
+                    blocked_for: None,
+                };
+                for lock in item.blockers.iter().filter_map(|row| locks.get(row)) {
+                    match lock.as_blocked() {
+                        Some(key) => wait.blocked_for = Some(key.remaining),
+                        None => wait.blockers.push(named_by(&wait.waiter, lock.clone())),
+                    }
+                }
+                page.items.push(wait);
             }
+            page
         })
     }
 
@@ -264,12 +295,9 @@ impl Inspector {
             let (found, unanswered) = scope
                 .broadcast(Question::Hot(limit.clamp(1, MOST_ROWS)))
                 .await;
-            Page {
-                items: found.hot,
-                next: None,
-                unnamed: 0,
-                unanswered: unanswered.into_vec(),
-            }
+            let mut page = empty_page(&found, unanswered);
+            page.items = found.hot;
+            page
         })
     }
 
@@ -293,13 +321,31 @@ impl Inspector {
                     }
                 }
             }
-            Page {
-                items: found.deadlocks,
-                next: None,
-                unnamed: 0,
-                unanswered: unanswered.into_vec(),
-            }
+            let mut page = empty_page(&found, unanswered);
+            page.items = found.deadlocks;
+            page
         })
+    }
+
+    /// Lists the members and their shards.
+    ///
+    /// In a [`Cluster`](super::cluster::Cluster), the members that answer also name the others, and
+    /// the owners of silent shards. They remember the last 64 members that have gone within a day.
+    /// Without a cluster, it lists the nodes that answer.
+    pub fn overview(&self) -> Inquiry<Overview> {
+        self.inquire(|scope| async move {
+            let (found, unanswered) = scope.broadcast(Question::Shards).await;
+            overview::assemble(&found, unanswered)
+        })
+    }
+
+    /// Lists the clients that have a lock or a wait, or have called within an hour, in the order of
+    /// their labels. There is no next page. [`Page::unnamed`] counts the locks of unknown clients.
+    ///
+    /// A client is a node that [coordinates](super::NodeBuilder::coordinating), as each member of a
+    /// cluster does. Each node reads all of its locks for this list.
+    pub fn clients(&self) -> Inquiry<Page<Client>> {
+        self.inquire(|scope| find_clients(scope, Whom::Active))
     }
 
     /// Ends the transaction, session or lease with that [id](Lock::holder) on all shards, like
@@ -332,7 +378,7 @@ impl Inspector {
             // An end that reached only the other nodes would still meet its locks after a move.
             match reason_to_spare(&scope, id).await {
                 Some(spared) => spared,
-                None => end_everywhere(&scope, id, IfPrepared::Spare).await,
+                None => end_everywhere(scope, Subject::Holder(id), IfPrepared::Spare).await,
             }
         })
     }
@@ -348,41 +394,177 @@ impl Inspector {
     ///
     /// If it is dropped, some shards may have ended the holder, and others not.
     pub fn force_end(&self, id: HolderId) -> Inquiry<Ended> {
-        self.inquire(|scope| async move { end_everywhere(&scope, id, IfPrepared::End).await })
+        self.inquire(|scope| end_everywhere(scope, Subject::Holder(id), IfPrepared::End))
+    }
+
+    /// Ends all transactions, leases, sessions and waits of a [client](Self::clients) that is known
+    /// to be dead, each as by [`end`](Self::end). Name it by its label, or by its [`ProcessId`].
+    ///
+    /// A restart has the same label, so a label ends one process at most: the only one with a lock
+    /// or a wait. If the nodes know several, another must also have called later than that one.
+    /// Otherwise nothing is ended, and the result [is ambiguous](EndedClient::is_ambiguous).
+    ///
+    /// Nothing is ended either if one of its transactions is prepared, or while a shard does not
+    /// answer. [`force_end_client`](Self::force_end_client) ends it in those two cases.
+    ///
+    /// If the client lives after all, it has lost its locks, and can take new ones. Each node ends
+    /// 8,192 holders at a time, and each such step has the whole [timeout](Self::timeout).
+    ///
+    /// # Cancel safety
+    ///
+    /// If it is dropped, some holders may have ended, and others not. It is safe to retry it.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let builder = Node::builder("bank", Routing::Hashed { slots: 16 });
+    /// let node = builder.label("worker-3").coordinating().build()?;
+    /// node.open(0..16, 1)?;
+    /// node.try_acquire("alice", 7, Duration::from_secs(600))?.detach();
+    ///
+    /// let result = node.inspect().end_client("worker-3").wait();
+    /// assert!(result.is_complete());
+    /// assert_eq!(result.ended.locks, 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn end_client(&self, client: impl Into<ClientName>) -> Inquiry<EndedClient> {
+        let client = client.into();
+        self.inquire(|scope| end_client(scope, client, IfPrepared::Spare))
+    }
+
+    /// Like [`end_client`](Self::end_client), but also ends prepared transactions, and does not
+    /// need an answer from all shards. The warning of [`force_end`](Self::force_end) applies. A
+    /// label that is ambiguous still ends nothing.
+    ///
+    /// # Cancel safety
+    ///
+    /// If it is dropped, some holders may have ended, and others not. It is safe to retry it.
+    pub fn force_end_client(&self, client: impl Into<ClientName>) -> Inquiry<EndedClient> {
+        let client = client.into();
+        self.inquire(|scope| end_client(scope, client, IfPrepared::End))
     }
 }
 
-/// The result of an end that must not begin, because the holder is prepared or may be.
-async fn reason_to_spare(scope: &Scope, id: HolderId) -> Option<Ended> {
-    let mut query = Query::new().holder(id).limit(MOST_ROWS);
-    loop {
-        let (found, silent) = scope.broadcast(list(query.clone(), Rows::All)).await;
-        let is_prepared = found.items.values().any(|item| item.lock.is_prepared);
-        if is_prepared || !silent.is_empty() {
-            return Some(Ended {
-                was_prepared: is_prepared,
-                is_spared: is_prepared,
-                unconfirmed: silent.into_vec(),
-                ..Ended::default()
-            });
-        }
-        query = query.after(Cursor(found.last?));
+/// A page with all but its items.
+fn empty_page<T>(found: &Merged, unanswered: Spans) -> Page<T> {
+    Page {
+        items: vec![],
+        blocked: vec![],
+        next: found.last.map(Cursor),
+        unnamed: found.census.unnamed(),
+        silent_members: found.rosters.owners_of(&unanswered),
+        unanswered: unanswered.into_vec(),
     }
 }
 
-async fn end_everywhere(scope: &Scope, id: HolderId, if_prepared: IfPrepared) -> Ended {
-    let (found, unconfirmed) = scope.broadcast(Question::End(id, if_prepared)).await;
-    let mut ended = Ended {
-        unconfirmed: unconfirmed.into_vec(),
+/// The result of an end that must not begin, if that page shows a prepared transaction, or may
+/// have missed one.
+fn spared<T>(page: &Page<T>, is_prepared: bool) -> Option<Ended> {
+    (is_prepared || !page.unanswered.is_empty()).then(|| Ended {
+        was_prepared: is_prepared,
+        is_spared: is_prepared,
+        unconfirmed: page.unanswered.clone(),
+        silent_members: page.silent_members.clone(),
         ..Ended::default()
-    };
-    for counts in found.counts.values() {
-        ended.locks = ended.locks.saturating_add(counts.locks);
-        ended.waits = ended.waits.saturating_add(counts.waits);
-        ended.was_prepared |= counts.was_prepared;
+    })
+}
+
+async fn reason_to_spare(scope: &Scope, id: HolderId) -> Option<Ended> {
+    let mut query = Query::new().holder(id).limit(1);
+    loop {
+        let (found, silent) = scope.broadcast(list(query.clone(), Rows::Prepared)).await;
+        let page = empty_page::<Lock>(&found, silent);
+        if let Some(spared) = spared(&page, !found.items.is_empty()) {
+            return Some(spared);
+        }
+        query = query.after(page.next?);
     }
-    ended.is_spared = ended.was_prepared && if_prepared == IfPrepared::Spare;
+}
+
+async fn end_everywhere(mut scope: Scope, subject: Subject, if_prepared: IfPrepared) -> Ended {
+    let mut ended = Ended::default();
+    let mut unconfirmed = Spans::default();
+    let mut has_more = true;
+    while has_more && !ended.is_spared {
+        let (found, silent) = scope.broadcast(Question::End(subject, if_prepared)).await;
+        has_more = false;
+        for counts in found.counts.values() {
+            ended.locks = ended.locks.saturating_add(counts.locks);
+            ended.waits = ended.waits.saturating_add(counts.waits);
+            ended.was_prepared |= counts.was_prepared;
+            has_more |= counts.has_more;
+        }
+        ended.is_spared = ended.was_prepared && if_prepared == IfPrepared::Spare;
+        // A silent node costs one timeout, and not one for each step.
+        scope.spans = scope.spans.without(&silent);
+        unconfirmed = unconfirmed.with(&silent);
+        if !silent.is_empty() {
+            ended.silent_members = found.rosters.owners_of(&unconfirmed);
+        }
+    }
+    ended.unconfirmed = unconfirmed.into_vec();
     ended
+}
+
+async fn find_clients(mut scope: Scope, whom: Whom) -> Page<Client> {
+    let mut clients = vec![];
+    let mut unanswered = Spans::default();
+    let mut unnamed = 0;
+    let mut after = None;
+    loop {
+        let (mut found, silent) = scope
+            .broadcast(Question::Clients(whom.clone(), after))
+            .await;
+        clients.extend(
+            std::mem::take(&mut found.clients)
+                .into_values()
+                .map(Client::new),
+        );
+        scope.spans = scope.spans.without(&silent);
+        unanswered = unanswered.with(&silent);
+        unnamed = found.census.unnamed().saturating_add(unnamed);
+        if found.last_client <= after {
+            clients.order_by_key(|own| (own.label.clone(), own.silence(), own.process));
+            return Page {
+                items: clients,
+                unnamed,
+                ..empty_page(&found, unanswered)
+            };
+        }
+        after = found.last_client;
+    }
+}
+
+async fn end_client(scope: Scope, name: ClientName, if_prepared: IfPrepared) -> EndedClient {
+    let page = find_clients(scope.clone(), name.0.clone()).await;
+    let choice = name.choose(&page.items);
+    let is_prepared = page.items.iter().any(|own| own.prepared > 0);
+    let spared = spared(&page, is_prepared).filter(|_| if_prepared == IfPrepared::Spare);
+    let mut result = EndedClient {
+        unnamed: page.unnamed,
+        found: page.items,
+        ..EndedClient::default()
+    };
+    match (choice, spared) {
+        (Choice::Ambiguous, _) => {
+            result.is_ambiguous = true;
+            result.ended.unconfirmed = page.unanswered;
+            result.ended.silent_members = page.silent_members;
+        }
+        (_, Some(spared)) => result.ended = spared,
+        // An earlier call may have freed its locks, and a failover could still bring them back.
+        (Choice::Idle, None) => {
+            result.ended = end_everywhere(scope, Subject::Nothing, if_prepared).await;
+        }
+        (Choice::Process(process), None) => {
+            result.process = Some(process);
+            result.ended = end_everywhere(scope, Subject::Client(process.0), if_prepared).await;
+        }
+    }
+    result
 }
 
 fn list(query: Query, rows: Rows) -> Question {
@@ -393,7 +575,7 @@ fn list(query: Query, rows: Rows) -> Question {
     })
 }
 
-/// A lock that has moved may lack its name, which a waiter for its key has told again.
+/// A lock may lack its name, which a waiter for its key has told.
 fn named_by(waiter: &Lock, mut blocker: Lock) -> Lock {
     if blocker.key.name.is_none() && blocker.key.key == waiter.key.key {
         blocker.key.name.clone_from(&waiter.key.name);

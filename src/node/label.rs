@@ -9,11 +9,16 @@ use crate::types::HolderId;
 const MOST_IDS: u64 = 1 << 38;
 
 /// The most bytes of a label.
-pub(super) const LONGEST_LABEL: usize = 128;
+const LONGEST_LABEL: usize = 128;
 
 /// The label of a node that was given none.
 pub(super) fn default_label(origin: u64) -> String {
     format!("{:08x}", origin >> 32)
+}
+
+/// The start of a text that fits into a label.
+pub(super) fn cut_label(text: &str) -> &str {
+    &text[..text.floor_char_boundary(LONGEST_LABEL)]
 }
 
 /// The label in a message. `None` if no node can have it.
@@ -57,10 +62,10 @@ impl Client {
         id.number().saturating_mul(2) | 1
     }
 
-    /// The one that has made the id, among clients in the order of their origins.
+    /// The position of the one that has made the id, among clients in the order of their origins.
     #[inline]
-    pub(super) fn find(sorted: &[Arc<Self>], id: HolderId) -> Option<&Arc<Self>> {
+    pub(super) fn position(sorted: &[Arc<Self>], id: HolderId) -> Option<usize> {
         let end = sorted.partition_point(|client| client.origin <= Self::last_origin_of(id));
-        sorted[..end].last().filter(|client| client.has_made(id))
+        end.checked_sub(1).filter(|&at| sorted[at].has_made(id))
     }
 }

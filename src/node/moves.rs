@@ -298,7 +298,7 @@ impl NodeHandler<'_> {
                 names.push((key, name));
             } else if let Some(label) = label {
                 labels.push((key, label.as_bytes().into()));
-            } else if let Some(name) = engine.node_state().names.lock().blocking(key) {
+            } else if let Some(name) = engine.node_state().names.lock().outlasting(key) {
                 labels.push((key, name));
             }
         }
@@ -460,7 +460,11 @@ impl NodeHandler<'_> {
         for (key, label) in &export.holders.labels {
             let pin = engine.table.pin(*key, Some(label));
             if pin.is_none() {
-                engine.node_state().names.lock().note_blocking(*key, label);
+                engine
+                    .node_state()
+                    .names
+                    .lock()
+                    .note_outlasting(*key, label);
             }
             pins.push(pin);
         }

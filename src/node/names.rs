@@ -56,8 +56,9 @@ pub(super) struct Names {
     clients: Recent<u64, Acquaintance, 8192>,
     /// The keys that may have been in a deadlock.
     awaited: Recent<Key, Arc<[u8]>, 1024>,
-    /// The keys that a minimum hold or a lock-delay may block when their leases are over.
-    blocking: Recent<Key, Arc<[u8]>, 16_384>,
+    /// The keys that may outlast the record with their name: a minimum hold or a lock-delay blocks
+    /// them, or a further hold keeps their lease.
+    outlasting: Recent<Key, Arc<[u8]>, 16_384>,
 }
 
 impl Names {
@@ -112,11 +113,11 @@ impl Names {
         self.awaited.get(&key).cloned()
     }
 
-    pub(super) fn note_blocking(&mut self, key: Key, name: &Arc<[u8]>) {
-        self.blocking.put(key, || Arc::clone(name));
+    pub(super) fn note_outlasting(&mut self, key: Key, name: &Arc<[u8]>) {
+        self.outlasting.put(key, || Arc::clone(name));
     }
 
-    pub(super) fn blocking(&self, key: Key) -> Option<Arc<[u8]>> {
-        self.blocking.get(&key).cloned()
+    pub(super) fn outlasting(&self, key: Key) -> Option<Arc<[u8]>> {
+        self.outlasting.get(&key).cloned()
     }
 }

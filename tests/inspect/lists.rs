@@ -442,7 +442,7 @@ fn a_server_that_a_client_has_never_called_has_its_label() {
             assert_eq!(lock.client.as_deref(), Some("worker"));
             nodes.insert(lock.node);
         }
-        assert_eq!(nodes.len(), 3);
+        assert_eq!(nodes, ["a", "b", "c"].map(String::from).into());
     }
 }
 

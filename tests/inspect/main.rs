@@ -1,5 +1,7 @@
-//! The lists of an operator, and the end of a holder on all nodes.
+//! The lists of an operator, and the end of a holder or a client on all nodes.
 
+mod blocked;
+mod clients;
 mod clusters;
 #[cfg(all(unix, feature = "serve"))]
 mod command;
@@ -10,5 +12,6 @@ mod founding;
 mod lists;
 mod messages;
 mod silence;
+mod sizes;
 mod waits;
 mod world;

@@ -187,6 +187,11 @@ impl World {
             let count = self.table.borrow().len();
             (0..count).for_each(|at| self.move_shard(at));
         } else {
+            // One that was displaced stands by, until it is told that it was deposed.
+            let replicas = self.logs.iter().map(|(replicas, _)| &replicas[leader]);
+            replicas
+                .filter(|own| !own.is_leader())
+                .for_each(LogReplica::deposed);
             self.fail_over(leader);
         }
     }

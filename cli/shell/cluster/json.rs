@@ -1,9 +1,11 @@
 //! The JSON: one object, with one entry on each line. Owners and tokens are strings, since many
 //! parsers round numbers above 2^53.
 //!
-//! A list has `complete`, the spans that are `unanswered`, the number of `unnamed` locks, and the
-//! cursor `next`. An end has `complete`, the spans that are `unconfirmed`, and `was_prepared`. That
-//! is null if some spans have not confirmed, or if nothing was found.
+//! A list has `complete`, the spans that are `unanswered`, their `silent_members`, the number of
+//! `unnamed` locks, the `blocked` keys, and the cursor `next`. That of the members or shards has
+//! only the first two. An end has `complete`, the spans that are `unconfirmed`, their
+//! `silent_members`, and `was_prepared`. That is null if some spans have not confirmed, or if
+//! nothing was found.
 //!
 //! A key that is not UTF-8 also comes as `key_hex`. One that is truncated has `key_is_cut`.
 
@@ -12,7 +14,10 @@ use std::time::Duration;
 
 use tenure::HolderId;
 use tenure::node::Span;
-use tenure::node::inspect::{Deadlock, Ended, HotKey, KeyName, Lock, Page, Wait};
+use tenure::node::inspect::{
+    BlockedKey, Client, Deadlock, Ended, EndedClient, HotKey, KeyName, Lock, Member, Overview,
+    Page, Shard, SilentMember, Wait,
+};
 
 use super::words;
 use crate::shell::escape::JsonString;
@@ -28,13 +33,48 @@ fn text(value: Option<impl ToString>) -> String {
     )
 }
 
+fn plain(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "null".to_owned(), |own| own.to_string())
+}
+
 fn millis(time: Option<Duration>) -> String {
-    time.map_or_else(|| "null".to_owned(), |time| words::millis(time).to_string())
+    plain(time.map(words::millis))
 }
 
 fn spans(spans: &[Span]) -> String {
     let all: Vec<_> = spans.iter().map(|span| text(Some(span))).collect();
     format!("[{}]", all.join(","))
+}
+
+fn silent_members(members: &[SilentMember]) -> String {
+    let object = |member: &SilentMember| {
+        let address = JsonString(&member.address);
+        format!(
+            r#"{{"address":{address},"spans":{}}}"#,
+            spans(&member.spans)
+        )
+    };
+    let all: Vec<_> = members.iter().map(object).collect();
+    format!("[{}]", all.join(","))
+}
+
+/// A field with a list, which has one entry on each line.
+fn list<T>(name: &str, items: &[T], object: Object<T>, out: &mut dyn Write) -> io::Result<()> {
+    write!(out, r#""{name}":["#)?;
+    for (index, item) in items.iter().enumerate() {
+        writeln!(out, "{}", separator(index))?;
+        object(item, out)?;
+    }
+    write!(out, "{}]", if items.is_empty() { "" } else { "\n" })
+}
+
+/// Begins the object of a list.
+fn begin_list(is_complete: bool, unanswered: &[Span], out: &mut dyn Write) -> io::Result<()> {
+    write!(
+        out,
+        r#"{{"complete":{is_complete},"unanswered":{},"#,
+        spans(unanswered)
+    )
 }
 
 /// Begins an object with its key.
@@ -52,19 +92,90 @@ pub(super) fn page<T>(
     object: Object<T>,
     out: &mut dyn Write,
 ) -> io::Result<()> {
+    begin_list(page.is_complete(), &page.unanswered, out)?;
     write!(
         out,
-        r#"{{"complete":{},"unanswered":{},"#,
-        page.is_complete(),
-        spans(&page.unanswered)
+        r#""silent_members":{},"#,
+        silent_members(&page.silent_members)
     )?;
-    write!(out, r#""unnamed":{},"#, page.unnamed)?;
-    write!(out, r#""next":{},"{name}":["#, text(page.next))?;
-    for (index, item) in page.items.iter().enumerate() {
-        writeln!(out, "{}", separator(index))?;
-        object(item, out)?;
-    }
-    writeln!(out, "{}]}}", if page.items.is_empty() { "" } else { "\n" })
+    write!(
+        out,
+        r#""unnamed":{},"next":{},"#,
+        page.unnamed,
+        text(page.next)
+    )?;
+    list("blocked", &page.blocked, blocked_key, out)?;
+    write!(out, ",")?;
+    list(name, &page.items, object, out)?;
+    writeln!(out, "}}")
+}
+
+pub(super) fn members(overview: &Overview, out: &mut dyn Write) -> io::Result<()> {
+    begin_list(overview.is_complete(), &overview.unanswered, out)?;
+    list("members", &overview.members, member, out)?;
+    writeln!(out, "}}")
+}
+
+fn member(member: &Member, out: &mut dyn Write) -> io::Result<()> {
+    let state = words::member_state(member.state);
+    write!(
+        out,
+        r#"{{"address":{},"state":"{state}","#,
+        text(member.address.as_ref())
+    )?;
+    write!(
+        out,
+        r#""shards":{},"locks":{},"#,
+        member.shards,
+        plain(member.locks)
+    )?;
+    write!(out, r#""gone_ms":{},"#, millis(member.gone_for))?;
+    write!(out, r#""node":{}}}"#, text(member.label.as_ref()))
+}
+
+pub(super) fn shards(overview: &Overview, out: &mut dyn Write) -> io::Result<()> {
+    begin_list(overview.is_complete(), &overview.unanswered, out)?;
+    list("shards", &overview.shards, shard, out)?;
+    writeln!(out, "}}")
+}
+
+fn shard(shard: &Shard, out: &mut dyn Write) -> io::Result<()> {
+    let state = words::shard_status(shard.status);
+    write!(out, r#"{{"span":{},"#, text(Some(&shard.span)))?;
+    write!(out, r#""owner":{},"#, text(shard.owner.as_ref()))?;
+    write!(out, r#""epoch":{},"state":"{state}","#, plain(shard.epoch))?;
+    write!(out, r#""taken_from":{}}}"#, text(shard.taken_from.as_ref()))
+}
+
+pub(super) fn client(client: &Client, out: &mut dyn Write) -> io::Result<()> {
+    let Client {
+        process,
+        locks,
+        prepared,
+        waits,
+        ..
+    } = client;
+    write!(
+        out,
+        r#"{{"client":{},"process":"{process}","#,
+        JsonString(&client.label)
+    )?;
+    write!(
+        out,
+        r#""locks":{locks},"prepared":{prepared},"waits":{waits},"#
+    )?;
+    write!(out, r#""oldest_ms":{},"#, millis(client.oldest))?;
+    write!(out, r#""silent_ms":{}}}"#, millis(client.silent_for))
+}
+
+fn blocked_key(blocked: &BlockedKey, out: &mut dyn Write) -> io::Result<()> {
+    begin(&blocked.key, out)?;
+    let left = words::millis(blocked.remaining);
+    write!(
+        out,
+        r#""left_ms":{left},"node":{}}}"#,
+        JsonString(&blocked.node)
+    )
 }
 
 pub(super) fn lock(lock: &Lock, out: &mut dyn Write) -> io::Result<()> {
@@ -109,7 +220,8 @@ pub(super) fn wait(wait: &Wait, out: &mut dyn Write) -> io::Result<()> {
         write!(out, "{}", separator(index))?;
         lock(blocker, out)?;
     }
-    write!(out, r#"],"has_more_blockers":{}}}"#, wait.has_more_blockers)
+    write!(out, r#"],"has_more_blockers":{},"#, wait.has_more_blockers)?;
+    write!(out, r#""blocked_ms":{}}}"#, millis(wait.blocked_for))
 }
 
 pub(super) fn hot_key(hot: &HotKey, out: &mut dyn Write) -> io::Result<()> {
@@ -139,20 +251,39 @@ pub(super) fn deadlock(deadlock: &Deadlock, out: &mut dyn Write) -> io::Result<(
     write!(out, "]}}")
 }
 
-pub(super) fn ended(id: HolderId, ended: &Ended, out: &mut dyn Write) -> io::Result<()> {
+/// Begins the object of an end.
+fn begin_end(is_complete: bool, ended: &Ended, out: &mut dyn Write) -> io::Result<()> {
     write!(
         out,
-        r#"{{"complete":{},"unconfirmed":{},"#,
-        ended.is_complete(),
+        r#"{{"complete":{is_complete},"unconfirmed":{},"#,
         spans(&ended.unconfirmed)
     )?;
     write!(
         out,
-        r#""holder":"{id}","locks":{},"waits":{},"#,
-        ended.locks, ended.waits
+        r#""silent_members":{},"#,
+        silent_members(&ended.silent_members)
     )?;
-    match words::was_prepared(ended) {
-        Some(was) => writeln!(out, r#""was_prepared":{was}}}"#),
-        None => writeln!(out, r#""was_prepared":null}}"#),
-    }
+    write!(out, r#""locks":{},"waits":{},"#, ended.locks, ended.waits)?;
+    write!(
+        out,
+        r#""was_prepared":{},"#,
+        plain(words::was_prepared(ended))
+    )
+}
+
+pub(super) fn ended(id: HolderId, ended: &Ended, out: &mut dyn Write) -> io::Result<()> {
+    begin_end(ended.is_complete(), ended, out)?;
+    writeln!(out, r#""holder":"{id}"}}"#)
+}
+
+pub(super) fn ended_client(result: &EndedClient, out: &mut dyn Write) -> io::Result<()> {
+    begin_end(result.is_complete(), &result.ended, out)?;
+    write!(out, r#""process":{},"#, text(result.process))?;
+    write!(
+        out,
+        r#""ambiguous":{},"unnamed":{},"#,
+        result.is_ambiguous, result.unnamed
+    )?;
+    list("found", &result.found, client, out)?;
+    writeln!(out, "}}")
 }

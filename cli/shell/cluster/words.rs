@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use tenure::Mode;
-use tenure::node::inspect::{Ended, KeyName, Lock};
+use tenure::node::inspect::{Ended, KeyName, Lock, MemberState, ShardStatus};
 
 /// The name of a key. One without a name comes as it prints, and a cut is marked as it prints.
 pub(super) fn name(key: &KeyName) -> Cow<'_, [u8]> {
@@ -36,6 +36,17 @@ pub(super) fn state(lock: &Lock) -> &'static str {
         (true, false) => "held",
         (true, true) => "prepared",
     }
+}
+
+pub(super) fn member_state(state: MemberState) -> String {
+    match state {
+        MemberState::RoutesOnly => "routes-only".into(),
+        other => format!("{other:?}").to_lowercase(),
+    }
+}
+
+pub(super) fn shard_status(status: ShardStatus) -> String {
+    format!("{status:?}").to_lowercase()
 }
 
 /// `None` if a silent shard may have it as prepared, or if no shard has had anything of it.

@@ -1,12 +1,14 @@
-//! The details of one lease, for the lists of a node.
+//! The details of leases and blocked keys, for the lists of a node.
 
 use std::time::Duration;
 
 use super::{Scan, Scanned};
+use crate::engine::Seen;
+use crate::engine::lease_times::over_and_delayed;
 use crate::queue::{Holder, LockName, SessionCore};
 use crate::sync::Arc;
 use crate::table::Layout;
-use crate::types::{Mode, OwnerId, Timestamp};
+use crate::types::{Key, Mode, OwnerId, Timestamp};
 
 /// A live lease, or a lock in a space.
 pub(crate) struct Details {
@@ -27,6 +29,35 @@ impl Details {
 }
 
 impl<L: Layout> Scan<'_, L> {
+    /// The live leases of one class of keys, and the keys that are [blocked](Self::blocked_for).
+    pub(crate) fn leases_and_blocked(self, class: usize, bits: u32) -> (Vec<Seen>, Vec<Key>) {
+        let mut blocked = vec![];
+        let leases = self.collect_and_visit(class, bits, &mut |key, queue, tick| {
+            if over_and_delayed(&self.engine.time, queue, tick).1.is_some() {
+                blocked.push(key);
+            }
+        });
+        (leases, blocked)
+    }
+
+    /// For how long the minimum hold or the lock-delay of an earlier lease blocks the key.
+    pub(crate) fn blocked_for(self, key: Key) -> Option<Duration> {
+        let engine = self.engine;
+        let time = &engine.time;
+        let mut left = None;
+        engine
+            .queues()
+            .with_key(key, engine.table.hash(key), |locked| {
+                locked.scan(&mut |part, now| {
+                    if let Scanned::Queue(_, queue) = part {
+                        let (_, until) = over_and_delayed(time, queue, time.tick_of(now));
+                        left = until.map(|until| time.until(until, now));
+                    }
+                });
+            });
+        left
+    }
+
     /// `None` if the lease is over.
     pub(crate) fn describe(self, (key, token): LockName) -> Option<Details> {
         let engine = self.engine;

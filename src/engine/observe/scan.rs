@@ -20,7 +20,7 @@ use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, Seen};
 use crate::queue::KeyQueue;
 use crate::table::{Collected, Contents, Layout};
-use crate::types::{Key, Mode, Timestamp};
+use crate::types::{Key, Mode, Tick, Timestamp};
 
 /// One item of a scan.
 pub(crate) enum Scanned<'q> {
@@ -111,6 +111,16 @@ impl<'e, L: Layout> Scan<'e, L> {
 
     /// The live leases of one class of keys.
     pub(crate) fn collect(self, class: usize, bits: u32) -> Vec<Seen> {
+        self.collect_and_visit(class, bits, &mut |_, _, _| {})
+    }
+
+    /// The same, and it shows `visit` each queue with the tick at which that was read.
+    pub(super) fn collect_and_visit(
+        self,
+        class: usize,
+        bits: u32,
+        visit: &mut dyn FnMut(Key, &KeyQueue, Tick),
+    ) -> Vec<Seen> {
         let mut seen = vec![];
         self.class(
             class,
@@ -120,6 +130,7 @@ impl<'e, L: Layout> Scan<'e, L> {
                 Scanned::Lease(lease) => seen.push(Seen::plain(*lease)),
                 Scanned::Queue(key, queue) => {
                     let tick = self.engine.time.tick_of(now);
+                    visit(key, queue, tick);
                     // This ends a session whose deadline has passed, so that no late keep-alive
                     // revives the lease (I4).
                     for holder in queue.holders.iter() {

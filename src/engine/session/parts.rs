@@ -249,14 +249,17 @@ impl<L: Layout> SessionHandler<'_, L> {
         cores.any(|core| core.book.lock().moved.contains(&lease))
     }
 
-    /// The part with which the lease has arrived, if that lives.
-    pub(crate) fn arrived_with(self, owner: OwnerId, lease: LockName) -> Option<Arc<SessionCore>> {
+    /// The leases of that owner that have arrived with a part that lives, each with that part.
+    pub(crate) fn arrived(self, owner: OwnerId) -> Vec<(LockName, Arc<SessionCore>)> {
         let tick = self.engine.time.current_tick();
-        let mut cores = self.engine.sessions.exported_of(owner).into_iter();
-        cores.find(|core| {
+        let mut leases = vec![];
+        for core in self.engine.sessions.exported_of(owner) {
             let book = core.book.lock();
-            book.is_part && book.moved.contains(&lease) && !core.is_over(tick)
-        })
+            if book.is_part && !core.is_over(tick) {
+                leases.extend(book.moved.iter().map(|&lease| (lease, Arc::clone(&core))));
+            }
+        }
+        leases
     }
 
     /// Gives the session of a lease that has left and come back the token of its upgrade.

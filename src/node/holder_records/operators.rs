@@ -3,14 +3,16 @@
 
 use std::time::Duration;
 
-use super::book::Shard;
+use super::book::{Book, Shard};
 use super::record::{Granted, Lock};
 use super::{Holders, STRIPES};
 use crate::engine::Engine;
 use crate::node::ended_transactions::{Ending, Ends};
+use crate::node::label::Client;
 use crate::queue::{LockName, Phase, Waiter};
 use crate::sync::Arc;
-use crate::types::{HolderId, OwnerId};
+use crate::sync::wake::postpone;
+use crate::types::{HolderId, Nanos, OwnerId};
 
 /// A lock as its record has it. It may be lost.
 pub(in crate::node) struct Recorded {
@@ -43,12 +45,78 @@ pub(in crate::node) struct Evicted {
     pub(in crate::node) was_prepared: bool,
 }
 
+/// What a holder has in one shard.
+pub(in crate::node) struct Holding {
+    /// Those that are in force.
+    pub(in crate::node) locks: u64,
+    pub(in crate::node) waits: bool,
+    pub(in crate::node) is_prepared: bool,
+    /// The time of day at which it got the oldest of those locks.
+    pub(in crate::node) first_grant: Option<Nanos>,
+}
+
+/// A holder of a client, in the order in which they are ended. Waiters come first, so that none
+/// gets a lock of the others. Sessions come last, when their leases have been counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::node) enum Busy {
+    Waiter(HolderId),
+    Holder(HolderId),
+    Session(HolderId),
+}
+
+type VisitHolder<'v> = &'v mut dyn FnMut(HolderId, &dyn Fn() -> Holding);
+
 /// Takes a lock, its owner, and a function that reads the rest. It must take no lock.
 type Visit<'v> = &'v mut dyn FnMut(LockName, OwnerId, &dyn Fn() -> Recorded);
 
 impl Shard {
     pub(in crate::node) fn is_serving(&self) -> bool {
         self.lock().is_serving()
+    }
+
+    /// Visits its holders, each with a function that counts what that has.
+    pub(in crate::node) fn each_holder(&self, engine: &Engine, visit: VisitHolder<'_>) {
+        let _postponed = postpone();
+        let now = engine.time.now();
+        let book = self.lock();
+        for (id, record) in book.records.iter() {
+            visit(id, &|| {
+                let mut holding = Holding {
+                    locks: has_further_hold(engine, &book, id).into(),
+                    waits: record
+                        .waiting()
+                        .is_some_and(|own| !own.waiter.is_answered()),
+                    is_prepared: record.core.read(|state| state.phase == Phase::Prepared),
+                    first_grant: None,
+                };
+                for lock in record.locks() {
+                    if lock.is_in_place(engine, now) || is_in_force(engine, lock) {
+                        let date = lock.granted.date(engine, record.core.ttl());
+                        holding.locks += 1;
+                        holding.first_grant = holding.first_grant.into_iter().chain(date).min();
+                    }
+                }
+                holding
+            });
+        }
+    }
+
+    /// The holders of a client that have a lock, a hold or a wait. `None` unless it serves.
+    pub(in crate::node) fn holders_of(&self, client: &Client) -> Option<Vec<Busy>> {
+        let book = Some(self.lock()).filter(|book| book.is_serving())?;
+        let mut holders = vec![];
+        for (id, record) in book.records.iter().filter(|own| client.has_made(own.0)) {
+            if record.waiting().is_some() {
+                holders.push(Busy::Waiter(id));
+            } else if !record.is_idle()
+                || record.role.facts().is_some_and(|own| own.entry.is_some())
+            {
+                holders.push(Busy::Holder(id));
+            }
+        }
+        let sessions = book.sessions.keys().filter(|&&id| client.has_made(id));
+        holders.extend(sessions.map(|&id| Busy::Session(id)));
+        Some(holders)
     }
 }
 
@@ -132,6 +200,7 @@ impl Holders {
                 // First: it may wait for a key that it holds.
                 evicted.has_waited |= book.records[&id].waiting().is_some();
                 call.refuse_waiting(book, &|_| true);
+                evicted.locks += u64::from(has_further_hold(engine, book, id));
                 for lock in book.records[&id].locks() {
                     evicted.locks += u64::from(revoke(engine, lock));
                 }
@@ -154,13 +223,24 @@ impl Holders {
     }
 }
 
-/// Whether the lock was in force. One in a space is left to the abort: it has no lock-delay.
-fn revoke(engine: &Engine, lock: &Lock) -> bool {
-    let transactions = engine.transactions().in_part();
+fn is_in_force(engine: &Engine, lock: &Lock) -> bool {
     if engine.spaces().of(lock.key).is_some() {
+        let transactions = engine.transactions().in_part();
         return transactions.find(lock.key, lock.token).is_some();
     }
-    let leases = engine.leases();
     let name = engine.name(lock.key, lock.token);
-    leases.owned_until(&name).is_some() && leases.revoke_one(&name)
+    engine.leases().owned_until(&name).is_some()
+}
+
+/// Whether the holder has entered the lease of another one, and that hold is in force.
+fn has_further_hold(engine: &Engine, book: &Book, id: HolderId) -> bool {
+    let hold = book.reentry(engine, id);
+    hold.is_some_and(|hold| engine.queues().hold_deadline(&hold).is_some())
+}
+
+/// Whether the lock was in force. One in a space is left to the abort: it has no lock-delay.
+fn revoke(engine: &Engine, lock: &Lock) -> bool {
+    is_in_force(engine, lock)
+        && (engine.spaces().of(lock.key).is_some()
+            || (engine.leases()).revoke_one(&engine.name(lock.key, lock.token)))
 }

@@ -334,6 +334,9 @@ impl<'s> Broadcast<'s> {
     /// Gives the node the gaps that it serves.
     fn take_location(&mut self, node: u64, located: &Located, now: Timestamp) {
         self.probes.learn(located);
+        if let Some(roster) = &located.roster {
+            self.merged.rosters.add(node, roster);
+        }
         let spans = self.gaps.within(&located.serves).fitting(&[], SPAN_BYTES);
         if spans.is_empty() {
             return;

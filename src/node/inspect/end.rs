@@ -1,18 +1,22 @@
-//! Ends a transaction or session on one node, for an operator.
+//! Ends a transaction, a session or a whole client on one node, for an operator.
 //!
 //! An id does not say which of the two it names, and a node may know neither yet. So each shard
 //! gets the end of both, as if their coordinator had sent it. Moves and journals then carry these
 //! ends like any others, and they refuse later requests.
+//!
+//! A client may have millions of holders. So each of them gets its end only in the shards that have
+//! its records, and one request ends only some thousands.
 
 use std::time::Duration;
 
-use super::messages::{Counts, Ending, IfPrepared, SPAN_BYTES};
+use super::messages::{Counts, Ending, IfPrepared, SPAN_BYTES, Subject};
 use super::spans::Spans;
 use super::state::{End, Group};
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::node::Node;
-use crate::node::holder_records::Shard;
+use crate::node::holder_records::{Busy, Shard};
+use crate::node::label::Client;
 use crate::queue::{Phase, SessionCore};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
@@ -20,11 +24,13 @@ use crate::types::{HolderId, SharedSort, SlabMap};
 
 /// A shard refuses the requests of the holder for so long at least.
 const MEMORY: Duration = Duration::from_secs(300);
+/// The most holders of a client that one request ends.
+const MOST_HOLDERS: usize = 1 << 13;
 
-/// Ends the holder in these shards, and begins the flushes of their journals.
+/// Ends the subject in these shards, and begins the flushes of their journals.
 pub(super) fn carry_out(
     node: &Node,
-    id: HolderId,
+    subject: Subject,
     if_prepared: IfPrepared,
     spans: &Spans,
     mut shards: Vec<Arc<Shard>>,
@@ -32,24 +38,33 @@ pub(super) fn carry_out(
     let engine = node.engine();
     let mut counts = Counts::default();
     let spares_prepared = if_prepared == IfPrepared::Spare;
-    end_transaction(node, id, spares_prepared, &shards, &mut counts);
-    if spares_prepared && counts.was_prepared {
-        let groups = vec![Group {
-            shards,
-            flush: None,
-        }];
-        let spans = spans.clone();
-        return End {
-            counts,
-            spans,
-            groups,
-        };
+    match subject {
+        Subject::Holder(id) => {
+            end_transaction(node, id, spares_prepared, &shards, &mut counts);
+            if spares_prepared && counts.was_prepared {
+                let groups = vec![Group {
+                    shards,
+                    flush: None,
+                }];
+                let spans = spans.clone();
+                return End {
+                    counts,
+                    spans,
+                    groups,
+                };
+            }
+            node.server.withdraw_placeholders(engine, id);
+            let has_session_ended = end_session(engine, id, &shards, &mut counts);
+            end_guarded_session(engine, id, &mut counts);
+            // Afterwards: a shard that still serves was not exported without the ends.
+            shards.retain(|shard| has_session_ended && shard.has_ended(id));
+        }
+        Subject::Client(origin) => {
+            let client = Client::new(origin, None);
+            end_client(node, &client, spares_prepared, &mut shards, &mut counts);
+        }
+        Subject::Nothing => {}
     }
-    node.server.withdraw_placeholders(engine, id);
-    let has_session_ended = end_session(engine, id, &shards, &mut counts);
-    end_guarded_session(engine, id, &mut counts);
-    // Afterwards: a shard that still serves was not exported without the ends.
-    shards.retain(|shard| has_session_ended && shard.has_ended(id));
 
     let mut by_journal = SlabMap::<_, Vec<_>>::new();
     for shard in shards {
@@ -88,6 +103,62 @@ pub(super) fn progress(end: &End) -> Ending {
         confirmed: confirmed.within(&end.spans).fitting(&[], 2 * SPAN_BYTES),
         is_pending,
     }
+}
+
+/// Ends holders of a client. Only the shards that have all of these ends stay in the list.
+fn end_client(
+    node: &Node,
+    client: &Client,
+    spares_prepared: bool,
+    shards: &mut Vec<Arc<Shard>>,
+    counts: &mut Counts,
+) {
+    let engine = node.engine();
+    let mut holders = vec![];
+    shards.retain(|shard| {
+        shard
+            .holders_of(client)
+            .map(|own| holders.extend(own))
+            .is_some()
+    });
+    holders.retain(|holder| match *holder {
+        Busy::Session(id) => {
+            (engine.sessions.with_id(id)).is_some_and(|own| !own.is_closed_for_good())
+        }
+        Busy::Waiter(_) | Busy::Holder(_) => true,
+    });
+    counts.has_more = holders.len() > MOST_HOLDERS;
+    if counts.has_more {
+        holders.select_nth_unstable(MOST_HOLDERS);
+        holders.truncate(MOST_HOLDERS);
+    }
+    holders.order();
+    holders.dedup();
+    let mut ended = foldhash::HashSet::default();
+    for holder in holders {
+        match holder {
+            Busy::Waiter(id) | Busy::Holder(id) => {
+                let was_prepared = std::mem::take(&mut counts.was_prepared);
+                end_transaction(node, id, spares_prepared, &[], counts);
+                if !(spares_prepared && counts.was_prepared) {
+                    node.server.withdraw_placeholders(engine, id);
+                    ended.insert(id);
+                }
+                counts.was_prepared |= was_prepared;
+            }
+            Busy::Session(id) => {
+                if !end_session(engine, id, &[], counts) {
+                    shards.clear();
+                }
+            }
+        }
+    }
+    // A shard that was exported meanwhile still has these records.
+    let was_missed =
+        |holder: &Busy| matches!(holder, Busy::Waiter(id) | Busy::Holder(id) if ended.contains(id));
+    shards.retain(|shard| {
+        (shard.holders_of(client)).is_some_and(|left| !left.iter().any(was_missed))
+    });
 }
 
 fn count_session(engine: &Engine, core: &SessionCore, counts: &mut Counts) {

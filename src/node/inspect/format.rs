@@ -9,12 +9,14 @@
 //! - a request: 0, position, option of a task
 //! - or a reply: 1, its node, body
 
-use super::found::{Deadlock, HotKey, KeyName, LONGEST_NAME, Lock, Row};
+use super::found::{Deadlock, HotKey, KeyName, LONGEST_NAME, Lock, MemberState, Row, ShardStatus};
 use super::messages::{
     Body, Census, Counts, Ending, Findings, Hint, IfPrepared, Item, Listing, Located,
-    MOST_BLOCKERS, MOST_HINTS, MOST_WAITS, Question, Reply, Request, RequestId, Rows, Slice, Task,
+    MOST_BLOCKERS, MOST_CLIENTS, MOST_HINTS, MOST_WAITS, OwnShard, Question, Reply, Report,
+    Request, RequestId, Rows, Slice, Subject, Tally, Task, Whom,
 };
 use super::query::{MOST_ROWS, Query};
+use super::roster::{Assignment, Enrolled, Roster};
 use super::spans::Spans;
 use crate::node::bytes::{Frame, Reader, Writer};
 use crate::node::label::label_of;
@@ -24,6 +26,26 @@ use crate::snapshot::SpaceRange;
 use crate::types::{FencingToken, OwnerId};
 
 const FRAME: Frame = Frame::of_protocol(*b"tenureIN");
+
+/// The index of each is its code.
+const MEMBER_STATES: [MemberState; 6] = [
+    MemberState::Serving,
+    MemberState::Idle,
+    MemberState::RoutesOnly,
+    MemberState::Leaving,
+    MemberState::Silent,
+    MemberState::Gone,
+];
+/// The same.
+const SHARD_STATUSES: [ShardStatus; 7] = [
+    ShardStatus::Served,
+    ShardStatus::Moving,
+    ShardStatus::Opening,
+    ShardStatus::Recovering,
+    ShardStatus::Silent,
+    ShardStatus::Orphaned,
+    ShardStatus::Vacant,
+];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Message {
@@ -68,6 +90,7 @@ pub(super) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
                 out.option(hint.leader, Writer::number);
             });
             out.put([located.knows_all.into()]);
+            out.option(located.roster.as_ref(), write_roster);
         }
         Body::Found(findings, next) => {
             out.put([1]);
@@ -78,6 +101,7 @@ pub(super) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
             out.put([2]);
             let counts = ending.counts;
             out.numbers([counts.locks, counts.waits, counts.was_prepared.into()]);
+            out.put([counts.has_more.into()]);
             write_spans(&mut out, &ending.confirmed);
             out.put([ending.is_pending.into()]);
         }
@@ -133,19 +157,67 @@ fn read_body(reader: &mut Reader<'_>, routing: Routing) -> Option<Body> {
                 })
             })?,
             knows_all: reader.is_set()?,
+            roster: reader.option(|reader| read_roster(reader, routing))?,
         }),
-        [1] => Body::Found(read_findings(reader)?, reader.option(read_slice)?),
+        [1] => Body::Found(read_findings(reader, routing)?, reader.option(read_slice)?),
         [2] => Body::Ending(Ending {
             counts: Counts {
                 locks: reader.number()?,
                 waits: reader.number()?,
                 was_prepared: reader.is_set()?,
+                has_more: reader.is_set()?,
             },
             confirmed: read_spans(reader, routing)?,
             is_pending: reader.is_set()?,
         }),
         _ => return None,
     })
+}
+
+fn write_roster(out: &mut Writer, roster: &Roster) {
+    out.number(roster.version);
+    out.option(roster.sender, Writer::number);
+    out.list(&roster.members, |out, member| {
+        out.number(member.session);
+        out.whole_string(member.address.as_bytes());
+        out.put([member.state as u8]);
+        out.option(member.gone_for, Writer::time);
+    });
+    out.list(&roster.shards, |out, shard| {
+        out.any_span(&shard.span);
+        out.numbers([shard.owner, shard.epoch]);
+        out.put([shard.status as u8]);
+        out.option(shard.source, Writer::number);
+    });
+}
+
+fn read_roster(reader: &mut Reader<'_>, routing: Routing) -> Option<Roster> {
+    Some(Roster {
+        version: reader.number()?,
+        sender: reader.option(Reader::number)?,
+        members: reader.list(|reader| {
+            Some(Enrolled {
+                session: reader.number()?,
+                address: str::from_utf8(reader.whole_string()?).ok()?.to_owned(),
+                state: read_choice(reader, &MEMBER_STATES)?,
+                gone_for: reader.option(Reader::time)?,
+            })
+        })?,
+        shards: reader.list(|reader| {
+            Some(Assignment {
+                span: reader.any_span(routing)?,
+                owner: reader.number()?,
+                epoch: reader.number()?,
+                status: read_choice(reader, &SHARD_STATUSES)?,
+                source: reader.option(Reader::number)?,
+            })
+        })?,
+    })
+}
+
+fn read_choice<T: Copy>(reader: &mut Reader<'_>, all: &[T]) -> Option<T> {
+    let [code] = reader.take()?;
+    all.get(usize::from(code)).copied()
 }
 
 fn read_position(reader: &mut Reader<'_>, routing: Routing) -> Option<Vec<u8>> {
@@ -219,6 +291,7 @@ fn write_question(out: &mut Writer, question: &Question) {
                     out.put([2]);
                     out.list(rows, |out, row| write_row(out, *row));
                 }
+                Rows::Prepared => out.put([3]),
             }
             out.option(*last, write_row);
         }
@@ -228,14 +301,31 @@ fn write_question(out: &mut Writer, question: &Question) {
             out.put([3]);
             out.list(keys, |out, key| out.key(*key));
         }
-        Question::End(id, if_prepared) => {
-            out.put([if *if_prepared == IfPrepared::End {
-                4
-            } else {
-                5
-            }]);
-            out.id(*id);
+        Question::End(subject, if_prepared) => {
+            out.put([4]);
+            match *subject {
+                Subject::Holder(id) => {
+                    out.put([0]);
+                    out.id(id);
+                }
+                Subject::Client(origin) => out.numbers([1, origin]),
+                Subject::Nothing => out.put([2]),
+            }
+            out.put([*if_prepared as u8]);
         }
+        Question::Clients(whom, after) => {
+            out.put([5]);
+            match whom {
+                Whom::Active => out.put([0]),
+                Whom::Label(label) => {
+                    out.put([1]);
+                    write_label(out, label);
+                }
+                Whom::Origin(origin) => out.numbers([2, *origin]),
+            }
+            out.option(*after, Writer::number);
+        }
+        Question::Shards => out.put([6]),
     }
 }
 
@@ -256,6 +346,7 @@ fn read_question(reader: &mut Reader<'_>) -> Option<Question> {
                     let rows = reader.at_most(MOST_ROWS, read_row)?;
                     rows.is_sorted().then_some(Rows::Only(rows))?
                 }
+                [3] => Rows::Prepared,
                 _ => return None,
             },
             last: reader.option(read_row)?,
@@ -263,8 +354,25 @@ fn read_question(reader: &mut Reader<'_>) -> Option<Question> {
         [1] => Question::Hot(read_limit(reader)?),
         [2] => Question::Deadlocks,
         [3] => Question::Names(reader.at_most(MOST_ROWS, Reader::key)?),
-        [4] => Question::End(reader.id()?, IfPrepared::End),
-        [5] => Question::End(reader.id()?, IfPrepared::Spare),
+        [4] => Question::End(
+            match reader.take()? {
+                [0] => Subject::Holder(reader.id()?),
+                [1] => Subject::Client(reader.number()?),
+                [2] => Subject::Nothing,
+                _ => return None,
+            },
+            read_choice(reader, &[IfPrepared::Spare, IfPrepared::End])?,
+        ),
+        [5] => Question::Clients(
+            match reader.take()? {
+                [0] => Whom::Active,
+                [1] => Whom::Label(read_label(reader)?),
+                [2] => Whom::Origin(reader.number()?),
+                _ => return None,
+            },
+            reader.option(Reader::number)?,
+        ),
+        [6] => Question::Shards,
         _ => return None,
     })
 }
@@ -319,7 +427,7 @@ fn read_item(reader: &mut Reader<'_>) -> Option<Item> {
     let key = read_key(reader)?;
     let number = reader.number()?;
     let remaining = reader.option(Reader::time)?;
-    let token = remaining.map(|_| FencingToken::new(number));
+    let token = (remaining.is_some() && number > 0).then(|| FencingToken::new(number));
     Some(Item {
         lock: Lock {
             key,
@@ -365,10 +473,25 @@ fn write_findings(out: &mut Writer, findings: &Findings) {
         out.whole_string(name);
     });
     let census = findings.census;
-    out.numbers([census.leases, census.told, census.untold, census.waiters]);
+    out.numbers([census.leases, census.told, census.untold, census.others]);
+    out.list(&findings.clients, |out, tally| {
+        out.numbers([tally.origin, tally.locks, tally.prepared, tally.waits]);
+        write_label(out, &tally.label);
+        out.option(tally.oldest, Writer::time);
+        out.option(tally.silent_for, Writer::time);
+    });
+    out.put([findings.has_more_clients.into()]);
+    out.option(findings.report.as_ref(), |out, report| {
+        out.numbers([report.origin, report.leases]);
+        write_label(out, &report.label);
+        out.list(&report.shards, |out, shard| {
+            out.any_span(&shard.span);
+            out.numbers([shard.epoch, shard.is_frozen.into()]);
+        });
+    });
 }
 
-fn read_findings(reader: &mut Reader<'_>) -> Option<Findings> {
+fn read_findings(reader: &mut Reader<'_>, routing: Routing) -> Option<Findings> {
     Some(Findings {
         items: reader.at_most(MOST_ROWS, read_item)?,
         last: reader.option(read_row)?,
@@ -399,8 +522,34 @@ fn read_findings(reader: &mut Reader<'_>) -> Option<Findings> {
             leases: reader.number()?,
             told: reader.number()?,
             untold: reader.number()?,
-            waiters: reader.number()?,
+            others: reader.number()?,
         },
+        clients: reader.at_most(MOST_CLIENTS, |reader| {
+            Some(Tally {
+                origin: reader.number()?,
+                locks: reader.number()?,
+                prepared: reader.number()?,
+                waits: reader.number()?,
+                label: read_label(reader)?,
+                oldest: reader.option(Reader::time)?,
+                silent_for: reader.option(Reader::time)?,
+            })
+        })?,
+        has_more_clients: reader.is_set()?,
+        report: reader.option(|reader| {
+            Some(Report {
+                origin: reader.number()?,
+                leases: reader.number()?,
+                label: read_label(reader)?,
+                shards: reader.list(|reader| {
+                    Some(OwnShard {
+                        span: reader.any_span(routing)?,
+                        epoch: reader.number()?,
+                        is_frozen: reader.is_set()?,
+                    })
+                })?,
+            })
+        })?,
     })
 }
 

@@ -28,13 +28,11 @@ pub(super) const LONGEST_NAME: usize = 1024;
 /// - Those of all keys that are locked on a node with
 ///   [`introspection`](crate::Builder::introspection).
 ///
-/// Journals and exports don't carry the names that a node keeps. So after a move or a failover, a
-/// lock that was held before shows a hash. Its next renewal, check or `prepare` brings the name
-/// back, for one more round trip. A session's heartbeat names no keys, so its leases keep the hash.
-/// A waiter gets its name back at once, and so names the key of its blockers.
+/// A lock keeps its name through moves and failovers.
 ///
 /// For deadlocks, a node remembers the names of the last 1,024 keys or more for which holders of
-/// other locks have waited.
+/// other locks have waited. For [blocked keys](BlockedKey), it remembers the last 16,384 or more
+/// that were asked for with a minimum hold or a lock-delay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyName {
@@ -119,11 +117,11 @@ pub struct Lock {
     pub token: Option<FencingToken>,
     /// How long it lasts if it is not renewed. `None` for a waiter.
     pub remaining: Option<Duration>,
-    /// For how long it has been held or waited for on its node, if that is known.
+    /// For how long it has been held or waited for, if that is known.
     ///
     /// It is known for waiters and for a coordinator's locks. Other leases need
     /// [`introspection`](crate::Builder::introspection). After a move or a failover, a waiter's age
-    /// begins again, and a lock that was held before has none.
+    /// begins again. That of a coordinator's lock goes on, as far as the system clocks agree.
     pub age: Option<Duration>,
     /// The id of its transaction or session, or of a coordinator's lease: pass it to
     /// [`end`](super::Inspector::end). A lock without one can be
@@ -137,12 +135,11 @@ pub struct Lock {
     /// Whether its transaction is prepared on this node, and so may be writing.
     pub is_prepared: bool,
     /// The [label](crate::node::NodeBuilder::label) of the node that has asked for it, if known.
-    ///
-    /// After a move or a failover, it is unknown until the lock's next renewal.
+    /// A coordinator's lock keeps it through moves and failovers.
     pub client: Option<String>,
     /// The label of the node that serves it.
     pub node: String,
-    /// The value of its token, or the number of a waiter.
+    /// As in its [`Row`].
     pub(super) number: u64,
 }
 
@@ -156,10 +153,35 @@ impl Lock {
     pub(super) fn row(&self) -> Row {
         Row {
             key: self.key.key,
-            waits: !self.is_held(),
+            waits: self.remaining.is_none(),
             number: self.number,
         }
     }
+
+    /// A blocked key has a row like a lock, so that it shares their pages.
+    pub(super) fn as_blocked(&self) -> Option<BlockedKey> {
+        let remaining = self.remaining.filter(|_| !self.is_held())?;
+        Some(BlockedKey {
+            key: self.key.clone(),
+            remaining,
+            node: self.node.clone(),
+        })
+    }
+}
+
+/// A key that is not granted for a while, although its lease is over: that lease had a
+/// [minimum hold](crate::Acquire::min_hold) or a [lock-delay](crate::Acquire::lock_delay).
+///
+/// [`lift_delay`](crate::LockManager::lift_delay) frees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BlockedKey {
+    /// The key.
+    pub key: KeyName,
+    /// For how long it stays blocked.
+    pub remaining: Duration,
+    /// The label of the node that serves it.
+    pub node: String,
 }
 
 /// A waiter with those that are in its way, like PostgreSQL's `pg_blocking_pids`.
@@ -173,6 +195,8 @@ pub struct Wait {
     pub blockers: Vec<Lock>,
     /// Whether it has more blockers than are listed.
     pub has_more_blockers: bool,
+    /// For how long its key stays [blocked](BlockedKey), if it is.
+    pub blocked_for: Option<Duration>,
 }
 
 /// A key that has waiters.
@@ -213,11 +237,16 @@ pub struct Deadlock {
 pub struct Page<T> {
     /// The items. A page may be short, or even empty, and still have a next one.
     pub items: Vec<T>,
+    /// The blocked keys of a page of [`locks`](super::Inspector::locks). They count towards its
+    /// limit. They have no owner, so a query by owner or holder finds none.
+    pub blocked: Vec<BlockedKey>,
     /// The start of the [next page](super::Query::after), or `None` if this is the last one.
     pub next: Option<Cursor>,
     /// The spans for which no node has answered in time, in their order. Any item there may be
     /// missing. Adjacent shards come as one span.
     pub unanswered: Vec<Span>,
+    /// The members of a cluster that have those spans.
+    pub silent_members: Vec<SilentMember>,
     /// The number of locks that could not be compared with the [prefix](super::Query::prefix),
     /// since their [names](KeyName#which-names-are-known) are unknown. Any of them may be
     /// missing.
@@ -234,6 +263,55 @@ impl<T> Page<T> {
     pub fn is_complete(&self) -> bool {
         self.unanswered.is_empty() && self.unnamed == 0
     }
+}
+
+/// A member of a [`Cluster`](crate::node::cluster::Cluster) whose shards have not answered. It may
+/// be dead. It is known only if another member has answered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SilentMember {
+    /// The address that it has announced.
+    pub address: String,
+    /// Its spans that have not answered, in their order.
+    pub spans: Vec<Span>,
+}
+
+/// The state of a [`Member`](super::Member).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum MemberState {
+    /// It has shards, and answers.
+    Serving,
+    /// It takes shards, and has none. It was not asked.
+    Idle,
+    /// It [takes no shard](crate::node::cluster::ClusterBuilder::routes_only). It was not asked.
+    RoutesOnly,
+    /// It is handing over its shards.
+    Leaving,
+    /// It is a member still, but its shards have not answered.
+    Silent,
+    /// Its session has ended: it has died, was cut off, or has left.
+    Gone,
+}
+
+/// The state of a [`Shard`](super::Shard).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ShardStatus {
+    /// Its owner serves it.
+    Served,
+    /// It is on its way to another node, or is being split or merged.
+    Moving,
+    /// Its owner has yet to open it.
+    Opening,
+    /// Its owner is reading its locks from the journal of a member that has gone.
+    Recovering,
+    /// Its owner should serve it, but has not answered.
+    Silent,
+    /// Its owner has gone, and no member has taken it over yet.
+    Orphaned,
+    /// No member has had it yet.
+    Vacant,
 }
 
 /// The result of [`end`](super::Inspector::end). It counts only what this call has found, so a
@@ -253,6 +331,8 @@ pub struct Ended {
     /// The spans that have not confirmed the end in time, in their order. Locks there may still be
     /// held: retry the call.
     pub unconfirmed: Vec<Span>,
+    /// The members of a cluster that have those spans.
+    pub silent_members: Vec<SilentMember>,
 }
 
 impl Ended {
@@ -269,7 +349,7 @@ impl Ended {
 pub(super) struct Row {
     pub(super) key: Key,
     pub(super) waits: bool,
-    /// The value of its token, or the number of a waiter.
+    /// The value of its token, the number of a waiter, or 0 for a blocked key.
     pub(super) number: u64,
 }
 

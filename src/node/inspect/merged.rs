@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
 
 use super::found::{Deadlock, HotKey, Lock, Row};
-use super::messages::{Census, Counts, Findings, Item, Question};
+use super::messages::{Census, Counts, Findings, Item, Question, Report, Tally};
+use super::roster::Rosters;
 use crate::types::{Key, SharedSort, SlabMap};
 
 /// The most deadlocks of a list.
@@ -25,6 +26,13 @@ pub(super) struct Merged {
     pub(super) names: SlabMap<Key, Vec<u8>>,
     /// By the numbers of their requests.
     pub(super) counts: SlabMap<u64, Counts>,
+    /// By their origins.
+    pub(super) clients: BTreeMap<u64, Tally>,
+    /// Clients behind this one were left out.
+    pub(super) last_client: Option<u64>,
+    /// A node may have several.
+    pub(super) reports: Vec<Report>,
+    pub(super) rosters: Rosters,
 }
 
 /// Puts the hottest keys first.
@@ -59,8 +67,27 @@ impl Merged {
                 self.deadlocks.truncate(MOST_DEADLOCKS);
             }
             Question::Names(_) => self.names.extend(findings.names),
+            Question::Clients(..) => self.add_clients(findings),
+            Question::Shards => self.reports.extend(findings.report),
             Question::End(..) => {}
         }
+    }
+
+    fn add_clients(&mut self, findings: Findings) {
+        self.census.add(findings.census);
+        let last = findings
+            .clients
+            .last()
+            .filter(|_| findings.has_more_clients);
+        let last = last.map(|tally| tally.origin);
+        self.last_client = self.last_client.into_iter().chain(last).min();
+        for tally in findings.clients {
+            match self.clients.entry(tally.origin) {
+                Slot::Vacant(slot) => _ = slot.insert(tally),
+                Slot::Occupied(slot) => slot.into_mut().add(&tally),
+            }
+        }
+        (self.clients).retain(|&origin, _| self.last_client.is_none_or(|last| origin <= last));
     }
 
     fn add_items(&mut self, findings: Findings, limit: usize) {
@@ -81,7 +108,19 @@ impl Merged {
     }
 }
 
-/// A scan finds a coordinator's lock twice, and only its record knows the holder.
+impl Tally {
+    /// Adds what the same client has on another node.
+    fn add(&mut self, other: &Self) {
+        self.locks = self.locks.saturating_add(other.locks);
+        self.prepared = self.prepared.saturating_add(other.prepared);
+        self.waits = self.waits.saturating_add(other.waits);
+        self.oldest = self.oldest.max(other.oldest);
+        self.silent_for = self.silent_for.into_iter().chain(other.silent_for).min();
+    }
+}
+
+/// A scan finds a lock in the table, and again with its record or its guard. Only these know the
+/// holder.
 fn complete(known: &mut Lock, other: Lock) {
     known.key.name = known.key.name.take().or(other.key.name);
     known.key.is_cut |= other.key.is_cut;

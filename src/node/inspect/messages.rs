@@ -4,9 +4,13 @@
 //! for one node and some of its spans. Any other node says what it serves instead, and so does that
 //! one if it has lost one of these spans.
 
+use std::time::Duration;
+
 use super::found::{Deadlock, HotKey, Lock, Row};
 use super::query::Query;
+use super::roster::Roster;
 use super::spans::Spans;
+use crate::routing::Span;
 use crate::types::{HolderId, Key};
 
 /// The bytes that a message has for its spans.
@@ -15,6 +19,8 @@ pub(super) const SPAN_BYTES: usize = 64 << 10;
 pub(super) const ITEM_BYTES: usize = 160 << 10;
 /// The most hints of a reply.
 pub(super) const MOST_HINTS: usize = 256;
+/// The most clients of a reply.
+pub(super) const MOST_CLIENTS: usize = 512;
 /// The most blockers of a waiter.
 pub(super) const MOST_BLOCKERS: usize = 16;
 /// The most waits of a deadlock.
@@ -61,7 +67,30 @@ pub(super) enum Question {
     Deadlocks,
     /// The names of keys that were waited for.
     Names(Vec<Key>),
-    End(HolderId, IfPrepared),
+    /// The clients with origins above that one.
+    Clients(Whom, Option<u64>),
+    /// The node, and its shards from the one whose index is the part of the slice.
+    Shards,
+    End(Subject, IfPrepared),
+}
+
+/// Chooses among clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Whom {
+    /// Those that have a lock or a wait, or have called lately.
+    Active,
+    Label(String),
+    Origin(u64),
+}
+
+/// What is to be ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Subject {
+    Holder(HolderId),
+    /// The holders of the client with that origin.
+    Client(u64),
+    /// The reply only confirms that earlier ends are durable.
+    Nothing,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +106,8 @@ pub(super) enum Rows {
     All,
     /// Each with its blockers.
     Waiters,
+    /// The locks of prepared transactions.
+    Prepared,
     /// Sorted.
     Only(Vec<Row>),
 }
@@ -106,6 +137,8 @@ pub(super) struct Located {
     pub(super) hints: Vec<Hint>,
     /// The hints are from a map of all shards.
     pub(super) knows_all: bool,
+    /// Set by a member of a cluster.
+    pub(super) roster: Option<Roster>,
 }
 
 /// A position at which some node may be found.
@@ -133,6 +166,40 @@ pub(super) struct Findings {
     pub(super) deadlocks: Vec<Deadlock>,
     pub(super) names: Vec<(Key, Vec<u8>)>,
     pub(super) census: Census,
+    /// In the order of their origins.
+    pub(super) clients: Vec<Tally>,
+    /// Clients behind the last of these were left out.
+    pub(super) has_more_clients: bool,
+    pub(super) report: Option<Report>,
+}
+
+/// What a client has on one node, or on all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Tally {
+    pub(super) origin: u64,
+    pub(super) label: String,
+    pub(super) locks: u64,
+    /// Those of the locks that prepared transactions have.
+    pub(super) prepared: u64,
+    pub(super) waits: u64,
+    pub(super) oldest: Option<Duration>,
+    pub(super) silent_for: Option<Duration>,
+}
+
+/// What a node says of itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Report {
+    pub(super) origin: u64,
+    pub(super) label: String,
+    pub(super) leases: u64,
+    pub(super) shards: Vec<OwnShard>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct OwnShard {
+    pub(super) span: Span,
+    pub(super) epoch: u64,
+    pub(super) is_frozen: bool,
 }
 
 /// Counts the locks whose names neither their keys nor the table have, for a list by prefix.
@@ -147,8 +214,8 @@ pub(super) struct Census {
     pub(super) told: u64,
     /// Those in the other records.
     pub(super) untold: u64,
-    /// The waiters without names.
-    pub(super) waiters: u64,
+    /// The waiters and blocked keys without names.
+    pub(super) others: u64,
 }
 
 impl Census {
@@ -156,13 +223,13 @@ impl Census {
         self.leases = self.leases.saturating_add(other.leases);
         self.told = self.told.saturating_add(other.told);
         self.untold = self.untold.saturating_add(other.untold);
-        self.waiters = self.waiters.saturating_add(other.waiters);
+        self.others = self.others.saturating_add(other.others);
     }
 
     /// The locks without any name. Named ones that end during the scan can't hide the `untold`.
     pub(super) fn unnamed(self) -> u64 {
         let held = self.leases.saturating_sub(self.told).max(self.untold);
-        held.saturating_add(self.waiters)
+        held.saturating_add(self.others)
     }
 }
 
@@ -180,6 +247,8 @@ pub(super) struct Counts {
     pub(super) locks: u64,
     pub(super) waits: u64,
     pub(super) was_prepared: bool,
+    /// The client has more holders than one request ends.
+    pub(super) has_more: bool,
 }
 
 /// What an end does to a transaction that is prepared on the node.

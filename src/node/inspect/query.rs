@@ -73,9 +73,11 @@ impl Query {
         self
     }
 
-    /// Whether a lock of that owner may meet the conditions.
-    pub(super) fn admits(&self, owner: OwnerId) -> bool {
-        self.owner.is_none_or(|wanted| wanted == owner)
-            && self.holder.is_none_or(|wanted| wanted.owner() == owner)
+    /// Whether a lock of that owner may meet the conditions. A blocked key has no owner.
+    pub(super) fn admits(&self, owner: Option<OwnerId>) -> bool {
+        self.owner.is_none_or(|wanted| Some(wanted) == owner)
+            && self
+                .holder
+                .is_none_or(|wanted| Some(wanted.owner()) == owner)
     }
 }

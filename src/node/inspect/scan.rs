@@ -6,7 +6,8 @@
 //! | parts | have |
 //! |---|---|
 //! | the stripes of the records | the locks of coordinators, with their holders and names |
-//! | the classes of the table | all leases, also those without a record |
+//! | the guards | the published locks of the node's own transactions |
+//! | the classes of the table | all leases, also those without a record; the blocked keys |
 //! | the spaces | all positions and ranges |
 //! | the queues | all waiters |
 //!
@@ -14,6 +15,7 @@
 //! *slice*: parts until it has seen some 30,000 locks. It notes only their rows, and then describes
 //! the first of those. The asking node merges the slices, so this one keeps nothing between them.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use super::format::{size_of_item, size_of_key};
@@ -27,7 +29,7 @@ use super::spans::Spans;
 use crate::engine::{Placement, Rival};
 use crate::node::Node;
 use crate::node::holder_records::{Holders, Recorded};
-use crate::queue::{LockName, Phase, TransactionCore, Waiter};
+use crate::queue::{LockName, Phase, SessionCore, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId, SlabMap, Token};
@@ -40,7 +42,9 @@ const MOST_GROWTH: u32 = 8;
 /// Where a row was found.
 enum Source {
     Record(Recorded),
+    Guard(Arc<TransactionCore>),
     Engine,
+    Blocked,
     Queue(Arc<Waiter>),
 }
 
@@ -54,7 +58,7 @@ struct Candidates<'l> {
 }
 
 impl Candidates<'_> {
-    fn offer(&mut self, row: Row, owner: OwnerId, source: impl FnOnce() -> Source) {
+    fn offer(&mut self, row: Row, owner: Option<OwnerId>, source: impl FnOnce() -> Source) {
         self.seen += 1;
         let Listing { query, rows, last } = self.listing;
         if query.after.is_some_and(|after| row <= after)
@@ -107,7 +111,8 @@ pub(super) fn list(
         return None;
     }
     let stripes = Holders::PARTS as u64;
-    let spaces = stripes + (1 << bits);
+    let classes = stripes + 1;
+    let spaces = classes + (1 << bits);
     let queues = spaces + 1;
     if listing.rows == Rows::Waiters {
         slice.part = slice.part.max(queues);
@@ -124,8 +129,8 @@ pub(super) fn list(
             let mut locks = vec![];
             node.holders
                 .each_lock(slice.part as usize, &mut |(key, token), owner, recorded| {
-                    found.offer(held(key, token), owner, || Source::Record(recorded()));
-                    if counter.wants(key, owner) {
+                    found.offer(held(key, token), Some(owner), || Source::Record(recorded()));
+                    if counter.wants(key, Some(owner)) {
                         locks.push(((key, token), recorded().name.is_some()));
                     }
                 });
@@ -133,21 +138,35 @@ pub(super) fn list(
             for (lock, has_name) in locks {
                 counter.count_record(lock, has_name);
             }
+        } else if slice.part < classes {
+            for core in engine.transactions.guarded() {
+                for (key, token) in core.locks() {
+                    let source = || Source::Guard(Arc::clone(&core));
+                    found.offer(held(key, token), Some(core.owner), source);
+                }
+            }
         } else if slice.part < spaces {
-            for lease in engine.scan().collect((slice.part - stripes) as usize, bits) {
-                let lease = lease.contents;
-                found.offer(held(lease.key, lease.token), lease.owner, || Source::Engine);
+            let class = (slice.part - classes) as usize;
+            let (leases, blocked) = engine.scan().leases_and_blocked(class, bits);
+            for lease in leases.into_iter().map(|seen| seen.contents) {
+                found.offer(held(lease.key, lease.token), Some(lease.owner), || {
+                    Source::Engine
+                });
                 counter.count_lease((lease.key, lease.token), lease.owner);
+            }
+            for key in blocked {
+                found.offer(held(key, Token::NONE), None, || Source::Blocked);
+                counter.count_blocked(key);
             }
         } else if slice.part == spaces {
             engine.spaces().each_lock(&mut |(key, token), owner| {
-                found.offer(held(key, token), owner, || Source::Engine);
+                found.offer(held(key, token), Some(owner), || Source::Engine);
             });
         } else {
             for waiter in engine.waits().all() {
                 let owner = waiter.request.plain.owner;
                 counter.count_waiter(&waiter, owner);
-                found.offer(waiting(&waiter), owner, || Source::Queue(waiter));
+                found.offer(waiting(&waiter), Some(owner), || Source::Queue(waiter));
             }
         }
         found.seen += 1;
@@ -170,18 +189,14 @@ struct Counter<'c> {
 impl<'c> Counter<'c> {
     fn new(node: &'c Node, spans: &'c Spans, query: &'c Query) -> Self {
         Self {
-            describer: Describer {
-                node,
-                spans,
-                prefix: &[],
-            },
+            describer: Describer::new(node, spans, &[]),
             query,
             census: Census::default(),
         }
     }
 
     /// Whether such a lock may count. It takes no lock.
-    fn wants(&self, key: Key, owner: OwnerId) -> bool {
+    fn wants(&self, key: Key, owner: Option<OwnerId>) -> bool {
         let query = self.query;
         !query.prefix.is_empty() && query.after.is_none() && key.hides_name() && query.admits(owner)
     }
@@ -206,16 +221,24 @@ impl<'c> Counter<'c> {
     }
 
     fn count_lease(&mut self, lock: LockName, owner: OwnerId) {
-        if self.wants(lock.0, owner) && self.is_unnamed_in_table(lock) {
+        if self.wants(lock.0, Some(owner)) && self.is_unnamed_in_table(lock) {
             self.census.leases += 1;
         }
     }
 
     fn count_waiter(&mut self, waiter: &Arc<Waiter>, owner: OwnerId) {
-        if self.wants(waiter.key(), owner)
+        if self.wants(waiter.key(), Some(owner))
             && let Some(lock) = self.describer.waiter(waiter)
         {
-            self.census.waiters += u64::from(self.is_unnamed(&lock.key));
+            self.census.others += u64::from(self.is_unnamed(&lock.key));
+        }
+    }
+
+    fn count_blocked(&mut self, key: Key) {
+        if self.wants(key, None)
+            && let Some(key) = self.describer.key(key, None, None)
+        {
+            self.census.others += u64::from(self.is_unnamed(&key));
         }
     }
 }
@@ -223,12 +246,8 @@ impl<'c> Counter<'c> {
 /// Describes as many candidates as meet the conditions, and fit into the page and the reply.
 fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Findings {
     let Listing { query, rows, .. } = found.listing;
-    let describer = Describer {
-        node,
-        spans,
-        prefix: &query.prefix,
-    };
-    // Of two candidates for a row, the record knows more.
+    let describer = Describer::new(node, spans, &query.prefix);
+    // Of two candidates for a row, the record or the guard knows more.
     (found.rows).sort_unstable_by_key(|(row, source)| (*row, matches!(source, Source::Engine)));
     found.rows.dedup_by_key(|own| own.0);
     let mut findings = Findings {
@@ -238,11 +257,16 @@ fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Find
     let mut bytes = 0;
     for (row, source) in &found.rows {
         let lock = match source {
-            Source::Record(recorded) => describer.holder(*row, Some(recorded)),
-            Source::Engine => describer.holder(*row, None),
+            Source::Record(recorded) => describer.holder(*row, Some(recorded), None),
+            Source::Guard(core) => describer.holder(*row, None, Some(core)),
+            Source::Engine => describer.holder(*row, None, None),
+            Source::Blocked => describer.blocked(*row),
             Source::Queue(waiter) => describer.waiter(waiter),
         };
-        let is_wanted = |lock: &Lock| query.holder.is_none_or(|id| lock.holder == Some(id));
+        let is_wanted = |lock: &Lock| {
+            query.holder.is_none_or(|id| lock.holder == Some(id))
+                && (*rows != Rows::Prepared || lock.is_prepared)
+        };
         let Some(lock) = lock.filter(is_wanted) else {
             continue;
         };
@@ -252,6 +276,10 @@ fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Find
         }
         let mut blockers = vec![];
         if let (Source::Queue(waiter), Rows::Waiters) = (source, rows) {
+            let key = waiter.key();
+            if !waiter.request.is_in_space() && node.engine().scan().blocked_for(key).is_some() {
+                blockers.push(held(key, Token::NONE));
+            }
             let rivals = node
                 .engine()
                 .waits()
@@ -287,11 +315,7 @@ pub(super) fn hot_keys(node: &Node, spans: &Spans, limit: usize) -> Vec<HotKey> 
         let since = queue.iter().map(|waiter| waiter.since).min();
         (std::cmp::Reverse(queue.len()), since)
     });
-    let describer = Describer {
-        node,
-        spans,
-        prefix: &[],
-    };
+    let describer = Describer::new(node, spans, &[]);
     let mut hot = vec![];
     let mut bytes = 0;
     for queue in queues {
@@ -326,7 +350,9 @@ pub(super) fn hot_keys(node: &Node, spans: &Spans, limit: usize) -> Vec<HotKey> 
 pub(super) fn name_of(node: &Node, key: Key, told: Option<&[u8]>) -> Option<Vec<u8>> {
     let cut = |name: &[u8]| name[..name.len().min(LONGEST_NAME)].to_vec();
     let known = key.short_name().or_else(|| told.map(cut));
-    known.or_else(|| node.engine().table.with_name(key, cut))
+    let engine = node.engine();
+    let known = known.or_else(|| engine.table.with_name(key, cut));
+    known.or_else(|| Some(cut(&engine.node_state().names.lock().outlasting(key)?)))
 }
 
 /// Describes the locks that are in these spans, and whose names have the prefix.
@@ -334,9 +360,40 @@ struct Describer<'d> {
     node: &'d Node,
     spans: &'d Spans,
     prefix: &'d [u8],
+    /// By owner. One may have many sessions, so these are not searched for each lease.
+    arrived: RefCell<foldhash::HashMap<OwnerId, Arrived>>,
 }
 
-impl Describer<'_> {
+/// The leases that have arrived with a part of their session, and could not enter it.
+type Arrived = foldhash::HashMap<LockName, Arc<SessionCore>>;
+
+impl<'d> Describer<'d> {
+    fn new(node: &'d Node, spans: &'d Spans, prefix: &'d [u8]) -> Self {
+        Self {
+            node,
+            spans,
+            prefix,
+            arrived: RefCell::default(),
+        }
+    }
+
+    fn arrived_with(&self, owner: OwnerId, lease: LockName) -> Option<Arc<SessionCore>> {
+        let read = || {
+            self.node
+                .engine()
+                .sessions()
+                .arrived(owner)
+                .into_iter()
+                .collect()
+        };
+        let mut arrived = self.arrived.borrow_mut();
+        arrived
+            .entry(owner)
+            .or_insert_with(read)
+            .get(&lease)
+            .cloned()
+    }
+
     fn key(&self, key: Key, told: Option<&[u8]>, place: Option<Placement>) -> Option<KeyName> {
         let mut named = KeyName {
             key,
@@ -365,20 +422,28 @@ impl Describer<'_> {
     }
 
     /// `None` also if the lock is over.
-    fn holder(&self, row: Row, recorded: Option<&Recorded>) -> Option<Lock> {
+    fn holder(
+        &self,
+        row: Row,
+        recorded: Option<&Recorded>,
+        guard: Option<&Arc<TransactionCore>>,
+    ) -> Option<Lock> {
         let engine = self.node.engine();
         let name = (row.key, Token(row.number));
         let told = recorded.and_then(|own| own.name.as_deref());
         let key = self.key(row.key, told, engine.spaces().placement_of_lock(name))?;
         let lease = engine.scan().describe(name)?;
         let recorded = recorded.filter(|_| !lease.was_transferred);
-        let guard = match recorded {
-            None => engine.transactions().publisher(lease.owner, name),
-            Some(_) => None,
+        let guard = match guard {
+            // Its space knows the transaction of a range that is not published yet.
+            None if recorded.is_none() && key.range.is_some() => {
+                engine.transactions().publisher(lease.owner, name)
+            }
+            _ => guard.filter(|core| core.owner == lease.owner).cloned(),
         };
         let session = lease
             .session
-            .or_else(|| engine.sessions().arrived_with(lease.owner, name));
+            .or_else(|| self.arrived_with(lease.owner, name));
         let session = session.filter(|_| !lease.was_transferred);
         let now = engine.time.now();
         let age_here = (lease.granted).map(|time| now.saturating_duration_since(time));
@@ -392,6 +457,15 @@ impl Describer<'_> {
         };
         let session = session.map(|core| engine.sessions().future_id(&core));
         Some(self.with_holder(lock, guard.as_ref(), session))
+    }
+
+    /// `None` also if the key is free again.
+    fn blocked(&self, row: Row) -> Option<Lock> {
+        let key = self.key(row.key, None, None)?;
+        Some(Lock {
+            remaining: Some(self.node.engine().scan().blocked_for(row.key)?),
+            ..self.lock(key, row, OwnerId::default(), Mode::Exclusive)
+        })
     }
 
     /// `None` also if the waiter has its answer.

@@ -2,11 +2,11 @@
 
 use super::found::{Deadlock, KeyName, LONGEST_NAME};
 use super::messages::{
-    Body, Findings, Hint, ITEM_BYTES, Located, MOST_HINTS, MOST_WAITS, Question, Reply, Request,
-    SPAN_BYTES, Task,
+    Body, Findings, Hint, ITEM_BYTES, Located, MOST_HINTS, MOST_WAITS, OwnShard, Question, Reply,
+    Report, Request, SPAN_BYTES, Slice, Task,
 };
 use super::spans::Spans;
-use super::{end, scan};
+use super::{end, scan, tally};
 use crate::node::Node;
 use crate::node::holder_records::Shard;
 use crate::routing::{ShardState, Span};
@@ -45,8 +45,16 @@ fn carry_out(node: &Node, request: &Request, task: &Task) -> Option<Body> {
         Question::Hot(limit) => findings.hot = scan::hot_keys(node, &task.spans, *limit),
         Question::Deadlocks => findings.deadlocks = deadlocks(node),
         Question::Names(keys) => findings.names = names(node, keys),
-        &Question::End(id, if_prepared) => {
-            let ended = Arc::new(end::carry_out(node, id, if_prepared, &task.spans, shards));
+        Question::Clients(whom, after) => findings = tally::count(node, &shards, whom, *after),
+        Question::Shards => (findings.report, next) = report(node, task),
+        &Question::End(subject, if_prepared) => {
+            let ended = Arc::new(end::carry_out(
+                node,
+                subject,
+                if_prepared,
+                &task.spans,
+                shards,
+            ));
             inspections.keep_end(request.id, &ended);
             return Some(Body::Ending(end::progress(&ended)));
         }
@@ -108,12 +116,45 @@ pub(super) fn locate(node: &Node, position: &[u8]) -> Located {
     let count = hints.len();
     hints.truncate(MOST_HINTS);
     keep_fitting(&mut hints, |hint| 16 + hint.position.len());
+    let source = engine.node_state().inspections.roster.lock().clone();
+    let mut roster = source.and_then(|read| read());
+    if let Some(roster) = &mut roster {
+        roster.fit(position);
+    }
     Located {
+        roster,
         serves: serves.fitting(position, SPAN_BYTES),
         leader: logged.and_then(|shard| node.logs.leader_at(shard.span.start())),
         knows_all: atlas.is_some() && hints.len() == count,
         hints,
     }
+}
+
+/// Describes the node and a slice of its shards. Returns the next slice, if there is one.
+fn report(node: &Node, task: &Task) -> (Option<Report>, Option<Slice>) {
+    let all = node.shards().into_iter();
+    let asked = all.filter(|shard| task.spans.overlaps(&shard.span));
+    let rest = asked.skip(task.slice.part as usize).map(|shard| OwnShard {
+        is_frozen: shard.state == ShardState::Frozen,
+        span: shard.span,
+        epoch: shard.epoch,
+    });
+    let mut shards: Vec<_> = rest.collect();
+    let count = shards.len();
+    keep_fitting(&mut shards, |own| {
+        16 + own.span.start().len() + own.span.end().len()
+    });
+    let next = (1..count).contains(&shards.len()).then(|| Slice {
+        part: task.slice.part + shards.len() as u64,
+        ..task.slice
+    });
+    let report = Report {
+        origin: node.engine().origin,
+        label: node.label().to_owned(),
+        leases: node.len() as u64,
+        shards,
+    };
+    (Some(report), next)
 }
 
 /// Keeps the first items that fit into a reply.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
 use super::messages::{Counts, Reply, RequestId};
+use super::roster::Roster;
 use super::spans::Spans;
 use crate::engine::seam::Commit;
 use crate::node::holder_records::Shard;
@@ -20,6 +21,9 @@ const MOST_ENDS: usize = 64;
 /// Lists all shards of the cluster, each with a number that is equal for those of one node.
 pub(in crate::node) type Atlas = Arc<dyn Fn() -> Vec<(Span, u64)> + Send + Sync>;
 
+/// Reads the roster of a member. `None` once that has stopped.
+type RosterSource = Arc<dyn Fn() -> Option<Roster> + Send + Sync>;
+
 /// See the head of this file. No lock is taken inside these.
 #[derive(Default)]
 pub(in crate::node) struct Inspections {
@@ -27,6 +31,7 @@ pub(in crate::node) struct Inspections {
     inboxes: Mutex<SlabMap<u64, Inbox>>,
     ends: Mutex<VecDeque<(RequestId, Arc<End>)>>,
     pub(super) atlas: Mutex<Option<Atlas>>,
+    pub(super) roster: Mutex<Option<RosterSource>>,
 }
 
 #[derive(Default)]

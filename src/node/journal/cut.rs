@@ -579,8 +579,8 @@ impl JournalHandler<'_> {
                 .collect(),
         };
         let may_block = row.kept.is_some() || row.leases.iter().any(|own| own.options.is_some());
-        if may_block && row.name.is_none() {
-            row.name = engine.node_state().names.lock().blocking(key);
+        if (may_block || !row.numberings.is_empty()) && row.name.is_none() {
+            row.name = engine.node_state().names.lock().outlasting(key);
         }
         row.transferred.sort_unstable();
         row.numberings.sort_by_key(|(token, _)| *token);

@@ -19,7 +19,7 @@ impl Serving<'_> {
     pub(super) fn lock(&mut self, pieces: &[Piece<'_>], ask: &Ask) -> bool {
         if let Some(options) = &ask.options {
             for piece in pieces {
-                note_blocking(self.engine, piece.item, options);
+                note_outlasting(self.engine, piece.item, options);
                 if let Some(session) = &options.session
                     && let Err(error) = self.join_session(piece, session)
                 {
@@ -140,15 +140,16 @@ impl Serving<'_> {
     }
 }
 
-/// Keeps the name of a key that may stay blocked when its lease and its record are gone.
-fn note_blocking(engine: &Engine, item: &Item, options: &AskOptions) {
+/// Keeps the name of a key that may stay blocked or held when the record with that name is gone.
+fn note_outlasting(engine: &Engine, item: &Item, options: &AskOptions) {
     let conditions = &options.conditions;
-    if !(conditions.min_hold.is_zero() && conditions.lock_delay.is_zero())
+    let may_block = !(conditions.min_hold.is_zero() && conditions.lock_delay.is_zero());
+    if (may_block || conditions.enters.is_some())
         && let (Detail::Name(name), Place::Slot(_)) = (&item.target.detail, &item.target.place)
         && engine.keeps_told_names()
     {
         let names = &engine.node_state().names;
-        names.lock().note_blocking(item.target.key, name);
+        names.lock().note_outlasting(item.target.key, name);
     }
 }
 

@@ -106,7 +106,7 @@ impl Item {
             has_name: false,
             is_name_told: grant.is_name_told,
             granted_at: all.date.map_or(Nanos::ZERO, known),
-            client: Client::find(&all.clients, head.id).cloned(),
+            client: Client::position(&all.clients, head.id).map(|at| Arc::clone(&all.clients[at])),
             was_filed: false,
             kind: head.kind,
             is_prepared: head.is_prepared,

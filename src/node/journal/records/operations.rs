@@ -104,7 +104,7 @@ impl ShardCut<'_> {
         };
         let name = likely.name.or(likely.told).map(|name| &**name);
         self.output.size += name.map_or(0, <[u8]>::len);
-        if Client::find(&self.output.operations.clients, head.id).is_none() {
+        if Client::position(&self.output.operations.clients, head.id).is_none() {
             self.add_client_of(head.id);
         }
         let head = self.index_of(head);
