@@ -5,6 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tenure::node::cluster::{Cluster, Memory};
 use tenure::node::network::{Client, Listener, Network, Security};
 use tenure::node::{Node, NodeBuilder, Routing, Span};
 use tenure::{AcquireError, Mode, TransactionError};
@@ -76,17 +77,8 @@ impl Service {
         connecting.wait().unwrap()
     }
 
-    /// The command without a secret. Its timeout is long, unless the arguments have one.
     fn command(&self, arguments: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
-        command
-            .env_clear()
-            .env("TENURE_NODES", self.listeners[0].address());
-        command.arg("cluster").args(arguments.split(' '));
-        if !arguments.contains("--timeout") {
-            command.args(["--timeout", "10m"]);
-        }
-        command
+        command(self.listeners[0].address(), arguments)
     }
 
     fn run(&self, arguments: &str) -> Output {
@@ -115,6 +107,17 @@ impl Service {
     fn await_waiters(&self, server: usize) {
         eventually("a waiter", || !self.servers[server].waits_for().is_empty());
     }
+}
+
+/// The command without a secret. Its timeout is long, unless the arguments have one.
+fn command(address: &str, arguments: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
+    command.env_clear().env("TENURE_NODES", address);
+    command.arg("cluster").args(arguments.split(' '));
+    if !arguments.contains("--timeout") {
+        command.args(["--timeout", "10m"]);
+    }
+    command
 }
 
 fn errors(output: &Output) -> String {
@@ -373,4 +376,112 @@ fn a_name_that_is_cut_off_is_marked() {
     let _lease = service.servers[0].try_acquire(&name, 1, TTL).unwrap();
     assert!(service.table("locks")[1][0].starts_with(&format!("{}...0x", &name[..1024])));
     assert_eq!(service.json("locks")["locks"][0]["key_is_cut"], true);
+}
+
+#[test]
+fn nodes_and_their_shards_are_listed() {
+    let service = Service::with_secret();
+    let _lease = service.servers[0].try_acquire(ALICE, 1, TTL).unwrap();
+    assert_eq!(
+        service.table("members")[1],
+        ["-", "serving", "1", "1", "-", "server-1"]
+    );
+    assert_eq!(
+        service.table("shards")[2],
+        ["m..", "server-2", "1", "served", "-"]
+    );
+    assert_eq!(service.json("members")["members"][1]["locks"], 0);
+    assert_eq!(service.json("shards")["shards"][0]["owner"], "server-1");
+}
+
+#[test]
+fn the_command_names_a_dead_member() {
+    let (store, network) = (Memory::new(), Network::new(Security::none()));
+    let member = |store: Memory| {
+        let builder = Cluster::builder(Node::builder("bank", HASHED), store, "127.0.0.1:0");
+        builder
+            .term(Duration::from_secs(2))
+            .shards(1)
+            .listen(&network)
+    };
+    let link = store.connect();
+    let dead = member(link.clone()).join().wait().unwrap();
+    dead.served().wait().unwrap();
+    let router = member(store.connect()).routes_only().join().wait().unwrap();
+    link.cut_off();
+    let run = |arguments: &str| {
+        let arguments = format!("{arguments} --timeout 500ms");
+        command(router.address(), &arguments).output().unwrap()
+    };
+    let json =
+        |arguments: &str| serde_json::from_slice(&run(arguments).stdout).unwrap_or(Value::Null);
+    eventually("the orphan", || {
+        let shard = &json("shards --json")["shards"][0];
+        shard["state"] == "orphaned" && shard["owner"] == dead.address()
+    });
+    eventually("the member's row", || {
+        let output = run("members");
+        let table = String::from_utf8(output.stdout).unwrap();
+        let is_its_row = |line: &str| {
+            line.split_whitespace()
+                .take(3)
+                .eq([dead.address(), "gone", "1"])
+        };
+        output.status.code() == Some(3) && table.lines().any(is_its_row)
+    });
+    eventually("its name in a partial list", || {
+        let silent = json!([{"address": dead.address(), "spans": ["slots 0..48"]}]);
+        json("locks --json")["silent_members"] == silent
+            && errors(&run("locks"))
+                .contains(&format!("the member {} has slots 0..48", dead.address()))
+    });
+}
+
+#[test]
+fn a_blocked_key_is_listed_and_named_by_its_waiter() {
+    let service = Service::with_secret();
+    let client = service.client("cron");
+    let job = client.acquire(ALICE, 1, TTL).min_hold(TTL).wait().unwrap();
+    job.release().unwrap();
+    assert_eq!(
+        service.table("locks accounts/")[1][..3],
+        [ALICE, "blocked", "-"]
+    );
+    let blocked = &service.json("locks")["blocked"][0];
+    assert!(blocked["key"] == ALICE && blocked["left_ms"].as_u64().unwrap() > 0);
+    thread::scope(|scope| {
+        let waiter = scope.spawn(|| client.acquire(ALICE, 2, TTL).wait());
+        eventually("the waiter", || service.table("waits").len() == 2);
+        assert_eq!(service.table("waits")[1][7], "blocked");
+        assert!(service.json("waits")["waits"][0]["blocked_ms"].is_u64());
+        client.lift_delay(ALICE).unwrap();
+        drop(waiter.join().unwrap().unwrap());
+    });
+}
+
+#[test]
+fn an_operator_ends_a_dead_client_and_spares_its_restart() {
+    let service = Service::with_secret();
+    let old = service.client("billing");
+    let mut transfer = old.transaction(7, TTL);
+    transfer.lock(ALICE, Mode::Exclusive).wait().unwrap();
+    transfer.prepare().unwrap();
+    let spared = service.run("end-client billing");
+    assert!(spared.status.code() == Some(1) && errors(&spared).contains("--force"));
+    let process = service.table("clients")[1][1].clone();
+
+    let new = service.client("billing");
+    let _lease = new.try_acquire(ZOE, 7, TTL).unwrap();
+    let refused = service.run("end-client billing --force --json");
+    assert!(refused.status.code() == Some(1) && errors(&refused).contains("--process"));
+    let printed: Value = serde_json::from_slice(&refused.stdout).unwrap();
+    assert_eq!(printed["ambiguous"], true);
+    assert_eq!(printed["found"].as_array().unwrap().len(), 2);
+
+    let ended = service.table(&format!("end-client --process {process} --force"));
+    assert_eq!(ended[1], [&process, "1", "0", "yes"]);
+    assert_eq!(service.servers.each_ref().map(|own| own.len()), [0, 1]);
+    assert_eq!(service.json("clients")["clients"][0]["client"], "billing");
+    assert!(errors(&service.run("end-client nobody")).contains("no lock and no wait"));
+    assert_eq!(service.run("end-client").status.code(), Some(2));
 }

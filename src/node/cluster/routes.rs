@@ -1,12 +1,19 @@
 //! A member's view of the members and their shards.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::SessionId;
 use super::map::Map;
 use super::map::record::{Phase, Record};
 use crate::node::Span;
+use crate::node::inspect::{Assignment, Enrolled, MemberState, Roster, ShardStatus};
 use crate::types::SharedSort;
+
+/// So many members that have gone are remembered for operators, and for so long. One that still has
+/// a shard is remembered in any case.
+const MOST_GONE: usize = 64;
+const GONE_MEMORY: Duration = Duration::from_hours(24);
 
 /// The members and shards of a cluster, as one member last read them. Cheap to clone; it never
 /// changes.
@@ -18,6 +25,16 @@ pub struct Routes {
     map: Arc<Map>,
     version: u64,
     viewer: Option<Viewer>,
+    /// The last one first. The map has no address of a member whose session has ended.
+    gone: Arc<[Gone]>,
+}
+
+/// A member that an earlier map has had.
+#[derive(Clone, Debug)]
+struct Gone {
+    session: SessionId,
+    address: String,
+    since: Instant,
 }
 
 /// The member that gives out the routes. It names itself only for the shards that it can serve.
@@ -59,11 +76,76 @@ pub struct Member {
 }
 
 impl Routes {
-    pub(super) fn new(map: Arc<Map>, version: u64) -> Self {
+    /// The routes of a later map.
+    pub(super) fn followed_by(&self, map: Arc<Map>, version: u64) -> Self {
+        let newly_gone = self
+            .map
+            .members
+            .iter()
+            .filter(|(session, _)| !map.members.contains_key(session));
+        let newly_gone = newly_gone.map(|(&session, member)| Gone {
+            session,
+            address: member.address.clone(),
+            since: Instant::now(),
+        });
+        let all = newly_gone.chain(self.gone.iter().cloned()).enumerate();
+        let kept = all.filter(|(at, own)| *at < MOST_GONE || map.needs_stream(own.session));
         Self {
+            gone: kept.map(|(_, own)| own).collect(),
             map,
             version,
             viewer: None,
+        }
+    }
+
+    /// The members and shards for an inspection.
+    pub(super) fn roster(&self) -> Roster {
+        let map = &self.map;
+        let present = map.members.iter().map(|(session, member)| Enrolled {
+            session: session.get(),
+            address: member.address.clone(),
+            state: match (member.is_leaving, member.only_routes) {
+                (true, _) => MemberState::Leaving,
+                (false, true) => MemberState::RoutesOnly,
+                (false, false) => MemberState::Serving,
+            },
+            gone_for: None,
+        });
+        let is_remembered =
+            |own: &&Gone| own.since.elapsed() < GONE_MEMORY || map.needs_stream(own.session);
+        let gone = self.gone.iter().filter(is_remembered).map(|own| Enrolled {
+            session: own.session.get(),
+            address: own.address.clone(),
+            state: MemberState::Gone,
+            gone_for: Some(own.since.elapsed()),
+        });
+        Roster {
+            version: self.version,
+            sender: (self.viewer.as_ref()).and_then(|viewer| Some(viewer.session?.get())),
+            members: present.chain(gone).collect(),
+            shards: map.shards.iter().map(|own| self.assignment(own)).collect(),
+        }
+    }
+
+    fn assignment(&self, record: &Record) -> Assignment {
+        Assignment {
+            span: record.span.clone(),
+            owner: record.owner.get(),
+            epoch: record.epoch.0,
+            status: match record.phase {
+                Phase::Vacant => ShardStatus::Vacant,
+                _ if self.map.is_orphan(record) => ShardStatus::Orphaned,
+                Phase::Served => ShardStatus::Served,
+                Phase::Opening => ShardStatus::Opening,
+                Phase::Recovering(_) => ShardStatus::Recovering,
+                Phase::Changing | Phase::Offered(_) | Phase::Departing(_) | Phase::Arriving(_) => {
+                    ShardStatus::Moving
+                }
+            },
+            source: match record.phase {
+                Phase::Recovering(source) => Some(source.get()),
+                _ => None,
+            },
         }
     }
 

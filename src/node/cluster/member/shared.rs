@@ -232,6 +232,8 @@ impl Shared {
         // The node must not own itself.
         let shared = Arc::downgrade(self);
         let member = shared.clone();
+        (self.node).set_roster(move || Some(member.upgrade()?.own_routes().roster()));
+        let member = shared.clone();
         self.node.keep_names(true);
         self.node.set_atlas(move || {
             let routes = member.upgrade().map(|shared| shared.routes.load_full());

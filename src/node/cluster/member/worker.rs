@@ -73,7 +73,7 @@ use crate::node::cluster::map::record::{BlobRange, NO_OWNER, Phase, Record};
 use crate::node::cluster::map::restarts::{self, Restarts, Suspects};
 use crate::node::cluster::map::{Map, Membership, Standing, spread};
 use crate::node::cluster::pending::Reply;
-use crate::node::cluster::{Cluster, ClusterError, Routes, SessionId, Store, StoreError};
+use crate::node::cluster::{Cluster, ClusterError, SessionId, Store, StoreError};
 use crate::node::telemetry::MemberStatus;
 use crate::types::{Epoch, SharedSort, SlabMap};
 
@@ -542,9 +542,8 @@ impl Worker {
                 .as_ref()
                 .map(|registration| registration.id),
         );
-        shared
-            .routes
-            .store(Arc::new(Routes::new(Arc::clone(map), self.log.version)));
+        let routes = (shared.routes.load()).followed_by(Arc::clone(map), self.log.version);
+        shared.routes.store(Arc::new(routes));
         let mut state = shared.state.lock();
         state.last_read = self.log.last;
         shared.changed.notify_all();
