@@ -541,8 +541,8 @@ async fn find_clients(mut scope: Scope, whom: Whom) -> Page<Client> {
 async fn end_client(scope: Scope, name: ClientName, if_prepared: IfPrepared) -> EndedClient {
     let page = find_clients(scope.clone(), name.0.clone()).await;
     let choice = name.choose(&page.items);
-    let is_prepared = page.items.iter().any(|own| own.prepared > 0);
-    let spared = spared(&page, is_prepared).filter(|_| if_prepared == IfPrepared::Spare);
+    let may_write = page.items.iter().any(|own| own.prepared > 0);
+    let spared = spared(&page, may_write).filter(|_| if_prepared == IfPrepared::Spare);
     let mut result = EndedClient {
         unnamed: page.unnamed,
         found: page.items,

@@ -79,9 +79,9 @@ impl Engine {
     }
 
     /// The time of day at a reading of this node's clock. The nodes agree on it as far as their
-    /// system clocks do.
+    /// system clocks do. It is never zero, which stands for an unknown one.
     pub(super) fn date_of(&self, time: Timestamp) -> Nanos {
-        Nanos(self.node_state().stamps.at(time).0)
+        Nanos(self.node_state().stamps.at(time).0.max(1))
     }
 
     /// The coordinator, whether this node's own guards use it or not.

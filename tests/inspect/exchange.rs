@@ -62,6 +62,9 @@ pub(crate) fn run(has_ranges: bool, mut change: impl FnMut(&mut Vec<u8>)) -> usi
         inspector.waits(Query::new()).await;
         inspector.hot_keys(3).await;
         inspector.deadlocks().await;
+        inspector.overview().await;
+        inspector.clients().await;
+        inspector.force_end_client("worker").await;
         inspector.end(ids[1]).await;
     });
     let mut refused = 0;

@@ -70,9 +70,7 @@ pub(super) struct Item {
     pub(super) mode: Mode,
     /// Its place among the names.
     name: Range<u32>,
-    has_name: bool,
-    /// Its name is one of its details, and not that of its row.
-    is_name_told: bool,
+    naming: Naming,
     /// Zero if it is unknown.
     granted_at: Nanos,
     client: Option<Arc<Client>>,
@@ -86,10 +84,25 @@ pub(super) struct Item {
     rare: Option<Box<Head>>,
 }
 
-/// A time of day that does not pass for an unknown one. A simulation begins at zero.
-#[inline]
-fn known(date: Nanos) -> Nanos {
-    date.max(Nanos(1))
+/// What the name of an item is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Naming {
+    None,
+    /// It is that of its row.
+    Routing,
+    /// It is one of its details.
+    Told,
+}
+
+impl Naming {
+    #[inline]
+    fn of(has_name: bool, is_told: bool) -> Self {
+        match (has_name, is_told) {
+            (false, _) => Self::None,
+            (true, false) => Self::Routing,
+            (true, true) => Self::Told,
+        }
+    }
 }
 
 impl Item {
@@ -103,9 +116,8 @@ impl Item {
             step: grant.step,
             mode: grant.mode,
             name: 0..0,
-            has_name: false,
-            is_name_told: grant.is_name_told,
-            granted_at: all.date.map_or(Nanos::ZERO, known),
+            naming: Naming::of(all.names.get(grant.name).is_some(), grant.is_name_told),
+            granted_at: all.date.unwrap_or(Nanos::ZERO),
             client: Client::position(&all.clients, head.id).map(|at| Arc::clone(&all.clients[at])),
             was_filed: false,
             kind: head.kind,
@@ -266,7 +278,6 @@ impl Grants {
             return false;
         }
         if let Some(name) = name {
-            item.has_name = true;
             item.put_name(&mut self.names, name);
         }
         if at == self.items.capacity() {
@@ -392,7 +403,7 @@ impl Grants {
     }
 
     fn name_of(&self, item: &Item) -> Option<Arc<[u8]>> {
-        item.has_name.then(|| item.name_in(&self.names).into())
+        (item.naming != Naming::None).then(|| item.name_in(&self.names).into())
     }
 }
 
@@ -445,7 +456,7 @@ impl Image {
     #[inline(never)]
     pub(super) fn file(&mut self, item: &Item, mut name: Option<Arc<[u8]>>) {
         let details = Details {
-            name: name.take_if(|_| item.is_name_told),
+            name: name.take_if(|_| item.naming == Naming::Told),
             granted_at: Some(item.granted_at).filter(|&date| date > Nanos::ZERO),
             client: item.client.clone(),
             ..Details::default()
@@ -495,6 +506,7 @@ impl Image {
         };
         let details = listing.details.as_deref();
         let told = details.and_then(|own| own.name.as_deref());
+        let name = row.name.as_deref().or(told);
         let is_plain = undone.is_empty()
             && record.released.is_none()
             && record.locks.len() == 1
@@ -513,9 +525,8 @@ impl Image {
             step,
             mode,
             name: 0..0,
-            has_name: false,
-            is_name_told: told.is_some(),
-            granted_at: (details.and_then(|own| own.granted_at)).map_or(Nanos::ZERO, known),
+            naming: Naming::of(name.is_some(), told.is_some()),
+            granted_at: (details.and_then(|own| own.granted_at)).unwrap_or(Nanos::ZERO),
             client: details.and_then(|own| own.client.clone()),
             was_filed: true,
             kind: HolderKind::Lease,
@@ -524,7 +535,6 @@ impl Image {
             kept_until: record.kept_until,
             rare: None,
         };
-        let name = row.name.as_deref().or(told);
         is_plain && self.grants.push(item, name) && self.rows.remove(&key).is_some()
     }
 }
