@@ -330,6 +330,11 @@ fn the_command_needs_the_secret_or_a_certificate() {
         .env("TENURE_NETWORK_SECRET", "wrong-password, of some length"));
     assert_eq!((wrong.status.code(), wrong.stdout.len()), (Some(1), 0));
     assert!(!errors(&wrong).contains("wrong-password"));
+    let without = errors(&run(service
+        .command("hot")
+        .env_remove("TENURE_NETWORK_SECRET")));
+    assert!(without.contains("expects a secret"), "{without}");
+    assert!(without.contains("give --secret-file"), "{without}");
     for (arguments, code, advice) in [
         ("hot --secret-file absent", 1, "--secret-file: can't read"),
         ("hot --ca-file secret", 1, "all of --ca-file"),
@@ -484,4 +489,20 @@ fn an_operator_ends_a_dead_client_and_spares_its_restart() {
     assert_eq!(service.json("clients")["clients"][0]["client"], "billing");
     assert!(errors(&service.run("end-client nobody")).contains("no lock and no wait"));
     assert_eq!(service.run("end-client").status.code(), Some(2));
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_lookup_of_a_name_does_not_count_against_the_timeout() {
+    tenure_test_support::names::NameServer::run(|names| {
+        let service = Service::with_secret();
+        let address = service.listeners[0]
+            .address()
+            .replace("127.0.0.1", "node.test");
+        names.answer(6, "127.0.0.1");
+        let mut command = service.command(&format!("hot --timeout 5s --nodes {address}"));
+        names.serve(command.env("TENURE_NETWORK_SECRET", SECRET));
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    });
 }
