@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use super::book::Shard;
-use super::record::Lock;
-use super::{Holders, Piece, STRIPES};
+use super::book::{Book, Shard};
+use super::record::{Granted, Lock};
+use super::{Holders, STRIPES};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{Detail, Place};
-use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::{Ending, Ends};
+use crate::node::label::Client;
 use crate::queue::{LockName, Phase, Waiter};
 use crate::sync::Arc;
-use crate::types::{HolderId, OwnerId, Tick, Timestamp};
+use crate::sync::wake::postpone;
+use crate::types::{HolderId, Nanos, OwnerId};
 
 /// A lock as its record has it. It may be lost.
 pub(in crate::node) struct Recorded {
@@ -20,16 +20,20 @@ pub(in crate::node) struct Recorded {
     pub(in crate::node) is_prepared: bool,
     pub(in crate::node) name: Option<Arc<[u8]>>,
     ttl: Duration,
-    first_deadline: Tick,
+    granted: Granted,
 }
 
 impl Recorded {
-    /// When this node has granted it, to a tick. `None` if it has come from another node.
-    pub(in crate::node) fn granted(&self, engine: &Engine) -> Option<Timestamp> {
-        let time = &engine.time;
-        let deadline = Some(self.first_deadline).filter(|&tick| tick > Tick::ZERO)?;
-        let end = time.start_of(deadline.min(time.last_tick()));
-        Some(end.saturating_minus(nanos(self.ttl)))
+    /// For how long it has been held, if that is known. The engine may know the age of its lease
+    /// on this node.
+    pub(in crate::node) fn age(&self, engine: &Engine, here: Option<Duration>) -> Option<Duration> {
+        let now = engine.date_of(engine.time.now());
+        let date = self.granted.date(engine, self.ttl);
+        let own = date.map(|date| now.saturating_sub(date).to_duration());
+        match self.granted {
+            Granted::At(_) => own.max(here),
+            Granted::Until(_) | Granted::Unknown => here.or(own),
+        }
     }
 }
 
@@ -41,6 +45,27 @@ pub(in crate::node) struct Evicted {
     pub(in crate::node) was_prepared: bool,
 }
 
+/// What a holder has in one shard.
+pub(in crate::node) struct Holding {
+    /// Those that are in force.
+    pub(in crate::node) locks: u64,
+    pub(in crate::node) waits: bool,
+    pub(in crate::node) is_prepared: bool,
+    /// The time of day at which it got the oldest of those locks.
+    pub(in crate::node) first_grant: Option<Nanos>,
+}
+
+/// A holder of a client, in the order in which they are ended. Waiters come first, so that none
+/// gets a lock of the others. Sessions come last, when their leases have been counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::node) enum Busy {
+    Waiter(HolderId),
+    Holder(HolderId),
+    Session(HolderId),
+}
+
+type VisitHolder<'v> = &'v mut dyn FnMut(HolderId, &dyn Fn() -> Holding);
+
 /// Takes a lock, its owner, and a function that reads the rest. It must take no lock.
 type Visit<'v> = &'v mut dyn FnMut(LockName, OwnerId, &dyn Fn() -> Recorded);
 
@@ -48,22 +73,50 @@ impl Shard {
     pub(in crate::node) fn is_serving(&self) -> bool {
         self.lock().is_serving()
     }
-}
 
-impl Piece<'_> {
-    /// Gives the item's lock the name that a move or a failover has lost.
-    pub(in crate::node) fn restore_name(&self) {
-        let target = &self.item.target;
-        // Under `Routing::Ranges`, a name is needed for routing, and so is never lost.
-        let (Detail::Name(name), Place::Slot(_)) = (&target.detail, &target.place) else {
-            return;
-        };
-        self.shard.visit(|_, book| {
-            let record = book.records.get_mut(&self.item.id);
-            if let Some(lock) = record.and_then(|record| record.get_mut(target.key)) {
-                lock.note_told(Some(name));
+    /// Visits its holders, each with a function that counts what that has.
+    pub(in crate::node) fn each_holder(&self, engine: &Engine, visit: VisitHolder<'_>) {
+        let _postponed = postpone();
+        let now = engine.time.now();
+        let book = self.lock();
+        for (id, record) in book.records.iter() {
+            visit(id, &|| {
+                let mut holding = Holding {
+                    locks: has_further_hold(engine, &book, id).into(),
+                    waits: record
+                        .waiting()
+                        .is_some_and(|own| !own.waiter.is_answered()),
+                    is_prepared: record.core.read(|state| state.phase == Phase::Prepared),
+                    first_grant: None,
+                };
+                for lock in record.locks() {
+                    if lock.is_in_place(engine, now) || is_in_force(engine, lock) {
+                        let date = lock.granted.date(engine, record.core.ttl());
+                        holding.locks += 1;
+                        holding.first_grant = holding.first_grant.into_iter().chain(date).min();
+                    }
+                }
+                holding
+            });
+        }
+    }
+
+    /// The holders of a client that have a lock, a hold or a wait. `None` unless it serves.
+    pub(in crate::node) fn holders_of(&self, client: &Client) -> Option<Vec<Busy>> {
+        let book = Some(self.lock()).filter(|book| book.is_serving())?;
+        let mut holders = vec![];
+        for (id, record) in book.records.iter().filter(|own| client.has_made(own.0)) {
+            if record.waiting().is_some() {
+                holders.push(Busy::Waiter(id));
+            } else if !record.is_idle()
+                || record.role.facts().is_some_and(|own| own.entry.is_some())
+            {
+                holders.push(Busy::Holder(id));
             }
-        });
+        }
+        let sessions = book.sessions.keys().filter(|&&id| client.has_made(id));
+        holders.extend(sessions.map(|&id| Busy::Session(id)));
+        Some(holders)
     }
 }
 
@@ -90,26 +143,11 @@ impl Holders {
                         is_prepared: record.core.read(|state| state.phase == Phase::Prepared),
                         ttl: record.core.ttl(),
                         name: lock.name.clone(),
-                        first_deadline: lock.first_deadline,
+                        granted: lock.granted,
                     });
                 }
             });
         }
-    }
-
-    /// Whether the holder has a lock whose name neither its key nor its record has.
-    pub(in crate::node) fn lacks_names(&self, id: HolderId) -> bool {
-        let shards = self.stripe(id).shards_of(id);
-        let is_nameless =
-            |lock: &Lock| lock.name.is_none() && lock.key.hides_name() && lock.extent().is_none();
-        let mut lacks = false;
-        for listed in shards {
-            listed.visit(|_, book| {
-                let record = book.record(id);
-                lacks |= record.is_some_and(|record| record.locks().iter().any(is_nameless));
-            });
-        }
-        lacks
     }
 
     /// The name that the holder has given for the key of its waiter.
@@ -162,6 +200,7 @@ impl Holders {
                 // First: it may wait for a key that it holds.
                 evicted.has_waited |= book.records[&id].waiting().is_some();
                 call.refuse_waiting(book, &|_| true);
+                evicted.locks += u64::from(has_further_hold(engine, book, id));
                 for lock in book.records[&id].locks() {
                     evicted.locks += u64::from(revoke(engine, lock));
                 }
@@ -184,13 +223,24 @@ impl Holders {
     }
 }
 
-/// Whether the lock was in force. One in a space is left to the abort: it has no lock-delay.
-fn revoke(engine: &Engine, lock: &Lock) -> bool {
-    let transactions = engine.transactions().in_part();
+fn is_in_force(engine: &Engine, lock: &Lock) -> bool {
     if engine.spaces().of(lock.key).is_some() {
+        let transactions = engine.transactions().in_part();
         return transactions.find(lock.key, lock.token).is_some();
     }
-    let leases = engine.leases();
     let name = engine.name(lock.key, lock.token);
-    leases.owned_until(&name).is_some() && leases.revoke_one(&name)
+    engine.leases().owned_until(&name).is_some()
+}
+
+/// Whether the holder has entered the lease of another one, and that hold is in force.
+fn has_further_hold(engine: &Engine, book: &Book, id: HolderId) -> bool {
+    let hold = book.reentry(engine, id);
+    hold.is_some_and(|hold| engine.queues().hold_deadline(&hold).is_some())
+}
+
+/// Whether the lock was in force. One in a space is left to the abort: it has no lock-delay.
+fn revoke(engine: &Engine, lock: &Lock) -> bool {
+    is_in_force(engine, lock)
+        && (engine.spaces().of(lock.key).is_some()
+            || (engine.leases()).revoke_one(&engine.name(lock.key, lock.token)))
 }

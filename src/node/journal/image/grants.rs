@@ -19,10 +19,11 @@ use smallvec::SmallVec;
 use super::{Image, Record, update};
 use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::End;
-use crate::node::journal::delta::operation::{Grant, Head};
+use crate::node::journal::delta::operation::{Grant, Head, Operations};
 use crate::node::journal::row::{PlainLease, PlainRow};
 use crate::node::journal::{Header, Holder, Home, Listing, Row};
-use crate::node::stored_record::{HolderKind, Role};
+use crate::node::label::Client;
+use crate::node::stored_record::{Details, HolderKind, Role};
 use crate::queue::{LockName, Phase};
 use crate::sync::shrink::shrinks;
 use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
@@ -69,7 +70,10 @@ pub(super) struct Item {
     pub(super) mode: Mode,
     /// Its place among the names.
     name: Range<u32>,
-    has_name: bool,
+    naming: Naming,
+    /// Zero if it is unknown.
+    granted_at: Nanos,
+    client: Option<Arc<Client>>,
     /// It has had a row, so the journal may have a pin of its name.
     was_filed: bool,
     kind: HolderKind,
@@ -80,9 +84,30 @@ pub(super) struct Item {
     rare: Option<Box<Head>>,
 }
 
+/// What the name of an item is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Naming {
+    None,
+    /// It is that of its row.
+    Routing,
+    /// It is one of its details.
+    Told,
+}
+
+impl Naming {
+    #[inline]
+    fn of(has_name: bool, is_told: bool) -> Self {
+        match (has_name, is_told) {
+            (false, _) => Self::None,
+            (true, false) => Self::Routing,
+            (true, true) => Self::Told,
+        }
+    }
+}
+
 impl Item {
     #[inline]
-    pub(super) fn new(head: &Head, grant: &Grant) -> Self {
+    pub(super) fn new(head: &Head, grant: &Grant, all: &Operations) -> Self {
         Self {
             key: grant.key,
             id: head.id,
@@ -91,7 +116,9 @@ impl Item {
             step: grant.step,
             mode: grant.mode,
             name: 0..0,
-            has_name: false,
+            naming: Naming::of(all.names.get(grant.name).is_some(), grant.is_name_told),
+            granted_at: all.date.unwrap_or(Nanos::ZERO),
+            client: Client::position(&all.clients, head.id).map(|at| Arc::clone(&all.clients[at])),
             was_filed: false,
             kind: head.kind,
             is_prepared: head.is_prepared,
@@ -232,7 +259,7 @@ impl Grants {
 
     /// Adds a grant. False if it has to be filed.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn add(&mut self, head: &Head, grant: &Grant, name: Option<&[u8]>) -> bool {
+    pub(super) fn add(&mut self, head: &Head, grant: &Grant, all: &Operations) -> bool {
         let mut sharers = 0;
         let rival = self.position(Lookup::Key(grant.key), |own| {
             sharers += 1;
@@ -240,7 +267,7 @@ impl Grants {
         });
         rival.is_none()
             && (self.renew(head, Timestamp::ZERO)).is_some_and(|count| count < MOST_ALIKE)
-            && self.push(Item::new(head, grant), name)
+            && self.push(Item::new(head, grant, all), all.names.get(grant.name))
     }
 
     /// False if the list is full.
@@ -251,7 +278,6 @@ impl Grants {
             return false;
         }
         if let Some(name) = name {
-            item.has_name = true;
             item.put_name(&mut self.names, name);
         }
         if at == self.items.capacity() {
@@ -377,7 +403,7 @@ impl Grants {
     }
 
     fn name_of(&self, item: &Item) -> Option<Arc<[u8]>> {
-        item.has_name.then(|| item.name_in(&self.names).into())
+        (item.naming != Naming::None).then(|| item.name_in(&self.names).into())
     }
 }
 
@@ -428,8 +454,15 @@ impl Image {
 
     /// Adds a grant to the row of its key and to the record of its holder.
     #[inline(never)]
-    pub(super) fn file(&mut self, item: &Item, name: Option<Arc<[u8]>>) {
+    pub(super) fn file(&mut self, item: &Item, mut name: Option<Arc<[u8]>>) {
+        let details = Details {
+            name: name.take_if(|_| item.naming == Naming::Told),
+            granted_at: Some(item.granted_at).filter(|&date| date > Nanos::ZERO),
+            client: item.client.clone(),
+            ..Details::default()
+        };
         let listing = Listing {
+            details: details.boxed(),
             steps: SmallVec::inline([(item.step, item.mode)]),
             home: name.clone().map(Home::Name),
             ..Listing::default()
@@ -471,11 +504,15 @@ impl Image {
         else {
             return false;
         };
+        let details = listing.details.as_deref();
+        let told = details.and_then(|own| own.name.as_deref());
+        let name = row.name.as_deref().or(told);
         let is_plain = undone.is_empty()
             && record.released.is_none()
             && record.locks.len() == 1
             && listing.earlier.is_empty()
-            && listing.details.is_none()
+            && details.is_none_or(Details::is_for_operators)
+            && (told.is_none() || row.name.is_none())
             && listing.home == row.name.clone().map(Home::Name)
             && (row.token, row.lease.owner, row.lease.mode) == (token, id.owner(), mode)
             // A session prolongs the rows of its leases.
@@ -488,7 +525,9 @@ impl Image {
             step,
             mode,
             name: 0..0,
-            has_name: false,
+            naming: Naming::of(name.is_some(), told.is_some()),
+            granted_at: (details.and_then(|own| own.granted_at)).unwrap_or(Nanos::ZERO),
+            client: details.and_then(|own| own.client.clone()),
             was_filed: true,
             kind: HolderKind::Lease,
             is_prepared: false,
@@ -496,6 +535,6 @@ impl Image {
             kept_until: record.kept_until,
             rare: None,
         };
-        is_plain && self.grants.push(item, row.name.as_deref()) && self.rows.remove(&key).is_some()
+        is_plain && self.grants.push(item, name) && self.rows.remove(&key).is_some()
     }
 }
