@@ -246,8 +246,8 @@ use crate::node::{Node, NodeBuilder, ShardError, Span};
 /// unless it has a [journal](self#the-journal).
 ///
 /// Dropping the last handle is like a crash: the member's thread closes the shards, and the others
-/// take them over after its [eviction](self#evictions) or its term. The drop does not wait for that. To keep the leases,
-/// [`leave`](Self::leave) first.
+/// take them over after its [eviction](self#evictions) or its term. The drop does not wait for
+/// that. To keep the leases, [`leave`](Self::leave) first.
 #[derive(Clone)]
 pub struct Cluster(Arc<Handle>);
 

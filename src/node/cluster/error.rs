@@ -117,8 +117,8 @@ pub enum ClusterError {
     /// The member has no term, and serves no shard until it has one again. Only
     /// [`check_within`](super::Cluster::check_within) says so.
     NoTerm,
-    /// The other members or the clients don't reach the member at its address, so it takes no shard.
-    /// Only [`check_within`](super::Cluster::check_within) says so.
+    /// The other members or the clients don't reach the member at its address, so it takes no
+    /// shard. Only [`check_within`](super::Cluster::check_within) says so.
     #[non_exhaustive]
     Unreachable {
         /// The address of its listener.

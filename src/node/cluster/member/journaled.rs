@@ -56,9 +56,9 @@
 //!
 //! 8. Each deadline that it gives is acknowledged, so rules 1 to 7 keep it. It may go on granting
 //!    until it notices its eviction, but no record of those grants is confirmed.
-//! 9. An answer that changes nothing, such as `Held` or that of `validate`, needs a confirmed record
-//!    too. One whose append began less than [`PROOF_OF_LEAD`] before will do. A successor lets more
-//!    than that time pass between its read of the takeover and its first grant.
+//! 9. An answer that changes nothing, such as `Held` or that of `validate`, needs a confirmed
+//!    record too. One whose append began less than [`PROOF_OF_LEAD`] before will do. A successor
+//!    lets more than that time pass between its read of the takeover and its first grant.
 //!
 //! `tests/spin/clusters/eviction.pml` checks these.
 

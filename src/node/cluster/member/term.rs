@@ -24,8 +24,8 @@
 //!    clock reading is older.
 //! 4. The thread does no work on shards, so a long export can't starve the keep-alive.
 //!
-//! A keep-alive whose answer is lost still prolongs the session, and so delays the takeover. So after
-//! a timeout, the next one is sent only when the store has answered a read in time.
+//! A keep-alive whose answer is lost still prolongs the session, and so delays the takeover. So
+//! after a timeout, the next one is sent only when the store has answered a read in time.
 //!
 //! A member whose journal is *stalled* sends no keep-alives, so that its shards go to a member that
 //! can make locks durable. That is a crash to the others, and a lapse to the node. A journal counts

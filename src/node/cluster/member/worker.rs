@@ -28,8 +28,8 @@
 //!    imports, and rule 3 then covers these deadlines. A shard that is `Arriving` opens without its
 //!    leases only a whole term after this member first saw its blob range.
 //! 5. A member closes its session early only after its term, or if no lock relies on the term. It
-//!    has then handed its shards over. Or it has frozen them *before* it found them empty, or stored
-//!    all their locks in its journal.
+//!    has then handed its shards over. Or it has frozen them *before* it found them empty, or
+//!    stored all their locks in its journal.
 //! 6. A member that reclaims a shard for its next session is that shard's owner still, so rule 2
 //!    covers it.
 //!
@@ -349,7 +349,8 @@ impl Worker {
         self.work(&changes.sessions)
     }
 
-    /// Closes the sessions of the evicted members, also this member's own. `None` if there are none.
+    /// Closes the sessions of the evicted members, also this member's own. `None` if there are
+    /// none.
     fn close_evicted(&mut self, sessions: &[SessionId]) -> Option<Result<Next, ClusterError>> {
         let mut next = None;
         for (&session, member) in &Arc::clone(&self.log.map).members {
@@ -775,8 +776,8 @@ impl Worker {
         });
     }
 
-    /// Gives each owner that has gone a grace period, which ends a term after the last outage. Mixed
-    /// terms prolong it (`term_change.rs`).
+    /// Gives each owner that has gone a grace period, which ends a term after the last outage.
+    /// Mixed terms prolong it (`term_change.rs`).
     fn update_grace_periods(&mut self, draft: &Map) {
         let outage_ended = self.shared.state.lock().outage_ended;
         let mut new_end = match outage_ended {
