@@ -126,9 +126,9 @@ use super::{Node, NodeBuilder};
 /// also make a listener keep one frame in memory.
 ///
 /// An idle peer sends a heartbeat each second. A lost connection is tried again after 10 ms, and
-/// then up to once a second. A host name is looked up again each time, and its last addresses
-/// serve meanwhile. An address that may have led to a wrong node is dialed again after 100 ms, and
-/// then ever less often, down to twice a minute.
+/// then up to once a second, or four times if the port is closed. A host name is looked up again
+/// each time, and its last addresses serve meanwhile. An address that may have led to a wrong node
+/// is dialed again after 100 ms, and then ever less often, down to twice a minute.
 #[derive(Clone, Debug)]
 #[must_use = "options do nothing until `listen` or `connect`"]
 pub struct Network(Options);

@@ -36,6 +36,8 @@ use crate::node::{Forwarded, Node};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// Such a try costs the other machine next to nothing, and a restart is found soon.
+const LONGEST_PAUSE_AT_CLOSED_PORT: Duration = Duration::from_millis(250);
 /// Between two handshakes with an address in doubt lies an eighth of the doubt's age, within these
 /// limits. So a short fault ends soon, and a second name of a node costs little.
 const SHORTEST_DOUBT: Duration = Duration::from_millis(100);
@@ -297,10 +299,15 @@ impl Dialer {
             };
             let is_news = self.is_news(&address, &error, failures);
             self.events.failed(&error, is_news);
+            let longest = if error.is_closed_port() {
+                LONGEST_PAUSE_AT_CLOSED_PORT
+            } else {
+                LONGEST_PAUSE
+            };
             if !self.note_failure(&address, error) {
                 return;
             }
-            let pause = backoff(FIRST_PAUSE, failures, LONGEST_PAUSE);
+            let pause = backoff(FIRST_PAUSE, failures, longest);
             failures = failures.saturating_add(1);
             tokio::select! {
                 () = sleep(jitter(pause, self.origin, attempt)) => {}
@@ -374,6 +381,7 @@ impl Dialer {
         if is_new {
             self.spawn(Arc::clone(self).read(Arc::clone(address), line, connection));
             self.answers.reconnected(origin);
+            self.answers.shards_have_moved();
         }
         Ok(())
     }

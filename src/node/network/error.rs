@@ -133,6 +133,10 @@ impl NetworkError {
         )
     }
 
+    pub(super) fn is_closed_port(&self) -> bool {
+        matches!(self, Self::Unreachable { cause, .. } if cause.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
     pub(super) fn unreachable(address: &str, cause: impl Into<io::Error>) -> Self {
         Self::Unreachable {
             address: address.to_owned(),
