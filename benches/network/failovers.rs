@@ -44,8 +44,10 @@ enum Fault {
     AllLeave,
     /// The time is that until the next leader leads.
     KillLeader,
-    /// The member has so many leases.
+    /// The member has so many leases, with a TTL of 30 s and `auto_renew`.
     KillWith(usize),
+    /// The same with leases that need no renewal.
+    KillWithPlain(usize),
 }
 
 /// A member's process. Only the faults that need proxies have them.
@@ -153,14 +155,23 @@ fn probe(runtime: &Runtime, client: &Client) -> Arc<Gaps> {
     gaps
 }
 
-fn hold(runtime: &Runtime, client: &Client, keys: &[Key], ttl: Duration) -> Vec<Lease<'static>> {
+/// Takes leases with that TTL and `auto_renew`, or else plain ones for an hour.
+pub(crate) fn hold(
+    runtime: &Runtime,
+    client: &Client,
+    keys: &[Key],
+    ttl: Option<Duration>,
+) -> Vec<Lease<'static>> {
     const TASKS: usize = 1024;
     let take = |keys: &[Key]| {
         let (client, keys) = (client.clone(), keys.to_vec());
         runtime.spawn(async move {
             let mut leases = vec![];
             for key in &keys {
-                let request = client.acquire(key, 1, ttl).auto_renew(Duration::MAX);
+                let request = match ttl {
+                    Some(ttl) => client.acquire(key, 1, ttl).auto_renew(Duration::MAX),
+                    None => client.acquire(key, 1, Duration::from_hours(1)),
+                };
                 leases.push(request.await.expect("the key is free").into_owned());
             }
             leases
@@ -171,7 +182,7 @@ fn hold(runtime: &Runtime, client: &Client, keys: &[Key], ttl: Duration) -> Vec<
     taken.flat_map(|own| own.expect("the task ends")).collect()
 }
 
-fn all_keys() -> impl Iterator<Item = Key> {
+pub(crate) fn all_keys() -> impl Iterator<Item = Key> {
     (0..usize::MAX).map(|number| key(0, number))
 }
 
@@ -185,17 +196,21 @@ fn measure(plan: &Plan, runtime: &Runtime, server: &Server, fault: Fault) -> (Du
     let name = &members::found(server);
     let mut all = [(); 3].map(|()| Member::start(name, server, fault));
     let client = members::connect(name, &all[1].address);
-    let (keys, ttl): (Vec<_>, _) = if let Fault::KillWith(count) = fault {
-        let router = members::router(server, name);
-        let owner = |key: &Key| router.owner_of(key).and_then(|route| route.address);
-        let keys = all_keys().filter(|key| owner(key).as_ref() == Some(&all[0].address));
-        let keys = keys.take(count).collect();
-        router.leave().wait().expect("it leaves");
-        (keys, 6 * SHORT_TTL)
-    } else {
-        (all_keys().take(KEYS as usize).collect(), SHORT_TTL)
-    };
-    let leases = hold(runtime, &client, &keys, ttl);
+    let (keys, ttl): (Vec<_>, _) =
+        if let Fault::KillWith(count) | Fault::KillWithPlain(count) = fault {
+            let router = members::router(server, name);
+            let owner = |key: &Key| router.owner_of(key).and_then(|route| route.address);
+            let keys = all_keys().filter(|key| owner(key).as_ref() == Some(&all[0].address));
+            let keys = keys.take(count).collect();
+            router.leave().wait().expect("it leaves");
+            (keys, 6 * SHORT_TTL)
+        } else {
+            (all_keys().take(KEYS as usize).collect(), SHORT_TTL)
+        };
+    let is_plain = matches!(fault, Fault::KillWithPlain(_));
+    let leases = hold(runtime, &client, &keys, (!is_plain).then_some(ttl));
+    // The times below wait for a round of renewals.
+    let ttl = if is_plain { SHORT_TTL } else { ttl };
     let gaps = probe(runtime, &client);
     // Members have to know the store to be quick. The fault meets the renewals at a random phase.
     let settling = SHORT_TTL.mul_f64(0.2) + ttl.mul_f64(rand::random_range(1.0..1.35));
@@ -204,7 +219,7 @@ fn measure(plan: &Plan, runtime: &Runtime, server: &Server, fault: Fault) -> (Du
     let mut leaderless = None;
     let victim = &mut all[0];
     match fault {
-        Fault::Kill | Fault::KillWith(_) => victim.signal(Signal::KILL),
+        Fault::Kill | Fault::KillWith(_) | Fault::KillWithPlain(_) => victim.signal(Signal::KILL),
         Fault::Restart => {
             victim.signal(Signal::KILL);
             victim.restart(name);
@@ -267,7 +282,8 @@ pub(crate) fn run<'s>(
         ("answers of the store lost", Fault::LostAnswers, 3.0, 9),
         ("all leave and start", Fault::AllLeave, 1.0, 9),
         ("elected leader killed", Fault::KillLeader, 7.0, 9),
-        ("takeover of 300,000 leases", Fault::KillWith(many), 3.0, 1),
+        ("300,000 plain leases", Fault::KillWithPlain(many), 3.0, 1),
+        ("300,000 renewed leases", Fault::KillWith(many), 3.0, 1),
     ] {
         if table.wants(row) {
             let rounds = (0..plan.rounds(rounds)).map(|_| measure(plan, runtime, server(), fault));
@@ -289,7 +305,7 @@ fn saturate(runtime: &Runtime, server: &Server, time: Duration) -> [f64; 3] {
     let all = [(); 3].map(|()| Member::start(name, server, Fault::Kill));
     let client = members::connect(name, &all[0].address);
     let keys: Vec<_> = all_keys().take(KEYS as usize).collect();
-    let leases = hold(runtime, &client, &keys, SHORT_TTL);
+    let leases = hold(runtime, &client, &keys, Some(SHORT_TTL));
     let sessions = members::sessions(server, name);
     let gaps = probe(runtime, &client);
     let spins = AtomicU64::new(0);

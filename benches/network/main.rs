@@ -10,6 +10,7 @@
 //! | `renewals` | failed calls and lost leases of 32 and 320 clients, also amid restarts |
 //! | `failovers` | the longest time without a grant of any key, for each fault of a member |
 //! | `three etcd nodes` | the same for locks in etcd itself |
+//! | `lists` | one page of an operator's list |
 //! | `holding` | the memory of held leases, and the CPU time that they take at rest |
 //!
 //! CPU time, context switches and memory are read from `/proc`. Without that they are not a number.
@@ -21,6 +22,7 @@ mod contenders;
 mod etcd_failovers;
 mod failovers;
 mod holding;
+mod lists;
 mod members;
 mod pairs;
 mod renewals;
@@ -53,6 +55,7 @@ fn main() {
             renewals::run(&plan, &renewals, &runtime, server());
         }
         failovers::run(&plan, store, &runtime, &server);
+        lists::run(&plan, store, &runtime, &server);
         // Last, since it leaves the store much to clean up.
         holding::run(&plan, store, &server);
     }

@@ -125,14 +125,19 @@ impl Stream {
         }
     }
 
+    /// Shards that have just arrived call for no base: it would only store them again, while their
+    /// callers wait for it.
+    fn longest_tail(&self) -> usize {
+        MIN_TAIL.max(TAIL_PER_BASE * (self.base_bytes + self.adopted_bytes))
+    }
+
     pub(crate) fn needs_base(&self) -> bool {
-        self.tail_bytes > MIN_TAIL.max(TAIL_PER_BASE * self.base_bytes)
+        self.tail_bytes > self.longest_tail()
     }
 
     /// Whether the base can't wait until the shards have moved.
     pub(crate) fn is_base_overdue(&self) -> bool {
-        let live_bytes = self.base_bytes + self.adopted_bytes;
-        self.tail_bytes > TAILS_DURING_MOVES * MIN_TAIL.max(TAIL_PER_BASE * live_bytes)
+        self.tail_bytes > TAILS_DURING_MOVES * self.longest_tail()
     }
 
     /// Passes each record to `append`, with its number and `keep_from`. After an error the stream
