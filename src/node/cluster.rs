@@ -108,7 +108,8 @@
 //! With a journal, durable locks are kept in each case.
 //!
 //! - After an outage of the store, takeovers wait for a term. Otherwise the first member to
-//!   reconnect would take the shards of all others, although these still run.
+//!   reconnect would take the shards of all others, although these still run. A member that its
+//!   peers don't hear gets no such time.
 //! - A restarted member gets no shard while the store lists its former session. So a crash loop of
 //!   a member that can't be evicted attracts no shards.
 //! - A member that can renew its session and write its journal keeps its shards, even if its other

@@ -3,7 +3,7 @@
 //! The term is longer than any test waits, unless the test gives another one.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tenure::node::cluster::{Cluster, ClusterBuilder, ClusterError, Hooks, Memory, Store};
 use tenure::{AcquireError, Lease};
@@ -231,4 +231,38 @@ fn short_leases_outlast_the_failure_of_any_member() {
     members.pop();
     thread::sleep(TTL);
     assert_eq!(leases.iter().filter(|own| !Lease::is_live(own)).count(), 0);
+}
+
+#[test]
+fn a_member_that_dies_in_an_outage_of_the_store_gets_no_time_to_reclaim_its_shards() {
+    let (store, switch) = (Memory::new(), Switch::default());
+    let term = Duration::from_secs(8);
+    let start = || join(listening(switch.wire(store.connect())).term(term));
+    let (dead, survivor) = (start(), start());
+    done(dead.served());
+    let key = key_of(&dead);
+    let token = survivor.node().try_acquire(key, 1, LONG).unwrap().detach();
+    switch.cut_off();
+    drop(dead);
+    eventually("the end of the sessions", || sessions(&store).is_empty());
+    switch.reconnect();
+    let since = Instant::now();
+    survivor.node().validate(key, token).unwrap();
+    assert!(since.elapsed() < term, "it has waited for a term");
+}
+
+#[test]
+fn a_restarted_member_takes_over_from_its_predecessor_and_from_a_silent_one() {
+    let (store, front) = (Memory::new(), Proxy::new());
+    let connection = store.connect();
+    let silent = join_behind(&front, behind(&front, connection.clone()));
+    let first = join(listening(store.connect()));
+    let (key, address) = (key_of(&silent), first.address().to_owned());
+    let token = first.node().try_acquire(key, 1, LONG).unwrap().detach();
+    front.set_cut_off(true);
+    connection.cut_off();
+    drop(first);
+    let builder = Cluster::builder(node(), store.connect(), address);
+    let second = join(builder.term(LONG).listen(&plain()));
+    assert_eq!(second.node().holder(key).unwrap().unwrap().token, token);
 }

@@ -107,7 +107,8 @@ impl Routes {
             state: match (member.is_leaving, member.only_routes) {
                 (true, _) => MemberState::Leaving,
                 (false, true) => MemberState::RoutesOnly,
-                (false, false) => MemberState::Serving,
+                (false, false) if map.is_fit(*session) => MemberState::Serving,
+                (false, false) => MemberState::Unreachable,
             },
             gone_for: None,
         });

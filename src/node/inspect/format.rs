@@ -28,13 +28,14 @@ use crate::types::{FencingToken, OwnerId};
 const FRAME: Frame = Frame::of_protocol(*b"tenureIN");
 
 /// The index of each is its code.
-const MEMBER_STATES: [MemberState; 6] = [
+const MEMBER_STATES: [MemberState; 7] = [
     MemberState::Serving,
     MemberState::Idle,
     MemberState::RoutesOnly,
     MemberState::Leaving,
     MemberState::Silent,
     MemberState::Gone,
+    MemberState::Unreachable,
 ];
 /// The same.
 const SHARD_STATUSES: [ShardStatus; 7] = [

@@ -292,6 +292,8 @@ pub enum MemberState {
     Silent,
     /// Its session has ended: it has died, was cut off, or has left.
     Gone,
+    /// The other members don't reach it at its address, or have yet to. So it takes no shard.
+    Unreachable,
 }
 
 /// The state of a [`Shard`](super::Shard).

@@ -36,8 +36,6 @@ use crate::types::SlabMap;
 
 const TICK: Duration = Duration::from_millis(250);
 const SILENT_TICKS: u32 = 7;
-/// The first handshake may need a name server.
-const FIRST_TICKS: u32 = 12;
 /// A monitor counts for so long after its last frame. That is less than a silence, so a member that
 /// was evicted for one does not take an old connection for proof that it can be called.
 const FRESH_TICKS: u32 = 4;
@@ -54,6 +52,12 @@ pub(in crate::node) enum Hearing {
     Troubled,
     Silent,
     Gone,
+}
+
+impl Hearing {
+    pub(in crate::node) fn is_lost(self) -> bool {
+        matches!(self, Self::Silent | Self::Gone)
+    }
 }
 
 /// One process at an address. A restart gives its node another origin.
@@ -208,7 +212,7 @@ impl Monitor {
                 (self.threads.handle).spawn(ended.clone().run_until_cancelled_owned(task));
                 Target {
                     hearing: Hearing::Unknown,
-                    ticks_left: FIRST_TICKS,
+                    ticks_left: SILENT_TICKS,
                     _task: ended.drop_guard(),
                 }
             });
@@ -240,9 +244,7 @@ impl Shared {
             let mut has_changed = false;
             for target in self.targets.lock().values_mut() {
                 target.ticks_left = target.ticks_left.saturating_sub(1);
-                if target.ticks_left == 0
-                    && !matches!(target.hearing, Hearing::Silent | Hearing::Gone)
-                {
+                if target.ticks_left == 0 && !target.hearing.is_lost() {
                     target.hearing = Hearing::Silent;
                     has_changed = true;
                 }

@@ -135,8 +135,7 @@ impl Direct {
 
     /// Whether this member's tries to reach its own address have failed.
     pub(super) fn misses_itself(&self) -> bool {
-        let hearing = self.monitor.hearing(self.own.origin);
-        matches!(hearing, Hearing::Silent | Hearing::Gone)
+        self.monitor.hearing(self.own.origin).is_lost()
     }
 }
 

@@ -65,9 +65,16 @@ impl Shared {
         #[cfg(feature = "network")]
         if let Some(direct) = &self.direct {
             direct.listener.check_certificate()?;
-            if !(self.routes.load().map().is_fit(session) && direct.is_called()) {
+            let routes = self.routes.load();
+            let is_fit = routes.map().is_fit(session);
+            let own = routes.map().members.get(&session);
+            let is_accused = own.is_some_and(|own| !own.answered.is_empty());
+            if (is_accused && !is_fit) || (direct.misses_itself() && !direct.is_called()) {
                 let address = direct.listener.address().to_owned();
                 return Err(ClusterError::Unreachable { address });
+            }
+            if !is_fit {
+                return Err(ClusterError::NotServing);
             }
         }
         if self.state.lock().ready_session != Some(session) {

@@ -4,6 +4,9 @@
 //! A member that says that its store does not answer is accused only by members whose own store has
 //! answered well for a while. So an outage of the whole store evicts no member.
 //!
+//! A member that has lost a session evicts no other until it is fit again. It may be the one that
+//! is cut off, and the others may be too busy with its shards to answer.
+//!
 //! A member accuses each earlier one that has published its own address. A predecessor does not
 //! answer, and is evicted. If an answer comes, two processes have one address, and the later one
 //! stops.
@@ -21,8 +24,6 @@ use crate::types::SlabMap;
 
 /// The least time for the answer to an accusation.
 const ANSWER_TIME: Duration = Duration::from_millis(500);
-/// The same, if an unfit member accuses a silent one. The accuser is the more likely to be cut off.
-const LONG_ANSWER_TIME: Duration = Duration::from_secs(2);
 /// An answer takes a read and an append, and may lose a race.
 const APPENDS_PER_ANSWER: u32 = 4;
 /// A member that was paused reads old accusations. Their authors withdraw them within this.
@@ -72,6 +73,7 @@ impl Suspicion {
         contacts.retain(|contact| draft.members.contains_key(&contact.session));
         let known = mem::take(&mut self.accused_since);
         let is_calm = shared.has_had_a_quick_store();
+        let may_evict = base.is_fit(own) || shared.state.lock().first_session == Some(own);
         let mut opinions = Vec::new();
         let mut may_have_twin = false;
         self.is_waiting = false;
@@ -84,15 +86,12 @@ impl Suspicion {
                 Hearing::Unknown | Hearing::Heard => is_predecessor,
             };
             let mut is_overdue = false;
-            if is_accused && base.accuses(own, session) && !base.has_answered(session, own) {
+            let is_unanswered = base.accuses(own, session) && !base.has_answered(session, own);
+            if is_accused && is_unanswered && may_evict {
                 let since = known.get(&session).copied().unwrap_or_else(Instant::now);
                 self.accused_since.insert(session, since);
-                let least = if contact.hearing == Hearing::Silent && !base.is_fit(own) {
-                    LONG_ANSWER_TIME
-                } else {
-                    ANSWER_TIME
-                };
-                is_overdue = times.read >= since + least.max(APPENDS_PER_ANSWER * times.append);
+                is_overdue =
+                    times.read >= since + ANSWER_TIME.max(APPENDS_PER_ANSWER * times.append);
                 self.is_waiting |= !is_overdue;
             }
             may_have_twin |= is_predecessor && !is_overdue;
@@ -109,7 +108,7 @@ impl Suspicion {
             opinions: &opinions,
         };
         jury.testify(draft);
-        let has_evicted = jury.evict(draft);
+        let has_evicted = may_evict && jury.evict(draft);
         self.is_stranded = false;
         if !may_have_twin {
             self.judge_itself(shared, direct, &jury, draft);

@@ -37,8 +37,8 @@
 //!
 //! The sessions of all members may have ended, although no member has failed. The first one that is
 //! back must not take the shards that the others are about to reclaim. So a member whose own term
-//! was lost or nearly over takes nothing over for a term. That only delays a takeover, so safety
-//! does not depend on it.
+//! was lost or nearly over takes nothing over for a term, but from a member that it does not
+//! hear. That only delays a takeover, so safety does not depend on it.
 //!
 //! # A store that has lost data
 //!
@@ -703,6 +703,8 @@ impl Worker {
         let now = self.shared.node.precise_now();
         self.term_change.draft(&mut draft, now, self.shared.margin);
         #[cfg(feature = "network")]
+        self.waive_grace_periods(&draft);
+        #[cfg(feature = "network")]
         let has_evicted = (self.suspicion).draft(
             &self.shared,
             registration.id,
@@ -795,6 +797,22 @@ impl Worker {
                 // takeover forever.
                 let end = earlier.get(&owner).copied().unwrap_or(new_end);
                 self.grace_periods.insert(owner, end);
+            }
+        }
+    }
+
+    /// A member whose session has ended, and that is not heard either, reclaims no shard.
+    #[cfg(feature = "network")]
+    fn waive_grace_periods(&mut self, draft: &Map) {
+        let Some(direct) = &self.shared.direct else {
+            return;
+        };
+        for contact in direct.contacts() {
+            if contact.hearing.is_lost()
+                && !draft.members.contains_key(&contact.session)
+                && (draft.settings.has_journal || !draft.has_mixed_terms)
+            {
+                self.grace_periods.insert(contact.session, Timestamp::ZERO);
             }
         }
     }
