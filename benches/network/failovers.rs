@@ -230,12 +230,16 @@ fn measure(plan: &Plan, runtime: &Runtime, server: &Server, fault: Fault) -> (Du
         }
         Fault::LostAnswers => victim.back.iter().for_each(|own| own.hold_answers(true)),
         Fault::AllLeave => {
-            all.iter_mut().for_each(|own| drop(own.child.stdin.take()));
+            for member in &mut all {
+                drop(member.child.stdin.take());
+            }
             for member in &mut all {
                 assert!(member.child.wait().expect("its status").success());
             }
             gaps.reset();
-            all.iter_mut().for_each(|own| own.restart(name));
+            for member in &mut all {
+                member.restart(name);
+            }
         }
         Fault::KillLeader => {
             members::campaign(&mut victim.child);
@@ -252,7 +256,9 @@ fn measure(plan: &Plan, runtime: &Runtime, server: &Server, fault: Fault) -> (Du
     gaps.is_over.store(true, Relaxed);
     let lost = count_lost(&leases, &client);
     // Their members are about to be killed.
-    leases.into_iter().for_each(|lease| _ = lease.detach());
+    for lease in leases {
+        lease.detach();
+    }
     _ = client.close().wait();
     (leaderless.unwrap_or(longest), lost)
 }
@@ -290,7 +296,7 @@ pub(crate) fn run<'s>(
             table.print(row, &figures(rounds), Target::AtMost(target));
         }
     }
-    let columns = ["lost leases", "longest gap, s", "failovers"];
+    let columns = ["lost leases", "worst gap, s", "failovers"];
     let mut table = Table::new(plan, &format!("{store}: saturation"), &columns);
     if table.wants("ten minutes") {
         let time = plan.size(Duration::from_mins(10), Duration::from_secs(1));
