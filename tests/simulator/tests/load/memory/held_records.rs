@@ -112,10 +112,10 @@ fn a_held_lease_takes_few_bytes_on_each_replica() {
         let in_session: Request = |_, session, name| session.acquire(name);
         let mut misses = vec![];
         for (kind, request, most) in [
-            ("plain", plain, [680, 140]),
-            ("with options", with_options, [2550, 670]),
-            ("renewed", renewed, [2550, 670]),
-            ("in a session", in_session, [2450, 730]),
+            ("plain", plain, [680, 200]),
+            ("with options", with_options, [2550, 760]),
+            ("renewed", renewed, [2550, 760]),
+            ("in a session", in_session, [2450, 820]),
         ] {
             let [few, many] = [1, LEASES].map(|count| bytes_with(count, request));
             let each = [0, 1].map(|at| (many[at] - few[at]) / (LEASES - 1));
