@@ -193,6 +193,9 @@ pub enum AcquireError {
     /// The key's node gets more requests than it can serve, so this one was refused. The locks that
     /// the caller had are not affected. Try again after a pause, or shed the work.
     Overloaded,
+    /// The disks of a [group](crate::manual::group) are nearly full, so it grants no further lock.
+    /// The locks that are held can still be renewed and released.
+    DiskFull,
     /// A [coordinating](crate::node::NodeBuilder::coordinating) node limits the locks of one
     /// transaction or `acquire_all`, since their end holds up other callers. The locks that the
     /// caller had are not affected.
@@ -585,6 +588,9 @@ impl fmt::Display for AcquireError {
                  hash of it instead"
             ),
             Self::Unanswered => unanswered(f),
+            Self::DiskFull => f.write_str(
+                "the disks of the group are nearly full: make room there, and try again",
+            ),
             Self::Overloaded => f.write_str(
                 "the key's node gets more requests than it can serve: try again after a pause",
             ),

@@ -39,6 +39,8 @@ pub mod manual;
 #[cfg(feature = "node")]
 pub mod node;
 mod queue;
+#[cfg(any(feature = "group", feature = "server"))]
+mod raft;
 pub mod recipes;
 #[cfg(any(
     feature = "etcd",

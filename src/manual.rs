@@ -19,6 +19,8 @@ page!(guide, "../docs/users/guide.md");
 page!(plain_locks, "../docs/users/plain-locks.md");
 page!(fencing, "../docs/users/fencing.md");
 page!(transactions, "../docs/users/transactions.md");
+#[cfg(any(feature = "group", not(doctest)))]
+page!(group, "../docs/users/group.md");
 #[cfg(any(all(feature = "etcd", feature = "network"), not(doctest)))]
 page!(cluster, "../docs/users/cluster.md");
 #[cfg(any(feature = "network", not(doctest)))]
@@ -40,6 +42,8 @@ page!(faq, "../docs/users/faq.md");
 
 #[cfg(any(all(feature = "etcd-tls", feature = "network"), not(doctest)))]
 page!(stores, "../docs/operators/stores.md");
+#[cfg(any(feature = "group", not(doctest)))]
+page!(group_operations, "../docs/operators/group.md");
 page!(kubernetes, "../docs/operators/kubernetes.md");
 #[cfg(any(all(feature = "metrics", feature = "node"), not(doctest)))]
 page!(monitoring, "../docs/operators/monitoring.md");

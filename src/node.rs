@@ -55,6 +55,8 @@ mod cluster_id;
 mod ended_transactions;
 mod export;
 mod export_content;
+#[cfg(feature = "group")]
+pub mod group;
 pub(crate) mod handler;
 pub(crate) mod holder_records;
 pub mod inspect;

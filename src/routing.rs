@@ -371,6 +371,11 @@ impl Routes {
         drop(self.calls.write().unwrap_or_else(PoisonError::into_inner));
     }
 
+    #[cfg(feature = "group")]
+    pub(crate) fn epoch_of(&self, token: Token) -> Epoch {
+        epochs::epoch_of(token, self.counter_bits)
+    }
+
     /// The highest epoch: its last token can still be the floor of a checkpoint.
     pub(crate) fn max_epoch(&self) -> Epoch {
         let spare = if self.has_spare_epochs {

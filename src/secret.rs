@@ -10,6 +10,8 @@ pub mod files;
 ))]
 pub mod pem;
 #[cfg(any(feature = "network", feature = "server"))]
+pub(crate) mod tls;
+#[cfg(any(feature = "network", feature = "server"))]
 pub mod validity;
 
 use std::collections::HashSet;

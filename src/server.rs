@@ -158,8 +158,8 @@
 //! - Matching a name or channel may read 1,024 bytes of each pattern, and about four million more
 //!   in all. A subscriber whose patterns need more is disconnected.
 
-// Each module uses only those below it, and the crate's public API. `.ci/layers` checks that there
-// is no cycle.
+// Each module uses only those below it, `crate::raft`, and the crate's public API. `.ci/layers`
+// checks that there is no cycle.
 //
 // - `builder`: the options of the public API, and their checks
 // - `check`: finds the errors of a start without starting
@@ -173,10 +173,9 @@
 // - `cluster/`: shards from `node::cluster`, and their logs in its store
 // - `sentinel`: a group as Sentinel's clients see it, and its events
 // - `router`: finds the shard of a command's keys
-// - `group/`: Raft, with leadership, members and forwarding
+// - `group/`: the table on `crate::raft`, and forwarding
 // - `standalone`: a single server
 // - `recovery`: opens, migrates and repairs a data directory; `legacy/` reads the old formats
-// - `log/`: the write-ahead log of a data directory
 // - `lua/`: the interpreter of scripts, and its limits
 // - `clients`: the list of connections
 // - `keyspace/`: a table that is served, with grants, waiters, subscribers and group commit
@@ -207,7 +206,6 @@ mod keyspace;
 mod legacy;
 mod lifecycle;
 mod limits;
-mod log;
 mod lua;
 mod net;
 mod node;

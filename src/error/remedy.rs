@@ -108,7 +108,7 @@ macro_rules! remedies {
 remedies!(AcquireError, NotServed:
     Elsewhere for Moved;
     Retry for Held | CapacityExceeded | AuthorityLost | TokensNotReserved | QueueFull | Delayed | TimedOut | ShardFull
-        | EpochExhausted | Unanswered | Overloaded;
+        | EpochExhausted | Unanswered | Overloaded | DiskFull;
     Over for Deadlock | SessionOver | Lapsed | Closed | Aborted | TooYoung;
     Fix for TtlTooShort | TtlTooLong | TokensExhausted | Permits | NotInSpace | Prepared | AcrossShards | Unroutable
         | BackwardsRange | NotForwarding | TooManyLocks | KeyTooLong);

@@ -472,6 +472,37 @@ impl LogReplica {
     }
 }
 
+/// For a group.
+#[cfg(feature = "group")]
+impl LogReplica {
+    /// Whether the next entry may make it the leader.
+    pub(super) fn is_candidate(&self) -> bool {
+        self.0
+            .with(|replica, _| replica.is_elected() && !replica.is_leader())
+    }
+
+    /// The highest epoch of its shards, if it has any.
+    pub(super) fn epoch(&self) -> Option<u64> {
+        let epoch = self
+            .0
+            .with(|replica, setup| replica.state.epoch_of(&setup.whole()));
+        (epoch.0 > 0).then_some(epoch.0)
+    }
+
+    /// Applies an entry that ends the lead, and raises all shards by so many epochs after the
+    /// higher of `above` and their own. A log without a claim takes the nonce for its identity.
+    pub(super) fn skip_epochs(
+        &self,
+        index: u64,
+        nonce: u64,
+        above: u64,
+        epochs: u64,
+    ) -> Result<(), LogError> {
+        self.0
+            .change(|replica, setup| replica.skip_epochs(setup, index, nonce, above, epochs))
+    }
+}
+
 impl fmt::Debug for LogReplica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LogReplica")

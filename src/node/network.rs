@@ -2,6 +2,7 @@
 //!
 //! | you have | call |
 //! |---|---|
+//! | a member of a [group](crate::manual::group) | its `join` |
 //! | a member of a [`Cluster`](super::cluster::Cluster) | [`ClusterBuilder::listen`] |
 //! | a node with [logs](super::LogReplica), or with shards of its own | [`Network::listen`] |
 //! | a process that only takes locks | [`Network::connect`] |
@@ -36,6 +37,7 @@
 // client       a node that only calls
 // listener     a node that serves: its socket, and the news that it announces
 // inbound      one connection to a listener
+// guests       those of a group, which have other protocols
 // admission    which connections a listener keeps
 // dialer       the connections of a node to listeners
 // handshake    the start of one of those
@@ -51,7 +53,6 @@
 // threads      the runtime
 // options      the values of a `Network`
 // security     TLS, or none
-// secret       its keys from a shared secret
 // certificates its certificates, which follow their files
 // events       what operators are told
 // pending      an answer that comes later
@@ -67,6 +68,8 @@ mod control;
 mod dialer;
 mod error;
 mod events;
+#[cfg(feature = "group")]
+mod guests;
 mod handshake;
 mod inbound;
 mod lineage;
@@ -76,7 +79,6 @@ mod options;
 mod peers;
 mod pending;
 mod queue;
-mod secret;
 mod security;
 mod table;
 mod threads;
@@ -95,6 +97,11 @@ use self::options::Options;
 pub use self::peers::Peer;
 pub use self::pending::Pending;
 pub use self::security::Security;
+#[cfg(feature = "group")]
+pub(super) use self::{
+    address::check_all as check_addresses, dialer::deliver_clean_ups, options::CALL_TIMEOUT,
+    threads::Threads,
+};
 use super::{Node, NodeBuilder};
 
 /// The options of a node's connections. Cheap to clone.

@@ -3,10 +3,10 @@
 
 use super::glob;
 use super::legacy::format::{Manifest, Replay, Snapshot};
-use super::log::Entry;
 use super::lua::{self, Host, Interpreter};
 use super::resp::{ARGUMENT_OVERHEAD, Limits, Malformed, Parsed, Parser, Replies, unquote};
 use super::table::{BatchWriter, Header, Table};
+use crate::raft::log::Entry;
 
 const LIMITS: Limits = Limits {
     argument: 300,

@@ -17,7 +17,6 @@
 //! The server does not keep its locks in a `LockManager`. A follower would have to import them all
 //! before it could lead, and a manager grants to waiters outside of the order of a log.
 
-mod capacity;
 mod channels;
 mod collections;
 mod commit;
@@ -35,15 +34,16 @@ mod view;
 mod waiters;
 mod watch;
 
-pub(super) use self::capacity::Capacity;
 pub(super) use self::channels::{Channels, Counts, Delivery, Inbox, Query, Space};
 pub(super) use self::commit::{Sink, serve};
 pub(super) use self::error::{LockError, WrongType};
 pub(super) use self::journal::Policy;
 pub(super) use self::receipts::Receipts;
 pub(super) use self::shards::{Access, Shards, Unserved};
-pub(super) use self::state::{Clock, Keyspace, LOG_BEHIND, max_batch, max_changes, random};
+pub(super) use self::state::{Clock, Keyspace, LOG_BEHIND, max_batch, max_changes};
 pub(super) use self::ticket::{Fate, Ticket, Tickets, Verdict};
 pub(super) use self::view::View;
 pub(super) use self::waiters::{End, Served, Wait, Want};
 pub(super) use self::watch::Watch;
+pub(super) use crate::raft::log::Capacity;
+pub(super) use crate::raft::random;

@@ -6,11 +6,27 @@ use std::time::{Duration, SystemTime};
 
 use super::error::{ErrorKind, ServerError};
 use super::legacy::{self, Contents, Lost};
-use super::log::{Database, Directory, Entry, Found, Origin, State, SyncPoint, TOKENS};
 use super::syntax::{MAX_DURATION, check_token_bound};
 use super::table::{
-    BLOCKED, Cursor, Entry as Holders, NEVER, SCRIPTS, STRIPES, TOKEN_MARGIN, Table,
+    BLOCKED, Cursor, Entry as Holders, Header, NEVER, SCRIPTS, STRIPES, TOKEN_MARGIN, Table,
     above_lost_tokens, millis_up,
+};
+use crate::raft::log::{
+    Database, Directory, Entry, Format, Found, Origin, Owner, Stamp, State, SyncPoint, TOKENS,
+};
+
+const FORMAT: Format = Format {
+    owner: Owner::LockServer,
+    stamp: |batch| {
+        let (
+            Header {
+                time, last_token, ..
+            },
+            _,
+        ) = Header::read(batch).ok()?;
+        Some(Stamp { time, last_token })
+    },
+    refusal: "MISCONF the disk is full, so nothing can be stored: make room",
 };
 
 /// The warning of a server that can't rule out that its log has lost tokens.
@@ -41,13 +57,13 @@ pub(super) fn open(
     path: &Path,
     apply: impl FnMut(&State, &Entry) -> io::Result<()>,
 ) -> Result<(Directory, Database), ServerError> {
-    let directory = Directory::lock(path)?;
-    if !has_log(&directory) {
+    let directory = Directory::lock(path, FORMAT)?;
+    if !directory.has_log() {
         let mut contents = Contents::read(&directory.path)?;
         if !contents.damage.is_empty() {
             return Err(Damage::of_old(&contents).error(path));
         }
-        Database::install(&directory, &legacy::to_table(&mut contents))?;
+        install(&directory, &legacy::to_table(&mut contents))?;
         if !contents.is_new {
             tracing::info!("migrated the data directory to format 3");
         }
@@ -63,8 +79,11 @@ pub(super) fn open(
     Ok((directory, database))
 }
 
-fn has_log(directory: &Directory) -> bool {
-    directory.announces_log() || directory.log().exists()
+/// Replaces the directory's log by one that has this table.
+fn install(directory: &Directory, table: &Table) -> io::Result<()> {
+    // A new group's log has to begin with its members.
+    let is_new = table.header == Header::default();
+    Database::install(directory, table.to_batches().filter(|_| !is_new))
 }
 
 fn check(
@@ -219,9 +238,9 @@ pub fn repair(
     if !path.exists() && tokens_above.is_none() {
         return Err(unused());
     }
-    let directory = Directory::lock(path)?;
+    let directory = Directory::lock(path, FORMAT)?;
     let mut old = None;
-    let (mut table, damage) = if has_log(&directory) {
+    let (mut table, damage) = if directory.has_log() {
         salvage(&directory)?
     } else {
         let contents = old.insert(Contents::read(&directory.path)?);
@@ -249,7 +268,7 @@ pub fn repair(
     };
     header.recovery_end = header.time.saturating_add(millis_up(wait));
     header.last_token = header.last_token.max(tokens_above.unwrap_or(0));
-    Database::install(&directory, &table)?;
+    install(&directory, &table)?;
     drop(old);
     legacy::remove_files(&directory.path);
 

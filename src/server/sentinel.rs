@@ -35,7 +35,7 @@ pub(super) struct Roles {
 impl Roles {
     pub(super) fn of(group: &Group) -> Self {
         let mut roles = Self {
-            quorum: group.voters() / 2 + 1,
+            quorum: group.voters().len() / 2 + 1,
             ..Self::default()
         };
         for member in group.topology().members {

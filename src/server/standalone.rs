@@ -11,9 +11,9 @@ use tokio::time::sleep;
 
 use super::error::{ErrorKind, ServerError};
 use super::keyspace::{Capacity, Clock, Policy, Shards, Sink, serve};
-use super::log::{Base, Content, Entry, Log, Position, Write, index_after};
 use super::recovery;
 use super::table::{Header, STRIPES, Table};
+use crate::raft::log::{Base, Content, Entry, Log, Position, Write, index_after};
 
 /// A log is not compacted for less garbage than this.
 pub(super) const SLACK: usize = 8 << 20;

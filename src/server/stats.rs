@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::refusals::Refusals;
+use crate::raft::{self, Observer};
 
 #[derive(Debug, Default)]
 pub(super) struct Stats {
@@ -70,6 +71,32 @@ impl Stats {
     pub(super) fn fail(&self, task: Task, what: impl Display) {
         self.failures(task).add(1);
         tracing::warn!(task = Task::ALL[task as usize].1, "{what}");
+    }
+}
+
+impl From<raft::Task> for Task {
+    fn from(task: raft::Task) -> Self {
+        match task {
+            raft::Task::Commit => Self::Commit,
+            raft::Task::Disk => Self::Disk,
+            raft::Task::HandOver => Self::HandOver,
+            raft::Task::Peer => Self::Peer,
+            raft::Task::Restore => Self::Restore,
+        }
+    }
+}
+
+impl Observer for Stats {
+    fn count(&self, task: raft::Task) {
+        self.failures(task.into()).add(1);
+    }
+
+    fn fail(&self, task: raft::Task, what: &dyn Display) {
+        Self::fail(self, task.into(), what);
+    }
+
+    fn synced(&self, time: Duration) {
+        self.sync_time.record(time, 1);
     }
 }
 

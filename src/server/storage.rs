@@ -12,10 +12,10 @@ use super::error::ServerError;
 use super::group::{self, GroupConfig, GroupOptions};
 use super::keyspace::Shards;
 use super::lifecycle::Lifecycle;
-use super::log::TOKENS;
 use super::router::Placement;
 use super::standalone;
 use super::syntax::{check_literal_path, check_plain_path};
+use crate::raft::log::TOKENS;
 
 /// Where a server keeps its tokens and locks.
 ///

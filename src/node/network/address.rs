@@ -44,7 +44,7 @@ fn malformed(address: &str) -> NetworkError {
     bad(address, reason)
 }
 
-pub(super) fn check_all(
+pub(in crate::node) fn check_all(
     addresses: impl IntoIterator<Item = impl AsRef<str>>,
 ) -> Result<Vec<Arc<str>>, NetworkError> {
     let mut all = vec![];

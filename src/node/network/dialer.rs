@@ -481,7 +481,7 @@ impl Dialer {
 }
 
 /// Waits until the releases that the node has begun in the background have their answers.
-pub(super) async fn deliver_clean_ups(
+pub(in crate::node) async fn deliver_clean_ups(
     engine: &Engine,
     call_timeout: Duration,
 ) -> Result<(), NetworkError> {

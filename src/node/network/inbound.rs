@@ -37,12 +37,35 @@ pub(super) struct Service {
     pub(super) audience: Arc<Audience>,
     /// Set before the first connection is accepted.
     pub(super) welcome: OnceLock<Bytes>,
+    #[cfg(feature = "group")]
+    pub(super) guests: OnceLock<super::guests::Guests>,
     /// Each connection that was let in has a receiver.
     pub(super) news: watch::Sender<Bytes>,
 }
 
 impl Service {
     pub(super) async fn serve(&self, socket: TcpStream, from: SocketAddr, handshake: Handshake) {
+        #[cfg(feature = "group")]
+        if let Some(guests) = self.guests.get() {
+            let displaced = handshake.displaced.clone();
+            match displaced
+                .run_until_cancelled(super::guests::first_byte(&socket))
+                .await
+            {
+                Some(Ok(Some(first))) => {
+                    let serving = guests(first, socket, Box::new(handshake));
+                    return displaced
+                        .run_until_cancelled(serving)
+                        .await
+                        .unwrap_or_default();
+                }
+                Some(Err(error)) if error.kind() == io::ErrorKind::TimedOut => {
+                    return self.events.refused(from, Refused::Slow);
+                }
+                // The greeting meets the same.
+                Some(Ok(None) | Err(_)) | None => {}
+            }
+        }
         let greeting = in_time(self.greet(socket));
         let greeted = handshake.displaced.run_until_cancelled(greeting).await;
         drop(handshake);

@@ -109,6 +109,8 @@ impl Listener {
                 events: Arc::new(Events::of(node)),
                 audience: Arc::default(),
                 welcome: OnceLock::new(),
+                #[cfg(feature = "group")]
+                guests: OnceLock::new(),
                 news: watch::Sender::new(Bytes::new()),
             },
             dialer: Dialer::new(&options.security, &threads, node),
@@ -146,6 +148,17 @@ impl Listener {
             let both = async { tokio::join!(tasks.accept_all(), tasks.follow_shards()) };
             tasks.closed.run_until_cancelled(both).await;
         });
+    }
+
+    /// Call it before `open`.
+    #[cfg(feature = "group")]
+    pub(in crate::node) fn serve_guests(&self, guests: super::guests::Guests) {
+        _ = self.shared.service.guests.set(guests);
+    }
+
+    #[cfg(feature = "group")]
+    pub(in crate::node) fn threads(&self) -> &Arc<Threads> {
+        &self.threads
     }
 
     /// The address that it was given, with the chosen port in place of 0.
@@ -266,7 +279,7 @@ impl Listener {
         service.news.receiver_count() > service.audience.len()
     }
 
-    pub(super) fn carry_calls(&self) {
+    pub(in crate::node) fn carry_calls(&self) {
         let Shared {
             dialer, service, ..
         } = &*self.shared;

@@ -7,7 +7,7 @@ use super::error::NetworkError;
 use super::security::Security;
 
 /// Of a listener that is no member of a cluster.
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(in crate::node) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub(super) struct Options {

@@ -9,43 +9,45 @@ use tokio::sync::oneshot;
 use super::error::NetworkError;
 use crate::engine::block_on::block_on;
 
-/// The answer to a call of the [network](super). Await it on any runtime, or [`wait`](Self::wait)
-/// for it. Each such call has a timeout of its own.
+/// The answer to a call of the [network](super), or of a group. Await it on any runtime, or
+/// [`wait`](Self::wait) for it. Each call that needs another node has a timeout of its own.
 ///
 /// # Cancel safety
 ///
-/// The work begins at the call, and goes on when this is dropped. A client that nobody waits for
-/// is dropped once it has connected.
+/// The work begins at the call, and goes on when this is dropped. A client or a member that
+/// nobody waits for is dropped once it has connected.
 #[must_use = "the call has not finished: await this, or call `wait`"]
 #[derive(Debug)]
-pub struct Pending<T>(Option<oneshot::Receiver<Result<T, NetworkError>>>);
+pub struct Pending<T, E = NetworkError>(Option<oneshot::Receiver<Result<T, E>>>);
 
-impl<T> Pending<T> {
-    pub(super) fn channel() -> (oneshot::Sender<Result<T, NetworkError>>, Self) {
+impl<T, E> Pending<T, E> {
+    pub(super) fn channel() -> (oneshot::Sender<Result<T, E>>, Self) {
         let (sender, receiver) = oneshot::channel();
         (sender, Self(Some(receiver)))
     }
 
-    pub(super) fn failed(error: NetworkError) -> Self {
+    pub(in crate::node) fn failed(error: E) -> Self {
         let (sender, pending) = Self::channel();
         _ = sender.send(Err(error));
         pending
     }
+}
 
+impl<T, E: From<NetworkError>> Pending<T, E> {
     /// Blocks the thread until the answer is there.
     ///
     /// # Errors
     ///
     /// Those of the call.
-    pub fn wait(self) -> Result<T, NetworkError> {
+    pub fn wait(self) -> Result<T, E> {
         // Within a task whose budget is used up, the answer would never be ready.
         let answer = tokio::task::coop::unconstrained(self);
-        block_on(answer, None, None).unwrap_or(Err(NetworkError::Stopped))
+        block_on(answer, None, None).unwrap_or_else(|| Err(NetworkError::Stopped.into()))
     }
 }
 
-impl<T> Future for Pending<T> {
-    type Output = Result<T, NetworkError>;
+impl<T, E: From<NetworkError>> Future for Pending<T, E> {
+    type Output = Result<T, E>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = match &mut self.0 {
@@ -53,6 +55,6 @@ impl<T> Future for Pending<T> {
             None => None,
         };
         self.0 = None;
-        Poll::Ready(answer.unwrap_or(Err(NetworkError::Stopped)))
+        Poll::Ready(answer.unwrap_or_else(|| Err(NetworkError::Stopped.into())))
     }
 }

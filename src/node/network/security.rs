@@ -5,24 +5,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, rustls};
 
 use super::certificates::{Certificates, refused, server_name};
 use super::error::NetworkError;
-use super::secret;
 use crate::secret::files::Source;
+use crate::secret::tls::{self, Stream, boxed};
 use crate::secret::{is_guessable, trim};
 
 const SHORTEST_SECRET: usize = 16;
 /// It can't have the cluster's name, which a tool learns only after the handshake.
 const SALT: &str = "tenure network";
-
-/// A connection after its handshake.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// How both ends of a connection prove that they belong to the cluster. Cheap to clone.
 ///
@@ -77,7 +71,7 @@ impl Security {
             let reason = "a secret needs 16 bytes or more: make one with `openssl rand -hex 32`";
             return Err(NetworkError::BadOption { reason });
         }
-        let (acceptor, connector) = secret::configure(SALT, &secrets).map_err(refused)?;
+        let (acceptor, connector) = tls::configure(SALT, &secrets).map_err(refused)?;
         Ok(Self(Kind::Secret {
             acceptor,
             connector,
@@ -175,8 +169,8 @@ impl Security {
         socket.set_nodelay(true)?;
         Ok(match &self.0 {
             Kind::Loopback | Kind::Open => Box::new(socket),
-            Kind::Secret { acceptor, .. } => Box::new(acceptor.accept(socket).await?),
-            Kind::Certificates(own) => Box::new(own.acceptor().accept(socket).await?),
+            Kind::Secret { acceptor, .. } => boxed(acceptor.accept(socket).await?),
+            Kind::Certificates(own) => boxed(own.acceptor().accept(socket).await?),
         })
     }
 
@@ -197,7 +191,7 @@ impl Security {
             }
         };
         let stream = connector.connect(name, socket).await;
-        Ok(Box::new(stream.map_err(|error| self.explain(error))?))
+        Ok(boxed(stream.map_err(|error| self.explain(error))?))
     }
 
     /// Puts an error of a handshake in the user's terms.

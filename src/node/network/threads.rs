@@ -11,7 +11,7 @@ use crate::manager::remote::never_wait_on_this_thread;
 
 /// Dropping it ends all tasks, without waiting. So a task that never ends must not own it.
 #[derive(Debug)]
-pub(super) struct Threads {
+pub(in crate::node) struct Threads {
     runtime: Option<Runtime>,
     pub(super) handle: Handle,
 }
@@ -33,10 +33,10 @@ impl Threads {
     }
 
     /// Runs a call to its end, even if all other owners of the threads go meanwhile.
-    pub(super) fn run<T: Send + 'static>(
+    pub(in crate::node) fn run<T: Send + 'static, E: Send + 'static>(
         self: &Arc<Self>,
-        call: impl Future<Output = Result<T, NetworkError>> + Send + 'static,
-    ) -> Pending<T> {
+        call: impl Future<Output = Result<T, E>> + Send + 'static,
+    ) -> Pending<T, E> {
         let (sender, pending) = Pending::channel();
         let threads = Arc::clone(self);
         self.handle.spawn(async move {

@@ -7,9 +7,11 @@
 //! | from the limit on | is refused | is taken |
 //! | from twice the limit on | is refused | gets `Later` |
 //!
+//! While the disk of a group is nearly full, each request for a further lock is refused too.
+//!
 //! Threads that read the count at once may each add one beyond these.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::Server;
 use super::serve::done;
@@ -21,6 +23,7 @@ use crate::types::Token;
 pub(super) struct Limit {
     most: usize,
     pending: AtomicUsize,
+    is_disk_full: AtomicBool,
 }
 
 impl Limit {
@@ -28,6 +31,7 @@ impl Limit {
         Self {
             most,
             pending: AtomicUsize::new(0),
+            is_disk_full: AtomicBool::new(false),
         }
     }
 
@@ -46,17 +50,24 @@ impl Limit {
 
     #[inline]
     pub(super) fn is_reached(&self) -> bool {
-        self.count() >= self.most
+        self.count() >= self.most || self.is_disk_full.load(Ordering::Relaxed)
     }
 }
 
 impl Server {
+    #[cfg(feature = "group")]
+    pub(in crate::node) fn set_disk_full(&self, is_full: bool) {
+        self.limit.is_disk_full.store(is_full, Ordering::Relaxed);
+    }
+
     /// Gives the verdicts of a node that has reached its limit. False if it takes the request.
     #[cold]
     pub(super) fn refuse(&self, engine: &Engine, request: &Request<'_>, reply: &mut Reply) -> bool {
         let is_further_lock = matches!(request.op, Op::Lock(_))
             && request.items.iter().any(|item| item.token == Token::NONE);
-        let verdict = if is_further_lock {
+        let verdict = if is_further_lock && self.limit.is_disk_full.load(Ordering::Relaxed) {
+            done(Err(AcquireError::DiskFull))
+        } else if is_further_lock {
             done(Err(AcquireError::Overloaded))
         } else if self.limit.count() / 2 >= self.limit.most {
             Verdict::Later

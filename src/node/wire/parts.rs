@@ -112,6 +112,7 @@ impl Writer {
             AcquireError::Unroutable => self.put([31]),
             AcquireError::Overloaded => self.put([33]),
             AcquireError::SessionOver => self.put([34]),
+            AcquireError::DiskFull => self.put([35]),
             // The coordinator finds the other errors itself, or is told to try later.
             _ => self.put([32]),
         }
@@ -351,6 +352,7 @@ impl Reader<'_> {
             32 => AcquireError::Unanswered,
             33 => AcquireError::Overloaded,
             34 => AcquireError::SessionOver,
+            35 => AcquireError::DiskFull,
             _ => return None,
         })
     }

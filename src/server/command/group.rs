@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::call::{Call, CommandResult, Next};
 use super::error::{CommandError, NOT_IN_TRANSACTION, SYNTAX};
-use crate::server::group::{self, Change, Group};
+use crate::raft::{self, Change};
+use crate::server::group::{self, Group};
 use crate::server::keyspace::Tickets;
 use crate::server::resp::Replies;
 use crate::server::syntax::parse_peer;
@@ -60,7 +61,9 @@ pub(super) fn replace(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn change(call: &mut Call<'_>, change: Change) -> CommandResult {
-    operate(call, |group| group::change(group, change))
+    operate(call, |group| {
+        raft::change(Arc::clone(&group.member), change)
+    })
 }
 
 pub(super) fn found(call: &mut Call<'_>) -> CommandResult {
@@ -74,7 +77,7 @@ pub(super) fn transfer(call: &mut Call<'_>) -> CommandResult {
         [_, to] => Some(address(to)?),
         _ => return Err(SYNTAX.into()),
     };
-    operate(call, |group| group::transfer(group, to))
+    operate(call, async move |group| raft::transfer(&*group, to).await)
 }
 
 /// Runs an operator's command, and replies when it is done.

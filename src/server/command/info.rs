@@ -273,7 +273,7 @@ pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
         call.node
             .router
             .group()
-            .map_or(0, |group| group.voters() / 2),
+            .map_or(0, |group| group.voters().len() / 2),
     );
     Ok(())
 }

@@ -28,13 +28,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::node::{Group, Leader};
+use super::node::Group;
 use super::outcomes::Tunnel;
-use super::pipes::{Pipe, Pipes, WINDOW};
-use super::timing::within;
 use super::tunnels::{NOT_SERVING, Opening, Task};
 use super::upstream::{Request, Upstream, Watching, flush};
-use super::wire::encode;
+use crate::raft::Leader;
+use crate::raft::pipes::{Pipe, Pipes, WINDOW};
+use crate::raft::wire::encode;
+use crate::raft::within;
 use crate::server::frames::Frame;
 use crate::server::resp::Replies;
 use crate::server::stats;

@@ -7,53 +7,42 @@
 //!   writer makes the table stale. It comes back unless it is stale or has effects that did not
 //!   commit: then it is missing.
 //! - *Missing*: batches are skipped. [`Machine::rebuild`] reads the table from the log.
-//!
-//! A snapshot is the position before a complete rewrite, and an empty table. A follower that
-//! installs one has all locks only after it has applied that rewrite. It can't be elected without
-//! those entries, since they are committed.
 
 use std::io;
 use std::sync::Arc;
 
-use futures_util::{Stream, TryStreamExt};
-use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
-use openraft::{EntryPayload, RaftSnapshotBuilder, Snapshot, StoredMembership};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::task::yield_now;
 
 use super::outcomes::Outcomes;
 use super::proposal::Proposal;
-use super::rejoin::{LogEnd, log_end};
-use super::store::{READ_SIZE, Store};
-use super::types::{Batch, Types, from_snapshot, to_snapshot};
+use crate::raft::log::{Position, index_after};
+use crate::raft::{self, READ_SIZE, Rewrite, Store};
 use crate::server::keyspace::{Channels, Keyspace};
 use crate::server::table::{Header, STRIPES, Table, Usage};
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Machine {
     store: Store,
-    state: Arc<Mutex<State>>,
+    state: Mutex<State>,
     channels: Arc<Channels>,
     pub(super) outcomes: Arc<Outcomes>,
-    pub(super) proposal: Arc<Proposal>,
-    /// The end of the log at the start. The messages up to it are older than any subscription. An
-    /// index would not do: a later leader may replace these entries by new ones.
-    last_old: LogEnd,
-    /// Notified when a rewrite has been applied, so that the log before it can be purged.
-    pub(super) rewritten: Arc<Notify>,
+    pub(super) proposal: Proposal,
+    /// The term and the index of the last entry at the start. The messages up to it are older than
+    /// any subscription. An index would not do: a later leader may replace these entries.
+    last_old: Option<(u64, u64)>,
 }
 
 #[derive(Debug)]
 struct State {
     table: TableState,
-    /// The last entry that was applied, with the members then.
-    applied: SnapshotMetaOf<Types>,
-    /// The values of `applied` before the last rewrite that has begun, and before the last complete
-    /// one.
-    rewrite: Option<SnapshotMetaOf<Types>>,
-    base: SnapshotMetaOf<Types>,
+    /// The index of the next entry.
+    next: u64,
+    /// The first entries of the last rewrite that has begun, and of the last complete one.
+    rewrite: Option<u64>,
+    first: u64,
 }
 
 #[derive(Debug)]
@@ -66,28 +55,23 @@ enum TableState {
     Missing(Option<Table>),
 }
 
-fn next_index(snapshot: &SnapshotMetaOf<Types>) -> u64 {
-    snapshot.last_log_id.map_or(0, |last| last.index + 1)
-}
-
 impl Machine {
-    pub(super) fn new(store: Store, channels: Arc<Channels>) -> io::Result<Self> {
-        let base = to_snapshot(store.log.state().base)?;
+    pub(super) fn new(store: Store, channels: Arc<Channels>) -> Self {
+        let first = store.log.state().start();
         let state = State {
             table: TableState::Here(Table::new(STRIPES)),
-            applied: base.clone(),
+            next: first,
             rewrite: None,
-            base,
+            first,
         };
-        Ok(Self {
-            last_old: log_end(store.last()),
+        Self {
+            last_old: store.last().map(|last| (last.term, last.index)),
             store,
             channels,
             outcomes: Arc::new(Outcomes::new()),
-            proposal: Arc::default(),
-            state: Arc::new(Mutex::new(state)),
-            rewritten: Arc::default(),
-        })
+            proposal: Proposal::default(),
+            state: Mutex::new(state),
+        }
     }
 
     /// Makes a keyspace of the table, unless that is missing.
@@ -138,7 +122,7 @@ impl Machine {
         loop {
             let end = {
                 let mut state = self.state.lock();
-                let base = next_index(&state.base);
+                let base = state.first;
                 let TableState::Missing(recycled) = &mut state.table else {
                     return Ok(());
                 };
@@ -149,12 +133,12 @@ impl Machine {
                     table.recycle();
                     next = base;
                 }
-                if next == next_index(&state.applied) {
+                if next == state.next {
                     table.discard_remains();
                     state.table = TableState::Here(table);
                     return Ok(());
                 }
-                next_index(&state.applied)
+                state.next
             };
             for entry in self.store.read(next..end, READ_SIZE).await? {
                 // A gap means that the base has moved.
@@ -166,11 +150,26 @@ impl Machine {
             yield_now().await;
         }
     }
+
+    fn apply_now(&self, at: Position, batch: &[u8]) -> io::Result<Rewrite> {
+        let mut state = self.state.lock();
+        let mut rewrite = Rewrite::default();
+        if !batch.is_empty() {
+            rewrite = state.apply(at.index, batch)?;
+            if Some((at.term, at.index)) > self.last_old {
+                self.channels.deliver_batch(batch);
+            }
+        }
+        state.next = at.index + 1;
+        drop(state);
+        self.proposal.apply(at.term, batch);
+        self.outcomes.apply(at.term, batch);
+        Ok(rewrite)
+    }
 }
 
 impl State {
-    /// Returns whether the batch ends a rewrite.
-    fn apply(&mut self, batch: &[u8]) -> io::Result<bool> {
+    fn apply(&mut self, index: u64, batch: &[u8]) -> io::Result<Rewrite> {
         let (header, _) = Header::read(batch)?;
         match &mut self.table {
             TableState::Here(table) => {
@@ -184,125 +183,43 @@ impl State {
             TableState::Missing(_) => {}
         }
         if header.begins_rewrite {
-            self.rewrite = Some(self.applied.clone());
+            self.rewrite = Some(index);
         }
-        let base = self.rewrite.take_if(|_| header.ends_rewrite);
-        Ok(base.map(|base| self.base = base).is_some())
+        if let Some(first) = self.rewrite.take_if(|_| header.ends_rewrite) {
+            self.first = first;
+        }
+        Ok(Rewrite {
+            begins: header.begins_rewrite,
+            ends: header.ends_rewrite,
+        })
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
-    type SnapshotData = ();
-    type SnapshotBuilder = Self;
-
-    async fn applied_state(
-        &mut self,
-    ) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
-        let applied = self.state.lock().applied.clone();
-        Ok((applied.last_log_id, applied.last_membership))
+impl raft::Machine for Machine {
+    fn apply(&self, at: Position, batch: Bytes) -> BoxFuture<'_, io::Result<Rewrite>> {
+        Box::pin(async move { self.apply_now(at, &batch) })
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
-    where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
-    {
-        let mut size = 0;
-        while let Some((entry, responder)) = entries.try_next().await? {
-            let term = entry.log_id.leader_id.term;
-            let batch = {
-                let mut state = self.state.lock();
-                let mut applied = Batch::default();
-                match entry.payload {
-                    EntryPayload::Normal(Batch(batch)) if !batch.is_empty() => {
-                        size += batch.len();
-                        if state.apply(&batch)? {
-                            self.rewritten.notify_one();
-                        }
-                        if Some((term, entry.log_id.index)) > self.last_old {
-                            self.channels.deliver_batch(&batch);
-                        }
-                        applied = Batch(batch);
-                    }
-                    EntryPayload::Membership(members) => {
-                        state.applied.last_membership =
-                            StoredMembership::new(Some(entry.log_id), members);
-                    }
-                    EntryPayload::Normal(_) | EntryPayload::Blank => {}
-                }
-                state.applied.last_log_id = Some(entry.log_id);
-                applied
-            };
-            self.proposal.apply(term, &batch.0);
-            self.outcomes.apply(term, &batch.0);
-            if let Some(responder) = responder {
-                responder.send(());
-            }
-            // After a restart this is the whole log, and heartbeats need the thread.
-            if size > READ_SIZE / 4 {
-                size = 0;
-                yield_now().await;
-            }
-        }
-        if let TableState::Here(table) = &self.state.lock().table {
-            self.store.log.reserve_space(table.rewrite_space());
-        }
-        Ok(())
-    }
-
-    async fn get_snapshot_builder(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        snapshot: &SnapshotMetaOf<Types>,
-        (): (),
-    ) -> io::Result<()> {
+    fn install(&self, base: Option<Position>) {
         self.channels.close_all();
-        let saved = {
-            let mut state = self.state.lock();
-            state.applied = snapshot.clone();
-            state.base = snapshot.clone();
-            state.rewrite = None;
-            match &mut state.table {
-                TableState::Here(table) => table.recycle(),
-                TableState::Lent { .. } => state.table = TableState::Missing(None),
-                TableState::Missing(_) => {}
-            }
-            self.store.log.reserve_space(0);
-            self.store
-                .log
-                .update(|state| state.base = from_snapshot(snapshot))
-        };
-        let term = snapshot.last_log_id.map_or(0, |last| last.leader_id.term);
+        let mut state = self.state.lock();
+        state.first = index_after(base);
+        state.next = state.first;
+        state.rewrite = None;
+        match &mut state.table {
+            TableState::Here(table) => table.recycle(),
+            TableState::Lent { .. } => state.table = TableState::Missing(None),
+            TableState::Missing(_) => {}
+        }
+        drop(state);
         self.proposal.skip();
-        self.outcomes.skip_to(term);
-        saved.await
+        self.outcomes.skip_to(base.map_or(0, |base| base.term));
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, ()>>> {
-        let meta = self.state.lock().base.clone();
-        Ok(meta
-            .last_log_id
-            .is_some()
-            .then_some(Snapshot { meta, snapshot: () }))
-    }
-}
-
-impl RaftSnapshotBuilder<Types> for Machine {
-    type SnapshotData = ();
-
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, ()>> {
-        // Under the lock, so that an older base does not overwrite one that is installed meanwhile.
-        let (meta, saved) = {
-            let state = self.state.lock();
-            let base = from_snapshot(&state.base);
-            (
-                state.base.clone(),
-                self.store.log.update(|state| state.base = base),
-            )
-        };
-        saved.await?;
-        Ok(Snapshot { meta, snapshot: () })
+    fn rewrite_space(&self) -> Option<usize> {
+        match &self.state.lock().table {
+            TableState::Here(table) => Some(table.rewrite_space()),
+            TableState::Lent { .. } | TableState::Missing(_) => None,
+        }
     }
 }

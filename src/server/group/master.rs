@@ -47,17 +47,16 @@ pub(super) enum Load {
 
 /// A part of a node's answer to a ping.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Service {
+pub(super) struct Standing {
     pub(super) naming: Option<Naming>,
     pub(super) can_serve: bool,
     pub(super) load: Load,
-    pub(super) vouches_for_tokens: bool,
 }
 
 /// The last report of another node. It stays while that node is offline.
 #[derive(Debug)]
 struct Reported {
-    service: Service,
+    standing: Standing,
     /// When it has last been able to serve.
     served: Instant,
 }
@@ -84,13 +83,13 @@ impl Masters {
         self.naming = self.naming.max(naming);
     }
 
-    pub(super) fn note(&mut self, node: u64, service: Service) {
-        self.merge(service.naming);
+    pub(super) fn note(&mut self, node: u64, standing: Standing) {
+        self.merge(standing.naming);
         let served = match self.reports.get(&node) {
-            Some(before) if !service.can_serve => before.served,
+            Some(before) if !standing.can_serve => before.served,
             _ => Instant::now(),
         };
-        self.reports.insert(node, Reported { service, served });
+        self.reports.insert(node, Reported { standing, served });
     }
 
     /// The node's process has ended, and its clients' connections with it.
@@ -100,7 +99,7 @@ impl Masters {
 
     pub(super) fn can_serve(&self, node: u64) -> bool {
         let report = self.reports.get(&node);
-        report.is_some_and(|report| report.service.can_serve)
+        report.is_some_and(|report| report.standing.can_serve)
     }
 
     /// The load of this node, which has so many users of locks, and has had so many commands.
@@ -127,7 +126,7 @@ impl Masters {
         let Some(report) = self.reports.get(&naming.node) else {
             return false;
         };
-        let is_needed = match report.service.load {
+        let is_needed = match report.standing.load {
             Load::Nothing => false,
             Load::Paused => !naming.must_yield,
             Load::Busy => true,

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::raft::Timeouts;
 use crate::server::error::ServerError;
 use crate::server::syntax::{check_cluster_name, check_secrets, parse_peer};
 
@@ -27,39 +28,18 @@ pub struct GroupOptions {
     timeouts: Timeouts,
 }
 
-/// The timeouts on fast disks and links.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Timeouts {
-    pub(super) election: Duration,
-    pub(super) leader: Duration,
-    pub(super) commit: Duration,
-}
-
-impl Default for Timeouts {
-    fn default() -> Self {
-        Self {
-            election: Duration::from_millis(900),
-            leader: Duration::from_secs(3),
-            commit: Duration::from_secs(5),
+fn check_timeouts(timeouts: Timeouts) -> Result<Timeouts, ServerError> {
+    for (option, timeout) in [
+        ("election-timeout", timeouts.election),
+        ("leader-timeout", timeouts.leader),
+        ("commit-timeout", timeouts.commit),
+    ] {
+        if !Timeouts::RANGE.contains(&timeout) {
+            let cause = format!("{timeout:?} is out of range: give 100 ms to 10 minutes");
+            return Err(ServerError::invalid(option, cause));
         }
     }
-}
-
-impl Timeouts {
-    fn check(self) -> Result<Self, ServerError> {
-        let range = Duration::from_millis(100)..=Duration::from_secs(600);
-        for (option, timeout) in [
-            ("election-timeout", self.election),
-            ("leader-timeout", self.leader),
-            ("commit-timeout", self.commit),
-        ] {
-            if !range.contains(&timeout) {
-                let cause = format!("{timeout:?} is out of range: give 100 ms to 10 minutes");
-                return Err(ServerError::invalid(option, cause));
-            }
-        }
-        Ok(self)
-    }
+    Ok(timeouts)
 }
 
 impl GroupOptions {
@@ -135,7 +115,7 @@ impl GroupOptions {
             secrets,
             peers,
             directory,
-            timeouts: self.timeouts.check()?,
+            timeouts: check_timeouts(self.timeouts)?,
         })
     }
 }

@@ -9,9 +9,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use super::call::Call;
 use super::node::Group;
-use super::wire::decode;
+use crate::raft::wire::{decode, encode};
 use crate::server::keyspace::{Counts, Query};
 
 /// How long `PUBLISH` skips the count of a node that has failed to answer. That node still gets the
@@ -20,25 +19,20 @@ const SILENCE: Duration = Duration::from_secs(5);
 
 /// A node that does not answer counts as one without subscribers.
 pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, usize)> {
-    let members = group.members();
     let may_skip = matches!(query, Query::Receivers(..));
     let is_silent = |node: &u64| {
         group
-            .links
             .silent
             .lock()
             .get(node)
             .is_some_and(|since| since.elapsed() < SILENCE)
     };
-    let nodes = members.nodes().map(|(node, _)| *node);
+    let nodes = group.addresses().into_iter().map(|(node, _)| node);
     let others = nodes.filter(|node| *node != group.node && !(may_skip && is_silent(node)));
     let answers = others.map(async |node| {
         let ask = async {
             loop {
-                let answer = group
-                    .links
-                    .call(node, Call::Subscribers(query.clone()))
-                    .await;
+                let answer = group.ask(node, encode(&query)).await;
                 // A lock may rest on the count, so a connection that was only reset must not hide a
                 // subscriber.
                 let is_away = group.contacts.offline_for(node) > group.timing.contact();
@@ -49,7 +43,7 @@ pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, us
         };
         let counts = timeout(group.timing.contact(), ask).await.ok().flatten();
         if counts.is_none() {
-            group.links.silent.lock().insert(node, Instant::now());
+            group.silent.lock().insert(node, Instant::now());
         }
         counts.unwrap_or_default()
     });

@@ -1,6 +1,7 @@
 //! The leader's side of the pipes that other nodes open for their clients.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
@@ -8,9 +9,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
 use super::node::Group;
-use super::pipes::Pipe;
-use super::timing::within;
-use super::wire::decode;
+use crate::raft::pipes::Pipe;
+use crate::raft::wire::decode;
+use crate::raft::within;
 use crate::server::frames::FRAME_HEAD;
 use crate::server::keyspace::Receipts;
 use crate::server::table::Receipt;
@@ -84,6 +85,6 @@ async fn wait_until_serving(group: &Group, term: u64) -> Option<u64> {
         }
     };
     within(Instant::now(), || group.timing.hand_over(), decided).await;
-    let serving = (*group.serving.borrow())?;
-    (term == serving.term).then_some(serving.writer)
+    let serving = group.serving.borrow();
+    (*serving == Some(term)).then(|| group.writer.load(Ordering::Relaxed))
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::capacity::Capacity;
 use super::ticket::{Commits, Ticket, Verdict};
+use crate::raft::log::Capacity;
 use crate::server::table::{BatchWriter, Copied, Cursor, Header, Table};
 
 /// A rewrite adds this many bytes to a batch, or as many as clients have added if that is more.

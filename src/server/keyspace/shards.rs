@@ -9,13 +9,13 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
-use super::capacity::Capacity;
 use super::channels::Channels;
 use super::error::LockError;
 use super::journal::Policy;
 use super::state::{Clock, Keyspace};
 use super::ticket::Tickets;
 use super::undo::Savepoint;
+use crate::raft::log::Capacity;
 use crate::server::stats::Stats;
 use crate::server::table::{Message, Table};
 

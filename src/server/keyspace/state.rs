@@ -1,18 +1,18 @@
 //! The keyspace: every change of its table, and its work in the background.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use tokio::sync::Notify;
 
-use super::capacity::Capacity;
 use super::error::LockError;
 use super::journal::{Closed, Journal, Policy};
 use super::ticket::{Ticket, Verdict};
 use super::undo::{Savepoint, Undo};
 use super::waiters::{QueueKey, Waiters};
 use super::watch::Watches;
+use crate::raft::log::Capacity;
+use crate::raft::random;
 use crate::server::stats::Stats;
 use crate::server::table::{
     BLOCKED, Db, Entry, Header, Kind, MAX_TOKEN, Message, NEVER, Receipt, Record, SCRIPTS, Table,
@@ -70,11 +70,6 @@ impl std::fmt::Debug for Clock {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Clock")
     }
-}
-
-/// A number above zero that no other keyspace or node has.
-pub(crate) fn random() -> u64 {
-    RandomState::new().hash_one(0_u8).max(1)
 }
 
 #[derive(Debug)]

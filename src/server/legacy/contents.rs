@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::format::{Change, Locks, Manifest, Replay, Snapshot};
+use crate::raft::log::{TOKENS, about};
 use crate::reservation::{File, ReservationError};
-use crate::server::log::{TOKENS, about};
 
 const TOKENS_LOCK: &str = "tokens.lock";
 const SNAPSHOT: &str = "locks";

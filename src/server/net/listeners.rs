@@ -16,10 +16,11 @@ use super::handshake::handshake;
 use super::tls;
 #[cfg(unix)]
 use super::unix::Socket;
+use crate::raft::{self, wire::PREAMBLE};
 use crate::server::clients::Origin;
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
-use crate::server::group::{self, Opened, PREAMBLE};
+use crate::server::group::{self, Opened};
 use crate::server::node::Node;
 use crate::server::refusals::Limit;
 use crate::server::stats::{Stats, Task};
@@ -268,7 +269,7 @@ async fn serve_tcp(
         };
         if first[0] == PREAMBLE[0] {
             tokio::select! {
-                _ = Box::pin(group::accept(group, stream, admission)) => {}
+                _ = Box::pin(raft::accept(group.clone(), stream, admission)) => {}
                 _ = shutdown.wait_for(|is_due| *is_due) => {}
             }
             return;

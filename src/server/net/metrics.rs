@@ -12,7 +12,6 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::connection::Shutdown;
-use crate::server::group;
 use crate::server::node::Node;
 use crate::server::refusals::Limit;
 use crate::server::stats::{Histogram, Task};
@@ -123,7 +122,7 @@ fn text(node: &Node) -> String {
     let mut text = String::new();
     let expiry = Some(stats.certificate_expiry.get()).filter(|expiry| *expiry > 0);
     let certificate = expiry.map(|expiry| ("tenure_certificate_expiry_timestamp_seconds", "When the certificate for clients expires.", expiry));
-    let gauges = gauges.into_iter().chain(certificate).chain(node.router.group().into_iter().flat_map(|group| group::gauges(group)));
+    let gauges = gauges.into_iter().chain(certificate).chain(node.router.group().into_iter().flat_map(|group| group.gauges()));
     for ((name, help, value), kind) in gauges.map(|gauge| (gauge, "gauge")).chain(counters.map(|counter| (counter, "counter"))) {
         describe(&mut text, name, kind, help);
         let _ = writeln!(text, "{name} {value}");

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use crate::raft::pipes::WINDOW;
 use crate::server::command::{Client, Next};
-use crate::server::group::{NEXT, WAITED, WINDOW};
+use crate::server::group::{NEXT, WAITED};
 use crate::server::keyspace::{Access, Receipts};
 use crate::server::resp::integer;
 

@@ -1,4 +1,4 @@
-/* The leaders of a group (src/server/group/): two nodes that may lead, one name of a lock, up to TERMS terms, ENTRIES entries
+/* The leaders of a group (src/raft/, src/server/group/): two nodes that may lead, one name of a lock, up to TERMS terms, ENTRIES entries
  * of the log and LOCKS grants. With REWRITE, it has compaction, snapshots and restarts in place of replies.
  *
  * What is checked:

@@ -1,4 +1,4 @@
-/* A node of a group that comes back from an old copy (src/server/group/rejoin.rs): three nodes, up to TERMS terms and
+/* A node of a group that comes back from an old copy (src/raft/rejoin.rs): three nodes, up to TERMS terms and
  * ENTRIES entries. Node 0 is backed up once, and restored once.
  *
  * What is checked:

@@ -1,5 +1,5 @@
 /*
- * Nodes 1 and 2 of a group start from copies, and tokens are lost (src/server/group/skip.rs). Node 0 is as old as the copies, and
+ * Nodes 1 and 2 of a group start from copies, and tokens are lost (src/raft/skip.rs). Node 0 is as old as the copies, and
  * may have been their leader. No keyspace is served before those tokens are skipped.
  *
  * Raft is abstract: a node begins to serve with the support of one other, in its old term or a new one. Any node may crash, and

@@ -48,6 +48,36 @@ impl Replica {
         Ok(())
     }
 
+    #[cfg(feature = "group")]
+    pub(in crate::node::log) fn skip_epochs(
+        &mut self,
+        setup: &Setup,
+        index: u64,
+        nonce: u64,
+        above: u64,
+        epochs: u64,
+    ) -> Result<(), LogError> {
+        let is_new = index > self.state.applied;
+        self.apply(setup, index, &[])?;
+        if is_new {
+            let claim = Claim {
+                tip: self.state.tip,
+                leads: self.state.leads,
+                is_urgent: true,
+                nonce,
+                name: 0,
+                spans: setup.spans.clone(),
+                above: crate::types::Epoch::NONE,
+            };
+            self.apply_claim(setup, &claim, nonce);
+            let whole = &setup.whole();
+            let above = self.state.epoch_of(whole).max(crate::types::Epoch(above));
+            self.state.raise(whole, above.saturating_add(epochs));
+            setup.publish(&self.state, whole);
+        }
+        Ok(())
+    }
+
     fn compare_duplicate(
         &mut self,
         setup: &Setup,

@@ -1,0 +1,252 @@
+//! Applies the log to the replica.
+//!
+//! The replica's snapshot is in the log itself, as the pieces of a rewrite (`raft/machine.rs`). A
+//! member that has all entries only counts them. One that begins at a base *restores*: it collects
+//! the pieces, and holds the other entries back until it can install the snapshot.
+//!
+//! # Raft's thread
+//!
+//! Entries are applied and proposed on that thread, which saves each commit four switches. But a
+//! takeover, a snapshot or a restore holds the replica's lock for seconds if there are a million
+//! locks, and heartbeats must go on. So those run on other threads, and **each call of the replica
+//! holds the `turn`**, for which Raft's thread can wait without blocking.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::ready;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use super::entry::Entry;
+use crate::node::{LogError, LogReplica, Node, Proposal};
+use crate::raft::log::{Position, index_after};
+use crate::raft::{self, Rewrite};
+
+/// The id of the replica's log.
+const LOG: u64 = 1;
+/// With plenty of disk space, a log is not rewritten for less growth than this.
+pub(super) const SLACK: usize = 4 << 20;
+/// About the bytes that the files take for an entry, beside its batch.
+const ENTRY_COST: usize = 32;
+
+/// The replica of a node, which begins with all keys.
+pub(super) fn replica_of(node: &Node) -> Result<LogReplica, LogError> {
+    LogReplica::new(node, LOG, node.routing.whole())
+}
+
+/// The sizes in a log, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Sizes {
+    /// The last snapshot.
+    pub(super) snapshot: usize,
+    /// The entries after it.
+    pub(super) growth: usize,
+}
+
+/// The state of one pass through a log. Each call may block.
+pub(super) struct Replay {
+    replica: LogReplica,
+    restore: Option<Restore>,
+    /// The offset of the next piece, during a rewrite.
+    offset: Option<u64>,
+    sizes: Sizes,
+}
+
+struct Restore {
+    /// The replica's index of the base.
+    base: u64,
+    snapshot: Vec<u8>,
+    /// The entries after the base, without the pieces.
+    later: Vec<Option<(Entry, Bytes)>>,
+}
+
+impl Replay {
+    /// Begins after that base.
+    pub(super) fn new(replica: LogReplica, base: Option<Position>) -> Self {
+        Self {
+            replica,
+            restore: base.is_some().then(|| Restore {
+                base: index_after(base),
+                snapshot: vec![],
+                later: vec![],
+            }),
+            offset: None,
+            sizes: Sizes::default(),
+        }
+    }
+
+    /// Whether the entry may take time in the number of the locks.
+    fn is_slow(&self, entry: Option<&(Entry, Bytes)>) -> bool {
+        match entry {
+            Some((Entry::Piece { is_last, .. }, _)) => *is_last && self.restore.is_some(),
+            Some((Entry::Proposal, _)) => self.replica.is_candidate(),
+            _ => false,
+        }
+    }
+
+    pub(super) fn apply(
+        &mut self,
+        at: Position,
+        mut entry: Option<(Entry, Bytes)>,
+    ) -> Result<Rewrite, LogError> {
+        self.sizes.growth += ENTRY_COST + entry.as_ref().map_or(0, |(_, bytes)| bytes.len());
+        let of_rewrite =
+            entry.take_if(|(entry, _)| matches!(entry, Entry::Rewrite | Entry::Piece { .. }));
+        let rewrite = of_rewrite.map_or_default(|(entry, bytes)| self.follow(entry, &bytes));
+        match &mut self.restore {
+            Some(restore) => restore.later.push(entry),
+            // Raft counts from 0, and a replica from 1.
+            None => self.apply_to_replica(at.index + 1, entry)?,
+        }
+        if let Some(restore) = self.restore.take_if(|_| rewrite.ends) {
+            self.replica.install(restore.base, &restore.snapshot)?;
+            for (entry, index) in restore.later.into_iter().zip(restore.base + 1..) {
+                self.apply_to_replica(index, entry)?;
+            }
+        }
+        Ok(rewrite)
+    }
+
+    /// One leader at a time proposes the entries of a rewrite, in their order. Each may come twice.
+    fn follow(&mut self, entry: Entry, bytes: &[u8]) -> Rewrite {
+        let Entry::Piece { offset, is_last } = entry else {
+            self.offset = Some(0);
+            return Rewrite {
+                begins: true,
+                ends: false,
+            };
+        };
+        if self.offset != Some(offset) {
+            return Rewrite::default();
+        }
+        let end = offset + bytes.len() as u64;
+        self.offset = (!is_last).then_some(end);
+        if let Some(restore) = &mut self.restore {
+            restore.snapshot.truncate(offset as usize);
+            restore.snapshot.extend_from_slice(bytes);
+        }
+        if is_last {
+            self.sizes = Sizes {
+                snapshot: end as usize,
+                growth: 0,
+            };
+        }
+        Rewrite {
+            begins: false,
+            ends: is_last,
+        }
+    }
+
+    fn apply_to_replica(&self, index: u64, entry: Option<(Entry, Bytes)>) -> Result<(), LogError> {
+        match entry {
+            Some((Entry::Proposal, bytes)) => self.replica.apply(index, &bytes),
+            Some((
+                Entry::Skip {
+                    nonce,
+                    above,
+                    epochs,
+                },
+                _,
+            )) => self.replica.skip_epochs(index, nonce, above, epochs),
+            _ => self.replica.apply(index, &[]),
+        }
+    }
+}
+
+pub(super) struct Machine {
+    /// For a call that is short, on a thread that may block.
+    pub(super) replica: LogReplica,
+    turn: Arc<tokio::sync::Mutex<()>>,
+    /// Only Raft's calls lock it, one at a time.
+    replay: Arc<Mutex<Replay>>,
+    /// A copy of those of `replay`. `None` during a restore.
+    sizes: Mutex<Option<Sizes>>,
+    /// It has the threads for slow calls.
+    runtime: Handle,
+}
+
+impl Machine {
+    pub(super) fn new(replica: LogReplica, base: Option<Position>) -> Self {
+        Self {
+            replay: Arc::new(Mutex::new(Replay::new(replica.clone(), base))),
+            replica,
+            turn: Arc::default(),
+            sizes: Mutex::default(),
+            runtime: Handle::current(),
+        }
+    }
+
+    pub(super) fn sizes(&self) -> Option<Sizes> {
+        *self.sizes.lock()
+    }
+
+    /// Makes a call that may take long. Calls run in the order in which they get the turn, and go
+    /// on if the future is dropped after that.
+    pub(super) async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&LogReplica) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let turn = Arc::clone(&self.turn).lock_owned().await;
+        let replica = self.replica.clone();
+        let called = self
+            .runtime
+            .spawn_blocking(move || (call(&replica), drop(turn)).0);
+        Ok(called.await?)
+    }
+
+    pub(super) async fn next_proposal(&self) -> Proposal {
+        let mut next = self.replica.next_proposal();
+        let mut waiting = None;
+        poll_fn(|context| {
+            let _turn = match self.turn.try_lock() {
+                Ok(turn) => turn,
+                Err(_) => {
+                    let lock = waiting.get_or_insert_with(|| Box::pin(self.turn.lock()));
+                    ready!(lock.poll_unpin(context))
+                }
+            };
+            waiting = None;
+            Pin::new(&mut next).poll(context)
+        })
+        .await
+    }
+
+    async fn apply_entry(&self, at: Position, batch: Bytes) -> io::Result<Rewrite> {
+        let entry = Entry::read(&batch)?;
+        let turn = self.turn.lock().await;
+        let applied = if self.replay.lock().is_slow(entry.as_ref()) {
+            drop(turn);
+            let replay = Arc::clone(&self.replay);
+            self.call(move |_| replay.lock().apply(at, entry)).await?
+        } else {
+            self.replay.lock().apply(at, entry)
+        };
+        let replay = self.replay.lock();
+        *self.sizes.lock() = replay.restore.is_none().then_some(replay.sizes);
+        applied.map_err(io::Error::other)
+    }
+}
+
+impl raft::Machine for Machine {
+    fn apply(&self, at: Position, batch: Bytes) -> BoxFuture<'_, io::Result<Rewrite>> {
+        Box::pin(self.apply_entry(at, batch))
+    }
+
+    /// The replica keeps its old state until the restore replaces it. It can't lead meanwhile.
+    fn install(&self, base: Option<Position>) {
+        *self.replay.lock() = Replay::new(self.replica.clone(), base);
+        *self.sizes.lock() = None;
+    }
+
+    /// A snapshot grows by no more than the log does.
+    fn rewrite_space(&self) -> Option<usize> {
+        self.sizes()
+            .map(|sizes| sizes.snapshot + sizes.growth.max(SLACK))
+    }
+}

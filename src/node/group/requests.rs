@@ -1,0 +1,92 @@
+//! The protocol of an operator's calls, and the member's side of it.
+//!
+//! A connection has the [`PREAMBLE`], the handshake of the network, one [`Request`], and its
+//! [`Answer`]. The frames are those of `raft/wire.rs`.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::service::Shared;
+use crate::raft::wire::{self, receive, send};
+use crate::raft::{self, Change, Status};
+
+/// A first byte beside that of the members, and the version of this protocol.
+pub(super) const PREAMBLE: [u8; 2] = [wire::PREAMBLE[0] + 1, 1];
+/// For a handshake, and for an answer that needs no commit.
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    Status,
+    Change(Change),
+    HandOver(Option<String>),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Answer {
+    /// Also the answer of a member that does not lead, to any request.
+    Status(Box<Status>),
+    Changed(Result<(), String>),
+}
+
+/// Serves a connection of a member or an operator.
+pub(super) async fn accept(
+    shared: Arc<Shared>,
+    first: u8,
+    socket: TcpStream,
+    admission: Box<dyn Send>,
+) {
+    if first == PREAMBLE[0] {
+        // An error means that the other side has gone, or is a stranger.
+        _ = serve(&shared, socket, admission).await;
+    } else {
+        raft::accept(shared, socket, admission).await;
+    }
+}
+
+async fn serve(shared: &Shared, mut socket: TcpStream, admission: Box<dyn Send>) -> io::Result<()> {
+    let greeted = async {
+        let mut preamble = [0; 2];
+        socket.read_exact(&mut preamble).await?;
+        if preamble != PREAMBLE {
+            return Err(io::Error::from(io::ErrorKind::InvalidData));
+        }
+        let mut stream = shared.network.handshake().accept(socket).await?;
+        let request = receive(&mut stream).await?;
+        Ok((stream, request))
+    };
+    let (mut stream, request) = timeout(shared.timing.connect(), greeted).await??;
+    drop(admission);
+    send(&mut stream, &answer(shared, request).await).await
+}
+
+async fn answer(shared: &Shared, request: Request) -> Answer {
+    let status = || Answer::Status(Box::new(shared.status()));
+    match request {
+        Request::Status => status(),
+        _ if shared.serving.borrow().is_none() => status(),
+        Request::HandOver(to) => Answer::Changed(raft::transfer(shared, to).await),
+        Request::Change(change) => {
+            // Without a hand-over, the others would wait for an election.
+            if removes_leader(shared, &change).await && raft::transfer(shared, None).await.is_ok() {
+                return status();
+            }
+            Answer::Changed(raft::change(Arc::clone(&shared.member), change).await)
+        }
+    }
+}
+
+async fn removes_leader(shared: &Shared, change: &Change) -> bool {
+    match &change.remove {
+        Some(old) if change.add != change.remove => {
+            raft::members_at(shared, old).await.contains(&shared.node)
+        }
+        _ => false,
+    }
+}
