@@ -14,6 +14,8 @@ use super::member::Member;
 pub struct Status {
     /// The name of the group.
     pub name: String,
+    /// The address of this member, once it is in the group.
+    pub address: Option<String>,
     /// The part that this member has in it.
     pub role: Role,
     /// The address of the leader, if this member is in contact with one.
@@ -122,6 +124,7 @@ impl Member {
         let delays = self.timing.delays();
         Status {
             name: self.name.clone(),
+            address: config.get_node(&self.node).map(|at| at.addr.clone()),
             role,
             leader: leader.map(|leader| leader.address),
             term: metrics.current_term,
