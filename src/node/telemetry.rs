@@ -8,7 +8,7 @@
 //! | `recorder.rs` | the handles that the recorder has given to one node |
 //! | `sampler.rs` | the alarm that measures a stall while it lasts |
 //! | `shards.rs`, `journals.rs`, `logs.rs`, `members.rs`, `calls.rs` | the reports, by subject |
-//! | `connections.rs` | those of the network |
+//! | `connections.rs`, `groups.rs` | those of the network; those of a group's member |
 //!
 //! # Rules
 //!
@@ -26,6 +26,8 @@ mod calls;
 #[cfg(feature = "network")]
 mod connections;
 mod events;
+#[cfg(feature = "group")]
+mod groups;
 mod journals;
 mod logs;
 mod members;
@@ -39,6 +41,8 @@ use std::sync::Arc;
 #[cfg(feature = "network")]
 pub(super) use self::connections::{ConnectionProbe, Refused, Unsent};
 use self::events::Event;
+#[cfg(feature = "group")]
+pub(super) use self::groups::GroupProbe;
 pub(super) use self::journals::{Backlog, BacklogProbe};
 pub(super) use self::logs::{LogProbe, Role, Standing};
 pub(super) use self::members::{MapCounts, MemberProbe, MemberStatus, StoreFailure};
@@ -120,7 +124,7 @@ impl Telemetry {
         let telemetry = Self(IfOn::new(|| {
             Arc::new(Reporter {
                 label: label.into(),
-                recorder: Recorder::register(label),
+                recorder: Recorder::register(label, series::is_of_node),
                 sampler: Sampler::new(engine),
             })
         }));

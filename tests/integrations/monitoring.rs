@@ -2,6 +2,8 @@
 
 mod calls;
 mod exporter;
+#[cfg(feature = "group")]
+mod groups;
 mod logs;
 mod members;
 #[cfg(feature = "network")]

@@ -1,15 +1,18 @@
-//! Logs and counts the failures of a member's Raft node.
+//! Logs the failures of a member's Raft node, and reports its metrics.
 
 use std::fmt::Display;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::sleep;
 
 use crate::node::Node;
-use crate::raft::{Observer, Task};
+use crate::node::telemetry::GroupProbe;
+use crate::raft::{Member, Observer, POLL_INTERVAL, Task};
 
 pub(super) struct Reporter {
     label: Box<str>,
+    probe: GroupProbe,
     /// The last failure of a call to another member that was logged.
     pub(super) of_peer: Mutex<Option<String>>,
 }
@@ -18,13 +21,27 @@ impl Reporter {
     pub(super) fn of(node: &Node) -> Self {
         Self {
             label: node.label().into(),
+            probe: GroupProbe::new(node.label()),
             of_peer: Mutex::default(),
+        }
+    }
+
+    /// Keeps the gauges current. They are 0 once this is dropped.
+    pub(super) async fn follow(&self, member: &Member) {
+        scopeguard::defer!(self.probe.close());
+        if cfg!(feature = "metrics") {
+            loop {
+                self.probe.sample(member);
+                sleep(POLL_INTERVAL).await;
+            }
         }
     }
 }
 
 impl Observer for Reporter {
-    fn count(&self, _: Task) {}
+    fn count(&self, task: Task) {
+        self.probe.failed(task);
+    }
 
     fn fail(&self, task: Task, what: &dyn Display) {
         self.count(task);
@@ -34,5 +51,7 @@ impl Observer for Reporter {
         tracing::warn!(target: "tenure", node = &*self.label, "{what}");
     }
 
-    fn synced(&self, _: Duration) {}
+    fn synced(&self, time: Duration) {
+        self.probe.synced(time);
+    }
 }

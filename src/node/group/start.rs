@@ -187,7 +187,10 @@ async fn run(shared: Arc<Shared>, running: Running) {
     let failure = tokio::select! {
         failure = running.run(shared.clone(), leave, linger) => failure,
         () = shared.crash.cancelled() => None,
-        (never, ()) = async { tokio::join!(follow_members(&shared), seek_vote(&shared)) } => never,
+        (never, (), ()) = async {
+            let gauges = shared.reporter.follow(&shared);
+            tokio::join!(follow_members(&shared), seek_vote(&shared), gauges)
+        } => never,
     };
     shared.listener.stop();
     shared.locks.withdraw_waits();

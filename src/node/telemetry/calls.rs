@@ -67,6 +67,7 @@ impl Telemetry {
     pub(in crate::node) fn not_granted(&self, error: &AcquireError) {
         match error {
             AcquireError::Overloaded => self.failed(Series::Overloaded),
+            AcquireError::DiskFull => self.failed(Series::DiskFull),
             AcquireError::TimedOut => self.failed(Series::WaitTimedOut),
             AcquireError::Deadlock { .. } => self.failed(Series::Victims),
             _ => {}

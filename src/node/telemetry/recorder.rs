@@ -32,19 +32,28 @@ mod present {
         /// With this node's share of its value. That of an age is 1 while the age is not zero.
         Gauge(Gauge, AtomicI64),
         Histogram(Histogram),
+        /// The series is not one of this recorder's.
+        Absent,
     }
 
     impl Recorder {
-        pub(in crate::node::telemetry) fn register(label: &str) -> Self {
+        /// Registers the metrics whose names it `includes`.
+        pub(in crate::node::telemetry) fn register(
+            label: &str,
+            includes: fn(&str) -> bool,
+        ) -> Self {
             let node = Label::new("node", Arc::<str>::from(label));
             let mut handles = vec![];
             catch_panic(|| {
                 handles = metrics::with_recorder(|recorder| {
-                    let all = METRICS.iter().take_while(|metric| {
-                        cfg!(feature = "network") || !metric.name.starts_with("tenure_network_")
-                    });
-                    all.flat_map(|metric| register(recorder, metric, &node))
-                        .collect()
+                    let handles_of = |metric: &Metric| {
+                        if includes(metric.name) {
+                            register(recorder, metric, &node)
+                        } else {
+                            metric.series.iter().map(|_| Handle::Absent).collect()
+                        }
+                    };
+                    METRICS.iter().flat_map(handles_of).collect()
                 });
             });
             Self {
@@ -63,7 +72,7 @@ mod present {
                         change(gauge, -share.swap(0, Ordering::SeqCst));
                     }
                 }
-                Some(Handle::Histogram(_)) | None => {}
+                Some(Handle::Histogram(_) | Handle::Absent) | None => {}
             }
         }
 
@@ -90,7 +99,7 @@ mod present {
                         self.record(series, Duration::ZERO);
                     }
                 }
-                Some(Handle::Counter(_)) | None => {}
+                Some(Handle::Counter(_) | Handle::Absent) | None => {}
             }
         }
 
@@ -154,7 +163,7 @@ mod absent {
     pub(in crate::node::telemetry) struct Recorder;
 
     impl Recorder {
-        pub(in crate::node::telemetry) fn register(_: &str) -> Self {
+        pub(in crate::node::telemetry) fn register(_: &str, _: fn(&str) -> bool) -> Self {
             Self
         }
 

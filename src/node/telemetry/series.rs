@@ -2,8 +2,9 @@
 //!
 //! The lock server has metrics of its own, so each name here begins with a part of a node.
 //!
-//! No label has a key, a shard or a log, so all nodes have the same series. Nodes with one label
-//! add up, but for their lag. A node that is dropped takes its share out of each gauge.
+//! No label has a key, a shard or a log, so all nodes have the same series. A member of a group
+//! also has those of `tenure_group_`. Nodes with one label add up, but for their commit lag. A node
+//! that is dropped takes its share out of each gauge.
 //!
 //! The commit times, the lag and the pending requests are sampled once a second, by the driver or
 //! by `advance`. So the lag may be up to a second too low. A follower reports no lag.
@@ -26,6 +27,16 @@ pub(super) struct Metric {
     pub(super) series: &'static [&'static [(&'static str, &'static str)]],
 }
 
+/// Whether only a member of a group has that metric.
+pub(super) fn is_of_group(name: &str) -> bool {
+    name.starts_with("tenure_group_")
+}
+
+/// Whether each node has that metric.
+pub(super) fn is_of_node(name: &str) -> bool {
+    !is_of_group(name) && (cfg!(feature = "network") || !name.starts_with("tenure_network_"))
+}
+
 /// Defines [`Series`] and `METRICS`, which lists them in the same order.
 macro_rules! metrics {
     ($(
@@ -34,7 +45,7 @@ macro_rules! metrics {
     )+) => {
         /// A metric with one value for each label.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[cfg_attr(not(feature = "network"), allow(dead_code, reason = "some are the network's"))]
+        #[cfg_attr(not(feature = "group"), allow(dead_code, reason = "some need a feature"))]
         pub(super) enum Series {
             $($($series,)+)+
         }
@@ -155,6 +166,8 @@ metrics! {
         Unanswered(error = "unanswered"),
         NotForwarding(error = "not_forwarding"),
         Overloaded(error = "overloaded"),
+        // The disks of a group have no room for further locks.
+        DiskFull(error = "disk_full"),
         // The end of `max_wait`.
         WaitTimedOut(error = "timed_out"),
         Victims(error = "deadlock"),
@@ -174,7 +187,7 @@ metrics! {
         FoundAtRelease(cause = "found_at_release"),
     }
 
-    // These come last: without their feature, they are not registered.
+    // Without their feature, these are not registered.
     Gauge "tenure_network_connections" "Open connections that have passed their handshake." {
         Inbound(direction = "inbound"),
         Outbound(direction = "outbound"),
@@ -204,5 +217,44 @@ metrics! {
         TooLong(reason = "too_long"),
         // It may be of a later release.
         Unreadable(reason = "unreadable"),
+    }
+
+    // The gauges are sampled ten times a second. All are 0 once the member has stopped.
+    Gauge "tenure_group_leader" "1 if this member is the leader." {
+        IsLeader
+    }
+    Gauge "tenure_group_has_leader" "1 if this member is in contact with a leader, or is one." {
+        HasLeader
+    }
+    Gauge "tenure_group_term" "The term of Raft, which each election raises." {
+        RaftTerm
+    }
+    Gauge "tenure_group_voters" "The members that vote." {
+        Voters
+    }
+    Gauge "tenure_group_voters_online" "The voters that this member is connected to, with itself." {
+        VotersOnline
+    }
+    // On the leader, the entries that the slowest member lacks, even one that is down.
+    Gauge "tenure_group_lag_entries" "The entries that this member has yet to apply." {
+        LagEntries
+    }
+    // On the leader, also if the disks of a majority are.
+    Gauge "tenure_group_disk_low" "1 while the disk of this member is nearly full." {
+        DiskLow
+    }
+    Counter "tenure_group_failures_total" "Failures in the background. The log has their causes." {
+        // The leader could not commit.
+        CommitFailed(task = "commit"),
+        // A write has failed, or has found the disk full.
+        DiskFailed(task = "disk"),
+        HandOverFailed(task = "hand_over"),
+        // A connection or a call between two members has failed.
+        PeerFailed(task = "peer"),
+        // A member has an old copy of its directory, or is of another group of that name.
+        RestoreFound(task = "restore"),
+    }
+    Histogram "tenure_group_sync_seconds" "The time of a write to the log, with its sync." {
+        SyncTime
     }
 }

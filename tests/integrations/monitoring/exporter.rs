@@ -31,7 +31,7 @@ fn the_exporter_renders_the_series_of_all_five_alerts() {
 
         // A counter has to be there before its first event, or `increase` misses that.
         let rendered = metrics.render();
-        for (name, label) in page::alerted() {
+        for (name, label) in page::alerted("## Five alerts", 5) {
             for node in ["a", "b"] {
                 let start = format!("{name}{{node=\"{node}\"");
                 let mut lines = rendered.lines().filter(|line| line.starts_with(&start));

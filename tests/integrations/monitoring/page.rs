@@ -35,10 +35,10 @@ pub(super) fn events() -> BTreeMap<String, (String, Vec<String>)> {
     rows(section("## Events", "## Costs")).map(event).collect()
 }
 
-/// Each metric that the alerts use, with each label and value that they name for it.
-pub(super) fn alerted() -> BTreeSet<(&'static str, Option<String>)> {
-    let rules = section("```yaml", "```");
-    assert_eq!(rules.matches("- alert: ").count(), 5);
+/// Each metric that the alerts under a heading use, with each label and value that they name.
+pub(super) fn alerted(heading: &str, count: usize) -> BTreeSet<(&'static str, Option<String>)> {
+    let rules = section(heading, "```\n");
+    assert_eq!(rules.matches("- alert: ").count(), count);
     let mut alerted = BTreeSet::new();
     for (at, _) in rules.match_indices("tenure_") {
         let rest = &rules[at..];
@@ -56,7 +56,7 @@ pub(super) fn alerted() -> BTreeSet<(&'static str, Option<String>)> {
 }
 
 /// The type of each series of a node.
-fn series() -> BTreeMap<String, &'static str> {
+pub(super) fn series() -> BTreeMap<String, &'static str> {
     let mut series = BTreeMap::new();
     for row in rows(section("## Metrics", "### Each manager")) {
         let name = quoted(row[0], '`').remove(0);
@@ -79,6 +79,7 @@ fn the_page_lists_each_series_of_a_node_with_its_type() {
     observer.build(build).unwrap();
     let mut listed = series();
     listed.retain(|name, _| cfg!(feature = "network") || !name.starts_with("tenure_network_"));
+    listed.retain(|name, _| !name.starts_with("tenure_group_"));
     assert_eq!(observer.series(), listed);
 }
 
