@@ -1,7 +1,8 @@
 //! The `tenure` command line: watch fencing work (`demo`), or try to break it (`stress`, `crash`).
 //!
 //! The feature `demo` builds the demo alone, which is quick. The feature `cli` adds the commands
-//! that try to break it, and `serve` the server, its clients `run` and `locks`, and `cluster`.
+//! that try to break it, and `serve` the server, its clients `run` and `locks`, `cluster` and
+//! `group`.
 
 #[cfg(feature = "cli")]
 mod cli;

@@ -1,7 +1,7 @@
 //! `tenure serve`: runs [`tenure::server`], with options, signals, a log and output.
 
 mod options;
-mod signals;
+pub(crate) mod signals;
 
 use std::io::{self, Write};
 
@@ -9,8 +9,8 @@ use tenure::server::{self, ServerError};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
-pub(crate) use self::options::Flags;
-use self::options::{Log, Options};
+use self::options::Options;
+pub(crate) use self::options::{Flags, Log};
 
 /// The options whose values only the server checks. Its errors about them are invalid arguments
 /// too.
@@ -89,11 +89,11 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
     Ok(true)
 }
 
-fn exit_as_invalid(text: &str) -> ! {
+pub(crate) fn exit_as_invalid(text: &str) -> ! {
     clap::Error::raw(clap::error::ErrorKind::ValueValidation, format!("{text}\n")).exit()
 }
 
-fn start_log(form: Log) {
+pub(crate) fn start_log(form: Log) {
     // The server reports the important events of Raft. `openraft` itself logs each heartbeat that
     // fails.
     let filter = Targets::new()
@@ -112,7 +112,7 @@ fn start_log(form: Log) {
 
 /// The usual soft limit of 1,024 is for programs that use `select`. If this fails, the server takes
 /// fewer clients.
-fn raise_descriptor_limit() {
+pub(crate) fn raise_descriptor_limit() {
     #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
     {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

@@ -1,9 +1,11 @@
-//! The commands for shell scripts, which are clients: `tenure run` and `tenure locks` of a lock
-//! server, and `tenure cluster` of the library's nodes.
+//! The commands for shell scripts and operators: `tenure run` and `tenure locks` of a lock server,
+//! and `tenure cluster` and `tenure group` of the library's nodes.
 
 mod client;
 mod cluster;
+mod connection;
 mod escape;
+mod group;
 mod locks;
 mod print;
 mod run;
@@ -18,6 +20,7 @@ pub(crate) enum Command {
     Run(Box<run::Args>),
     Locks(Box<locks::Args>),
     Cluster(Box<cluster::Args>),
+    Group(Box<group::Args>),
     #[cfg(unix)]
     #[command(flatten)]
     Stage(run::Stage),
@@ -27,12 +30,13 @@ pub(crate) enum Command {
 ///
 /// # Errors
 ///
-/// `locks` or `cluster` can't reach a server, or can't write its output.
+/// `locks` or `cluster` can't reach a server, or can't write its output. `group` fails.
 pub(crate) fn run(command: &Command) -> io::Result<bool> {
     match command {
         Command::Run(args) => process::exit(run::run(args)),
         Command::Locks(args) => locks::run(args).map(|()| true),
         Command::Cluster(args) => process::exit(cluster::run(args)?),
+        Command::Group(args) => group::run(args).map(|()| true),
         #[cfg(unix)]
         Command::Stage(stage) => process::exit(run::run_stage(stage)),
     }

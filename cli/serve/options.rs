@@ -44,7 +44,7 @@ pub(super) use self::error::Error;
 pub(crate) use self::flags::Flags;
 use self::layer::Layer;
 pub(super) use self::location::locate_data;
-pub(super) use self::values::Log;
+pub(crate) use self::values::Log;
 
 /// Merges the flags, the variables, the file that one of them names, and the defaults.
 pub(super) fn read(

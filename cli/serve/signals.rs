@@ -7,7 +7,7 @@ use std::io;
 
 /// Handles signals from now on. The future resolves when one of them asks for a graceful shutdown.
 #[cfg(unix)]
-pub(super) fn listen() -> io::Result<impl Future<Output = ()>> {
+pub(crate) fn listen() -> io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::signal;
 
     for (number, name) in [
@@ -41,7 +41,7 @@ pub(super) fn listen() -> io::Result<impl Future<Output = ()>> {
 
 /// Handles Ctrl+C from now on. The future resolves when it is pressed.
 #[cfg(not(unix))]
-pub(super) fn listen() -> io::Result<impl Future<Output = ()>> {
+pub(crate) fn listen() -> io::Result<impl Future<Output = ()>> {
     let mut shutdown = tokio::signal::windows::ctrl_c()?;
     Ok(async move {
         shutdown.recv().await;

@@ -1,7 +1,6 @@
 //! `tenure cluster`: founds a cluster, and inspects the nodes that listen on the library's
 //! network.
 
-mod connection;
 mod found;
 mod json;
 mod tables;
@@ -18,8 +17,9 @@ use tenure::node::inspect::{
     SilentMember,
 };
 
+use super::connection;
 use super::escape::Word;
-use super::print;
+use super::print::{self, note};
 
 /// The exit code if a result is not complete.
 const PARTIAL: i32 = 3;
@@ -194,7 +194,16 @@ fn inspect(args: &Args, inspection: &Inspection) -> io::Result<i32> {
     let is_complete = match inspection {
         Inspection::Members => {
             let overview = inspector.overview().wait();
-            args.show_overview(&overview, tables::members, json::members)?
+            let is_complete = args.show_overview(&overview, tables::members, json::members)?;
+            // Only a `Cluster` tells of its members that serve no shard.
+            let is_cluster = overview.members.iter().any(|own| own.address.is_some());
+            if !is_cluster && client.peers().len() > overview.members.len() {
+                note(
+                    "these are only the nodes that serve shards: \
+                     `tenure group status` lists the members of a group",
+                );
+            }
+            is_complete
         }
         Inspection::Shards => {
             let overview = inspector.overview().wait();
@@ -258,7 +267,7 @@ impl Args {
         &self,
         page: &Page<T>,
         table: Printer<Page<T>>,
-        (name, object): (&str, json::Object<T>),
+        (name, object): (&str, print::Object<T>),
     ) -> io::Result<bool> {
         print::to_stdout(|out| {
             if self.json {
@@ -366,11 +375,6 @@ fn note_refusal(subject: &str, ended: &Ended) {
 
 fn note_unconfirmed(text: &str, ended: &Ended) {
     note_spans(text, &ended.unconfirmed, &ended.silent_members);
-}
-
-fn note(text: &str) {
-    // The terminal may be closed, and the exit code says it too.
-    let _ = writeln!(io::stderr(), "tenure: {text}");
 }
 
 fn note_spans(text: &str, spans: &[Span], members: &[SilentMember]) {

@@ -5,7 +5,7 @@ use std::iter;
 
 use unicode_width::UnicodeWidthStr;
 
-use super::escape::JsonString;
+use super::escape::{JsonString, Word};
 
 /// A wider cell shifts the rest of its own row, and does not widen its column.
 const MAX_WIDTH: usize = 64;
@@ -20,6 +20,12 @@ pub(super) fn to_stdout(
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
+}
+
+/// Writes a line to the standard error.
+pub(super) fn note(text: &str) {
+    // The terminal may be closed, and the exit code says it too.
+    let _ = writeln!(io::stderr(), "tenure: {text}");
 }
 
 /// Writes the rows in columns. It makes them twice, since there may be millions.
@@ -50,6 +56,16 @@ pub(super) fn table<const N: usize, R: Iterator<Item = [String; N]>>(
     Ok(())
 }
 
+/// A cell of a table, with `-` for what is not known.
+pub(super) fn cell(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// A text as one cell.
+pub(super) fn label(label: &str) -> String {
+    Word(label.as_bytes()).to_string()
+}
+
 /// One word, rounded down.
 pub(super) fn time(millis: u64) -> String {
     match millis / 1000 {
@@ -58,6 +74,37 @@ pub(super) fn time(millis: u64) -> String {
         seconds @ ..3600 => format!("{}m{:02}s", seconds / 60, seconds % 60),
         seconds => format!("{}h{:02}m", seconds / 3600, seconds / 60 % 60),
     }
+}
+
+/// A JSON string, or null.
+pub(super) fn text(value: Option<impl ToString>) -> String {
+    value.map_or_else(
+        || "null".to_owned(),
+        |own| JsonString(&own.to_string()).to_string(),
+    )
+}
+
+/// A JSON number or boolean, or null.
+pub(super) fn plain(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "null".to_owned(), |own| own.to_string())
+}
+
+/// Writes one entry.
+pub(super) type Object<T> = fn(&T, &mut dyn Write) -> io::Result<()>;
+
+/// A field with a list, which has one entry on each line.
+pub(super) fn list<T>(
+    name: &str,
+    items: &[T],
+    object: Object<T>,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    write!(out, r#""{name}":["#)?;
+    for (index, item) in items.iter().enumerate() {
+        writeln!(out, "{}", separator(index))?;
+        object(item, out)?;
+    }
+    write!(out, "{}]", if items.is_empty() { "" } else { "\n" })
 }
 
 pub(super) fn separator(index: usize) -> &'static str {

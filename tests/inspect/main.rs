@@ -9,6 +9,8 @@ mod ends;
 mod exchange;
 #[cfg(all(unix, feature = "serve"))]
 mod founding;
+#[cfg(all(target_os = "linux", feature = "serve"))]
+mod group;
 mod lists;
 mod messages;
 mod silence;

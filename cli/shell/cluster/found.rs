@@ -7,9 +7,9 @@ use tenure::node::cluster::{Cluster, File};
 #[cfg(feature = "cluster")]
 use tenure::server::ClusterOptions;
 
-use super::connection::failure;
 #[cfg(feature = "cluster")]
 use crate::secrets;
+use crate::shell::connection::failure;
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]

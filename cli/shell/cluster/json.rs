@@ -21,21 +21,7 @@ use tenure::node::inspect::{
 
 use super::words;
 use crate::shell::escape::JsonString;
-use crate::shell::print::{bytes_field, separator};
-
-/// Writes one entry.
-pub(super) type Object<T> = fn(&T, &mut dyn Write) -> io::Result<()>;
-
-fn text(value: Option<impl ToString>) -> String {
-    value.map_or_else(
-        || "null".to_owned(),
-        |own| JsonString(&own.to_string()).to_string(),
-    )
-}
-
-fn plain(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "null".to_owned(), |own| own.to_string())
-}
+use crate::shell::print::{Object, bytes_field, list, plain, separator, text};
 
 fn millis(time: Option<Duration>) -> String {
     plain(time.map(words::millis))
@@ -56,16 +42,6 @@ fn silent_members(members: &[SilentMember]) -> String {
     };
     let all: Vec<_> = members.iter().map(object).collect();
     format!("[{}]", all.join(","))
-}
-
-/// A field with a list, which has one entry on each line.
-fn list<T>(name: &str, items: &[T], object: Object<T>, out: &mut dyn Write) -> io::Result<()> {
-    write!(out, r#""{name}":["#)?;
-    for (index, item) in items.iter().enumerate() {
-        writeln!(out, "{}", separator(index))?;
-        object(item, out)?;
-    }
-    write!(out, "{}]", if items.is_empty() { "" } else { "\n" })
 }
 
 /// Begins the object of a list.

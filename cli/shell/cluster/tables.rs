@@ -11,18 +11,10 @@ use tenure::node::inspect::{
 
 use super::words;
 use crate::shell::escape::Word;
-use crate::shell::print;
-
-fn cell(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-}
+use crate::shell::print::{self, cell, label};
 
 fn key(key: &KeyName) -> String {
     Word(&words::name(key)).to_string()
-}
-
-fn label(label: &str) -> String {
-    Word(label.as_bytes()).to_string()
 }
 
 fn time(time: Duration) -> String {
