@@ -43,6 +43,7 @@ pub(super) struct Options {
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
+#[expect(clippy::struct_field_names, reason = "they are those of the flags")]
 pub(super) struct Credentials {
     /// A file with the cluster's secret. Without it and without certificates,
     /// `TENURE_NETWORK_SECRET` has the secret, or `TENURE_NETWORK_SECRET_FILE` names the file.

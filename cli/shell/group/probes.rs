@@ -1,12 +1,13 @@
 //! `/metrics`, `/readyz` and `/livez`. The port has no password and no TLS, so it shows no key and
 //! no error of a peer.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
@@ -87,7 +88,7 @@ impl Port {
         }
     }
 
-    async fn respond(&self, path: String) -> hyper::http::Result<Response<String>> {
+    async fn respond(&self, path: String) -> Result<Response<String>, Infallible> {
         let (status, body) = match path.trim_end_matches('/') {
             "/metrics" => (StatusCode::OK, self.metrics.render()),
             // The process exits when its member stops.
@@ -101,10 +102,11 @@ impl Port {
                 "there are /metrics, /livez and /readyz\n".to_owned(),
             ),
         };
-        let response = Response::builder().status(status);
-        response
-            .header(CONTENT_TYPE, "text/plain; version=0.0.4")
-            .body(body)
+        let mut response = Response::new(body);
+        *response.status_mut() = status;
+        let text = HeaderValue::from_static("text/plain; version=0.0.4");
+        response.headers_mut().insert(CONTENT_TYPE, text);
+        Ok(response)
     }
 
     /// Why the member is not ready, in one word.
