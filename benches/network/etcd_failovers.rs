@@ -4,7 +4,6 @@
 //! The client is connected to a follower, and tries again after 250 ms without an answer. So the
 //! time is that of etcd's election, and not that of a client's timeout.
 
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -13,11 +12,10 @@ use etcd_client::{Client, Compare, CompareOp, Txn, TxnOp};
 use rustix::process::{Pid, Signal, kill_process};
 use tenure_harness::plan::Plan;
 use tenure_harness::table::{Table, Target};
-use tenure_test_support::servers::free_port;
-use tenure_test_support::timeout::eventually;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
+use crate::etcd_nodes::EtcdNodes;
 use crate::failovers::{COLUMNS, Gaps, figures};
 
 const KEYS: u64 = 16;
@@ -33,37 +31,10 @@ pub(crate) fn run(plan: &Plan, runtime: &Runtime) {
     }
 }
 
-fn measure(runtime: &Runtime, signal: Signal) -> Duration {
-    let directory = tempfile::tempdir().expect("a directory");
-    let urls = || [(); 3].map(|()| format!("http://127.0.0.1:{}", free_port()));
-    let (endpoints, peers) = (urls(), urls());
-    let all = [0, 1, 2].map(|node| format!("{node}={}", peers[node]));
-    let start = |node: usize| {
-        Command::new("etcd")
-            .current_dir(&directory)
-            .args(["--name", &node.to_string()])
-            .args(["--listen-client-urls", &endpoints[node]])
-            .args(["--advertise-client-urls", &endpoints[node]])
-            .args(["--listen-peer-urls", &peers[node]])
-            .args(["--initial-advertise-peer-urls", &peers[node]])
-            .args(["--initial-cluster", &all.join(",")])
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("etcd is installed")
-    };
-    let nodes = scopeguard::guard([0, 1, 2].map(start), |nodes: [Child; 3]| {
-        for mut node in nodes {
-            _ = node.kill();
-            _ = node.wait();
-        }
-    });
-    let mut leader = None;
-    eventually("a leader", || {
-        leader = (0..3).find(|&node| runtime.block_on(leads(&endpoints[node])) == Some(true));
-        leader.is_some()
-    });
-    let leader = leader.expect("a leader");
-    let follower = Client::connect([&endpoints[(leader + 1) % 3]], None);
+pub(crate) fn measure(runtime: &Runtime, signal: Signal) -> Duration {
+    let nodes = EtcdNodes::start();
+    let leader = nodes.leader(runtime);
+    let follower = Client::connect([&nodes.endpoints[(leader + 1) % 3]], None);
     let follower = runtime.block_on(follower).expect("a follower");
     let gaps = Gaps::new(KEYS);
     for key in 0..KEYS {
@@ -71,16 +42,10 @@ fn measure(runtime: &Runtime, signal: Signal) -> Duration {
     }
     gaps.longest_after(Duration::from_secs(1));
     gaps.reset();
-    kill_process(Pid::from_child(&nodes[leader]), signal).expect("the leader runs");
+    kill_process(Pid::from_child(&nodes.processes[leader]), signal).expect("the leader runs");
     let longest = gaps.longest_after(Duration::from_secs(1));
     gaps.is_over.store(true, Relaxed);
     longest
-}
-
-async fn leads(endpoint: &str) -> Option<bool> {
-    let mut client = Client::connect([endpoint], None).await.ok()?;
-    let status = timeout(RETRY, client.status()).await.ok()?.ok()?;
-    Some(status.header()?.member_id() == status.leader())
 }
 
 /// Each try has a new name, so that a lock whose answer was lost blocks no later one.

@@ -140,7 +140,7 @@ impl Gaps {
     }
 }
 
-fn probe(runtime: &Runtime, client: &Client) -> Arc<Gaps> {
+pub(crate) fn probe(runtime: &Runtime, client: &Client) -> Arc<Gaps> {
     let gaps = Gaps::new(KEYS);
     for key in 0..KEYS {
         let (client, gaps) = (client.clone(), Arc::clone(&gaps));
@@ -186,7 +186,7 @@ pub(crate) fn all_keys() -> impl Iterator<Item = Key> {
     (0..usize::MAX).map(|number| key(0, number))
 }
 
-fn count_lost(leases: &[Lease<'_>], client: &Client) -> usize {
+pub(crate) fn count_lost(leases: &[Lease<'_>], client: &Client) -> usize {
     let now = client.precise_now();
     leases.iter().filter(|own| own.deadline() <= now).count()
 }

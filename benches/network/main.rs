@@ -1,8 +1,9 @@
-//! Three members with a journal and a client, each a process, beside a lock in their store itself.
+//! Three members and a client, each a process: a cluster beside a lock in its store itself, and a
+//! group beside three etcd nodes and a Redis.
 //! docs/contributors/benchmarks.md says how to run it.
 //!
 //! It starts the etcd and the PostgreSQL that it finds first in `PATH`: one server of each, on
-//! loopback. Both sync each write to the disk. The nodes have a secret, and the default options.
+//! loopback. All servers sync each write to the disk. The nodes have a secret, and the default options.
 //!
 //! | tables | measure |
 //! |---|---|
@@ -10,6 +11,7 @@
 //! | `renewals` | failed calls and lost leases of 32 and 320 clients, also amid restarts |
 //! | `failovers` | the longest time without a grant of any key, for each fault of a member |
 //! | `three etcd nodes` | the same for locks in etcd itself |
+//! | `group` | the pairs and failovers of a group, and its times with a million locks |
 //! | `lists` | one page of an operator's list |
 //! | `holding` | the memory of held leases, and the CPU time that they take at rest |
 //!
@@ -20,7 +22,10 @@
 
 mod contenders;
 mod etcd_failovers;
+mod etcd_nodes;
 mod failovers;
+mod group_members;
+mod groups;
 mod holding;
 mod lists;
 mod members;
@@ -44,6 +49,7 @@ fn runtime() -> tokio::runtime::Runtime {
 fn main() {
     members::run_if_child();
     holding::run_if_child();
+    group_members::run_if_child();
     let plan = Plan::parse().of_bench();
     let runtime = runtime();
     for store in stores::NAMES {
@@ -59,6 +65,7 @@ fn main() {
         // Last, since it leaves the store much to clean up.
         holding::run(&plan, store, &server);
     }
+    groups::run(&plan, &runtime);
     etcd_failovers::run(&plan, &runtime);
     plan.finish();
 }

@@ -20,11 +20,11 @@ const MEMBER: &str = "TENURE_BENCH_MEMBER";
 pub(crate) const SHORT_TTL: Duration = Duration::from_secs(5);
 pub(crate) const ELECTION: &str = "leader";
 
-fn node(cluster: &str) -> NodeBuilder {
+pub(crate) fn node(cluster: &str) -> NodeBuilder {
     Node::builder(cluster, Routing::Hashed { slots: 1024 })
 }
 
-fn network() -> Network {
+pub(crate) fn network() -> Network {
     Network::new(Security::secret("the secret of a benchmark").expect("it is long enough"))
 }
 

@@ -20,15 +20,15 @@ use crate::members::Members;
 use crate::stores::Server;
 use crate::usage::Usage;
 
-const RATE: &str = "a second";
-const MEDIAN: &str = "milliseconds, median";
-const P99: &str = "milliseconds, p99";
+pub(crate) const RATE: &str = "a second";
+pub(crate) const MEDIAN: &str = "milliseconds, median";
+pub(crate) const P99: &str = "milliseconds, p99";
 const WRITES: &str = "writes each";
-const CPU: &str = "CPU microseconds each";
-const SWITCHES: &str = "context switches each";
+pub(crate) const CPU: &str = "CPU microseconds each";
+pub(crate) const SWITCHES: &str = "context switches each";
 
 /// The rows that share a contender.
-struct Group {
+struct Rows {
     name: &'static str,
     tasks: u64,
     clients: usize,
@@ -38,15 +38,15 @@ struct Group {
     targets: [f64; 2],
 }
 
-const GROUPS: [Group; 4] = [
-    Group {
+const ROWS: [Rows; 4] = [
+    Rows {
         name: "1 task",
         tasks: 1,
         clients: 1,
         pairs: &[Pair::Released, Pair::Dropped],
         targets: [0.65, 0.65],
     },
-    Group {
+    Rows {
         name: "64 tasks",
         tasks: 64,
         clients: 1,
@@ -59,14 +59,14 @@ const GROUPS: [Group; 4] = [
         ],
         targets: [2.0, 3.0],
     },
-    Group {
+    Rows {
         name: "1,024 tasks",
         tasks: 1_024,
         clients: 1,
         pairs: &[Pair::Released, Pair::Dropped],
         targets: [10.0, 10.0],
     },
-    Group {
+    Rows {
         name: "16 tasks",
         tasks: 16,
         clients: 4,
@@ -84,19 +84,19 @@ pub(crate) fn run<'s>(
     let columns = ["tenure", "the store", "ratio"];
     let mut table = Table::new(plan, &format!("{store}: pairs"), &columns);
     let members = LazyCell::new(|| Members::start(server()));
-    for group in &GROUPS {
-        let row = |pair: Pair| format!("{}, {}", group.name, pair.name());
-        let mut pairs = group.pairs.to_vec();
+    for rows in &ROWS {
+        let row = |pair: Pair| format!("{}, {}", rows.name, pair.name());
+        let mut pairs = rows.pairs.to_vec();
         pairs.retain(|pair| table.wants(&row(*pair)));
         if pairs.is_empty() {
             continue;
         }
-        let tracks = compare(plan, runtime, server(), &members, group, &pairs);
+        let tracks = compare(plan, runtime, server(), &members, rows, &pairs);
         let (theirs, ours) = tracks.split_first().expect("the store has a track");
-        let least = group.targets[usize::from(matches!(server(), Server::Postgres(_)))];
+        let least = rows.targets[usize::from(matches!(server(), Server::Postgres(_)))];
         for (&pair, ours) in pairs.iter().zip(ours) {
             for metric in [RATE, MEDIAN, P99, WRITES, CPU, SWITCHES] {
-                let target = if metric == RATE && pair == group.pairs[0] {
+                let target = if metric == RATE && pair == rows.pairs[0] {
                     Target::AtLeast(least)
                 } else {
                     Target::None
@@ -115,24 +115,24 @@ fn compare(
     runtime: &Runtime,
     server: &Server,
     members: &Members,
-    group: &Group,
+    rows: &Rows,
     pairs: &[Pair],
 ) -> Vec<Track> {
     let turn = Turn {
-        server,
+        server: Some(server),
         processes: [members.ids(), vec![process::id()]].concat(),
-        tasks: plan.size(group.tasks, group.tasks.min(16)),
+        tasks: plan.size(rows.tasks, rows.tasks.min(16)),
         period: Duration::from_millis(plan.size(800, 50)),
     };
-    let in_store = runtime.block_on(Locker::in_store(server, group.clients));
-    let tenure = Locker::Tenure((0..group.clients).map(|_| members.client()).collect());
+    let in_store = runtime.block_on(Locker::in_store(server, rows.clients));
+    let tenure = Locker::Tenure((0..rows.clients).map(|_| members.client()).collect());
     let trial = |kind, locker, pair: Pair| {
         let turn = &turn;
         Trial::new(pair.name(), kind, move |round| {
             runtime.block_on(turn.measure(locker, pair, round))
         })
     };
-    let mut trials = vec![trial(Kind::Product, &in_store, group.pairs[0])];
+    let mut trials = vec![trial(Kind::Product, &in_store, rows.pairs[0])];
     trials.extend(pairs.iter().map(|pair| trial(Kind::Tenure, &tenure, *pair)));
     let mut tracks = take_turns(trials, plan.rounds(5) + 1);
     for track in &mut tracks {
@@ -141,22 +141,30 @@ fn compare(
     tracks
 }
 
-struct Turn<'s> {
-    server: &'s Server,
-    processes: Vec<u32>,
-    tasks: u64,
-    period: Duration,
+pub(crate) struct Turn<'s> {
+    /// The store whose writes are counted.
+    pub(crate) server: Option<&'s Server>,
+    pub(crate) processes: Vec<u32>,
+    pub(crate) tasks: u64,
+    pub(crate) period: Duration,
 }
 
 impl Turn<'_> {
-    async fn measure(&self, locker: &Locker, pair: Pair, round: u64) -> Metrics {
+    async fn writes(&self) -> i64 {
+        match self.server {
+            Some(server) => server.writes().await,
+            None => 0,
+        }
+    }
+
+    pub(crate) async fn measure(&self, locker: &Locker, pair: Pair, round: u64) -> Metrics {
         // No two turns have a key in common.
         let first_key = (round as usize * 10 + pair as usize) * 10_000_000;
         let mut workers = vec![];
         for task in 0..self.tasks {
             workers.push(locker.worker(pair, task).await);
         }
-        let writes = self.server.writes().await;
+        let writes = self.writes().await;
         let before = Usage::of(&self.processes);
         let period = self.period;
         let begin = Instant::now();
@@ -182,7 +190,7 @@ impl Turn<'_> {
             (RATE, pairs / elapsed.as_secs_f64()),
             (MEDIAN, quantile(&millis, 0.5)),
             (P99, quantile(&millis, 0.99)),
-            (WRITES, (self.server.writes().await - writes) as f64 / pairs),
+            (WRITES, (self.writes().await - writes) as f64 / pairs),
             (CPU, used.cpu_seconds * 1e6 / pairs),
             (SWITCHES, used.context_switches / pairs),
         ]

@@ -475,6 +475,10 @@ impl LogReplica {
 /// For a group.
 #[cfg(feature = "group")]
 impl LogReplica {
+    pub(super) fn journal(&self) -> &super::journal::Log {
+        self.0.setup.journal.log()
+    }
+
     /// Whether the next entry may make it the leader.
     pub(super) fn is_candidate(&self) -> bool {
         self.0

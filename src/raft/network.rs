@@ -180,7 +180,7 @@ impl RaftNetworkV2<Types> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        let time = self.links.shared.dialer.timing.of(1, 0) / 8;
+        let time = self.links.shared.dialer.timing.notice();
         stream_append_sequential(self, merge_commits(requests, time), option)
     }
 

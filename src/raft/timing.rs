@@ -23,6 +23,8 @@ pub(crate) struct Timeouts {
     pub(crate) commit: Duration,
     /// Whether a leader whose connections have ended is replaced before the election timeout.
     pub(crate) elects_early: bool,
+    /// How long the notice of a commit may wait for the next entry, which then carries it.
+    pub(crate) notice: Duration,
 }
 
 impl Timeouts {
@@ -38,6 +40,7 @@ impl Default for Timeouts {
             leader: Duration::from_secs(3),
             commit: Duration::from_secs(5),
             elects_early: false,
+            notice: Duration::ZERO,
         }
     }
 }
@@ -97,6 +100,12 @@ impl Timing {
 
     pub(crate) fn heartbeat(&self) -> Duration {
         self.options.election / 9
+    }
+
+    /// As [`Timeouts::notice`]. On a slow link, the next entry would wait for a round trip behind a
+    /// notice of its own.
+    pub(crate) fn notice(&self) -> Duration {
+        self.options.notice.max(self.of(1, 0) / 8)
     }
 
     /// The interval of pings. They carry the leader's readiness, so a long election timeout does

@@ -36,6 +36,8 @@ impl GroupBuilder {
             peers: vec![],
             timeouts: Timeouts {
                 elects_early: true,
+                // No caller waits for a follower to apply an entry.
+                notice: Duration::from_millis(20),
                 ..Timeouts::default()
             },
             join_timeout: Duration::from_secs(60),

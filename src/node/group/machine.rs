@@ -15,6 +15,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::ready;
 
 use bytes::Bytes;
@@ -167,6 +168,8 @@ pub(super) struct Machine {
     replay: Arc<Mutex<Replay>>,
     /// A copy of those of `replay`. `None` during a restore.
     sizes: Mutex<Option<Sizes>>,
+    /// The active callers of the journal before the last entry was applied.
+    pub(super) callers: AtomicUsize,
     /// It has the threads for slow calls.
     runtime: Handle,
 }
@@ -178,6 +181,7 @@ impl Machine {
             replica,
             turn: Arc::default(),
             sizes: Mutex::default(),
+            callers: AtomicUsize::new(0),
             runtime: Handle::current(),
         }
     }
@@ -204,12 +208,11 @@ impl Machine {
         let mut next = self.replica.next_proposal();
         let mut waiting = None;
         poll_fn(|context| {
-            let _turn = match self.turn.try_lock() {
-                Ok(turn) => turn,
-                Err(_) => {
-                    let lock = waiting.get_or_insert_with(|| Box::pin(self.turn.lock()));
-                    ready!(lock.poll_unpin(context))
-                }
+            let _turn = if let Ok(turn) = self.turn.try_lock() {
+                turn
+            } else {
+                let lock = waiting.get_or_insert_with(|| Box::pin(self.turn.lock()));
+                ready!(lock.poll_unpin(context))
             };
             waiting = None;
             Pin::new(&mut next).poll(context)
@@ -220,6 +223,8 @@ impl Machine {
     async fn apply_entry(&self, at: Position, batch: Bytes) -> io::Result<Rewrite> {
         let entry = Entry::read(&batch)?;
         let turn = self.turn.lock().await;
+        let callers = self.replica.journal().active_callers();
+        self.callers.store(callers, Ordering::Relaxed);
         let applied = if self.replay.lock().is_slow(entry.as_ref()) {
             drop(turn);
             let replay = Arc::clone(&self.replay);

@@ -4,11 +4,12 @@ use std::io;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -124,7 +125,7 @@ impl Shared {
             self.compact(term).await
         };
         tokio::select! {
-            Some(proposed) = proposer.join_next() => proposed??,
+            Some(failed) = proposer.join_next() => failed??,
             served = serving => served?,
         }
     }
@@ -172,11 +173,14 @@ impl Shared {
 async fn propose_all(member: Arc<Member>, machine: Arc<Machine>, term: u64) -> io::Result<!> {
     loop {
         let proposal = machine.next_proposal().await;
-        member
-            .propose_awaited(term, Entry::Proposal.write(proposal.bytes()))
-            .await?;
-        // The callers that this entry has woken run first, so that their locks share the next one.
-        yield_now().await;
+        let start = Instant::now();
+        let batch = Entry::Proposal.write(proposal.bytes());
+        member.propose_awaited(term, batch).await?;
+        let callers = machine.callers.load(Ordering::Relaxed);
+        let journal = machine.replica.journal();
+        if let Some((gathered, limit)) = journal.gather(callers, start.elapsed()) {
+            _ = timeout(limit, gathered).await;
+        }
     }
 }
 

@@ -16,9 +16,11 @@
 //! The delay follows the time of the last commits. Where those take no time, there is nothing to
 //! save, and nothing is put off.
 //!
-//! The journal also counts the callers of each round, so that its owner can *gather* them
-//! (`cluster/member/writer.rs`).
+//! After a commit with several callers, the journal's owner *gathers*: it waits briefly for their
+//! next calls. Otherwise they would form two groups, each waiting for the commit of the other, and
+//! the log would get twice the writes. A lone caller never waits.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -33,6 +35,11 @@ use crate::types::Tick;
 const COMMITS_PER_DELAY: u32 = 16;
 /// A shutdown waits for its clean-ups, and a crash within this time leaves their locks to expire.
 const LONGEST_DELAY: Duration = Duration::from_millis(20);
+
+/// Callers are gathered for no longer than the last commit took, and than this.
+const LONGEST_GATHERING: Duration = Duration::from_millis(2);
+/// A sleep takes longer than such a commit.
+const SHORT_COMMIT: Duration = Duration::from_micros(50);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Next {
@@ -94,8 +101,20 @@ impl Log {
         pace.earlier_callers + pace.callers
     }
 
-    /// Ready when so many callers wait for the next round. Only one thread may call this.
-    pub(crate) fn poll_callers(&self, count: usize, context: &Context<'_>) -> Poll<()> {
+    /// After a commit that has taken that time, with so many [active](Self::active_callers) callers
+    /// before it was applied: a wait for most of them, and its timeout. Only one task may wait.
+    pub(crate) fn gather(
+        &self,
+        callers: usize,
+        commit: Duration,
+    ) -> Option<(impl Future<Output = ()>, Duration)> {
+        // The others may have gone to other logs.
+        let expected = callers * 3 / 4;
+        let gathered = poll_fn(move |context| self.poll_callers(expected, context));
+        (expected > 1 && commit > SHORT_COMMIT).then(|| (gathered, commit.min(LONGEST_GATHERING)))
+    }
+
+    fn poll_callers(&self, count: usize, context: &Context<'_>) -> Poll<()> {
         let waker = context.waker().clone();
         let mut inbox = self.inbox.lock();
         if inbox.pace.callers >= count {

@@ -5,9 +5,8 @@
 //! same operations in the same order, so a replay of the stream gives that journal. All changes
 //! that come during one append make up the next delta.
 //!
-//! One append is under way at a time. After one with several callers, the writer *gathers*: it
-//! waits briefly for their next calls. Otherwise they would form two groups, each waiting for the
-//! append of the other, and the store would get twice the writes. A lone caller never waits.
+//! One append is under way at a time. After each, the writer gathers its callers
+//! (`journal/pace.rs`).
 //!
 //! The writer has four states:
 //!
@@ -40,11 +39,6 @@ use crate::types::Nanos;
 
 /// The pause before an append is retried. It doubles up to the worker's pause at rest.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
-
-/// The writer gathers callers for no longer than its last append took, and than this.
-const LONGEST_GATHERING: Duration = Duration::from_millis(2);
-/// A sleep takes longer than such an append.
-const SHORT_APPEND: Duration = Duration::from_micros(50);
 
 enum Task {
     End,
@@ -120,24 +114,14 @@ impl Writer {
                         let took = begin.elapsed();
                         let callers = self.journal.log().active_callers();
                         self.journal.apply(&delta)?;
-                        self.gather(callers, took);
+                        if let Some((gathered, limit)) = self.journal.log().gather(callers, took) {
+                            block_on(gathered, Some(Instant::now() + limit), None);
+                        }
                     } else {
                         in_flight = Some(delta);
                     }
                 }
             }
-        }
-    }
-
-    /// Waits until most of so many callers wait for the next delta, after an append of that time.
-    fn gather(&self, callers: usize, append: Duration) {
-        // The others may have gone to other members.
-        let expected = callers * 3 / 4;
-        if expected > 1 && append > SHORT_APPEND {
-            let log = self.journal.log();
-            let gathered = poll_fn(|context| log.poll_callers(expected, context));
-            let until = Instant::now() + append.min(LONGEST_GATHERING);
-            block_on(gathered, Some(until), None);
         }
     }
 
