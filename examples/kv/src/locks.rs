@@ -3,15 +3,12 @@
 //! The store tells the replica of elections, proposes its entries, applies the committed ones, and
 //! takes and installs snapshots.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tenure::node::network::{self, Security};
 use tenure::node::{LogReplica, Node, NodeBuilder, Routing};
 use tenure::{KeyHash, LockManager};
@@ -48,21 +45,12 @@ pub(crate) struct Group {
     pub(crate) number: u64,
     pub(crate) raft: Raft,
     pub(crate) state: Arc<State>,
-    /// For the benchmark: the time from this node's last election until it served the locks.
-    pub(crate) takeover: Mutex<Option<Duration>>,
 }
 
 /// The state that the group's log replicates.
 pub(crate) struct State {
     pub(crate) locks: LogReplica,
-    pub(crate) data: Mutex<Data>,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Data {
-    pub(crate) rows: Rows,
-    /// The lock table of the benchmark's contender.
-    contender: HashMap<String, u64>,
+    pub(crate) rows: Mutex<Rows>,
 }
 
 impl Group {
@@ -71,16 +59,12 @@ impl Group {
         let keys = (number == 0).then(Keys::default);
         let state = Arc::new(State {
             locks: LogReplica::builder(node, number).shards(&keys).build()?,
-            data: Mutex::new(Data {
-                rows: Rows::new(keys),
-                contender: HashMap::new(),
-            }),
+            rows: Mutex::new(Rows::new(keys)),
         });
         Ok(Self {
             number,
             raft: Raft::start(options, number, state.clone()).await?,
             state,
-            takeover: Mutex::default(),
         })
     }
 
@@ -89,11 +73,8 @@ impl Group {
         loop {
             let term = self.raft.elected().await?;
             self.state.locks.elected(node);
-            let lead = async {
-                self.raft.deposed(term).await;
-                self.state.locks.deposed();
-            };
-            tokio::join!(lead, self.time_takeover());
+            self.raft.deposed(term).await;
+            self.state.locks.deposed();
         }
     }
 
@@ -113,13 +94,6 @@ impl Group {
             tokio::task::yield_now().await;
         }
     }
-
-    async fn time_takeover(&self) {
-        let elected = Instant::now();
-        *self.takeover.lock() = None;
-        _ = self.state.locks.ready().await;
-        *self.takeover.lock() = Some(elected.elapsed());
-    }
 }
 
 impl StateMachine for State {
@@ -129,25 +103,24 @@ impl StateMachine for State {
             Entry::Locks(bytes) => self.locks.apply(index, bytes)?,
             _ => self.locks.apply(index, &[])?,
         }
-        let mut data = self.data.lock();
+        let mut rows = self.rows.lock();
         Ok(match entry {
             Entry::Noop | Entry::Locks(_) => Ok(Answer::Done),
-            Entry::Change(key, change) => data.rows.change(key, change),
-            Entry::Give(key) => data.rows.give(key),
-            Entry::Take(table) => data.rows.take(table),
-            Entry::Contender(key, request) => request.apply(key, &mut data.contender),
+            Entry::Change(key, change) => rows.change(key, change),
+            Entry::Give(key) => rows.give(key),
+            Entry::Take(table) => rows.take(table),
         })
     }
 
     fn snapshot(&self) -> Result<Bytes> {
         let locks = Bytes::from(self.locks.snapshot()?);
-        Ok(postcard::to_vec(&(&*self.data.lock(), locks))?.into())
+        Ok(postcard::to_vec(&(&*self.rows.lock(), locks))?.into())
     }
 
     fn restore(&self, index: u64, snapshot: &[u8]) -> Result<()> {
-        let (data, locks) = postcard::from_bytes(snapshot)?;
+        let (rows, locks) = postcard::from_bytes(snapshot)?;
         self.locks.install(index, locks)?;
-        *self.data.lock() = data;
+        *self.rows.lock() = rows;
         Ok(())
     }
 }

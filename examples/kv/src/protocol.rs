@@ -1,6 +1,5 @@
 //! The requests of clients, the replies of nodes, and the entries of the logs.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -33,8 +32,6 @@ pub(crate) enum Call {
     },
     /// For the leader of that key. Repeating it is harmless.
     Request(String, Action),
-    /// The node runs a round of the benchmark on its own tasks.
-    Bench(Round),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,7 +49,6 @@ pub(crate) enum Action {
     Status,
     /// For the checker: is this lock in force?
     Validate(Held),
-    Contender(Vec<String>, Contender),
 }
 
 /// A lock that was granted on the request's key, or on the range `key..=last`.
@@ -121,8 +117,6 @@ pub(crate) struct Status {
     pub(crate) node: usize,
     pub(crate) group: u64,
     pub(crate) term: u64,
-    /// The time from its election until it served the locks.
-    pub(crate) takeover: Duration,
 }
 
 /// The keys `start..end`. An empty `end` means no limit.
@@ -155,48 +149,10 @@ pub(crate) enum Entry {
     Give(String),
     /// A group without rows gets these.
     Take(Table),
-    Contender(String, Contender),
 }
 
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
-}
-
-/// The benchmark's contender takes or releases a lock with a log entry of its own. It has no
-/// deadlines, modes, waiters or tokens.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Contender {
-    pub(crate) id: u64,
-    pub(crate) takes: bool,
-}
-
-impl Contender {
-    pub(crate) fn apply(self, key: String, table: &mut HashMap<String, u64>) -> Reply {
-        match table.get(&key) {
-            Some(owner) if *owner != self.id => return Err(Refusal::Busy),
-            _ if self.takes => table.insert(key, self.id),
-            _ => table.remove(&key),
-        };
-        Ok(Answer::Done)
-    }
-}
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) enum Load {
-    /// That many locks in one message.
-    Together(u32),
-    /// That many locks one after the other, as a transaction takes them while it reads. The
-    /// contender grants when it applies an entry, so it waits for each. The journal waits once, at
-    /// `prepare`.
-    InTurn(u32),
-}
-
-/// One round of the benchmark. `load.rs` runs it.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Round {
-    pub(crate) has_journal: bool,
-    pub(crate) load: Load,
-    pub(crate) callers: usize,
 }

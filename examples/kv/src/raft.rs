@@ -36,24 +36,17 @@ mod types {
     );
 }
 
+/// The number of entries between two snapshots. It is low, so that the kills meet many of them.
+const SNAPSHOT_INTERVAL: u64 = 500;
+
 /// The options of one node.
 #[derive(Clone, Copy)]
 pub(crate) struct Options<'o> {
     pub(crate) id: u64,
     pub(crate) addresses: &'o [SocketAddr],
     pub(crate) directory: &'o Path,
-    pub(crate) timing: Timing,
-    /// The number of entries between two snapshots.
-    pub(crate) snapshot_interval: u64,
-}
-
-/// In milliseconds.
-#[derive(Clone, Copy)]
-pub(crate) struct Timing {
-    /// A follower stands for election after 1.5 to 2 times this without its leader.
+    /// In milliseconds. A follower stands for election after a silence of 1.5 to 2 times this.
     pub(crate) election_timeout: u64,
-    /// Each sync of the log takes that much longer.
-    pub(crate) sync_delay: u64,
 }
 
 #[derive(Clone)]
@@ -73,25 +66,21 @@ impl Raft {
         number: u64,
         group: Arc<dyn StateMachine>,
     ) -> Result<Self> {
-        let Timing {
-            election_timeout,
-            sync_delay,
-        } = options.timing;
+        let election_timeout = options.election_timeout;
         let config = Config {
             heartbeat_interval: election_timeout / 4,
             election_timeout_min: election_timeout / 2,
             election_timeout_max: election_timeout,
             install_snapshot_timeout: 10_000,
-            max_payload_entries: 4096,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_interval),
-            max_in_snapshot_log_to_keep: options.snapshot_interval / 10,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_INTERVAL),
+            max_in_snapshot_log_to_keep: SNAPSHOT_INTERVAL / 10,
             enable_pre_vote: Some(true),
             backoff: Some("10ms 20ms ...40ms".to_owned()),
             ..Config::default()
         };
         let file = |kind| options.directory.join(format!("{kind}-{number}"));
         let (log, machine) = (
-            Log::open(file("log"), Duration::from_millis(sync_delay))?,
+            Log::open(file("log"))?,
             Machine::open(file("snapshot"), group)?,
         );
         let peers = Peers {

@@ -8,7 +8,6 @@ use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use crate::load::Caller;
 use crate::locks::{self, Group};
 use crate::network::{Connection, Network};
 use crate::protocol::{Call, Entry};
@@ -35,8 +34,8 @@ pub(crate) async fn serve(options: Options<'_>) -> Result<()> {
         std::process::exit(0);
     });
     std::fs::create_dir_all(options.directory)?;
-    // Only the benchmark's tasks take locks here, and they wait for the journal by themselves. A
-    // client's leases are durable when it gets them.
+    // Only clients take locks, and their leases are durable when they get them. The node does not
+    // coordinate, so that the checker's `validate` reads its own table, and never blocks.
     let node = locks::node().grant_before_durable().build()?;
     let mut groups = Vec::new();
     for number in 0..GROUPS {
@@ -88,10 +87,6 @@ async fn serve_connection(stream: TcpStream, store: Arc<Store>) -> Result<()> {
                 caller.send(&()).await?;
             }
             Call::Request(key, action) => caller.send(&store.answer(&key, action).await).await?,
-            Call::Bench(round) => {
-                let rate = Caller::Task(Arc::clone(&store)).run(round).await?;
-                caller.send(&rate).await?;
-            }
         }
     }
 }

@@ -2,14 +2,11 @@
 
 use std::fmt::Display;
 
-use futures_util::future::try_join_all;
 use tenure::node::Node;
 use tenure::{FencingToken, Remedy};
 
 use crate::locks::Group;
-use crate::protocol::{
-    Action, Answer, Contender, Entry, Held, Keys, Refusal, Reply, SPACE, Status,
-};
+use crate::protocol::{Action, Answer, Entry, Held, Keys, Refusal, Reply, SPACE, Status};
 use crate::raft::Raft;
 
 pub(crate) struct Store {
@@ -34,13 +31,12 @@ impl Store {
             Action::MoveLocks { keys, from, to } => self.move_locks(&keys, from, to).await,
             Action::Status => self.status(key).await.ok_or(Refusal::Elsewhere),
             Action::Validate(lock) => self.validate(key, lock).await,
-            Action::Contender(keys, request) => contend(self.raft_of(key)?, keys, request).await,
         }
     }
 
     /// The group that has the row, if this node leads it.
     fn raft_of(&self, key: &str) -> Result<&Raft, Refusal> {
-        let has_row = |group: &&Group| group.state.data.lock().rows.has(key);
+        let has_row = |group: &&Group| group.state.rows.lock().has(key);
         let mut rafts = self.groups.iter().filter(has_row).map(|group| &group.raft);
         rafts
             .find(|raft| raft.leader_term().is_some())
@@ -62,7 +58,6 @@ impl Store {
             node: self.id as usize,
             group: group.number,
             term: group.raft.leader_term()?,
-            takeover: (*group.takeover.lock())?,
         }))
     }
 
@@ -90,16 +85,4 @@ fn refusal(remedy: Remedy, error: impl Display) -> Refusal {
         Remedy::Over => Refusal::Over(error.to_string()),
         _ => Refusal::failed(error),
     }
-}
-
-async fn contend(raft: &Raft, keys: Vec<String>, request: Contender) -> Reply {
-    let entries = keys.into_iter().map(|key| Entry::Contender(key, request));
-    if request.takes {
-        try_join_all(entries.map(|entry| raft.propose(entry))).await?;
-    } else {
-        for entry in entries {
-            raft.submit(entry).await;
-        }
-    }
-    Ok(Answer::Done)
 }

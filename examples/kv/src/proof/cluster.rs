@@ -9,7 +9,6 @@ use tokio::net::TcpSocket;
 
 use crate::client::Client;
 use crate::locks;
-use crate::raft::Timing;
 use crate::server::bind;
 
 pub(super) const NODES: usize = 3;
@@ -19,13 +18,13 @@ pub(super) const AREAS: [&str; 3] = ["a", "k", "t"];
 pub(crate) struct Cluster {
     commands: Vec<Command>,
     processes: Vec<Process>,
-    pub(super) addresses: Vec<SocketAddr>,
+    addresses: Vec<SocketAddr>,
     _ports: Vec<[TcpSocket; 2]>,
     _directory: TempDir,
 }
 
 impl Cluster {
-    pub(crate) fn start(timing: Timing, snapshot_interval: u64) -> Result<Self> {
+    pub(crate) fn start(election_timeout: u64) -> Result<Self> {
         let directory = TempDir::with_prefix("tenure-kv-")?;
         let ports: Vec<_> = (0..NODES).map(|_| reserve_ports()).collect::<Result<_>>()?;
         let addresses: Vec<_> = ports
@@ -38,11 +37,8 @@ impl Cluster {
             command
                 .args(["node", &node.to_string()])
                 .arg(directory.path().join(node.to_string()));
-            command
-                .arg(snapshot_interval.to_string())
-                .args(addresses.iter().map(ToString::to_string));
-            command.args(["--election-timeout", &timing.election_timeout.to_string()]);
-            command.args(["--sync-delay", &timing.sync_delay.to_string()]);
+            command.args(addresses.iter().map(ToString::to_string));
+            command.args(["--election-timeout", &election_timeout.to_string()]);
             command.stdin(Stdio::piped());
             command
         };
@@ -111,7 +107,7 @@ pub(super) async fn leaders(client: &Client) -> Result<Vec<usize>> {
 }
 
 /// Dropping it kills the process.
-pub(super) struct Process(pub(super) Child);
+struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {

@@ -15,7 +15,6 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
@@ -139,12 +138,7 @@ fn read(path: &Path) -> io::Result<Content> {
     Ok(content)
 }
 
-fn write(
-    path: &Path,
-    mut file: File,
-    jobs: &mpsc::Receiver<Job>,
-    delay: Duration,
-) -> io::Result<()> {
+fn write(path: &Path, mut file: File, jobs: &mpsc::Receiver<Job>) -> io::Result<()> {
     while let Ok(first) = jobs.recv() {
         let batch: Vec<Job> = [first].into_iter().chain(jobs.try_iter()).collect();
         let mut bytes = Vec::new();
@@ -161,7 +155,6 @@ fn write(
         file.rewind()?;
         file.write_all(&synced_length(length)?)?;
         file.seek(SeekFrom::Start(length))?;
-        std::thread::sleep(delay);
         for job in batch {
             (job.synced)();
         }
@@ -170,13 +163,13 @@ fn write(
 }
 
 impl Log {
-    pub(super) fn open(path: PathBuf, sync_delay: Duration) -> io::Result<Self> {
+    pub(super) fn open(path: PathBuf) -> io::Result<Self> {
         let content = read(&path)?;
         let file = begin_file(&path, &seal(&Record::All(content.clone()))?)?;
         let (writer, jobs) = mpsc::channel();
         std::thread::spawn(move || {
             // After a failed sync, nothing is known about the file.
-            if let Err(error) = write(&path, file, &jobs, sync_delay) {
+            if let Err(error) = write(&path, file, &jobs) {
                 eprintln!("can't write {}: {error}", path.display());
                 std::process::exit(1);
             }

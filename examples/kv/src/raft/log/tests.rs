@@ -4,7 +4,7 @@ use super::*;
 
 /// The file of a log in which the terms 1 to 3 were saved, each with a sync of its own.
 async fn three_votes(path: &Path) -> Vec<u8> {
-    let mut log = Log::open(path.to_owned(), Duration::ZERO).unwrap();
+    let mut log = Log::open(path.to_owned()).unwrap();
     for term in 1..=3 {
         log.save_vote(&Vote::new(term, 0)).await.unwrap();
     }
@@ -13,7 +13,7 @@ async fn three_votes(path: &Path) -> Vec<u8> {
 
 fn vote_in(path: &Path, bytes: &[u8]) -> io::Result<Option<VoteOf<Types>>> {
     fs::write(path, bytes).unwrap();
-    let log = Log::open(path.to_owned(), Duration::ZERO)?;
+    let log = Log::open(path.to_owned())?;
     Ok(log.content.lock().vote)
 }
 
