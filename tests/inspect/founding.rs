@@ -1,4 +1,4 @@
-//! `tenure cluster found`, and the README's example of a cluster after it; in real time.
+//! `tenure cluster found`, and the README's example of a group with its founding; in real time.
 
 use std::process::{Command, Output};
 
@@ -27,14 +27,12 @@ fn the_command_founds_a_cluster_in_a_directory_once() {
     done(member(File::new(path), "a").join());
 }
 
-#[cfg(feature = "cluster")]
 mod readme {
-    use std::env;
-    use std::process::Command;
-
-    use tenure_test_support::servers::Etcd;
-
-    use super::tenure;
+    use std::io::{BufRead, BufReader};
+    use std::net::TcpListener;
+    use std::path::Path;
+    use std::process::{Child, Command, Stdio};
+    use std::{env, thread};
 
     mod program {
         include!("readme/member.rs");
@@ -47,40 +45,63 @@ mod readme {
     const README: &str = include_str!("../../README.md");
     const IS_CHILD: &str = "TENURE_TEST_README";
 
+    /// Dropping it kills the process.
+    struct Member(Child);
+
+    impl Member {
+        /// Its directory is `locks-1` for the first of the peers, as in the README.
+        fn command(home: &Path, secret: &str, peers: &[String], number: usize) -> Command {
+            let mut command = Command::new(env::current_exe().unwrap());
+            command.args([thread::current().name().unwrap(), "--exact", "--nocapture"]);
+            command.current_dir(home).stdout(Stdio::piped());
+            command.env(IS_CHILD, "1").env("SECRET", secret);
+            command.env("DATA", format!("locks-{}", number + 1));
+            command.env("ADDRESS", &peers[number]);
+            command.env("PEERS", peers.join(","));
+            command
+        }
+
+        fn token(&mut self) -> u64 {
+            let mut lines = BufReader::new(self.0.stdout.as_mut().unwrap()).lines();
+            let token = lines.find_map(|line| line.unwrap().split_once("token ")?.1.parse().ok());
+            token.expect("the member has ended without a lock")
+        }
+    }
+
+    impl Drop for Member {
+        fn drop(&mut self) {
+            _ = self.0.kill();
+            _ = self.0.wait();
+        }
+    }
+
     #[test]
-    fn its_cluster_runs_on_etcd_after_its_founding_and_not_before() {
+    fn its_three_members_lock_after_the_founding_and_none_does_before() {
         if env::var_os(IS_CHILD).is_some() {
             return program::run();
         }
         let example = format!("```rust,no_run\n{}```", include_str!("readme/member.rs"));
         assert!(README.contains(&example), "copy it to readme/member.rs");
 
-        let etcd = Etcd::start();
-        let run = || {
-            let test = std::thread::current().name().unwrap().to_owned();
-            let mut child = Command::new(env::current_exe().unwrap());
-            child.args([&test, "--exact", "--nocapture"]);
-            child.env(IS_CHILD, "1").env("ETCD", etcd.endpoint());
-            child.env("SECRET", format!("{:032x}", fastrand::u128(..)));
-            child.env("ADDRESS", "127.0.0.1:0").output().unwrap()
-        };
-        let refused = String::from_utf8(run().stderr).unwrap();
-        assert!(refused.contains("tenure cluster found"), "{refused}");
+        let secret = format!("{:032x}", fastrand::u128(..));
+        let ports = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let peers = ports.map(|port| port.local_addr().unwrap().to_string());
 
-        let mut lines = README.lines();
-        let founding = lines.find_map(|line| line.strip_prefix("$ tenure "));
-        let address = etcd.endpoint().replace("http://", "");
-        let founding = founding.unwrap().replace("127.0.0.1:2379", &address);
-        assert!(founding.contains(&address), "{founding}");
-        let founded = tenure(&founding.split(' ').collect::<Vec<_>>());
-        assert!(founded.status.success(), "{founded:?}");
+        let home = tempfile::tempdir().unwrap();
+        let alone = Member::command(home.path(), &secret, &peers[..1], 0).output();
+        let refused = String::from_utf8(alone.unwrap().stderr).unwrap();
+        assert!(refused.contains("an empty file `found`"), "{refused}");
 
-        let [first, second] = [run(), run()].map(|output| {
-            assert!(output.status.success(), "{output:?}");
-            let printed = String::from_utf8(output.stdout).unwrap();
-            let (_, rest) = printed.split_once("token ").unwrap();
-            rest.lines().next().unwrap().parse::<u64>().unwrap()
-        });
-        assert!(second > first, "I2");
+        let home = tempfile::tempdir().unwrap();
+        let mut commands = README.lines().filter_map(|line| line.strip_prefix("$ "));
+        let founding = commands.find(|line| line.contains("/found")).unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", founding]).current_dir(home.path());
+        assert!(shell.status().unwrap().success());
+
+        let start = |number| Member::command(home.path(), &secret, &peers, number).spawn();
+        let mut members = [0, 1, 2].map(|number| Member(start(number).unwrap()));
+        let [a, b, c] = members.each_mut().map(Member::token);
+        assert!(a != b && b != c && a != c, "I2: {a}, {b}, {c}");
     }
 }
