@@ -1,6 +1,6 @@
-// The front page is the README. Its example of a cluster is tested only with these features.
+// The front page is the README. Its example of a group is tested only with that feature.
 #![cfg_attr(
-    all(doc, any(all(feature = "etcd", feature = "network"), not(doctest))),
+    all(doc, any(feature = "group", not(doctest))),
     doc = include_str!("../docs/links.md"),
     doc = include_str!("../README.md")
 )]
