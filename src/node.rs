@@ -3,6 +3,7 @@
 //!
 //! | you have | use | manual |
 //! |---|---|---|
+//! | processes with disks | a `group::Group` | [group](crate::manual::group) |
 //! | etcd or PostgreSQL | a [`Cluster`](cluster::Cluster) | [cluster](crate::manual::cluster) |
 //! | a replicated log | a [`LogReplica`] for each log | [your own log](crate::manual::own_log) |
 //!
@@ -39,6 +40,7 @@
 //   journal             turns locks into deltas, deltas into images, and an image into a shard
 //   journal_handle      `Journal`: the bytes in and out of a journal, for a log or a member
 //   log                 `LogReplica`: a journal with a protocol that decides which replica leads
+//   group               a `LogReplica` on the log of `crate::raft`
 //   cluster             nodes that share a map of shards in a store
 //   cluster_id          tells two clusters with one name apart
 // Retries
