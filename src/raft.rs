@@ -93,7 +93,7 @@ pub(crate) use self::hand_over::transfer;
 pub(crate) use self::inbound::accept;
 pub(crate) use self::machine::{Machine, Rewrite};
 pub(crate) use self::member::{Leader, Member, Outage, POLL_INTERVAL};
-pub(crate) use self::members::{CHANGE_TIMEOUT, Change, change, members_at};
+pub(crate) use self::members::{BUSY, CHANGE_TIMEOUT, Change, change, members_at};
 pub(crate) use self::observer::{Observer, Task};
 pub(crate) use self::service::Service;
 pub(crate) use self::start::{OpenError, Options, Running, Stored};

@@ -15,6 +15,8 @@ use super::types::Batch;
 use super::wire::resolve;
 
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The refusal of a change that has not begun.
+pub(crate) const BUSY: &str = "another change of the members is under way";
 
 /// The addresses of the nodes to remove and to add. With both, one replaces the other.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -28,10 +30,7 @@ pub(crate) async fn change(member: Arc<Member>, change: Change) -> Result<(), St
     let shared = Arc::clone(&member);
     let task = tokio::spawn(async move {
         let member = &*shared;
-        let _changing = member
-            .changing
-            .try_lock()
-            .map_err(|_| "another change of the members is under way")?;
+        let _changing = member.changing.try_lock().map_err(|_| BUSY)?;
         let changed = timeout(CHANGE_TIMEOUT, try_change(member, &change)).await;
         changed.unwrap_or_else(|_| Err(unfinished(member, "it takes too long")))?;
         tracing::info!(
