@@ -10,18 +10,16 @@ use std::io::{self, BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{self, Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, thread};
 
-use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
-use tenure::node::Node;
 use tenure::node::cluster::{Cluster, Etcd, Hooks, Postgres, Store};
 use tenure::node::network::{Network, Security};
-use tenure::{FencingToken, Mode, Timestamp};
 use tenure_test_support::servers::{self, unique};
 use tenure_test_support::stores::done;
-use tenure_test_support::timeout::{TIMEOUT, eventually};
+use tenure_test_support::tenancies::{History, KEYS};
+use tenure_test_support::timeout::TIMEOUT;
 
 use crate::proxy::Proxy;
 use crate::{ANY_PORT, LONG, SECRET, node};
@@ -29,10 +27,6 @@ use crate::{ANY_PORT, LONG, SECRET, node};
 /// The cluster, the member's address, the port of its store, the kind of that, and the set-up.
 const MEMBER: &str = "TENURE_TEST_MEMBER";
 const TERM: Duration = Duration::from_secs(2);
-/// Longer than a failover, so that a lock that one has lost gets a second holder.
-const TTL: Duration = Duration::from_secs(4);
-/// The keys below this are fought over. As many above it are held for the whole run.
-const KEYS: u64 = 24;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -163,91 +157,6 @@ impl Drop for Member {
     fn drop(&mut self) {
         _ = self.child.kill();
         _ = self.child.wait();
-    }
-}
-
-/// A caller was entitled to a key for this time.
-#[derive(Clone, Copy, Debug)]
-struct Tenancy {
-    key: u64,
-    token: FencingToken,
-    from: Instant,
-    until: Instant,
-}
-
-/// A deadline of that client, in real time.
-fn told(client: &Node, deadline: Timestamp) -> Instant {
-    let now = Instant::now();
-    now + deadline.saturating_duration_since(client.precise_now())
-}
-
-#[derive(Default)]
-struct History(Mutex<Vec<Tenancy>>);
-
-impl History {
-    /// Takes keys by a lease or a transaction. Some locks are left to expire.
-    fn step(&self, client: &Node, owner: u64, random: &mut fastrand::Rng) {
-        let key = random.u64(..2 * KEYS);
-        let pause = Duration::from_millis(random.u64(..30));
-        let note = |key, token, from, until| {
-            self.0.lock().push(Tenancy {
-                key,
-                token,
-                from,
-                until,
-            });
-        };
-        if random.bool() {
-            if let Ok(lease) = client.try_acquire(key, owner, TTL) {
-                let from = Instant::now();
-                let told = told(client, lease.deadline());
-                if random.u8(..12) == 0 {
-                    return note(key, lease.detach(), from, told);
-                }
-                thread::sleep(pause);
-                note(key, lease.token(), from, told.min(Instant::now()));
-            }
-        } else {
-            let mut transfer = client.transaction(owner, TTL);
-            let keys = [key, (key + 1 + random.u64(..KEYS - 1)) % KEYS];
-            let tokens = keys.map(|key| transfer.try_lock(key, Mode::Exclusive));
-            if let [Ok(one), Ok(other)] = tokens
-                && transfer.prepare().is_ok()
-            {
-                let from = Instant::now();
-                let told = told(client, transfer.deadline().unwrap());
-                thread::sleep(pause);
-                note(keys[0], one, from, told.min(Instant::now()));
-                note(keys[1], other, from, told.min(Instant::now()));
-                _ = transfer.commit();
-            }
-        }
-        thread::sleep(pause / 4);
-    }
-
-    /// Waits until each key that is fought over was granted once more.
-    #[track_caller]
-    fn await_all_keys(&self, what: &str) {
-        let before = self.0.lock().len();
-        eventually(what, || {
-            thread::sleep(Duration::from_millis(50));
-            let all = self.0.lock();
-            (0..KEYS).all(|key| all[before..].iter().any(|tenancy| tenancy.key == key))
-        });
-    }
-
-    fn judge(self, has_journal: bool) {
-        let mut all = self.0.into_inner();
-        // A grant that came after its deadline entitles to nothing.
-        all.retain(|tenancy| tenancy.from < tenancy.until);
-        all.sort_by_key(|tenancy| (tenancy.key, tenancy.from));
-        for pair in all.windows(2).filter(|pair| pair[0].key == pair[1].key) {
-            assert!(pair[0].until <= pair[1].from, "two holders: {pair:?}");
-            assert!(pair[0].token < pair[1].token, "a token fell: {pair:?}");
-        }
-        let stolen = all.iter().find(|tenancy| tenancy.key >= KEYS);
-        assert!(stolen.is_none() || !has_journal, "two holders: {stolen:?}");
-        println!("{} grants", all.len());
     }
 }
 

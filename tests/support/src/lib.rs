@@ -29,6 +29,8 @@ pub mod setup;
 #[cfg(feature = "node")]
 pub mod stores;
 pub mod task;
+#[cfg(feature = "node")]
+pub mod tenancies;
 pub mod threads;
 pub mod timeout;
 #[cfg(target_os = "linux")]

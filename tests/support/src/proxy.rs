@@ -28,7 +28,12 @@ struct State {
 impl Proxy {
     /// It closes each connection until it has a target.
     pub fn new() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Self::at("127.0.0.1:0")
+    }
+
+    /// As [`new`](Self::new), at that address.
+    pub fn at(address: &str) -> Self {
+        let listener = TcpListener::bind(address).unwrap();
         let proxy = Self {
             address: listener.local_addr().unwrap().to_string(),
             state: Arc::default(),
