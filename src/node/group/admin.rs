@@ -6,14 +6,15 @@ use std::{fmt, io};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::GroupError;
-use super::requests::{Answer, PREAMBLE, Request, SHORT_TIMEOUT};
+use super::requests::{Answer, PREAMBLE, Request, SHORT_TIMEOUT, receive};
 use super::service::Shared;
 use crate::node::network::{Network, NetworkError, Pending, Threads, check_addresses};
-use crate::raft::wire::{receive, send};
-use crate::raft::{CHANGE_TIMEOUT, Change, Role, Status};
+use crate::raft::wire::send;
+use crate::raft::{BUSY, CHANGE_TIMEOUT, Change, Role, Status};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -142,6 +143,8 @@ impl fmt::Debug for Admin {
 pub(super) struct Client {
     network: Network,
     addresses: Vec<String>,
+    /// The members that the last leader has named. The given ones may all have been replaced.
+    members: Arc<Mutex<Vec<String>>>,
 }
 
 impl Client {
@@ -152,6 +155,7 @@ impl Client {
         Self {
             network: network.clone(),
             addresses,
+            members: Arc::default(),
         }
     }
 
@@ -163,7 +167,7 @@ impl Client {
         };
         let limit = match request {
             Request::Status => SHORT_TIMEOUT.max(self.network.timeout_to_connect() / 2),
-            Request::Change(_) | Request::HandOver(_) => CHANGE_TIMEOUT + 10 * SHORT_TIMEOUT,
+            _ => CHANGE_TIMEOUT + 10 * SHORT_TIMEOUT,
         };
         let answer = timeout(limit, asked).await?;
         answer.map_err(|error| self.network.handshake().explain(error))
@@ -192,7 +196,9 @@ impl Client {
     /// The address and the status of the leader, or else of the member with the longest log. It
     /// asks all members that it hears of at once, since a hung one takes a timeout.
     pub(super) async fn find_leader(&self) -> Result<(String, Status), NetworkError> {
-        let mut known = self.addresses.clone();
+        let mut known = self.members.lock().clone();
+        known.retain(|member| !self.addresses.contains(member));
+        known.extend_from_slice(&self.addresses);
         let mut answers: FuturesUnordered<_> = known
             .iter()
             .map(|address| self.status_of(address.clone()))
@@ -201,6 +207,8 @@ impl Client {
         while let Some(answer) = answers.next().await {
             if let Ok((_, status)) = &answer {
                 if status.role == Role::Leader {
+                    let members = status.members.iter().map(|member| member.address.clone());
+                    *self.members.lock() = members.collect();
                     return answer;
                 }
                 for member in &status.members {
@@ -229,6 +237,10 @@ impl Client {
             let error = match self.find_leader().await {
                 Ok((address, status)) if status.role == Role::Leader => {
                     match self.ask(&address, request).await {
+                        // Members that have lost their disks ask for changes too.
+                        Ok(Answer::Changed(Err(reason))) if reason == BUSY => {
+                            GroupError::NotChanged { reason }
+                        }
                         Ok(Answer::Changed(changed)) => {
                             return changed.map_err(|reason| GroupError::NotChanged { reason });
                         }

@@ -18,6 +18,7 @@ use super::error::GroupError;
 use super::machine::{Replay, replica_of};
 use super::start::Settings;
 use crate::node::Node;
+use crate::node::network::NetworkError;
 use crate::raft::log::{Content, Database, Directory};
 use crate::raft::random;
 use crate::types::Token;
@@ -57,11 +58,17 @@ async fn check_stopped(settings: &Settings) -> Result<(), GroupError> {
         .peers
         .iter()
         .map(|peer| client.status_of(peer.clone()));
-    let mut answers = join_all(answers).await.into_iter().flatten();
-    match answers.find(|(_, status)| !status.members.is_empty()) {
-        Some((address, _)) => Err(GroupError::StillRunning { address }),
-        None => Ok(()),
+    for answer in join_all(answers).await {
+        match answer {
+            Ok((address, status)) if !status.members.is_empty() => {
+                return Err(GroupError::StillRunning { address });
+            }
+            Ok(_) | Err(NetworkError::Unreachable { .. }) => {}
+            // A peer with another secret may serve.
+            Err(error) => return Err(error.into()),
+        }
     }
+    Ok(())
 }
 
 /// Blocks.

@@ -7,25 +7,33 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::service::Shared;
-use crate::raft::wire::{self, receive, send};
+use crate::raft::wire::{self, send};
 use crate::raft::{self, Change, Status};
 
 /// A first byte beside that of the members, and the version of this protocol.
 pub(super) const PREAMBLE: [u8; 2] = [wire::PREAMBLE[0] + 1, 1];
 /// For a handshake, and for an answer that needs no commit.
 pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The first bytes of TLS read as a larger length than this, and no message has it.
+const LARGEST_FRAME: u32 = 64 << 10;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     Status,
     Change(Change),
     HandOver(Option<String>),
+    /// That node has the address of a member which has lost its disk, and asks for its place.
+    Succeed {
+        node: u64,
+        address: String,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,6 +41,17 @@ pub(super) enum Answer {
     /// Also the answer of a member that does not lead, to any request.
     Status(Box<Status>),
     Changed(Result<(), String>),
+}
+
+pub(super) async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<T> {
+    let length = stream.read_u32_le().await?;
+    if length > LARGEST_FRAME {
+        let reason = "it is another kind of server";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    wire::receive(&mut length.to_le_bytes().as_slice().chain(stream)).await
 }
 
 /// Serves a connection of a member or an operator.
@@ -72,6 +91,18 @@ async fn answer(shared: &Shared, request: Request) -> Answer {
         Request::Status => status(),
         _ if shared.serving.borrow().is_none() => status(),
         Request::HandOver(to) => Answer::Changed(raft::transfer(shared, to).await),
+        Request::Succeed { node, address } => {
+            // A new member must not add itself: the operator may be replacing another one by it.
+            let members = raft::members_at(shared, &address).await;
+            if members.iter().all(|member| *member == node) {
+                return Answer::Changed(Err(format!("{address} is no other member's address")));
+            }
+            let change = Change {
+                remove: Some(address.clone()),
+                add: Some(address),
+            };
+            Answer::Changed(raft::change(Arc::clone(&shared.member), change).await)
+        }
         Request::Change(change) => {
             // Without a hand-over, the others would wait for an election.
             if removes_leader(shared, &change).await && raft::transfer(shared, None).await.is_ok() {

@@ -21,7 +21,7 @@ use crate::manager::remote::never_wait_on_this_thread;
 use crate::node::network::{CALL_TIMEOUT, Listener, Network, deliver_clean_ups};
 use crate::node::{LogReplica, Node};
 use crate::raft::wire::Setting;
-use crate::raft::{Advice, Change, OpenError, Options, POLL_INTERVAL, Running, Stored, Timeouts};
+use crate::raft::{Advice, OpenError, Options, POLL_INTERVAL, Running, Stored, Timeouts};
 
 const ADVICE: Advice = Advice {
     behind: "this member has lost changes that it has acknowledged: its directory is an old copy. It has no vote until \
@@ -238,16 +238,18 @@ async fn seek_vote(shared: &Shared) {
     let address = shared.listener.address().to_owned();
     let others = shared.peers.iter().filter(|peer| **peer != address);
     let client = Client::new(&shared.network, others.cloned());
-    let request = Request::Change(Change {
-        remove: Some(address.clone()),
-        add: Some(address),
-    });
+    let request = Request::Succeed {
+        node: shared.node,
+        address: address.clone(),
+    };
+    let is_predecessor = |(node, at): &(u64, String)| *node != shared.node && *at == address;
     loop {
         sleep(ADMISSION_INTERVAL).await;
-        if shared.voters().contains(&shared.node) {
+        // The leader may fail after this member has its vote, and before it has removed the other.
+        if shared.voters().contains(&shared.node) && !shared.addresses().iter().any(is_predecessor)
+        {
             return;
         } else if shared.founder().is_some() {
-            // The leader refuses an address that is no member's.
             _ = client.ask_leader(&request).await;
         }
     }
