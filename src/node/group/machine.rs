@@ -11,6 +11,9 @@
 //! locks, and heartbeats must go on. So those run on other threads, and **each call of the replica
 //! holds the `turn`**, for which Raft's thread can wait without blocking.
 
+#[cfg(test)]
+mod tests;
+
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
