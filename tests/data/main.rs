@@ -3,7 +3,7 @@
 //! The files are in `format-1` (commit 80aec5f), and in a directory for each later commit that was
 //! released. They lie beside the program that wrote them with that release, and are never
 //! rewritten: the files of users don't change either. A later version may store other bytes, so no
-//! test compares them.
+//! test compares them. The directory of a group's member is in `group-1`.
 //! `tests/lock_server` opens the files of the lock server.
 
 #[cfg(feature = "node")]
@@ -18,6 +18,8 @@ mod cluster_streams;
 mod etcd;
 #[cfg(feature = "node")]
 mod exports;
+#[cfg(all(feature = "group", target_os = "linux"))]
+mod group;
 #[cfg(feature = "node")]
 mod holder_exports;
 #[cfg(feature = "node")]
