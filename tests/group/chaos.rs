@@ -295,14 +295,22 @@ fn a_power_loss_of_all_loses_locks_only_if_their_disks_ignore_syncs() {
         let members = &mut hosts.all[..3];
         if ignores_syncs {
             // All disks go back to the same moment.
-            members.iter().for_each(|host| host.signal(Signal::STOP));
+            for host in &*members {
+                host.signal(Signal::STOP);
+            }
             thread::sleep(Duration::from_millis(200));
-            members.iter_mut().for_each(|host| host.disk.ignore_syncs());
-            members.iter().for_each(|host| host.signal(Signal::CONT));
+            for host in &mut *members {
+                host.disk.ignore_syncs();
+            }
+            for host in &*members {
+                host.signal(Signal::CONT);
+            }
         }
         let kept = Kept::default();
         (0..5).for_each(|key| kept.take(&client, format!("{ignores_syncs} {key}")));
-        members.iter().for_each(|host| host.signal(Signal::KILL));
+        for host in &*members {
+            host.signal(Signal::KILL);
+        }
         for host in members {
             host.kill();
             host.disk.lose_power(|_| 0);

@@ -46,6 +46,7 @@ fn a_late_member_catches_up_from_a_snapshot_and_all_restart_from_one() {
 }
 
 #[test]
+#[ignore = "slow: `bash .ci/long group`"]
 fn the_size_of_a_directory_does_not_grow_with_the_traffic() {
     let members = Members::founded(1);
     let witness = Witness::take(members.get(0).node(), "a");
@@ -54,7 +55,6 @@ fn the_size_of_a_directory_does_not_grow_with_the_traffic() {
     let files = fs::read_dir(members.directory(0).join("log")).unwrap();
     let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
     let size: u64 = sizes.sum();
-    println!("{size} bytes");
-    assert!(size < 44 << 20);
+    assert!(size < 44 << 20, "{size} bytes");
     witness.assert_kept(members.get(0).node());
 }

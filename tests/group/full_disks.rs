@@ -24,6 +24,7 @@ fn with_own_mounts(body: impl FnOnce()) {
     command.args(["--map-root-user", "--mount"]);
     command.arg(env::current_exe().unwrap());
     command.args(["--exact", thread::current().name().unwrap()]);
+    command.arg("--include-ignored");
     command.env(INSIDE, "1").env("TMPDIR", folder.path());
     let output = command.output().expect("unshare is there");
     let [out, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
@@ -118,30 +119,38 @@ fn a_disk_that_another_program_has_filled_loses_nothing() {
         fs::remove_file(ballast).unwrap();
         await_room(&members, &client);
         witness.assert_kept(&client);
-        leases.into_iter().for_each(|one| one.release().unwrap());
+        for one in leases {
+            one.release().unwrap();
+        }
     });
 }
 
 #[test]
+#[ignore = "slow: `bash .ci/long group`"]
 fn one_full_disk_of_three_stops_nothing_and_its_member_catches_up_when_it_has_room() {
     with_own_mounts(|| {
         let mut members = on_volumes(&[16, 200, 200]);
         members.elect(0);
         let client = members.client();
         let mut leases = vec![];
-        eventually("more locks than the small disk holds", || {
-            // Its member may refuse a few before it has handed over.
-            match client.try_acquire(long_key(leases.len()), 1, LONG) {
-                Ok(lease) => leases.push(lease),
-                Err(error) => assert_eq!(error, AcquireError::DiskFull),
-            }
-            leases.len() == 300
-        });
+        // They are more than the small disk holds.
+        for number in 0..300 {
+            eventually("a grant", || {
+                match client.try_acquire(long_key(number), 1, LONG) {
+                    Ok(lease) => leases.push(lease),
+                    // Its member may refuse a few before it has handed over.
+                    Err(error) => assert_eq!(error, AcquireError::DiskFull),
+                }
+                leases.len() > number
+            });
+        }
         await_notice(&members);
         mount(&members.directory(0), "remount,size=200m");
         await_room(&members, &client);
         members.crash(1);
         members.elect(0);
-        leases.into_iter().for_each(|one| one.release().unwrap());
+        for one in leases {
+            one.release().unwrap();
+        }
     });
 }

@@ -57,7 +57,9 @@ fn assert_guards_survive(caller: &Node, other: &Node, fail_over: impl FnOnce()) 
     let tokens: Vec<_> = page.items.iter().map(|lock| lock.token).collect();
     assert_eq!(tokens, [Some(in_session.token())]);
     assert_matches!(permit(other, 3), Err(AcquireError::Held { .. }));
-    permits.into_iter().for_each(|one| one.release().unwrap());
+    for one in permits {
+        one.release().unwrap();
+    }
     permit(other, 3).unwrap().release().unwrap();
     assert_eq!(payments.run("order", |_| Ok::<_, ()>(2)), Ok(1));
     assert_eq!(pay(other, 3), Err(OnceError::AlreadyDone));
@@ -93,7 +95,7 @@ fn the_shards_of_a_member_are_not_its_user_s_to_change() {
     let members = Members::founded(1);
     let node = members.get(0).node();
     let whole = node.shards()[0].span.clone();
-    assert_matches!(node.close(whole), Err(ShardError::Managed { .. }));
+    assert_matches!(node.close(whole), Err(ShardError::Managed));
 }
 
 #[tokio::test]

@@ -102,7 +102,9 @@ impl Members {
     pub(crate) fn crash_all(&mut self) {
         let running = std::mem::take(&mut self.running).into_iter().flatten();
         let stopped: Vec<_> = running.map(|member| member.stopped()).collect();
-        stopped.into_iter().for_each(|one| one.wait().unwrap());
+        for one in stopped {
+            one.wait().unwrap();
+        }
     }
 
     /// Returns that host.

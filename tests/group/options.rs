@@ -79,10 +79,12 @@ fn a_member_with_another_name_routing_or_secret_is_told_so_and_is_not_added() {
         let joining = builder.join(&network);
         let added = members.admin().add(address).wait();
         assert_says(&added.unwrap_err().to_string(), &[difference]);
-        (joining, difference)
+        // A member compares the routing only when it is called as a member.
+        let advice = if host == 2 { "add it" } else { difference };
+        (joining, advice)
     });
-    for (joining, difference) in joining {
-        assert_says(&joining.wait().unwrap_err().to_string(), &[difference]);
+    for (joining, advice) in joining {
+        assert_says(&joining.wait().unwrap_err().to_string(), &[advice]);
     }
     assert_eq!(members.get(0).status().members.len(), 1);
 }

@@ -117,16 +117,15 @@ fn busy_leader(random: &mut Rng) -> Member {
                 leader.propose(&Entry::Rewrite.write(&[]), random);
                 rewrite = Some(VecDeque::new());
             }
-            (1..10, Some(left)) => match left.pop_front() {
-                Some(piece) => {
+            (1..10, Some(left)) => {
+                if let Some(piece) = left.pop_front() {
                     leader.propose(&piece, random);
                     rewrite.take_if(|left| left.is_empty());
-                }
-                None => {
+                } else {
                     let snapshot = leader.replay.replica.snapshot().unwrap();
                     *left = pieces(&snapshot, snapshot.len().div_ceil(random.usize(1..6)));
                 }
-            },
+            }
             (..16, _) => leader.commit(random),
             _ => {
                 let (key, ttl) = (random.u64(..KEYS), Duration::from_secs(60));
