@@ -90,7 +90,11 @@ impl Shared {
     }
 
     pub(super) fn check(&self) -> Result<(), GroupError> {
-        self.check_part()?;
+        match self.check_part() {
+            // It may never catch up without more room.
+            Err(GroupError::CatchingUp) if self.is_low_on_disk() => {}
+            checked => checked?,
+        }
         if self.capacity().is_low() {
             return Err(GroupError::DiskFull);
         }
