@@ -12,6 +12,8 @@ pub(crate) struct Advice {
     pub(crate) outsider: &'static str,
     /// No node is in a group, and none may found one.
     pub(crate) unfounded: &'static str,
+    /// Completes "it is not the member of that address".
+    pub(crate) successor: &'static str,
     /// The names of an option, and of three commands.
     pub(crate) peers: &'static str,
     pub(crate) status: &'static str,

@@ -134,10 +134,8 @@ async fn admit(member: &Member, hello: &Hello, caller: Introduction) -> Result<(
         return Ok(());
     };
     if node != member.node {
-        let replace = member.advice.replace;
-        return Err(format!(
-            "it is not the member of that address: if it has a new data directory, use {replace}"
-        ));
+        let advice = member.advice.successor;
+        return Err(format!("it is not the member of that address: {advice}"));
     }
     if !is_of_group {
         return Err("it is a node of another group of the same name".to_owned());

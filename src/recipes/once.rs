@@ -288,7 +288,7 @@ impl<T> Once<T> {
     }
 
     /// Gives an operation that is about to begin its whole TTL.
-    #[cfg(any(feature = "postgres", feature = "sqlite"))]
+    #[cfg(feature = "sqlite")]
     fn prolong(&self, lease: &Lease<'_>) {
         // A lease that is over is found when the outcome is stored.
         let _ = lease.renew(self.ttl);

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio_util::sync::CancellationToken;
+
 use super::error::GroupError;
 use super::start::{self, Settings};
 use super::{Group, Handle, recovery};
@@ -100,7 +102,7 @@ impl GroupBuilder {
     /// - [`GroupError::Network`] with the errors of [`Network::listen`], and
     ///   [`GroupError::BadOption`].
     ///
-    /// The member has stopped then.
+    /// The member has stopped then. It also stops if you drop the answer before it has come.
     pub fn join(self, network: &Network) -> Pending<Group, GroupError> {
         let begin = || {
             let bound = network.bind_socket(&self.address)?;
@@ -108,12 +110,14 @@ impl GroupBuilder {
             let (node, settings) = self.check(network, bound.address.clone())?;
             let listener = network.serve(&node, bound, settings.call_timeout())?;
             let threads = Arc::clone(listener.threads());
-            Ok(threads.run(async move {
-                let shared = start::join(node.clone(), listener, settings).await?;
-                let mut node = node;
-                node.is_managed = true;
-                Ok(Group(Arc::new(Handle { shared, node })))
-            }))
+            Ok(
+                threads.run_while_awaited(settings.crash.clone(), async move {
+                    let shared = start::join(node.clone(), listener, settings).await?;
+                    let mut node = node;
+                    node.is_managed = true;
+                    Ok(Group(Arc::new(Handle { shared, node })))
+                }),
+            )
         };
         begin().unwrap_or_else(Pending::failed)
     }
@@ -169,6 +173,7 @@ impl GroupBuilder {
             peers,
             timeouts: self.timeouts,
             join_timeout: self.join_timeout,
+            crash: CancellationToken::new(),
         };
         Ok((node.build()?, settings))
     }

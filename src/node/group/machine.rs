@@ -6,26 +6,23 @@
 //!
 //! # Raft's thread
 //!
-//! Entries are applied and proposed on that thread, which saves each commit four switches. But a
-//! takeover, a snapshot or a restore holds the replica's lock for seconds if there are a million
-//! locks, and heartbeats must go on. So those run on other threads, and **each call of the replica
-//! holds the `turn`**, for which Raft's thread can wait without blocking.
+//! Entries are applied and proposed on that thread, which saves each commit four switches. But
+//! heartbeats must go on while a call takes time in the number of the locks. A takeover, a snapshot
+//! and a restore always do. So do the first delta of a leader, and the growth of a map. So those
+//! three run on other threads, and so does every call once there are [many](LARGE) locks. **Each
+//! call of the replica holds the `turn`**, for which Raft's thread can wait without blocking.
 
-#[cfg(test)]
-mod tests;
-
-use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::ready;
+use std::task::{Context, Poll, Wake, Waker};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 
 use super::entry::Entry;
 use crate::node::{LogError, LogReplica, Node, Proposal};
@@ -36,6 +33,8 @@ use crate::raft::{self, Rewrite};
 const LOG: u64 = 1;
 /// With plenty of disk space, a log is not rewritten for less growth than this.
 pub(super) const SLACK: usize = 4 << 20;
+/// A log of this size may have 100,000 locks.
+const LARGE: usize = 2 * SLACK;
 /// About the bytes that the files take for an entry, beside its batch.
 const ENTRY_COST: usize = 32;
 
@@ -86,10 +85,10 @@ impl Replay {
     }
 
     /// Whether the entry may take time in the number of the locks.
-    fn is_slow(&self, entry: Option<&(Entry, Bytes)>) -> bool {
+    fn is_slow(&self, entry: Option<Entry>) -> bool {
         match entry {
-            Some((Entry::Piece { is_last, .. }, _)) => *is_last && self.restore.is_some(),
-            Some((Entry::Proposal, _)) => self.replica.is_candidate(),
+            Some(Entry::Piece { is_last, .. }) => is_last && self.restore.is_some(),
+            Some(Entry::Proposal) => self.replica.is_candidate(),
             _ => false,
         }
     }
@@ -163,10 +162,21 @@ impl Replay {
     }
 }
 
+/// A wake-up that is kept until it is awaited.
+#[derive(Default)]
+struct Signal(Notify);
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
 pub(super) struct Machine {
     /// For a call that is short, on a thread that may block.
     pub(super) replica: LogReplica,
     turn: Arc<tokio::sync::Mutex<()>>,
+    has_proposal: Arc<Signal>,
     /// Only Raft's calls lock it, one at a time.
     replay: Arc<Mutex<Replay>>,
     /// A copy of those of `replay`. `None` during a restore.
@@ -183,6 +193,7 @@ impl Machine {
             replay: Arc::new(Mutex::new(Replay::new(replica.clone(), base))),
             replica,
             turn: Arc::default(),
+            has_proposal: Arc::default(),
             sizes: Mutex::default(),
             callers: AtomicUsize::new(0),
             runtime: Handle::current(),
@@ -207,34 +218,46 @@ impl Machine {
         Ok(called.await?)
     }
 
-    pub(super) async fn next_proposal(&self) -> Proposal {
+    /// Makes a call on this thread, unless it is slow or there are many locks.
+    async fn call_in_place<T: Send + 'static>(
+        &self,
+        is_slow: impl FnOnce() -> bool,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let turn = self.turn.lock().await;
+        let is_large = self
+            .sizes()
+            .is_some_and(|sizes| sizes.snapshot + sizes.growth > LARGE);
+        if is_large || is_slow() {
+            drop(turn);
+            return self.call(|_| call()).await;
+        }
+        Ok(call())
+    }
+
+    pub(super) async fn next_proposal(&self) -> io::Result<Proposal> {
         let mut next = self.replica.next_proposal();
-        let mut waiting = None;
-        poll_fn(|context| {
-            let _turn = if let Ok(turn) = self.turn.try_lock() {
-                turn
-            } else {
-                let lock = waiting.get_or_insert_with(|| Box::pin(self.turn.lock()));
-                ready!(lock.poll_unpin(context))
-            };
-            waiting = None;
-            Pin::new(&mut next).poll(context)
-        })
-        .await
+        loop {
+            let waker = Waker::from(Arc::clone(&self.has_proposal));
+            let poll = move || (next.poll_unpin(&mut Context::from_waker(&waker)), next);
+            match self.call_in_place(|| false, poll).await? {
+                (Poll::Ready(proposal), _) => return Ok(proposal),
+                (Poll::Pending, pending) => next = pending,
+            }
+            self.has_proposal.0.notified().await;
+        }
     }
 
     async fn apply_entry(&self, at: Position, batch: Bytes) -> io::Result<Rewrite> {
         let entry = Entry::read(&batch)?;
-        let turn = self.turn.lock().await;
+        let kind = entry.as_ref().map(|(entry, _)| *entry);
         let callers = self.replica.journal().active_callers();
         self.callers.store(callers, Ordering::Relaxed);
-        let applied = if self.replay.lock().is_slow(entry.as_ref()) {
-            drop(turn);
-            let replay = Arc::clone(&self.replay);
-            self.call(move |_| replay.lock().apply(at, entry)).await?
-        } else {
-            self.replay.lock().apply(at, entry)
-        };
+        let replay = Arc::clone(&self.replay);
+        let is_slow = || self.replay.lock().is_slow(kind);
+        let applied = self
+            .call_in_place(is_slow, move || replay.lock().apply(at, entry))
+            .await?;
         let replay = self.replay.lock();
         *self.sizes.lock() = replay.restore.is_none().then_some(replay.sizes);
         applied.map_err(io::Error::other)

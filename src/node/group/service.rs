@@ -176,7 +176,7 @@ impl Shared {
 /// timeouts of their own.
 async fn propose_all(member: Arc<Member>, machine: Arc<Machine>, term: u64) -> io::Result<!> {
     loop {
-        let proposal = machine.next_proposal().await;
+        let proposal = machine.next_proposal().await?;
         let start = Instant::now();
         let batch = Entry::Proposal.write(proposal.bytes());
         member.propose_awaited(term, batch).await?;

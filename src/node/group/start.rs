@@ -37,6 +37,7 @@ const ADVICE: Advice = Advice {
                `Admin::add`. If it has lost its disk, it comes back once a majority runs. If a majority has, stop all \
                members and recover the group",
     unfounded: NOT_FOUNDED,
+    successor: "with an empty directory, it replaces that one by itself once a majority runs",
     peers: "`peers`",
     status: "the status",
     remove: "`remove`",
@@ -58,6 +59,8 @@ pub(super) struct Settings {
     pub(super) peers: Vec<String>,
     pub(super) timeouts: Timeouts,
     pub(super) join_timeout: Duration,
+    /// Stops the member.
+    pub(super) crash: CancellationToken,
 }
 
 impl Settings {
@@ -148,7 +151,7 @@ async fn open(
         directory: settings.directory,
         reporter,
         leave: CancellationToken::new(),
-        crash: CancellationToken::new(),
+        crash: settings.crash,
         outcome: watch::Sender::default(),
     };
     Ok((Arc::new(shared), running))

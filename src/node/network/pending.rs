@@ -14,8 +14,8 @@ use crate::engine::block_on::block_on;
 ///
 /// # Cancel safety
 ///
-/// The work begins at the call, and goes on when this is dropped. A client or a member that
-/// nobody waits for is dropped once it has connected.
+/// The work begins at the call, and goes on when this is dropped. A client that nobody waits
+/// for is dropped once it has connected, and such a member of a group stops.
 #[must_use = "the call has not finished: await this, or call `wait`"]
 #[derive(Debug)]
 pub struct Pending<T, E = NetworkError>(Option<oneshot::Receiver<Result<T, E>>>);

@@ -45,6 +45,29 @@ impl Threads {
         });
         pending
     }
+
+    /// As `run`, and cancels the token if the answer is dropped before it has come.
+    #[cfg(feature = "group")]
+    pub(in crate::node) fn run_while_awaited<T: Send + 'static, E: Send + 'static>(
+        self: &Arc<Self>,
+        abandoned: tokio_util::sync::CancellationToken,
+        call: impl Future<Output = Result<T, E>> + Send + 'static,
+    ) -> Pending<T, E> {
+        let (mut sender, pending) = Pending::channel();
+        let threads = Arc::clone(self);
+        self.handle.spawn(async move {
+            let mut call = std::pin::pin!(call);
+            tokio::select! {
+                answer = &mut call => drop(sender.send(answer)),
+                () = sender.closed() => {
+                    abandoned.cancel();
+                    _ = call.await;
+                }
+            }
+            drop(threads);
+        });
+        pending
+    }
 }
 
 impl Drop for Threads {

@@ -37,6 +37,7 @@ const ADVICE: Advice = Advice {
     unfounded: "this node is in no group, and one peer founds none: it may have lost the disk of a group that has grown \
                      since. If the group is new, send TENURE.GROUP FOUND to this node. Otherwise send TENURE.GROUP REPLACE \
                      with its address to another member",
+    successor: "if it has a new data directory, use TENURE.GROUP REPLACE",
     peers: "--peers",
     status: "TENURE.GROUP STATUS",
     remove: "TENURE.GROUP REMOVE",
