@@ -2,6 +2,7 @@
 
 use std::assert_matches;
 use std::fs;
+use std::net::TcpStream;
 
 use tenure::node::group::{Group, GroupError};
 use tenure_test_support::timeout::eventually;
@@ -100,4 +101,15 @@ fn a_member_alone_refuses_a_wiped_or_copied_directory_at_once() {
     members.wipe(0);
     let error = join().join(&members.network).wait().unwrap_err();
     assert_matches!(error, GroupError::NotFounded);
+}
+
+#[test]
+fn a_member_stops_when_its_join_is_dropped() {
+    let members = Members::new(3);
+    let builder = members.builder(0).join_timeout(crate::LONG);
+    let joining = builder.join(&members.network);
+    let address = &members.addresses[0];
+    eventually("it listens", || TcpStream::connect(address).is_ok());
+    drop(joining);
+    eventually("it stops", || TcpStream::connect(address).is_err());
 }
