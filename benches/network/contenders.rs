@@ -2,8 +2,8 @@
 //!
 //! The stores take their cheapest way: one write to lock a free key, and one to free it if it is
 //! unchanged. Each client has one connection to etcd, and all share 64 to PostgreSQL. Each has
-//! one to Redis, on which its requests are pipelined; a lock there has no token. Tasks that hand one
-//! key over use etcd's lock service, or poll each millisecond.
+//! one to Redis, on which its requests are pipelined; a lock there has no token. Tasks that hand
+//! one key over use etcd's lock service, or poll each millisecond.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;

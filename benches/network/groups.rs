@@ -1,7 +1,8 @@
 //! A group of three members, beside three etcd nodes and one Redis that syncs each write.
 //!
-//! The three take turns, as in `pairs.rs`. Only the group has TLS. The clients of etcd are connected
-//! to its leader, which saves each request a hop. Failovers are measured as in `failovers.rs`.
+//! The three take turns, as in `pairs.rs`. Only the group has TLS. The clients of etcd are
+//! connected to its leader, which saves each request a hop. Failovers are measured as in
+//! `failovers.rs`.
 
 use std::cell::LazyCell;
 use std::process;

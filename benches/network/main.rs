@@ -3,7 +3,8 @@
 //! docs/contributors/benchmarks.md says how to run it.
 //!
 //! It starts the etcd and the PostgreSQL that it finds first in `PATH`: one server of each, on
-//! loopback. All servers sync each write to the disk. The nodes have a secret, and the default options.
+//! loopback. All servers sync each write to the disk. The nodes have a secret, and the default
+//! options.
 //!
 //! | tables | measure |
 //! |---|---|
