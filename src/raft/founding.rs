@@ -67,7 +67,10 @@ async fn try_to_found(member: &dyn Service) -> Result<(), String> {
             answer.map_err(|error| format!("a new group waits for all its peers: {error}"))?;
         if peer.peers != member.peers {
             return Err(format!(
-                "{address} has other peers: give all nodes of a new group the same list"
+                "{address} has other peers: give all nodes of a new group the same list (it has {}, \
+                 and this node {})",
+                peer.peers.join(","),
+                member.peers.join(",")
             ));
         }
         if let Some(other) = nodes.insert(peer.node, BasicNode::new(address)) {

@@ -1,6 +1,7 @@
 //! Members are added, removed, replaced and stopped while locks are held.
 
 use std::assert_matches;
+use std::fs;
 use std::net::TcpListener;
 
 use tenure::node::group::{Admin, GroupError, Role};
@@ -170,4 +171,23 @@ fn a_shutdown_frees_the_port_and_the_directory_and_keeps_the_locks() {
         assert_eq!(holder(&client, "dropped"), None);
         members.start(&[host]);
     }
+}
+
+#[test]
+fn a_member_at_a_new_address_is_told_to_have_itself_replaced() {
+    let mut members = Members::founded(3);
+    let client = members.client();
+    let witness = Witness::take(&client, "a");
+    members.get(2).shutdown().wait().unwrap();
+    members.crash(2);
+    fs::rename(members.directory(2), members.directory(3)).unwrap();
+    members.peers = vec![0, 1];
+    let advice = format!(
+        "replace {} by {}",
+        members.addresses[2], members.addresses[3]
+    );
+    let error = refusals(&members, &[3]).remove(0);
+    assert!(error.to_string().contains(&advice), "{error}");
+    admit(&mut members, 3, Some(2));
+    witness.assert_kept(&client);
 }

@@ -73,6 +73,11 @@ impl Shared {
         }
         match (self.obstacle(), self.outage()) {
             _ if self.leave.is_cancelled() => Err(GroupError::Stopped),
+            (Some(_), _) | (_, Some(Outage::Unavailable))
+                if let Some(reason) = self.misplacement() =>
+            {
+                Err(GroupError::Waiting { reason })
+            }
             (Some(reason), _) if reason == NOT_FOUNDED => Err(GroupError::NotFounded),
             (Some(reason), _) => Err(GroupError::Waiting { reason }),
             (_, Some(_)) if matches!(self.capacity(), Capacity::None(_)) => {
@@ -87,6 +92,18 @@ impl Shared {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Why the others don't call this member, if they know it by another address.
+    fn misplacement(&self) -> Option<String> {
+        let (status, own) = (self.status(), self.listener.address());
+        let known = status
+            .address
+            .filter(|known| known != own && status.members.len() > 1)?;
+        Some(format!(
+            "this directory is that of the member at {known}. If that member has moved here, \
+             replace {known} by {own}. If the directory is a copy, empty it"
+        ))
     }
 
     pub(super) fn check(&self) -> Result<(), GroupError> {
