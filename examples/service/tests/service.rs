@@ -260,7 +260,9 @@ fn the_manifest_sets_only_variables_that_the_service_reads() {
     let help = String::from_utf8(help).unwrap();
     let words = help.split(|letter: char| !letter.is_ascii_uppercase() && letter != '_');
     let known: Vec<_> = words.collect();
-    let names = PAGE.split("- {name: ").skip(1);
+    // The manifest of a group runs another program.
+    let (of_service, _) = PAGE.split_once("\n## A group\n").unwrap();
+    let names = of_service.split("- {name: ").skip(1);
     let variables: Vec<_> = names
         .filter_map(|rest| rest.split_once(", value")?.0.lines().next())
         .filter(|name| name.starts_with(char::is_uppercase))
