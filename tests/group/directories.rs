@@ -43,7 +43,11 @@ fn two_wiped_members_of_three_grant_nothing() {
     });
     assert!(client.try_acquire("a", 1, LONG).is_err());
     for joining in joining {
-        assert_matches!(joining.wait(), Err(GroupError::Waiting { .. }));
+        // The leader may have sent it the log before it has missed its majority. It gets no vote.
+        assert_matches!(
+            joining.wait(),
+            Err(GroupError::Waiting { .. } | GroupError::NoLeader { .. })
+        );
     }
     assert_matches!(members.get(0).check(), Err(GroupError::NoLeader { .. }));
 }

@@ -9,8 +9,8 @@ use crate::node::LogError;
 use crate::node::network::NetworkError;
 
 pub(super) const NOT_FOUNDED: &str = "the directory is empty, and no peer is in a group. If the group is new, found it \
-    once, by `tenure group found` or `Group::found` on one member's directory. Otherwise check the path. If all disks \
-    are lost, recover the group";
+    once: put an empty file `found` into one member's directory, as `tenure group found` and `Group::found` do. \
+    Otherwise check the path. If all disks are lost, recover the group";
 
 /// Why a member could not start, is not ready, or has stopped, or why a change was not made. Its
 /// text says what to do.
