@@ -50,6 +50,9 @@ fn two_wiped_members_of_three_grant_nothing() {
         );
     }
     assert_matches!(members.get(0).check(), Err(GroupError::NoLeader { .. }));
+    // A change that gives a vote begins with the old voters and the new one together.
+    let listed = members.get(0).status().members;
+    assert_eq!(listed.iter().filter(|one| one.is_voter).count(), 3);
 }
 
 /// Only 0 and 1 have the lock. Then 1 forgets it, and would make a majority with 2.

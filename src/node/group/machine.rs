@@ -6,11 +6,13 @@
 //!
 //! # Raft's thread
 //!
-//! Entries are applied and proposed on that thread, which saves each commit four switches. But
-//! heartbeats must go on while a call takes time in the number of the locks. A takeover, a snapshot
-//! and a restore always do. So do the first delta of a leader, and the growth of a map. So those
-//! three run on other threads, and so does every call once there are [many](LARGE) locks. **Each
-//! call of the replica holds the `turn`**, for which Raft's thread can wait without blocking.
+//! Entries are applied and proposed on that thread, which saves changes of threads. But heartbeats
+//! must go on while a call takes time in the number of the locks. So a takeover, a snapshot and a
+//! restore run on other threads. With [many](LARGE) locks every call does, since the first delta of
+//! a leader or the growth of a map may then take long too.
+//!
+//! **Each call of this module holds the `turn`**, for which Raft's thread can wait without
+//! blocking. Only a user's `check` calls the replica without it, and that call is short.
 
 use std::io;
 use std::sync::Arc;

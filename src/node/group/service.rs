@@ -122,6 +122,8 @@ impl Shared {
         })
     }
 
+    /// A skip commits before the replica is elected, and so before its first grant. So this member
+    /// never serves with a skip under way, and needs no `is_skipping`.
     async fn lead(&self, term: u64) -> io::Result<bool> {
         if self.owes_skip() {
             tracing::warn!("the tokens jump ahead, since a member's directory may be a copy");
@@ -169,6 +171,8 @@ impl Shared {
         }
     }
 
+    /// The snapshot is made after `Rewrite` was applied. So it covers all entries up to the new
+    /// base, which is the entry before that one. A restore skips the later entries that it has too.
     async fn rewrite(&self, term: u64) -> io::Result<()> {
         self.propose(term, Entry::Rewrite.write(&[])).await?;
         let snapshot = self.machine.call(LogReplica::snapshot).await?;
