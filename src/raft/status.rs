@@ -22,7 +22,9 @@ pub struct Status {
     pub leader: Option<String>,
     /// The term of Raft, which each election raises.
     pub term: u64,
-    /// The index of the last entry in this member's log.
+    /// The index of the first entry in this member's log. A snapshot has replaced the earlier ones.
+    pub first_entry: u64,
+    /// The index of the last entry in that log.
     pub last_entry: u64,
     /// The index of the last entry that it has applied.
     pub applied_entry: u64,
@@ -128,6 +130,7 @@ impl Member {
             role,
             leader: leader.map(|leader| leader.address),
             term: metrics.current_term,
+            first_entry: next(metrics.purged.map(|purged| purged.index)),
             last_entry: metrics.last_log_index.unwrap_or(0),
             applied_entry: metrics.last_applied.map_or(0, |applied| applied.index),
             round_trip: delays.round_trip,

@@ -22,7 +22,7 @@ use tenure_test_support::tenancies::{History, KEYS, TTL};
 use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 use self::hosts::{CALLERS, HOSTS, Hosts, run_if_member};
-use crate::{first_entry, holder, network, node, write_garbage};
+use crate::{holder, network, node, write_garbage};
 
 /// Longer than any run.
 const LONG: Duration = Duration::from_hours(24);
@@ -279,10 +279,9 @@ fn faults_and_changes_of_members_give_no_second_holder_and_lose_no_lock() {
     for lease in held {
         lease.release().unwrap();
     }
-    let leader = hosts.leader();
-    hosts.all[leader].kill();
-    let first = first_entry(&hosts.all[leader].disk.data());
-    assert!(first > 1, "the log was not compacted");
+    eventually("a compaction", || {
+        hosts.admin.status().wait().unwrap().first_entry > 1
+    });
 }
 
 /// A control: the disks and the check can notice a lost lock.

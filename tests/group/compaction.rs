@@ -5,7 +5,7 @@ use std::fs;
 use tenure::node::Node;
 
 use crate::members::{Members, Witness};
-use crate::{LONG, first_entry, long_key, write_garbage};
+use crate::{LONG, long_key, write_garbage};
 
 /// The log grows by that much at least.
 pub(crate) fn write_mebibytes(client: &Node, count: usize) {
@@ -28,10 +28,17 @@ fn a_late_member_catches_up_from_a_snapshot_and_all_restart_from_one() {
     (0..50).for_each(|_| write_garbage(&client, 1).unwrap());
     write_mebibytes(&client, 8);
     let late = Witness::take(&client, "late");
+    for host in [0, 1] {
+        members.await_compaction(host, missed + 10);
+    }
     members.crash_all();
-    assert!(first_entry(&members.directory(0)) > missed.cast_signed() + 10);
 
-    members.start_all();
+    members.start(&[0, 1]);
+    for host in [0, 1] {
+        assert!(members.get(host).status().first_entry > missed + 10);
+    }
+    members.start(&[2]);
+    members.await_voters();
     for host in [0, 2] {
         members.elect(host);
         early.assert_kept(&client);

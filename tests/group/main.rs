@@ -15,7 +15,6 @@ mod members;
 mod options;
 mod recovery;
 
-use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -60,18 +59,6 @@ fn holder(client: &LockManager, key: &str) -> Option<Holder> {
 fn write_garbage(client: &Node, bytes: usize) -> Result<(), Box<dyn std::error::Error>> {
     let key = fastrand::u64(..).to_string() + &"-".repeat(bytes);
     Ok(client.try_acquire(key, 9, TIMEOUT)?.release()?)
-}
-
-/// The index of the first entry that a stopped member has.
-fn first_entry(directory: &Path) -> i64 {
-    // SQLite changes the files that it opens.
-    let copies = tempfile::tempdir().unwrap();
-    for name in ["entries.db", "entries.db-wal"] {
-        _ = std::fs::copy(directory.join("log").join(name), copies.path().join(name));
-    }
-    let log = rusqlite::Connection::open(copies.path().join("entries.db")).unwrap();
-    let first = log.query_row("SELECT min(position) FROM entries", [], |row| row.get(0));
-    first.unwrap()
 }
 
 /// Waits until a leader has exactly these members, and all are online and vote.

@@ -150,6 +150,14 @@ impl Members {
         });
     }
 
+    /// A member compacts its log some time after the entries that have made it long.
+    #[track_caller]
+    pub(crate) fn await_compaction(&self, host: usize, beyond: u64) {
+        eventually("a compaction", || {
+            self.get(host).status().first_entry > beyond
+        });
+    }
+
     pub(crate) fn admin(&self) -> Admin {
         Admin::new(&self.network, self.peer_addresses()).unwrap()
     }

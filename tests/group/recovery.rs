@@ -9,7 +9,7 @@ use tenure::node::{Node, Routing};
 
 use crate::compaction::write_mebibytes;
 use crate::members::{Members, Witness, refusals};
-use crate::{first_entry, write_garbage};
+use crate::write_garbage;
 
 /// The tests' locks last longer, so they show that a recovery ends them.
 const LONGEST_TTL: Duration = Duration::from_millis(500);
@@ -79,10 +79,11 @@ fn a_backup_of_a_compacted_log_is_recovered() {
     let mut members = Members::founded(1);
     (0..50).for_each(|_| write_garbage(members.get(0).node(), 1).unwrap());
     write_mebibytes(members.get(0).node(), 10);
+    members.await_compaction(0, 1);
     members.crash(0);
     members.back_up(0);
-    assert!(first_entry(&members.directory(0)) > 1);
     members.start(&[0]);
+    assert!(members.get(0).status().first_entry > 1);
     let witness = Witness::take(members.get(0).node(), "a");
     members.crash(0);
     members.restore(0);

@@ -169,6 +169,7 @@ fn two_members_that_do_not_hear_each_other_evict_neither() {
 fn a_second_member_at_one_address_is_refused() {
     let (store, service) = (Memory::new(), Proxy::new());
     let first = join_behind(&service, behind(&service, store.connect()));
+    eventually("a good check", || first.check_within(LONG).is_ok());
     let before = sessions(&store);
     let second = behind(&service, store.connect()).join().wait();
     assert!(

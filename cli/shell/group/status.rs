@@ -58,6 +58,7 @@ fn json(status: &Status, out: &mut dyn Write) -> io::Result<()> {
         ("address", text(status.address.as_ref())),
         ("role", text(Some(status.role))),
         ("term", status.term.to_string()),
+        ("first_entry", status.first_entry.to_string()),
         ("last_entry", status.last_entry.to_string()),
         ("applied_entry", status.applied_entry.to_string()),
         ("round_trip_us", status.round_trip.as_micros().to_string()),

@@ -61,7 +61,8 @@ fn a_join_and_a_leave_count_their_moves_and_leave_no_gauge() {
     let (b, of_b) = join("leave-b", store.connect(), TIMEOUT);
     await_gauges(&of_a, 2, 2);
     await_gauges(&of_b, 2, 2);
-    b.check_within(TIMEOUT).unwrap();
+    // A shard opens before the store's map says so, and the check follows the map.
+    eventually("a good check", || b.check_within(TIMEOUT).is_ok());
 
     a.leave().wait().unwrap();
     await_gauges(&of_b, 1, 4);
@@ -150,6 +151,7 @@ fn a_stalled_journal_shows_in_the_lag_and_in_the_check_while_the_term_runs() {
     let switch = Switch::default();
     let (member, observer) = join("stalled", switch.wire(Memory::new()), 10 * TIMEOUT);
     await_gauges(&observer, 1, 4);
+    eventually("a good check", || member.check_within(TIMEOUT).is_ok());
     switch.cut_off();
     hold(member.node(), "alice", 1, TTL);
     eventually("a lag", || observer.get(LAG) >= 1);
