@@ -221,6 +221,13 @@ impl<T> Ends<T> {
         generations.flat_map(|(until, ends)| ends.iter().map(move |end| (*until, end)))
     }
 
+    /// `convert` keeps the order of times.
+    pub(crate) fn convert_times(&mut self, convert: impl Fn(Timestamp) -> Timestamp) {
+        for (until, _) in &mut self.0 {
+            *until = convert(*until);
+        }
+    }
+
     /// When the oldest generation goes.
     #[inline]
     pub(crate) fn first_due(&self) -> Option<Timestamp> {

@@ -94,6 +94,13 @@ pub(super) fn kept_after_call(engine: &Engine, ttl: Duration, now: Timestamp) ->
         .min(time.last_tick())
 }
 
+/// The same for a holder that is to be kept for that time.
+#[inline]
+pub(super) fn kept_for_time(engine: &Engine, kept_for: Duration, now: Timestamp) -> Tick {
+    let time = &engine.time;
+    time.after(time.tick_of(now) + 1, kept_for)
+}
+
 impl Holders {
     /// Runs a call for a transaction. It begins with that TTL if the node does not know it.
     #[inline]
@@ -206,10 +213,9 @@ impl<'c> Call<'c> {
     #[inline]
     fn begin(&mut self, now: Timestamp, kept_for: Option<Duration>) -> Tick {
         self.now = now;
-        let time = &self.engine.time;
         let core = &self.holder.core;
         let until = match kept_for {
-            Some(kept_for) => time.after(time.tick_of(now) + 1, kept_for),
+            Some(kept_for) => kept_for_time(self.engine, kept_for, now),
             None => kept_after_call(self.engine, core.ttl, now),
         };
         let mut state = core.state.lock();

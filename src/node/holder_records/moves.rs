@@ -15,10 +15,10 @@ use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::{End, Ending};
 use crate::node::export_content::SavedRecord;
 use crate::node::released_locks::Released;
-use crate::queue::{LockName, Phase, TransactionCore};
+use crate::queue::{LockName, Phase, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::{Arc, Ordering};
-use crate::types::{HolderId, Mode, OwnerId, SharedSort, SlabMap, Timestamp};
+use crate::types::{HolderId, Mode, OwnerId, SharedSort, SlabMap, Tick, Timestamp};
 
 /// The changes of a transaction that its record has brought to this node.
 #[derive(Default)]
@@ -26,6 +26,29 @@ struct Imported {
     locks: Vec<LockName>,
     /// The rollbacks that the node did not know.
     undone: Vec<Range<u64>>,
+}
+
+impl Lock {
+    /// One of the locks of that record.
+    pub(super) fn imported(
+        engine: &Engine,
+        saved: &SavedRecord,
+        name: LockName,
+        steps: &Steps,
+        homes: &SlabMap<LockName, Span>,
+    ) -> Self {
+        let mut lock = Self::adopted(engine, name, steps.clone());
+        if let Some(home) = homes.get(&name) {
+            lock.rare().home = Some(home.clone());
+        }
+        if let Ok(at) = saved.earlier.binary_search_by_key(&name, |(own, _)| *own) {
+            lock.rare().earlier.clone_from(&saved.earlier[at].1);
+        }
+        if let Ok(at) = saved.details.binary_search_by_key(&name, |(own, _)| *own) {
+            lock.take_details(engine, &saved.details[at].1);
+        }
+        lock
+    }
 }
 
 impl Holders {
@@ -60,12 +83,17 @@ impl Holders {
         drop(book);
         let mut guards = vec![];
         let mut arrived = vec![];
+        let mut resting = vec![];
+        let mut first_rest_due = Tick::ENDLESS;
+        let homes = &arrival.holders.homes;
         for saved in &arrival.holders.records {
             if let Some(core) = transactions.with_guard(saved.id) {
                 guards.push((transactions.return_to_guard(&core, saved), core));
+            } else if let Some(due) = self.import_at_rest(engine, &shard, saved, homes) {
+                first_rest_due = first_rest_due.min(due);
+                resting.push(saved);
             } else {
-                let news = self.import(engine, &shard, saved, &arrival.holders.homes);
-                arrived.push((saved.id, news));
+                arrived.push((saved.id, self.import(engine, &shard, saved, homes)));
             }
         }
         let has_ends = !shard.lock().ends.is_empty();
@@ -81,6 +109,16 @@ impl Holders {
         });
         if let Some(due) = first_due {
             self.sweep_after(engine, due);
+        }
+        // No earlier sweep has found this book.
+        self.sweep_at(engine, first_rest_due);
+        // A call may have come for one of them while the book did not serve.
+        for saved in resting.into_iter().filter(|own| !self.is_at_rest(own.id)) {
+            let news = Imported {
+                locks: saved.locks.iter().map(|(lock, _)| *lock).collect(),
+                undone: vec![],
+            };
+            arrived.push((saved.id, news));
         }
         for (locks, core) in guards {
             transactions.renew_arrived(&core, locks);
@@ -188,16 +226,7 @@ impl Holders {
                 call.holder.has_ranges |= !rest.is_empty();
             }
             for (name, steps) in &locks {
-                let mut lock = Lock::adopted(engine, *name, steps.clone());
-                if let Some(home) = homes.get(name) {
-                    lock.rare().home = Some(home.clone());
-                }
-                if let Ok(at) = saved.earlier.binary_search_by_key(name, |(own, _)| *own) {
-                    lock.rare().earlier.clone_from(&saved.earlier[at].1);
-                }
-                if let Ok(at) = saved.details.binary_search_by_key(name, |(own, _)| *own) {
-                    lock.take_details(engine, &saved.details[at].1);
-                }
+                let lock = Lock::imported(engine, saved, *name, steps, homes);
                 // No cut reads this shard yet.
                 call.holder.has_ranges |= lock.extent().is_some();
                 call.add_lock(shard, &mut book, lock);

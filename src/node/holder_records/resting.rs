@@ -4,12 +4,13 @@
 //! | a holder | event | then |
 //! |---|---|---|
 //! | unknown | it is granted a free key, without options | at rest |
+//! | unknown | it arrives with its shard, as a lease without facts | at rest |
 //! | at rest | its lease is checked or renewed | at rest |
 //! | at rest | its lease is released in force | unknown, and its end is listed |
 //! | at rest | any [`Call`]; a sweep finds it due, and without a lease | active |
 //! | active | a call ends, and a record can say all that its core does | at rest |
 //!
-//! The first three are what a call would do. They leave each error, and each retry, to a call.
+//! The first four are what a call would do. They leave each error, and each retry, to a call.
 //!
 //! All changes between the states hold the stripe, *then* the book. A cut holds only the book, and
 //! reads either form of the record.
@@ -19,19 +20,21 @@ use std::collections::hash_map::Entry;
 use smallvec::SmallVec;
 
 use super::book::{Book, Shard};
-use super::call::{Address, Call, kept_after_call};
+use super::call::{Address, Call, kept_after_call, kept_for_time};
 use super::evaluate::Checker;
 use super::record::{Core, Lock, Record};
 use super::request::Asked;
 use super::{Holder, Holders, Stripe};
 use crate::engine::Engine;
 use crate::node::ended_transactions::{End, Ends, fingerprint};
-use crate::node::stored_record::HolderKind;
+use crate::node::export_content::SavedRecord;
+use crate::node::stored_record::{HolderKind, Role};
 use crate::node::wire::Op;
-use crate::queue::{Phase, TransactionCore};
+use crate::queue::{LockName, Phase, TransactionCore};
+use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
-use crate::types::{HolderId, Tick, Token};
+use crate::types::{HolderId, SlabMap, Tick, Token};
 
 impl Address<'_> {
     /// Asks the table for the lease of a holder that the node does not know. `granted` gets its
@@ -191,6 +194,53 @@ impl Stripe {
 }
 
 impl Holders {
+    /// Adds the record of a lease to a book that arrives, and returns the tick until which it is
+    /// kept. `None` if that needs a call.
+    pub(super) fn import_at_rest(
+        &self,
+        engine: &Engine,
+        shard: &Arc<Shard>,
+        saved: &SavedRecord,
+        homes: &SlabMap<LockName, Span>,
+    ) -> Option<Tick> {
+        let id = saved.id;
+        let [(name, steps)] = &saved.locks[..] else {
+            return None;
+        };
+        let is_plain = saved.role == Role::Lease(None)
+            && saved.phase == Phase::Active
+            && saved.age.is_none()
+            && saved.renewed_for.is_zero()
+            && saved.undone.is_empty()
+            && saved.released.is_empty()
+            && !steps.is_empty()
+            && name.0.space_of_lock().is_none()
+            && engine.spaces().of(name.0).is_none();
+        if !is_plain || engine.detector.is_on() {
+            return None;
+        }
+        let _postponed = postpone();
+        let stripe = &mut *self.stripe(id);
+        let Entry::Vacant(vacant) = stripe.resting.entry(id) else {
+            return None;
+        };
+        if stripe.active.contains_key(&id) || !self.ended.of(id).is_empty() {
+            return None;
+        }
+        let kept_until = kept_for_time(engine, saved.kept_for, engine.time.now());
+        let mut book = shard.lock();
+        let new = || Record::new(Core::at_rest(saved.ttl, kept_until));
+        let record = book.records.insert_with(id, new);
+        record.role.join(&saved.role);
+        record.insert(Lock::imported(engine, saved, *name, steps, homes));
+        vacant.insert(Arc::clone(shard));
+        Some(kept_until)
+    }
+
+    pub(super) fn is_at_rest(&self, id: HolderId) -> bool {
+        self.stripe(id).resting.contains_key(&id)
+    }
+
     #[inline(never)]
     fn wake_in(&self, engine: &Engine, id: HolderId, listed: &Arc<Shard>) -> Option<Holder> {
         let generation = self.generation();

@@ -3,9 +3,9 @@
 
 mod grants;
 mod heartbeats;
+mod in_order;
 mod operations;
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, btree_map, hash_map};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(super) struct Image {
     records: Records,
     /// The leases that are in neither `rows` nor `records` (`grants.rs`).
     grants: Grants,
-    pub(super) ends: Ends,
+    ends: Ends,
     /// The ends that have come in their short form, until they are filed.
     commits: Ends<(HolderId, u64)>,
     /// The locks that the records list.
@@ -90,6 +90,13 @@ impl Record {
             locks: Listings::default(),
             released: None,
         }
+    }
+
+    #[inline]
+    fn take_head(&mut self, head: &Head) {
+        self.ttl = head.ttl.to_duration();
+        self.kept_until = head.kept_until;
+        self.header.update(head.header());
     }
 
     /// Until when it is kept without a live lock. No change of the record comes with the expiry of
@@ -148,17 +155,11 @@ impl Record {
     }
 }
 
-/// Gives the record of a holder that head. It is made if there is none.
+/// The record of a holder. It is made if there is none, and needs a head then.
 #[inline]
-fn update<'r>(records: &'r mut Records, head: &Head) -> &'r mut Record {
-    let holder = Holder::of_caller(head.id);
-    let record = records
-        .entry(holder)
-        .or_insert_with(|| Box::new(Record::empty()));
-    record.ttl = head.ttl.to_duration();
-    record.kept_until = head.kept_until;
-    record.header.update(head.header());
-    record
+fn record_of(records: &mut Records, id: HolderId) -> &mut Record {
+    let record = records.entry(Holder::of_caller(id));
+    record.or_insert_with(|| Box::new(Record::empty()))
 }
 
 /// The holds of one key.
@@ -258,18 +259,6 @@ impl Image {
 
     pub(super) fn has_row(&self, key: Key) -> bool {
         self.rows.contains_key(&key) || self.grants.has(Lookup::Key(key))
-    }
-
-    /// In the order of their keys.
-    pub(super) fn rows(&self) -> impl Iterator<Item = (Key, Cow<'_, Row>)> {
-        debug_assert!(self.is_filed());
-        debug_assert!(
-            !self.rows.values().any(Row::is_free),
-            "a free key has no row"
-        );
-        let mut rows: Vec<_> = self.rows.iter().map(|(&key, row)| (key, row)).collect();
-        rows.sort_unstable_by_key(|(key, _)| *key);
-        (rows.into_iter()).map(|(key, row)| (key, self.with_heartbeats(key, row)))
     }
 
     /// The deadline of a lease, or of a lock in a space.
@@ -560,18 +549,6 @@ impl Image {
         }
     }
 
-    /// In the order of their holders.
-    pub(super) fn sorted_records(&self) -> Vec<(&Holder, &Record)> {
-        debug_assert!(self.is_filed());
-        let records = self
-            .records
-            .iter()
-            .map(|(holder, record)| (holder, &**record));
-        let mut records: Vec<_> = records.collect();
-        records.sort_by_key(|(holder, _)| **holder);
-        records
-    }
-
     /// A copy of the part within the span.
     pub(super) fn within(&self, span: &Span, routes: Router<'_>) -> Self {
         debug_assert!(self.is_filed());
@@ -635,31 +612,44 @@ impl Image {
         }
     }
 
+    /// Changes all its times by `shift`, to those of another leader's clock.
+    pub(super) fn shift(&mut self, shift: i128) {
+        let convert = |time| shifted(time, shift);
+        self.settle_heartbeats();
+        self.grants.shift(shift);
+        for row in self.rows.values_mut() {
+            row.convert_times(convert);
+        }
+        for range in self.ranges.values_mut() {
+            range.remaining = convert(range.remaining.after_origin()).since_origin();
+        }
+        for record in self.records.values_mut() {
+            record.kept_until = convert(record.kept_until);
+            record.header.shift(shift);
+        }
+        self.ends.convert_times(convert);
+        self.commits.convert_times(convert);
+        self.purge_at = self.purge_at.map(convert);
+    }
+
     /// Adds the image of a neighboring span, whose times change by `shift`.
     pub(super) fn absorb(&mut self, mut other: Self, shift: i128) {
-        debug_assert!(self.is_filed() && other.is_filed());
+        other.shift(shift);
         self.settle_heartbeats();
-        other.settle_heartbeats();
-        if shift != 0 {
-            for row in other.rows.values_mut() {
-                row.convert_times(|time| shifted(time, shift));
-            }
-        }
+        self.file_all();
+        other.file_all();
         if self.rows.len() < other.rows.len() {
             std::mem::swap(&mut self.rows, &mut other.rows);
         }
         self.rows.extend(other.rows);
-        self.ends.absorb(&other.ends, |until| shifted(until, shift));
-        for (lock, mut range) in other.ranges {
-            range.remaining = shifted(range.remaining.after_origin(), shift).since_origin();
+        self.ends.absorb(&other.ends, |until| until);
+        for (lock, range) in other.ranges {
             match self.ranges.entry(lock) {
                 btree_map::Entry::Vacant(vacant) => _ = vacant.insert(range),
                 btree_map::Entry::Occupied(known) => join_range(known.into_mut(), &range),
             }
         }
-        for (holder, mut record) in other.records {
-            record.kept_until = shifted(record.kept_until, shift);
-            record.header.shift(shift);
+        for (holder, record) in other.records {
             self.add_record(holder, record);
         }
     }
@@ -676,15 +666,14 @@ impl Image {
         for (&lock, range) in &self.ranges {
             changes.ranges.push((lock, Some(range.clone())));
         }
-        changes.holders.reserve_exact(self.records.len());
-        for (&holder, record) in self.sorted_records() {
+        for (holder, record) in self.sorted_records() {
             changes
                 .holders
-                .push(self.snapshot_of_holder(holder, record));
+                .push(self.snapshot_of_holder(holder, &record));
         }
         let operations = &mut snapshot.operations.list;
         let first = operations.len();
-        for (until, end) in self.ends.iter() {
+        for (until, end) in self.all_ends().iter() {
             let end = Arc::clone(end);
             operations.push(Operation::End {
                 frees: Frees::Named,

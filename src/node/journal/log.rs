@@ -10,7 +10,6 @@
 //! | | something earlier | a gap |
 //! | nothing | | it replaces all that is earlier |
 
-use std::borrow::Cow;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, atomic};
 use std::time::Duration;
@@ -208,17 +207,16 @@ impl State {
         Ok(())
     }
 
-    /// The images that overlap the span, ready to be read as a whole.
-    pub(super) fn filed_images<'s>(
-        &'s mut self,
-        span: &'s Span,
-    ) -> impl Iterator<Item = &'s (Span, Image)> {
-        self.images.change_in(span, Image::file_all);
-        self.images.overlapping(span)
+    /// Files the images of which only a part is in the span, so that they can be divided.
+    fn file_divided(&mut self, span: &Span) {
+        let is_whole = |(own, _): &(Span, Image)| span.contains(own);
+        if !self.images.overlapping(span).all(is_whole) {
+            self.images.change_in(span, Image::file_all);
+        }
     }
 
     fn take(&mut self, span: &Span, routes: Router<'_>) -> Vec<(Span, Image)> {
-        self.images.change_in(span, Image::file_all);
+        self.file_divided(span);
         self.images
             .take(span, |image, part| image.within(part, routes))
     }
@@ -393,16 +391,24 @@ impl State {
         if !are_covered(bases, &parts, Version::eq) {
             return Outcome::Gap;
         }
-        let mut image = Image::default();
+        let mut joined: Option<Image> = None;
         for base in bases {
-            for (_, part) in self.take(&base.span, routes) {
+            for (_, mut part) in self.take(&base.span, routes) {
                 debug_assert!(
                     part.version.epoch < section.version.epoch,
                     "an epoch continues earlier ones only"
                 );
-                image.absorb(part, base.shift);
+                if let Some(joined) = &mut joined {
+                    joined.absorb(part, base.shift);
+                } else {
+                    // After a failover it is the only one, and no grant waits for a copy of it.
+                    part.shift(base.shift);
+                    joined = Some(part);
+                }
             }
         }
+        let mut image = joined.unwrap_or_default();
+        image.paused_at = None;
         image.offset = offset;
         image.apply(&mut section, operations, routes.routing);
         self.put(section.span, image);
@@ -707,12 +713,7 @@ impl JournalHandler<'_> {
             ..Delta::default()
         };
         for (own, image) in state.images.iter() {
-            // The image stays as small as it is.
-            let mut filed = Cow::Borrowed(image);
-            if !image.is_filed() {
-                filed.to_mut().file_all();
-            }
-            filed.add_to(&mut snapshot, own.clone(), now);
+            image.add_to(&mut snapshot, own.clone(), now);
         }
         for &(ref own, epoch) in state.forgotten.iter() {
             let version = Version { epoch, number: 0 };
@@ -734,7 +735,8 @@ impl JournalHandler<'_> {
         state.check_gaps(span)?;
         state.sequence.check_last_entry()?;
         let mut snapshot = Delta::default();
-        for (own, image) in state.filed_images(span) {
+        state.file_divided(span);
+        for (own, image) in state.images.overlapping(span) {
             let Some(part) = own.within(span) else {
                 continue;
             };

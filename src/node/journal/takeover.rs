@@ -52,7 +52,8 @@ impl Log {
 impl State {
     /// One image of all that the journal has in a span. It has the clock that is furthest ahead, so
     /// that no time falls before its start.
-    fn join_images(&self, span: &Span, routes: Router<'_>) -> Image {
+    fn join_images(&mut self, span: &Span, routes: Router<'_>) -> Image {
+        self.images.change_in(span, Image::file_all);
         let mut joined = Image::default();
         for (_, part) in self.images.overlapping(span) {
             joined.offset = joined.offset.min(part.offset);
@@ -85,7 +86,7 @@ impl JournalHandler<'_> {
         if !routes.has_ranges() {
             return kept;
         }
-        for (_, image) in log.state.lock().filed_images(span) {
+        for (_, image) in log.state.lock().images.overlapping(span) {
             let now = image.time_at(engine.time.now());
             for (key, row) in image.rows().filter(|(key, _)| routes.needs_name(*key)) {
                 let _pin = engine.table.pin(key, row.name());
@@ -116,7 +117,7 @@ impl JournalHandler<'_> {
         let now = engine.time.now();
         state.time_updates.led_since = now;
         state.images.change_in(span, |image| {
-            image.file_all();
+            image.note_pinned();
             if let Some(time) = image.paused_at {
                 image.offset = now.signed() - time.signed();
             }
@@ -275,12 +276,13 @@ impl Parts {
                 None => self.over_ranges.push((range.space, lock)),
             }
         }
-        for (until, end) in image.ends.iter() {
+        for (until, end) in image.all_ends().iter() {
             if let Some(left) = self.left(until) {
                 self.holders.ends.push(left.after_origin(), Arc::clone(end));
             }
         }
         for (holder, record) in image.sorted_records() {
+            let record = &*record;
             let last = match image.last_deadline_of(record) {
                 // A lock that has expired is remembered as lost for a TTL.
                 Some(last) => last.saturating_plus(nanos(record.ttl)),

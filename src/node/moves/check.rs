@@ -125,15 +125,16 @@ impl Exported {
     }
 
     fn holders_own_their_locks(&self) -> bool {
+        let mut listed = vec![];
         for saved in &self.holders.records {
-            for (lock, _) in &saved.locks {
-                if !self.may_list(saved.id.owner(), lock) {
-                    return false;
-                }
-            }
+            let owner = saved.id.owner();
+            listed.extend(saved.locks.iter().map(|(lock, _)| (*lock, owner)));
         }
+        // In this order, each search finds its path in the CPU's cache.
+        listed.sort_unstable();
         let mut sessions = self.holders.sessions.iter();
-        sessions.all(|saved| saved.leases.iter().all(|lock| self.lease(lock).is_some()))
+        (listed.iter()).all(|(lock, owner)| self.may_list(*owner, lock))
+            && sessions.all(|saved| saved.leases.iter().all(|lock| self.lease(lock).is_some()))
     }
 
     fn numberings_fit(&self) -> bool {

@@ -2,8 +2,9 @@
 //! place of a row and a record.
 //!
 //! To *file* a grant is to make a row and a record of it. That comes before any change that the
-//! list can't take, and before its row or its record is read. A purge *packs* the record of a plain
-//! lease into the list again. Neither changes what the image says, so replicas may differ in that.
+//! list can't take, and before its row or its record is looked up. A purge *packs* the record of a
+//! plain lease into the list again. Neither changes what the image says, so replicas may differ in
+//! that. A snapshot or a takeover reads all rows and records, and files none (`in_order.rs`).
 //!
 //! No grant has the key of a row, or the holder of a record. The grants of one holder have the same
 //! head.
@@ -16,10 +17,11 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
-use super::{Image, Record, update};
+use super::{Image, Record, record_of};
 use crate::engine::ticks::nanos;
-use crate::node::ended_transactions::End;
+use crate::node::ended_transactions::{End, Ends};
 use crate::node::journal::delta::operation::{Grant, Head, Operations};
+use crate::node::journal::delta::shifted;
 use crate::node::journal::row::{PlainLease, PlainRow};
 use crate::node::journal::{Header, Holder, Home, Listing, Row};
 use crate::node::label::Client;
@@ -62,7 +64,7 @@ pub(super) enum Lookup {
 /// A grant with the head of its holder.
 #[derive(Clone, Debug)]
 pub(super) struct Item {
-    key: Key,
+    pub(super) key: Key,
     pub(super) id: HolderId,
     pub(super) token: Token,
     pub(super) deadline: Timestamp,
@@ -74,8 +76,8 @@ pub(super) struct Item {
     /// Zero if it is unknown.
     granted_at: Nanos,
     client: Option<Arc<Client>>,
-    /// It has had a row, so the journal may have a pin of its name.
-    was_filed: bool,
+    /// It has had a row or was taken over, so the journal may have a pin of its name.
+    may_be_pinned: bool,
     kind: HolderKind,
     is_prepared: bool,
     ttl: Nanos,
@@ -119,7 +121,7 @@ impl Item {
             naming: Naming::of(all.names.get(grant.name).is_some(), grant.is_name_told),
             granted_at: all.date.unwrap_or(Nanos::ZERO),
             client: Client::position(&all.clients, head.id).map(|at| Arc::clone(&all.clients[at])),
-            was_filed: false,
+            may_be_pinned: false,
             kind: head.kind,
             is_prepared: head.is_prepared,
             ttl: head.ttl,
@@ -160,6 +162,40 @@ impl Item {
             is_prepared: self.is_prepared,
             ..self.rare.as_deref().cloned().unwrap_or(plain)
         }
+    }
+
+    /// Adds it to the row of its key. `name` is its [own](Grants::name_of).
+    #[inline]
+    pub(super) fn add_to_row(&self, row: &mut Row, name: Option<Arc<[u8]>>) {
+        let new = PlainRow {
+            token: self.token,
+            lease: PlainLease {
+                owner: self.id.owner(),
+                deadline: self.deadline,
+                mode: self.mode,
+            },
+            name: name.filter(|_| self.naming == Naming::Routing),
+        };
+        row.insert(self.key, new);
+    }
+
+    /// The same for the record of its holder.
+    #[inline]
+    pub(super) fn add_to_record(&self, record: &mut Record, mut name: Option<Arc<[u8]>>) {
+        let details = Details {
+            name: name.take_if(|_| self.naming == Naming::Told),
+            granted_at: Some(self.granted_at).filter(|&date| date > Nanos::ZERO),
+            client: self.client.clone(),
+            ..Details::default()
+        };
+        let listing = Listing {
+            details: details.boxed(),
+            steps: SmallVec::inline([(self.step, self.mode)]),
+            home: name.map(Home::Name),
+            ..Listing::default()
+        };
+        record.take_head(&self.head());
+        record.locks.insert(self.lock(), listing);
     }
 
     fn name_in<'n>(&self, names: &'n [u8]) -> &'n [u8] {
@@ -367,7 +403,7 @@ impl Grants {
     }
 
     /// Drops the grants of a holder, if its end has released all of them. False if it has dropped
-    /// none. The keys that have had rows are added to `freed`.
+    /// none. The keys whose pins can go are added to `freed`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn end(
         &mut self,
@@ -387,7 +423,8 @@ impl Grants {
         for _ in 0..count {
             if let Some(at) = self.position(lookup, |_| true) {
                 let item = self.remove(at);
-                if item.was_filed {
+                let needs_pin = |own: &Item| own.may_be_pinned;
+                if item.may_be_pinned && self.find(Lookup::Key(item.key), needs_pin).is_none() {
                     freed.push(item.key);
                 }
             }
@@ -402,15 +439,33 @@ impl Grants {
         }
     }
 
-    fn name_of(&self, item: &Item) -> Option<Arc<[u8]>> {
+    /// Changes all its times by `shift`.
+    pub(super) fn shift(&mut self, shift: i128) {
+        for item in &mut self.items {
+            item.deadline = shifted(item.deadline, shift);
+            item.kept_until = shifted(item.kept_until, shift);
+            if let Some(head) = &mut item.rare {
+                head.renewed_until = shifted(head.renewed_until, shift);
+            }
+        }
+    }
+
+    pub(super) fn name_of(&self, item: &Item) -> Option<Arc<[u8]>> {
         (item.naming != Naming::None).then(|| item.name_in(&self.names).into())
+    }
+}
+
+/// Adds ends in their short form to the others.
+pub(super) fn file_commits(commits: &Ends<(HolderId, u64)>, ends: &mut Ends) {
+    for (until, &(id, lock)) in commits.iter() {
+        ends.push(until, Arc::new(End::of_one(id, lock)));
     }
 }
 
 impl Image {
     /// Whether it has all its locks in rows and records, and all its ends in one list.
     #[inline]
-    pub(in crate::node::journal) fn is_filed(&self) -> bool {
+    pub(super) fn is_filed(&self) -> bool {
         self.grants.items.is_empty() && self.commits.is_empty()
     }
 
@@ -419,8 +474,13 @@ impl Image {
         for item in &grants.items {
             self.file(item, grants.name_of(item));
         }
-        for (until, &(id, lock)) in std::mem::take(&mut self.commits).iter() {
-            self.ends.push(until, Arc::new(End::of_one(id, lock)));
+        file_commits(&std::mem::take(&mut self.commits), &mut self.ends);
+    }
+
+    /// Notes that the journal has a pin of each key that needs one.
+    pub(in crate::node::journal) fn note_pinned(&mut self) {
+        for item in &mut self.grants.items {
+            item.may_be_pinned = true;
         }
     }
 
@@ -454,34 +514,12 @@ impl Image {
 
     /// Adds a grant to the row of its key and to the record of its holder.
     #[inline(never)]
-    pub(super) fn file(&mut self, item: &Item, mut name: Option<Arc<[u8]>>) {
-        let details = Details {
-            name: name.take_if(|_| item.naming == Naming::Told),
-            granted_at: Some(item.granted_at).filter(|&date| date > Nanos::ZERO),
-            client: item.client.clone(),
-            ..Details::default()
-        };
-        let listing = Listing {
-            details: details.boxed(),
-            steps: SmallVec::inline([(item.step, item.mode)]),
-            home: name.clone().map(Home::Name),
-            ..Listing::default()
-        };
-        let head = item.head();
-        self.purge_by(head.kept_until);
-        let record = update(&mut self.records, &head);
-        record.locks.insert(item.lock(), listing);
-        let new = PlainRow {
-            token: item.token,
-            lease: PlainLease {
-                owner: item.id.owner(),
-                deadline: item.deadline,
-                mode: item.mode,
-            },
-            name,
-        };
-        let row = self.rows.entry(item.key).or_default();
-        row.insert(item.key, new);
+    pub(super) fn file(&mut self, item: &Item, name: Option<Arc<[u8]>>) {
+        let record = record_of(&mut self.records, item.id);
+        item.add_to_record(record, name.clone());
+        let kept_until = record.kept_until;
+        self.purge_by(kept_until);
+        item.add_to_row(self.rows.entry(item.key).or_default(), name);
     }
 
     /// Takes the row of a record's lease into the list, if a grant can stand for both. Then the
@@ -528,7 +566,7 @@ impl Image {
             naming: Naming::of(name.is_some(), told.is_some()),
             granted_at: (details.and_then(|own| own.granted_at)).unwrap_or(Nanos::ZERO),
             client: details.and_then(|own| own.client.clone()),
-            was_filed: true,
+            may_be_pinned: true,
             kind: HolderKind::Lease,
             is_prepared: false,
             ttl: nanos(record.ttl),

@@ -5,7 +5,7 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use super::grants::{Item, Lookup};
-use super::{Image, Rows, update};
+use super::{Image, Rows, record_of};
 use crate::node::ended_transactions::{End, fingerprint};
 use crate::node::journal::delta::operation::{Frees, Head, Operation, Operations};
 use crate::node::journal::{Holder, Listing};
@@ -154,7 +154,9 @@ impl Image {
     fn renew(&mut self, head: &Head, until: Timestamp) {
         self.file_holder(Holder::of_caller(head.id));
         self.purge_by(head.kept_until);
-        update(&mut self.records, head).prolong(&mut self.rows, &mut self.ranges, until);
+        let record = record_of(&mut self.records, head.id);
+        record.take_head(head);
+        record.prolong(&mut self.rows, &mut self.ranges, until);
     }
 
     #[inline(never)]

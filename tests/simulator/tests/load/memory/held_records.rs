@@ -1,9 +1,10 @@
 //! The bytes that the replicas of a log keep for a lease: those that their ends give back.
 
+use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tenure::node::{Forwarded, LogReplica, Node, Routing};
+use tenure::node::{Forwarded, LogReplica, Node, Routing, Span};
 use tenure::{Acquire, ManualClock, Session};
 use tenure_test_support::process::in_own_process;
 use tenure_test_support::setup::on;
@@ -16,25 +17,33 @@ const SLOTS: u32 = 4;
 /// The hash maps are then about as full as they are on average.
 const LEASES: usize = 1250;
 
-/// A client, and the leader and a follower of one log.
+/// A client, and the three replicas of one log.
 struct Service {
+    clock: ManualClock,
     client: Node,
-    servers: [(Node, LogReplica); 2],
+    servers: [(Node, LogReplica); 3],
+    leader: Cell<usize>,
     calls: Arc<Mutex<Vec<Forwarded>>>,
 }
 
 impl Service {
-    fn new() -> Self {
+    fn new(routing: Routing) -> Self {
         let clock = ManualClock::new();
-        let node = || Node::builder("bank", Routing::Hashed { slots: SLOTS }).locks(on(&clock));
-        let servers = [(); 2].map(|()| {
+        let node = || Node::builder("bank", routing).locks(on(&clock));
+        let servers = [(); 3].map(|()| {
             let server = node().build().unwrap();
-            let replica = LogReplica::builder(&server, 0).shards(0..SLOTS).build();
-            (server, replica.unwrap())
+            let replica = match routing {
+                Routing::Ranges => LogReplica::builder(&server, 0).shards([Span::keys("", "")]),
+                _ => LogReplica::builder(&server, 0).shards(0..SLOTS),
+            };
+            let replica = replica.build().unwrap();
+            (server, replica)
         });
         let service = Self {
             client: node().coordinating().build().unwrap(),
+            clock,
             servers,
+            leader: Cell::new(0),
             calls: Arc::default(),
         };
         let calls = Arc::clone(&service.calls);
@@ -44,9 +53,21 @@ impl Service {
         service
     }
 
+    fn leader(&self) -> &(Node, LogReplica) {
+        &self.servers[self.leader.get()]
+    }
+
+    /// The next replica leads from now on.
+    fn fail_over(&self) {
+        self.leader().1.deposed();
+        self.leader.update(|leader| leader + 1);
+        self.leader().1.elected(self.leader.get() as u64);
+        self.exchange();
+    }
+
     /// Delivers the calls so far, and commits their entries.
     fn exchange(&self) {
-        let (leader, log) = &self.servers[0];
+        let (leader, log) = self.leader();
         let calls = std::mem::take(&mut *self.calls.lock().unwrap());
         for call in calls {
             let request = call.bytes().to_vec();
@@ -60,6 +81,27 @@ impl Service {
                     .unwrap();
             }
         }
+    }
+
+    fn pass(&self, time: Duration) {
+        for _ in 0..time.as_secs() {
+            self.clock.advance(Duration::from_secs(1));
+            self.client.advance();
+            for (server, _) in &self.servers {
+                server.advance();
+            }
+            self.exchange();
+        }
+    }
+
+    /// The bytes of the leader, and of a follower that has never led.
+    fn into_bytes(self) -> [usize; 2] {
+        let all = self.servers.map(|server| {
+            let before = HEAP.allocated();
+            drop(server);
+            before - HEAP.allocated()
+        });
+        [all[self.leader.get()], all[2]]
     }
 
     fn run<T>(&self, future: impl Future<Output = T>) -> T {
@@ -77,8 +119,8 @@ impl Service {
 type Request = for<'n> fn(&'n Node, &'n Session<'n>, &str) -> Acquire<'n>;
 
 /// The bytes of the leader and of the follower with so many leases.
-fn bytes_with(count: usize, request: Request) -> [usize; 2] {
-    let service = Service::new();
+fn bytes_with(count: usize, request: Request, fails_over: bool) -> [usize; 2] {
+    let service = Service::new(Routing::Hashed { slots: SLOTS });
     let session = service.client.session(1, TTL).unwrap();
     let acquire = |number| {
         let name = format!("accounts/{number:08}/balance");
@@ -88,18 +130,17 @@ fn bytes_with(count: usize, request: Request) -> [usize; 2] {
     };
     let leases: Vec<_> = (0..count).map(acquire).collect();
     service.exchange();
+    if fails_over {
+        service.fail_over();
+    }
     // A snapshot leaves the images as small as they are.
     for (_, replica) in &service.servers {
         replica.snapshot().unwrap();
     }
-    assert_eq!(service.servers[0].0.len(), count);
+    assert_eq!(service.leader().0.len(), count);
     drop(leases);
     drop(session);
-    service.servers.map(|server| {
-        let before = HEAP.allocated();
-        drop(server);
-        before - HEAP.allocated()
-    })
+    service.into_bytes()
 }
 
 #[test]
@@ -111,13 +152,14 @@ fn a_held_lease_takes_few_bytes_on_each_replica() {
         let renewed: Request = |client, _, name| client.acquire(name, 1, TTL).auto_renew(10 * TTL);
         let in_session: Request = |_, session, name| session.acquire(name);
         let mut misses = vec![];
-        for (kind, request, most) in [
-            ("plain", plain, [680, 200]),
-            ("with options", with_options, [2550, 760]),
-            ("renewed", renewed, [2550, 760]),
-            ("in a session", in_session, [2450, 820]),
+        for (kind, request, fails_over, most) in [
+            ("plain", plain, false, [680, 200]),
+            ("taken over", plain, true, [720, 200]),
+            ("with options", with_options, false, [2550, 760]),
+            ("renewed", renewed, false, [2550, 760]),
+            ("in a session", in_session, false, [2450, 820]),
         ] {
-            let [few, many] = [1, LEASES].map(|count| bytes_with(count, request));
+            let [few, many] = [1, LEASES].map(|count| bytes_with(count, request, fails_over));
             let each = [0, 1].map(|at| (many[at] - few[at]) / (LEASES - 1));
             println!("{kind}: {each:?} bytes on the leader and on a follower");
             if each[0] > most[0] || each[1] > most[1] {
@@ -126,4 +168,71 @@ fn a_held_lease_takes_few_bytes_on_each_replica() {
         }
         assert_eq!(misses, []);
     });
+}
+
+/// Each key has two shared leases and a long name, which routing needs. So many of the two are
+/// `released`, and the others expire. Asserts that the replicas have none of them then.
+fn end_shared_leases(keys: usize, released: u64, fails_over: bool) -> Service {
+    const NAME_SIZE: usize = 1000;
+    let service = Service::new(Routing::Ranges);
+    let mut leases = vec![];
+    for number in 0..keys {
+        let name = number.to_string() + &"-".repeat(NAME_SIZE);
+        for owner in 1..=2 {
+            let request = service.client.acquire(&name, owner, TTL).shared();
+            leases.push((owner, service.run(request).unwrap()));
+        }
+    }
+    if fails_over {
+        service.fail_over();
+    }
+    assert_eq!(service.leader().0.len(), 2 * keys);
+    for (owner, lease) in leases {
+        if owner <= released {
+            service.run(lease.release_async()).unwrap();
+        } else {
+            lease.detach();
+        }
+    }
+    service.pass(5 * TTL);
+    assert!(service.leader().0.is_empty());
+    for (_, replica) in &service.servers {
+        assert!(replica.snapshot().unwrap().len() < NAME_SIZE);
+    }
+    service
+}
+
+/// I9. A table keeps the names of the last 8,192 leases that were lost, so a run without a failover
+/// is the measure.
+#[test]
+fn leases_that_were_taken_over_leave_nothing_behind() {
+    const KEYS: usize = 1000;
+    let name = "memory::held_records::leases_that_were_taken_over_leave_nothing_behind";
+    in_own_process(name, || {
+        for released in 0..=2 {
+            let [usual, after] = [false, true]
+                .map(|fails_over| end_shared_leases(KEYS, released, fails_over).into_bytes());
+            let more = [0, 1].map(|at| after[at].saturating_sub(usual[at]) / KEYS);
+            println!("{released} released: {more:?} more bytes on the leader and on a follower");
+            assert!(more.iter().all(|&bytes| bytes < 200));
+        }
+    });
+}
+
+/// I4. The release needs the key's name to reach the log.
+#[test]
+fn a_release_of_the_last_shared_lease_that_was_taken_over_reaches_each_replica() {
+    let name = "accounts/00000001/a name that is longer than a key";
+    let service = Service::new(Routing::Ranges);
+    let [first, last] = [1, 2].map(|owner| {
+        let request = service.client.acquire(name, owner, TTL).shared();
+        service.run(request).unwrap()
+    });
+    service.fail_over();
+    service.run(first.release_async()).unwrap();
+    let by_token = service.leader().0.release_async(name, last.detach());
+    service.run(by_token).unwrap();
+    service.pass(Duration::from_secs(1));
+    service.fail_over();
+    assert!(service.leader().0.is_empty());
 }
