@@ -44,12 +44,27 @@ const ROWS: [Row; 6] = [
     Row { name: "64 tasks", pair: Pair::TenLocks, tasks: 64, clients: 1, target: 10.0 },
 ];
 
+struct Size {
+    name: &'static str,
+    leases: usize,
+    /// Set if they have `auto_renew`.
+    renewed_ttl: Option<Duration>,
+}
+
+#[rustfmt::skip]
+const SIZES: [Size; 2] = [
+    Size { name: "a million locks", leases: 1_000_000, renewed_ttl: None },
+    Size { name: "300,000 renewed", leases: 300_000, renewed_ttl: Some(Duration::from_secs(30)) },
+];
+
 pub(crate) fn run(plan: &Plan, runtime: &Runtime) {
     pairs(plan, runtime);
     failovers(plan, runtime);
     let mut table = Table::new(plan, "group: size", &["figure"]);
-    if table.wants("a million locks") {
-        million(plan, runtime, &mut table);
+    for size in &SIZES {
+        if table.wants(size.name) {
+            with_many(plan, runtime, &mut table, size);
+        }
     }
 }
 
@@ -178,14 +193,14 @@ fn fail_over(plan: &Plan, runtime: &Runtime, fault: Fault) -> (Duration, usize) 
     (longest, lost)
 }
 
-/// One round, with plain leases. A pause is the longest time without a grant of some other key.
-fn million(plan: &Plan, runtime: &Runtime, table: &mut Table<'_>) {
+/// One round. A pause is the longest time without a grant of some other key.
+fn with_many(plan: &Plan, runtime: &Runtime, table: &mut Table<'_>, size: &Size) {
     let mut print = |row: &str, figure: f64| {
-        table.print(&format!("a million locks: {row}"), &[figure], Target::None);
+        table.print(&format!("{}: {row}", size.name), &[figure], Target::None);
     };
     let mut members = Members::start();
     let (client, other) = (members.client(), members.client());
-    let keys: Vec<_> = all_keys().take(plan.size(1_000_000, 1_000)).collect();
+    let keys: Vec<_> = all_keys().take(plan.size(size.leases, 1_000)).collect();
     let gaps = probe(runtime, &other);
     let pause = || {
         let longest = gaps.longest_after(Duration::ZERO);
@@ -194,7 +209,7 @@ fn million(plan: &Plan, runtime: &Runtime, table: &mut Table<'_>) {
     };
 
     let start = Instant::now();
-    let leases = hold(runtime, &client, &keys, None);
+    let leases = hold(runtime, &client, &keys, size.renewed_ttl);
     print("seconds to take them", start.elapsed().as_secs_f64());
     print("pause meanwhile, with snapshots", pause());
     let leader = members.leader();
@@ -215,7 +230,12 @@ fn million(plan: &Plan, runtime: &Runtime, table: &mut Table<'_>) {
     // Each other member can lead. The refilled one has to, or has to vote.
     members.kill(members.leader());
     print("pause after the leader is killed", pause());
+    if let Some(ttl) = size.renewed_ttl {
+        let longest = gaps.longest_after(plan.size(ttl, Duration::ZERO));
+        print("pause in the next TTL", longest.as_secs_f64());
+    }
     gaps.is_over.store(true, Relaxed);
+    print("lost leases", count_lost(&leases, &client) as f64);
     for (key, lease) in keys.iter().zip(&leases).step_by(997) {
         other
             .validate(key, lease.token())

@@ -12,7 +12,7 @@
 //! | `renewals` | failed calls and lost leases of 32 and 320 clients, also amid restarts |
 //! | `failovers` | the longest time without a grant of any key, for each fault of a member |
 //! | `three etcd nodes` | the same for locks in etcd itself |
-//! | `group` | the pairs and failovers of a group, and its times with a million locks |
+//! | `group` | the pairs and failovers of a group, and its times with many locks |
 //! | `lists` | one page of an operator's list |
 //! | `holding` | the memory of held leases, and the CPU time that they take at rest |
 //!
