@@ -12,8 +12,8 @@
 //!   from taking it for a new one
 //!
 //! `SQLite` overwrites its own log in place. A sync of that is faster than one of a file that
-//! grows, as those of the crates `raft-log` and `raft-engine` do. It also runs on Windows, and goes
-//! on after a full disk.
+//! grows, as those of the crate `raft-log` do. It also runs on Windows, and goes on after a full
+//! disk. `docs/contributors/benchmarks.md` compares it with other crates.
 
 mod capacity;
 mod database;

@@ -212,7 +212,10 @@ async fn apply(member: &Member, change: ChangeMembers<u64, BasicNode>) -> Result
         .change_membership(change, false)
         .await
         .map(drop)
-        .map_err(|error| unfinished(member, error))
+        .map_err(|error| match error.forward_to_leader() {
+            Some(_) => unfinished(member, "the leader has changed"),
+            None => unfinished(member, error),
+        })
 }
 
 /// Refuses a change after which the group could not commit, and so could not undo it either.

@@ -19,15 +19,12 @@ enum Stored<'i, T> {
 }
 
 /// Sorts them. The grants with the same `K` are added to one `new` value.
-fn in_order<'i, K: Copy + Ord, T: Clone>(
+fn in_order<'i, K: Copy + Ord, T: Clone + 'i>(
     filed: impl Iterator<Item = (K, &'i T)>,
     grants: impl Iterator<Item = (K, &'i Item)>,
     new: fn() -> T,
     add: impl Fn(&Item, &mut T),
-) -> impl Iterator<Item = (K, Cow<'i, T>)>
-where
-    T: 'i,
-{
+) -> impl Iterator<Item = (K, Cow<'i, T>)> {
     let filed = filed.map(|(id, value)| (id, Stored::Filed(value)));
     let grants = grants.map(|(id, item)| (id, Stored::Grant(item)));
     let mut all: Vec<_> = filed.chain(grants).collect();
