@@ -18,7 +18,10 @@
 //! | `call_…`, `shard_…` | `everyday` |
 //! | `hashed_…`, `caller_…`, `ranges_…` | `real node` |
 //! | `path_…` | `whole path` |
+//!
+//! `matrix.rs` has the options of leases, transactions and managers.
 
+mod matrix;
 mod waits;
 mod whole_path;
 
@@ -72,7 +75,7 @@ const SOMETIMES: u64 = 10_000;
 const RARELY: u64 = 1_000;
 
 /// The operations, by their names in `benches/instructions.txt`, with their repetitions.
-const OPERATIONS: [(&str, Operation, u64); 28] = [
+const OPERATIONS: [(&str, Operation, u64); 29] = [
     ("pair", pair, OFTEN),
     ("pair_1k_keys", pair_1k_keys, OFTEN),
     ("pair_beside", pair_beside, OFTEN),
@@ -80,6 +83,7 @@ const OPERATIONS: [(&str, Operation, u64); 28] = [
     ("pair_shared", pair_shared, OFTEN),
     ("pair_shared_of_4", pair_shared_of_4, OFTEN),
     ("pair_permit_of_4", pair_permit_of_4, OFTEN),
+    ("lock_all_4", lock_all_4, SOMETIMES),
     ("pair_in_session", pair_in_session, OFTEN),
     ("pair_upgraded", pair_upgraded, SOMETIMES),
     ("pair_subscribed", pair_subscribed, SOMETIMES),
@@ -217,6 +221,7 @@ fn entries() -> impl Iterator<Item = Entry> {
         .chain(calls("call", everyday::<LockManager>))
         .chain(calls("shard", everyday::<Node>))
         .chain(crowds)
+        .chain(matrix::entries())
 }
 
 /// The calls of a client on one server without a journal.
@@ -544,6 +549,22 @@ fn pair_subscribed(times: u64) -> Done {
             while let Some(event) = events.try_next() {
                 black_box(event?);
             }
+        }
+        Ok(())
+    })
+}
+
+/// Four free keys that are not in order, and the commit. The clock is that of the matrix.
+fn lock_all_4(times: u64) -> Done {
+    let builder = LockManager::builder().hash_seed(SEED).driver(false);
+    let locks = &warmed(builder.clock(ManualClock::new()).build()?)?;
+    let ttl = black_box(TTL);
+    measured(move || {
+        for turn in 1..=times {
+            let mut transaction = locks.transaction(ME, ttl);
+            let keys = [3, 1, 4, 2].map(|factor| (turn * factor, Mode::Exclusive));
+            black_box(transaction.lock_all(keys).wait()?);
+            transaction.commit()?;
         }
         Ok(())
     })
