@@ -2,7 +2,6 @@
 
 mod boot;
 mod coarse;
-mod date;
 pub(crate) mod limits;
 mod manual;
 mod stalls;
@@ -17,7 +16,6 @@ use std::time::{Duration, Instant};
 
 pub(crate) use boot::{Suspension, counting_suspend};
 pub use coarse::CoarseClock;
-pub(crate) use date::token_of_now;
 pub use manual::ManualClock;
 pub use system::SystemClock;
 

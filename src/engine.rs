@@ -36,8 +36,7 @@
 //!
 //! - A caller waits for the key, or for the end of its lease.
 //! - Its lease was handed to a waiter.
-//! - It has 17 leases or more, or its readers keep overlapping in a `Locks`. The queue may then
-//!   stay until the last of them is released.
+//! - It has 17 leases or more. The queue may then stay until the last of them is released.
 //! - Its intention locks often overlap. The queue then stays for 250 ms at a time.
 //! - Its lease has options. For a session, `acquire_all`, a lock-delay or automatic renewal, the
 //!   queue is made only when another caller asks for the key, or the first renewal is due.
@@ -110,7 +109,6 @@ pub(crate) mod spaces;
 mod tests;
 pub(crate) mod thread_state;
 pub(crate) mod ticks;
-mod timeless;
 pub(crate) mod transactions;
 
 use std::fmt;
@@ -136,7 +134,7 @@ pub(crate) use self::lease::{Interventions, KeyWatch, RaiseFailure, ReleaseFailu
 #[cfg(feature = "histograms")]
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Scan};
-pub(crate) use self::queued::{Joined, NewWaiter, is_counted_reader};
+pub(crate) use self::queued::{Glance, Joining};
 use self::queued::{QueueHandler, QueuedKeys, RequestHandler};
 use self::registry::Registry;
 use self::seam::{Seam, Shards};
@@ -184,9 +182,6 @@ pub(crate) struct Engine<L: Layout = Wide> {
     pub(crate) threads: Registry,
     /// How far a counter may be raised at once.
     max_raise: u64,
-    /// In a timeless engine, rises when the life of a cell is about to wrap. It orders nothing:
-    /// millions of grants lie between two lives that it has to tell apart.
-    pub(crate) rounds: std::sync::atomic::AtomicU64,
 }
 
 // Not derived: that would link the `Debug` of every part into each program that prints a guard.
@@ -256,12 +251,7 @@ impl<L: Layout> Engine<L> {
     #[inline(never)]
     pub(crate) fn new(options: Options) -> Option<Arc<Self>> {
         let hasher = crate::types::BucketHasher::new(&options.table_seed);
-        let table = if options.time.is_timeless() {
-            Table::small(hasher)?
-        } else {
-            Table::new(options.buckets, hasher)?
-        };
-        let table = table
+        let table = Table::new(options.buckets, hasher)?
             .with_origin(options.origin)?
             .with_routes(options.routes)
             .with_names(options.introspection);
@@ -297,7 +287,7 @@ impl<L: Layout> Engine<L> {
             begins_slowly: base.detector.goes_by_age().into(),
             of_recipes: std::sync::OnceLock::new(),
             origin: identity::origin(base.time.is_simulated()),
-            queues: QueuedKeys::new(&base, options.max_waiters_per_key, options.max_waiters),
+            queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
             base,
             alarms: Alarms::default(),
             sessions: Sessions::new(),
@@ -309,7 +299,6 @@ impl<L: Layout> Engine<L> {
             max_raise: options.max_raise,
             begins_at_date: options.begins_at_date,
             trimmed: AtomicU32::new(0),
-            rounds: 0.into(),
         }))
     }
 

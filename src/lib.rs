@@ -26,21 +26,30 @@
 ))]
 #[doc(hidden)]
 pub mod address;
+#[cfg(feature = "leases")]
 mod checkpoint;
+#[cfg(feature = "leases")]
 mod clock;
+#[cfg(feature = "leases")]
 mod engine;
+#[cfg(feature = "leases")]
 mod error;
+#[cfg(feature = "leases")]
 mod events;
+#[cfg(feature = "leases")]
 mod fence;
 pub mod locks;
+#[cfg(feature = "leases")]
 mod manager;
 #[cfg(doc)]
 pub mod manual;
 #[cfg(feature = "node")]
 pub mod node;
+#[cfg(feature = "leases")]
 mod queue;
 #[cfg(any(feature = "group", feature = "server"))]
 mod raft;
+#[cfg(feature = "leases")]
 pub mod recipes;
 #[cfg(any(
     feature = "etcd",
@@ -50,9 +59,13 @@ pub mod recipes;
 ))]
 #[doc(hidden)]
 pub mod redact;
+#[cfg(feature = "leases")]
 pub mod replica;
+#[cfg(feature = "leases")]
 pub mod reservation;
+#[cfg(feature = "leases")]
 pub mod resources;
+#[cfg(feature = "leases")]
 mod routing;
 #[cfg(any(
     feature = "etcd",
@@ -64,43 +77,58 @@ mod routing;
 pub mod secret;
 #[cfg(feature = "server")]
 pub mod server;
+#[cfg(feature = "leases")]
 mod snapshot;
 mod sync;
+#[cfg(feature = "leases")]
 mod table;
+#[cfg(feature = "leases")]
 mod transaction;
 mod types;
+#[cfg(feature = "leases")]
 mod wheel;
 
+#[cfg(feature = "leases")]
 pub use self::checkpoint::{Checkpoint, RestoreError};
+#[cfg(feature = "leases")]
 pub use self::clock::{Clock, CoarseClock, ManualClock, SystemClock};
 #[cfg(feature = "histograms")]
 pub use self::engine::metrics::Histograms;
+#[cfg(feature = "leases")]
 pub use self::error::{
     AcquireError, BuildError, Cycle, DurableError, LiftError, ReleaseError, Remedy, RenewError,
     RevokeError, SessionError, TransactionError, ValidateError,
 };
+#[cfg(feature = "leases")]
 pub use self::events::{Event, EventKind, Missed};
+#[cfg(feature = "leases")]
 pub use self::fence::{Fence, Fenced, StaleToken};
 pub use self::locks::{LockMap, Locks};
 #[cfg(feature = "retry")]
 pub use self::manager::Retry;
+#[cfg(feature = "leases")]
 pub use self::manager::{
     Acquire, AcquireAll, Builder, Durable, Events, Flush, Lease, LockManager, Lost, MultiLease,
     Session, Stats, Upgrade,
 };
 #[cfg(feature = "node")]
 pub use self::node::{Node, Shard};
+#[cfg(feature = "leases")]
 pub use self::routing::ShardState;
+#[cfg(feature = "leases")]
 pub use self::snapshot::{
     Holder, HolderSnapshot, KeySnapshot, SpaceRange, WaitEdge, WaiterSnapshot,
 };
+#[cfg(feature = "leases")]
 pub use self::transaction::{
     ByteRange, LockAll, Savepoint, Space, SpaceLock, Transaction, TransactionHandle,
     TransactionLock,
 };
+pub use self::types::{FencingToken, HashSeed, KeyHash, TokenError};
+#[cfg(feature = "leases")]
 pub use self::types::{
-    FencingToken, HashSeed, HolderId, Key, KeyHash, Loss, Mode, OwnerId, ParseHolderIdError,
-    Prevention, RowKey, Timestamp, ToKey, TokenError, Victim,
+    HolderId, Key, Loss, Mode, OwnerId, ParseHolderIdError, Prevention, RowKey, Timestamp, ToKey,
+    Victim,
 };
 
 /// Private parts for the fuzz targets.

@@ -6,7 +6,12 @@
 mod all;
 pub mod map;
 mod one;
+#[cfg(all(test, tenure_shuttle))]
+mod shuttle_models;
+mod state;
+mod stripes;
 mod table;
+mod waiting;
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -16,11 +21,11 @@ use std::marker::PhantomData;
 pub use self::all::{LockAll, MultiGuard};
 pub use self::map::LockMap;
 pub use self::one::{Guard, Lock};
-pub use self::table::{Access, Usage};
-use self::table::{Shared, TableRef};
-use crate::clock::token_of_now;
+pub use self::state::{Access, Usage};
+use self::stripes::Shared;
+use self::table::{Keys, TableRef};
 use crate::sync::Arc;
-use crate::types::{HashSeed, Token};
+use crate::types::{HashSeed, Token, token_of_now};
 
 /// A reader-writer lock for each key of type `K`.
 ///
@@ -28,8 +33,8 @@ use crate::types::{HashSeed, Token};
 /// and a key that is not locked takes no memory. Waiters get a key in the order of their arrival,
 /// so a writer is not overtaken by later readers. The futures work on every async runtime.
 ///
-/// Clones share the locks. An empty table takes less than 8 kB. For locks that expire, see
-/// [`LockManager`](crate::LockManager), which has the same table and queues.
+/// Clones share the locks. An empty table takes less than 10 kB. For locks that expire, see
+/// [`LockManager`](crate::LockManager).
 ///
 /// # Keys
 ///
@@ -53,14 +58,11 @@ use crate::types::{HashSeed, Token};
 ///
 /// # Limits
 ///
-/// About 16 million locks can be held at once. Beyond that the `try_` methods return `None`, and
-/// the others keep trying, in no order, until enough other locks are released.
+/// Each call and each release takes one of 64 mutexes for a moment. The `clone` of a waker runs
+/// under that mutex, and must not call the table.
 ///
-/// One release may not be enough then, since each thread keeps up to 224 free cells for itself.
-///
-/// A held lock takes a cell of 64 bytes, and a key with waiters one more. The table keeps the cells
-/// of its largest load. Other threads that have used a dropped table keep their part of it and its
-/// buckets, until they use a new table or end.
+/// Only memory limits the number of locks. A key in use takes an entry of 32 bytes, however many
+/// readers it has, and so does each waiter. The table shrinks when keys become free.
 ///
 /// Unlike Tokio's `RwLock`, it can't limit the number of readers; leases have
 /// [permits](crate::Acquire::permit). For a `static`, write `LazyLock::new(Locks::new)`.
@@ -84,7 +86,7 @@ use crate::types::{HashSeed, Token};
 /// # }
 /// ```
 pub struct Locks<K: ?Sized> {
-    shared: Arc<Shared>,
+    shared: Arc<Shared<Keys>>,
     keys: PhantomData<fn(&K)>,
 }
 
@@ -104,16 +106,16 @@ impl<K: ?Sized> Locks<K> {
 
     fn above(seed: HashSeed, floor: Token) -> Self {
         Self {
-            shared: Arc::new(Shared::new(seed, floor)),
+            shared: Arc::new(Shared::new(seed, floor, Keys::new)),
             keys: PhantomData,
         }
     }
 
     /// Returns the number of locks that are held; each reader counts. It is exact if no other
-    /// thread uses the table meanwhile, and takes time in the number of threads.
+    /// thread uses the table meanwhile.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.shared.table.len()
+        self.shared.stripes.len()
     }
 
     /// Returns `true` if no key is locked; see [`len`](Self::len).
@@ -129,13 +131,14 @@ impl<K: ?Sized> Locks<K> {
     where
         K: Borrow<Q>,
     {
-        self.shared.table.usage(self.shared.table.key::<K>(key))
+        let table = &self.shared.stripes;
+        table.usage(&table.name::<K>(key))
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn lock<Q: Hash + ?Sized>(&self, key: &Q, access: Access) -> Lock<'_> {
-        let key = self.shared.table.key::<K>(key);
-        Lock::new(TableRef::Borrowed(&self.shared), key, access)
+        let name = self.shared.stripes.name::<K>(key);
+        Lock::new(TableRef::Borrowed(&self.shared), name, access)
     }
 
     /// Waits until `key` has no other holder, and locks it for writing.
@@ -312,10 +315,10 @@ impl<K: ?Sized> Locks<K> {
     where
         K: Borrow<Q>,
     {
-        let table = &self.shared.table;
+        let table = &self.shared.stripes;
         let keys = keys
             .into_iter()
-            .map(|(key, access)| (table.key::<K>(key), access));
+            .map(|(key, access)| (table.name::<K>(key), access));
         LockAll::new(TableRef::Borrowed(&self.shared), keys)
     }
 }

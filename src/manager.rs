@@ -32,7 +32,7 @@
 //! answers.
 
 mod acquire;
-mod acquire_all;
+pub(crate) mod acquire_all;
 mod batch;
 pub(crate) mod builder;
 pub(crate) mod by_key;
@@ -84,11 +84,11 @@ use crate::engine::seam::coordination::KeyOp;
 use crate::engine::{Engine, Located, Seen};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::queue::PlainRequest;
-use crate::routing::{ShardState, SlotGate};
+use crate::routing::ShardState;
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::process::Process;
-use crate::table::{Ended, Given, Name, Wanted};
+use crate::table::{Checks, Ended, Given, Name, Wanted};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, ToKey, Token};
 
 /// An embedded lock manager: grants leases on keys, each with a fencing token that only rises.
@@ -309,7 +309,14 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now(self.key(&key), key, owner.into(), ttl, Token::NONE, None)
+        self.acquire_now(
+            self.key(&key),
+            key,
+            owner.into(),
+            ttl,
+            Token::NONE,
+            Checks::Ungated,
+        )
     }
 
     /// Acquires a lease like [`try_acquire`](Self::try_acquire), with a token of at least
@@ -344,12 +351,12 @@ impl LockManager {
             owner.into(),
             ttl,
             at_least.to_token(),
-            None,
+            Checks::Ungated,
         )
     }
 
-    /// A caller that knows the manager to be a node's passes the `gate` of the key, for a shorter
-    /// path.
+    /// A caller that knows the manager to be a node's passes other `checks` than `Ungated`, for a
+    /// shorter path.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn acquire_now(
         &self,
@@ -358,7 +365,7 @@ impl LockManager {
         owner: OwnerId,
         ttl: Duration,
         at_least: Token,
-        gate: Option<SlotGate<'_>>,
+        checks: Checks<'_>,
     ) -> Result<Lease<'_>, AcquireError> {
         let plain = PlainRequest {
             key,
@@ -367,7 +374,7 @@ impl LockManager {
             at_least,
         };
         let acquired =
-            match self.engine.grant_fast(plain, Mode::Exclusive, gate) {
+            match self.engine.grant_fast(plain, Mode::Exclusive, checks) {
                 Some(answer) => answer?,
                 // Copies: the originals stay in registers.
                 None if !self.engine.shards().wants_names() => self.engine.locate(

@@ -106,6 +106,7 @@ use crate::queue::PlainRequest;
 pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
 use crate::routing::{Record, SlotGate};
 use crate::snapshot::Holder;
+use crate::table::Checks;
 use crate::types::{Epoch, FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
 
 /// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open
@@ -428,12 +429,12 @@ impl Node {
             let located = self.locks.acquire_named(&plain, &{ named })?;
             return Ok(Lease::new(self.locks.engine(), key, owner, &located));
         }
-        let gate = match gate {
-            Some(gate) => gate,
-            None => self.handler().routes.routes.fast_gate(key),
+        let checks = match gate {
+            Some(gate) => Checks::Gate(gate),
+            None => Checks::Routed(self.handler().routes.routes),
         };
         self.locks
-            .acquire_now(key, named, owner, ttl, Token::NONE, Some(gate))
+            .acquire_now(key, named, owner, ttl, Token::NONE, checks)
     }
 
     /// Renews a lease by its token, like [`LockManager::renew`], in the shard of `key`.

@@ -3,10 +3,9 @@
 //! A key's *queue* holds the state of the key that the table cannot hold:
 //!
 //! - the acquisitions that wait for the key ([`Waiter`]);
-//! - leases in a session or with options, once the queue has taken them over from the table; those
-//!   with several holds; and those beyond the table's limit for one key ([`Holder`]);
-//! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]), some of them
-//!   in [`Lanes`];
+//! - leases ([`Holder`]): those that it has granted to a waiter or to one of many sharers, and
+//!   those that need more than a cell, because of their options, their session or further holds.
+//!   Some of them may be in [`Lanes`];
 //! - the signals of guards that watch for the end of a lease ([`Signal`]);
 //! - the end of the key's *lock-delay*: the tick until which the key is granted to no caller after
 //!   a lease. A minimum hold counts as one.
@@ -42,12 +41,14 @@
 
 mod answer;
 mod departures;
+mod holder;
 mod holders;
 mod holds;
 mod lanes;
-mod light;
 mod map;
+mod precedence;
 mod ranges;
+mod reentrants;
 mod request;
 mod session_slots;
 mod session_state;
@@ -56,24 +57,25 @@ mod transaction;
 mod wait_list;
 mod waiter;
 
-use std::collections::BTreeSet;
 use std::sync::{OnceLock, Weak};
 use std::task::Waker;
 
 use crossbeam_utils::CachePadded;
 
 pub(crate) use self::departures::{Departures, MOST_DEPARTURES};
-pub(crate) use self::holders::{
-    GuardedHolds, Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed,
-};
+use self::holder::Watch;
+pub(crate) use self::holder::{GuardedHolds, Holder, LeaveOutcome, Numbered, Numbering, delayed};
+pub(crate) use self::holders::Holders;
 pub(crate) use self::holds::{AutoRenewal, Hold};
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
-pub(crate) use self::light::{Light, Readers, Reserved};
 use self::map::QueueMap;
 pub(crate) use self::ranges::{
     IntervalIndex, LockName, RangeAsk, RangeLock, RangeObstacle, RangeTable,
 };
-pub(crate) use self::request::{Acquired, LeaseOptions, Order, PlainRequest, WaitPolicy};
+use self::reentrants::Reentrants;
+pub(crate) use self::request::{
+    Acquired, LeaseOptions, Order, PlainRequest, Releasing, WaitPolicy,
+};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;
 pub(crate) use self::transaction::{
@@ -174,23 +176,22 @@ impl Request {
         self.work.as_ref().is_some_and(|work| work.is_in_space)
     }
 
-    /// Whether it asks for a new plain lease that is no permit, at the end of the queue. Such a
-    /// request may take the short paths.
+    /// Whether it asks for a new lease, and for no old position in the queue.
     #[inline]
-    pub(crate) fn is_plain(&self) -> bool {
-        self.fits_table()
-            && !matches!(self.mode, Mode::Permit { .. })
-            && !self.reentrant
-            && self.upgrade.is_none()
-            && (self.work.as_ref()).is_none_or(|work| work.position.is_none())
+    pub(crate) fn is_new(&self) -> bool {
+        self.upgrade.is_none() && (self.work.as_ref()).is_none_or(|work| work.position.is_none())
+    }
+
+    /// Whether it has no options and no session.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn is_bare(&self) -> bool {
+        self.options.is_empty() && self.session.is_none()
     }
 
     /// Whether the table can hold such a lease as a plain one.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn fits_table(&self) -> bool {
-        table_can_hold(self.mode)
-            && self.options == LeaseOptions::default()
-            && self.session.is_none()
+        table_can_hold(self.mode) && self.is_bare()
     }
 }
 
@@ -201,8 +202,10 @@ pub(crate) fn add_watch<T>(watches: &mut Vec<T>, watch: T, signal: impl Fn(&T) -
 
 /// Adds an item to a list, and sometimes drops the items that are gone. The amortized cost is a few
 /// checks for each new item, however many items stay.
+#[inline]
 pub(crate) fn add_weak<T>(list: &mut Vec<T>, new: T, is_there: impl Fn(&T) -> bool) {
     if list.len() == list.capacity() {
+        std::hint::cold_path();
         list.retain(is_there);
         // Half of the list is free until the next time.
         list.reserve(list.len() + 1);
@@ -250,8 +253,8 @@ pub(crate) struct KeyQueue {
     waiters: WaitList,
     /// The waiters from this number on may be of sets that have no session yet.
     new_sets: Option<u64>,
-    pub(crate) readers: Readers,
-    pub(crate) reserved: Reserved,
+    /// No waiter takes a lower number to pass others (`queue/precedence.rs`).
+    run_start: u64,
     /// The holders that wait for a stronger mode, in order. They come before all other waiters.
     upgraders: WaitList,
     /// The lease of one of many upgraders has ended, so all of them are tried when the queue is
@@ -261,7 +264,7 @@ pub(crate) struct KeyQueue {
     pub(crate) delayed_until: Option<Tick>,
     /// The signals of guards that watch for the end of a plain lease, with its token. Those without
     /// a token wait for a grant.
-    watches: Vec<(Token, holders::Watch)>,
+    watches: Vec<(Token, Watch)>,
     pub(crate) timer: Option<Timer>,
     /// The resource that the first waiter lacks, if any.
     pub(crate) wants: Option<Shortage>,
@@ -270,8 +273,7 @@ pub(crate) struct KeyQueue {
     /// The tick at which the first waiter is tried again, if no thread will report the end of its
     /// shortage.
     pub(crate) retry: Option<Tick>,
-    /// Waiters that would enter a lease of their owner, by owner and number.
-    reentrant: BTreeSet<(OwnerId, u64)>,
+    reentrant: Reentrants,
     /// The key's last lease that has ended. Set only while the engine is observed.
     pub(crate) last: Option<Contents>,
 }
@@ -289,13 +291,11 @@ impl KeyQueue {
     /// Prepares an empty queue for another key.
     fn reset(&mut self) {
         debug_assert!(self.is_empty() && self.timer.is_none() && self.set.is_none());
-        debug_assert!(self.readers.is_empty(), "their lease would be here");
         self.wants = None;
         self.slot_ticket = None;
         self.retry = None;
         self.last = None;
         self.new_sets = None;
-        self.reserved.discard();
         self.waiters.trim();
     }
 
@@ -311,8 +311,8 @@ impl KeyQueue {
     #[inline(never)]
     fn close_lanes_slow(&mut self, key: Key) {
         if let Some(lanes) = self.lanes.take() {
-            for lease in lanes.close(key) {
-                self.holders.insert_light(lease);
+            for holder in lanes.close(key) {
+                self.holders.insert(holder);
             }
         }
     }
@@ -397,6 +397,7 @@ impl KeyQueue {
     }
 
     /// Notes that the lease with that token has ended.
+    #[inline]
     pub(crate) fn note_end(&mut self, token: Token) {
         self.has_lapsed_upgrader |= self.upgraders.hides_upgrade_of(token);
     }
@@ -448,10 +449,6 @@ impl KeyQueue {
         !self.upgraders.is_empty() || !self.waiters.is_empty()
     }
 
-    pub(crate) fn waiter_count(&self) -> usize {
-        self.upgraders.len() + self.waiters.len()
-    }
-
     #[inline]
     pub(crate) fn is_crowded(&self) -> bool {
         self.holders.len() >= CROWD
@@ -474,23 +471,12 @@ impl KeyQueue {
         self.head().map(|head| head.request.mode)
     }
 
-    /// Whether the queue has nothing to do at that tick but to grant its key in order.
+    /// Whether the first waiter wants the key exclusively, and waits for leases of the queue.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn is_simple(&self, tick: Tick) -> bool {
-        self.holders.are_light()
-            && self.holders.lights().due() > tick
+    pub(crate) fn has_writer_behind_sharers(&self) -> bool {
+        matches!(self.first_mode(), Some(Mode::Exclusive))
+            && !self.holders.is_empty()
             && !self.has_upgraders()
-            && !self.has_reentrants()
-            && self.delayed_until.is_none()
-            && self.wants.is_none()
-            && self.lanes.is_none()
-    }
-
-    /// Whether a new request in that mode has to wait at that tick, even if the queue is served.
-    #[inline]
-    pub(crate) fn is_closed_to(&self, mode: Mode, tick: Tick) -> bool {
-        let first = self.first_mode().unwrap_or(mode);
-        !self.has_upgraders() && self.holders.lights().blocks(first, tick)
     }
 
     #[inline]
@@ -501,19 +487,27 @@ impl KeyQueue {
     /// The next tick at which the queue has to be served.
     #[inline]
     pub(crate) fn next_due(&self) -> Option<Tick> {
-        let holders = self.holders.next_due().into_iter();
-        let lanes = self.lanes.as_ref().map(|lanes| lanes.sharing.until);
-        holders
-            .chain(self.delayed_until)
-            .chain(self.retry)
-            .chain(lanes)
-            .min()
+        let mut due = self.holders.due();
+        if self.delayed_until.is_some() || self.retry.is_some() || self.lanes.is_some() {
+            std::hint::cold_path();
+            let lanes = self.lanes.as_ref().map(|lanes| lanes.sharing.until);
+            due = [self.delayed_until, self.retry, lanes]
+                .into_iter()
+                .flatten()
+                .fold(due, Tick::min);
+        }
+        (due < Tick::ENDLESS).then_some(due)
+    }
+
+    #[inline(never)]
+    pub(crate) fn has_reentrants_of(&self, owner: OwnerId) -> bool {
+        self.reentrant.has(owner)
     }
 
     /// The waiters that would enter a lease of that owner.
     pub(crate) fn reentrants(&self, owner: OwnerId) -> Vec<Arc<Waiter>> {
         let mut waiters = vec![];
-        for &(_, number) in self.reentrant.range((owner, 0)..=(owner, u64::MAX)) {
+        for number in self.reentrant.of(owner) {
             if let Some(waiter) = self.waiters.get(number) {
                 waiters.push(Arc::clone(waiter));
             }
@@ -626,7 +620,7 @@ impl KeyQueue {
     }
 
     /// Puts back the signals from [`take_watches`](Self::take_watches).
-    pub(crate) fn return_watches(&mut self, token: Token, watches: Vec<holders::Watch>) {
+    pub(crate) fn return_watches(&mut self, token: Token, watches: Vec<Watch>) {
         for signal in watches {
             self.watches.push((token, signal));
         }
@@ -634,7 +628,7 @@ impl KeyQueue {
 
     /// Takes out the signals of the guards of that lease.
     #[inline(never)]
-    pub(crate) fn take_watches(&mut self, token: Token) -> Vec<holders::Watch> {
+    pub(crate) fn take_watches(&mut self, token: Token) -> Vec<Watch> {
         let mut signals = vec![];
         // A new list, so that the memory of a long one is freed.
         for (lease, signal) in std::mem::take(&mut self.watches) {
@@ -663,17 +657,9 @@ impl Stripe {
         self.closed
     }
 
-    /// The key's queue, with its light leases inflated.
-    #[inline(never)]
+    /// The key's queue, with the leases of its lanes.
+    #[inline]
     pub(crate) fn get(&mut self, key: Key) -> Option<&mut KeyQueue> {
-        let queue = self.get_light(key)?;
-        queue.holders.inflate();
-        Some(queue)
-    }
-
-    /// The key's queue, for a caller that handles light leases.
-    #[inline(never)]
-    pub(crate) fn get_light(&mut self, key: Key) -> Option<&mut KeyQueue> {
         let queue = self.get_open(key)?;
         queue.close_lanes(key);
         Some(queue)
@@ -685,7 +671,8 @@ impl Stripe {
         self.queues.get(key)
     }
 
-    /// The key's queue with its light leases, or a new one.
+    /// The key's queue, or a new one.
+    #[inline]
     pub(crate) fn get_or_insert(&mut self, key: Key) -> &mut KeyQueue {
         let queue = self.queues.get_or_insert(key);
         queue.close_lanes(key);
@@ -693,6 +680,7 @@ impl Stripe {
     }
 
     /// Drops the queue of a key, which is empty.
+    #[inline]
     pub(crate) fn remove(&mut self, key: Key) {
         self.queues.remove(key);
     }
@@ -704,9 +692,7 @@ pub(crate) struct Queues {
     /// Allocated for the first queue, so that a table without contention stays small.
     written: OnceLock<Box<Written>>,
     pub(crate) lanes: Arc<Lanes>,
-    /// A timeless engine has none. It neither counts its waiters nor numbers them across keys, so
-    /// those of different stripes write to no common word.
-    limits: Option<WaitLimits>,
+    limits: WaitLimits,
 }
 
 /// The parts that waits write. They share no cache line with each other, or with the engine.
@@ -747,7 +733,7 @@ pub(crate) struct WaitLimits {
 pub(crate) const FIRST_NUMBER: u64 = 1 << 63;
 
 impl Queues {
-    pub(crate) fn new(limits: Option<WaitLimits>) -> Self {
+    pub(crate) fn new(limits: WaitLimits) -> Self {
         Self {
             written: OnceLock::new(),
             lanes: Lanes::new(),
@@ -770,7 +756,7 @@ impl Queues {
     }
 
     /// Locks the stripe of a key's queue.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn lock(&self, hash: u64) -> MutexGuard<'_, Stripe> {
         // By the high bits of the hash: the low bits choose the key's bucket.
         self.written().stripes[(hash >> 58) as usize % STRIPES].lock()
@@ -810,9 +796,7 @@ impl Queues {
     /// Fails with the limit that one more waiter would exceed.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn count(&self, of_key: usize) -> Result<(), usize> {
-        let Some(WaitLimits { per_key, in_all }) = self.limits else {
-            return Ok(());
-        };
+        let WaitLimits { per_key, in_all } = self.limits;
         if of_key >= per_key {
             return Err(per_key);
         }
@@ -826,65 +810,38 @@ impl Queues {
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn uncount(&self) {
-        if self.limits.is_some() {
-            self.written()
-                .counts
-                .waiting
-                .fetch_sub(1, Ordering::Relaxed);
-        }
+        let waiting = &self.written().counts.waiting;
+        waiting.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// The number of a new waiter at the end of that queue.
+    /// Adds the `new` waiter, and returns false if that declines. Fails with the limit that it
+    /// would exceed.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn last_number(&self, queue: &KeyQueue) -> u64 {
-        match self.limits {
-            Some(_) => self.take_number(),
-            None => queue.waiters.after_last(),
-        }
-    }
-
-    /// Adds the `new` waiter, whose request is [plain](Request::is_plain). False if there are too
-    /// many.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn push_plain(
-        &self,
-        queue: &mut KeyQueue,
-        new: impl FnOnce() -> Arc<Waiter>,
-    ) -> bool {
-        debug_assert!(queue.lanes.is_none(), "lanes would pass the waiter");
-        if self.count(queue.waiters.len()).is_err() {
-            return false;
-        }
-        let number = self.last_number(queue);
-        let waiter = new();
-        debug_assert!(waiter.request.is_plain());
-        waiter.number.store(number, Ordering::Relaxed);
-        if waiter.set.is_some() {
-            queue.new_sets.get_or_insert(number);
-        }
-        queue.waiters.push(waiter);
-        true
-    }
-
-    /// Adds a waiter, unless there are too many.
-    #[inline]
     pub(crate) fn push(
         &self,
         queue: &mut KeyQueue,
-        waiter: &Arc<Waiter>,
-    ) -> Result<(), AcquireError> {
+        new: impl FnOnce() -> Option<Arc<Waiter>>,
+    ) -> Result<bool, usize> {
         debug_assert!(queue.lanes.is_none(), "lanes would pass the waiter");
+        self.count(queue.waiters.len())?;
+        let Some(waiter) = new() else {
+            self.uncount();
+            return Ok(false);
+        };
         let request = &waiter.request;
-        match self.limits {
-            Some(_) => self.admit(waiter, queue.waiters.len())?,
-            None => (waiter.number).store(self.last_number(queue), Ordering::Relaxed),
-        }
+        let number = match &request.work {
+            Some(work) => self.number_of_work(queue, &waiter, work),
+            None => self.take_number(),
+        };
+        waiter.number.store(number, Ordering::Relaxed);
         if request.reentrant {
-            let entry = (request.plain.owner, waiter.number());
-            queue.reentrant.insert(entry);
+            queue.reentrant.insert(request.plain.owner, number);
         }
-        queue.waiters.insert(Arc::clone(waiter));
-        Ok(())
+        if waiter.set.is_some() {
+            queue.new_sets.get_or_insert(number);
+        }
+        queue.waiters.insert(waiter);
+        Ok(true)
     }
 
     /// Adds a holder that wants to upgrade its lease. It comes after earlier upgraders, and before
@@ -916,19 +873,24 @@ impl Queues {
         let found = wait_list.remove(waiter);
         if found {
             if request.reentrant {
-                let entry = (request.plain.owner, waiter.number());
-                queue.reentrant.remove(&entry);
+                queue.reentrant.remove(request.plain.owner, waiter.number());
             }
             self.uncount();
         }
         found
     }
 
-    /// Takes out the first waiter, which has its answer and is not reentrant.
+    /// Takes out the first waiter that is no upgrader, which has its answer.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn remove_head(&self, queue: &mut KeyQueue) {
         debug_assert!(queue.head().is_some(), "there is a first waiter");
-        debug_assert!(!queue.has_reentrants(), "their index would go stale");
+        if queue.has_reentrants()
+            && let Some(head) = queue.waiters.first().filter(|head| head.request.reentrant)
+        {
+            queue
+                .reentrant
+                .remove(head.request.plain.owner, head.number());
+        }
         queue.waiters.remove_first();
         self.uncount();
     }

@@ -11,6 +11,7 @@
 //! | `map.rs` | the shards that a node knows, by span, and the rules for their epochs |
 //! | `index.rs` | a copy of the map for grants, under [`Routing::Ranges`] |
 //! | `router.rs` | the shard of a key whose name only the table has |
+//! | `settled.rs` | whether a lease in the table proves that its shard is open |
 //! | `quota.rs` | the number of leases of a shard, if that is limited |
 //! | `error.rs` | the states of a shard, and the errors about shards |
 //!
@@ -28,6 +29,7 @@ mod index;
 mod map;
 mod quota;
 mod router;
+mod settled;
 mod span;
 mod span_map;
 mod span_tree;
@@ -49,6 +51,7 @@ pub(crate) use self::index::{KnownGate, LastIndex};
 pub(crate) use self::map::{Record, ShardMap};
 use self::quota::LockedCounts;
 pub(crate) use self::router::{KeyNames, Router};
+pub(crate) use self::settled::LastSettled;
 pub use self::span::Span;
 pub(crate) use self::span_map::SpanMap;
 use crate::clock::limits::Drift;
@@ -176,6 +179,8 @@ pub(crate) struct Routes {
     pub(crate) limit: Option<usize>,
     /// Rises before any gate changes.
     generation: AtomicU64,
+    /// The last generation at which the node was settled.
+    settled: AtomicU64,
     /// Those of `generation`.
     pub(crate) changes: Changes,
 }
@@ -206,6 +211,7 @@ impl Routes {
             index: SharedIndex::new(),
             limit,
             generation: AtomicU64::new(0),
+            settled: AtomicU64::new(settled::NEVER),
             changes: Changes::default(),
         })
     }

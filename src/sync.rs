@@ -7,10 +7,15 @@
 
 pub(crate) mod changes;
 pub(crate) mod cold_drop;
+#[cfg(feature = "leases")]
 pub(crate) mod failpoint;
+#[cfg(feature = "leases")]
 pub(crate) mod hint;
+pub(crate) mod park;
 pub(crate) mod process;
 pub(crate) mod shrink;
+#[cfg(all(test, tenure_shuttle))]
+pub(crate) mod shuttle_models;
 pub(crate) mod spare;
 pub(crate) mod task;
 pub(crate) mod wake;
@@ -25,9 +30,11 @@ mod backend {
     };
     pub(crate) use std::sync::{Arc, OnceLock};
 
+    #[cfg(feature = "leases")]
     pub(crate) use parking_lot::{Mutex, MutexGuard};
 
     /// `count` words of zero that take no memory until they are written.
+    #[cfg(feature = "leases")]
     pub(crate) fn zeroed_words(count: usize) -> Option<Box<[AtomicU64]>> {
         bytemuck::allocation::try_zeroed_slice_box(count).ok()
     }
@@ -38,9 +45,11 @@ mod backend {
     }
 
     /// An `Arc` that can be replaced while other threads read it.
+    #[cfg(feature = "leases")]
     #[derive(Debug)]
     pub(crate) struct SharedArc<T>(arc_swap::ArcSwapOption<T>);
 
+    #[cfg(feature = "leases")]
     impl<T> SharedArc<T> {
         pub(crate) fn new(value: Option<Arc<T>>) -> Self {
             Self(arc_swap::ArcSwapOption::new(value))
@@ -328,10 +337,12 @@ mod noted {
     noted!(AtomicUsize, usize: swap fetch_add fetch_sub fetch_and fetch_or fetch_max fetch_min);
 }
 
-/// For guards, futures, the driver and the manual clock. Loom's models have none of these.
+/// For guards, futures, plain locks, the driver and the manual clock. Loom's models have none of
+/// these.
 #[cfg(not(tenure_shuttle))]
 pub(crate) mod facade {
     pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64};
+    pub(crate) use std::sync::{Mutex, MutexGuard};
     pub(crate) use std::thread;
     pub(crate) use std::thread_local;
 }
@@ -339,6 +350,7 @@ pub(crate) mod facade {
 #[cfg(tenure_shuttle)]
 pub(crate) mod facade {
     pub(crate) use shuttle::sync::atomic::{AtomicBool, AtomicU64};
+    pub(crate) use shuttle::sync::{Mutex, MutexGuard};
     pub(crate) use shuttle::thread;
     pub(crate) use shuttle::thread_local;
 }

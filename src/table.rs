@@ -158,7 +158,7 @@ pub(crate) use self::local::{
     Counters, Due, FirstRenewal, LastStamp, LeaseEnd, Local, Moved, UNKNOWN_TIME,
 };
 pub(crate) use self::lookup::{Collected, Found};
-pub(crate) use self::mark::Marked;
+pub(crate) use self::mark::{Marked, Seems, Unissued};
 pub(crate) use self::names::REPORTS_ENDS;
 pub(crate) use self::pins::{Held as HeldName, Pin};
 pub(crate) use self::raise::RaiseFailure;
@@ -294,14 +294,6 @@ impl Handle {
         Head(self.location as u32)
     }
 
-    /// Of a lease in the table: whether it is in one of the last lives before their count wraps.
-    #[inline]
-    pub(crate) fn ends_round<L: Layout>(self) -> bool {
-        /// More than one, since marks and copies take lives too.
-        const LAST_LIVES: u64 = 256;
-        self.state::<L>().life() >= (1 << L::LIFE_BITS) - LAST_LIVES
-    }
-
     /// Whether no cell was behind that of the lease.
     pub(crate) fn was_alone(self) -> bool {
         self.head().is_alone()
@@ -380,7 +372,7 @@ pub(crate) struct Table<L: Layout> {
     resize_failed: AtomicBool,
     hysteresis: hysteresis::Hysteresis,
     /// Arrays don't shrink below this many buckets.
-    min_buckets: std::sync::atomic::AtomicUsize,
+    min_buckets: usize,
     /// Each grant gets exactly the token that it asks for (`restore.rs`).
     pub(crate) exact: bool,
     /// The leases that have expired since the last drain, if they are collected.
@@ -404,16 +396,7 @@ pub(crate) struct Table<L: Layout> {
 impl<L: Layout> Table<L> {
     /// `None` if the allocation fails.
     pub(crate) fn new(buckets: usize, hasher: BucketHasher) -> Option<Self> {
-        Self::with_slab(Slab::new()?, buckets, hasher)
-    }
-
-    /// A table of a few kilobytes, which is slower with many leases until it is
-    /// [widened](Self::widen).
-    pub(crate) fn small(hasher: BucketHasher) -> Option<Self> {
-        Self::with_slab(Slab::small()?, growth::NARROW, hasher)
-    }
-
-    fn with_slab(slab: Slab<L>, buckets: usize, hasher: BucketHasher) -> Option<Self> {
+        let slab = Slab::new()?;
         let min_buckets = buckets.next_power_of_two();
         let first = Arc::new(Array::first::<L>(
             min_buckets,
@@ -430,7 +413,7 @@ impl<L: Layout> Table<L> {
             token_limit: TokenLimit::all(),
             resize_failed: AtomicBool::new(false),
             hysteresis: hysteresis::Hysteresis::default(),
-            min_buckets: min_buckets.into(),
+            min_buckets,
             exact: false,
             expired: None,
             routes: ColdDrop::default(),

@@ -1,5 +1,6 @@
 //! The values that every layer uses.
 
+mod date;
 mod holder_id;
 mod interval;
 mod key;
@@ -8,11 +9,13 @@ mod mode;
 mod numbers;
 mod owner;
 mod shared_sort;
+#[cfg(feature = "leases")]
 mod slab_map;
 mod timestamp;
 mod token;
 mod victim;
 
+pub(crate) use self::date::token_of_now;
 pub use self::holder_id::{HolderId, ParseHolderIdError};
 pub(crate) use self::interval::{Interval, Point};
 pub(crate) use self::key::{BucketHasher, MAX_SLOTS, sort_by_key};
@@ -23,6 +26,7 @@ pub(crate) use self::mode::{KINDS, MAX_PERMITS, ModeBits, are_compatible};
 pub(crate) use self::numbers::{Epoch, Nanos, Tick, Token};
 pub use self::owner::OwnerId;
 pub(crate) use self::shared_sort::SharedSort;
+#[cfg(feature = "leases")]
 pub(crate) use self::slab_map::SlabMap;
 pub use self::timestamp::Timestamp;
 pub use self::token::{FencingToken, TokenError};

@@ -75,7 +75,7 @@ const SOMETIMES: u64 = 10_000;
 const RARELY: u64 = 1_000;
 
 /// The operations, by their names in `benches/instructions.txt`, with their repetitions.
-const OPERATIONS: [(&str, Operation, u64); 29] = [
+const OPERATIONS: [(&str, Operation, u64); 30] = [
     ("pair", pair, OFTEN),
     ("pair_1k_keys", pair_1k_keys, OFTEN),
     ("pair_beside", pair_beside, OFTEN),
@@ -83,6 +83,7 @@ const OPERATIONS: [(&str, Operation, u64); 29] = [
     ("pair_shared", pair_shared, OFTEN),
     ("pair_shared_of_4", pair_shared_of_4, OFTEN),
     ("pair_permit_of_4", pair_permit_of_4, OFTEN),
+    ("pair_permit_of_100", pair_permit_of_100, SOMETIMES),
     ("lock_all_4", lock_all_4, SOMETIMES),
     ("pair_in_session", pair_in_session, OFTEN),
     ("pair_upgraded", pair_upgraded, SOMETIMES),
@@ -554,10 +555,30 @@ fn pair_subscribed(times: u64) -> Done {
     })
 }
 
+/// More permits than the table can count. The clock is that of the matrix.
+fn pair_permit_of_100(times: u64) -> Done {
+    let locks = &with_manual_clock()?;
+    let ttl = black_box(TTL);
+    measured(move || {
+        for _ in 0..times {
+            locks
+                .acquire(1_u64, ME, ttl)
+                .permit(100)
+                .try_now()?
+                .release()?;
+        }
+        Ok(())
+    })
+}
+
+fn with_manual_clock() -> Result<LockManager, Box<dyn Error>> {
+    let builder = LockManager::builder().hash_seed(SEED).driver(false);
+    warmed(builder.clock(ManualClock::new()).build()?)
+}
+
 /// Four free keys that are not in order, and the commit. The clock is that of the matrix.
 fn lock_all_4(times: u64) -> Done {
-    let builder = LockManager::builder().hash_seed(SEED).driver(false);
-    let locks = &warmed(builder.clock(ManualClock::new()).build()?)?;
+    let locks = &with_manual_clock()?;
     let ttl = black_box(TTL);
     measured(move || {
         for turn in 1..=times {

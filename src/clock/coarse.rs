@@ -140,8 +140,6 @@ enum Real {
     Boot(BootClock),
     /// The same, where the system's clock goes on during a suspension.
     Continuous(SystemClock),
-    /// Always at its origin.
-    Still,
 }
 
 impl Real {
@@ -346,18 +344,6 @@ impl CoarseClock {
         clock
     }
 
-    /// Returns a clock that shows its origin for ever, by one load.
-    pub(crate) fn still() -> Self {
-        let clock = Self::without_ticker(Real::Still);
-        clock.shared.word.tick(|_| 0);
-        clock.shared.word.mark_used();
-        clock
-    }
-
-    pub(crate) fn stands_still(&self) -> bool {
-        matches!(self.shared.real, Real::Still)
-    }
-
     #[inline(never)]
     fn without_ticker(real: Real) -> Self {
         let timers = Timers {
@@ -434,7 +420,6 @@ impl Shared {
         let now = match &self.real {
             Real::System(clock) | Real::Continuous(clock) => clock.now(),
             Real::Boot(clock) => clock.now(),
-            Real::Still => Timestamp::ZERO,
         };
         move |trusted| match self.real {
             Real::System(_) => self.stalls.time_at(now.as_nanos(), trusted),
@@ -539,7 +524,7 @@ impl Clock for CoarseClock {
 
     fn counting_suspend(&self) -> Option<Arc<dyn Clock>> {
         let counts = match &self.shared.real {
-            Real::System(_) | Real::Still => self.following(Real::counting_suspend()),
+            Real::System(_) => self.following(Real::counting_suspend()),
             Real::Boot(_) | Real::Continuous(_) => self.clone(),
         };
         Some(Arc::new(counts))

@@ -1,7 +1,6 @@
 //! Starts and ends the threads of an engine: the driver, and the keeper of its reservation.
 
 use std::io;
-use std::time::Duration;
 
 use super::Engine;
 use crate::sync::Arc;
@@ -58,13 +57,5 @@ impl Drop for BackgroundThread {
             // The panic hook has reported a panic of the thread.
             let _ = handle.join();
         }
-    }
-}
-
-/// Parks the calling thread until it is unparked, or for `timeout` if there is one.
-pub(super) fn park(timeout: Option<Duration>) {
-    match timeout {
-        None => thread::park(),
-        Some(timeout) => thread::park_timeout(timeout),
     }
 }

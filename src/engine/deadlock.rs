@@ -182,6 +182,12 @@ impl Detector {
         self.policy.prevention.is_some()
     }
 
+    /// The [weight](Work::weight) of a transaction with so many locks and that age. Under a rule of
+    /// prevention, a waiter that passes would fail those behind it, or be wounded by them.
+    pub(crate) fn weight_of(&self, locks: usize, age: Option<u64>) -> Option<usize> {
+        (age.is_none() || !self.prevents()).then_some(locks)
+    }
+
     /// Whether a cycle of two with this request is left to the search, which may choose the other
     /// waiter as its victim.
     pub(super) fn chooses_for(&self, request: &Request) -> bool {
@@ -352,6 +358,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         // If a transaction or a set is at the end of a queue, other waiters can wait only for its
         // locks. With `deadlock_detection`, its owner's other leases count too.
         let locks = match &waiter.request.work {
+            _ if self.engine.detector.is_on() && self.has_running_blocker(waiter) => return false,
             _ if self.engine.detector.is_on() => None,
             Some(work) if work.position.is_some() => None,
             Some(work) => Some(work.locks),
@@ -367,6 +374,15 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
             Found::Cycle(_) => true,
             Found::TooFar => self.has_awaited_lock(waiter),
         }
+    }
+
+    /// With `deadlock_detection`: whether the search would end at its first step, because the only
+    /// holder of the key does not wait, and the earlier waiters wait for nothing else.
+    fn has_running_blocker(self, waiter: &Waiter) -> bool {
+        let is_of_key = !waiter.request.is_in_space();
+        is_of_key
+            && (self.engine.queues().exclusive_owner(waiter))
+                .is_some_and(|owner| self.engine.detector.owners.lock().lead_nowhere(owner))
     }
 
     /// Whether another waiter may wait for a lock of this waiter's transaction or set.

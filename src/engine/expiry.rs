@@ -45,9 +45,7 @@ impl Timers {
     pub(super) fn new(time: &Timeline) -> Self {
         // The shards decide the order of expiries within a tick. Models and simulations must replay
         // on every machine, whatever its number of processors.
-        let shards = if time.is_timeless() {
-            0
-        } else if MODELLED || time.is_simulated() {
+        let shards = if MODELLED || time.is_simulated() {
             1
         } else {
             std::thread::available_parallelism().map_or(1, usize::from)

@@ -32,7 +32,7 @@ use super::Engine;
 use super::thread_state::{self, ThreadState};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest};
-use crate::routing::{KnownGate, SlotGate};
+use crate::routing::KnownGate;
 pub(crate) use crate::table::CHUNK;
 use crate::table::{
     Ask, Cell, ChainGrant, Checks, Given, Granted, LastStamp, Layout, Local, Stamp,
@@ -76,20 +76,6 @@ impl<L: Layout> Engine<L> {
         &self,
         plain: PlainRequest,
         mode: Mode,
-        gate: Option<SlotGate<'_>>,
-    ) -> Option<Result<Located<'_>, AcquireError>> {
-        match gate {
-            Some(gate) => self.grant_by(plain, mode, Checks::Gate(gate)),
-            None => self.grant_by(plain, mode, Checks::Ungated),
-        }
-    }
-
-    /// Grants like [`grant_fast`](Self::grant_fast), with those checks of gates and limits.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn grant_by(
-        &self,
-        plain: PlainRequest,
-        mode: Mode,
         checks: Checks<'_>,
     ) -> Option<Result<Located<'_>, AcquireError>> {
         let id = match checks {
@@ -109,7 +95,7 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
         slow: impl FnOnce(&Self, &PlainRequest, Mode) -> Result<Acquired, AcquireError>,
     ) -> Result<Located<'_>, AcquireError> {
-        match self.grant_by(plain, mode, Checks::Inlined) {
+        match self.grant_fast(plain, mode, Checks::Inlined) {
             Some(answer) => answer,
             // A copy: the original stays in registers.
             None => Ok(self.locate(slow(self, &{ plain }, mode)?)),
@@ -511,14 +497,7 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
         given: Given<'_>,
     ) -> Result<Acquired, Conflict> {
-        // Readers that overlap leave dead cells. In a timeless engine, a queue serves them faster.
-        let is_queued = self.table.has_mark(&mut state, plain.key, hash)
-            || self.time.is_timeless()
-                && mode == Mode::Shared
-                && self
-                    .table
-                    .find(&mut state, plain.key, hash)
-                    .is_ok_and(|found| found.contents.mode.get() == Mode::Shared);
+        let is_queued = self.table.has_mark(&mut state, plain.key, hash);
         self.finish_stamped(state);
         match mode {
             _ if !is_queued => self.grant_general(plain, mode, given),

@@ -17,8 +17,8 @@ pub(crate) use self::interventions::{Interventions, KeyWatch};
 use super::seen::Seen;
 use super::thread_state::{self, ThreadState};
 use super::{Engine, after_op};
-use crate::queue::Request;
-use crate::table::{BY_TOKEN, Contents, Ended, FIRST_HOLD, Handle, Layout, Name, RenewalFailure};
+use crate::queue::{Releasing, Request};
+use crate::table::{BY_TOKEN, Contents, Ended, Handle, Layout, Name, RenewalFailure};
 use crate::types::{Key, Tick, Timestamp, Token};
 
 /// The operations on leases that exist, without the fast paths.
@@ -66,12 +66,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         now: Timestamp,
         dropped: bool,
     ) -> Result<(), Ended> {
-        let may_be_light = handle.queued_code().is_some() && handle.hold() == FIRST_HOLD;
-        if may_be_light
-            && self
-                .engine
-                .queues()
-                .release_light(handle, (key, token), now)
+        if handle.queued_code().is_some()
+            && (self.engine.queues()).release_queued(handle, (key, token), now, Releasing::Any)
         {
             return Ok(());
         }
@@ -174,7 +170,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             let deadline = self
                 .engine
                 .queues()
-                .light_deadline(handle, (name.key, name.token))?;
+                .plain_deadline(handle, (name.key, name.token))?;
             return name.fits_plain().then_some((deadline, handle));
         }
         self.engine.table.deadline_by_handle(handle, name)

@@ -11,6 +11,7 @@ use crate::types::{Loss, Nanos, Tick, Timestamp, Token};
 pub(super) const MIN_RENEWED_TICKS: u64 = 3;
 
 /// The hold that the request asks for, counted from `tick`.
+#[inline(never)]
 pub(super) fn hold(time: &Timeline, tick: Tick, request: &Request, deadline: Tick) -> Hold {
     let mut hold = hold_of(time, tick, request.plain.ttl, &request.options, deadline);
     hold.mode = request.mode;
@@ -28,7 +29,7 @@ pub(super) fn hold(time: &Timeline, tick: Tick, request: &Request, deadline: Tic
 }
 
 /// The hold of an exclusive lease with a guard, outside of a session, counted from `tick`.
-#[inline]
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn hold_of(
     time: &Timeline,
     tick: Tick,
@@ -93,12 +94,16 @@ pub(super) fn remaining(time: &Timeline, holder: &Holder, now: Timestamp) -> Nan
 }
 
 /// The end of the lock-delay after a lease that has ended in that way.
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn delayed_until(
     time: &Timeline,
     holder: &Holder,
     loss: Loss,
     current_tick: Tick,
 ) -> Option<Tick> {
+    if !holder.may_delay() {
+        return None;
+    }
     let end = match loss {
         _ if is_clean(holder, loss) => None,
         // The lease ended in the middle of this tick.
@@ -107,7 +112,11 @@ pub(super) fn delayed_until(
         _ => Some(holder.deadline()),
     };
     let mut until = holder.delayed_until;
-    for hold in holder.taken() {
+    for (number, hold) in holder.numbered() {
+        // No caller has had this hold.
+        if holder.is_offered(number) {
+            continue;
+        }
         let has_lapsed = hold.deadline <= current_tick;
         let hold_end = if has_lapsed { Some(hold.deadline) } else { end };
         if let Some(end) = hold_end {

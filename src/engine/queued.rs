@@ -19,15 +19,15 @@
 //! The files:
 //!
 //! - `enter.rs`, `leave.rs`: an acquisition is granted the key or joins the queue; a waiter leaves.
-//! - `join.rs`: the short path by which a plain request joins the queue.
-//! - `short_paths.rs`: the release of a light lease, and the hand-over to plain requests.
-//! - `hot_key.rs`: the fast paths of a wait and of a hand-over, on a key whose queue stays.
-//! - `sets.rs`: the waiters and leases of `acquire_all` get their sessions.
+//! - `join.rs`: an acquisition joins the queue behind a lease that surely blocks it.
+//! - `hot_key.rs`: the fast path of a hand-over, on a key whose queue stays.
 //! - `sharing.rs`: grants and releases in the lanes of a busy key, without the lock of its queue.
 //! - `admit.rs`: a queue grants its key, to a new acquisition or to its first waiter.
 //! - `hand_over.rs`: `serve`.
+//! - `release.rs`: a guard releases a lease of a queue or a lane.
 //! - `holders.rs`, `holds.rs`: the leases in a queue, and their holds.
 //! - `leases.rs`, `reassign.rs`, `upgrade.rs`, `watch.rs`: operations on a lease by its token.
+//! - `sets.rs`: the waiters and leases of an `acquire_all` that has no session yet.
 //! - `take_over.rs`: a lease moves into a queue.
 //! - `waits.rs`: the blockers of a waiter, for deadlock detection.
 //! - `shortages.rs`: waiters for a slot, for tokens or for the authority.
@@ -48,9 +48,9 @@ mod leave;
 mod observed;
 mod reassign;
 mod recorded;
+mod release;
 mod sets;
 mod sharing;
-mod short_paths;
 mod shortages;
 mod take_over;
 mod upgrade;
@@ -59,11 +59,10 @@ mod watch;
 
 use std::task::Waker;
 
-pub(crate) use self::hot_key::is_counted_reader;
-pub(crate) use self::join::{Joined, NewWaiter};
+pub(crate) use self::join::{Glance, Joining};
 use super::observe::Change;
 use super::session::Sessions;
-use super::thread_state::ThreadState;
+use super::thread_state::{self, ThreadState};
 use super::{Base, Engine};
 use crate::error::AcquireError;
 use crate::queue::{KeyQueue, Queues, Stripe, WaitLimits, Waiter};
@@ -76,9 +75,8 @@ use crate::types::{Key, Timestamp};
 pub(crate) struct QueuedKeys(Queues);
 
 impl QueuedKeys {
-    pub(super) fn new(base: &Base<impl Layout>, per_key: usize, in_all: usize) -> Self {
-        let limits = WaitLimits { per_key, in_all };
-        Self(Queues::new((!base.time.is_timeless()).then_some(limits)))
+    pub(super) fn new(per_key: usize, in_all: usize) -> Self {
+        Self(Queues::new(WaitLimits { per_key, in_all }))
     }
 
     /// The lane of a new thread.
@@ -173,7 +171,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     }
 
     /// Locks the key's queue, and notes the key for its journal. Its sets get no session, so the
-    /// caller goes on with [`LockedKey::serve_any`].
+    /// caller only goes on with [`LockedKey::serve`].
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn lock_to_serve<'a>(
         self,
@@ -198,7 +196,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         thread.named = self.engine.events().name_of(key).map(|name| (key, name));
     }
 
-    /// Locks the key's queue without a note for its journal. Its sets get no session.
+    /// Locks the key's queue without a note for its journal.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn lock_unnoted<'a>(self, thread: &'a mut ThreadState, key: Key, hash: u64) -> LockedKey<'a, L>
     where
@@ -244,31 +242,49 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
             .with(now, |thread| f(&mut self.lock(thread, key, hash)))
     }
 
+    /// Like [`with_key`](Self::with_key), if the engine has fast paths. `f` also gets a reading of
+    /// the clock, which was taken under the lock.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn with_key_fast<R>(
+        self,
+        key: Key,
+        f: impl FnOnce(&mut LockedKey<'_, L>, Timestamp) -> Option<R>,
+    ) -> Option<R> {
+        let engine = self.engine;
+        let state = thread_state::take_or_switch(engine.observers.fast_id())?;
+        let hash = engine.table.hash(key);
+        let stripe = engine.queues.0.lock(hash);
+        self.with_locked(state, stripe, (key, hash), engine.time.now(), f)
+    }
+
+    /// Runs `f` as an operation on a key whose stripe is locked. The clock was read under that
+    /// lock. `None` if the key's shard is not open.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn with_locked<R>(
+        self,
+        state: Box<ThreadState>,
+        stripe: MutexGuard<'_, Stripe>,
+        (key, hash): (Key, u64),
+        now: Timestamp,
+        f: impl FnOnce(&mut LockedKey<'_, L>, Timestamp) -> Option<R>,
+    ) -> Option<R> {
+        self.engine.with_state(state, now, |thread| {
+            thread.observed = false;
+            let mut locked = self.locked(stripe, thread, key, hash);
+            if !self.is_open(key) {
+                self.engine.shards().check(key).ok()?;
+                locked.note_change();
+            }
+            f(&mut locked, now)
+        })
+    }
+
     /// Serves the key's queue, as an operation of its own.
     #[inline(never)]
     fn serve_key(self, key: Key) {
         self.with_key(key, self.engine.table.hash(key), |locked| {
             locked.serve();
         });
-    }
-
-    /// The numbers of the key's leases and of its waiters, in a timeless engine.
-    pub(crate) fn count(self, key: Key) -> (usize, usize) {
-        let engine = self.engine;
-        let hash = engine.table.hash(key);
-        engine.with(engine.time.now(), |thread| {
-            let (in_table, has_mark) = engine.table.all_live(thread, key, hash);
-            if !has_mark {
-                return (in_table.len(), 0);
-            }
-            // A lease moves from the table to the queue only under this lock.
-            let mut stripe = engine.queues.0.lock(hash);
-            let in_table = engine.table.all_live(thread, key, hash).0.len();
-            stripe.get_light(key).map_or((in_table, 0), |queue| {
-                let holders = in_table + queue.holders.len() + queue.readers.further();
-                (holders, queue.waiter_count())
-            })
-        })
     }
 
     /// The number of waiters.
@@ -297,24 +313,11 @@ impl<L: Layout> LockedKey<'_, L> {
         self.stripe.queues.has(self.key)
     }
 
-    /// The key's queue, with its light leases inflated.
+    /// The key's queue, with the leases of its lanes.
     #[inline]
     fn queue(&mut self) -> Option<LockedQueue<'_, L>> {
         Some(LockedQueue {
             queue: self.stripe.get(self.key)?,
-            base: self.base,
-            queues: self.queues,
-            thread: self.thread,
-            key: self.key,
-            hash: self.hash,
-        })
-    }
-
-    /// The key's queue, for a caller that handles light leases.
-    #[inline]
-    fn light_queue(&mut self) -> Option<LockedQueue<'_, L>> {
-        Some(LockedQueue {
-            queue: self.stripe.get_light(self.key)?,
             base: self.base,
             queues: self.queues,
             thread: self.thread,
@@ -338,12 +341,10 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// The key's queue, or a new one. The caller puts the mark, or drops the queue again with
     /// `tidy`.
-    #[inline(never)]
+    #[inline]
     fn queue_or_new(&mut self) -> LockedQueue<'_, L> {
-        let queue = self.stripe.get_or_insert(self.key);
-        queue.holders.inflate();
         LockedQueue {
-            queue,
+            queue: self.stripe.get_or_insert(self.key),
             base: self.base,
             queues: self.queues,
             thread: self.thread,
@@ -419,6 +420,8 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     #[inline]
     fn emit_ends(&mut self) {
-        self.base.events().emit_ends(self.thread);
+        if self.thread.observed {
+            self.base.events().emit_ends(self.thread);
+        }
     }
 }

@@ -37,12 +37,11 @@ mod indexed;
 mod journals;
 mod lanes;
 mod late;
-mod light;
-mod maps;
 mod modes;
 mod moves;
 mod names;
 mod queries;
+mod queued_leases;
 mod ranges;
 mod records;
 mod resizes;
@@ -51,17 +50,12 @@ mod together;
 mod transactions;
 mod waiters;
 
-use std::future::Future;
-use std::io::Write;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64 as StdAtomicU64, Ordering as StdOrdering};
-use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use shuttle::rand::{Rng, thread_rng};
-use shuttle::scheduler::{PctScheduler, RandomScheduler};
 use shuttle::thread::{self, JoinHandle};
-use shuttle::{Config, Runner};
 
 use super::driver::Driver;
 use super::thread_state::ThreadState;
@@ -71,6 +65,7 @@ use crate::error::AcquireError;
 use crate::node::holder_records::remote::Remote;
 use crate::routing::{Routes, Routing, Span};
 use crate::sync::Arc;
+use crate::sync::shuttle_models::{check, join, poll};
 use crate::types::{Key, Nanos};
 use crate::{
     Acquire, Clock, FencingToken, HolderId, Lease, LockManager, ManualClock, Mode, Timestamp,
@@ -84,34 +79,8 @@ const KEY: u64 = 1;
 /// Another key.
 const OTHER: u64 = 2;
 
-/// The depth for PCT: the number of preemptions in a run, plus one.
-const PCT_DEPTH: usize = 4;
-
-/// Runs a model under both schedulers, and prints how often.
-fn check(model: impl Fn() + Copy + Send + Sync + 'static) {
-    let iterations = std::env::var("TENURE_SHUTTLE_ITERATIONS")
-        .map_or(8_000, |number| number.parse().expect("a number"));
-    let mut config = Config::new();
-    config.stack_size = 1 << 18;
-    // Shuttle warns that it assumes sequential consistency.
-    config.silence_warnings = true;
-    let begun = Instant::now();
-    let random = Runner::new(RandomScheduler::new(iterations), config.clone()).run(model);
-    let between = Instant::now();
-    let pct = Runner::new(PctScheduler::new(PCT_DEPTH, iterations), config).run(model);
-    let thread = std::thread::current();
-    let line = format!(
-        "{}: {random} schedules at random ({:.1} s), {pct} by PCT ({:.1} s)\n",
-        thread.name().unwrap_or("a model"),
-        (between - begun).as_secs_f64(),
-        between.elapsed().as_secs_f64()
-    );
-    // Not with `eprintln!`: the test harness captures its lines.
-    let _ = std::io::stderr().write_all(line.as_bytes());
-}
-
-/// The same for a model that begins with a lease of the key from [`World::hold`], and must leave
-/// nothing behind.
+/// Runs a model that begins with a lease of the key from [`World::hold`], and must leave nothing
+/// behind.
 fn check_with_holder(ttl: Duration, model: fn(&Arc<World>, Lease<'static>)) {
     check(move || {
         let world = World::new();
@@ -371,17 +340,4 @@ fn toss() -> bool {
 
 fn either<T>(one: T, other: T) -> T {
     if toss() { one } else { other }
-}
-
-/// Polls once, with a waker that does nothing.
-fn poll<F: Future>(future: &mut Pin<Box<F>>) -> Option<F::Output> {
-    let mut context = Context::from_waker(Waker::noop());
-    match future.as_mut().poll(&mut context) {
-        Poll::Ready(result) => Some(result),
-        Poll::Pending => None,
-    }
-}
-
-fn join<R>(thread: JoinHandle<R>) -> R {
-    thread.join().expect("a panic ends the whole run")
 }

@@ -112,7 +112,6 @@ pub(crate) struct Timeline {
     term: Term,
     /// The clock may go on while the machine is suspended.
     counts_suspend: bool,
-    is_timeless: bool,
     /// The shortest TTL, and by how much the longest exceeds it.
     min_nanos: Nanos,
     range_nanos: Nanos,
@@ -131,7 +130,6 @@ impl Timeline {
             None => (CoarseClock::stopped(), Source::Other(clock)),
         };
         let mut time = Self {
-            is_timeless: ticking.stands_still(),
             ticking,
             source,
             tick,
@@ -181,13 +179,6 @@ impl Timeline {
             Source::Coarse(clock) => clock.is_real_time(),
             Source::Other(clock) => clock.is_real_time(),
         }
-    }
-
-    /// Whether the engine is that of a [`Locks`](crate::Locks). Its clock stands still for ever,
-    /// and only guards end its leases.
-    #[inline]
-    pub(crate) fn is_timeless(&self) -> bool {
-        self.is_timeless
     }
 
     /// Whether each run has to give the same results.
@@ -416,9 +407,18 @@ impl Timeline {
 
     /// The tick that comes one of `parts` equal parts of `length` after `tick`, and one tick or
     /// more.
+    #[inline]
     pub(crate) fn part(&self, tick: Tick, length: Duration, parts: u32) -> Tick {
-        let ticks = nanos(length / parts).0 / self.tick.0;
+        let ticks = self.ticks_in(Nanos(nanos(length).0 / u64::from(parts)));
         tick.saturating_add(ticks.max(1)).min(self.last_tick())
+    }
+
+    /// The time that comes half of `length` after `now`, and two ticks or more.
+    #[inline]
+    pub(crate) fn halfway(&self, now: Timestamp, length: Duration) -> Timestamp {
+        now.saturating_plus(Nanos(
+            (nanos(length).0 / 2).max(self.tick.0.saturating_mul(2)),
+        ))
     }
 
     pub(crate) fn tick(&self) -> Duration {

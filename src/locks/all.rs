@@ -11,13 +11,25 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use std::{fmt, mem};
 
-use super::table::{Access, Held, Member, Place, TableRef, block, cooperate};
+use super::state::{Access, Ticket};
+use super::table::{Name, TableRef};
+use super::waiting::{block, cooperate};
 use crate::sync::spare::{Spare, SpareList};
-use crate::types::{FencingToken, Key, sort_by_key};
+use crate::types::{FencingToken, sort_by_key};
 
 thread_local!(static SPARE: Spare<Member> = const { Spare::new() });
 
-/// The keys of a call, of which the first ones are locked. Dropping it releases those.
+/// One of several keys.
+#[derive(Clone, Copy)]
+struct Member {
+    name: Name,
+    access: Access,
+    /// `None` until the key is locked.
+    token: Option<FencingToken>,
+}
+
+/// The keys of a call, of which the first ones are locked. Dropping it releases those, and leaves
+/// the queue of the next one.
 #[derive(Default)]
 struct Set<'t> {
     /// `None` once another set has the keys.
@@ -25,6 +37,8 @@ struct Set<'t> {
     /// Sorted, and without duplicates.
     members: Vec<Member>,
     locked: usize,
+    /// Of the waiter for the next key.
+    ticket: Option<Ticket>,
 }
 
 impl Set<'_> {
@@ -33,50 +47,40 @@ impl Set<'_> {
             table: self.table.take().map(TableRef::into_owned),
             members: mem::take(&mut self.members),
             locked: self.locked,
+            ticket: self.ticket,
         }
     }
 
-    fn poll(&mut self, place: &mut Place, context: &Context<'_>) -> Poll<()> {
-        let Some(table) = self.table.as_ref().map(TableRef::get) else {
+    /// Locks one key after the other; see [`Table::poll`](super::table::Table::poll).
+    fn poll(&mut self, waker: Option<&Waker>) -> Poll<()> {
+        let Some(table) = self.table.as_deref() else {
             return Poll::Pending;
         };
-        if place.is_queued() {
-            self.members[self.locked].lock = ready!(table.poll_queued(place, context));
+        for next in &mut self.members[self.locked..] {
+            let token = ready!(table.poll(&next.name, next.access, &mut self.ticket, waker));
+            next.token = Some(token);
             self.locked += 1;
         }
-        loop {
-            self.locked += table.lock_many_fast(&mut self.members[self.locked..]);
-            let Some(next) = self.members.get_mut(self.locked) else {
-                return Poll::Ready(());
-            };
-            next.lock = ready!(table.join(next.key, next.access, place, context));
-            self.locked += 1;
-        }
+        Poll::Ready(())
     }
 
-    fn try_lock(&mut self) -> Option<()> {
-        let table = self.table.as_ref()?.get();
-        for member in &mut self.members[self.locked..] {
-            member.lock = table.try_lock(member.key, member.access)?;
-            self.locked += 1;
-        }
-        Some(())
-    }
-
-    fn wait(&mut self, place: &mut Place, timeout: Duration) -> Option<()> {
+    fn wait(&mut self, timeout: Duration) -> Option<()> {
         // The waker of a thread takes an allocation.
-        if self
-            .poll(place, &Context::from_waker(Waker::noop()))
-            .is_ready()
-        {
+        if self.poll(None).is_ready() {
             return Some(());
         }
-        block(timeout, |context| self.poll(place, context))
+        block(timeout, |waker| self.poll(Some(waker)))
     }
 
+    /// Unlocks the last key first: a waiter for an earlier one then finds the later ones free.
     fn unlock(&mut self) {
-        if let Some(table) = self.table.as_ref().map(TableRef::get) {
-            table.unlock_many(&self.members[..self.locked]);
+        if let Some(table) = self.table.as_deref() {
+            // Its drop may panic, so it comes after the last key.
+            let _waker = (self.ticket)
+                .and_then(|ticket| table.cancel(self.members[self.locked].name, ticket));
+            for member in self.members[..self.locked].iter().rev() {
+                table.unlock_inlined(&member.name);
+            }
         }
         SPARE.keep(mem::take(&mut self.members));
     }
@@ -94,9 +98,9 @@ impl Drop for Set<'_> {
 /// Sorts the keys, and leaves each one once, with its strongest access.
 #[inline]
 fn normalize(members: &mut Vec<Member>) {
-    if !sort_by_key(members, |member| member.key) {
+    if !sort_by_key(members, |member| member.name.identity()) {
         members.dedup_by(|repeat, first| {
-            let is_same = repeat.key == first.key;
+            let is_same = repeat.name.identity() == first.name.identity();
             if is_same {
                 first.access = first.access.max(repeat.access);
             }
@@ -114,34 +118,36 @@ fn normalize(members: &mut Vec<Member>) {
 #[must_use = "the locks are not taken until they are awaited"]
 pub struct LockAll<'t, K: ?Sized> {
     set: Set<'t>,
-    place: Place,
     keys: PhantomData<fn(&K)>,
 }
 
 impl<'t, K: ?Sized> LockAll<'t, K> {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn new(table: TableRef<'t>, keys: impl Iterator<Item = (Key, Access)>) -> Self {
+    pub(super) fn new(table: TableRef<'t>, keys: impl Iterator<Item = (Name, Access)>) -> Self {
         let mut members = SPARE.take_list();
-        let lock = Held::NONE;
-        members.extend(keys.map(|(key, access)| Member { key, access, lock }));
+        let token = None;
+        members.extend(keys.map(|(name, access)| Member {
+            name,
+            access,
+            token,
+        }));
         normalize(&mut members);
         Self {
             set: Set {
                 table: Some(table),
                 members,
                 locked: 0,
+                ticket: None,
             },
-            place: Place::default(),
             keys: PhantomData,
         }
     }
 
     /// Returns the same future without the borrow of the table, for another task. It keeps its keys
     /// and its place.
-    pub fn into_owned(mut self) -> LockAll<'static, K> {
+    pub fn into_owned(self) -> LockAll<'static, K> {
         LockAll {
-            set: mem::take(&mut self.set).into_owned(),
-            place: mem::take(&mut self.place),
+            set: self.set.into_owned(),
             keys: PhantomData,
         }
     }
@@ -150,16 +156,12 @@ impl<'t, K: ?Sized> LockAll<'t, K> {
     /// locked meanwhile.
     #[must_use = "dropping the guard releases the locks"]
     pub fn try_now(mut self) -> Option<MultiGuard<'t, K>> {
-        if self.place.is_queued() {
-            return self.wait_timeout(Duration::ZERO);
-        }
-        self.set.try_lock()?;
-        Some(self.guard())
+        self.set.poll(None).is_ready().then(|| self.guard())
     }
 
     /// Blocks the thread until all keys are locked; see [`Lock::wait`](super::Lock::wait).
     pub fn wait(mut self) -> MultiGuard<'t, K> {
-        while self.set.wait(&mut self.place, Duration::MAX).is_none() {}
+        while self.set.wait(Duration::MAX).is_none() {}
         self.guard()
     }
 
@@ -167,7 +169,7 @@ impl<'t, K: ?Sized> LockAll<'t, K> {
     /// total.
     #[must_use = "dropping the guard releases the locks"]
     pub fn wait_timeout(mut self, timeout: Duration) -> Option<MultiGuard<'t, K>> {
-        self.set.wait(&mut self.place, timeout)?;
+        self.set.wait(timeout)?;
         Some(self.guard())
     }
 
@@ -185,18 +187,8 @@ impl<'t, K: ?Sized> Future for LockAll<'t, K> {
 
     #[inline]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { set, place, .. } = &mut *self;
-        ready!(cooperate(context, |context| set.poll(place, context)));
+        ready!(cooperate(context, |waker| self.set.poll(Some(waker))));
         Poll::Ready(self.guard())
-    }
-}
-
-impl<K: ?Sized> Drop for LockAll<'_, K> {
-    #[inline]
-    fn drop(&mut self) {
-        if let Some(table) = &self.set.table {
-            table.get().leave(mem::take(&mut self.place));
-        }
     }
 }
 
@@ -224,12 +216,12 @@ impl<K: ?Sized> MultiGuard<'_, K> {
     where
         K: Borrow<Q>,
     {
-        let key = self.set.table.as_ref()?.get().key::<K>(key);
+        let key = self.set.table.as_ref()?.identity::<K>(key);
         let members = &self.set.members;
         let at = members
-            .binary_search_by_key(&key, |member| member.key)
+            .binary_search_by_key(&key, |member| member.name.identity())
             .ok()?;
-        Some(FencingToken::granted(members[at].lock.token))
+        members[at].token
     }
 
     /// Returns the same guard without the borrow of the table.

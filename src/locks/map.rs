@@ -9,20 +9,18 @@ mod one;
 use std::borrow::Borrow;
 use std::fmt;
 use std::hash::Hash;
+use std::sync::OnceLock;
 
 pub use self::all::{LockAll, MultiGuard};
-use self::claim::{Claim, Stripe, Wanted};
+use self::claim::{Claim, Wanted};
 use self::entries::Entries;
-use self::entry::Entry;
+use self::entry::{Entry, Id};
 pub use self::one::{Guard, Loaded, Lock, ReadGuard, ReadLock, WriteGuard, WriteLock};
-use super::table::{self, Access, TableRef, Usage};
-use crate::clock::token_of_now;
-use crate::sync::{Arc, Mutex, OnceLock};
-use crate::types::{HashSeed, Key, Token};
-
-const STRIPES: usize = 64;
-/// A stripe's own table uses the lowest and the highest bits of a hash.
-const STRIPE_SHIFT: u32 = 48;
+use super::Locks;
+use super::state::{Access, Usage};
+use super::stripes::{self, Stripes};
+use crate::sync::Arc;
+use crate::types::{HashSeed, Key, Token, token_of_now};
 
 /// A borrowed form of `K` from which a [`LockMap`] can make a key of its own.
 ///
@@ -43,7 +41,7 @@ impl<K: Borrow<Q>, Q: Hash + Eq + ToOwned<Owned: Into<K>> + ?Sized> KeyRef<K> fo
 /// A map with a reader-writer lock for each key, also for a key without a value.
 ///
 /// A [guard](Guard) dereferences to its key's value as an `Option<V>`, and may be held across an
-/// `.await`. Callers wait as they do for [`Locks`](super::Locks): fairly, on any runtime, and
+/// `.await`. Callers wait as they do for [`Locks`]: fairly, on any runtime, and
 /// without a thread. But keys are compared, so unequal keys never share a lock, whatever their
 /// `Hash`. A free key without a value takes no memory.
 ///
@@ -75,15 +73,10 @@ pub struct LockMap<K, V> {
 }
 
 struct Shared<K, V> {
-    /// It hashes the keys, and has the turns of loaders.
-    locks: table::Shared,
-    /// All tokens are above this one.
-    floor: Token,
-    /// Allocated for the first key, as each stripe is. So a small map stays small.
-    stripes: OnceLock<Box<Stripes<K, V>>>,
+    entries: stripes::Shared<Entries<K, V>>,
+    /// By these locks, callers take turns to load an entry's value. Allocated for the first load.
+    turns: OnceLock<Locks<Id>>,
 }
-
-type Stripes<K, V> = [OnceLock<Arc<Stripe<K, V>>>; STRIPES];
 
 /// A key without a value, and the turn to load that.
 struct Vacancy<'m, K, V> {
@@ -96,11 +89,6 @@ impl<'m, K, V> Vacancy<'m, K, V> {
         *self.writing = Some(value);
         Loaded(self.writing.downgrade())
     }
-}
-
-#[inline]
-fn stripe_of(hash: u64) -> usize {
-    (hash >> STRIPE_SHIFT) as usize % STRIPES
 }
 
 impl<K, V> LockMap<K, V> {
@@ -118,9 +106,8 @@ impl<K, V> LockMap<K, V> {
 
     fn above(seed: HashSeed, floor: Token) -> Self {
         let shared = Arc::new(Shared {
-            locks: table::Shared::new(seed, Token::NONE),
-            floor,
-            stripes: OnceLock::new(),
+            entries: stripes::Shared::new(seed, floor, Entries::new),
+            turns: OnceLock::new(),
         });
         Self { shared }
     }
@@ -129,8 +116,7 @@ impl<K, V> LockMap<K, V> {
     /// once its guard is dropped or downgraded.
     #[must_use]
     pub fn len(&self) -> usize {
-        let values = |stripe: &Stripe<K, V>| stripe.entries.lock().values();
-        self.stripes().map(values).sum()
+        self.stripes().each().map(|entries| entries.values()).sum()
     }
 
     /// Returns `true` if no key has a value, even if some are [in use](Self::keys_in_use).
@@ -164,8 +150,7 @@ impl<K, V> LockMap<K, V> {
         K: Clone,
     {
         let mut keys = Vec::new();
-        for stripe in self.stripes() {
-            let entries = stripe.entries.lock();
+        for entries in self.stripes().each() {
             let selected = entries.iter().filter(|entry| is_selected(entry));
             keys.extend(selected.map(|entry| entry.key.clone()));
         }
@@ -193,47 +178,24 @@ impl<K, V> LockMap<K, V> {
     #[must_use = "the values are dropped otherwise"]
     pub fn drain(&self) -> Vec<(K, V)> {
         let mut entries = Vec::new();
-        for stripe in self.stripes() {
-            stripe.entries.lock().drain_into(&mut entries);
+        for mut stripe in self.stripes().each() {
+            stripe.drain_into(&mut entries);
         }
         (entries.into_iter())
             .filter_map(|entry| Some((entry.key, entry.value.into_own()?)))
             .collect()
     }
 
-    fn stripes(&self) -> impl Iterator<Item = &Stripe<K, V>> {
-        let stripes = self.shared.stripes.get().into_iter();
-        (stripes.flat_map(|stripes| stripes.iter()))
-            .filter_map(|stripe| stripe.get().map(Arc::as_ref))
-    }
-
     #[inline]
-    fn stripe(&self, hash: u64) -> &Arc<Stripe<K, V>> {
-        self.known_stripe(hash)
-            .unwrap_or_else(|| self.new_stripe(stripe_of(hash)))
-    }
-
-    #[inline]
-    fn known_stripe(&self, hash: u64) -> Option<&Arc<Stripe<K, V>>> {
-        self.shared.stripes.get()?[stripe_of(hash)].get()
-    }
-
-    #[cold]
-    fn new_stripe(&self, index: usize) -> &Arc<Stripe<K, V>> {
-        let empty = || Box::new(std::array::from_fn(|_| OnceLock::new()));
-        self.shared.stripes.get_or_init(empty)[index].get_or_init(|| {
-            Arc::new(Stripe {
-                entries: Mutex::new(Entries::new(index, self.shared.floor)),
-                table: self.shared.locks.table.clone(),
-            })
-        })
+    fn stripes(&self) -> &Stripes<Entries<K, V>> {
+        &self.shared.entries.stripes
     }
 }
 
 impl<K: Hash + Eq, V> LockMap<K, V> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn identity(&self, key: &(impl Hash + ?Sized)) -> Key {
-        self.shared.locks.table.key::<K>(key)
+        self.stripes().identity::<K>(key)
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -242,21 +204,21 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         key: &'k Q,
         identity: Key,
     ) -> Wanted<'_, 'k, K, V, Q> {
-        let hash = self.shared.locks.table.hash(identity);
         Wanted {
-            stripe: self.stripe(hash),
-            hash,
+            map: &self.shared.entries,
+            hash: self.stripes().hash(identity),
             key,
             own: Q::to_map_key,
         }
     }
 
     fn claim(&self, key: K, access: Access) -> Claim<'_, K, V> {
-        let hash = self.shared.locks.table.hash(self.identity(&key));
-        let stripe = self.stripe(hash);
+        let hash = self.stripes().hash(self.identity(&key));
         let mut key = Some(key);
-        let id = stripe.entries.lock().pin_own(hash, &mut key);
-        let claim = id.map_or_else(Claim::none, |id| Claim::new(stripe, id, access));
+        let id = self.stripes().stripe(hash).pin_own(hash, &mut key);
+        let claim = id.map_or_else(Claim::none, |id| {
+            Claim::new(&self.shared.entries, id, access)
+        });
         // If this panics, the claim is dropped. As the value that is returned, it would leak.
         drop(key);
         claim
@@ -278,27 +240,21 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some((id, (holders, waiters))) = self.look(key, |entry| (entry.id, entry.callers()))
-        else {
+        let Some((id, mut usage)) = self.look(key, |entry| (entry.id, entry.state.usage())) else {
             return Usage::default();
         };
-        let to_load = self.shared.locks.table.usage(id.number.key()).waiters;
-        Usage {
-            holders,
-            waiters: waiters + to_load,
+        if let Some(turns) = self.shared.turns.get() {
+            usage.waiters += turns.usage(&id).waiters;
         }
+        usage
     }
 
     fn look<Q: Hash + Eq + ?Sized, R>(&self, key: &Q, f: fn(&Entry<K, V>) -> R) -> Option<R>
     where
         K: Borrow<Q>,
     {
-        let hash = self.shared.locks.table.hash(self.identity(key));
-        self.known_stripe(hash)?
-            .entries
-            .lock()
-            .find(hash, key)
-            .map(f)
+        let hash = self.stripes().hash(self.identity(key));
+        self.stripes().stripe(hash).find(hash, key).map(f)
     }
 
     /// Waits until `key` has no other holder, and locks it for writing.
@@ -472,8 +428,8 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         // guard of the first. So they take turns, and each looks again.
         let pin = self.wanted(key, self.identity(key)).pin(Access::Read);
         drop(reading);
-        let locks = TableRef::Borrowed(&self.shared.locks);
-        let turn = super::Lock::new(locks, pin.id.number.key(), Access::Write).await;
+        let new = || Locks::with_seed(self.stripes().seed());
+        let turn = self.shared.turns.get_or_init(new).write(&pin.id).await;
         let reading = self.read(key).await;
         if reading.is_some() {
             return Ok(Loaded(reading));

@@ -1,12 +1,14 @@
 //! The future and the guard of one key.
 
+use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
-use std::{fmt, mem};
 
-use super::table::{Access, Held, Place, TableRef, block, cooperate};
-use crate::types::{FencingToken, Key};
+use super::state::{Access, Ticket};
+use super::table::{Name, TableRef};
+use super::waiting::{block, cooperate};
+use crate::types::FencingToken;
 
 /// The future of [`Locks::read`](super::Locks::read) and [`Locks::write`](super::Locks::write),
 /// which resolves to a [`Guard`].
@@ -22,19 +24,20 @@ use crate::types::{FencingToken, Key};
 pub struct Lock<'t> {
     /// `None` once the guard has it.
     table: Option<TableRef<'t>>,
-    key: Key,
+    name: Name,
     access: Access,
-    place: Place,
+    /// Of its waiter, while it is in the queue.
+    ticket: Option<Ticket>,
 }
 
 impl<'t> Lock<'t> {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn new(table: TableRef<'t>, key: Key, access: Access) -> Self {
+    pub(super) fn new(table: TableRef<'t>, name: Name, access: Access) -> Self {
         Self {
             table: Some(table),
-            key,
+            name,
             access,
-            place: Place::default(),
+            ticket: None,
         }
     }
 
@@ -43,9 +46,9 @@ impl<'t> Lock<'t> {
     pub fn into_owned(mut self) -> Lock<'static> {
         Lock {
             table: self.table.take().map(TableRef::into_owned),
-            key: self.key,
+            name: self.name,
             access: self.access,
-            place: mem::take(&mut self.place),
+            ticket: self.ticket.take(),
         }
     }
 
@@ -53,11 +56,10 @@ impl<'t> Lock<'t> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     #[must_use = "dropping the guard releases the lock"]
     pub fn try_now(mut self) -> Option<Guard<'t>> {
-        if self.place.is_queued() {
-            return self.wait_timeout(Duration::ZERO);
+        match self.poll_key(None) {
+            Poll::Ready(token) => Some(self.guard(token)),
+            Poll::Pending => None,
         }
-        let held = self.table.as_ref()?.get().try_lock(self.key, self.access)?;
-        Some(self.guard(held))
     }
 
     /// Blocks the thread until the key is locked.
@@ -82,29 +84,27 @@ impl<'t> Lock<'t> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn wait_for(&mut self, timeout: Duration) -> Option<Guard<'t>> {
         // The waker of a thread takes an allocation.
-        let held = match self.poll_key(&Context::from_waker(Waker::noop())) {
-            Poll::Ready(held) => held,
-            Poll::Pending => block(timeout, |context| self.poll_key(context))?,
+        let token = match self.poll_key(None) {
+            Poll::Ready(token) => token,
+            Poll::Pending => block(timeout, |waker| self.poll_key(Some(waker)))?,
         };
-        Some(self.guard(held))
+        Some(self.guard(token))
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn poll_key(&mut self, context: &Context<'_>) -> Poll<Held> {
+    fn poll_key(&mut self, waker: Option<&Waker>) -> Poll<FencingToken> {
         match &self.table {
-            Some(table) => table
-                .get()
-                .poll(self.key, self.access, &mut self.place, context),
+            Some(table) => table.poll(&self.name, self.access, &mut self.ticket, waker),
             None => Poll::Pending,
         }
     }
 
     #[inline]
-    fn guard(&mut self, held: Held) -> Guard<'t> {
+    fn guard(&mut self, token: FencingToken) -> Guard<'t> {
         Guard {
             table: self.table.take(),
-            key: self.key,
-            held,
+            name: self.name,
+            token,
         }
     }
 }
@@ -114,12 +114,12 @@ impl<'t> Future for Lock<'t> {
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Guard<'t>> {
-        let held = ready!(cooperate(
+        let token = ready!(cooperate(
             context,
             #[inline(always)]
-            |context| self.poll_key(context)
+            |waker| self.poll_key(Some(waker))
         ));
-        Poll::Ready(self.guard(held))
+        Poll::Ready(self.guard(token))
     }
 }
 
@@ -127,9 +127,9 @@ impl Drop for Lock<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         if let Some(table) = &self.table
-            && self.place.is_queued()
+            && let Some(ticket) = self.ticket
         {
-            table.get().leave(mem::take(&mut self.place));
+            table.cancel(self.name, ticket);
         }
     }
 }
@@ -138,7 +138,7 @@ impl fmt::Debug for Lock<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lock")
             .field("access", &self.access)
-            .field("waiting", &self.place.is_queued())
+            .field("waiting", &self.ticket.is_some())
             .finish_non_exhaustive()
     }
 }
@@ -154,8 +154,8 @@ impl fmt::Debug for Lock<'_> {
 pub struct Guard<'t> {
     /// `None` once another guard has the lock.
     table: Option<TableRef<'t>>,
-    key: Key,
-    held: Held,
+    name: Name,
+    token: FencingToken,
 }
 
 impl Guard<'_> {
@@ -166,7 +166,7 @@ impl Guard<'_> {
     /// restart](crate::manual::fencing#tokens-after-a-restart).
     #[must_use]
     pub fn token(&self) -> FencingToken {
-        FencingToken::granted(self.held.token)
+        self.token
     }
 
     /// Turns a write lock into a read lock with the same token. No writer comes in between, and
@@ -177,9 +177,9 @@ impl Guard<'_> {
     /// let reading = locks.blocking_write(&7).downgrade();
     /// assert!(locks.try_read(&7).is_some() && locks.try_write(&7).is_none());
     /// ```
-    pub fn downgrade(mut self) -> Self {
+    pub fn downgrade(self) -> Self {
         if let Some(table) = &self.table {
-            table.get().downgrade(self.key, &mut self.held);
+            table.downgrade(&self.name);
         }
         self
     }
@@ -189,8 +189,8 @@ impl Guard<'_> {
     pub fn into_owned(mut self) -> Guard<'static> {
         Guard {
             table: self.table.take().map(TableRef::into_owned),
-            key: self.key,
-            held: self.held,
+            name: self.name,
+            token: self.token,
         }
     }
 }
@@ -199,7 +199,7 @@ impl Drop for Guard<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn drop(&mut self) {
         if let Some(table) = &self.table {
-            table.get().unlock(self.key, self.held);
+            table.unlock(&self.name);
         }
     }
 }

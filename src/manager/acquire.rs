@@ -23,8 +23,8 @@
 //! A poll tries these in turn, until one of them answers:
 //!
 //! 1. `grant_fast` grants a key that is not in use.
-//! 2. `poll_fast` begins to wait, by `join_fast`, `join_plain` or `join_slow`. In a later poll it
-//!    takes a light lease.
+//! 2. `poll_fast` begins to wait, by `join_fast`, `ask_table` or `join_slow`. In a later poll it
+//!    takes a lease that is surely in force.
 //! 3. `poll_slow` takes any other answer, or stores the waker.
 //!
 //! Only the first is inlined into the caller. `poll_borrowed` and `poll_answer` are the two copies
@@ -44,7 +44,7 @@ use super::engine_ref::EngineRef;
 use super::{Lease, LockManager};
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::Asking;
-use crate::engine::{Denied, Engine, Joined, Located, NewWaiter};
+use crate::engine::{Denied, Engine, Glance, Joining, Located};
 use crate::error::{AcquireError, ValidateError};
 use crate::queue::{
     Acquired, Entered, LeaseOptions, PlainRequest, Request, SessionCore, WaitPolicy, Waiter,
@@ -52,7 +52,7 @@ use crate::queue::{
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::{self, Given, table_can_hold};
-use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey, Token};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey, Token};
 
 impl LockManager {
     /// Waits until `key` is free, and then acquires a lease of length `ttl` on it for `owner`.
@@ -485,6 +485,7 @@ impl<'m> Acquire<'m> {
             extras.pin_name(engine, self.plain.key);
         }
         if let (Some(session), None) = (&*self.session, &self.options)
+            && !engine.queues().seems_queued(self.plain.key)
             && let Some(acquired) = engine.sessions().grant(session, &self.plain, mode)
         {
             return Ok(Entered::Granted(acquired));
@@ -672,7 +673,11 @@ impl<'m> Acquire<'m> {
     /// The driver thread, or the caller of [`advance`](crate::LockManager::advance), renews all
     /// such leases; no thread is added. If it is delayed for longer than the TTL, the lease expires
     /// like any other. Such a lease lasts for at least three ticks. In a session, which has to be
-    /// kept alive anyway, only the limit `max_hold` applies.
+    /// kept alive anyway, only the limit `max_hold` applies. That may be a tick longer than asked
+    /// for.
+    ///
+    /// After a wait, the renewals begin when the future is polled. If that takes longer than the
+    /// TTL, the lease has expired, and the acquisition waits anew.
     #[inline]
     pub fn auto_renew(mut self, max_hold: Duration) -> Self {
         self.options().max_hold = Some(max_hold);
@@ -903,53 +908,63 @@ impl<'m> Acquire<'m> {
         answer.unwrap_or(Err(AcquireError::TimedOut))
     }
 
-    /// Whether the request is plain, has not begun, and searches for no deadlock.
+    /// `None` if the request needs more than a spare waiter, or the engine has no fast paths.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn is_plain(&self) -> bool {
-        self.is_bare()
-            && !self.reentrant
-            && self.options.is_none()
-            && !matches!(self.mode, Mode::Permit { .. })
-            && !self.engine.get().detector.is_on()
+    fn glance(&self) -> Option<Glance> {
+        let engine = self.engine.get();
+        // The records of a node decide which leases a reentrant request may enter.
+        if !self.is_bare() || engine.detector.is_on() || self.reentrant && engine.shards().is_node()
+        {
+            return None;
+        }
+        (engine.queues()).glance(Joining::new(&self.plain, self.mode, self.reentrant))
     }
 
-    /// Joins the queue of a hot key. The request is plain.
+    /// Begins to wait behind the leases of a queue. False if none is surely in the way.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn join_fast(&mut self, waker: &Waker) -> bool {
-        let joined = self.engine.get().queues().join_fast::<false>(
-            (&self.plain, self.mode),
-            waker,
+    fn join_fast(&mut self, glance: Glance, waker: &Waker) -> bool {
+        // Cloning and dropping a waker runs user code, which must not happen under a lock.
+        let mut waker = Some(waker.clone());
+        let joining = Joining::new(&self.plain, self.mode, self.reentrant);
+        let (state, more) = (&mut self.state, (self.waits, self.options.as_ref()));
+        let joined = self.engine.get().queues().join_behind_queue(
+            joining,
+            glance,
             #[inline(always)]
-            |at, waker| {
-                let request = (&self.plain, self.mode, self.waits);
-                let waiter = Waiter::plain(request, None, at, Some(waker));
-                self.state = ManuallyDrop::new(State::Waiting(Arc::clone(&waiter)));
-                waiter
-            },
+            |hash, now| Some(begin_wait(state, joining, more, (hash, now), waker.take())),
         );
         joined.is_some()
     }
 
-    /// Grants a plain request, or joins any queue. `None` if the case is not simple.
+    /// Is granted the key by the table, or begins to wait behind a lease there, or else goes on
+    /// with `join_slow`.
     #[inline(never)]
-    fn join_plain(&mut self, waker: &Waker) -> Option<Joined> {
-        let queues = self.engine.get().queues();
-        let request = (&self.plain, self.mode, self.waits);
-        let joined = if let Ok(acquired) = queues.ask_table(&self.plain, self.mode) {
-            Joined::Granted(acquired)
-        } else {
-            let mut waker = Some(waker.clone());
-            let new: NewWaiter<'_> = &mut |hash, now| {
-                let waiter = Waiter::plain(request, None, (hash, now), waker.take());
-                self.state = ManuallyDrop::new(State::Waiting(Arc::clone(&waiter)));
-                waiter
-            };
-            queues.join(&self.plain, self.mode, Some(new))?
-        };
-        if let Joined::Granted(_) = joined {
-            self.set_state(State::Done);
+    fn ask_table(&mut self, glance: Option<Glance>, context: &Context<'_>) -> Poll<Answer> {
+        if let Some(glance) = glance {
+            let queues = self.engine.get().queues();
+            let is_plain = self.options.is_none() && !self.reentrant && table_can_hold(self.mode);
+            if is_plain
+                && !glance.is_closed_to(self.mode)
+                && let Ok(acquired) = queues.grant_plain(&self.plain, self.mode, Given::Pinned)
+            {
+                self.set_state(State::Done);
+                return Poll::Ready(Ok(acquired));
+            }
+            if !glance.seems_free() {
+                let mut waker = Some(context.waker().clone());
+                let joining = Joining::new(&self.plain, self.mode, self.reentrant);
+                let (state, more) = (&mut self.state, (self.waits, self.options.as_ref()));
+                let mut new =
+                    |hash, now| Some(begin_wait(state, joining, more, (hash, now), waker.take()));
+                if queues.join_behind_table(joining, &mut new).is_some() {
+                    return Poll::Pending;
+                }
+            }
         }
-        Some(joined)
+        if let answer @ Poll::Ready(_) = self.join_slow() {
+            return answer;
+        }
+        self.poll_slow(context)
     }
 
     /// Leaves a state that has nothing to drop.
@@ -1029,7 +1044,7 @@ impl<'m> Acquire<'m> {
         self.poll_fast(context)
     }
 
-    /// The first poll, and the one that finds a light lease. Falls back on `poll_slow`.
+    /// The first poll, and the one that finds a lease in force. Falls back on `poll_slow`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll_fast(&mut self, context: &Context<'_>) -> Poll<Answer> {
         match &*self.state {
@@ -1039,22 +1054,23 @@ impl<'m> Acquire<'m> {
                 return Poll::Ready(Err(AcquireError::Closed));
             }
             State::New => {
-                if self.is_plain() {
-                    if self.join_fast(context.waker()) {
-                        return Poll::Pending;
-                    }
-                    match self.join_plain(context.waker()) {
-                        Some(Joined::Blocked) => return Poll::Pending,
-                        Some(Joined::Granted(acquired)) => return Poll::Ready(Ok(acquired)),
-                        None => {}
-                    }
+                let glance = self.glance();
+                if let Some(glance) = glance
+                    && glance.seems_queued()
+                    && self.join_fast(glance, context.waker())
+                {
+                    return Poll::Pending;
                 }
-                if let answer @ Poll::Ready(_) = self.join_slow() {
-                    return answer;
-                }
+                return self.ask_table(glance, context);
             }
             State::Waiting(waiter) => {
-                if let Some(acquired) = self.engine.get().queues().take_in_force(waiter) {
+                let max_hold = self.options.as_ref().and_then(|options| options.max_hold);
+                if let Some(acquired) = self
+                    .engine
+                    .get()
+                    .queues()
+                    .take_in_force(waiter, max_hold.is_some())
+                {
                     if let State::Waiting(waiter) = std::mem::replace(&mut *self.state, State::Done)
                     {
                         waiter.recycle();
@@ -1115,6 +1131,24 @@ impl<'m> Acquire<'m> {
         }
         lease.into_acquired()
     }
+}
+
+/// Makes the waiter of a request that has nothing more than these, and keeps it in its state.
+#[cfg_attr(not(debug_assertions), inline(always))]
+fn begin_wait(
+    state: &mut ManuallyDrop<State>,
+    Joining {
+        plain,
+        mode,
+        reentrant,
+    }: Joining<'_>,
+    (waits, options): (WaitPolicy, Option<&LeaseOptions>),
+    at: (u64, Timestamp),
+    waker: Option<Waker>,
+) -> Arc<Waiter> {
+    let waiter = Waiter::spare((plain, mode, waits), (options, reentrant), None, at, waker);
+    *state = ManuallyDrop::new(State::Waiting(Arc::clone(&waiter)));
+    waiter
 }
 
 /// Entry points without the fast path, which takes some 4 kB of code at each call. They lose

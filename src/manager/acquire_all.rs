@@ -32,6 +32,7 @@
 //! deadline. If the operation comes first, the poll finds the session over.
 
 mod distributed;
+mod names;
 
 use std::fmt;
 use std::future::Future;
@@ -39,11 +40,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+pub(crate) use self::names::Names;
 use super::coordinated::{self, Pending};
 use super::engine_ref::EngineRef;
 use super::multi_lease::{Backing, DeferredSet, SPARE};
 use super::{Acquire, LockManager, MultiLease, Session};
-use crate::engine::NewWaiter;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{Patience, RemoteGuard};
 use crate::engine::ticks::BadTtl;
@@ -52,15 +53,15 @@ use crate::queue::{PlainRequest, Request, WaitPolicy, Waiter};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::spare::SpareList;
-use crate::table::{self, InSession};
+use crate::table::InSession;
 use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey, Token, sort_by_key};
 
 impl LockManager {
     /// Waits until all `keys` are free, and then acquires all of them for `owner`: all or nothing.
     ///
     /// Returns an [`AcquireAll`]: `.await` it, or block with [`AcquireAll::wait_timeout`]. The
-    /// result is one guard with one deadline, which counts from the last grant, and a fencing token
-    /// for each key.
+    /// result is one guard with one deadline, which counts from the poll that takes the last key,
+    /// and a fencing token for each key.
     ///
     /// Every call acquires its keys in the same internal order, whatever the order of `keys`. So
     /// callers of this method never deadlock with each other. In a cycle with a
@@ -70,9 +71,9 @@ impl LockManager {
     ///
     /// Keys that have been granted are held while others are missing, however long that takes, so
     /// bound the wait. Meanwhile the future is woken three times in a TTL. If it is not polled for
-    /// a TTL, all its keys are free for others, and it starts over when it is polled again. If one
-    /// of its keys is revoked meanwhile, it gives all of them back and starts over. To others, its
-    /// keys seem to be held for a full TTL from the moment at which they ask.
+    /// a TTL, all its keys are free for others, and it starts over when it is polled again. If a
+    /// key that it has taken is revoked, it gives all of them back at a later poll, and starts
+    /// over. To others, its keys seem to be held for a full TTL from the moment at which they ask.
     ///
     /// Does not wait for capacity under [`max_keys`](crate::Builder::max_keys): two callers that
     /// have half of their slots each would wait for each other.
@@ -106,18 +107,16 @@ impl LockManager {
         ttl: Duration,
     ) -> AcquireAll<'_> {
         let seed = &self.engine.seed;
-        let mut names = Vec::new();
+        let mut names = Names::default();
         let given = keys.into_iter();
         let mut keys = SPARE.take_list();
         if self.engine.shards().wants_names() {
             for asked in given {
                 let key = asked.to_key(seed);
-                if let Some(name) = self.engine.shards().name_to_keep(key, &asked) {
-                    names.push((key, name));
-                }
+                names.add(&self.engine, key, &asked);
                 keys.push((key, FencingToken::MIN));
             }
-            names.sort_unstable_by_key(|name| name.0);
+            names.sort();
         } else {
             // Not by `extend`, which would look up the routing of a shard for each key.
             for asked in given {
@@ -153,7 +152,7 @@ pub struct AcquireAll<'m> {
     /// Sorted, without duplicates, and with space for their tokens.
     keys: Vec<(Key, FencingToken)>,
     /// Sorted. Empty unless the manager keeps names.
-    names: Vec<(Key, table::Pin)>,
+    names: Names,
     owner: OwnerId,
     ttl: Duration,
 }
@@ -217,7 +216,8 @@ impl<'m> AcquireAll<'m> {
             return self.block_slow(None);
         };
         let guard = self.guard_of(set);
-        if matches!(self.engine, EngineRef::Borrowed(..)) && self.names.capacity() == 0 {
+        if let EngineRef::Borrowed(..) = self.engine {
+            self.names.free();
             // It has nothing left to drop.
             std::mem::forget(self);
         }
@@ -390,11 +390,12 @@ impl<'m> AcquireAll<'m> {
                 let plain = &PlainRequest { key: *key, ..plain };
                 let request = (plain, Mode::Exclusive, WaitPolicy::ForNoSlot);
                 let mut waker = Some(context.waker().clone());
-                let new: NewWaiter<'_> = &mut |hash, now| {
-                    let waiter = Waiter::plain(request, Some(set), (hash, now), waker.take());
-                    Arc::clone(gathering.waiter.insert(waiter))
-                };
-                if (engine.queues().join(plain, Mode::Exclusive, Some(new))).is_some() {
+                let joined = engine.queues().join_for_set(plain, |hash, now| {
+                    let at = (hash, now);
+                    let waiter = Waiter::spare(request, (None, false), Some(set), at, waker.take());
+                    Some(Arc::clone(gathering.waiter.insert(waiter)))
+                });
+                if joined.is_some() {
                     if gathering.held > 0 {
                         engine.waits().begin_set(set);
                     }
@@ -539,9 +540,8 @@ impl<'m> AcquireAll<'m> {
     /// Returns the acquisition of the key at index `at`.
     fn ask(&self, session: &Session<'m>, at: usize) -> Acquire<'m> {
         let key = self.keys.get(at).map_or(Key::from_raw(0), |key| key.0);
-        let name = self.names.binary_search_by_key(&key, |name| name.0).ok();
         let mut request = Request::plain(self.plain(key));
-        request.name = name.map(|at| self.names[at].1.clone());
+        request.name = self.names.of(key);
         request.session = Some(Arc::clone(session.core()));
         request.waits = WaitPolicy::ForNoSlot;
         Acquire::of_request(self.engine.clone(), request)

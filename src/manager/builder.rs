@@ -10,7 +10,7 @@ use super::LockManager;
 #[cfg(feature = "tokio")]
 use crate::clock::TokioClock;
 use crate::clock::limits::{LONGEST_TTL, MAX_TICK, MIN_TICK};
-use crate::clock::{Clock, CoarseClock, counting_suspend, token_of_now};
+use crate::clock::{Clock, CoarseClock, counting_suspend};
 use crate::engine::authority::{DEFAULT_TOKENS, Keeper, KeeperThread};
 use crate::engine::driver::Driver;
 #[cfg(feature = "tokio")]
@@ -22,7 +22,9 @@ use crate::reservation::Reservation;
 use crate::routing::Routes;
 use crate::sync::Arc;
 use crate::table::{Layout, Origin, Wide};
-use crate::types::{FencingToken, HashSeed, KeyHash, Nanos, Prevention, Timestamp, Token, Victim};
+use crate::types::{
+    FencingToken, HashSeed, KeyHash, Nanos, Prevention, Timestamp, Victim, token_of_now,
+};
 
 pub(crate) const DEFAULT_TICK: Duration = Duration::from_millis(1);
 const DEFAULT_MAX_TTL: Duration = Duration::from_hours(366 * 24);
@@ -181,7 +183,8 @@ impl Builder {
     /// [`acquire_all`](crate::LockManager::acquire_all).
     ///
     /// An owner then counts as one thread of control: a lease that no waiting transaction has is
-    /// taken to stay until all waits of its owner are over.
+    /// taken to stay until all waits of its owner are over. A wait for a permit closes no cycle,
+    /// since any holder may release one: give such a wait a timeout.
     ///
     /// Costs each waiting acquisition a lock that all of them share, and a visit to each key of the
     /// chain. An acquisition that does not wait pays nothing.
@@ -643,15 +646,6 @@ impl Builder {
         let locks = LockManager::assemble(engine);
         locks.driven_by(driver, None);
         locks
-    }
-
-    /// The engine of a [`Locks`](crate::Locks), whose tokens are above `floor`.
-    pub(crate) fn timeless(seed: HashSeed, floor: Token) -> Arc<Engine> {
-        Self::default()
-            .first_token(FencingToken::granted(floor + 1))
-            .clock(CoarseClock::still())
-            .hash_seed(seed)
-            .valid_engine()
     }
 
     /// The engine of options that are valid. Only its allocation can fail.

@@ -685,10 +685,7 @@ impl EngineRef<'_> {
     #[inline]
     pub(crate) fn still_grants(&self, key: Key, acquired: &Acquired) -> bool {
         let engine = self.get();
-        if acquired.handle.queued_code().is_some()
-            && let Some(deadline) = engine
-                .queues()
-                .light_deadline(acquired.handle, (key, acquired.token))
+        if let Some(deadline) = (engine.queues()).held_until(acquired.handle, (key, acquired.token))
             && let now = engine.time.now()
             && engine.time.is_before(now, deadline)
             && engine.time.vouches_for_all(now)

@@ -26,6 +26,10 @@ thread_local!(pub(super) static SPARE: Spare<(Key, FencingToken)> = const { Spar
 /// [`is_live`](Self::is_live), [`lost`](Self::lost), [`renew`](Self::renew) and
 /// [`release`](Self::release) report it. The other keys stay held until the guard is dropped or the
 /// deadline passes.
+///
+/// The leases belong to the set as to a [`Session`](crate::Session), so they can't be renewed one
+/// by one. For a guard that moves into another task, call
+/// [`into_owned`](crate::AcquireAll::into_owned) on the request.
 #[must_use = "dropping it releases the leases"]
 pub struct MultiLease<'m> {
     pub(super) backing: Backing<'m>,
@@ -248,7 +252,9 @@ impl MultiLease<'_> {
     }
 
     /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
-    /// [`Revoked`](crate::Loss::Revoked).
+    /// [`Revoked`](crate::Loss::Revoked). Their deadline counts as
+    /// [`SessionOver`](crate::Loss::SessionOver), or as [`Expired`](crate::Loss::Expired) on a
+    /// coordinating node.
     pub fn lost(&self) -> Lost {
         if let Backing::Coordinated(set) = &self.backing {
             return set.lost();

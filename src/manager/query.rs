@@ -264,7 +264,7 @@ impl LockManager {
     /// detector that sees several managers.
     ///
     /// Each waiter has an edge to the owner of each lease that excludes it, and to the waiter right
-    /// before it. They come in the order in which the waiters arrived. The keys are read one after
+    /// before it. They come in the order of the waiters' places. The keys are read one after
     /// the other, so a cycle is certain only if a second call has its edges again, with the same
     /// [`number`](WaitEdge::number)s. Takes time in the number of edges.
     ///

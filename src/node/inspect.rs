@@ -241,7 +241,7 @@ impl Inspector {
     /// [blocked](Page::blocked).
     ///
     /// The holders of a key come together, in the order of their tokens, and then its waiters in
-    /// the order of their arrival. Keys come in a fixed order that has no meaning. So a lock that
+    /// the order of their places. Keys come in a fixed order that has no meaning. So a lock that
     /// is held throughout is on exactly one page, also if its shard moves.
     ///
     /// For each page, each node reads all of its locks, some 30,000 in a request.

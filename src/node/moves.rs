@@ -69,15 +69,37 @@ struct Frozen {
     has_all_keys: bool,
 }
 
-/// The shards that are frozen. Its lock is held for every change of shards.
+/// Its lock is held for every change of shards.
 #[derive(Debug, Default)]
-pub(super) struct Moves(Mutex<SlabMap<Span, Frozen>>);
+pub(super) struct Moves(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    frozen: SlabMap<Span, Frozen>,
+    /// Changes that have begun and not ended. One that has panicked may have left leases in a
+    /// closed shard.
+    unfinished: u64,
+}
 
 impl NodeHandler<'_> {
     /// Runs a change of shards; see the head of this file.
     fn change<R>(self, change: impl FnOnce(&mut SlabMap<Span, Frozen>) -> R) -> R {
         let _postponed = postpone();
-        change(&mut self.engine.node_state().moves.0.lock())
+        let mut state = self.engine.node_state().moves.0.lock();
+        state.unfinished += 1;
+        let result = change(&mut state.frozen);
+        state.unfinished -= 1;
+        self.settle(&state);
+        result
+    }
+
+    /// Tells the routes if all leases are in shards whose gates are open (`routing/settled.rs`).
+    fn settle(self, state: &State) {
+        let has_plain_gates =
+            !self.engine.table.has_journals() && !self.engine.time.has_shard_terms();
+        if has_plain_gates && state.frozen.is_empty() && state.unfinished == 0 {
+            self.routes.settle();
+        }
     }
 
     /// Changes the states of the shards in a span, during a change of shards.

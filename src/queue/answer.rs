@@ -82,6 +82,7 @@ impl Answer {
     }
 
     /// Sets the answer. The caller wakes the returned waker, when it holds no lock.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn give(&self, result: Result<Acquired, AcquireError>) -> Option<Waker> {
         let error = match result {
             Ok(acquired) => return self.grant(acquired),

@@ -56,6 +56,7 @@ pub(crate) struct Hold {
 
 impl Hold {
     /// An exclusive hold that asks for nothing else.
+    #[inline]
     pub(crate) fn plain(deadline: Tick) -> Self {
         Self {
             mode: Mode::Exclusive,
@@ -68,6 +69,17 @@ impl Hold {
             unguarded: true,
             unwinding: false,
         }
+    }
+
+    #[inline]
+    pub(crate) fn has_options(&self) -> bool {
+        self.cap < Tick::ENDLESS || self.may_delay() || self.auto_renewal.is_some()
+    }
+
+    /// Whether its end may keep the key from the next owner.
+    #[inline]
+    pub(crate) fn may_delay(&self) -> bool {
+        !self.lock_delay.is_zero() || self.min_until > Tick::ZERO
     }
 
     /// Makes the hold last until that deadline or longer, but not beyond its cap.
@@ -104,6 +116,17 @@ impl Hold {
 
     fn renewal(&self) -> Option<Tick> {
         self.auto_renewal.map(|auto_renewal| auto_renewal.next)
+    }
+
+    /// That of a lease with only this hold.
+    #[inline]
+    pub(super) fn summary(&self) -> Summary {
+        Summary {
+            mode: self.mode,
+            deadline: self.deadline,
+            capped: self.deadline >= self.cap,
+            visit: self.renewal(),
+        }
     }
 }
 
@@ -226,7 +249,7 @@ enum Iter<'e> {
 impl<'e> Iterator for Iter<'e> {
     type Item = (u64, &'e Hold);
 
-    #[inline(never)]
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         match self {
             Self::One(only) => only.take(),
@@ -236,14 +259,10 @@ impl<'e> Iterator for Iter<'e> {
 }
 
 impl Holds {
+    #[inline]
     pub(crate) fn summary(&self, tick: Tick) -> Summary {
         match self {
-            Self::One(_, hold) => Summary {
-                mode: hold.mode,
-                deadline: hold.deadline,
-                capped: hold.deadline >= hold.cap,
-                visit: hold.renewal(),
-            },
+            Self::One(_, hold) => hold.summary(),
             Self::Many(many) => many.summary(tick),
         }
     }

@@ -1,4 +1,4 @@
-//! Lanes: per-thread lists of the light leases of a busy key that all threads may share.
+//! Lanes: per-thread lists of the plain leases of a busy key that all threads may share.
 //!
 //! If each transaction locks the same key in an intention mode, such as the key of a database
 //! table, all threads contend for the lock of its queue. So a queue without waiters may *open*
@@ -32,10 +32,11 @@ use std::sync::OnceLock;
 use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 
-use super::Light;
+use super::Holder;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::types::{Key, Mode, SharedSort, Tick, Token};
+use crate::table::{Contents, UNKNOWN_TIME};
+use crate::types::{Key, Mode, SharedSort, Tick, Timestamp, Token};
 
 const LANE_BITS: u32 = if MODELLED { 1 } else { 5 };
 const LANES: usize = 1 << LANE_BITS;
@@ -78,8 +79,9 @@ pub(crate) struct OpenKey {
     pub(crate) sharing: Sharing,
     /// The name that routes the key, if it needs one.
     pub(crate) name: Option<Box<[u8]>>,
-    /// A seat without a lease has the token 0, and the index of the next such seat as its deadline.
-    seats: Vec<Light>,
+    /// The leases, and when they were granted. A free seat has the token 0, and the index of the
+    /// next such seat as its deadline.
+    seats: Vec<(Contents, Timestamp)>,
     /// The index of the first free seat. The free list ends with the number of seats.
     free: u32,
 }
@@ -152,7 +154,7 @@ impl Lanes {
         let index = (seat - 1) >> LANE_BITS;
         if let Some(mut lane) = self.lock(seat - 1)
             && let Some(open) = lane.0.get_mut(&key)
-            && let Some(lease) = open.seats.get_mut(index as usize)
+            && let Some((lease, _)) = open.seats.get_mut(index as usize)
             && lease.token == token
             && is_live(lease.deadline)
         {
@@ -164,17 +166,12 @@ impl Lanes {
         false
     }
 
-    /// The deadline of the lease with that token, if it is in that seat.
-    pub(crate) fn deadline(&self, key: Key, token: Token, seat: Seat) -> Option<Tick> {
-        Some(self.lease(key, token, seat)?.deadline)
-    }
-
     /// The lease with that token, if it is in that seat.
     #[inline]
-    pub(crate) fn lease(&self, key: Key, token: Token, Seat(seat): Seat) -> Option<Light> {
+    pub(crate) fn lease(&self, key: Key, token: Token, Seat(seat): Seat) -> Option<Contents> {
         let lane = self.lock(seat - 1)?;
         let index = (seat - 1) >> LANE_BITS;
-        let lease = lane.0.get(&key)?.seats.get(index as usize)?;
+        let (lease, _) = lane.0.get(&key)?.seats.get(index as usize)?;
         (lease.token == token).then_some(*lease)
     }
 }
@@ -196,12 +193,12 @@ impl Lane {
 impl OpenKey {
     /// Holds a lease in the lane of that number.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn hold(&mut self, lane: u32, lease: Light) -> Seat {
+    pub(crate) fn hold(&mut self, lane: u32, lease: (Contents, Timestamp)) -> Seat {
         debug_assert!(self.free < SEATS, "`open_for` has found a free seat");
         let index = self.free;
         if let Some(seat) = self.seats.get_mut(index as usize) {
-            debug_assert_eq!(seat.token, Token::NONE, "the seat is free");
-            self.free = std::mem::replace(seat, lease).deadline.0 as u32;
+            debug_assert_eq!(seat.0.token, Token::NONE, "the seat is free");
+            self.free = std::mem::replace(seat, lease).0.deadline.0 as u32;
         } else {
             self.seats.push(lease);
             self.free += 1;
@@ -237,20 +234,22 @@ impl OpenLanes {
     }
 
     /// Closes the key in all lanes, and returns their leases in the order of their tokens.
-    pub(super) fn close(self, key: Key) -> Vec<Light> {
+    pub(super) fn close(self, key: Key) -> impl Iterator<Item = Holder> {
         let mut leases = vec![];
         for lane in (0..LANES as u32).filter(|lane| self.open >> lane & 1 == 1) {
             let keys = &mut self.all.lock_or_make(lane).0;
             if let Some(open) = keys.remove(&key) {
                 for lease in open.seats {
-                    if lease.token != Token::NONE {
+                    if lease.0.token != Token::NONE {
                         leases.push(lease);
                     }
                 }
             }
             shrink(keys);
         }
-        leases.order_by_key(|lease| lease.token);
-        leases
+        leases.order_by_key(|(lease, _)| lease.token);
+        leases.into_iter().map(|(lease, granted)| {
+            Holder::of_contents(&lease, Some(granted).filter(|&time| time != UNKNOWN_TIME))
+        })
     }
 }

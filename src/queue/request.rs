@@ -19,9 +19,9 @@ pub(crate) struct PlainRequest {
 }
 
 impl PlainRequest {
-    /// A request without an owner, for a grant that does not read the TTL.
+    /// A request without an owner and a TTL, in place of a real one.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn timeless(key: Key) -> Self {
+    pub(crate) fn blank(key: Key) -> Self {
         Self {
             key,
             owner: OwnerId(0),
@@ -39,6 +39,15 @@ pub(crate) struct Acquired {
     pub(crate) deadline: Tick,
 }
 
+/// The leases that a caller releases by their handles (`engine/queued/release.rs`).
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Releasing {
+    /// Only one that leaves nothing behind.
+    Plain,
+    /// Any that ends with the hold of the handle.
+    Any,
+}
+
 /// The options of a lease besides key, mode and TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaseOptions {
@@ -48,6 +57,13 @@ pub(crate) struct LeaseOptions {
     pub(crate) min_hold: Duration,
     /// The manager renews the lease, for this time at most.
     pub(crate) max_hold: Option<Duration>,
+}
+
+impl LeaseOptions {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.max_hold.is_none() && self.lock_delay.is_zero() && self.min_hold.is_zero()
+    }
 }
 
 /// The shortages that an acquisition waits for, besides the end of a lease, if it can wait.

@@ -304,6 +304,9 @@ pub(crate) struct Work {
     pub(crate) age: Age,
     /// The number of its locks.
     pub(crate) locks: usize,
+    /// The number of its locks on all nodes, by which it may pass other waiters of a key
+    /// (`queue/precedence.rs`). `None` if it neither passes nor is passed.
+    pub(crate) weight: Option<usize>,
     /// The number of its last waiter, if it has given up that wait for the same lock. The new
     /// waiter gets that position in the queue.
     pub(crate) position: Option<u64>,

@@ -136,12 +136,6 @@ impl WaitList {
         }
     }
 
-    /// A number above those of all waiters.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn after_last(&self) -> u64 {
-        self.highest + 1
-    }
-
     pub(super) fn iter(&self) -> Iter<'_> {
         Iter {
             indexed: (self.indexed.as_ref()).map(|indexed| indexed.by_number.iter()),
@@ -184,6 +178,15 @@ impl WaitList {
         }
         let by_number = &self.indexed.as_ref()?.by_number;
         Some(by_number.range(..number).next_back()?.1)
+    }
+
+    /// The first waiter with a higher number.
+    pub(super) fn first_after(&self, number: u64) -> Option<&Arc<Waiter>> {
+        let indexed = self.indexed.as_ref();
+        match indexed.and_then(|indexed| indexed.by_number.range(number + 1..).next()) {
+            Some((_, waiter)) => Some(waiter),
+            None => self.tail.get(self.place_in_tail(number + 1)),
+        }
     }
 
     /// Indexes all waiters, unless the list is short.
@@ -281,6 +284,7 @@ impl WaitList {
     }
 
     /// Whether the list is long, and one of its waiters upgrades the lease with that token.
+    #[inline]
     pub(super) fn hides_upgrade_of(&self, token: Token) -> bool {
         let Some(indexed) = &self.indexed else {
             return false;
@@ -304,21 +308,20 @@ impl WaitList {
         self.tail.push_back(waiter);
     }
 
-    /// Adds a waiter at the end of a list that numbers its waiters by itself.
+    /// Adds a waiter in the order of its number, which is unique.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn append(&mut self, waiter: Arc<Waiter>) {
-        waiter.number.store(self.after_last(), Ordering::Relaxed);
-        self.push(waiter);
+    pub(super) fn insert(&mut self, waiter: Arc<Waiter>) {
+        if waiter.number() > self.highest {
+            self.push(waiter);
+        } else {
+            self.insert_slow(waiter);
+        }
     }
 
-    /// Adds a waiter in the order of its number, which is unique.
     #[inline(never)]
-    pub(super) fn insert(&mut self, waiter: Arc<Waiter>) {
-        let number = waiter.number();
-        if number > self.highest {
-            self.push(waiter);
-        } else if self.indexed.is_none() && self.tail.len() < FEW {
-            self.tail.insert(self.place_in_tail(number), waiter);
+    fn insert_slow(&mut self, waiter: Arc<Waiter>) {
+        if self.indexed.is_none() && self.tail.len() < FEW {
+            (self.tail).insert(self.place_in_tail(waiter.number()), waiter);
         } else {
             self.index_all().insert(waiter);
         }
@@ -343,18 +346,13 @@ impl WaitList {
     /// False if it was not there.
     pub(crate) fn remove(&mut self, waiter: &Arc<Waiter>) -> bool {
         let number = waiter.number();
-        if !self
-            .get(number)
-            .is_some_and(|found| Arc::ptr_eq(found, waiter))
-        {
+        let at = self.place_in_tail(number);
+        let in_tail = self.tail.get(at).filter(|found| found.number() == number);
+        let found = in_tail.or_else(|| self.indexed.as_ref()?.by_number.get(&number));
+        if !found.is_some_and(|found| Arc::ptr_eq(found, waiter)) {
             return false;
         }
-        let at = self.place_in_tail(number);
-        if self
-            .tail
-            .get(at)
-            .is_some_and(|found| found.number() == number)
-        {
+        if in_tail.is_some() {
             if at.min(self.tail.len() - at) <= FEW {
                 self.tail.remove(at);
                 return true;

@@ -5,7 +5,7 @@
 //!
 //! - *A caller gives up* against *a grant*. If the caller locks the queue first, the grant goes to
 //!   the next waiter. If the grant does, the caller finds the lease, and releases it.
-//! - *A reuse* against *a late reference*. A thread keeps some plain waiters, so that a wait
+//! - *A reuse* against *a late reference*. A thread keeps some waiters, so that a wait
 //!   allocates nothing. The thread of the grant, or a search, may still have a reference to one.
 //!   `Arc::get_mut` fails then, and otherwise acquires what those threads have released.
 
@@ -13,7 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll, Waker};
 
 use super::answer::Answer;
-use super::{Acquired, PlainRequest, Request, SessionOfSet, WaitPolicy};
+use super::{Acquired, LeaseOptions, PlainRequest, Request, SessionOfSet, WaitPolicy};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicU32, AtomicU64, MODELLED, Ordering};
 use crate::table::InSession;
@@ -23,7 +23,7 @@ use crate::types::{Key, Mode, Timestamp};
 const EARLIER_SPARES: usize = 15;
 
 thread_local! {
-    /// Each spare has the request of [`Waiter::plain`], no session and no waker.
+    /// Each spare has a request as in [`Waiter::spare`], and no waker.
     static LAST_SPARE: Cell<Option<Arc<Waiter>>> = const { Cell::new(None) };
     static SPARES: RefCell<Vec<Arc<Waiter>>> = const { RefCell::new(Vec::new()) };
 }
@@ -46,9 +46,9 @@ pub(crate) struct Waiter {
     pub(super) number: AtomicU64,
     /// The kind of the mode that an upgrader had when it joined, plus one. Written like `number`.
     pub(super) held_kind: AtomicU32,
-    /// See [`Request::is_plain`].
+    /// It asks for a new lease without options or a session.
     pub(crate) is_plain: bool,
-    /// It is made by [`plain`](Self::plain).
+    /// It is made by [`spare`](Self::spare).
     is_reusable: bool,
     /// The record of the `acquire_all` that waits.
     pub(crate) set: Option<InSession>,
@@ -61,7 +61,7 @@ impl Waiter {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn new(request: Request, hash: u64, since: Timestamp) -> Arc<Self> {
         Arc::new(Self {
-            is_plain: request.is_plain(),
+            is_plain: request.is_bare() && request.upgrade.is_none(),
             request,
             hash,
             since,
@@ -74,11 +74,12 @@ impl Waiter {
         })
     }
 
-    /// The waiter of a plain request outside of a transaction, perhaps for a `set`. It has its
-    /// waker from the start.
+    /// The waiter of a request without a session, a transaction or a stored name, perhaps for a
+    /// `set`. It has its waker from the start.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn plain(
+    pub(crate) fn spare(
         (plain, mode, waits): (&PlainRequest, Mode, WaitPolicy),
+        (options, reentrant): (Option<&LeaseOptions>, bool),
         set: Option<InSession>,
         (hash, since): (u64, Timestamp),
         waker: Option<Waker>,
@@ -94,11 +95,22 @@ impl Waiter {
         own.request.plain = *plain;
         own.request.mode = mode;
         own.request.waits = waits;
+        own.request.reentrant = reentrant;
+        if options.is_some() || !own.is_plain {
+            own.set_options(options);
+        }
         own.set = set;
         own.hash = hash;
         own.since = since;
         own.answer.reset(waker);
         waiter
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn set_options(&mut self, options: Option<&LeaseOptions>) {
+        self.request.options = options.copied().unwrap_or_default();
+        self.request.unwinding = std::thread::panicking();
+        self.is_plain = options.is_none();
     }
 
     #[cold]
@@ -107,7 +119,7 @@ impl Waiter {
         if let Ok(Some(spare)) = SPARES.try_with(|spares| spares.borrow_mut().pop()) {
             return spare;
         }
-        let request = Request::plain(PlainRequest::timeless(Key::from_raw(0)));
+        let request = Request::plain(PlainRequest::blank(Key::from_raw(0)));
         let mut waiter = Self::new(request, 0, Timestamp::ZERO);
         if let Some(own) = Arc::get_mut(&mut waiter) {
             own.is_reusable = true;

@@ -46,8 +46,8 @@
 //! | `handover/waking` | all is done, but no waiter has been woken |
 //! | `cancel/leaving` | the future of a waiter is being dropped; the waiter will be skipped |
 //! | `cancel/left` | the waiter has left the queue, but the next one has not been checked |
-//! | `queue/inflating` | a lease is in the table and in its queue; it stays in the table |
-//! | `queue/inflated` | the lease is in its queue only |
+//! | `queue/taking` | a lease is in the table and in its queue; it stays in the table |
+//! | `queue/taken` | the lease is in its queue only |
 //! | `queue/emptied` | an empty queue has lost its mark |
 //! | `queue/hearing` | the watchers of a lease are notified of its end, but its queue is not |
 //! | `queue/sweeping` | a lease of a queue is over, but has not been ended |
@@ -109,8 +109,8 @@ pub const POINTS: &[&str] = &[
     "rebuild/published",
     "queue/emptied",
     "queue/hearing",
-    "queue/inflated",
-    "queue/inflating",
+    "queue/taken",
+    "queue/taking",
     "queue/issued",
     "queue/sweeping",
     "release/before",

@@ -29,27 +29,35 @@ impl<L: Layout> Table<L> {
         self
     }
 
-    /// Whether the key's gate is open. Each fast refusal asks this *after* it has read the lease in
-    /// its way, which may be a copy of one that is leaving or has yet to arrive (rule N).
+    /// Whether the shard of a lease is open. Each fast refusal asks this *after* it has read the
+    /// lease in its way, which may be a copy of one that is leaving or has yet to arrive (rule N).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_served(&self, local: &Local, key: Key, checks: Checks<'_>) -> bool {
-        let gate = match (checks, &*self.routes) {
-            (Checks::Gate(gate), _) => {
-                return gate.load().is_open() || self.is_served_slow(local, key);
-            }
-            (Checks::Ungated, _) | (_, None) => return true,
-            (_, Some(routes)) if routes.has_fast_gates => routes.fast_gate(key).load(),
-            (Checks::All(given), Some(routes)) => self.gate_by_name(routes, local, key, given),
-            (_, Some(routes)) => self.gate_slow(routes, local, key, false),
+        let is_known = match (checks, &*self.routes) {
+            (Checks::Gate(gate), _) => gate.load().is_open(),
+            (Checks::Routed(routes), _) => local.settled.still_holds(routes),
+            (Checks::Ungated, _) | (_, None) => true,
+            (_, Some(routes)) => local.settled.still_holds(routes),
         };
-        gate.is_open()
+        is_known
+            || match checks {
+                Checks::All(given) => self.is_gate_open(local, key, given),
+                _ => self.is_gate_open(local, key, Given::Nameless),
+            }
     }
 
+    /// Asks the gate of a key that has a lease. The thread's next refusal may do without.
     #[cold]
     #[inline(never)]
-    fn is_served_slow(&self, local: &Local, key: Key) -> bool {
-        let routes = self.routes.as_ref();
-        routes.is_none_or(|routes| self.gate_slow(routes, local, key, false).is_open())
+    pub(crate) fn is_gate_open(&self, local: &Local, key: Key, given: Given<'_>) -> bool {
+        self.routes.as_ref().is_none_or(|routes| {
+            local.settled.refresh(routes);
+            if routes.has_fast_gates {
+                routes.fast_gate(key).load().is_open()
+            } else {
+                self.gate_by_name(routes, local, key, given).is_open()
+            }
+        })
     }
 
     /// The token for a grant that raises its bucket to that version and counter, if it may be
@@ -65,6 +73,9 @@ impl<L: Layout> Table<L> {
     ) -> Option<Token> {
         let token = match (checks, &*self.routes) {
             (Checks::Gate(gate), _) => self.token_by_gate(local, ask, gate, counter, true)?,
+            (Checks::Routed(routes), _) => {
+                self.token_by_gate(local, ask, routes.fast_gate(ask.key), counter, true)?
+            }
             (Checks::Ungated, _) | (_, None) => counter,
             (Checks::Inlined | Checks::Unnoted | Checks::Deferred, Some(routes)) => {
                 let notes = matches!(checks, Checks::Inlined);
@@ -151,7 +162,10 @@ impl<L: Layout> Table<L> {
         }
         // Once the lease is counted, only the CAS may fail. If its shard is full, the thread keeps
         // the slot until `settle`.
-        let is_first_attempt = matches!(checks, Checks::Ungated | Checks::Gate(_));
+        let is_first_attempt = matches!(
+            checks,
+            Checks::Ungated | Checks::Gate(_) | Checks::Routed(_)
+        );
         let has_slot = !self.needs_slots || !is_first_attempt && local.has_slot();
         if local.free.peek().is_none() || !has_slot && !local.take_slot() {
             return false;
@@ -202,13 +216,7 @@ impl<L: Layout> Table<L> {
 
     /// The gate for a grant on a node without fast gates.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn gate_by_name(
-        &self,
-        routes: &Routes,
-        local: &Local,
-        key: Key,
-        given: Given<'_>,
-    ) -> Gate {
+    fn gate_by_name(&self, routes: &Routes, local: &Local, key: Key, given: Given<'_>) -> Gate {
         match given {
             Given::Bytes(name) if routes.needs_name(key) => routes.gate_at(&local.ranges, name),
             _ => self.gate_slow(routes, local, key, given == Given::Pinned),

@@ -1,7 +1,7 @@
 //! The arguments of a grant.
 
 use super::cell::Contents;
-use crate::routing::{KnownGate, SlotGate};
+use crate::routing::{KnownGate, Routes, SlotGate};
 use crate::types::{Key, Mode, OwnerId, Tick, Token};
 
 /// A request for a grant.
@@ -66,6 +66,8 @@ pub(crate) enum Checks<'r> {
     Ungated,
     /// This is the key's [fast gate](crate::routing::Routes::fast_gate).
     Gate(SlotGate<'r>),
+    /// These are the table's routes. Only a grant looks for the key's fast gate in them.
+    Routed(&'r Routes),
     /// The table may have gates.
     Inlined,
     /// The table may have gates, and that of a journal refuses the grant: for a lease whose end

@@ -24,7 +24,7 @@ impl<L: Layout> Table<L> {
     #[cold]
     pub(crate) fn refill(&self, local: &mut Local) -> Option<u32> {
         let Some(first) = self.pop_batch() else {
-            let fresh = self.slab.take_fresh(self.slab.batch());
+            let fresh = self.slab.take_fresh(super::slab::FRESH);
             self.cells_in_use.fetch_add(fresh.len(), Ordering::Relaxed);
             local.free.extend(fresh.rev());
             return local.free.pop();

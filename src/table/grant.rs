@@ -138,7 +138,8 @@ pub(super) enum Walk<L: Layout> {
 impl<L: Layout> Table<L> {
     /// Grants a lease in a bucket whose word rules out the key, if the thread has a free cell and
     /// no other thread interferes. Refuses an exclusive one, if the first cell is the only lease of
-    /// the key and its deadline `is_live`, and no shard is frozen (rule N).
+    /// the key and its deadline `is_live`, and its shard is open (rule N). If a node routes the
+    /// key, that may be any of the first [`FEW`] cells.
     ///
     /// `stamp` and `is_live` get the `Local`, so that the values that they read there take no
     /// register before it is needed.
@@ -173,11 +174,19 @@ impl<L: Layout> Table<L> {
                 if !matches!(checks, Checks::Ungated) && word.head().lacks(ask.hash) {
                     return Ok(word.head());
                 }
-                // The fingerprint is known a cache miss earlier than the key, and so is a branch
-                // misprediction.
+                let (is_likely, few) = match checks {
+                    // Among the many leases of a node, the key's is often not the first.
+                    Checks::Routed(_) => {
+                        unlikely();
+                        (word.is_normal(), FEW)
+                    }
+                    // The fingerprint is known a cache miss earlier than the key, and so is a
+                    // branch misprediction.
+                    _ => (word.head().suggests(ask.hash), 1),
+                };
                 if ask.mode == Mode::Exclusive
-                    && word.head().suggests(ask.hash)
-                    && let Some(candidate) = self.find_fast_in(bucket, word, ask.key, 1)
+                    && is_likely
+                    && let Some(candidate) = self.find_fast_in(bucket, word, ask.key, few)
                     && let Some(held) = candidate.only_lease(ask.key)
                     && is_live(local, held.deadline)
                 {
@@ -206,32 +215,6 @@ impl<L: Layout> Table<L> {
             |_, _, word| {
                 if word.is_empty() {
                     Ok(Head::EMPTY)
-                } else {
-                    Err(None)
-                }
-            },
-        )
-        .granted()
-    }
-
-    /// Grants a lease with the thread's stamp in a table without gates, if the bucket's word rules
-    /// out the key.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn grant_if_absent(&self, local: &mut Local, ask: &Ask) -> Option<Granted> {
-        self.grant_with(
-            local,
-            ask,
-            |local| local.last.stamp.of_mode(ask.mode),
-            Checks::Ungated,
-            #[inline(always)]
-            |_, _, word| {
-                if word.is_empty() {
-                    return Ok(Head::EMPTY);
-                }
-                unlikely();
-                let head = word.head();
-                if head.rules_out(ask.hash) {
-                    Ok(head)
                 } else {
                     Err(None)
                 }

@@ -34,7 +34,7 @@ use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Table};
 use crate::sync::failpoint::failpoint;
-use crate::sync::{Arc, MODELLED, Ordering};
+use crate::sync::{Arc, Ordering};
 use crate::types::{Tick, Token};
 
 /// Groups that one refill or spill helps to move. A group that moves with its neighbours costs a
@@ -42,11 +42,6 @@ use crate::types::{Tick, Token};
 const HELP: usize = 512;
 /// A table shrinks only if it has more than this many buckets for each cell handed out.
 const SHRINK_ABOVE: usize = 16;
-
-/// The buckets of a [small](Table::small) table.
-pub(super) const NARROW: usize = 64;
-/// Its fewest buckets once it has been [widened](Table::widen).
-const WIDE: usize = if MODELLED { 2 * NARROW } else { 1024 };
 
 /// The fewest buckets for that many cells.
 ///
@@ -135,7 +130,7 @@ impl<L: Layout> Table<L> {
             self.hysteresis.note_growth(local.tick);
             buckets * 2
         } else if is_oversized
-            && buckets > self.min_buckets()
+            && buckets > self.min_buckets
             && self.hysteresis.kept_until(buckets).is_none()
         {
             self.hysteresis.note_shrinking(local.tick);
@@ -155,29 +150,6 @@ impl<L: Layout> Table<L> {
     }
 
     /// Relaxed: it only decides which resize is started.
-    #[inline]
-    pub(super) fn min_buckets(&self) -> usize {
-        self.min_buckets.load(Ordering::Relaxed)
-    }
-
-    /// Whether a [small](Self::small) table has not been widened yet.
-    #[inline]
-    pub(crate) fn is_narrow(&self) -> bool {
-        self.min_buckets() == NARROW
-    }
-
-    /// Gives a small table so many buckets, for good, that the keys of a few threads seldom meet.
-    pub(crate) fn widen(&self, local: &mut Local) {
-        self.min_buckets.store(WIDE, Ordering::Relaxed);
-        loop {
-            let newest = self.newest();
-            self.help(local, &newest, newest.len());
-            if newest.len() >= WIDE || !self.resize(&newest, 2 * newest.len()) {
-                return local.see(newest);
-            }
-        }
-    }
-
     /// Switches the thread to the newest array, and returns its number of buckets. A thread that
     /// seldom does anything would otherwise keep an older one alive.
     pub(crate) fn catch_up(&self, local: &mut Local) -> usize {
@@ -225,7 +197,7 @@ impl<L: Layout> Table<L> {
         // Not if the last one failed: the driver would try for ever.
         let should_shrink = !self.resize_failed.load(Ordering::Relaxed)
             && is_oversized(newest.len(), cells_in_use)
-            && newest.len() > self.min_buckets();
+            && newest.len() > self.min_buckets;
         let kept_until = self.hysteresis.kept_until(newest.len());
         kept_until.or(should_shrink.then_some(Tick::ZERO))
     }

@@ -12,7 +12,7 @@ use super::array::Array;
 use super::cell::{Contents, Stamp};
 use super::loan::{Loan, MOST};
 use super::pins::Pin;
-use crate::routing::LastIndex;
+use crate::routing::{LastIndex, LastSettled};
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, Ordering};
 use crate::types::{Key, Loss, ModeBits, OwnerId, Tick, Timestamp, Token};
 
@@ -375,6 +375,8 @@ pub(crate) struct Local {
     pub(crate) is_limited: bool,
     /// On a node that routes by ranges.
     pub(super) ranges: LastIndex,
+    /// On a node, for refusals.
+    pub(super) settled: LastSettled,
     /// The keys that it has changed in shards with a journal (rule O).
     pub(super) notes: Option<Arc<Notes>>,
     /// The key whose change the thread notes in a record, and so not here.
@@ -466,6 +468,7 @@ impl Local {
             bound: Cell::new(0),
             is_limited: false,
             ranges: LastIndex::default(),
+            settled: LastSettled::default(),
             notes: None,
             recorded: None,
             has_many_notes: false,

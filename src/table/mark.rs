@@ -71,6 +71,24 @@ pub(super) struct Mark<L: Layout> {
     pub(super) word: BucketWord<L>,
 }
 
+/// Why [`Table::issue_unopposed`] has no token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unissued {
+    /// The bucket has changed meanwhile.
+    Raced,
+    /// A slower path has to decide.
+    NotSimple,
+}
+
+/// The answer of [`Table::peek`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Seems {
+    Free,
+    Held,
+    Queued,
+    Unknown,
+}
+
 impl<L: Layout> Table<L> {
     /// Puts the mark if the key has a live lease. The caller holds the queue's lock, and the key
     /// has no mark.
@@ -269,6 +287,32 @@ impl<L: Layout> Table<L> {
         }
     }
 
+    /// What the key's bucket and its first cell say about it. It is only a hint.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn peek(&self, local: &Local, key: Key, hash: u64) -> Seems {
+        match self.mark_in_front(local, key, hash) {
+            Some(_) => Seems::Queued,
+            None => self.peek_unmarked(local, key, hash),
+        }
+    }
+
+    #[inline(never)]
+    fn peek_unmarked(&self, local: &Local, key: Key, hash: u64) -> Seems {
+        let word = local.array.bucket(hash).load::<L>();
+        if !word.is_normal() {
+            return Seems::Unknown;
+        }
+        if word.cell() == 0 || word.head().rules_out(hash) {
+            return Seems::Free;
+        }
+        let cell = self.cell(word.cell());
+        if cell.state::<L>().is_lease() && cell.key() == key {
+            Seems::Held
+        } else {
+            Seems::Unknown
+        }
+    }
+
     /// The word of the key's bucket and the cell behind the first, if the first is the key's mark.
     /// The answer is only a hint, unless a CAS on that word succeeds.
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -313,32 +357,29 @@ impl<L: Layout> Table<L> {
         bucket.change(word, raised).then_some(token)
     }
 
-    /// The last of `count` tokens for the key's queue or a lane, which knows that no lease
-    /// conflicts. `None` if the case is not that simple. The table has no limit on leases.
+    /// One try at a token for the key's queue or a lane, which knows that no lease conflicts. The
+    /// table has no limit on leases.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn issue_unopposed(
         &self,
         local: &Local,
         ask: &Ask,
         checks: Checks<'_>,
-        count: u64,
-    ) -> Option<Token> {
+    ) -> Result<Token, Unissued> {
         let array = &*local.array;
         let bucket = array.bucket(ask.hash);
-        loop {
-            let word = bucket.load::<L>();
-            if !word.is_normal() {
-                return None;
-            }
-            let version = word.version() + count;
-            // Rule N: after the load of the bucket.
-            let token = self.admit(local, ask, checks, version, array.base + version)?;
-            // Publishes the token, as in `issue`. It races with the other lanes, and with a sweep
-            // that has closed the gate.
-            if bucket.change(word, BucketWord::<L>::new(version, word.head())) {
-                return Some(token);
-            }
+        let word = bucket.load::<L>();
+        if !word.is_normal() {
+            return Err(Unissued::NotSimple);
         }
+        let version = word.version() + 1;
+        // Rule N: after the load of the bucket.
+        let token = self.admit(local, ask, checks, version, array.base + version);
+        let token = token.ok_or(Unissued::NotSimple)?;
+        // Publishes the token, as in `issue`. It races with the other lanes, and with a sweep that
+        // has closed the gate.
+        let raised = bucket.change(word, BucketWord::<L>::new(version, word.head()));
+        raised.then_some(token).ok_or(Unissued::Raced)
     }
 
     /// A token for a lease that the queue holds, greater than every one before. With `mark`, the

@@ -36,7 +36,7 @@ impl<L: Layout> Table<L> {
         self.exact = origin.exact;
         if origin.floor > Token::NONE {
             let first =
-                Array::first::<L>(self.min_buckets(), origin.floor, Allowed::UpTo(MAX_TOKEN))?;
+                Array::first::<L>(self.min_buckets, origin.floor, Allowed::UpTo(MAX_TOKEN))?;
             self.current = SharedArc::new(Some(Arc::new(first)));
         }
         Some(self)

@@ -136,7 +136,8 @@
 //!   that links a cell notes its key after it has loaded the bucket, and before it reads the gate.
 //!   A freeze then raises only the buckets of the shard's keys: `src/table/shard_index.rs`. A
 //!   refusal reads the gate after the lease in its way, which may be a copy in a shard that is
-//!   leaving or has yet to open.
+//!   leaving or has yet to open. It needs no gate while there is no such shard:
+//!   `src/routing/settled.rs`.
 //! - **O. Notes.** In a shard with a journal, a thread notes the key of each change of a lease
 //!   before its call returns. A short grant does so before its CAS; the thread that takes that note
 //!   raises the bucket, and then looks for the key. Only a release by rule G notes nothing. So a

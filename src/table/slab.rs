@@ -55,13 +55,9 @@ const MAX_CHUNKS: usize = 32;
 
 /// Cells in the first chunk, a power of two.
 const FIRST: usize = if MODELLED { 8 } else { 1 << 10 };
-/// The same in a small table.
-const FEW: usize = if MODELLED { 8 } else { 32 };
 
 /// Fresh cells that a thread takes at once.
-const FRESH: u32 = if MODELLED { 4 } else { 16 };
-/// The same from the first chunk of a small table, so that several threads get some of those.
-const FEW_FRESH: u32 = 4;
+pub(super) const FRESH: u32 = if MODELLED { 4 } else { 16 };
 
 /// One cell of the first chunk.
 #[derive(Debug)]
@@ -89,7 +85,7 @@ pub(crate) struct Slab<L: Layout> {
 impl Chunk {
     /// The chunk of that many cells, which is also the index of its first one.
     fn new(cells: usize) -> Option<Self> {
-        debug_assert!(cells.is_power_of_two() && cells >= FEW, "chunks double");
+        debug_assert!(cells.is_power_of_two() && cells >= FIRST, "chunks double");
         let words = zeroed_words((cells + 1) * CELL_WORDS)?;
         let misaligned = words.as_ptr().addr() % CACHE_LINE;
         let skew = (CACHE_LINE - misaligned) % CACHE_LINE / size_of::<u64>();
@@ -130,17 +126,8 @@ fn first_chunk(cells: usize) -> Option<Box<[Line]>> {
 impl<L: Layout> Slab<L> {
     /// `None` if the allocation fails.
     pub(crate) fn new() -> Option<Self> {
-        Self::beginning_with(FIRST)
-    }
-
-    pub(super) fn small() -> Option<Self> {
-        Self::beginning_with(FEW)
-    }
-
-    #[inline(never)]
-    fn beginning_with(cells: usize) -> Option<Self> {
         Some(Self {
-            first: first_chunk(cells)?,
+            first: first_chunk(FIRST)?,
             chunks: ColdDrop::default(),
             fresh: AtomicU32::new(1),
             layout: std::marker::PhantomData,
@@ -162,12 +149,6 @@ impl<L: Layout> Slab<L> {
         // Programs with few leases never come here.
         unlikely();
         self.chunks[chunk_of(index)].get()?.cell(index)
-    }
-
-    /// The number of fresh cells that a thread takes next.
-    pub(super) fn batch(&self) -> u32 {
-        let is_scarce = self.first.len() == FEW && (self.used() as usize) < FEW;
-        if is_scarce { FEW_FRESH } else { FRESH }
     }
 
     /// Up to `count` cells that were never used, as a range. Empty if the table is full or memory

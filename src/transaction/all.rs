@@ -1,4 +1,12 @@
 //! Several locks of a transaction in one request.
+//!
+//! The keys are taken in the order of their identities, in up to three steps. Each goes on where
+//! the one before has stopped:
+//!
+//! 1. The free keys are granted together.
+//! 2. Keys that need no wait are locked one by one.
+//! 3. A boxed future waits for the others. Only this step may make a lock stronger, so only it
+//!    needs a savepoint.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -6,50 +14,246 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use super::list::Lock;
 use super::request::{LockRequest, Target};
 use super::savepoint::Permits;
+use super::state::State;
 use super::{Savepoint, Transaction};
+use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{self, Patience};
 use crate::error::AcquireError;
+use crate::manager::acquire_all::Names;
 use crate::manager::coordinated::{self, as_timeout};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::remote::{Wait, blocking};
-use crate::table::{self, Given};
-use crate::types::{FencingToken, Key, Mode, ToKey};
+use crate::queue::PlainRequest;
+use crate::sync::spare::{Spare, SpareList};
+use crate::table::Given;
+use crate::types::{FencingToken, Key, Mode, ToKey, Token, sort_by_key};
 
 type Answer = Result<Vec<FencingToken>, AcquireError>;
 
+thread_local!(static SPARE: Spare<Wanted> = const { Spare::new() });
+
+#[derive(Clone, Copy)]
 struct Wanted {
     key: Key,
     mode: Mode,
-    name: Option<table::Pin>,
+    /// The index of its token in the answer.
+    position: usize,
 }
 
 /// The locks of a request.
 enum Locks {
-    Local(Vec<Wanted>),
-    Coordinated(Result<Vec<(coordination::Target, Mode)>, AcquireError>),
+    Local(LocalLocks),
+    Coordinated(Box<Result<Vec<(coordination::Target, Mode)>, AcquireError>>),
 }
 
-/// Its drop takes the new locks back, unless it has succeeded.
+struct LocalLocks {
+    /// Sorted by key. All entries of one key have the mode that covers them.
+    wanted: Vec<Wanted>,
+    names: Names,
+    /// The length of the transaction's list before the first step.
+    first: usize,
+    /// The number of the first entries that steps 1 and 2 have locked. Each has added one lock.
+    locked: usize,
+}
+
+impl LocalLocks {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn new<K: ToKey>(
+        engine: &Engine,
+        state: &State,
+        locks: impl Iterator<Item = (K, Mode)>,
+    ) -> Self {
+        let mut wanted = SPARE.take_list();
+        let mut names = Names::default();
+        let mut add = |named: &K, mode| {
+            let key = Key::of_name(named, state.slot, &engine.seed);
+            let position = wanted.len();
+            wanted.push(Wanted {
+                key,
+                mode,
+                position,
+            });
+            key
+        };
+        if engine.shards().wants_names() {
+            for (named, mode) in locks {
+                names.add(engine, add(&named, mode), &named);
+            }
+            names.sort();
+        } else {
+            for (named, mode) in locks {
+                add(&named, mode);
+            }
+        }
+        if !sort_by_key(&mut wanted, |wanted| wanted.key) {
+            join_modes(&mut wanted);
+        }
+        Self {
+            wanted,
+            names,
+            first: state.locks.with_holes().len(),
+            locked: 0,
+        }
+    }
+
+    /// Steps 1 and 2. `None` if keys are left for step 3. With an answer, it frees its lists.
+    #[inline(never)]
+    fn lock_now(&mut self, engine: &Engine, state: &mut State) -> Option<Answer> {
+        let answer = match self.lock_without_wait(engine, state) {
+            Ok(()) if self.locked < self.wanted.len() => return None,
+            Ok(()) => {
+                let new = &state.locks.with_holes()[self.first..];
+                Ok(self.tokens(new.iter().map(|lock| lock.token)))
+            }
+            Err(error) => {
+                // The caller gets the cause as the error.
+                let _ = state.release_from(engine, self.first);
+                Err(error)
+            }
+        };
+        SPARE.keep(std::mem::take(&mut self.wanted));
+        self.names.free();
+        Some(answer)
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn lock_without_wait(
+        &mut self,
+        engine: &Engine,
+        state: &mut State,
+    ) -> Result<(), AcquireError> {
+        if state.is_simple() {
+            self.locked = state.lock_free(engine, &self.wanted);
+            if self.first > 0 && self.locked > 0 && !state.is_valid(engine) {
+                state.check(engine)?;
+            }
+        } else if state.rare().given_up.is_some() {
+            // Step 3 uses its turn.
+            return Ok(());
+        }
+        while let Some(&Wanted { key, mode, .. }) = self.wanted.get(self.locked)
+            && let Some(answer) = LockRequest::new(engine, state, key, mode, None).answer_plain()
+        {
+            answer?;
+            self.locked += 1;
+        }
+        Ok(())
+    }
+
+    /// Brings tokens from the order of the keys into that of the caller.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn tokens(&self, sorted: impl Iterator<Item = Token>) -> Vec<FencingToken> {
+        let mut tokens = vec![FencingToken::MIN; self.wanted.len()];
+        for (wanted, token) in self.wanted.iter().zip(sorted) {
+            tokens[wanted.position] = FencingToken::granted(token);
+        }
+        tokens
+    }
+}
+
+/// Gives all entries of a key the weakest mode that covers them.
+#[cold]
+fn join_modes(sorted: &mut [Wanted]) {
+    for same in sorted.chunk_by_mut(|one, other| one.key == other.key) {
+        let others = same[1..].iter().map(|wanted| wanted.mode);
+        let mode = others.fold(same[0].mode, Mode::join);
+        for wanted in same {
+            wanted.mode = mode;
+        }
+    }
+}
+
+impl State {
+    /// Step 1: returns the number of the new locks. The transaction is simple, and the caller
+    /// checks it afterwards. If it had a lock on a free key, it has lost that, which the check
+    /// detects.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn lock_free(&mut self, engine: &Engine, wanted: &[Wanted]) -> usize {
+        let before = self.locks.with_holes().len();
+        let plain = PlainRequest {
+            key: Key::from_raw(0),
+            owner: self.owner,
+            ttl: self.ttl,
+            at_least: Token::NONE,
+        };
+        let keys = (wanted.iter().map(|wanted| (wanted.key, wanted.mode)))
+            // The locks of spaces are in no bucket.
+            .take_while(|(key, _)| key.space_of_lock().is_none());
+        engine.grant_while_free(
+            &plain,
+            keys,
+            #[inline(always)]
+            |key, mode, acquired| self.push(Lock::new(key, mode, acquired), acquired.deadline),
+        );
+        self.locks.with_holes().len() - before
+    }
+}
+
+/// Step 3. Its drop takes the new locks of all steps back, unless it has succeeded.
 struct Attempt<'t, 'm> {
     transaction: &'t mut Transaction<'m>,
+    locks: LocalLocks,
     before: Option<Savepoint>,
     /// The number of savepoints that the caller has made.
     savepoints: usize,
+}
+
+impl<'t, 'm> Attempt<'t, 'm> {
+    fn new(transaction: &'t mut Transaction<'m>, locks: LocalLocks) -> Self {
+        Self {
+            savepoints: transaction.state.rare().savepoints.len(),
+            before: Some(transaction.savepoint()),
+            transaction,
+            locks,
+        }
+    }
+
+    async fn lock_rest(mut self, tries: Option<Wait>) -> Answer {
+        let Transaction { engine, state } = &mut *self.transaction;
+        let wanted = &self.locks.wanted;
+        // The last slice has given up its earlier keys too, so its turn counts for each of them.
+        let given_up = state.rare().given_up;
+        let turn = given_up
+            .filter(|last| tries.is_none() && wanted.iter().any(|wanted| wanted.key == last.key));
+        let mut rest = &wanted[self.locks.locked..];
+        while let Some(&Wanted { key, mode, .. }) = rest.first() {
+            rest = &rest[rest.partition_point(|wanted| wanted.key == key)..];
+            if let Some(turn) = turn {
+                state.set_given_up(key, turn.number);
+            }
+            let name = self.locks.names.of(key).map(Target::Named);
+            let mut request = LockRequest::new(engine.get(), state, key, mode, name);
+            match (request.answer_plain(), tries) {
+                (Some(answer), _) => answer,
+                (None, None) => poll_fn(|context| request.poll(context)).await,
+                (None, Some(Wait::Yield)) => request.try_async().await,
+                (None, Some(_)) => request.answer_now_slow(),
+            }?;
+        }
+        self.before = None;
+        if turn.is_some() {
+            state.rare().given_up = None;
+        }
+        let token_of = |wanted: &Wanted| state.locks.token_of(wanted.key).expect("it is locked");
+        Ok(self.locks.tokens(wanted.iter().map(token_of)))
+    }
 }
 
 impl Drop for Attempt<'_, '_> {
     fn drop(&mut self) {
         if let Some(before) = self.before {
             self.transaction.roll_back(before, Permits::Return);
+            let Transaction { engine, state } = &mut *self.transaction;
+            // The caller has never had these locks, in force or not.
+            let _ = state.release_from(engine.get(), self.locks.first);
         }
-        self.transaction
-            .state
-            .rare()
-            .savepoints
-            .truncate(self.savepoints);
+        let rare = self.transaction.state.rare();
+        rare.savepoints.truncate(self.savepoints);
+        SPARE.keep(std::mem::take(&mut self.locks.wanted));
     }
 }
 
@@ -80,24 +284,16 @@ impl<'m> Transaction<'m> {
     /// transfer.commit()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn lock_all<K: ToKey>(
         &mut self,
         locks: impl IntoIterator<Item = (K, Mode)>,
     ) -> LockAll<'_, 'm> {
-        let engine = self.engine.get();
         let locks = locks.into_iter();
         let wanted = if self.state.coordinated().is_some() {
-            Locks::Coordinated(self.targets(locks))
+            Locks::Coordinated(Box::new(self.targets(locks)))
         } else {
-            let wanted = locks.map(|(named, mode)| {
-                let key = Key::of_name(&named, self.state.slot, &engine.seed);
-                Wanted {
-                    key,
-                    mode,
-                    name: engine.shards().name_of(key, &named),
-                }
-            });
-            Locks::Local(wanted.collect())
+            Locks::Local(LocalLocks::new(self.engine.get(), &self.state, locks))
         };
         LockAll {
             engine: self.engine.clone(),
@@ -107,6 +303,7 @@ impl<'m> Transaction<'m> {
     }
 
     /// The locks as a coordinator takes them.
+    #[inline(never)]
     fn targets<K: ToKey>(
         &self,
         locks: impl Iterator<Item = (K, Mode)>,
@@ -128,66 +325,19 @@ impl<'m> Transaction<'m> {
     }
 
     /// Waits for the keys, unless it `tries`: then it waits only for other nodes, in that way.
-    async fn lock_each(&mut self, locks: Locks, tries: Option<Wait>, patience: Patience) -> Answer {
-        let mut wanted = match locks {
-            Locks::Local(wanted) => wanted,
-            Locks::Coordinated(targets) => {
-                let holder = self.state.coordinated().ok_or(AcquireError::Closed)?;
-                let locking = holder.lock(targets?, patience);
-                return match tries {
-                    Some(wait) => coordinated::answer(self.engine.get(), wait, locking).await,
-                    None => locking.await,
-                };
-            }
+    ///
+    /// The future takes the locks of steps 1 and 2 back, so it must be polled before it is dropped.
+    async fn lock_rest(&mut self, locks: Locks, tries: Option<Wait>, patience: Patience) -> Answer {
+        let targets = match locks {
+            Locks::Local(locks) => return Attempt::new(self, locks).lock_rest(tries).await,
+            Locks::Coordinated(targets) => *targets,
         };
-        let keys: Vec<_> = wanted.iter().map(|wanted| wanted.key).collect();
-        wanted.sort_by_key(|wanted| wanted.key);
-        let savepoints = self.state.rare().savepoints.len();
-        // The last slice has given up its earlier keys too, so its turn counts for each of them.
-        let given_up = self.state.rare().given_up;
-        let turn = given_up.filter(|last| tries.is_none() && keys.contains(&last.key));
-        let mut attempt = Attempt {
-            before: Some(self.savepoint()),
-            savepoints,
-            transaction: self,
-        };
-        let by_key: Vec<_> = wanted.chunk_by(|one, other| one.key == other.key).collect();
-        for same in by_key {
-            let mode = same[1..]
-                .iter()
-                .map(|wanted| wanted.mode)
-                .fold(same[0].mode, Mode::join);
-            let Self { engine, state } = &mut *attempt.transaction;
-            if let Some(turn) = turn {
-                state.set_given_up(same[0].key, turn.number);
-            }
-            let name = same[0].name.clone();
-            let mut request = LockRequest::new(
-                engine.get(),
-                state,
-                same[0].key,
-                mode,
-                name.map(Target::Named),
-            );
-            match (request.answer_plain(), tries) {
-                (Some(answer), _) => answer,
-                (None, None) => poll_fn(|context| request.poll(context)).await,
-                (None, Some(Wait::Yield)) => request.try_async().await,
-                (None, Some(_)) => request.answer_now_slow(),
-            }?;
+        let holder = self.state.coordinated().ok_or(AcquireError::Closed)?;
+        let locking = holder.lock(targets?, patience);
+        match tries {
+            Some(wait) => coordinated::answer(self.engine.get(), wait, locking).await,
+            None => locking.await,
         }
-        attempt.before = None;
-        if turn.is_some() {
-            attempt.transaction.state.rare().given_up = None;
-        }
-        let state = &attempt.transaction.state;
-        let mut tokens = Vec::with_capacity(keys.len());
-        for key in keys {
-            if let Some(token) = state.locks.token_of(key) {
-                tokens.push(FencingToken::granted(token));
-            }
-        }
-        Ok(tokens)
     }
 }
 
@@ -211,8 +361,16 @@ impl LockAll<'_, '_> {
     /// # Errors
     ///
     /// See [`Transaction::lock_all`].
-    pub fn wait(self) -> Result<Vec<FencingToken>, AcquireError> {
-        self.block(None)
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn wait(mut self) -> Result<Vec<FencingToken>, AcquireError> {
+        let Some(answer) = self.lock_now() else {
+            return self.block(None);
+        };
+        if let EngineRef::Borrowed(..) = self.engine {
+            // It has nothing left to drop.
+            std::mem::forget(self);
+        }
+        answer
     }
 
     /// Blocks the thread until all keys are locked, for `timeout` of real time at most. With a
@@ -225,19 +383,42 @@ impl LockAll<'_, '_> {
         if timeout.is_zero() {
             return self.try_now().map_err(as_timeout);
         }
-        self.begin(Patience::Endless);
-        self.block(Instant::now().checked_add(timeout))
+        self.lock_now().unwrap_or_else(|| self.block(Some(timeout)))
     }
 
-    fn begin(&mut self, patience: Patience) {
+    /// Steps 1 and 2. If there is no answer, the caller polls step 3 at once.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn lock_now(&mut self) -> Option<Answer> {
+        let Some((transaction, Locks::Local(locks))) = &mut self.new else {
+            return None;
+        };
+        let answer = locks.lock_now(self.engine.get(), &mut transaction.state)?;
+        // It has nothing left to drop.
+        std::mem::forget(self.new.take());
+        Some(answer)
+    }
+
+    #[inline(never)]
+    fn poll_rest(&mut self, context: &mut Context<'_>, patience: Patience) -> Poll<Answer> {
         if let Some((transaction, wanted)) = self.new.take() {
-            self.waiting = Some(Box::pin(transaction.lock_each(wanted, None, patience)));
+            self.waiting = Some(Box::pin(transaction.lock_rest(wanted, None, patience)));
         }
+        let Some(waiting) = &mut self.waiting else {
+            return Poll::Pending;
+        };
+        let answer = ready!(waiting.as_mut().poll(context));
+        self.waiting = None;
+        Poll::Ready(answer)
     }
 
-    fn block(self, deadline: Option<Instant>) -> Answer {
+    #[inline(never)]
+    fn block(&mut self, timeout: Option<Duration>) -> Answer {
+        let patience = timeout.map_or(Patience::Default, |_| Patience::Endless);
+        // `None` if the sum overflows: then there is no limit.
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let engine = self.engine.clone();
-        block_on(self, deadline, Some(engine.get())).unwrap_or(Err(AcquireError::TimedOut))
+        let rest = poll_fn(|context| self.poll_rest(context, patience));
+        block_on(rest, deadline, Some(engine.get())).unwrap_or(Err(AcquireError::TimedOut))
     }
 
     /// Locks all keys now, or none, like [`Transaction::try_lock`].
@@ -262,10 +443,13 @@ impl LockAll<'_, '_> {
         self.try_with(Wait::Yield).await
     }
 
-    async fn try_with(self, wait: Wait) -> Answer {
+    async fn try_with(mut self, wait: Wait) -> Answer {
+        if let Some(answer) = self.lock_now() {
+            return answer;
+        }
         let (transaction, wanted) = self.new.ok_or(AcquireError::TimedOut)?;
         transaction
-            .lock_each(wanted, Some(wait), Patience::None)
+            .lock_rest(wanted, Some(wait), Patience::None)
             .await
     }
 }
@@ -274,14 +458,12 @@ impl Future for LockAll<'_, '_> {
     type Output = Result<Vec<FencingToken>, AcquireError>;
 
     /// Polls the request. Does not panic: after it has resolved, it stays pending.
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.begin(Patience::Default);
-        let Some(waiting) = &mut self.waiting else {
-            return Poll::Pending;
-        };
-        let answer = ready!(waiting.as_mut().poll(context));
-        self.waiting = None;
-        Poll::Ready(answer)
+        match self.lock_now() {
+            Some(answer) => Poll::Ready(answer),
+            None => self.poll_rest(context, Patience::Default),
+        }
     }
 }
 

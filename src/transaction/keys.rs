@@ -48,7 +48,9 @@ impl<'m> Transaction<'m> {
     ///
     /// Returns a [`TransactionLock`]: `.await` it, or block with [`TransactionLock::wait`]. It
     /// resolves to the fencing token of the lock. Waiting locks are granted in the order of their
-    /// arrival; a transaction that has locked the key already comes before the others.
+    /// arrival, with two exceptions. A transaction that has locked the key already comes before the
+    /// others. And one may pass waiting transactions that have fewer locks, since it keeps more
+    /// keys idle. It never passes a lease, and at most eight take a place right before one waiter.
     ///
     /// The manager renews the transaction's other locks during the wait, however long that takes.
     /// So bound a wait that may be part of a deadlock across managers, or see

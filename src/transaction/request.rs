@@ -606,14 +606,16 @@ impl<'t> LockRequest<'t> {
             Some(given_up) if may_wait && given_up.key == key => Some(given_up.number),
             _ => None,
         };
+        let age = state.rare.as_ref().map_or_default(|rare| rare.age);
         request.work = Some(Work {
             core: if is_in_space {
                 Some(Arc::clone(state.core(engine)))
             } else {
                 state.core.clone()
             },
-            age: state.rare.as_ref().map_or_default(|rare| rare.age),
+            age,
             locks,
+            weight: engine.detector.weight_of(locks, age.given),
             position,
             is_in_space,
             order: Order::InTurn,

@@ -22,7 +22,7 @@ use crate::engine::seam::coordination::RemoteTransaction;
 use crate::engine::{Engine, KeyWatch};
 use crate::error::TransactionError;
 use crate::manager::remote::Wait;
-use crate::queue::{Acquired, Age, LockName, Phase, TransactionCore};
+use crate::queue::{Acquired, Age, LockName, Phase, Releasing, TransactionCore};
 use crate::sync::{Arc, MODELLED};
 use crate::types::{Key, Mode, OwnerId, Tick, Timestamp, Token};
 
@@ -267,7 +267,7 @@ impl State {
 
     /// Whether all locks are known to be in force.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn is_valid(&self, engine: &Engine) -> bool {
+    pub(super) fn is_valid(&self, engine: &Engine) -> bool {
         engine
             .interventions
             .counter(self.owner)
@@ -473,13 +473,13 @@ impl State {
         {
             return Ok(());
         }
-        let is_light = lock.handle.queued_code().is_some()
+        let is_plain = lock.handle.queued_code().is_some()
             && lock.key.space_of_lock().is_none()
             && engine.leases().is_sure(lock.key, *now)
             && engine
                 .queues()
-                .release_light(lock.handle, lock.name(), *now);
-        let released = if is_light {
+                .release_queued(lock.handle, lock.name(), *now, Releasing::Plain);
+        let released = if is_plain {
             Ok(())
         } else {
             engine.transactions().release(lock.key, lock.token)

@@ -123,6 +123,12 @@ impl Mode {
         }
     }
 
+    /// False for a number of permits that no key can have.
+    #[inline]
+    pub(crate) fn is_valid(self) -> bool {
+        !matches!(self, Self::Permit { of } if of == 0 || of > MAX_PERMITS)
+    }
+
     /// The number of permits, if it is a permit.
     #[inline]
     pub(crate) const fn permit_limit(self) -> Option<u32> {

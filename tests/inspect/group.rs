@@ -289,6 +289,8 @@ fn a_lock_outlasts_a_rolling_restart_and_a_wiped_disk() {
     members[0].await_readiness(503, "no-leader");
     let address = &world.addresses[0];
     let reason = format!("{address} has the longest log\ntenure: the group has no leader");
+    // Raft's leader may keep its role for a moment after it has ceased to be ready.
+    eventually("no leader", || !world.run("group status").status.success());
     world.expect("group status --timeout 1m", 1, &reason);
     let gauge = format!("\ntenure_group_voters_online{{node=\"{address}\"}} 1\n");
     eventually(&gauge, || members[0].get("/metrics").1.contains(&gauge));

@@ -9,6 +9,7 @@ mod keys;
 mod life;
 mod lost_locks;
 mod order;
+mod precedence;
 mod ranges;
 mod sets;
 #[cfg(feature = "node")]

@@ -13,6 +13,7 @@ mod log;
 mod names;
 mod pieces;
 mod routing;
+mod settled;
 mod spaces;
 mod terms;
 

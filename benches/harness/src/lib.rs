@@ -40,39 +40,50 @@
 // A benchmark may panic if a contender fails.
 #![allow(clippy::missing_panics_doc, clippy::missing_errors_doc)]
 
+#[cfg(feature = "node")]
 mod attempt;
+#[cfg(feature = "node")]
 pub mod baseline;
+#[cfg(feature = "node")]
 pub mod calls;
+#[cfg(feature = "node")]
 pub mod check;
+#[cfg(feature = "node")]
 mod contender;
 pub mod cpu_time;
+#[cfg(feature = "node")]
 pub mod crowds;
+#[cfg(feature = "node")]
 pub mod hand_over;
 pub mod measure;
+#[cfg(feature = "node")]
 pub mod nodes;
 pub mod plan;
 #[cfg(feature = "plot")]
 pub mod plot;
 #[cfg(feature = "plot")]
 pub mod processes;
+#[cfg(feature = "node")]
 pub mod real;
 #[cfg(feature = "rocksdb")]
 pub mod rocksdb;
+#[cfg(feature = "node")]
 mod subjects;
 pub mod table;
+#[cfg(feature = "node")]
 pub mod tpcc;
 pub mod turns;
+#[cfg(feature = "node")]
 pub mod whole_path;
 
-use std::panic;
-
-use clap::Parser;
-pub use tenure::node::Routing;
 pub use tenure::{Clock, CoarseClock, Mode};
-
-pub use attempt::{Attempt, Step};
-pub use contender::Contender;
-pub use nodes::{SHARDS, range_starts};
+#[cfg(feature = "node")]
+pub use {
+    attempt::{Attempt, Step},
+    contender::Contender,
+    nodes::{SHARDS, range_starts},
+    tenure::node::Routing,
+};
 
 /// Checks a lock table, and then measures it beside `tenure`, as the command line says.
 ///
@@ -90,7 +101,12 @@ pub use nodes::{SHARDS, range_starts};
 ///
 /// The process exits with status 1 if the table is not correct or panics, and with 2 after a bad
 /// argument.
+#[cfg(feature = "node")]
 pub fn run<C: Contender>(name: &'static str, new: impl Fn(Routing) -> C) {
+    use std::panic;
+
+    use clap::Parser;
+
     let plan = plan::Plan::parse();
     if cfg!(debug_assertions) && !plan.test && !plan.list {
         eprintln!("warning: this is a debug build, so the figures mean nothing: add `--release`");

@@ -11,8 +11,8 @@
 //! | `renewal by token` | renew a lease that is held |
 //! | `pair, a million held` | a pair while a million leases are held |
 //!
-//! `tenure` hashes keys with `KeyHash::Xxh3`, except in the two rows named `SipHash`, which have
-//! its default. The geometric mean is printed when none of the 15 other rows is missing.
+//! `tenure` hashes keys with `KeyHash::Xxh3`, except in the rows named `SipHash`, which have its
+//! default. The geometric mean is printed when none of the 15 other rows is missing.
 //!
 //! A time is that of one operation of one thread. The ratio is the contender's time over that of
 //! `tenure`. It is the median of the ratios within a round, so it need not equal the quotient of
@@ -53,9 +53,11 @@ const CASES: [Case; 4] = [
 const LARGE: [Case; 1] = [("pair, a million held", Row::Pair, WORST)];
 
 /// Under `Ranges`. They don't count for the mean.
-const BY_DEFAULT: [Case; 2] = [
+const BY_DEFAULT: [Case; 4] = [
     ("pair, SipHash", Row::Pair, AtLeast(0.75)),
     ("transaction, SipHash", Row::Transaction, AtLeast(0.75)),
+    ("refusal, SipHash", Row::Refusal, Target::None),
+    ("renewal by token, SipHash", Row::Renewal, Target::None),
 ];
 
 /// The title of a complete table, and the name and ratio of each row that counts for its mean.

@@ -40,10 +40,10 @@ fn rows_are_measured_or_name_the_method_that_is_missing() {
     let parse = |line| serde_json::from_str(line).expect("JSON");
     let rows: Vec<Value> = text.lines().map(parse).collect();
     let count = |has: &dyn Fn(&Value) -> bool| rows.iter().filter(|row| has(row)).count();
-    // On one thread and on two: four calls under three routings, and the pair with SipHash.
+    // On one thread and on two: four calls under three routings, and three with SipHash.
     assert_eq!(
         count(&|row| row["figures"]["my table, ns"].as_f64() > Some(0.0)),
-        26
+        30
     );
     assert_eq!(count(&|row| row["skipped"] == "it has no `transaction`"), 8);
     assert_eq!(count(&|row| row["skipped"] == "it has no `attempt`"), 2);

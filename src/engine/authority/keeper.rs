@@ -26,12 +26,13 @@ use std::panic::{self, AssertUnwindSafe};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::engine::background::{BackgroundThread, park};
+use crate::engine::background::BackgroundThread;
 use crate::engine::ticks::nanos;
 use crate::engine::{Engine, earlier};
 use crate::reservation::{Block, Reservation, ReservationError};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
+use crate::sync::park::park;
 use crate::sync::wake::{has_postponed, wake_before_blocking};
 use crate::types::{Nanos, Timestamp};
 

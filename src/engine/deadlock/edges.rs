@@ -44,7 +44,7 @@ impl<L: Layout> WaitHandler<'_, L> {
         blockers.into_iter().flatten().map(rival).collect()
     }
 
-    /// The edges of all waiters, in the order of their arrival.
+    /// The edges of all waiters, in the order of their numbers.
     pub(crate) fn edges(self) -> Vec<WaitEdge> {
         let _postponed = postpone();
         let mut waiters = self.all();

@@ -75,6 +75,13 @@ impl Owners {
         waiting
     }
 
+    /// Whether that owner does not wait, and no other one has several waiters.
+    pub(super) fn lead_nowhere(&self, owner: OwnerId) -> bool {
+        let mut waiters = self.waiters.get(&owner).into_iter().flatten();
+        self.several.is_empty()
+            && waiters.all(|waiter| waiter.upgrade().is_none_or(|own| own.is_answered()))
+    }
+
     /// The other waiters of each owner that comes before this waiter in its key's queue, outside of
     /// a transaction.
     pub(super) fn other_waits_ahead_of(&mut self, waiter: &Arc<Waiter>) -> Vec<Arc<Waiter>> {

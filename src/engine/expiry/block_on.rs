@@ -45,18 +45,16 @@
 
 use std::future::Future;
 use std::pin::pin;
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use super::driver::turn;
 use crate::engine::authority::run_round_in_waker;
-use crate::engine::background::park;
 use crate::engine::{Engine, earlier};
-use crate::sync::facade::AtomicBool;
-use crate::sync::facade::thread::{self, Thread};
 use crate::sync::failpoint::failpoint;
+use crate::sync::park::{Parker, time_left};
 use crate::sync::wake::wake_before_blocking;
-use crate::sync::{Arc, Mutex, Ordering};
+use crate::sync::{Arc, Mutex};
 
 /// How often the first blocked thread turns the wheel if the driver is a task.
 const BESIDE_TASK: Duration = Duration::from_millis(10);
@@ -68,10 +66,7 @@ pub(crate) fn block_on<F: Future>(
     deadline: Option<Instant>,
     engine: Option<&Engine>,
 ) -> Option<F::Output> {
-    let parker = Arc::new(Parker {
-        thread: thread::current(),
-        woken: AtomicBool::new(false),
-    });
+    let parker = Parker::new();
     let waker = Waker::from(Arc::clone(&parker));
     let mut context = Context::from_waker(&waker);
     let mut future = pin!(future);
@@ -90,13 +85,6 @@ pub(crate) fn block_on<F: Future>(
     }
 }
 
-/// The waker of a blocked thread.
-#[derive(Debug)]
-struct Parker {
-    thread: Thread,
-    woken: AtomicBool,
-}
-
 impl Parker {
     /// Blocks until woken. False once the deadline has passed.
     #[inline(never)]
@@ -109,8 +97,7 @@ impl Parker {
         let role = role.get_or_insert_with(|| Role::take(engine, self));
         failpoint!("wait/parking");
         let mut slept = false;
-        // Other code of this thread may use `unpark` too, so the flag decides.
-        while !self.woken.swap(false, Ordering::Acquire) {
+        while !self.take_wake() {
             if time_left(deadline) == Some(Duration::ZERO) {
                 if slept {
                     role.advance_once_more();
@@ -130,29 +117,6 @@ impl Parker {
             }
         }
         true
-    }
-
-    /// Sleeps for that time at most. Does not sleep if the waker was called: other code may have
-    /// used up the unpark, but not the flag.
-    fn sleep(&self, left: Option<Duration>) {
-        if !self.woken.load(Ordering::Acquire) {
-            park(left);
-        }
-    }
-}
-
-fn time_left(deadline: Option<Instant>) -> Option<Duration> {
-    Some(deadline?.saturating_duration_since(Instant::now()))
-}
-
-impl Wake for Parker {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.woken.store(true, Ordering::Release);
-        self.thread.unpark();
     }
 }
 

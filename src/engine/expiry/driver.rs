@@ -14,9 +14,10 @@ use std::time::Duration;
 use scopeguard::guard;
 
 use crate::engine::Engine;
-use crate::engine::background::{BackgroundThread, park};
+use crate::engine::background::BackgroundThread;
 use crate::sync::facade::thread;
 use crate::sync::failpoint::failpoint;
+use crate::sync::park::park;
 use crate::sync::wake::wake_before_blocking;
 use crate::sync::{Arc, MODELLED};
 use crate::types::Tick;

@@ -1,13 +1,15 @@
 //! Batches: the same operation on many keys, one after the other.
 //!
-//! The memory of all of them is fetched first, so that their cache misses overlap.
+//! The memory of a chunk of keys is fetched first, so that their cache misses overlap.
 
 use super::{CHUNK, Located};
-use crate::engine::{Engine, thread_state};
+use crate::engine::Engine;
+use crate::engine::thread_state::{self, ThreadState};
 use crate::error::AcquireError;
-use crate::queue::PlainRequest;
-use crate::table::{Given, Layout};
+use crate::queue::{Acquired, PlainRequest};
+use crate::table::{ChainGrant, Checks, Given, Layout, Local, table_can_hold};
 use crate::types::{Key, Mode};
+use crate::wheel::Wheel;
 
 impl<L: Layout> Engine<L> {
     /// Whether a batch is faster than single calls: the table is large, or a reading of the clock
@@ -60,5 +62,92 @@ impl<L: Layout> Engine<L> {
             });
             answer(*key, granted);
         }
+    }
+
+    /// Grants plain leases with one deadline, in the given order, and passes each to `take`. This
+    /// is how `lock_all` takes free keys.
+    ///
+    /// It stops at the first key that has any lease, or needs more than a short walk. The key of
+    /// `plain` has no meaning. The caller holds the pins of the names, and `take` must not use the
+    /// engine.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn grant_while_free(
+        &self,
+        plain: &PlainRequest,
+        wanted: impl Iterator<Item = (Key, Mode)>,
+        mut take: impl FnMut(Key, Mode, &Acquired),
+    ) {
+        let state = self.take_for(plain, self.observers.fast_id());
+        let Some(mut state) = state.or_else(|| self.take_first_for(plain)) else {
+            return;
+        };
+        let is_labelled = self.table.labels_all();
+        for (key, mode) in wanted {
+            let plain = PlainRequest { key, ..*plain };
+            // With a constant mode, the grant has no bits to compute.
+            if matches!(mode, Mode::Exclusive)
+                && !is_labelled
+                && let Some(acquired) = self.grant_free_fast(&mut state, plain, Mode::Exclusive)
+            {
+                take(key, Mode::Exclusive, &acquired);
+            } else if !table_can_hold(mode) {
+                break;
+            } else if !is_labelled
+                && let Some(acquired) = self.grant_free_fast(&mut state, plain, mode)
+            {
+                take(key, mode, &acquired);
+            } else if let Some(acquired) = self.grant_free_slow(&mut state, &{ plain }, mode) {
+                take(key, mode, &acquired);
+            } else {
+                break;
+            }
+        }
+        self.finish_stamped(state);
+    }
+
+    /// Grants a lease with the thread's stamp, if the word of its bucket rules out the key.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn grant_free_fast(
+        &self,
+        thread: &mut ThreadState,
+        plain: PlainRequest,
+        mode: Mode,
+    ) -> Option<Acquired> {
+        let ask = plain.ask(self.table.hash(plain.key), thread.last.stamp.deadline, mode);
+        let stamp = |local: &Local| local.last.stamp.of_mode(mode);
+        // No refusal is wanted.
+        let answer = (self.table).grant_fast(thread, &ask, Checks::Inlined, stamp, |_, _| false);
+        let ChainGrant::Granted(granted, _) = answer else {
+            return None;
+        };
+        let deadline = thread.last.stamp.deadline;
+        if !Wheel::is_within(granted.wheel, thread.last.wheel_bound) {
+            self.schedule_slow(granted.handle.cell(), granted.wheel, deadline);
+        }
+        Some(Acquired::new(&granted, deadline))
+    }
+
+    /// The same by a short walk. It joins no other lease of the key: that may be the caller's own.
+    #[cold]
+    #[inline(never)]
+    fn grant_free_slow(
+        &self,
+        thread: &mut ThreadState,
+        plain: &PlainRequest,
+        mode: Mode,
+    ) -> Option<Acquired> {
+        let hash = self.table.hash(plain.key);
+        self.try_beside(thread, plain, hash, mode, Given::Pinned, || false)
+    }
+
+    /// Makes the thread's state and gives it cells, so that its first grant takes the same way as
+    /// later ones.
+    #[cold]
+    fn take_first_for(&self, plain: &PlainRequest) -> Option<Box<ThreadState>> {
+        thread_state::put(thread_state::take(self));
+        // The engine may have no fast paths.
+        thread_state::put_back(self.take_fast()?);
+        self.with_cold(self.time.now(), |thread| self.table.restock(thread));
+        self.take_for(plain, self.observers.fast_id())
     }
 }

@@ -25,7 +25,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
     #[inline(never)]
     pub(crate) fn grant(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, AcquireError> {
         if self.engine.shards().is_node()
-            && let Some(answer) = self.engine.grant_by(*plain, mode, Checks::Inlined)
+            && let Some(answer) = self.engine.grant_fast(*plain, mode, Checks::Inlined)
         {
             return Ok(answer?.0);
         }

@@ -5,12 +5,11 @@
 //! deadline take a copy of the bucket.
 
 use super::LeaseHandler;
-use crate::clock::token_of_now;
 use crate::engine::MAX_AT_LEAST;
 use crate::error::{AcquireError, RenewError};
 use crate::queue::{Acquired, Request};
 use crate::table::{Ended, Handle, Layout, Name, RaiseFailure as Refused, RenewalFailure};
-use crate::types::{FencingToken, Key, Mode, Tick, Token};
+use crate::types::{FencingToken, Key, Mode, Tick, Token, token_of_now};
 
 /// Why a counter was not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -75,23 +75,22 @@ impl<L: Layout> Engine<L> {
         let deadline = self.with_fast(
             #[inline(always)]
             |thread| {
-                let gate = if routes.has_fast_gates {
-                    match gate {
-                        Some(gate) => gate.load(),
-                        None => routes.fast_gate(name.key).load(),
-                    }
-                } else {
-                    let given = bytes.map_or(Given::Pinned, Given::Bytes);
-                    self.table.gate_by_name(routes, thread, name.key, given)
+                let is_known = match gate {
+                    Some(gate) => gate.load().is_open(),
+                    None => routes.settled_generation() == generation,
                 };
-                if !gate.is_open() {
-                    return None;
+                if !is_known {
+                    unlikely();
+                    let given = bytes.map_or(Given::Pinned, Given::Bytes);
+                    if !self.table.is_gate_open(thread, name.key, given) {
+                        return None;
+                    }
                 }
                 self.table.renew_by_key_fast(thread, name, &wanted)
             },
         )?;
         // An export raises this number, and then reads the leases. So it has the new deadline, or
-        // the caller renews again.
+        // the caller renews again. An import raises it before it adds any (`routing/settled.rs`).
         (routes.generation() == generation).then_some(deadline.min(safe))
     }
 

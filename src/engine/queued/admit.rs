@@ -1,10 +1,10 @@
 //! How a queue grants its key, to a new acquisition or to its first waiter, and which obstacle it
 //! names if it can't.
 //!
-//! A plain lease still goes to the table, with two exceptions that the queue holds as light leases
-//! (`queue/light.rs`). One is the lease of a waiter: more waiters often follow, and then the queue
-//! and its mark stay from one holder to the next. The other is a sharer of a crowded key. The queue
-//! holds any other lease too, with a token from the table.
+//! A plain lease still goes to the table, with two exceptions. One is the lease of a waiter: more
+//! waiters often follow, and then the queue and its mark stay from one holder to the next. The
+//! other is a sharer of a crowded key. The queue holds these and all other leases, with a token
+//! from the table.
 
 use super::{LockedKey, LockedQueue};
 use crate::engine::capacity::WantedKey;
@@ -13,7 +13,7 @@ use crate::engine::lease_times;
 use crate::engine::observe::Change;
 use crate::error::AcquireError;
 use crate::events::EventKind;
-use crate::queue::{Acquired, Holder, KeyQueue, LeaseOptions, Request, Shortage};
+use crate::queue::{Acquired, Hold, Holder, KeyQueue, Request, SessionCore, Shortage};
 use crate::sync::failpoint::failpoint;
 use crate::table::{Ask, Contents, FIRST_HOLD, Found, Layout, Refused};
 use crate::types::{Loss, Mode, Tick, Timestamp, Token};
@@ -21,6 +21,9 @@ use crate::types::{Loss, Mode, Tick, Timestamp, Token};
 /// Why an acquisition is not granted its key now.
 #[derive(Debug)]
 pub(super) enum Obstacle {
+    /// By a lease, a lock-delay or an earlier waiter. A caller that waits need not know which: its
+    /// end serves the queue. [`busy`](LockedQueue::busy) finds out for any other.
+    Blocked,
     Denied(Denied),
     Wants(Shortage),
 }
@@ -57,6 +60,14 @@ pub(super) enum Arrival {
     Next(u64),
 }
 
+/// A request that the queue's leases admit, at a reading of the clock.
+#[derive(Clone, Copy)]
+struct Grant<'r> {
+    request: &'r Request,
+    now: Timestamp,
+    deadline: Tick,
+}
+
 /// A lease that another one may have to wait for.
 enum Rival<'l> {
     Queued(&'l Holder),
@@ -74,7 +85,7 @@ impl Rival<'_> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    /// Grants a plain lease of a key that has no queue. An empty one stands in for it.
+    /// Grants a plain lease of a key that has no queue.
     #[inline(never)]
     pub(super) fn admit_without_queue(
         &mut self,
@@ -82,21 +93,33 @@ impl<L: Layout> LockedKey<'_, L> {
         now: Timestamp,
     ) -> Result<Acquired, Obstacle> {
         debug_assert!(!self.has_queue(), "the grant would bypass the queue");
-        let mut empty = LockedQueue {
-            queue: &mut KeyQueue::default(),
+        self.with_queue_or_empty(|empty| empty.admit_outlined(request, now, Arrival::Plain))
+    }
+
+    /// Why the request is [blocked](Obstacle::Blocked).
+    #[inline(never)]
+    pub(super) fn busy(&mut self, request: &Request, now: Timestamp) -> Obstacle {
+        self.with_queue_or_empty(|queued| queued.busy(request, now))
+    }
+
+    /// Runs `f` on the key's queue. If it has none, an empty one stands in for it.
+    fn with_queue_or_empty<R>(&mut self, f: impl FnOnce(&mut LockedQueue<'_, L>) -> R) -> R {
+        let mut empty = None;
+        f(&mut LockedQueue {
+            queue: (self.stripe.get(self.key)).unwrap_or_else(|| empty.insert(KeyQueue::default())),
             base: self.base,
             queues: self.queues,
             thread: self.thread,
             key: self.key,
             hash: self.hash,
-        };
-        empty.admit(request, now, Arrival::Plain)
+        })
     }
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
     /// Grants the request, if the queue's leases allow it and the key is not under a lock-delay.
     /// The caller has swept the queue, and knows that no waiter comes before this one.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn admit(
         &mut self,
         request: &Request,
@@ -104,115 +127,228 @@ impl<L: Layout> LockedQueue<'_, L> {
         arrival: Arrival,
     ) -> Result<Acquired, Obstacle> {
         debug_assert!(self.queue.lanes.is_none(), "open lanes hide leases");
+        let holders = &self.queue.holders;
+        if self.queue.delayed_until.is_some() || !holders.admit(request.mode) {
+            return Err(Obstacle::Blocked);
+        }
+        if let Mode::Permit { of } = request.mode
+            && holders.permits() >= self.limit_in_queue(of) as usize
+        {
+            return Err(Obstacle::Blocked);
+        }
         let base = self.base;
-        let plain = &request.plain;
-        if self.queue.delayed_until.is_some() || !self.queue.holders.admit(request.mode) {
-            return Err(self.busy(request, now));
-        }
-        let mut permit_limit = u32::MAX;
-        if let Mode::Permit { of } = request.mode {
-            permit_limit = self.permit_limit(of, &mut std::iter::empty());
-            if self.queue.holders.permits() >= permit_limit as usize {
-                return Err(self.busy(request, now));
-            }
-        }
-        let deadline = match base.terms().deadline(self.key, now, plain.ttl) {
-            Ok(deadline) => deadline,
-            Err(bad) => {
-                let denied = Denied::Other(plain.refused(Some(bad)));
-                return Err(Obstacle::of(denied, request));
-            }
+        let last = &self.thread.last;
+        let deadline = if last.is_of(now, request.plain.ttl) && base.time.grants_all(now) {
+            last.stamp.deadline
+        } else {
+            self.deadline(request, now)?
         };
+        let grant = Grant {
+            request,
+            now,
+            deadline,
+        };
+        let reuses_slot = base.capacity.is_limited() && self.find_slot(grant, arrival)?;
         let is_plain = request.fits_table();
-        // Events distinguish the two kinds of leases, and a light lease does not store the number
-        // of permits.
-        let is_light =
-            is_plain && !self.thread.observed && !matches!(request.mode, Mode::Permit { .. });
+        // Events say where a lease is.
+        let is_like_table = is_plain && !self.thread.observed;
         let prefers_queue = matches!(arrival, Arrival::Next(_)) || self.queue.is_crowded();
-        let in_table = is_plain && arrival != Arrival::Anew && !(is_light && prefers_queue);
-        let mut is_one_too_many = arrival == Arrival::Anew;
-        let ask = Ask {
-            admitted: true,
-            permits_held: self.queue.holders.permits(),
-            permit_limit,
-            ..plain.ask(self.hash, deadline, request.mode)
-        };
-        self.queue.reserved.discard();
-        let reuses_slot = base.capacity.is_limited() && self.find_slot(&ask, arrival, now)?;
-        if in_table {
-            match base.grant_and_schedule(self.thread, &ask) {
-                Ok(granted) => {
-                    self.thread.vacated -= i64::from(reuses_slot);
-                    self.signal_grant(Loss::Over);
-                    self.emit_ends();
-                    self.emit(&Change::of_plain(
-                        EventKind::Granted,
-                        ask.contents(granted.token),
-                    ));
-                    return Ok(Acquired::new(&granted, deadline));
-                }
-                // Too many share the key. Its queue holds this lease.
-                Err(Refused::Crowded) if arrival != Arrival::Plain => is_one_too_many = true,
-                Err(cause) => return Err(self.obstacle_of(cause, request, now)),
-            }
-        }
-        if request.session.is_none() || request.options != LeaseOptions::default() {
-            // Now, because a lease that is granted must not fail later because there is no timer.
-            if let Err(cause) = self.need_timer() {
-                // A caller that would not get the key anyway gets that refusal, or waits.
-                let is_held = base.table.conflicting_lease(self.thread, &ask).is_some();
-                return Err(if is_held {
-                    self.busy(request, now)
-                } else {
-                    self.obstacle_of(cause, request, now)
-                });
-            }
-        }
-        let issued = base.shards().within_limit(self.thread, &ask, |thread| {
-            base.table.issue(thread, &ask, arrival == Arrival::Anew)
-        });
-        let token = match issued {
-            Ok(token) => token,
-            Err(cause) => {
-                self.drop_timer();
-                return Err(self.obstacle_of(cause, request, now));
-            }
-        };
-        self.signal_grant(Loss::Over);
-        failpoint!("queue/issued");
-        if is_light {
-            let acquired = self.hold_light(&ask, token);
-            self.thread.vacated -= i64::from(reuses_slot);
-            if is_one_too_many {
+        let in_table = is_plain && arrival != Arrival::Anew && !(is_like_table && prefers_queue);
+        let acquired = if in_table && let Some(acquired) = self.grant_in_table(grant, arrival)? {
+            acquired
+        } else {
+            let token = self.issue(grant, arrival)?;
+            let acquired = self.hold(grant, token, is_like_table)?;
+            if is_like_table && (in_table || arrival == Arrival::Anew) {
                 self.take_over_crowd();
             }
-            return Ok(acquired);
+            acquired
+        };
+        self.thread.vacated -= i64::from(reuses_slot);
+        Ok(acquired)
+    }
+
+    #[inline(never)]
+    fn deadline(&self, request: &Request, now: Timestamp) -> Result<Tick, Obstacle> {
+        let plain = &request.plain;
+        let deadline = self.base.terms().deadline(self.key, now, plain.ttl);
+        deadline.map_err(|bad| Obstacle::of(Denied::Other(plain.refused(Some(bad))), request))
+    }
+
+    /// What the table has to check, beside the leases of the queue.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn ask(
+        &self,
+        Grant {
+            request, deadline, ..
+        }: Grant<'_>,
+    ) -> Ask {
+        let mut ask = request.plain.ask(self.hash, deadline, request.mode);
+        ask.admitted = true;
+        if let Mode::Permit { of } = request.mode {
+            ask.permits_held = self.queue.holders.permits();
+            ask.permit_limit = self.limit_in_queue(of);
         }
-        let holder = self.new_holder(request, token, now, deadline);
-        let acquired = Acquired::queued(&holder, FIRST_HOLD);
-        if let Some(session) = &request.session {
-            // Others may have been granted the key in the table since the clock was read. A lease
-            // with a later token is granted later.
-            self.refresh_now();
-            if !session.add_lease(self.thread.tick, self.key, token, self.hash, deadline) {
-                base.table.uncount(|| self.key);
-                // The caller tidies up, which drops the empty queue with its mark.
-                return Err(Denied::Other(AcquireError::SessionOver).into());
+        ask
+    }
+
+    /// `None` if too many share the key, so that its queue has to hold the lease.
+    #[inline(never)]
+    fn grant_in_table(
+        &mut self,
+        grant: Grant<'_>,
+        arrival: Arrival,
+    ) -> Result<Option<Acquired>, Obstacle> {
+        let ask = self.ask(grant);
+        match self.base.grant_and_schedule(self.thread, &ask) {
+            Ok(granted) => {
+                self.signal_grant(Loss::Over);
+                self.emit_ends();
+                self.emit(&Change::of_plain(
+                    EventKind::Granted,
+                    ask.contents(granted.token),
+                ));
+                Ok(Some(Acquired::new(&granted, grant.deadline)))
             }
+            Err(Refused::Crowded) if arrival != Arrival::Plain => Ok(None),
+            Err(cause) => Err(self.obstacle_of(cause, grant)),
+        }
+    }
+
+    /// The token of a lease that the queue is to hold.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn issue(&mut self, grant: Grant<'_>, arrival: Arrival) -> Result<Token, Obstacle> {
+        if self.queue.timer.is_none() {
+            self.prepare_timer(grant)?;
+        }
+        let is_new = arrival == Arrival::Anew;
+        let ask = self.ask(grant);
+        if !is_new
+            && !self.base.table.counts_leases
+            && let Some(token) = self.base.table.issue_fast(self.thread, &ask)
+        {
+            return Ok(token);
+        }
+        self.issue_slow(grant, is_new)
+    }
+
+    /// A lease that is granted must not fail later because there is no timer. A session has its
+    /// own.
+    #[inline]
+    fn prepare_timer(&mut self, grant: Grant<'_>) -> Result<(), Obstacle> {
+        let request = grant.request;
+        if request.session.is_some() && request.options.is_empty() {
+            return Ok(());
+        }
+        self.need_timer().map_err(|cause| {
+            // A caller that would not get the key anyway gets that refusal, or waits.
+            if self.is_held_in_table(grant) {
+                Obstacle::Blocked
+            } else {
+                self.obstacle_of(cause, grant)
+            }
+        })
+    }
+
+    fn is_held_in_table(&mut self, grant: Grant<'_>) -> bool {
+        let ask = self.ask(grant);
+        self.base
+            .table
+            .conflicting_lease(self.thread, &ask)
+            .is_some()
+    }
+
+    #[inline(never)]
+    fn issue_slow(&mut self, grant: Grant<'_>, puts_mark: bool) -> Result<Token, Obstacle> {
+        let base = self.base;
+        let ask = self.ask(grant);
+        let issued = base.shards().within_limit(self.thread, &ask, |thread| {
+            base.table.issue(thread, &ask, puts_mark)
+        });
+        issued.map_err(|cause| {
+            self.drop_timer();
+            self.obstacle_of(cause, grant)
+        })
+    }
+
+    /// Holds and counts the lease that the table has issued that token for.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn hold(
+        &mut self,
+        grant: Grant<'_>,
+        token: Token,
+        is_like_table: bool,
+    ) -> Result<Acquired, Obstacle> {
+        let Grant {
+            request,
+            now,
+            deadline,
+        } = grant;
+        let base = self.base;
+        self.signal_grant(Loss::Over);
+        failpoint!("queue/issued");
+        let mut hold = if is_like_table || request.is_bare() {
+            Hold {
+                mode: request.mode,
+                unguarded: request.unguarded,
+                ..Hold::plain(deadline)
+            }
+        } else {
+            lease_times::hold(&base.time, self.thread.tick, request, deadline)
+        };
+        // As if it came from the table, which does not track guards. No message says that a remote
+        // guard has detached a first hold.
+        hold.unguarded |= is_like_table || request.is_remote || request.fits_table();
+        if let Some(session) = &request.session {
+            self.enter_session(session, token, deadline)?;
         }
         self.thread.counters.add_grant();
-        self.thread.vacated -= i64::from(reuses_slot);
-        self.emit_ends();
-        self.emit(&Change::of_holder(EventKind::Granted, self.key, &holder));
-        self.queue.holders.insert(holder);
+        let granted = (!is_like_table || base.table.labels_all()).then_some(now);
+        let lease = (token, request.plain.owner, granted);
+        let holder = (self.queue.holders).begin(lease, hold, request.session.clone());
+        let acquired = Acquired::queued(holder, FIRST_HOLD);
+        if self.thread.observed {
+            let granted = Change::of_holder(EventKind::Granted, self.key, holder);
+            self.emit_ends();
+            self.emit(&granted);
+        }
         Ok(acquired)
+    }
+
+    #[inline(never)]
+    fn enter_session(
+        &mut self,
+        session: &SessionCore,
+        token: Token,
+        deadline: Tick,
+    ) -> Result<(), Obstacle> {
+        // Others may have been granted the key in the table since the clock was read. A lease with
+        // a later token is granted later.
+        self.refresh_now();
+        if !session.add_lease(self.thread.tick, self.key, token, self.hash, deadline) {
+            self.base.table.uncount(|| self.key);
+            // The caller tidies up, which drops the empty queue with its mark.
+            return Err(Denied::Other(AcquireError::SessionOver).into());
+        }
+        Ok(())
+    }
+
+    /// [`admit`](Self::admit) for all callers but the usual hand-over.
+    #[inline(never)]
+    pub(super) fn admit_outlined(
+        &mut self,
+        request: &Request,
+        now: Timestamp,
+        arrival: Arrival,
+    ) -> Result<Acquired, Obstacle> {
+        self.admit(request, now, arrival)
     }
 
     /// Explains why the table has refused the request.
     #[inline(never)]
-    fn obstacle_of(&mut self, refused: Refused, request: &Request, now: Timestamp) -> Obstacle {
+    fn obstacle_of(&mut self, refused: Refused, Grant { request, now, .. }: Grant<'_>) -> Obstacle {
         if let Refused::Held(_) = refused {
-            return self.busy(request, now);
+            return Obstacle::Blocked;
         }
         let denied = self.base.denial(refused, self.base.capacity.max(), now);
         Obstacle::of(denied, request)
@@ -221,7 +357,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Finds a slot for a new lease within the limit on the number of leases (`capacity.rs`).
     /// Returns true if it is the slot of a lease of this very key that has just ended: so a key
     /// that passes on to its next waiter is never short of a slot.
-    fn find_slot(&mut self, ask: &Ask, arrival: Arrival, now: Timestamp) -> Result<bool, Obstacle> {
+    #[inline(never)]
+    fn find_slot(&mut self, grant: Grant<'_>, arrival: Arrival) -> Result<bool, Obstacle> {
         let capacity = &self.base.capacity;
         if capacity.has_vacated(self.thread) {
             return Ok(true);
@@ -231,8 +368,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
         // While the key is held, its next waiter waits for the end of that lease, and does not join
         // the capacity queue.
-        if let Some(lease) = self.base.table.conflicting_lease(self.thread, ask) {
-            return Err(Denied::held(&self.base.time, &lease, now).into());
+        if self.is_held_in_table(grant) {
+            return Err(Obstacle::Blocked);
         }
         if let Arrival::Next(number) = arrival {
             let wanted = WantedKey {
@@ -246,7 +383,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         Err(Obstacle::Wants(Shortage::Capacity))
     }
 
-    /// Why the request is not admitted.
+    /// Why the request is [blocked](Obstacle::Blocked).
     pub(super) fn busy(&mut self, request: &Request, now: Timestamp) -> Obstacle {
         if let Some(denied) = self.rival(request.mode, Token::NONE, now) {
             return denied.into();
@@ -281,7 +418,6 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// it is the lease that lasts longest. So the answer depends only on which leases are held, and
     /// not on where they are stored: replicas have to give the same answers.
     pub(super) fn rival(&mut self, mode: Mode, but: Token, now: Timestamp) -> Option<Denied> {
-        self.queue.holders.inflate();
         let time = &self.base.time;
         let (mut found, _) = self.base.table.all_live(self.thread, self.key, self.hash);
         found.retain(|lease| lease.contents.token != but);
@@ -334,9 +470,16 @@ impl<L: Layout> LockedQueue<'_, L> {
             return of;
         }
         let limits = in_table.filter_map(|lease| lease.mode.get().permit_limit());
-        limits
-            .chain(self.queue.holders.permit_limit())
-            .fold(of, u32::min)
+        limits.fold(self.limit_in_queue(of), u32::min)
+    }
+
+    /// The same without the table.
+    #[inline]
+    fn limit_in_queue(&self, of: u32) -> u32 {
+        match self.queue.holders.permit_limit() {
+            Some(limit) if self.base.table.heeds_limits_of_holders() => limit.min(of),
+            _ => of,
+        }
     }
 
     /// The lease whose end frees a permit for a request with the limit `of`.

@@ -2,9 +2,9 @@
 //!
 //! The functions call each other in this order:
 //!
-//! 1. [`RequestHandler::enter`] tries the short paths. `check_and_ask` checks the request, locks
-//!    the key, and runs the rest once. If all slots are taken, it ends expired leases, and runs the
-//!    rest once more.
+//! 1. [`RequestHandler::enter`] tries the table, and `join.rs`. `check_and_ask` checks the request,
+//!    locks the key, and runs the rest once. If all slots are taken, it ends expired leases, and
+//!    runs the rest once more.
 //! 2. `grant_or_join` loops: it ends expired leases ([`LockedKey::serve`]), asks the queue, and
 //!    adds a waiter if the key can't be granted.
 //! 3. `ask_queue` enters a lease that the owner holds already, lets the caller wait behind the
@@ -12,7 +12,7 @@
 //! 4. `join` puts the key's mark in the table, and adds the caller to the waiters.
 
 use super::admit::{Arrival, Obstacle};
-use super::{LockedKey, RequestHandler};
+use super::{Joining, LockedKey, RequestHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::seam::Records;
 use crate::engine::ticks::BadTtl;
@@ -20,8 +20,8 @@ use crate::error::AcquireError;
 use crate::queue::{Acquired, Entered, PlainRequest, Request, Shortage, WaitPolicy, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::table::{Given, Layout, Marked};
-use crate::types::{Key, MAX_PERMITS, Mode, OwnerId, Tick, Timestamp};
+use crate::table::{Given, Layout, Marked, table_can_hold};
+use crate::types::{Key, Mode, OwnerId, Tick, Timestamp};
 
 /// The resources that an acquisition may wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,34 +35,88 @@ enum WaitsFor {
 impl<L: Layout> RequestHandler<'_, L> {
     /// Grants the request if that is possible. If not, adds the caller to the queue, provided that
     /// it `may_wait`.
+    #[inline]
     pub(crate) fn enter(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
-        if request.fits_table() && may_wait && !request.reentrant && !self.engine.observers.is_on()
-        {
-            return self.enter_plain(request);
-        }
-        match self.grant_without_queue(request) {
-            Some(acquired) => Ok(Entered::Granted(acquired)),
-            None => self.enter_slow(request, may_wait),
+        if may_wait {
+            self.enter_or_wait(request)
+        } else {
+            self.enter_now(request).map(Entered::Granted)
         }
     }
 
-    /// The short paths for a request with options, and for a manager that is observed.
-    #[inline]
-    fn grant_without_queue(self, request: &Request) -> Option<Acquired> {
-        if !request.fits_table() {
+    #[inline(never)]
+    fn enter_or_wait(self, request: &Request) -> Result<Entered, Denied> {
+        let queues = self.queues();
+        let joining = Joining::new(&request.plain, request.mode, request.reentrant);
+        let may_join = request.is_new() && !self.asks_records(request);
+        let glance = may_join.then(|| queues.glance(joining)).flatten();
+        let mut waiter = None;
+        let mut new = |hash, now| self.new_waiter(request, hash, now, &mut waiter);
+        let joined = glance
+            .filter(|glance| glance.seems_queued())
+            .and_then(|glance| queues.join_behind_queue(joining, glance, &mut new));
+        if joined.is_none() {
+            let is_closed = glance.is_some_and(|glance| glance.is_closed_to(request.mode));
+            if !is_closed && let Some(acquired) = self.grant_without_queue(request, true) {
+                return Ok(Entered::Granted(acquired));
+            }
+            if glance.is_some_and(|glance| !glance.seems_free()) {
+                queues.join_behind_table(joining, &mut new);
+            }
+        }
+        match waiter {
+            Some(waiter) => self.engine.waits().begin(waiter),
+            None => self.enter_slow(request),
+        }
+    }
+
+    /// Makes a waiter that is about to join, and also leaves it in `kept`. `None` if its session is
+    /// over.
+    #[inline(never)]
+    fn new_waiter(
+        self,
+        request: &Request,
+        hash: u64,
+        now: Timestamp,
+        kept: &mut Option<Arc<Waiter>>,
+    ) -> Option<Arc<Waiter>> {
+        let waiter = Waiter::for_request(request, hash, now);
+        if let Some(session) = &request.session
+            && (session.is_over(self.engine.time.tick_of(now))
+                || !session.book.lock().add_waiter(&waiter))
+        {
+            return None;
+        }
+        Some(Arc::clone(kept.insert(waiter)))
+    }
+
+    /// Grants the request in the table or in a lane, if that is simple.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn grant_without_queue(self, request: &Request, may_wait: bool) -> Option<Acquired> {
+        let Request { plain, mode, .. } = request;
+        if !table_can_hold(*mode) {
+            None
+        } else if !request.fits_table() {
             self.engine.sessions().grant_request(request)
         } else if self.engine.observers.is_on() {
-            self.queues()
-                .grant_named(&request.plain, request.mode, Given::Pinned)
+            self.queues().grant_named(plain, *mode, Given::Pinned)
+        } else if may_wait && !request.reentrant {
+            self.queues().grant_plain(plain, *mode, Given::Pinned).ok()
         } else {
             None
         }
     }
 
+    /// Whether the records of a node decide which leases the request may enter.
+    #[inline]
+    fn asks_records(self, request: &Request) -> bool {
+        request.reentrant && !request.is_remote && self.engine.records().is_some()
+    }
+
     /// Asks the queue, and searches for a deadlock if the caller has to wait.
     #[inline(never)]
-    pub(super) fn enter_slow(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
-        match self.check_and_ask(request, may_wait) {
+    fn enter_slow(self, request: &Request) -> Result<Entered, Denied> {
+        match self.check_and_ask(request, true) {
             Ok(Entered::Waiting(waiter)) => self.engine.waits().begin(waiter),
             entered => entered,
         }
@@ -85,8 +139,7 @@ impl<L: Layout> RequestHandler<'_, L> {
 
     #[inline]
     fn check_and_ask(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
-        if request.reentrant
-            && !request.is_remote
+        if self.asks_records(request)
             && let Some(records) = self.engine.records()
         {
             return self.ask_beside_coordinators(records, request, may_wait);
@@ -118,17 +171,15 @@ impl<L: Layout> RequestHandler<'_, L> {
     fn check_and_ask_queue(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
         let engine = self.engine;
         let plain = &request.plain;
-        let bad = engine
-            .terms()
-            .deadline(plain.key, engine.time.now(), plain.ttl)
-            .err();
+        let now = engine.time.now();
+        let bad = engine.terms().deadline(plain.key, now, plain.ttl).err();
         let waits =
             may_wait && bad == Some(BadTtl::NoAuthority) && engine.authority.is_awaited_by(request);
         if bad.is_some() && !waits || plain.at_least > MAX_AT_LEAST {
             return Err(Denied::Other(engine.shards().refuse(plain, bad)));
         }
         if let Mode::Permit { of } = request.mode
-            && !(1..=MAX_PERMITS).contains(&of)
+            && !request.mode.is_valid()
         {
             return Err(Denied::Other(AcquireError::Permits { of }));
         }
@@ -140,12 +191,12 @@ impl<L: Layout> RequestHandler<'_, L> {
             }
             true => (WaitsFor::Key, WaitsFor::All),
         };
-        match self.lock_and_ask(request, hash, first) {
+        match self.lock_and_ask(request, (hash, now), first) {
             Err(Denied::Other(
                 AcquireError::CapacityExceeded { .. } | AcquireError::ShardFull { .. },
             )) => {
                 engine.expiry().advance();
-                self.lock_and_ask(request, hash, second)
+                self.lock_and_ask(request, (hash, engine.time.now()), second)
             }
             entered => entered,
         }
@@ -155,17 +206,20 @@ impl<L: Layout> RequestHandler<'_, L> {
     fn lock_and_ask(
         self,
         request: &Request,
-        hash: u64,
+        (hash, now): (u64, Timestamp),
         waits_for: WaitsFor,
     ) -> Result<Entered, Denied> {
-        self.queues().with_key(request.plain.key, hash, |locked| {
+        self.engine.with(now, |thread| {
+            let mut locked = self.queues().lock_to_serve(thread, request.plain.key, hash);
+            locked.open_sets();
             locked.changing(|locked| locked.grant_or_join(request, waits_for))
         })
     }
 
     /// Grants the request at once, or says why not. Never waits.
+    #[inline(never)]
     pub(crate) fn enter_now(self, request: &Request) -> Result<Acquired, Denied> {
-        if let Some(acquired) = self.grant_without_queue(request) {
+        if let Some(acquired) = self.grant_without_queue(request, false) {
             return Ok(acquired);
         }
         match self.check_and_ask(request, false)? {
@@ -196,8 +250,11 @@ impl<L: Layout> LockedKey<'_, L> {
                 return Err(Denied::Other(AcquireError::Closed));
             }
             self.check_served().map_err(Denied::Other)?;
-            self.serve();
             let now = self.refresh_now();
+            if self.has_queue() || self.sessions.is_used() || self.thread.observed {
+                self.serve_at(Some(now));
+            }
+            let now = self.thread.reading;
             if let Some(session) = &request.session
                 && session.is_over(self.thread.tick)
             {
@@ -211,9 +268,13 @@ impl<L: Layout> LockedKey<'_, L> {
                     self.tidy();
                     return Ok(Entered::Granted(acquired));
                 }
+                Err(Obstacle::Blocked) if self.needs_cause(request, waits_for) => {
+                    self.busy(request, now)
+                }
                 Err(obstacle) => obstacle,
             };
             let wants = match obstacle {
+                Obstacle::Blocked => false,
                 Obstacle::Wants(want) if self.waits_out(want, request, waits_for) => true,
                 Obstacle::Wants(want) => {
                     self.tidy();
@@ -259,6 +320,13 @@ impl<L: Layout> LockedKey<'_, L> {
         }
     }
 
+    /// Whether a blocked request may do anything but wait.
+    fn needs_cause(&mut self, request: &Request, waits_for: WaitsFor) -> bool {
+        let queue = self.stripe.get_open(self.key);
+        let has_shortage = queue.is_some_and(|queue| queue.wants.is_some());
+        waits_for == WaitsFor::Nothing || request.reentrant || has_shortage
+    }
+
     /// Whether a new acquisition waits until the shortage is over.
     fn waits_out(&self, want: Shortage, request: &Request, waits_for: WaitsFor) -> bool {
         let may_wait = waits_for != WaitsFor::Nothing;
@@ -273,21 +341,20 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Asks the key's queue, or an empty one if the key has none.
     fn ask_queue(&mut self, request: &Request, now: Timestamp) -> Result<Acquired, Obstacle> {
-        let Some(mut queued) = self.light_queue() else {
+        let Some(mut queued) = self.queue() else {
             if request.fits_table() && !self.is_crowded_for(request.mode) {
                 // The table holds the lease, so the key needs no queue.
                 return self.admit_without_queue(request, now);
             }
             // The queue must be there before the mark, as in `join`.
-            let acquired = self.queue_or_new().admit(request, now, Arrival::Anew);
+            let acquired = self
+                .queue_or_new()
+                .admit_outlined(request, now, Arrival::Anew);
             if acquired.is_err() {
                 self.tidy();
             }
             return acquired;
         };
-        if request.reentrant {
-            queued.queue.holders.inflate();
-        }
         if request.reentrant
             && let Some(token) = queued.queue.holders.entered_by(request)
         {
@@ -301,9 +368,9 @@ impl<L: Layout> LockedKey<'_, L> {
                 });
         }
         if queued.queue.has_waiters() {
-            return Err(queued.busy(request, now));
+            return Err(Obstacle::Blocked);
         }
-        queued.admit(request, now, Arrival::Alone)
+        queued.admit_outlined(request, now, Arrival::Alone)
     }
 
     /// Whether the table holds so many sharers of the key that one more needs a queue.
@@ -327,7 +394,7 @@ impl<L: Layout> LockedKey<'_, L> {
         // for waiters. If the waiter is not added after all, the queue is empty, and the next
         // thread that serves it drops it with its mark.
         let mut marked = Marked::Yes;
-        let queue = if let Some(queue) = self.stripe.get_light(key) {
+        let queue = if let Some(queue) = self.stripe.get(key) {
             queue
         } else {
             if wants {
@@ -347,13 +414,14 @@ impl<L: Layout> LockedKey<'_, L> {
             }
         };
         failpoint!("wait/marked");
-        if let Err(full) = self.queues.0.push(queue, waiter) {
+        if let Err(limit) = self.queues.0.push(queue, || Some(Arc::clone(waiter))) {
             self.tidy();
-            return Err(Denied::Other(full));
+            return Err(Denied::Other(AcquireError::QueueFull { limit }));
         }
         failpoint!("wait/queued");
         if request.reentrant
             && let Some(mut queued) = self.queue()
+            && queued.may_enter(request)
         {
             // The lease may have been given to this owner before the mark was there (`transfer`).
             let now = queued.refresh_now();

@@ -5,7 +5,7 @@
 //! does the rest, in this order:
 //!
 //! 1. `follow_ends` (`after_op.rs`) locks the key, and calls [`LockedKey::lease_ended`], which
-//!    calls `serve`, unless `short_paths.rs` can do the rest.
+//!    calls `serve`.
 //! 2. `serve` ends the queue's own leases that are over (`sweep` in `holders.rs`).
 //! 3. It calls `admit` (`admit.rs`) for the first waiter, which grants the key if that is free.
 //! 4. `answer` gives the waiter its lease, and takes it out of the queue. If the key is shared, the
@@ -13,13 +13,16 @@
 //! 5. `tidy` sets the timer for the next deadline, or drops the queue if it is empty.
 //! 6. `notify` (`after_op.rs`) wakes the waiters, when no lock is held.
 
+use std::ops::ControlFlow;
+
 use super::admit::{Arrival, Obstacle};
 use super::upgrade::UpgradeOutcome;
 use super::{LockedKey, LockedQueue};
 use crate::engine::grant::Denied;
+use crate::engine::session::Sessions;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, LeaseOptions, Request, Shortage, Timer, Waiter};
+use crate::queue::{Acquired, PlainRequest, Request, Shortage, Timer, Waiter};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
@@ -36,7 +39,7 @@ impl<L: Layout> LockedKey<'_, L> {
         }
         self.thread.vacated += 1;
         failpoint!("queue/hearing");
-        self.serve_any();
+        self.serve();
     }
 
     /// Called when the wheel has found the key due.
@@ -50,12 +53,24 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Brings the key's queue up to date, and grants the key to the next waiters.
+    #[inline]
     pub(super) fn serve(&mut self) {
+        self.serve_at(None);
+    }
+
+    /// The same with a reading of the clock, if the caller has taken one under the lock.
+    #[inline(never)]
+    pub(super) fn serve_at(&mut self, now: Option<Timestamp>) {
         self.changing(|locked| {
-            locked.base.events().emit_ends(locked.thread);
+            if locked.thread.observed {
+                locked.emit_ends();
+            }
             locked.take_over_session_lease();
-            if let Some(mut queued) = locked.light_queue() {
-                let wants = queued.serve_waiters();
+            let sessions = locked.sessions;
+            if let Some(mut queued) = locked.queue() {
+                queued.open_lease(sessions);
+                let now = now.unwrap_or_else(|| queued.refresh_now());
+                let wants = queued.serve_waiters(sessions, now);
                 if queued.queue.is_empty() {
                     locked.tidy();
                 } else {
@@ -74,7 +89,7 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Drops the key's queue, with its mark, if it is empty. Otherwise sets its timer.
     #[inline(never)]
     pub(super) fn tidy(&mut self) {
-        let Some(mut queued) = self.light_queue() else {
+        let Some(mut queued) = self.queue() else {
             return;
         };
         if !queued.queue.is_empty() {
@@ -86,6 +101,11 @@ impl<L: Layout> LockedKey<'_, L> {
             queued.thread.last_end = queued.queue.last;
         }
         self.drop_queue();
+    }
+
+    #[cold]
+    fn emit_ends(&mut self) {
+        self.base.events().emit_ends(self.thread);
     }
 
     /// Drops a queue that is empty and has no timer.
@@ -100,23 +120,23 @@ impl<L: Layout> LockedKey<'_, L> {
 
 impl<L: Layout> LockedQueue<'_, L> {
     /// Returns the resource that the first waiter now lacks, if any. The caller calls `tidy`.
-    fn serve_waiters(&mut self) -> Option<Shortage> {
-        debug_assert!(self.queue.set.is_none(), "a set's lease is inflated");
+    fn serve_waiters(&mut self, sessions: &Sessions, now: Timestamp) -> Option<Shortage> {
         debug_assert!(self.queue.lanes.is_none(), "lanes are closed");
         self.queue.wants = None;
         self.queue.retry = None;
-        let wants = self.answer_waiters();
+        let wants = self.answer_waiters(sessions, now);
         self.set_wants(wants);
         self.emit_ends();
-        self.queue.last = self.thread.last_end.take().or(self.queue.last);
+        if self.thread.last_end.is_some() {
+            self.queue.last = self.thread.last_end.take();
+        }
         wants
     }
 
     /// Answers waiters in their order, up to the first one that has to go on waiting.
-    fn answer_waiters(&mut self) -> Option<Shortage> {
+    fn answer_waiters(&mut self, sessions: &Sessions, mut now: Timestamp) -> Option<Shortage> {
         let base = self.base;
         loop {
-            let now = self.refresh_now();
             self.sweep(now);
             self.drop_abandoned();
             if let Err(refusal) = base.shards().check(self.key) {
@@ -127,7 +147,6 @@ impl<L: Layout> LockedQueue<'_, L> {
                 return None;
             }
             if self.queue.has_upgraders() {
-                self.queue.holders.inflate();
                 let (waiter, answer) = match self.serve_upgraders(now) {
                     UpgradeOutcome::Answered(waiter, answer) => (waiter, answer),
                     UpgradeOutcome::Wants(want) => return Some(want),
@@ -140,83 +159,117 @@ impl<L: Layout> LockedQueue<'_, L> {
                 continue;
             }
             let head = Arc::clone(self.queue.head()?);
-            debug_assert!(head.record().is_none(), "each set has its session");
-            let of_set;
-            let request = if head.request.session.is_none() && head.session().is_some() {
-                of_set = head.request_in_session();
-                &of_set
+            let request = &head.request;
+            let admitted = if head.set.is_some() {
+                self.admit_set(sessions, &head, now)
+            } else if let Err(over) = self.check_session(request) {
+                Err(over)
             } else {
-                &head.request
+                self.admit(request, now, Arrival::Next(head.number()))
             };
-            let owner = request.plain.owner;
-            let session = request.session.as_ref();
-            let answer = if session.is_some_and(|session| session.is_over(self.thread.tick)) {
-                Err(AcquireError::SessionOver)
-            } else if !request.reentrant && self.queue.is_closed_to(request.mode, self.thread.tick)
-            {
-                return None;
-            } else {
-                match self.admit(request, now, Arrival::Next(head.number())) {
-                    Ok(acquired) => Ok(acquired),
-                    Err(Obstacle::Wants(want)) if self.keeps_turn(want) => return Some(want),
-                    Err(Obstacle::Wants(want)) => Err(want.error(&base.capacity)),
-                    Err(Obstacle::Denied(denied)) => match denied {
-                        // A reentrant acquisition that came while the manager could not grant. It
-                        // enters the lease that its owner holds.
-                        Denied::Held { owner: holder, .. }
-                            if request.reentrant
-                                && (holder == owner
-                                    || self.queue.holders.entered_by(request).is_some()) =>
-                        {
-                            self.admit_reentrants(owner, now);
-                            if head.is_answered() {
-                                continue;
-                            }
-                            if base.terms().deadline(self.key, now, request.plain.ttl)
-                                != Err(BadTtl::NoAuthority)
-                            {
-                                return None;
-                            }
-                            if self.keeps_turn(Shortage::Authority) {
-                                return Some(Shortage::Authority);
-                            }
-                            Err(AcquireError::AuthorityLost)
-                        }
-                        // The thread that ends that lease, or the queue's timer, serves this queue
-                        // again.
-                        Denied::Held { .. } | Denied::Delayed { .. } => return None,
-                        Denied::Again => continue,
-                        Denied::Other(error) => Err(error),
-                    },
-                }
+            let acquired = match admitted {
+                Ok(acquired) => acquired,
+                // The thread that ends that lease, or the queue's timer, serves this queue again.
+                Err(Obstacle::Blocked) if !self.may_enter(request) => return None,
+                Err(obstacle) => match self.overcome(&head, obstacle, now) {
+                    ControlFlow::Break(wants) => return wants,
+                    ControlFlow::Continue(()) => {
+                        now = self.refresh_now();
+                        continue;
+                    }
+                },
             };
-            let granted = answer.as_ref().ok().map(|acquired| acquired.token);
             failpoint!("handover/granted");
-            self.answer(&head, answer, now);
-            if let Some(token) = granted {
-                if self.queue.has_reentrants() {
-                    self.tell_siblings(request, token);
-                    self.admit_reentrants_slow(owner, now);
-                }
-                if request.mode == Mode::Exclusive {
-                    return None;
-                }
+            self.tell(&head, Ok(acquired), now);
+            self.queues.0.remove_head(self.queue);
+            failpoint!("handover/popped");
+            if self.queue.has_reentrants() && self.queue.has_reentrants_of(request.plain.owner) {
+                self.admit_siblings(request, acquired.token, now);
+            }
+            if matches!(request.mode, Mode::Exclusive) {
+                return None;
             }
         }
     }
 
-    /// Lets the reentrant waiters of the request's own coordinator enter its new lease. Its record
-    /// would tell them only later, when one of them may have got a second lease beside it.
-    #[cold]
-    fn tell_siblings(&self, request: &Request, token: Token) {
-        let Some(number) = request.core().and_then(|core| core.number_on_coordinator()) else {
-            return;
+    #[inline]
+    pub(super) fn check_session(&self, request: &Request) -> Result<(), Obstacle> {
+        match &request.session {
+            Some(session) if session.is_over(self.thread.tick) => {
+                Err(Denied::Other(AcquireError::SessionOver).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Decides about the first waiter, which is not admitted. It stays, and may lack a resource. Or
+    /// the queue is served again, mostly because the waiter has got an answer after all.
+    #[inline(never)]
+    fn overcome(
+        &mut self,
+        head: &Arc<Waiter>,
+        mut obstacle: Obstacle,
+        now: Timestamp,
+    ) -> ControlFlow<Option<Shortage>> {
+        let request = &head.request;
+        let PlainRequest { owner, ttl, .. } = request.plain;
+        if let Obstacle::Blocked = obstacle {
+            obstacle = self.busy(request, now);
+        }
+        let want = match obstacle {
+            Obstacle::Wants(want) => want,
+            // A reentrant acquisition that came while the manager could not grant. It enters the
+            // lease that its owner holds.
+            Obstacle::Denied(Denied::Held { owner: holder, .. })
+                if request.reentrant
+                    && (holder == owner || self.queue.holders.entered_by(request).is_some()) =>
+            {
+                self.admit_reentrants(owner, now);
+                if head.is_answered() {
+                    return ControlFlow::Continue(());
+                }
+                if self.base.terms().deadline(self.key, now, ttl) != Err(BadTtl::NoAuthority) {
+                    return ControlFlow::Break(None);
+                }
+                Shortage::Authority
+            }
+            Obstacle::Blocked | Obstacle::Denied(Denied::Held { .. } | Denied::Delayed { .. }) => {
+                return ControlFlow::Break(None);
+            }
+            Obstacle::Denied(Denied::Again) => return ControlFlow::Continue(()),
+            Obstacle::Denied(Denied::Other(error)) => {
+                self.answer(head, Err(error), now);
+                return ControlFlow::Continue(());
+            }
         };
-        for waiter in self.queue.reentrants(request.plain.owner) {
-            if let Some(core) = waiter.request.core() {
-                core.note_lease_of(number, token);
+        if self.keeps_turn(want) {
+            return ControlFlow::Break(Some(want));
+        }
+        self.answer(head, Err(want.error(&self.base.capacity)), now);
+        ControlFlow::Continue(())
+    }
+
+    /// False if the request surely enters no lease of the key.
+    #[inline]
+    pub(super) fn may_enter(&self, request: &Request) -> bool {
+        let only = self.queue.holders.exclusive();
+        request.reentrant && only.is_none_or(|holder| holder.owner == request.plain.owner)
+    }
+
+    /// Lets the reentrant waiters of the request's owner enter its new lease.
+    #[inline(never)]
+    fn admit_siblings(&mut self, request: &Request, token: Token, now: Timestamp) {
+        let owner = request.plain.owner;
+        // The record of a coordinator would tell its own waiters only later, when one of them may
+        // have got a second lease beside this one.
+        if let Some(number) = request.core().and_then(|core| core.number_on_coordinator()) {
+            for waiter in self.queue.reentrants(owner) {
+                if let Some(core) = waiter.request.core() {
+                    core.note_lease_of(number, token);
+                }
             }
         }
+        self.admit_reentrants_slow(owner, now);
     }
 
     /// Gives a waiter its answer, and takes it out of the queue.
@@ -227,22 +280,31 @@ impl<L: Layout> LockedQueue<'_, L> {
         answer: Result<Acquired, AcquireError>,
         now: Timestamp,
     ) {
-        if let Ok(acquired) = &answer
-            && waiter.request.options != LeaseOptions::default()
-            && waiter.request.upgrade.is_none()
-        {
-            let hold = acquired.handle.hold();
-            self.queue
-                .holders
-                .change(acquired.token, |holder| holder.offer(hold, waiter));
-        }
-
-        // The answer comes first: a waiter that is neither in the queue nor answered would wait for
-        // ever.
-        waiter.answer_into(answer, &mut self.thread.wakes);
-        failpoint!("handover/settled");
+        self.tell(waiter, answer, now);
         self.queues.0.remove(self.queue, waiter);
         failpoint!("handover/popped");
+    }
+
+    /// Gives a waiter its answer. That comes before it leaves: a waiter that is neither in the
+    /// queue nor answered would wait for ever.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn tell(
+        &mut self,
+        waiter: &Arc<Waiter>,
+        answer: Result<Acquired, AcquireError>,
+        now: Timestamp,
+    ) {
+        if let Ok(acquired) = &answer
+            && !waiter.is_plain
+            && !waiter.request.options.is_empty()
+            && waiter.request.upgrade.is_none()
+        {
+            self.queue.holders.offer(acquired, waiter);
+        }
+        if let Some(waker) = waiter.answer.give(answer) {
+            self.thread.wakes.push(waker);
+        }
+        failpoint!("handover/settled");
         self.base
             .metrics
             .waited(self.thread, now.nanos_since(waiter.since));
@@ -277,7 +339,6 @@ impl<L: Layout> LockedQueue<'_, L> {
             if (waiter.session()).is_some_and(|session| session.is_over(self.thread.tick)) {
                 continue;
             }
-            self.queue.holders.inflate();
             if !self.take_over(&|lease| lease.owner == owner) {
                 return;
             }
@@ -292,16 +353,16 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Makes sure that the queue has a timer, unless none would ever fire.
+    /// Makes sure that the queue has a timer.
     #[inline]
     pub(super) fn need_timer(&mut self) -> Result<(), Refused> {
-        if self.queue.timer.is_some() || self.base.time.is_timeless() {
+        if self.queue.timer.is_some() {
             return Ok(());
         }
         self.make_timer()
     }
 
-    #[inline(never)]
+    #[inline]
     fn make_timer(&mut self) -> Result<(), Refused> {
         debug_assert!(self.queue.timer.is_none(), "a queue has one timer");
         let due = Due::KeyQueue {
@@ -320,6 +381,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Sets the timer to the next tick at which the queue has to be served.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn set_timer(&mut self) {
         if let Some(due) = self.queue.next_due() {
             self.set_timer_by(due);
@@ -327,16 +389,21 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Makes sure that the timer fires by that tick.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn set_timer_by(&mut self, due: Tick) {
+        // A timer that fires earlier than `due` is set again when it fires.
+        let is_set = |timer: Timer| self.thread.tick < timer.set_to && timer.set_to <= due;
+        if !self.queue.timer.is_some_and(is_set) {
+            self.move_timer(due);
+        }
+    }
+
+    #[inline(never)]
+    fn move_timer(&mut self, due: Tick) {
         // A queue that has only waiters may have no timer yet. If there is no cell for one, it does
         // without: each operation on the key tries again.
-        if self.need_timer().is_err() {
-            return;
-        }
-        if let Some(timer) = &mut self.queue.timer
-            // A timer that fires earlier than `due` is set again when it fires.
-            && !(self.thread.tick + 1..=due).contains(&timer.set_to)
+        if self.need_timer().is_ok()
+            && let Some(timer) = &mut self.queue.timer
         {
             timer.set_to = due;
             let word = self.base.table.set_timer(timer.cell, due);

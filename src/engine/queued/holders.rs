@@ -37,10 +37,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Ends the queue's leases that are over, and renews those that the manager renews.
     #[inline]
     pub(super) fn sweep(&mut self, now: Timestamp) {
-        if self.queue.holders.lights().due() <= self.thread.tick {
-            self.queue.holders.inflate();
-        }
-        if !self.queue.holders.are_light() || self.queue.delayed_until.is_some() {
+        if self.queue.holders.may_be_due(self.thread.tick) || self.queue.delayed_until.is_some() {
             self.sweep_slow(now);
         }
     }
@@ -53,6 +50,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
         for token in self.queue.holders.to_maintain(self.thread.tick) {
             self.maintain_holder(token, now);
+        }
+        if self.queue.holders.due() <= self.thread.tick {
+            self.queue.holders.update_due();
         }
         if self
             .queue
@@ -116,18 +116,52 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Ends a lease that the queue holds: counts it, sets the signals, and begins the lock-delay if
     /// the lease's options ask for one.
+    #[inline(never)]
     pub(super) fn end_holder(&mut self, token: Token, loss: Loss) {
-        let Some(holder) = self.queue.holders.remove(token) else {
+        self.end_present(self.queue.holders.current(token), loss);
+    }
+
+    /// The same for the present token of a lease.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn end_present(&mut self, token: Token, loss: Loss) {
+        let Some(holder) = self.queue.holders.take(token) else {
             return;
         };
-        self.queue.note_end(holder.token);
-        let base = self.base;
-        let key = self.key;
+        self.queue.note_end(token);
+        self.thread.counters.add_end();
+        self.base.table.uncount(|| self.key);
+        self.thread.vacated += 1;
+        if loss != Loss::Released || self.thread.observed {
+            self.report_end(&holder, loss);
+        }
+        if !holder.is_plain() {
+            self.follow_end(&holder, loss);
+        }
+        self.queue.holders.recycle(holder);
+    }
+
+    /// Begins the lock-delay of a lease that has ended, and tells its guards and its session.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn follow_end(&mut self, holder: &Holder, loss: Loss) {
+        let tick = self.thread.tick;
+        if let Some(until) = lease_times::delayed_until(&self.base.time, holder, loss, tick) {
+            self.delay_until(until);
+        }
+        if holder.watches().next().is_some() {
+            self.thread.signal_loss(holder.watches(), loss);
+        }
+        if holder.session.is_some() {
+            self.thread
+                .signal_loss(&holder.leave_session(self.key, loss), loss);
+        }
+    }
+
+    /// Counts the way in which a lease has ended, and tells subscribers.
+    #[inline(never)]
+    fn report_end(&mut self, holder: &Holder, loss: Loss) {
+        let (base, key) = (self.base, self.key);
         let thread = &mut *self.thread;
-        thread.counters.add_end();
-        base.table.uncount(|| key);
-        thread.vacated += 1;
-        let clean = lease_times::is_clean(&holder, loss);
+        let clean = lease_times::is_clean(holder, loss);
         if !clean {
             base.table.keep_name_of_lost(key);
         }
@@ -137,7 +171,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             && !matches!(loss, Loss::Revoked | Loss::Moved)
             && holder.deadline() < base.time.last_tick()
         {
-            let seen = Seen::queued(key, &holder, holder.deadline());
+            let seen = Seen::queued(key, holder, holder.deadline());
             base.table.keep_expired(&seen.contents);
         }
         let lag = thread.tick - holder.deadline().min(thread.tick);
@@ -147,20 +181,12 @@ impl<L: Layout> LockedQueue<'_, L> {
             Loss::Revoked | Loss::Moved => thread.counters.add_revoked(),
             _ => {}
         }
-        if let Some(until) = lease_times::delayed_until(&base.time, &holder, loss, thread.tick) {
-            self.delay_until(until);
-        }
-        self.thread.signal_loss(holder.watches(), loss);
-        if holder.session.is_some() {
-            let watches = holder.leave_session(key, loss);
-            self.thread.signal_loss(&watches, loss);
-        }
         let kind = if clean {
             EventKind::Released
         } else {
             kind_of(loss)
         };
-        self.emit(&Change::of_holder(kind, key, &holder));
+        self.emit(&Change::of_holder(kind, key, holder));
         self.queue.last = self.thread.last_end.take();
     }
 

@@ -132,23 +132,6 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    /// The lease that is granted to that request.
-    pub(super) fn new_holder(
-        &self,
-        request: &Request,
-        token: Token,
-        now: Timestamp,
-        deadline: Tick,
-    ) -> Holder {
-        let mut hold = lease_times::hold(&self.base.time, self.thread.tick, request, deadline);
-        // As if it came from the table, which does not track guards. No message says that a remote
-        // guard has detached a first hold.
-        hold.unguarded |= request.fits_table() || request.is_remote;
-        let mut holder = Holder::new(token, request.plain.owner, Some(now), hold);
-        holder.session.clone_from(&request.session);
-        holder
-    }
-
     /// Enters a lease that the owner holds already once more.
     pub(super) fn enter_again(
         &mut self,
@@ -214,6 +197,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
 impl Acquired {
     /// The hold with that number, of a lease in a queue.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn queued(holder: &Holder, number: u64) -> Self {
         Self {
             handle: Handle::queued(holder.mode.code(), number),

@@ -1,164 +1,196 @@
-//! The short path by which a plain request joins the waiters of a key, and gives it a queue if it
-//! has none.
+//! How a request joins the waiters of a key if a live lease surely keeps it, and all of them, from
+//! going on. Then the queue need not be served first.
 //!
-//! It skips `serve`, since a live lease blocks the first waiter, or the request itself if there is
-//! none. An engine that is observed does not take it.
+//! That lease is in the queue, or else in the table, and then the key may need a queue. If this
+//! declines, nothing has happened, and `enter.rs` decides. It always does for an engine that is
+//! observed.
 
-use super::{LockedKey, QueueHandler, RequestHandler};
-use crate::engine::grant::{Conflict, Denied, MAX_AT_LEAST};
-use crate::queue::{Acquired, Entered, PlainRequest, Request, Waiter};
+use super::{LockedKey, QueueHandler};
+use crate::queue::{KeyQueue, PlainRequest, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::table::{Given, Layout, Marked};
+use crate::table::{Ask, Layout, Marked, Seems};
 use crate::types::{Key, Mode, Tick, Timestamp};
 
-/// The answer to a plain request for a key that is in use.
-#[derive(Debug)]
-pub(crate) enum Joined {
-    /// A caller that may wait is in the queue now.
-    Blocked,
-    Granted(Acquired),
+/// The parts of a request that decide whether it has to wait.
+#[derive(Clone, Copy)]
+pub(crate) struct Joining<'r> {
+    pub(crate) plain: &'r PlainRequest,
+    pub(crate) mode: Mode,
+    pub(crate) reentrant: bool,
 }
 
-/// Makes the waiter of a request, from the hash of its key and the time.
-///
-/// It runs under the lock of the queue, once it is certain that the waiter joins. So a caller that
-/// keeps its reference in there can't lose it by a panic. It must run no user code: the caller
-/// clones its waker before, and drops an unused one afterwards.
-pub(crate) type NewWaiter<'a> = &'a mut dyn FnMut(u64, Timestamp) -> Arc<Waiter>;
+impl<'r> Joining<'r> {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn new(plain: &'r PlainRequest, mode: Mode, reentrant: bool) -> Self {
+        Self {
+            plain,
+            mode,
+            reentrant,
+        }
+    }
+}
 
-impl<L: Layout> RequestHandler<'_, L> {
-    /// [`enter`](Self::enter) for a plain lease and a caller that may wait.
-    #[inline(never)]
-    pub(super) fn enter_plain(self, request: &Request) -> Result<Entered, Denied> {
-        let queues = self.queues();
-        let Request { plain, mode, .. } = request;
-        match queues.ask_table(plain, *mode) {
-            Ok(acquired) => return Ok(Entered::Granted(acquired)),
-            Err(_) if !request.is_plain() => return self.enter_slow(request, true),
-            Err(_) => {}
-        }
-        let mut waiter = None;
-        let new: NewWaiter<'_> =
-            &mut |hash, now| Arc::clone(waiter.insert(Waiter::for_request(request, hash, now)));
-        match (queues.join(plain, *mode, Some(new)), waiter) {
-            (Some(Joined::Granted(acquired)), _) => Ok(Entered::Granted(acquired)),
-            (_, Some(waiter)) => self.engine.waits().begin(waiter),
-            (_, None) => self.enter_slow(request, true),
-        }
+/// What a key looks like before its queue is locked.
+#[derive(Clone, Copy)]
+pub(crate) struct Glance {
+    hash: u64,
+    now: Timestamp,
+    seems: Seems,
+}
+
+impl Glance {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn seems_queued(self) -> bool {
+        self.seems == Seems::Queued
+    }
+
+    #[inline]
+    pub(crate) fn seems_free(self) -> bool {
+        self.seems == Seems::Free
+    }
+
+    /// Whether it is of no use to ask the table. A lane may grant a mode that is not exclusive
+    /// although the key has a queue.
+    #[inline]
+    pub(crate) fn is_closed_to(self, mode: Mode) -> bool {
+        mode == Mode::Exclusive && matches!(self.seems, Seems::Held | Seems::Queued)
     }
 }
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Grants a plain lease, unless the table would surely refuse it.
+    /// `None` unless the request is valid, and the engine has fast paths. It takes no lock.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn ask_table(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, Conflict> {
-        // A lane may grant the other modes although the key has a queue.
-        let has_no_lane = mode == Mode::Exclusive || self.engine.time.is_timeless();
-        if has_no_lane && self.seems_queued(plain.key) {
-            return Err(Conflict::Queued);
-        }
-        self.grant_plain(plain, mode, Given::Pinned)
-    }
-
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn seems_queued(self, key: Key) -> bool {
-        let table = &self.engine.table;
-        let hash = table.hash(key);
-        let word = self.engine.with_fast(
+    pub(crate) fn glance(self, Joining { plain, mode, .. }: Joining<'_>) -> Option<Glance> {
+        let engine = self.engine;
+        let now = engine.time.now();
+        let hash = engine.table.hash(plain.key);
+        engine.with_fast(
             #[inline(always)]
-            |thread| table.mark_in_front(thread, key, hash),
-        );
-        word.is_some()
+            |thread| {
+                self.deadline_fast(thread, plain, now)
+                    .filter(|_| mode.is_valid())?;
+                let seems = engine.table.peek(thread, plain.key, hash);
+                Some(Glance { hash, now, seems })
+            },
+        )
     }
 
-    /// Asks for a key that is in use. If it is blocked, the `new` waiter joins the queue. `None` if
-    /// the case is not that simple; then nothing has happened.
-    #[inline(never)]
-    pub(crate) fn join(
+    /// Whether the key probably has a queue. It takes no lock.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn seems_queued(self, key: Key) -> bool {
+        let table = &self.engine.table;
+        let mark = self.engine.with_fast(
+            #[inline(always)]
+            |thread| table.mark_in_front(thread, key, table.hash(key)),
+        );
+        mark.is_some()
+    }
+
+    /// Adds a waiter behind the leases of a queue.
+    ///
+    /// `new` makes it from the hash of its key and the time, or declines. It runs under the lock of
+    /// the queue, once it is certain that the waiter joins. So a caller that keeps its reference in
+    /// there can't lose it by a panic. It must run no user code.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn join_behind_queue(
         self,
-        plain: &PlainRequest,
-        mode: Mode,
-        new: Option<NewWaiter<'_>>,
-    ) -> Option<Joined> {
-        debug_assert!(!matches!(mode, Mode::Permit { .. }));
+        joining: Joining<'_>,
+        Glance { hash, now, .. }: Glance,
+        new: impl FnOnce(u64, Timestamp) -> Option<Arc<Waiter>>,
+    ) -> Option<()> {
+        let engine = self.engine;
+        let key = joining.plain.key;
+        let stripe = &mut *engine.queues.0.lock(hash);
+        let queue = stripe.queues.get(key)?;
+        let holders = &queue.holders;
+        let is_blocked = match holders.exclusive() {
+            Some(holder) => !joining.reentrant || holder.owner != joining.plain.owner,
+            None => first_mode(queue, joining).is_some_and(|first| !holders.admit(first)),
+        };
+        let is_in_force = engine.time.is_before(now, holders.due())
+            && !(holders.has_sessions() && holders.may_be_due(engine.time.tick_of(now)));
+        if !is_blocked || !is_in_force || !self.is_open(key) {
+            return None;
+        }
+        let pushed = (engine.queues.0).push(
+            queue,
+            #[inline(always)]
+            || new(hash, now),
+        );
+        (pushed == Ok(true)).then_some(())
+    }
+
+    /// Adds a waiter behind a lease of the table. `new` is as in
+    /// [`join_behind_queue`](Self::join_behind_queue).
+    #[inline(never)]
+    pub(crate) fn join_behind_table(
+        self,
+        joining: Joining<'_>,
+        new: &mut dyn FnMut(u64, Timestamp) -> Option<Arc<Waiter>>,
+    ) -> Option<()> {
+        if joining.reentrant || joining.mode.permit_limit().is_some() {
+            return None;
+        }
         self.with_key_fast(
-            plain.key,
+            joining.plain.key,
             #[inline(always)]
             |locked, now| {
-                let time = &locked.base.time;
-                let is_valid = time.is_timeless()
-                    || time.deadline(now, plain.ttl).is_ok() && plain.at_least <= MAX_AT_LEAST;
-                if !is_valid {
-                    return None;
+                let marked = locked.mark_if_blocked(joining)?;
+                failpoint!("wait/marked");
+                let queue = locked.stripe.get_open(locked.key)?;
+                let has_joined =
+                    (locked.queues.0).push(queue, || new(locked.hash, now)) == Ok(true);
+                if !has_joined || marked == Marked::Ended {
+                    locked.serve();
                 }
-                locked.join_plain(plain, mode, now, new)
+                failpoint!("wait/queued");
+                has_joined.then_some(())
             },
         )
     }
 }
 
-impl<L: Layout> LockedKey<'_, L> {
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn join_plain(
-        &mut self,
-        plain: &PlainRequest,
-        mode: Mode,
-        now: Timestamp,
-        new: Option<NewWaiter<'_>>,
-    ) -> Option<Joined> {
-        let mut marked = None;
-        let mut queued = loop {
-            if let Some(queued) = self.open_queue() {
-                break queued;
-            }
-            if new.is_none() || marked.is_some() {
-                return None;
-            }
-            marked = Some(self.make_queue(plain, mode)?);
-            failpoint!("wait/marked");
-        };
-        if marked.is_none() {
-            queued.queue.close_lanes(plain.key);
-            let first = queued.queue.first_mode();
-            if !queued.is_closed_to(plain, first.unwrap_or(mode)) {
-                if first.is_some() || mode == Mode::Exclusive {
-                    return None;
-                }
-                return queued.share_light(plain, mode, now).map(Joined::Granted);
-            }
-        }
-        let Some(new) = new else {
-            return Some(Joined::Blocked);
-        };
-        let hash = queued.hash;
-        if !(queued.queues.0).push_plain(queued.queue, || new(hash, now)) {
-            self.tidy();
-            return None;
-        }
-        if marked == Some(Marked::Ended) {
-            self.serve_any();
-        }
-        failpoint!("wait/queued");
-        Some(Joined::Blocked)
-    }
+/// The mode of the request that the queue would grant next. `None` if more than its leases may
+/// decide about it, or about the new one.
+#[inline(never)]
+fn first_mode(queue: &KeyQueue, joining: Joining<'_>) -> Option<Mode> {
+    let is_simple = !joining.reentrant
+        && !queue.has_upgraders()
+        && queue.lanes.is_none()
+        && queue.wants.is_none();
+    is_simple.then(|| queue.first_mode().unwrap_or(joining.mode))
+}
 
-    /// Gives the key a queue and a mark, if a lease in the table blocks the request.
-    #[inline(never)]
-    fn make_queue(&mut self, plain: &PlainRequest, mode: Mode) -> Option<Marked> {
+impl<L: Layout> LockedKey<'_, L> {
+    /// Makes sure that the key has a queue and a mark, if a lease in the table is in the way.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn mark_if_blocked(&mut self, joining: Joining<'_>) -> Option<Marked> {
         if self.stripe.is_closed() {
             return None;
         }
-        if self.sessions.is_used() && self.take_over_set_lease() {
+        let queue = self.stripe.get_open(self.key);
+        let is_new = queue.is_none();
+        let first = match queue {
+            Some(queue) => first_mode(queue, joining)?,
+            None => joining.mode,
+        };
+        if is_new && self.sessions.is_used() && self.take_over_set_lease().is_some() {
             return Some(Marked::Yes);
         }
-        if mode != Mode::Exclusive {
-            let ask = plain.ask(self.hash, Tick::ZERO, mode);
+        // A new mark finds out by itself whether the key has a lease.
+        if !is_new || first != Mode::Exclusive {
+            // The number of permits depends on all of their leases.
+            if first.permit_limit().is_some() {
+                return None;
+            }
+            let ask = Ask {
+                admitted: !is_new,
+                ..joining.plain.ask(self.hash, Tick::ZERO, first)
+            };
             self.base.table.conflicting_lease(self.thread, &ask)?;
         }
-        match self.mark() {
-            marked @ (Marked::Yes | Marked::Ended) => Some(marked),
-            Marked::Free | Marked::Full => None,
-        }
+        let marked = if is_new { self.mark() } else { Marked::Yes };
+        matches!(marked, Marked::Yes | Marked::Ended).then_some(marked)
     }
 }

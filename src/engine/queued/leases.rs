@@ -4,7 +4,7 @@
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::Seen;
 use crate::engine::thread_state::ThreadState;
-use crate::queue::{Holder, LeaveOutcome, Request};
+use crate::queue::{Holder, KeyQueue, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Contents, Ended, Handle, Layout, Name, RenewalFailure};
 use crate::types::{Loss, SharedSort, Tick, Token};
 
@@ -44,16 +44,6 @@ impl<L: Layout> QueueHandler<'_, L> {
         f(stripe.get(name.key)?.holders.get(name.token)?)
     }
 
-    /// Releases a light lease. If this returns false, the caller takes the general path.
-    #[inline(never)]
-    fn release_if_light(self, thread: &mut ThreadState, name: &Name) -> bool {
-        if !name.fits_plain() {
-            return false;
-        }
-        let mut locked = self.lock(thread, name.key, name.hash);
-        locked.release_light(name.token)
-    }
-
     /// Leaves one hold of a lease. Leaving the last one frees the key.
     pub(in crate::engine) fn release(
         self,
@@ -61,9 +51,6 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         dropped: bool,
     ) -> Result<(), Ended> {
-        if self.release_if_light(thread, name) {
-            return Ok(());
-        }
         let left = self.with_holder(thread, name, |queued| {
             if !self.engine.shards().is_exported(name.key) || name.hold == BY_TOKEN {
                 return queued.leave_hold(name, dropped);
@@ -86,9 +73,6 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         dropped: bool,
     ) -> bool {
-        if self.release_if_light(thread, name) {
-            return true;
-        }
         let left = self.with_holder(thread, name, |queued| {
             let holder = queued.queue.holders.get(name.token);
             let is_exported = self.engine.shards().is_exported(name.key);
@@ -146,10 +130,16 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    /// Serves the key's queue, and returns it if it still holds the lease with that token.
+    /// Ends the key's leases that are over, and returns its queue if that holds the one with that
+    /// token.
     #[inline(never)]
     fn queue_holding(&mut self, token: Token) -> Option<LockedQueue<'_, L>> {
-        self.serve();
+        self.refresh_now();
+        let tick = self.thread.tick;
+        let is_due = |queue: &mut KeyQueue| queue.holders.may_be_due(tick);
+        if self.thread.observed || self.stripe.get(self.key).is_none_or(is_due) {
+            self.serve();
+        }
         let queued = self.queue()?;
         queued.queue.holders.get(token)?;
         Some(queued)

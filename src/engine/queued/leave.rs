@@ -55,7 +55,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
 impl<L: Layout> LockedKey<'_, L> {
     fn remove_waiter(&mut self, waiter: &Arc<Waiter>, error: Option<AcquireError>) -> bool {
-        let Some(queue) = self.stripe.get_light(self.key) else {
+        let Some(queue) = self.stripe.get(self.key) else {
             return false;
         };
         if !queue.has(waiter) {
@@ -75,7 +75,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 queued.admit_reentrants(waiter.request.plain.owner, now);
             }
             // The next waiter may be admitted where this one was not.
-            locked.serve_any();
+            locked.serve();
         });
         true
     }

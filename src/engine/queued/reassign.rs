@@ -158,7 +158,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 let now = locked.refresh_now();
                 if let Some(mut queued) = locked.queue() {
                     queued.end_lock_delay();
-                    queued.admit(request, now, Arrival::Alone)
+                    queued.admit_outlined(request, now, Arrival::Alone)
                 } else {
                     locked.admit_without_queue(request, now)
                 }
@@ -170,7 +170,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 Err(Obstacle::Denied(Denied::Other(error))) => return Err(error),
                 // Another caller was granted the key after its leases had ended, since it had no
                 // queue.
-                Err(Obstacle::Denied(_)) => {}
+                Err(Obstacle::Blocked | Obstacle::Denied(_)) => {}
             }
         }
     }

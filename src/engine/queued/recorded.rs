@@ -29,12 +29,9 @@ impl<L: Layout> QueueHandler<'_, L> {
             && let Some(seat) = handle.seat()
             && let Some(lease) = engine.queues.0.lanes.lease(key, token, Seat(seat))
         {
-            return Some(lease.contents(key));
+            return Some(lease);
         }
-        let queued = self.peek_at_queue(key, |queue| match queue.holders.lights().get(token) {
-            Some(lease) => Some(lease.contents(key)),
-            None => queue.holders.get(token)?.as_plain(key),
-        });
+        let queued = self.peek_at_queue(key, |queue| queue.holders.get(token)?.as_plain(key));
         let lease = queued.or_else(|| {
             engine.with(engine.time.now(), |thread| {
                 let found = engine.table.find_named(thread, &engine.name(key, token));

@@ -5,21 +5,54 @@
 //! key has them soon, and a key that keeps changing its mode seldom pays for them. They close after
 //! a short time, so that an idle key needs no memory (I9).
 //!
-//! An engine that is observed, or has a limit on leases, opens none. Nor does a timeless one, in
-//! which they would never close: its queue takes the readers instead (`hot_key.rs`).
+//! An engine that is observed, or has a limit on leases, opens none.
 
 use std::time::Duration;
 
 use super::{LockedKey, LockedQueue, QueueHandler};
+use crate::engine::grant::Conflict;
 use crate::engine::thread_state::ThreadState;
-use crate::queue::{Acquired, Light, OpenLanes, PlainRequest, Seat, Sharing};
-use crate::table::{Checks, FIRST_HOLD, Given, Handle, Layout, Marked};
+use crate::queue::{Acquired, OpenLanes, PlainRequest, Seat, Sharing};
+use crate::table::{Checks, FIRST_HOLD, Given, Handle, Layout, Marked, Unissued};
 use crate::types::{Key, Mode, Tick, Token};
 
 /// Lanes stay open for so long at most.
 const OPEN_FOR: Duration = Duration::from_millis(250);
 
 impl<L: Layout> QueueHandler<'_, L> {
+    /// Grants a plain lease in a mode that the table can hold, if that needs no wait. It may open a
+    /// lane. It does not find out which lease is in the way.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn grant_plain(
+        self,
+        plain: &PlainRequest,
+        mode: Mode,
+        given: Given<'_>,
+    ) -> Result<Acquired, Conflict> {
+        if mode == Mode::Exclusive {
+            return self.engine.grant_exclusive_or_wait(plain, given);
+        }
+        match self.engine.grant_shared_or_wait(plain, mode, given) {
+            Err(Conflict::Shared) => self.open_and_grant(plain, mode, given),
+            answer => answer,
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn open_and_grant(
+        self,
+        plain: &PlainRequest,
+        mode: Mode,
+        given: Given<'_>,
+    ) -> Result<Acquired, Conflict> {
+        if !self.open_lane(plain, mode) {
+            return Err(Conflict::Queued);
+        }
+        let answer = self.engine.grant_shared_or_wait(plain, mode, given);
+        answer.map_err(|_| Conflict::Other)
+    }
+
     /// Grants a lease with the thread's stamp, if the key is open for it in the thread's lane.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::engine) fn grant_in_lane(
@@ -44,8 +77,14 @@ impl<L: Layout> QueueHandler<'_, L> {
             return None;
         }
         let ask = plain.ask(hash, deadline, mode);
-        let token = table.issue_unopposed(thread, &ask, checks, 1)?;
-        let lease = Light::of(&ask.contents(token), table.time_of_grant(thread));
+        let token = loop {
+            match table.issue_unopposed(thread, &ask, checks) {
+                Ok(token) => break token,
+                Err(Unissued::Raced) => {}
+                Err(Unissued::NotSimple) => return None,
+            }
+        };
+        let lease = (ask.contents(token), table.time_of_grant(thread));
         let Seat(seat) = open.hold(thread.lane, lease);
         drop(lane);
         thread.counters.add_grant();
@@ -81,16 +120,12 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Opens the key in the thread's lane for a valid request in that mode. False if it can't be
     /// shared so simply.
     #[inline(never)]
-    pub(super) fn open_lane(self, plain: &PlainRequest, mode: Mode) -> bool {
+    fn open_lane(self, plain: &PlainRequest, mode: Mode) -> bool {
         let time = &self.engine.time;
-        if !time.is_timeless() && self.engine.counts_leases() {
+        if self.engine.counts_leases() {
             return false;
         }
         let opened = self.with_key_fast(plain.key, |locked, now| {
-            if time.is_timeless() {
-                locked.queue_readers();
-                return None;
-            }
             let deadline = time.deadline(now, plain.ttl).ok()?;
             locked.changing(|locked| locked.open_lane(mode, deadline))
         });
@@ -99,17 +134,6 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    /// Gives a key without a queue one that holds its leases.
-    fn queue_readers(&mut self) {
-        if !self.has_queue()
-            && matches!(self.mark(), Marked::Yes | Marked::Ended)
-            && let Some(mut queued) = self.light_queue()
-        {
-            queued.take_over_crowd();
-            self.tidy();
-        }
-    }
-
     fn open_lane(&mut self, mode: Mode, deadline: Tick) -> Option<()> {
         let base = self.base;
         let key = self.key;
@@ -124,11 +148,7 @@ impl<L: Layout> LockedKey<'_, L> {
             {
                 return None;
             }
-            if self
-                .light_queue()?
-                .open_lanes(mode, deadline, is_new)
-                .is_none()
-            {
+            if self.queue()?.open_lanes(mode, deadline, is_new).is_none() {
                 // A queue that is new, or has just closed its lanes, may be empty.
                 self.tidy();
                 return None;

@@ -4,12 +4,12 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::{LockedKey, LockedQueue};
 use crate::engine::observe::Change;
-use crate::engine::session::{Backing, Sessions};
+use crate::engine::session::Backing;
 use crate::events::EventKind;
-use crate::queue::{Hold, Holder, KeyQueue, Light};
+use crate::queue::{Holder, KeyQueue};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Contents, FIRST_HOLD, Layout, Marked, Refused, UNKNOWN_TIME};
-use crate::types::{Loss, Tick, Token};
+use crate::table::{Contents, FIRST_HOLD, Layout, Marked, Refused};
+use crate::types::{Tick, Token};
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Moves the key's live leases that are `selected` from the table into its queue. Token, owner,
@@ -51,27 +51,6 @@ impl<L: Layout> LockedKey<'_, L> {
         if self.sessions.is_used() && !self.stripe.is_closed() && !self.has_queue() {
             self.take_over_session_lease_slow();
         }
-    }
-
-    /// If the table holds the lease of a set that has no session, makes a queue that holds it as a
-    /// light lease (`session/deferred/sets.rs`). The key has no queue.
-    pub(super) fn take_over_set_lease(&mut self) -> bool {
-        debug_assert!(!self.has_queue(), "a set's lease is alone in its queue");
-        let base = self.base;
-        let key = self.key;
-        let Some(lease) = base.table.session_lease(self.thread, key, self.hash) else {
-            return false;
-        };
-        let Some(contents) = (self.sessions).mark_set_lease(base, key, &lease, self.thread.tick)
-        else {
-            return false;
-        };
-        let mut queued = self.queue_or_new();
-        let light = Light::of(&contents, UNKNOWN_TIME);
-        queued.queue.holders.insert_light(light);
-        queued.queue.set = Some((lease.holder, lease.token));
-        queued.set_timer_by(contents.deadline);
-        true
     }
 
     #[inline(never)]
@@ -152,47 +131,11 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    /// Gives the light lease of a set to the session of that set, or ends it if the set is gone.
-    pub(super) fn inflate_set_lease(&mut self, sessions: &Sessions) {
-        let Some((set, token)) = self.queue.set.take() else {
-            return;
-        };
-        self.queue.holders.inflate();
-        let name = (self.key, token);
-        let Some((session, slot)) = sessions.set_of_lease(self.base, set, name) else {
-            // The thread that has released the set serves the queue.
-            return self.end_holder(token, Loss::Released);
-        };
-        if let Some(light) = self.queue.holders.remove(token) {
-            session
-                .book
-                .lock()
-                .queue_lease(slot, self.key, token, self.hash);
-            let hold = Hold::plain(Tick::ENDLESS);
-            let holder = Sessions::holder_in(self.base, session, token, light.deadline, hold);
-            self.queue.holders.insert(holder);
-        }
-    }
-
-    /// Moves the sharers that the table holds into the queue as light leases, so that grants need
-    /// not walk past them. The queue has a timer.
+    /// Moves the sharers that the table holds into the queue, so that grants need not walk past
+    /// them.
     #[cold]
     pub(super) fn take_over_crowd(&mut self) {
-        if self.queue.has_watches() {
-            return;
-        }
-        let table = &self.base.table;
-        let hash = self.hash;
-        while let Ok(found) = table.live(self.thread, self.key, hash) {
-            // As in `take_over`, the lease goes into the queue first.
-            let granted = table.granted_in(found.cell).unwrap_or(UNKNOWN_TIME);
-            self.queue
-                .holders
-                .insert_light(Light::of(&found.contents, granted));
-            if !table.take_out(self.thread, hash, &found) {
-                self.queue.holders.remove_light(found.contents.token);
-            }
-        }
+        self.take_over(&|_| true);
     }
 
     /// See [`LockedKey::take_over`].
@@ -205,28 +148,19 @@ impl<L: Layout> LockedQueue<'_, L> {
             if self.need_timer().is_err() {
                 return false;
             }
-            let Contents {
-                token,
-                owner,
-                deadline,
-                mode,
-                ..
-            } = found.contents;
-            let hold = Hold {
-                mode: mode.get(),
-                ..Hold::plain(deadline)
-            };
+            let token = found.contents.token;
             let queue = &mut *self.queue;
-            let mut holder = Holder::new(token, owner, base.table.granted_in(found.cell), hold);
+            let mut holder =
+                Holder::of_contents(&found.contents, base.table.granted_in(found.cell));
             holder.adopt(queue.take_watches(token));
             // The lease goes into the queue first, because it must always be in one of the two. A
             // thread that looks for it in between finds the mark, and waits for the queue's lock.
             queue.holders.insert(holder);
             let untaken = guard(&mut *queue, |queue| undo_take_over(queue, token));
-            failpoint!("queue/inflating");
+            failpoint!("queue/taking");
             ScopeGuard::into_inner(untaken);
             if base.table.take_out(self.thread, self.hash, &found) {
-                failpoint!("queue/inflated");
+                failpoint!("queue/taken");
             } else {
                 // The lease has been renewed, or is over: try again.
                 undo_take_over(queue, token);

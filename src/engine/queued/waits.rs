@@ -10,9 +10,6 @@ use crate::sync::Arc;
 use crate::table::{Contents, Layout};
 use crate::types::{Key, Mode, OwnerId, Prevention, Token};
 
-/// A search inflates the light leases of a key only if there are more than this.
-const FEW_LIGHTS: usize = 16;
-
 /// The ranks that a transaction of that rank may not wait for. Of older ones, one is enough to
 /// fail it.
 fn forbidden_for(rule: Prevention, rank: Rank) -> RankQuery {
@@ -57,13 +54,9 @@ impl<L: Layout> QueueHandler<'_, L> {
     #[inline(never)]
     fn with_queue(self, key: Key, f: &mut dyn FnMut(&mut LockedQueue<'_, L>)) {
         self.with_key(key, self.engine.table.hash(key), |locked| {
-            let Some(mut queued) = locked.light_queue() else {
+            let Some(mut queued) = locked.queue() else {
                 return;
             };
-            // A search reads all light leases, but finds the others by an index.
-            if queued.queue.holders.lights().len() > FEW_LIGHTS {
-                queued.queue.holders.inflate();
-            }
             queued.queue.index_waiters();
             f(&mut queued);
         });
@@ -95,6 +88,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         let has_other =
             self.read_queue(key, |queue| queue.waiters().map(Arc::as_ptr).any(is_other));
         has_other == Some(true)
+    }
+
+    /// The owner of the exclusive lease of the key's queue.
+    pub(in crate::engine) fn exclusive_owner(self, waiter: &Waiter) -> Option<OwnerId> {
+        let mut stripe = self.engine.queues.0.lock(waiter.hash);
+        Some(stripe.get_open(waiter.key())?.holders.exclusive()?.owner)
     }
 
     /// The session of a lease that [`blockers`](Self::blockers) has named.
@@ -179,16 +178,13 @@ impl<L: Layout> LockedQueue<'_, L> {
         AcquireError::Deadlock { cycle }
     }
 
-    /// The key's live leases in the table, and its light ones.
+    /// The key's live leases in the table.
     #[inline(never)]
-    fn plain_leases(&mut self) -> Vec<Contents> {
+    fn table_leases(&mut self) -> Vec<Contents> {
         let (in_table, _) = self.base.table.all_of(self.thread, self.key, self.hash);
         let mut leases = vec![];
         for found in in_table {
             leases.push(found.contents);
-        }
-        for light in self.queue.holders.lights().iter() {
-            leases.push(light.contents(self.key));
         }
         leases.retain(|lease| lease.deadline > self.thread.tick);
         leases
@@ -215,7 +211,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if self.queue.ranked(any, &|_| true).is_empty() {
             return vec![];
         }
-        let plain = self.plain_leases();
+        let plain = self.table_leases();
         let held = if let Some(holder) = self.queue.holders.get(token) {
             holder.mode
         } else if let Some(lease) = plain.iter().find(|lease| lease.token == token) {
@@ -241,7 +237,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if !self.queue.has(waiter) {
             return None;
         }
-        let in_table = self.plain_leases();
+        let in_table = self.table_leases();
         let queue = &*self.queue;
         let key = self.key;
         let mut found = vec![];

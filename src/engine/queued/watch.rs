@@ -44,7 +44,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Takes out the signal of a grant, and with the last one the key's queue.
     pub(crate) fn unwatch(self, key: Key, signal: &Arc<Signal>) {
         self.with_key(key, self.engine.table.hash(key), |locked| {
-            if let Some(queue) = locked.stripe.get_light(key) {
+            if let Some(queue) = locked.stripe.get(key) {
                 queue.unwatch(signal);
                 locked.tidy();
             }

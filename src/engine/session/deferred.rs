@@ -12,7 +12,7 @@
 //! - A `Set` without a session is `Free` when its guard releases it in time. Its cells end.
 //! - A `Set` gets a session when a thread locks the queue of one of its keys, when the guard needs
 //!   the session, or when the record is due. It is `Free` once its guard has ended the session.
-//!   Plain waiters and their hand-overs lock the queue without that.
+//!   New waiters and hand-overs lock the queue without that.
 //!
 //! Records are in a few lists, and each thread adds to one of them. A list has one timer, which is
 //! set to the first tick at which one of its records is due.

@@ -42,9 +42,7 @@ use super::{SessionHandler, Sessions, options};
 use crate::engine::Base;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::nanos;
-use crate::queue::{
-    Acquired, Hold, Holder, KeyQueue, LeaseOptions, PlainRequest, Request, SessionCore,
-};
+use crate::queue::{Acquired, Hold, Holder, KeyQueue, PlainRequest, Request, SessionCore};
 use crate::sync::Arc;
 use crate::table::{Contents, Handle, InSession, Layout, Name, Place, SessionLease};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
@@ -68,9 +66,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
         match &request.session {
             None => self.grant_with_options(plain, mode, &request.options),
-            Some(session) if request.options == LeaseOptions::default() => {
-                self.grant(session, plain, mode)
-            }
+            Some(session) if request.options.is_empty() => self.grant(session, plain, mode),
             Some(_) => None,
         }
     }

@@ -64,6 +64,19 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         mode: Mode,
         options: &LeaseOptions,
     ) -> Option<Acquired> {
+        if !may_defer(mode, options) || self.engine.queues().seems_queued(plain.key) {
+            return None;
+        }
+        self.poll_unqueued(plain, mode, options)
+    }
+
+    #[inline(never)]
+    fn poll_unqueued(
+        self,
+        plain: &PlainRequest,
+        mode: Mode,
+        options: &LeaseOptions,
+    ) -> Option<Acquired> {
         match self.grant_with_options_fast(*plain, mode, *options) {
             Some((acquired, _)) => Some(acquired),
             None => self.grant_with_options(plain, mode, options),

@@ -165,6 +165,11 @@ fn shuttle_an_exported_lease_is_never_named_while_its_shard_closes() {
     check(|| {
         let world = World::node();
         let (_lease, _above) = world.hold(LONG);
+        // From now on this thread knows that the node was settled (`routing/settled.rs`).
+        assert_matches!(
+            world.locks.try_acquire(KEY, 2, LONG).map(drop),
+            Err(AcquireError::Held { .. })
+        );
         assert!(world.export().is_some());
         let closer = world.spawn(|world| world.shards().close(&[Span::from(0)]));
         // With short calls in a row, one is likely to straddle the end of the close.
@@ -173,6 +178,28 @@ fn shuttle_an_exported_lease_is_never_named_while_its_shard_closes() {
             assert_matches!(answer, Err(AcquireError::NotServed { .. }));
         }
         assert_eq!(join(closer), Ok(()));
+    });
+}
+
+/// The copy is in the table while the node is not settled (`routing/settled.rs`).
+#[test]
+fn shuttle_an_imported_lease_is_never_renewed_before_its_shard_opens() {
+    check(|| {
+        let source = World::node();
+        let token = source.lease(KEY, LONG).detach();
+        let span = Span::from(0);
+        assert_eq!(source.shards().freeze(&[Span::from(0)]), Ok(()));
+        let export = source.shards().export(&span, Epoch(2)).expect("frozen");
+        let world = World::node();
+        assert_eq!(world.shards().close(&[span]), Ok(()));
+        let importer = world.spawn(move |world| world.shards().import(&export));
+        for _ in 0..8 {
+            if world.locks.renew(KEY, token, LONG).is_ok() {
+                let key = Key::from_raw(KEY.into());
+                assert_eq!(world.engine.shards().check(key), Ok(()));
+            }
+        }
+        assert_eq!(join(importer), Ok(()));
     });
 }
 
@@ -190,6 +217,8 @@ fn shuttle_an_imported_lease_is_never_named_before_its_shard_opens() {
             .export(&Span::from(0), Epoch(2))
             .expect("frozen");
         let world = World::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false);
+        // A change that fails settles the node, too.
+        assert!(world.shards().freeze(&[Span::from(0)]).is_err());
         let importer = world.spawn(move |world| world.shards().import(&export));
         for _ in 0..8 {
             let answer = world.locks.try_acquire(KEY, 2, LONG).map(drop);

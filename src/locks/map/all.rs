@@ -15,7 +15,8 @@ use std::{fmt, mem};
 use smallvec::SmallVec;
 
 use super::claim::{Claim, Hold, Wanted};
-use crate::locks::table::{Access, block, cooperate};
+use crate::locks::state::Access;
+use crate::locks::waiting::{block, cooperate};
 use crate::types::{FencingToken, Key};
 
 /// So many keys need no allocation for their order.
@@ -116,17 +117,17 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
 
     fn wait_for(&mut self, timeout: Duration) -> Option<MultiGuard<'m, K, V>> {
         // The waker of a thread takes an allocation.
-        match self.poll_keys(Some(&Context::from_waker(Waker::noop()))) {
+        match self.poll_keys(None) {
             Poll::Ready(guard) => Some(guard),
-            Poll::Pending => block(timeout, |context| self.poll_keys(Some(context))),
+            Poll::Pending => block(timeout, |waker| self.poll_keys(Some(waker))),
         }
     }
 
     /// Locks one key after the other; see [`Claim::poll`].
-    fn poll_keys(&mut self, context: Option<&Context<'_>>) -> Poll<MultiGuard<'m, K, V>> {
+    fn poll_keys(&mut self, waker: Option<&Waker>) -> Poll<MultiGuard<'m, K, V>> {
         while let Some(MultiGuard { holds }) = &mut self.locked {
             if let Some(next) = self.claims.last_mut() {
-                let hold = ready!(next.key.poll(context));
+                let hold = ready!(next.key.poll(waker));
                 holds.push(next.name.of(hold));
                 self.claims.pop();
                 continue;
@@ -143,7 +144,7 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
             }
             let (wanted, access) = key;
             let mut claim = Claim::none();
-            let (name, hold) = (*name, wanted.arrive(*access, context, &mut claim));
+            let (name, hold) = (*name, wanted.arrive(*access, waker, &mut claim));
             self.wanted.pop();
             let Some(hold) = hold else {
                 self.claims.push(name.of(claim));
@@ -185,7 +186,7 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Future for LockAll<'m, '_, K, V, Q> {
     type Output = MultiGuard<'m, K, V>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        cooperate(context, |context| self.poll_keys(Some(context)))
+        cooperate(context, |waker| self.poll_keys(Some(waker)))
     }
 }
 
@@ -270,12 +271,10 @@ impl<K, V> MultiGuard<'_, K, V> {
     where
         K: Borrow<Q>,
     {
-        let table = &self.holds.first()?.key.stripe()?.table;
-        let identity = table.key::<K>(key);
-        let first = (self.holds).partition_point(|hold| hold.name.identity < identity);
-        // If that key has another identity, the guard lacks the key, and any stripe will do.
-        let stripe = self.holds.get(first)?.key.stripe()?;
-        let id = stripe.entries.lock().find(table.hash(identity), key)?.id;
+        let stripes = self.holds.first()?.key.stripes()?;
+        let identity = stripes.identity::<K>(key);
+        let hash = stripes.hash(identity);
+        let id = stripes.stripe(hash).find(hash, key)?.id;
         let order = |hold: &Named<Hold<'_, K, V>>| (hold.name.identity, hold.key.id.number);
         (self
             .holds

@@ -9,12 +9,7 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::OccupiedEntry;
 
 use super::entry::{Counters, Entry, Id};
-use crate::types::Token;
-
-/// A table of more buckets shrinks when it is nearly empty.
-const KEPT_BUCKETS: usize = 16;
-/// It shrinks when it is filled to less than this part.
-const FILLED: usize = 8;
+use crate::locks::stripes::{Tokens, shrink};
 
 /// Side by side in the table, the entries of different threads would share cache lines: calls on
 /// two threads then take a third longer.
@@ -42,10 +37,10 @@ fn pinned<K, V>(table: &mut HashTable<Boxed<K, V>>, id: Id) -> OccupiedEntry<'_,
 }
 
 impl<K, V> Entries<K, V> {
-    pub(super) fn new(stripe: usize, floor: Token) -> Self {
+    pub(super) fn new(tokens: Tokens) -> Self {
         Self {
             table: HashTable::new(),
-            counters: Counters::new(stripe, floor),
+            counters: Counters::new(tokens),
         }
     }
 
@@ -127,10 +122,7 @@ impl<K, V> Entries<K, V> {
 
     #[inline]
     fn shrink(&mut self) {
-        let (len, buckets) = (self.table.len(), self.table.num_buckets());
-        if buckets > KEPT_BUCKETS && len < buckets / FILLED {
-            self.table.shrink_to(2 * len + 1, |entry| entry.id.hash);
-        }
+        shrink(&mut self.table, |entry| entry.id.hash);
     }
 }
 

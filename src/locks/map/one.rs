@@ -8,7 +8,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::claim::{Claim, Hold, Wanted};
-use crate::locks::table::{Access, block, cooperate};
+use crate::locks::state::Access;
+use crate::locks::waiting::{block, cooperate};
 use crate::types::FencingToken;
 
 /// The future of [`LockMap::read`](super::LockMap::read), which resolves to a [`ReadGuard`].
@@ -93,19 +94,19 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized, const WRITES: bool> Lock<'m, '_, K, V,
     #[inline]
     fn wait_for(&mut self, timeout: Duration) -> Option<Guard<'m, K, V, WRITES>> {
         // The waker of a thread takes an allocation.
-        let hold = match self.poll_key(Some(&Context::from_waker(Waker::noop()))) {
+        let hold = match self.poll_key(None) {
             Poll::Ready(hold) => hold,
-            Poll::Pending => block(timeout, |context| self.claim.poll(Some(context)))?,
+            Poll::Pending => block(timeout, |waker| self.claim.poll(Some(waker)))?,
         };
         Some(Guard { hold })
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn poll_key(&mut self, context: Option<&Context<'_>>) -> Poll<Hold<'m, K, V>> {
+    fn poll_key(&mut self, waker: Option<&Waker>) -> Poll<Hold<'m, K, V>> {
         let Some(wanted) = self.wanted.take() else {
-            return self.claim.poll(context);
+            return self.claim.poll(waker);
         };
-        let hold = wanted.arrive(Self::ACCESS, context, &mut self.claim);
+        let hold = wanted.arrive(Self::ACCESS, waker, &mut self.claim);
         hold.map_or(Poll::Pending, Poll::Ready)
     }
 }
@@ -115,12 +116,12 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized, const WRITES: bool> Future
 {
     type Output = Guard<'m, K, V, WRITES>;
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         cooperate(
             context,
             #[inline(always)]
-            |context| self.poll_key(Some(context)),
+            |waker| self.poll_key(Some(waker)),
         )
         .map(|hold| Guard { hold })
     }

@@ -21,7 +21,7 @@ use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::node::ended_transactions::{End, Ending, Ends, Fingerprints};
 use crate::node::journal::{Log, NotedEnd};
-use crate::queue::{Acquired, LockName, Phase};
+use crate::queue::{Acquired, LockName, Phase, Releasing};
 use crate::routing::{KnownGate, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
 use crate::table::FIRST_HOLD;
@@ -634,7 +634,7 @@ fn release(
     let is_key = lock.key.space_of_lock().is_none();
     let is_queued = is_key && lock.handle.queued_code().is_some();
     let was_plain = release_in_table(engine, lock, now)
-        || is_queued && queues.release_light(lock.handle, lock.id(), now);
+        || is_queued && queues.release_queued(lock.handle, lock.id(), now, Releasing::Plain);
     // The token of this hold may go with it, while the lease stays.
     let was_entered =
         !was_plain && is_key && queues.was_entered(&engine.name(lock.key, lock.token));

@@ -745,6 +745,9 @@ impl Call<'_> {
                 return Ok(Entered::Granted(self.engine.requests().replace(&request)?));
             }
         }
+        // Its coordinator counts the locks on other nodes too, and says whether it is a lease.
+        let standing = queueing.standing.filter(|standing| !standing.is_spared);
+        let detector = &self.engine.detector;
         request.work = Some(Work {
             core: Some(Arc::clone(core)),
             age: Age {
@@ -752,6 +755,7 @@ impl Call<'_> {
                 ..Age::default()
             },
             locks,
+            weight: standing.and_then(|standing| detector.weight_of(standing.locks, given)),
             position: queueing.position,
             order,
             is_in_space: place.is_some(),

@@ -61,6 +61,7 @@ impl Address<'_> {
             core: Some(core),
             age: Age::default(),
             locks: 0,
+            weight: None,
             position: None,
             is_in_space: true,
             order,

@@ -1,5 +1,8 @@
+use std::time::Duration;
+
 use super::*;
-use crate::queue::PlainRequest;
+use crate::queue::{Hold, PlainRequest};
+use crate::table::BY_TOKEN;
 use crate::types::{OwnerId, Tick, Token};
 
 fn request(owner: u64, mode: Mode) -> Request {
@@ -38,7 +41,14 @@ fn many_holders_are_found_as_few_are() {
             holders.change(gone, |holder| holder.renew(BY_TOKEN, Tick(60), Tick::ZERO));
             holders.remove(gone);
         }
-        indexed[usize::from(holders.index.is_some())] = true;
+        indexed[usize::from(holders.index.get().is_some())] = true;
+        let tick = Tick(random.u64(..50));
+        let over = holders.iter().filter(|holder| holder.deadline <= tick);
+        assert_eq!(holders.over(tick).len(), over.count());
+        let first = holders.iter().map(|holder| holder.deadline).min();
+        assert!(Some(holders.due()) <= first);
+        holders.update_due();
+        assert_eq!(Some(holders.due()), first);
 
         let request = request(random.u64(0..9), Mode::Shared);
         let first = holders.iter().find(|holder| holder.is_entered_by(&request));
@@ -54,4 +64,29 @@ fn many_holders_are_found_as_few_are() {
         assert_eq!(found, last.map(|holder| holder.token));
     }
     assert_eq!(indexed, [true, true]);
+}
+
+#[test]
+fn the_index_goes_when_leases_are_only_granted_and_released() {
+    let mut holders = Holders::default();
+    let permit = |token: u64| {
+        let mut hold = Hold::plain(Tick(50));
+        hold.mode = Mode::Permit {
+            of: 1_000 - token as u32,
+        };
+        Holder::new(Token(token), OwnerId(1), None, hold)
+    };
+    (1..=100).for_each(|token| holders.insert(permit(token)));
+    assert!(holders.index.get().is_none());
+    assert_eq!(holders.first(3).len(), 3);
+    assert!(holders.index.get().is_some());
+    for token in 101..300 {
+        holders.insert(permit(token));
+        assert!(holders.remove(Token(token - 100)).is_some());
+        assert_eq!(holders.permit_limit(), Some(1_000 - token as u32));
+    }
+    assert!(holders.index.get().is_none());
+    assert!((200..300).all(|token| holders.remove(Token(token)).is_some()));
+    assert_eq!(holders.permit_limit(), None);
+    assert!(holders.all.capacity() <= MANY && holders.places.capacity() == 0);
 }

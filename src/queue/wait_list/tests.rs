@@ -3,7 +3,7 @@ use crate::queue::{PlainRequest, Request};
 use crate::types::{Key, Mode, Timestamp};
 
 fn waiter(number: u64, mode: Mode) -> Arc<Waiter> {
-    let request = Request::in_mode(PlainRequest::timeless(Key::from_raw(1)), mode);
+    let request = Request::in_mode(PlainRequest::blank(Key::from_raw(1)), mode);
     let waiter = Waiter::new(request, 0, Timestamp::ZERO);
     waiter.number.store(number, Ordering::Relaxed);
     waiter
@@ -45,7 +45,7 @@ fn a_list_answers_like_a_sorted_vector() {
                 }
                 choice if grows && choice > 6 || all.is_empty() => {
                     let mode = [Mode::Shared, Mode::Exclusive][random.usize(..2)];
-                    all.push(waiter(list.after_last(), mode));
+                    all.push(waiter(list.highest + 1, mode));
                     list.push(Arc::clone(&all[all.len() - 1]));
                 }
                 _ => {
@@ -56,7 +56,7 @@ fn a_list_answers_like_a_sorted_vector() {
             assert_eq!(numbers(list.iter()), numbers(&all), "seed {seed}");
             assert_eq!(numbers(list.first()), numbers(all.first()));
             assert_eq!((list.len(), list.is_empty()), (all.len(), all.is_empty()));
-            let number = random.u64(..=list.after_last());
+            let number = random.u64(..=list.highest + 1);
             let (before, rest) = all.split_at(all.partition_point(|own| own.number() < number));
             assert_eq!(numbers(list.last_before(number)), numbers(before.last()));
             assert_eq!(numbers(&list.copy_from(number)), numbers(rest));

@@ -1,9 +1,9 @@
 use super::*;
 
 fn plain(key: u128) -> Arc<Waiter> {
-    let plain = PlainRequest::timeless(Key::from_raw(key));
+    let plain = PlainRequest::blank(Key::from_raw(key));
     let request = (&plain, Mode::Exclusive, WaitPolicy::default());
-    Waiter::plain(request, None, (0, Timestamp::ZERO), None)
+    Waiter::spare(request, (None, false), None, (0, Timestamp::ZERO), None)
 }
 
 fn finish(waiter: Arc<Waiter>) {
@@ -29,5 +29,5 @@ fn a_waiter_is_reused_unless_another_thread_can_still_read_it() {
 }
 
 fn plain_request() -> Request {
-    Request::plain(PlainRequest::timeless(Key::from_raw(0)))
+    Request::plain(PlainRequest::blank(Key::from_raw(0)))
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tenure::{
-    AcquireError, EventKind, LockManager, Loss, ManualClock, OwnerId, RenewError, SessionError,
-    Timestamp,
+    AcquireError, EventKind, LockManager, Loss, ManualClock, MultiLease, OwnerId, RenewError,
+    SessionError, Timestamp,
 };
 use tenure_test_support::observed::{assert_says, kinds};
-use tenure_test_support::setup::{assert_idle, manual, manual_with, ms, pass};
+use tenure_test_support::setup::{assert_idle, coordinates, manual, manual_with, ms, pass};
 use tenure_test_support::task::Task;
 use tenure_test_support::threads::on_threads;
 
@@ -182,14 +182,94 @@ fn keys_that_are_acquired_together_keep_their_names() {
     assert_eq!(keys[0].name.as_deref(), Some("a key with a long name"));
 }
 
+/// Acquires "a" and "b", after a wait for one of them or without any.
+fn acquired_after<'m>(manager: &'m LockManager, busy: Option<&str>) -> MultiLease<'m> {
+    let blocker = busy.map(|key| manager.try_acquire(key, 9, ms(50)).expect("free"));
+    let all = manager.acquire_all(["a", "b"], 1, ms(20));
+    if blocker.is_none() {
+        return all.wait().expect("free");
+    }
+    let mut all = Task::pending(all);
+    drop(blocker);
+    all.granted()
+}
+
+/// I7, I8
 #[test]
-fn the_loss_of_one_key_is_the_loss_of_the_set() {
-    for way in ["revoke", "replace", "release", "transfer"] {
-        let (manager, _) = manual();
+fn a_key_that_was_waited_for_is_kept_during_the_next_wait() {
+    let (manager, clock) = manual();
+    let [first, second] = [1, 2].map(|key| manager.try_acquire(key, 9, ms(500)).expect("free"));
+    let mut all = Task::pending(manager.acquire_all([1, 2], 1, ms(20)));
+    let mut later = Task::pending(manager.acquire(1, 2, ms(20)));
+    drop(first);
+    let token = manager.holder(1).unwrap().expect("handed over").token;
+    for _ in 0..20 {
+        assert!(all.poll().is_none() && later.poll().is_none());
+        pass(&manager, &clock, 5);
+        let holder = manager.holder(1).unwrap().unwrap();
+        assert_eq!(holder.token, token);
+        // A coordinator renews at other moments.
+        assert!(holder.remaining == ms(20) || coordinates());
+    }
+    drop(second);
+    let all = all.granted();
+    assert_eq!(all.token(manager.key(1)), Some(token));
+    assert_eq!(all.release(), Ok(()));
+    drop(later.granted());
+    assert_idle(&manager);
+}
+
+/// I3
+#[test]
+fn the_first_key_lasts_as_long_as_those_that_are_granted_later() {
+    let (manager, clock) = manual();
+    let blocker = manager.try_acquire(1, 9, ms(50)).expect("free");
+    let mut all = Task::pending(manager.acquire_all([1, 2], 1, ms(20)));
+    drop(blocker);
+    pass(&manager, &clock, 15);
+    let all = all.granted();
+    assert_eq!(all.deadline(), manager.now().saturating_add(ms(20)));
+    pass(&manager, &clock, 19);
+    assert!(all.is_live());
+    pass(&manager, &clock, 1);
+    assert_idle(&manager);
+}
+
+/// I4, I8
+#[test]
+fn any_number_of_keys_is_renewed_and_expires_together() {
+    for count in [1_u64, 16, 17, 64, 200] {
+        let (manager, clock) = manual();
         let all = manager
-            .acquire_all(["a", "b"], 1, ms(20))
+            .acquire_all(0..count, 1, ms(10))
             .wait()
             .expect("free");
+        for &(key, token) in all.tokens() {
+            assert!(manager.validate(key, token).is_ok());
+        }
+        pass(&manager, &clock, 9);
+        assert_eq!(all.renew(ms(10)), Ok(manager.now().saturating_add(ms(10))));
+        let lost = all.lost();
+        pass(&manager, &clock, 9);
+        assert_eq!((manager.len(), lost.now()), (count as usize, None));
+        pass(&manager, &clock, 1);
+        let cause = if coordinates() {
+            Loss::Expired
+        } else {
+            Loss::SessionOver
+        };
+        assert_eq!((manager.len(), lost.now()), (0, Some(cause)));
+        assert_eq!(all.release(), Err(SessionError::Over));
+    }
+}
+
+#[test]
+fn the_loss_of_one_key_is_the_loss_of_the_set() {
+    let ways = ["revoke", "replace", "release", "transfer"];
+    let cases = ways.map(|way| [None, Some("a"), Some("b")].map(|busy| (way, busy)));
+    for &(way, busy) in cases.as_flattened() {
+        let (manager, _) = manual();
+        let all = acquired_after(&manager, busy);
         let token = all.token(manager.key("b")).expect("one of them");
         let mut lost = Task::pending(all.lost());
         match way {
@@ -205,6 +285,12 @@ fn the_loss_of_one_key_is_the_loss_of_the_set() {
         });
         assert!(!all.is_live(), "{way}");
         assert_eq!((lost.wakes(), lost.poll(), all.lost().now()), (1, how, how));
+        // A coordinator names the first lease.
+        let token = if coordinates() {
+            all.tokens()[0].1
+        } else {
+            token
+        };
         assert_eq!(all.renew(ms(50)), Err(RenewError::Expired { token }));
         assert_eq!(
             manager.holder("a").unwrap().map(|holder| holder.remaining),

@@ -31,9 +31,15 @@ fn a_key_behaves_like_tokios_rwlock() {
         let theirs = [RwLock::new(()), RwLock::new(())];
         let mut waiters: Vec<(Task<Lock<'_>>, Task<TokioLock<'_>>)> = vec![];
         let mut guards: Vec<(Guard<'_>, TokioGuard<'_>)> = vec![];
-        // With few writers, more readers share a key than the table holds.
         let percent = [2, 20, 50, 95][seed as usize % 4];
+        let mut crowd = None;
         for step in 0..600 {
+            // Other keys come and go, in the same stripes.
+            if step % 50 == 0 {
+                let others: Vec<_> = (2..random.usize(2..300)).collect();
+                drop(crowd.take());
+                crowd = random.bool().then(|| ours.write_all(&others).wait());
+            }
             let key = random.usize(..2);
             let lock = &theirs[key];
             let writes = random.u32(..100) < percent;
@@ -85,7 +91,7 @@ fn a_key_behaves_like_tokios_rwlock() {
                 assert_eq!(own.wakes(), other.wakes(), "seed {seed}, step {step}");
             }
         }
-        drop((waiters, guards));
+        drop((waiters, guards, crowd));
         assert!(ours.is_empty() && ours.write_all(&[0, 1]).try_now().is_some());
     }
 }
@@ -326,6 +332,24 @@ fn a_panic_of_a_holder_or_a_waker_poisons_nothing() {
 }
 
 #[test]
+fn the_drop_of_a_waker_may_call_the_table() {
+    tenure_test_support::threads::within(60 * SECOND, || {
+        let locks = Locks::<u64>::new();
+        let unlocks_when_dropped = || {
+            let reading = locks.try_read_owned(&1).expect("no waiter is left");
+            on_wake(move || _ = reading.token())
+        };
+        let wakers = [unlocks_when_dropped(), unlocks_when_dropped()];
+        let cancelled = wakers
+            .into_iter()
+            .fold(locks.write(&1), |lock, waker| waiting(lock, &waker));
+        assert_eq!(locks.len(), 1, "the first waker is replaced");
+        drop(cancelled);
+        assert!(locks.is_empty());
+    });
+}
+
+#[test]
 fn a_writer_follows_thousands_of_readers() {
     let locks = Locks::<u64>::new();
     let first = locks.blocking_write(&1);
@@ -338,9 +362,9 @@ fn a_writer_follows_thousands_of_readers() {
     assert!(writer.poll().is_some() && locks.is_empty());
 }
 
-/// I1, I2. The readers behind a writer are only counted.
+/// I1, I2.
 #[test]
-fn counted_readers_have_their_own_tokens_and_leave_in_any_order() {
+fn readers_have_their_own_tokens_and_leave_in_any_order() {
     for first_to_leave in 0..4 {
         let locks = Locks::<u64>::new();
         let writing = locks.blocking_write(&1);

@@ -1,5 +1,5 @@
-//! Plain requests and `acquire_all` are handed their keys on short paths, which callers must not
-//! notice. A manager with a limit on leases never takes those.
+//! Requests join a queue and are handed their keys on fast paths, which callers must not notice. A
+//! manager with a subscriber never takes those.
 
 use std::pin::Pin;
 
@@ -20,7 +20,7 @@ type Call<'m> = Pin<Box<dyn Future<Output = Result<Held<'m>, AcquireError>> + 'm
 
 fn any_call<'m>(locks: &'m LockManager, owner: u64, random: &mut fastrand::Rng) -> Call<'m> {
     let one = locks.acquire(random.u64(..KEYS), owner, TTL);
-    let one = match random.u32(..12) {
+    let one = match random.u32(..18) {
         0..5 => {
             let all = locks.acquire_all([(); 3].map(|()| random.u64(..KEYS)), owner, TTL);
             return Box::pin(async { all.await.map(Held::All) });
@@ -28,14 +28,20 @@ fn any_call<'m>(locks: &'m LockManager, owner: u64, random: &mut fastrand::Rng) 
         5..7 => one.shared(),
         7 => one.mode(Mode::IntentionShared),
         8 => one.permit(2),
+        9 => one.permit(100),
+        10 => one.lock_delay(TTL / 3),
+        11 => one.min_hold(TTL / 3),
+        12 => one.auto_renew(3 * TTL),
+        13 => one.reentrant(),
         _ => one,
     };
     Box::pin(async { one.await.map(Held::One) })
 }
 
 /// All that the callers are told. A task is polled when it is woken.
-fn history(builder: Builder, seed: u64) -> Vec<String> {
+fn history(builder: Builder, subscribes: bool, seed: u64) -> Vec<String> {
     let (locks, clock) = manual_with(builder);
+    let _events = subscribes.then(|| locks.events(16));
     let mut random = fastrand::Rng::with_seed(seed);
     let mut told = vec![];
     // With the owner, and the number of wakes at the last poll.
@@ -86,11 +92,38 @@ fn history(builder: Builder, seed: u64) -> Vec<String> {
 #[test]
 fn callers_are_told_the_same_on_both_paths() {
     for seed in 0..sample(200) {
-        let short = history(LockManager::builder(), seed);
-        let full = history(LockManager::builder().max_keys(10_000), seed);
-        for (short, full) in short.iter().zip(&full) {
-            assert_eq!(short, full, "seed {seed}");
+        let full = history(LockManager::builder(), true, seed);
+        for builder in [
+            LockManager::builder(),
+            LockManager::builder().max_keys(10_000),
+        ] {
+            for (short, full) in history(builder, false, seed).iter().zip(&full) {
+                assert_eq!(short, full, "seed {seed}");
+            }
         }
+    }
+}
+
+/// However late it is polled, a lease that the manager renews is not lost before its first renewal.
+#[test]
+fn a_renewed_lease_lasts_however_late_it_is_taken() {
+    for sixths in 0..6 {
+        let (locks, clock) = manual();
+        let held = locks.try_acquire("key", 1, HOUR).unwrap();
+        let mut next = Task::new(locks.acquire("key", 2, TTL).auto_renew(HOUR));
+        assert!(next.poll().is_none());
+        drop(held);
+        let pass = |sixths: u32| {
+            for _ in 0..sixths {
+                clock.advance(TTL / 6);
+                locks.advance();
+            }
+        };
+        pass(sixths);
+        let lease = next.granted();
+        assert!(lease.remaining() >= TTL / 2, "after {sixths} sixths");
+        pass(18);
+        assert!(lease.is_live(), "after {sixths} sixths");
     }
 }
 

@@ -38,6 +38,8 @@ fn a_lock_between_two_slices_does_not_cost_the_wait_its_place() {
     let (locks, _clock) = manual();
     let held = locks.try_acquire("row", 3, HOUR).expect("free");
     let (mut first, mut second) = (locks.transaction(1, HOUR), locks.transaction(2, HOUR));
+    // With fewer locks, the second would be passed in any case.
+    second.try_lock("own", Exclusive).expect("free");
     drop(Task::pending(first.lock("row", Exclusive)));
     let mut later = Task::pending(second.lock("row", Exclusive));
     let index = locks.space("index");

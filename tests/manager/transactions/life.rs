@@ -62,6 +62,63 @@ fn a_wait_fails_when_another_lock_is_lost_meanwhile() {
     assert_eq!(waits.poll(), Some(Err(AcquireError::Lapsed { token })));
 }
 
+/// One key is free, one is shared, one is its own already, and one is named twice.
+#[test]
+fn several_locks_have_their_tokens_in_the_order_of_the_request() {
+    let (locks, _) = manual();
+    let _sharer = locks.acquire(2_u64, 9, HOUR).shared().try_now().unwrap();
+    let asked = [4_u64, 1, 3, 2, 4].into_iter();
+    let asked: Vec<_> = (asked.zip([Shared, Exclusive, Exclusive, Shared, Exclusive])).collect();
+    for count in 0..=asked.len() {
+        let mut work = locks.transaction(1, HOUR);
+        if count > 2 {
+            work.try_lock(3_u64, Shared).unwrap();
+        }
+        let asked = &asked[..count];
+        let tokens = work.lock_all(asked.iter().copied()).wait().unwrap();
+        assert_eq!((tokens.len(), work.len()), (count, count.min(4)));
+        for (&(key, mode), token) in asked.iter().zip(tokens) {
+            assert_eq!(work.token(key), Some(token));
+            let held = locks.validate(key, token).unwrap().mode;
+            assert_eq!(
+                held,
+                if (key, count) == (4, 5) {
+                    Exclusive
+                } else {
+                    mode
+                }
+            );
+        }
+        work.commit().unwrap();
+    }
+}
+
+#[test]
+fn several_locks_that_fail_leave_only_the_earlier_ones() {
+    let (locks, _) = manual();
+    let _held = locks.try_acquire(3_u64, 9, HOUR).unwrap();
+    let mut work = locks.transaction(1, HOUR);
+    work.try_lock(7_u64, Exclusive).unwrap();
+    let all = [1_u64, 2, 3].map(|key| (key, Exclusive));
+    let refused = work.lock_all(all).try_now();
+    assert!(matches!(refused, Err(AcquireError::Held { .. })));
+    assert_eq!((work.len(), locks.len()), (1, 2));
+    drop(Task::pending(work.lock_all(all)));
+    assert_eq!((work.len(), locks.len()), (1, 2));
+}
+
+/// A coordinator would not know of the loss yet.
+#[test]
+fn a_transaction_that_has_lost_a_lock_gets_no_free_keys_from_a_manager() {
+    let locks = LockManager::new();
+    let mut work = locks.transaction(1, HOUR);
+    work.try_lock(7_u64, Exclusive).unwrap();
+    locks.revoke(7_u64).unwrap();
+    let free = work.lock_all([1_u64, 2].map(|key| (key, Exclusive))).wait();
+    assert!(matches!(free, Err(AcquireError::Lapsed { .. })));
+    assert_eq!((work.len(), locks.len()), (1, 0));
+}
+
 /// I7. The end of a slice gives up the first key, for which further rivals wait by then.
 #[test]
 fn a_wait_for_several_keys_in_slices_keeps_its_place_in_each_queue() {

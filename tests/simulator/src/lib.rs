@@ -38,7 +38,8 @@
 //! - A guard gets new locks only on its own node. A range is waited for within one shard, and
 //!   `acquire_all` is called on one node. Other such calls are left out of both runs.
 //! - A waiter is told `NotServed` when the old node closes the shard. It asks the new node, in the
-//!   old order.
+//!   old order. There it may pass other waiters than before, so a lock that may pass a waiter of
+//!   its key is left out.
 //! - No node sees a cycle that spans several, and without ages the victim of a cycle is not
 //!   specified. A lock that would close such a cycle is left out. If one forms in another way, the
 //!   comparison ends there. So it is with a cycle that a timer finds: through a permit, or through

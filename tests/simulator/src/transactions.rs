@@ -211,7 +211,10 @@ impl World {
         (is_live == Some(true)).then_some(())?;
         let mut trial = self.spec.clone();
         trial.ask(request);
-        if self.subject == Subject::Moves && trial.is_in_unspecified_cycle(trial.request(caller)?) {
+        let asked = trial.request(caller)?;
+        if self.subject == Subject::Moves
+            && (trial.is_in_unspecified_cycle(asked) || trial.may_pass_a_waiter(asked))
+        {
             // The run without moves does not get this step, so it begins no transaction.
             if is_new {
                 self.clients[at] = None;

@@ -31,6 +31,8 @@ pub(crate) struct Request {
     pub(crate) may_wait: bool,
     /// Whether it goes ahead of earlier waiters. `None` if the subject may choose.
     pub(crate) passes: Option<bool>,
+    /// The number of its transaction's locks, if that may change its place among a key's waiters.
+    pub(crate) weight: Option<usize>,
     /// The caller's node may be unable to confirm its other locks.
     pub(crate) may_be_unconfirmed: bool,
     /// After the last call it lacked only a slot.
@@ -119,6 +121,13 @@ impl Request {
     pub(crate) fn excludes(&self, cover: u16, mode: Mode) -> bool {
         self.target.cover() & cover != 0 && !may_be_beside(self.mode, mode)
     }
+
+    /// Whether it may come before an earlier waiter of its key, which has fewer locks.
+    fn may_pass(&self, other: &Self) -> bool {
+        let is_lighter =
+            |locks| self.weight > Some(locks) && (locks == 0 || other.mode == Mode::Exclusive);
+        other.id < self.id && other.weight.is_some_and(is_lighter)
+    }
 }
 
 impl Spec {
@@ -142,6 +151,7 @@ impl Spec {
             upgrades: None,
             may_wait: false,
             passes: Some(false),
+            weight: None,
             may_be_unconfirmed: false,
             is_in_line: false,
             due: None,
@@ -231,16 +241,23 @@ impl Spec {
             .collect()
     }
 
-    /// The requests that come first (I7). The waiters of a key take turns, after its upgrades. In a
-    /// space, only those count that exclude it.
+    /// The requests that come first (I7). The waiters of a key take turns, after its upgrades, but
+    /// transactions may pass each other. In a space, only those count that exclude it.
     pub(crate) fn waiters_before(&self, request: &Request, waits: Waits) -> Vec<&Request> {
         let is_before = |other: &&Request| match request.target {
             _ if other.id == request.id || request.passes.unwrap_or(waits == Waits::Certain) => {
                 false
             }
             Target::Key(_) => {
-                other.target == request.target
-                    && (other.upgrades.is_some() || other.id < request.id)
+                let is_ahead = match waits {
+                    Waits::Certain => other.id < request.id && !request.may_pass(other),
+                    // An exclusive request is kept out by all that keeps out the other.
+                    Waits::Possible => {
+                        other.id < request.id
+                            || other.may_pass(request) && request.mode != Mode::Exclusive
+                    }
+                };
+                other.target == request.target && (other.upgrades.is_some() || is_ahead)
             }
             Target::Range(..) => {
                 other.id < request.id && request.excludes(other.target.cover(), other.mode)
@@ -251,6 +268,11 @@ impl Spec {
             .filter(|other| other.may_wait)
             .filter(is_before)
             .collect()
+    }
+
+    pub(crate) fn may_pass_a_waiter(&self, request: &Request) -> bool {
+        self.waiters_of(request.target)
+            .any(|other| request.may_pass(other))
     }
 
     /// Whether a request may have to wait.
@@ -405,6 +427,13 @@ impl Spec {
                 .iter()
                 .any(|other| request.excludes(other.target.cover(), other.mode));
             request.passes = (has_to || stuck.is_empty()).then_some(has_to);
+        } else if let Some(group) = self.transaction(request.group)
+            && request.may_wait
+            && request.upgrades.is_none()
+        {
+            let group = &self.groups[&group];
+            let is_ruled = self.setting.prevention.is_some() && group.age.is_some();
+            request.weight = (!is_ruled).then_some(group.members.len());
         }
         self.requests.push(request);
         self.allow_passing_in_cycles();

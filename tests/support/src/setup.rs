@@ -12,6 +12,11 @@ pub const HOUR: Duration = Duration::from_secs(3600);
 /// With this variable, [`manual`] gives the manager of a coordinating node, and prints the name.
 pub const COORDINATED: &str = "TENURE_TEST_COORDINATED";
 
+/// Whether this run has a coordinating node in place of each manual manager.
+pub fn coordinates() -> bool {
+    std::env::var_os(COORDINATED).is_some()
+}
+
 pub fn on(clock: &ManualClock) -> Builder {
     LockManager::builder().clock(clock.clone()).driver(false)
 }
@@ -25,7 +30,7 @@ pub fn manual_with(builder: Builder) -> (LockManager, ManualClock) {
     let clock = ManualClock::new();
     let builder = builder.clock(clock.clone()).driver(false);
     #[cfg(feature = "node")]
-    if std::env::var_os(COORDINATED).is_some() {
+    if coordinates() {
         return (coordinating(builder), clock);
     }
     (builder.build().expect("these options are in order"), clock)

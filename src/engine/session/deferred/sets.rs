@@ -7,8 +7,8 @@
 //! Each lease of a set without a session is in one of two places:
 //!
 //! - in the table, as a session's lease;
-//! - in the key's queue, as a light lease, if the set has waited for the key, or another caller
-//!   waits for it now. The queue names the record. The deadline of the light lease is the one that
+//! - in the key's queue, as a plain lease, if the set has waited for the key, or another caller
+//!   waits for it now. The queue names the record. The deadline of that lease is the one that
 //!   the set had then: when it passes, the queue asks the record.
 //!
 //! # Races
@@ -228,7 +228,7 @@ impl<L: Layout> SessionHandler<'_, L> {
 }
 
 impl Sessions {
-    /// Adds the light lease that `grant` makes to a gathering set, which then lasts as long. `None`
+    /// Adds the plain lease that `grant` makes to a gathering set, which then lasts as long. `None`
     /// if the set has a session, or is over at `tick`.
     pub(in crate::engine) fn grant_to_set<E>(
         &self,

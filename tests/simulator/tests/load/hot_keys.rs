@@ -1,13 +1,13 @@
-//! Why more callers commit less on hot keys, even on a plain manager. Each transfer locks two of 30
-//! accounts one by one, and works for 1 ms after each lock.
+//! More callers commit no less on the hot keys of a manager. Each transfer locks two of 30 accounts
+//! one by one, and works for 1 ms after each lock.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use tenure::{AcquireError, LockManager, ManualClock, Mode, Prevention, Transaction, Victim};
-use tenure_simulator::load::{SECOND, Setting, World};
+use tenure::{LockManager, ManualClock, Mode, Prevention, Transaction, Victim};
+use tenure_simulator::load::{Millis, SECOND, Setting, World};
 use tenure_test_support::effort::sample;
 
 const ACCOUNTS: u64 = 30;
@@ -16,8 +16,12 @@ const TTL: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug)]
 enum Policy {
     Detection(Victim),
-    WoundWait,
+    Prevention(Prevention),
     LowerAccountFirst,
+    /// Each transfer first locks the table with an intention.
+    TableFirst,
+    /// Each fourth transaction only reads its accounts.
+    SomeReaders,
 }
 
 impl Policy {
@@ -27,8 +31,8 @@ impl Policy {
             .driver(false);
         let builder = match self {
             Self::Detection(victim) => builder.deadlock_victim(victim),
-            Self::WoundWait => builder.deadlock_prevention(Prevention::WoundWait),
-            Self::LowerAccountFirst => builder,
+            Self::Prevention(rule) => builder.deadlock_prevention(rule),
+            Self::LowerAccountFirst | Self::TableFirst | Self::SomeReaders => builder,
         };
         builder.build().unwrap()
     }
@@ -39,8 +43,8 @@ struct Counts {
     begun: u64,
     commits: u64,
     restarts: u64,
-    /// The transactions that hold one account, and wait for the other.
-    blocked: u64,
+    /// The longest time of a transfer, with its restarts.
+    slowest: Millis,
 }
 
 struct Bank {
@@ -54,28 +58,44 @@ impl Bank {
         self.counts.borrow_mut().begun += 1;
         let number = self.counts.borrow().begun;
         let mut transfer = self.locks.transaction(number, TTL);
+        let mut mode = Mode::Exclusive;
         match self.policy {
-            Policy::Detection(_) => {}
-            Policy::WoundWait => transfer = transfer.with_age(number),
+            Policy::Prevention(_) => transfer = transfer.with_age(number),
             Policy::LowerAccountFirst => accounts.sort_unstable(),
+            Policy::SomeReaders if number.is_multiple_of(4) => mode = Mode::Shared,
+            _ => {}
         }
-        while !self.prepare(world, &mut transfer, accounts).await {
+        let start = world.now();
+        let mut begun = start;
+        while !self.prepare(world, &mut transfer, accounts, mode).await {
             transfer.restart();
             self.counts.borrow_mut().restarts += 1;
+            // A loop of immediate refusals would stop the clock.
+            world.sleep_until(begun + 1).await;
+            begun = world.now();
         }
         transfer.commit_async().await.unwrap();
-        self.counts.borrow_mut().commits += 1;
+        let mut counts = self.counts.borrow_mut();
+        counts.commits += 1;
+        counts.slowest = counts.slowest.max(world.now() - start);
     }
 
     /// False if the transfer has to give way.
-    async fn prepare(&self, world: &World, transfer: &mut Transaction<'_>, keys: [u64; 2]) -> bool {
-        for (held, account) in (0..).zip(keys) {
-            self.counts.borrow_mut().blocked += held;
-            let answer = transfer.lock(account, Mode::Exclusive).await;
-            self.counts.borrow_mut().blocked -= held;
-            match answer {
+    async fn prepare(
+        &self,
+        world: &World,
+        transfer: &mut Transaction<'_>,
+        accounts: [u64; 2],
+        mode: Mode,
+    ) -> bool {
+        if let Policy::TableFirst = self.policy {
+            let table = transfer.lock("accounts", Mode::IntentionExclusive);
+            table.await.unwrap();
+        }
+        for account in accounts {
+            match transfer.lock(account, mode).await {
                 Ok(_) => world.sleep(1).await,
-                Err(AcquireError::Deadlock { .. } | AcquireError::Aborted { .. }) => return false,
+                Err(error) if error.needs_restart() => return false,
                 Err(error) => panic!("{error:?}"),
             }
         }
@@ -83,14 +103,8 @@ impl Bank {
     }
 }
 
-struct Figures {
-    /// In a second.
-    commits: u64,
-    /// The mean number of accounts that blocked transactions hold.
-    idle_accounts: u64,
-}
-
-fn measure(policy: Policy, callers: u64) -> Figures {
+/// The commits in a second.
+fn measure(policy: Policy, callers: u64) -> u64 {
     // Only the tasks and the time of that world are used.
     Setting::new(1, 0).run(async move |world| {
         let bank = Rc::new(Bank {
@@ -110,45 +124,49 @@ fn measure(policy: Policy, callers: u64) -> Figures {
             });
         }
         let time = sample(10) * SECOND;
-        let mut blocked = 0;
-        for _ in 0..time {
-            world.sleep(1).await;
-            blocked += bank.counts.borrow().blocked;
-        }
+        world.sleep(time).await;
         let counts = bank.counts.borrow();
-        let figures = Figures {
-            commits: counts.commits * SECOND / time,
-            idle_accounts: (blocked + time / 2) / time,
-        };
+        let rate = counts.commits * SECOND / time;
         println!(
-            "{policy:?}, {callers} callers: {} commits a second, {} restarts for 100 commits, \
-             blocked transactions hold {} accounts",
-            figures.commits,
+            "{policy:?}, {callers} callers: {rate} commits a second, {} restarts for 100 commits, \
+             the slowest in {} ms",
             100 * counts.restarts / counts.commits,
-            figures.idle_accounts,
+            counts.slowest,
         );
-        figures
+        rate
     })
 }
 
-fn curve(policy: Policy) -> [Figures; 3] {
-    [16, 32, 64].map(|callers| measure(policy, callers))
+/// Checks that 64 callers have so many percent of the rate of 16.
+fn keeps_its_rate(policy: Policy, percent: u64) {
+    let [few, many] = [16, 64].map(|callers| measure(policy, callers));
+    assert!(100 * many >= percent * few, "{many} against {few}");
 }
 
 #[test]
-fn blocked_transactions_hold_most_accounts_under_each_rule_for_victims() {
-    let [default, others @ ..] = [Victim::default(), Victim::Youngest, Victim::FewestLocks]
-        .map(|victim| curve(Policy::Detection(victim)));
-    for [.., most] in others.iter().chain([&default]) {
-        assert!(2 * most.idle_accounts > ACCOUNTS);
-        assert!(10 * default[2].commits >= 8 * most.commits);
+fn the_rate_holds_under_each_rule_for_victims() {
+    for victim in [Victim::default(), Victim::Youngest, Victim::FewestLocks] {
+        keeps_its_rate(Policy::Detection(victim), 80);
     }
 }
 
 #[test]
-fn the_rate_holds_with_one_order_of_keys_or_with_wounds() {
-    for policy in [Policy::LowerAccountFirst, Policy::WoundWait] {
-        let [few, _, many] = curve(policy);
-        assert!(10 * many.commits >= 9 * few.commits);
-    }
+fn the_rate_holds_under_each_rule_of_prevention() {
+    keeps_its_rate(Policy::Prevention(Prevention::WoundWait), 90);
+    keeps_its_rate(Policy::Prevention(Prevention::WaitDie), 80);
+}
+
+#[test]
+fn the_rate_holds_with_one_order_of_keys() {
+    keeps_its_rate(Policy::LowerAccountFirst, 90);
+}
+
+#[test]
+fn the_rate_holds_below_the_lock_of_a_table() {
+    keeps_its_rate(Policy::TableFirst, 80);
+}
+
+#[test]
+fn the_rate_holds_among_readers() {
+    keeps_its_rate(Policy::SomeReaders, 80);
 }

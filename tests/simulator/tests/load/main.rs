@@ -13,6 +13,7 @@ mod overload;
 mod random;
 mod rings;
 mod small_tables;
+mod thrashing;
 mod transfers;
 mod turns;
 mod victims;

@@ -1,4 +1,4 @@
-//! The heap of a `Locks` and of a `LockMap`, with the state of the thread that uses them.
+//! The heap of a `Locks` and of a `LockMap`.
 
 use tenure::{LockMap, Locks};
 use tenure_test_support::process::in_own_process;
@@ -31,6 +31,19 @@ fn a_table_of_few_locks_is_small() {
     });
 }
 
+/// I9. Each stripe keeps the room for a few keys.
+#[test]
+fn a_table_gives_back_the_memory_of_its_locks() {
+    let name = "small_tables::a_table_gives_back_the_memory_of_its_locks";
+    in_own_process(name, || {
+        let before = HEAP.allocated();
+        let locks = Locks::<u64>::new();
+        let in_use = |key| (locks.blocking_write(&key), Task::pending(locks.read(&key)));
+        drop((0..20_000).map(in_use).collect::<Vec<_>>());
+        assert_within(before, 64_000);
+    });
+}
+
 #[test]
 fn a_map_of_few_values_is_small() {
     in_own_process("small_tables::a_map_of_few_values_is_small", || {
@@ -55,11 +68,10 @@ fn a_map_gives_back_the_memory_of_its_values() {
             assert_eq!(map.blocking_write(&key).take(), Some(key));
         }
         assert_within(before, 64_000);
-        // Each stripe of the queues keeps a spare one.
         for key in 0..10_000 {
             let _held = map.blocking_write(&key);
             drop(Task::pending(map.read(&key)));
         }
-        assert_within(before, 160_000);
+        assert_within(before, 64_000);
     });
 }

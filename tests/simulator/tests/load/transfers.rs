@@ -7,7 +7,7 @@ use tenure_test_support::effort::{is_sample, sample};
 use crate::failovers::Change;
 
 const ACCOUNTS: usize = 30;
-/// About twice that of 64 callers on one server.
+/// No caller starves.
 const LONGEST_WAIT: Millis = 1200;
 
 pub(crate) fn start_transfers(world: &World, callers: usize) {
@@ -33,11 +33,11 @@ async fn commits_within(world: &World, time: Millis) -> usize {
     world.history().commits() - before
 }
 
-/// In 10 s. A sample has 1 s, unless a single wait can take most of that.
+/// In 10 s. A sample has 1 s.
 fn commits(setting: Setting, callers: usize) -> usize {
     setting.run(async move |world| {
         start_transfers(world, callers);
-        let time = SECOND * if callers < 64 { sample(10) } else { 10 };
+        let time = SECOND * sample(10);
         let commits = commits_within(world, time).await;
         let wait = world.history().longest_wait();
         println!(
@@ -79,6 +79,12 @@ fn three_servers_keep_up_with_one_for_64_clients() {
 #[test]
 fn three_servers_keep_up_with_one_for_64_callers_of_one_client() {
     compare(64, 1, 2_632);
+}
+
+#[test]
+fn the_rate_of_16_clients_holds_with_64() {
+    let [few, many] = [16, 64].map(|callers| commits(Setting::new(3, callers), callers));
+    assert!(10 * many >= 8 * few, "{many} commits against {few}");
 }
 
 /// Eight callers on servers that take 1 ms a message, and a disk that takes 1 ms an entry.

@@ -1,4 +1,4 @@
-//! Light leases (`queue/light.rs`), against the operations that inflate them.
+//! The release of a lease that a queue holds (`queued/release.rs`), against other operations on it.
 
 use super::*;
 
@@ -7,9 +7,15 @@ use super::*;
 ///
 /// Has found: a release does not serve the queue.
 #[test]
-fn shuttle_a_light_lease_ends_once() {
+fn shuttle_a_lease_of_a_queue_ends_once() {
     check_with_holder(LONG, |world, held| {
-        let [mut first] = world.queue(LONG);
+        let plain = world.locks.acquire(KEY, 2, LONG).into_owned();
+        let mut first = Box::pin(if either(true, false) {
+            plain.lock_delay(LONG)
+        } else {
+            plain
+        });
+        assert!(poll(&mut first).is_none(), "I1");
         drop(held);
         let lease = poll(&mut first).expect("its turn").expect("granted");
         let token = lease.token();

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use crate::types::Token;
+use super::Token;
 
 /// The year 2116. It leaves half of all tokens, however wrong the date is.
 const LATEST: u64 = 1 << 62;
