@@ -34,8 +34,8 @@ use std::time::{Duration, Instant};
 
 use tenure::node::{LogReplica, Node, Routing};
 use tenure::{
-    Acquire, Builder, FencingToken, HashSeed, KeyHash, Lease, LockManager, ManualClock, Mode,
-    OwnerId,
+    Acquire, Builder, CoarseClock, FencingToken, HashSeed, KeyHash, Lease, LockManager,
+    ManualClock, Mode, OwnerId,
 };
 
 use tenure_harness::calls::{Call, Locks};
@@ -282,10 +282,19 @@ fn driverless() -> Result<LockManager, Box<dyn Error>> {
     )
 }
 
+/// The clock of a node ticks only after hundreds of readings within its resolution. Under valgrind,
+/// a slow machine can't make that many in the default millisecond.
+fn for_a_node() -> Builder {
+    let clock = CoarseClock::with_resolution(Duration::from_millis(20));
+    LockManager::builder().hash_seed(SEED).clock(clock)
+}
+
 /// The clock's thread sleeps until there are enough readings. Until then no two readings are the
 /// same.
 fn wake_clock(locks: &LockManager) {
+    let start = Instant::now();
     while locks.now() != locks.now() {
+        assert!(start.elapsed() < TTL, "the clock's thread does not wake");
         thread::yield_now();
     }
 }
@@ -345,7 +354,7 @@ fn on_real_node<const BY_CALLER: bool>(
     (row, held): (Row, u64),
     times: u64,
 ) -> Done {
-    let locks = LockManager::builder().hash_seed(SEED).driver(false);
+    let locks = for_a_node().driver(false);
     let real = Loaded::<_, BY_CALLER>::node(routing, locks.key_hash(KeyHash::Xxh3), held as usize);
     wake_clock(&real.table.0);
     let all_succeeded = real.repeat(row, Times(times));
@@ -430,7 +439,7 @@ fn client_of_a_leader() -> Result<(Node, ManualClock), Box<dyn Error>> {
 }
 
 fn everyday<L: Locks>(call: Call, times: u64) -> Done {
-    let locks: L = call.build(LockManager::builder().hash_seed(SEED));
+    let locks: L = call.build(for_a_node());
     wake_clock(locks.manager());
     let all_succeeded = call.repeat(&locks, Times(times));
     all_succeeded
@@ -593,7 +602,7 @@ fn lock_all_4(times: u64) -> Done {
 
 /// A node that serves each of its [`SHARDS`] slots as a shard.
 fn node(routing: Routing) -> Node {
-    let locks = LockManager::builder().hash_seed(SEED);
+    let locks = for_a_node();
     let node = nodes::of_slots(nodes::builder(routing).locks(locks), SHARDS);
     wake_clock(&node);
     node
@@ -627,7 +636,7 @@ fn node_pair_hashed(times: u64) -> Done {
 /// The same in shards with a journal, without its cuts.
 fn node_pair_journaled(times: u64) -> Done {
     let builder = nodes::builder(Routing::Hashed { slots: SHARDS }).grant_before_durable();
-    let locks = LockManager::builder().hash_seed(SEED);
+    let locks = for_a_node();
     let node = &builder.locks(locks).build()?;
     let log = LogReplica::builder(node, 1).shards(Some(0..SHARDS));
     let log = log.patience(Duration::MAX).build()?;
