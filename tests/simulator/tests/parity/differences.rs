@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use tenure::Mode;
 use tenure_test_support::lock_modes::covers;
 
 use crate::answer::Answer;
@@ -64,15 +63,12 @@ pub(crate) struct Verdict {
 #[derive(Default)]
 pub(crate) struct History {
     renewed: BTreeSet<usize>,
-    /// Those of them on which a renewed lease may have others beside it.
-    renewed_sharers: BTreeSet<usize>,
     entered: BTreeSet<usize>,
     /// Those of them on which the hold of a guard may have lapsed.
     lapsed: BTreeSet<usize>,
     upgraded: BTreeSet<usize>,
     transferred: BTreeSet<usize>,
-    /// Each key with the nodes of its guards, and those that have prolonged a hold by token. `None`
-    /// stands for a detached hold, or a session.
+    /// Each key with the nodes of its guards. `None` stands for a detached hold, or a session.
     places: BTreeSet<(usize, Option<usize>)>,
     watched_in_set: BTreeSet<usize>,
     /// The keys on which a call was made that has a listed difference.
@@ -95,9 +91,6 @@ impl History {
                 let node = request.session.is_none().then_some(caller.node);
                 self.places.insert((key, node));
                 self.renewed.extend(request.max_hold.and(Some(key)));
-                if request.max_hold.is_some() && request.mode != Mode::Exclusive {
-                    self.renewed_sharers.insert(key);
-                }
                 self.entered.extend(request.is_reentrant.then_some(key));
                 let meets_transfer = request.is_reentrant && self.transferred.contains(&key);
                 self.note_if(meets_transfer, key, Difference::Transfer);
@@ -119,13 +112,8 @@ impl History {
             Operation::Transaction(_, TransactionCall::Lock(key, _)) => {
                 _ = self.grouped.insert(key);
             }
-            Operation::Token(caller, pick, call) => {
+            Operation::Token(_, pick, call) => {
                 if let Some((key, _)) = run.lease_of(pick) {
-                    if let TokenCall::SetTtl(_) | TokenCall::Renew(_) | TokenCall::RenewAtLeast(_) =
-                        call
-                    {
-                        self.places.insert((key, Some(caller.node)));
-                    }
                     self.note_call(key, call, run);
                 }
             }
@@ -185,9 +173,6 @@ impl History {
             (is_weaker && is_on_time && is_apart).then_some(Difference::Replies)
         } else if expected.text == found.text {
             is_in(&self.renewed).then_some(Difference::Renewal)
-        } else if expected.text.starts_with("Held ") && found.text.starts_with("Held ") {
-            // A refusal names the lease that lasts longest.
-            is_in(&self.renewed_sharers).then_some(Difference::Renewal)
         } else if expected.call == "Lease::renew" {
             let is_revoked = expected.text == "Expired " && found.text == "InSession ";
             is_revoked.then_some(Difference::Replies)
@@ -216,7 +201,6 @@ impl History {
         }
         let says_lapsed = |own: &Answer| {
             own.call.starts_with("Lease::") && matches!(own.text.trim(), "" | "Expired" | "MaxHold")
-                || own.call.ends_with("upgrade") && own.text == "Lapsed "
         };
         if found.is_some_and(|own| says_lapsed(own) && is_among(own, &self.lapsed)) {
             return Some(Difference::Hold);

@@ -75,10 +75,10 @@ enum Wait<'w> {
         (usize, Duration),
         Waiting<'w, Result<Lease<'w>, AcquireError>>,
     ),
-    /// The future borrows the guard, so its `key` and `until` are copied.
+    /// The future borrows the guard.
     Upgrade(
         Rc<RefCell<Guard<'w>>>,
-        (usize, Timestamp),
+        usize,
         Waiting<'w, Result<(), AcquireError>>,
     ),
 }
@@ -201,20 +201,14 @@ impl<'w> Run<'w> {
     }
 
     pub(crate) fn has_guard(&self, key: usize) -> bool {
-        let is_upgrade =
-            |wait: &Wait<'_>| matches!(wait, Wait::Upgrade(_, (own, _), _) if *own == key);
+        let is_upgrade = |wait: &Wait<'_>| matches!(wait, Wait::Upgrade(_, own, _) if *own == key);
         self.guards.iter().any(|guard| guard.key == key) || self.waits.iter().any(is_upgrade)
     }
 
     /// The keys of the guards whose own holds may have lapsed.
     pub(crate) fn old_guards(&self) -> impl Iterator<Item = usize> {
-        let upgrading = self.waits.iter().filter_map(|wait| match wait {
-            Wait::Upgrade(_, guard, _) => Some(*guard),
-            Wait::Acquire(..) => None,
-        });
-        let resting = self.guards.iter().map(|guard| (guard.key, guard.until));
-        let old = (resting.chain(upgrading)).filter(|&(_, until)| until <= self.now());
-        old.map(|(key, _)| key)
+        let old = self.guards.iter().filter(|guard| guard.until <= self.now());
+        old.map(|guard| guard.key)
     }
 
     pub(crate) fn is_in_set(&self, key: usize) -> bool {
@@ -278,7 +272,7 @@ impl<'w> Run<'w> {
                     Poll::Ready(answer) => self.granted("a wait", *key, answer),
                     Poll::Pending => self.waits.push(wait),
                 },
-                Wait::Upgrade(_, (key, _), upgrade) => {
+                Wait::Upgrade(_, key, upgrade) => {
                     let Poll::Ready(answer) = poll(upgrade.as_mut()) else {
                         self.waits.push(wait);
                         continue;
@@ -412,13 +406,13 @@ impl<'w> Run<'w> {
             GuardCall::Watch => guard.watch = Some(lease.lost()),
             GuardCall::Upgrade(ttl) => {
                 let guard = self.guards.remove(at);
-                let copied = (guard.key, guard.until);
+                let key = guard.key;
                 let guard = Rc::new(RefCell::new(guard));
                 let shared = Rc::clone(&guard);
                 #[expect(clippy::await_holding_refcell_ref, reason = "nothing else reads it")]
                 let upgrade = async move { shared.borrow_mut().lease.upgrade(ttl.ttl()).await };
                 self.waits
-                    .push(Wait::Upgrade(guard, copied, Box::pin(upgrade)));
+                    .push(Wait::Upgrade(guard, key, Box::pin(upgrade)));
             }
             GuardCall::Release => {
                 let lease = self.guards.remove(at).lease;
