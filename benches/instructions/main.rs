@@ -219,8 +219,8 @@ fn entries() -> impl Iterator<Item = Entry> {
         .chain(whole_path::entries())
         .chain(operations)
         .chain(waits)
-        .chain(calls("call", everyday::<LockManager>))
-        .chain(calls("shard", everyday::<Node>))
+        .chain(calls("call", everyday_on_manager))
+        .chain(calls("shard", everyday_on_node))
         .chain(crowds)
         .chain(matrix::entries())
 }
@@ -438,8 +438,16 @@ fn client_of_a_leader() -> Result<(Node, ManualClock), Box<dyn Error>> {
     Ok((client, clock))
 }
 
-fn everyday<L: Locks>(call: Call, times: u64) -> Done {
-    let locks: L = call.build(for_a_node());
+fn everyday_on_manager(call: Call, times: u64) -> Done {
+    everyday::<LockManager>(LockManager::builder().hash_seed(SEED), call, times)
+}
+
+fn everyday_on_node(call: Call, times: u64) -> Done {
+    everyday::<Node>(for_a_node(), call, times)
+}
+
+fn everyday<L: Locks>(builder: Builder, call: Call, times: u64) -> Done {
+    let locks: L = call.build(builder);
     wake_clock(locks.manager());
     let all_succeeded = call.repeat(&locks, Times(times));
     all_succeeded
