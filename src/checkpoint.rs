@@ -12,7 +12,9 @@ mod ranges;
 use std::fmt;
 use std::time::Duration;
 
-pub(crate) use self::content::{Content, Log, Renewal, Saved, SavedDelay, SavedOptions};
+pub(crate) use self::content::{
+    Content, Log, Renewal, Saved, SavedAttributes, SavedDelay, SavedOptions,
+};
 pub use self::error::RestoreError;
 pub(crate) use self::ranges::{Bounds, SavedRange};
 use crate::snapshot::{Holder, SpaceRange};
@@ -55,7 +57,7 @@ use crate::types::{FencingToken, HashSeed, Key, Nanos, Timestamp};
 /// A checkpoint contains the manager's [`HashSeed`], since long keys are hashed with it. Keep it as
 /// secret as the seed.
 ///
-/// Checkpoints are stored in format 5. All later versions read it, and formats 1 to 4 too.
+/// Checkpoints are stored in format 6. All later versions read it, and formats 1 to 5 too.
 ///
 /// # Examples
 ///
@@ -137,10 +139,14 @@ impl Checkpoint {
             let saved = &holds[0];
             let remaining = holds.iter().map(|hold| hold.remaining).max();
             let remaining = remaining.unwrap_or(Nanos::ZERO);
+            let mode = content::mode_of(holds);
+            let attributes = saved.attributes();
             Holder {
                 key: saved.key,
                 owner: saved.owner,
-                mode: content::mode_of(holds),
+                mode,
+                permits: attributes.permits_in(mode),
+                value: attributes.value,
                 token: FencingToken::granted(saved.token),
                 deadline: self.content.now.saturating_plus(remaining),
                 remaining: remaining.to_duration(),
@@ -174,6 +180,8 @@ impl Checkpoint {
                 key: saved.key,
                 owner: saved.owner,
                 mode: saved.mode,
+                permits: 0,
+                value: None,
                 token: FencingToken::granted(saved.token),
                 deadline: self.content.now.saturating_plus(saved.remaining),
                 remaining: saved.remaining.to_duration(),

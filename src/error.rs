@@ -11,7 +11,7 @@ pub use self::durable::DurableError;
 pub use self::remedy::Remedy;
 use crate::reservation::ReservationError;
 use crate::routing::{NotServed, ShardState};
-use crate::{FencingToken, Key, OwnerId};
+use crate::{FencingToken, Key, OwnerId, Value};
 
 /// The reason why an acquisition failed; see [`try_acquire`](crate::LockManager::try_acquire) and
 /// [`acquire`](crate::LockManager::acquire).
@@ -38,6 +38,8 @@ pub enum AcquireError {
         token: FencingToken,
         /// How long that lease lasts unless it is renewed or released.
         remaining: Duration,
+        /// The [value](crate::Acquire::value) of that lease.
+        value: Option<Value>,
     },
     /// The TTL is zero or below the manager's minimum.
     TtlTooShort {
@@ -122,6 +124,18 @@ pub enum AcquireError {
     Permits {
         /// The requested number of permits.
         of: u32,
+    },
+    /// The request is for no permit, or for more than the semaphore has.
+    PermitCount {
+        /// The number of permits that it has asked for.
+        count: u32,
+        /// Its own limit, or the one that a call has [set](crate::LockManager::set_limit).
+        of: u32,
+    },
+    /// The value has more than [`Value::MAX_LEN`] bytes.
+    ValueTooLong {
+        /// The number of its bytes.
+        length: usize,
     },
     /// The wait has timed out, and the acquisition has given up its place in the queue.
     ///
@@ -389,11 +403,24 @@ pub enum RenewError {
         most: u64,
     },
     /// The lease stands for a range of a [`Space`](crate::Space). A range ends with its
-    /// transaction, so it can't be [transferred](crate::LockManager::transfer).
+    /// transaction, so it can't be [transferred](crate::LockManager::transfer). It has no value and
+    /// no permits.
     #[non_exhaustive]
     OfRange {
         /// The token that was passed.
         token: FencingToken,
+    },
+    /// The lease was to [keep](crate::Lease::keep_permits) no permit, or more than it has.
+    PermitCount {
+        /// The number of permits that it was to keep.
+        count: u32,
+        /// The number that it has.
+        held: u32,
+    },
+    /// The new value has more than [`Value::MAX_LEN`] bytes.
+    ValueTooLong {
+        /// The number of its bytes.
+        length: usize,
     },
     /// The key's shard is not served by this [`Node`](crate::Node). Renew the lease by its token
     /// where it is.
@@ -510,6 +537,30 @@ pub enum LiftError {
     },
 }
 
+/// The reason why [`set_limit`](crate::LockManager::set_limit) failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LimitError {
+    /// No permit of the key is held. So the next request brings its own limit.
+    NotHeld,
+    /// The limit is out of range: a semaphore has from 1 to 2^30 - 1 permits.
+    Permits {
+        /// The requested limit.
+        of: u32,
+    },
+    /// There is no memory for the change. The limit is as it was.
+    OutOfMemory,
+    /// The node of the key has not answered in time. The call may still take effect.
+    Unanswered,
+    /// The key's shard is not served by this [`Node`](crate::Node).
+    NotServed {
+        /// The state of the shard on this node.
+        state: ShardState,
+        /// Its last epoch here, or 0.
+        epoch: u64,
+    },
+}
+
 /// The reason why a manager could not be [built](crate::Builder::build).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -598,11 +649,18 @@ impl fmt::Display for AcquireError {
                 owner,
                 token,
                 remaining,
-            } => write!(
-                f,
-                "the key is held by owner {owner} with token {token} for another {remaining:?}: \
-                 try again then, or wait with `acquire`"
-            ),
+                value,
+            } => {
+                write!(f, "the key is held by owner {owner}")?;
+                if let Some(value) = value {
+                    write!(f, " ({value})")?;
+                }
+                write!(
+                    f,
+                    " with token {token} for another {remaining:?}: try again then, or wait with \
+                     `acquire`"
+                )
+            }
             Self::TtlTooShort { ttl, min } => too_short(f, *ttl, *min),
             Self::TtlTooLong { ttl, max } => too_long(f, *ttl, *max),
             // No table has as many leases.
@@ -647,11 +705,12 @@ impl fmt::Display for AcquireError {
                 "the lease of token {token} is over, so it can't be upgraded, and its transaction gets \
                  no more locks: acquire the key again, or begin the transaction again"
             ),
-            Self::Permits { of } => write!(
+            Self::Permits { of } => bad_limit(f, *of),
+            Self::PermitCount { count, of } => write!(
                 f,
-                "a semaphore can't have {of} permits: choose from 1 to {}",
-                crate::types::MAX_PERMITS
+                "{count} of {of} permits can never be granted: ask for 1 to {of}, or raise the limit"
             ),
+            Self::ValueTooLong { length } => value_too_long(f, *length),
             Self::TimedOut => f.write_str(
                 "the key was not free in time: wait longer, or ask the manager for the `holder` of \
                  the key",
@@ -801,9 +860,15 @@ impl fmt::Display for RenewError {
             ),
             Self::OfRange { token } => write!(
                 f,
-                "the lease of token {token} stands for a range, which ends with its transaction: \
-                 lock the range again in a transaction of the new owner"
+                "the lease of token {token} stands for a range, which ends with its transaction and \
+                 has no value: lock the range again in a transaction of the new owner, or use a key"
             ),
+            Self::PermitCount { count, held } => write!(
+                f,
+                "a lease with {held} permits can't keep {count}: release it to give back all, or \
+                 acquire another one to get more"
+            ),
+            Self::ValueTooLong { length } => value_too_long(f, *length),
             Self::RaiseTooFar { wanted, most } => write!(
                 f,
                 "token {wanted} is more than {most} above those of the key: check where it comes \
@@ -856,6 +921,24 @@ impl fmt::Display for RevokeError {
                  the holder before you revoke again",
             ),
             &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for LimitError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::NotHeld => f.write_str(
+                "no permit of the key is held, so it has no limit to change: pass the new limit \
+                 with the next request",
+            ),
+            Self::Permits { of } => bad_limit(f, of),
+            Self::OutOfMemory => f.write_str(
+                "out of memory setting the limit, which is unchanged: free some memory and try \
+                 again",
+            ),
+            Self::Unanswered => unanswered(f),
+            Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
         }
     }
 }
@@ -938,8 +1021,25 @@ macro_rules! from_not_served {
 }
 from_not_served!(
     AcquireError SessionError TransactionError RenewError ReleaseError ValidateError RevokeError
-    LiftError
+    LiftError LimitError
 );
+
+fn bad_limit(f: &mut fmt::Formatter<'_>, of: u32) -> fmt::Result {
+    let most = crate::types::MAX_PERMITS;
+    write!(
+        f,
+        "a semaphore can't have {of} permits: choose from 1 to {most}"
+    )
+}
+
+fn value_too_long(f: &mut fmt::Formatter<'_>, length: usize) -> fmt::Result {
+    write!(
+        f,
+        "a value of {length} bytes is longer than {}: store it elsewhere, and give the lease its \
+         name",
+        Value::MAX_LEN
+    )
+}
 
 fn too_short(f: &mut fmt::Formatter<'_>, ttl: Duration, min: Duration) -> fmt::Result {
     write!(f, "a TTL of {ttl:?} is too short: ask for at least {min:?}")
@@ -993,4 +1093,5 @@ impl std::error::Error for ReleaseError {}
 impl std::error::Error for ValidateError {}
 impl std::error::Error for RevokeError {}
 impl std::error::Error for LiftError {}
+impl std::error::Error for LimitError {}
 impl std::error::Error for BuildError {}

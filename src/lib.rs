@@ -96,8 +96,8 @@ pub use self::clock::{Clock, CoarseClock, ManualClock, SystemClock};
 pub use self::engine::metrics::Histograms;
 #[cfg(feature = "leases")]
 pub use self::error::{
-    AcquireError, BuildError, Cycle, DurableError, LiftError, ReleaseError, Remedy, RenewError,
-    RevokeError, SessionError, TransactionError, ValidateError,
+    AcquireError, BuildError, Cycle, DurableError, LiftError, LimitError, ReleaseError, Remedy,
+    RenewError, RevokeError, SessionError, TransactionError, ValidateError,
 };
 #[cfg(feature = "leases")]
 pub use self::events::{Event, EventKind, Missed};
@@ -128,7 +128,7 @@ pub use self::types::{FencingToken, HashSeed, KeyHash, TokenError};
 #[cfg(feature = "leases")]
 pub use self::types::{
     HolderId, Key, Loss, Mode, OwnerId, ParseHolderIdError, Prevention, RowKey, Timestamp, ToKey,
-    Victim,
+    Value, Victim,
 };
 
 /// Private parts for the fuzz targets.

@@ -33,6 +33,7 @@
 
 mod acquire;
 pub(crate) mod acquire_all;
+mod attributes;
 mod batch;
 pub(crate) mod builder;
 pub(crate) mod by_key;
@@ -149,7 +150,7 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, ToKey, Tok
 /// let locks = LockManager::new();
 /// let lease = locks.try_acquire("orders/42", 1, Duration::from_secs(10))?;
 /// match locks.try_acquire("orders/42", 2, Duration::from_secs(10)) {
-///     Err(AcquireError::Held { owner, token, remaining }) => {
+///     Err(AcquireError::Held { owner, token, remaining, .. }) => {
 ///         assert_eq!((owner, token), (lease.owner(), lease.token()));
 ///         assert!(remaining > Duration::from_secs(9));
 ///     }
@@ -206,12 +207,14 @@ impl Holder {
             token: FencingToken::granted(lease.token),
             deadline: engine.time.start_of(lease.deadline),
             remaining: engine.time.until(lease.deadline, now),
+            permits: seen.attributes.permits_in(seen.mode),
+            value: seen.attributes.value.clone(),
         }
     }
 
     /// Describes a lease that was seen, with its deadline capped at the end of the authority lease.
     pub(crate) fn within_term(engine: &Engine, seen: &Seen, now: Timestamp) -> Self {
-        let mut seen = *seen;
+        let mut seen = seen.clone();
         let lease = &mut seen.contents;
         lease.deadline = lease
             .deadline

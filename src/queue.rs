@@ -74,7 +74,7 @@ pub(crate) use self::ranges::{
 };
 use self::reentrants::Reentrants;
 pub(crate) use self::request::{
-    Acquired, LeaseOptions, Order, PlainRequest, Releasing, WaitPolicy,
+    Acquired, LeaseOptions, Order, PlainRequest, Releasing, WaitPolicy, check_request,
 };
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;
@@ -86,7 +86,7 @@ pub(crate) use self::waiter::{Entered, Waiter};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
 use crate::table::{BY_TOKEN, Contents, InSession, Pin, table_can_hold};
-use crate::types::{Key, Loss, Mode, OwnerId, SharedSort, Tick, Token};
+use crate::types::{Attributes, Key, Loss, Mode, OwnerId, SharedSort, Tick, Token, Value};
 
 const STRIPES: usize = if MODELLED { 4 } else { 64 };
 
@@ -105,6 +105,7 @@ pub(crate) struct Request {
     pub(crate) mode: Mode,
     pub(crate) reentrant: bool,
     pub(crate) options: LeaseOptions,
+    pub(crate) value: Option<Value>,
     pub(crate) session: Option<Arc<SessionCore>>,
     /// The token of the lease that this request upgrades.
     pub(crate) upgrade: Option<Token>,
@@ -143,6 +144,7 @@ impl Request {
             mode: Mode::Exclusive,
             reentrant: false,
             options: LeaseOptions::default(),
+            value: None,
             session: None,
             upgrade: None,
             hold: BY_TOKEN,
@@ -182,10 +184,31 @@ impl Request {
         self.upgrade.is_none() && (self.work.as_ref()).is_none_or(|work| work.position.is_none())
     }
 
-    /// Whether it has no options and no session.
+    /// The number of permits that it asks for, if its mode is that of a permit.
+    #[inline]
+    pub(crate) fn permits(&self) -> u32 {
+        self.options.permits.unwrap_or(1)
+    }
+
+    /// Those of its lease.
+    #[inline]
+    pub(crate) fn attributes(&self) -> Attributes {
+        Attributes {
+            permits: self.permits(),
+            value: self.value.clone(),
+        }
+    }
+
+    /// See [`check_request`].
+    #[inline]
+    pub(crate) fn check(&self) -> Result<(), AcquireError> {
+        check_request(self.mode, self.permits(), self.value.as_ref())
+    }
+
+    /// Whether it has no options, no value and no session.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_bare(&self) -> bool {
-        self.options.is_empty() && self.session.is_none()
+        self.options.is_empty() && self.session.is_none() && self.value.is_none()
     }
 
     /// Whether the table can hold such a lease as a plain one.
@@ -296,6 +319,7 @@ impl KeyQueue {
         self.retry = None;
         self.last = None;
         self.new_sets = None;
+        self.holders.set_limit = None;
         self.waiters.trim();
     }
 
@@ -533,10 +557,12 @@ impl KeyQueue {
             .unordered()
             .filter(|holder| holder.is_of_owner(request));
         let mut limit = request.mode.permit_limit();
-        for (permits, holder) in (1..).zip(own) {
+        let mut permits = request.permits();
+        for holder in own {
             limit = limit.min(holder.mode.permit_limit());
-            let has_all_permits = limit.is_some_and(|limit| permits >= limit);
-            if has_all_permits || !request.mode.is_compatible(holder.mode) {
+            permits = permits.saturating_add(holder.attributes.permits);
+            let lacks_permits = limit.is_some_and(|of| permits > self.holders.limit_for(of));
+            if lacks_permits || !request.mode.is_compatible(holder.mode) {
                 return true;
             }
         }

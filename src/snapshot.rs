@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::types::{FencingToken, Interval, Key, Mode, OwnerId, Timestamp};
+use crate::types::{FencingToken, Interval, Key, Mode, OwnerId, Timestamp, Value};
 
 /// A live lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holder {
     /// The key, as the manager stores it.
@@ -23,6 +23,10 @@ pub struct Holder {
     pub deadline: Timestamp,
     /// The time that is left until the deadline.
     pub remaining: Duration,
+    /// The number of [permits](crate::Acquire::permits) that it holds; 0 in any other mode.
+    pub permits: u32,
+    /// The [value](crate::Acquire::value) that its holder has given it.
+    pub value: Option<Value>,
 }
 
 /// One key, as [`LockManager::snapshot`](crate::LockManager::snapshot) found it at one moment.
@@ -43,6 +47,8 @@ pub struct KeySnapshot {
     pub waiters: Vec<WaiterSnapshot>,
     /// The remaining lock-delay or minimum hold after the key's last lease, if any.
     pub delayed: Option<Duration>,
+    /// The limit on its permits, if a call has [set](crate::LockManager::set_limit) one.
+    pub limit: Option<u32>,
 }
 
 impl KeySnapshot {
@@ -82,6 +88,10 @@ pub struct HolderSnapshot {
     pub remaining: Duration,
     /// Whether the lease belongs to a session.
     pub in_session: bool,
+    /// The number of [permits](crate::Acquire::permits) that it holds; 0 in any other mode.
+    pub permits: u32,
+    /// The [value](crate::Acquire::value) that its holder has given it.
+    pub value: Option<Value>,
 }
 
 /// An acquisition that waits.
@@ -96,6 +106,8 @@ pub struct WaiterSnapshot {
     pub age: Duration,
     /// Whether the owner has a lease on the key already, and waits for an upgrade.
     pub upgrades: bool,
+    /// The number of [permits](crate::Acquire::permits) that it asks for; 0 in any other mode.
+    pub permits: u32,
 }
 
 /// A position or a range of a [`Space`](crate::Space): the byte strings from `start` on, and before
@@ -178,23 +190,30 @@ impl fmt::Display for KeySnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for holder in &self.holders {
             self.write_name(f)?;
-            write!(f, " held {} by {}", holder.mode, holder.owner)?;
+            let mode = with_permits(holder.mode, holder.permits);
+            write!(f, " held {mode} by {}", holder.owner)?;
             write!(
                 f,
                 " token {} for another {:?}",
                 holder.token, holder.remaining
             )?;
-            match holder.age {
-                Some(age) => writeln!(f, ", since {age:?}")?,
-                None => writeln!(f)?,
+            if let Some(age) = holder.age {
+                write!(f, ", since {age:?}")?;
             }
+            if let Some(value) = &holder.value {
+                write!(f, ", with the value {value}")?;
+            }
+            writeln!(f)?;
         }
         for waiter in &self.waiters {
             self.write_name(f)?;
-            let WaiterSnapshot {
-                mode, owner, age, ..
-            } = waiter;
+            let WaiterSnapshot { owner, age, .. } = waiter;
+            let mode = with_permits(waiter.mode, waiter.permits);
             writeln!(f, " wanted {mode} by {owner}, since {age:?}")?;
+        }
+        if let Some(limit) = self.limit {
+            self.write_name(f)?;
+            writeln!(f, " limited to {limit} permits")?;
         }
         if let Some(delayed) = self.delayed {
             self.write_name(f)?;
@@ -202,6 +221,14 @@ impl fmt::Display for KeySnapshot {
         }
         Ok(())
     }
+}
+
+/// Prints the mode, with the number of permits if there are several.
+fn with_permits(mode: Mode, permits: u32) -> impl fmt::Display {
+    fmt::from_fn(move |f| match mode {
+        Mode::Permit { of } if permits > 1 => write!(f, "as {permits} of {of}"),
+        _ => write!(f, "{mode}"),
+    })
 }
 
 impl fmt::Display for Mode {

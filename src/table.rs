@@ -173,7 +173,7 @@ pub(crate) use self::token_limit::{GROUPS_PER_CALL, MoveProgress};
 use crate::routing::Routes;
 use crate::sync::cold_drop::ColdDrop;
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, SharedArc};
-use crate::types::{BucketHasher, Mode, Token};
+use crate::types::{Attributes, BucketHasher, Mode, Token};
 
 /// The greatest token: what a signed 64-bit database column holds.
 pub(crate) const MAX_TOKEN: Token = Token(i64::MAX as u64);
@@ -376,7 +376,7 @@ pub(crate) struct Table<L: Layout> {
     /// Each grant gets exactly the token that it asks for (`restore.rs`).
     pub(crate) exact: bool,
     /// The leases that have expired since the last drain, if they are collected.
-    pub(crate) expired: Option<Mutex<Vec<Contents>>>,
+    pub(crate) expired: Option<Mutex<Vec<(Contents, Attributes)>>>,
     /// The shards, if this is the table of a node (rule N).
     pub(crate) routes: ColdDrop<Option<Routes>>,
     /// The shards have a limit on their leases.
@@ -460,11 +460,17 @@ impl<L: Layout> Table<L> {
     /// Adds a lease to the expired ones, if they are collected.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn keep_expired(&self, lease: &Contents) {
+        self.keep_expired_with(lease, Attributes::default());
+    }
+
+    /// The same for a lease of a queue.
+    #[inline]
+    pub(crate) fn keep_expired_with(&self, lease: &Contents, attributes: Attributes) {
         // Of an exported lease, only the copy has expired.
         if let Some(expired) = &self.expired
             && !self.is_exported(lease.key)
         {
-            expired.lock().push(*lease);
+            expired.lock().push((*lease, attributes));
         }
     }
 

@@ -1,5 +1,7 @@
 //! The values that every layer uses.
 
+#[cfg(feature = "leases")]
+mod attributes;
 mod date;
 mod holder_id;
 mod interval;
@@ -13,8 +15,12 @@ mod shared_sort;
 mod slab_map;
 mod timestamp;
 mod token;
+#[cfg(feature = "leases")]
+mod value;
 mod victim;
 
+#[cfg(feature = "leases")]
+pub(crate) use self::attributes::{Amendment, Attributes};
 pub(crate) use self::date::token_of_now;
 pub use self::holder_id::{HolderId, ParseHolderIdError};
 pub(crate) use self::interval::{Interval, Point};
@@ -30,4 +36,8 @@ pub(crate) use self::shared_sort::SharedSort;
 pub(crate) use self::slab_map::SlabMap;
 pub use self::timestamp::Timestamp;
 pub use self::token::{FencingToken, TokenError};
+#[cfg(feature = "leases")]
+pub use self::value::Value;
+#[cfg(feature = "leases")]
+pub(crate) use self::value::write_as_text;
 pub use self::victim::{Prevention, Victim};

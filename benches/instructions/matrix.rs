@@ -15,13 +15,14 @@
 use std::collections::VecDeque;
 use std::hint::black_box;
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tenure::node::Routing;
 use tenure::{
     Acquire, AcquireError, Builder, Events, FencingToken, LockManager, ManualClock, Mode,
-    Prevention, Session, Transaction, Victim,
+    Prevention, Session, Transaction, Value, Victim,
 };
 use tenure_harness::nodes;
 
@@ -33,6 +34,8 @@ const OWNERS: u64 = 128;
 const WAITING: usize = 2;
 const HOT_KEY: u64 = 0;
 
+static ADDRESS: LazyLock<Value> = LazyLock::new(|| "worker-17.example.net:7000".into());
+
 /// The one thing in which a row differs from the plain one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Choice {
@@ -41,6 +44,9 @@ enum Choice {
     Shared,
     /// In a hand-over, all permits are held.
     Permit(u32),
+    /// Five of 100 permits, and as `Permit`.
+    Weighted,
+    Value,
     Reentrant,
     AtLeast,
     LockDelay,
@@ -58,11 +64,13 @@ enum Choice {
     Victim(Victim),
 }
 
-const OF_LEASES: [(&str, Choice); 15] = [
+const OF_LEASES: [(&str, Choice); 17] = [
     ("plain", Choice::Plain),
     ("shared", Choice::Shared),
     ("permit_4", Choice::Permit(4)),
     ("permit_100", Choice::Permit(100)),
+    ("weighted", Choice::Weighted),
+    ("value", Choice::Value),
     ("reentrant", Choice::Reentrant),
     ("at_least", Choice::AtLeast),
     ("lock_delay", Choice::LockDelay),
@@ -230,6 +238,8 @@ impl Leases {
         }
         let request = caller.locks.acquire(key, turn % OWNERS, black_box(TTL));
         match caller.choice {
+            Choice::Weighted => request.permits(5, 100),
+            Choice::Value => request.value(ADDRESS.clone()),
             Choice::Reentrant => request.reentrant(),
             Choice::AtLeast => request.at_least(FencingToken::MIN),
             Choice::LockDelay => request.lock_delay(Duration::from_secs(1)),

@@ -10,9 +10,10 @@
 //! The checksum detects torn writes and corruption. It is not a signature: a program that can write
 //! the bytes can write the checksum. So the content is checked as well.
 //!
-//! Only format 5 is written. The earlier ones differ so:
+//! Only format 6 is written. The earlier ones differ so:
 //!
-//! - Formats 1 to 4 end before the hash of names, which is `SipHash`.
+//! - Formats 1 to 5 end before the list of values and permits.
+//! - Formats 1 to 4 also lack the hash of names, which is `SipHash`.
 //! - Formats 1 to 3 also lack the list of the locks of spaces.
 //! - In format 1, a lease with several holds has one row, with their number and the sum of their
 //!   options.
@@ -26,10 +27,12 @@ use serde::ser::{Serialize, SerializeStruct, Serializer};
 use siphasher::sip::SipHasher24;
 
 use super::content::Log;
-use super::{Checkpoint, Content, RestoreError, Saved, SavedDelay, SavedRange};
-use crate::types::{HashSeed, Key, KeyHash, Nanos, Timestamp, Token};
+use super::{Checkpoint, Content, RestoreError, Saved, SavedAttributes, SavedDelay, SavedRange};
+use crate::types::{Attributes, HashSeed, Key, KeyHash, Nanos, Timestamp, Token, Value};
 
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
+/// The first format with the hash of names.
+const WITH_HASH: u32 = 5;
 /// The first format with the locks of spaces.
 const WITH_RANGES: u32 = 4;
 const MAGIC: &[u8; 8] = b"tenureCP";
@@ -141,7 +144,7 @@ impl Checkpoint {
 impl Serialize for Checkpoint {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let content = &self.content;
-        let mut fields = serializer.serialize_struct("Content", 10)?;
+        let mut fields = serializer.serialize_struct("Content", 11)?;
         fields.serialize_field("format", &FORMAT)?;
         fields.serialize_field("seed", &content.seed)?;
         fields.serialize_field("tick", &content.tick)?;
@@ -152,6 +155,7 @@ impl Serialize for Checkpoint {
         fields.serialize_field("kept", &content.kept)?;
         fields.serialize_field("ranges", &content.ranges)?;
         fields.serialize_field("hash", &content.hash)?;
+        fields.serialize_field("attributes", &Listed::of(&content.leases))?;
         fields.end()
     }
 }
@@ -160,6 +164,49 @@ impl<'de> Deserialize<'de> for Checkpoint {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Stored(fields) = Stored::deserialize(deserializer)?;
         fields.into_checkpoint().map_err(D::Error::custom)
+    }
+}
+
+/// The attributes of a lease. They stand apart, so that a hold has one form in all formats.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Listed {
+    /// The index of its first hold.
+    lease: usize,
+    permits: u32,
+    limit: Option<u32>,
+    value: Option<Value>,
+}
+
+impl Listed {
+    fn of(holds: &[Saved]) -> Vec<Self> {
+        let listed = holds.iter().enumerate().filter_map(|(lease, hold)| {
+            let SavedAttributes { own, set_limit } = hold.attributes.as_deref()?.clone();
+            Some(Self {
+                lease,
+                permits: own.permits,
+                limit: set_limit,
+                value: own.value,
+            })
+        });
+        listed.collect()
+    }
+
+    /// Gives each entry to its hold.
+    fn add_to(list: Vec<Self>, holds: &mut [Saved]) -> Result<(), RestoreError> {
+        let unfit = || malformed("its values and permits do not fit its leases".into());
+        if !list.is_sorted_by(|one, next| one.lease < next.lease) {
+            return Err(unfit());
+        }
+        for listed in list {
+            let own = Attributes {
+                permits: listed.permits,
+                value: listed.value,
+            };
+            let set_limit = listed.limit;
+            let hold = holds.get_mut(listed.lease).ok_or_else(unfit)?;
+            hold.attributes = Some(Box::new(SavedAttributes { own, set_limit }));
+        }
+        Ok(())
     }
 }
 
@@ -178,11 +225,14 @@ struct Fields {
     ranges: Vec<SavedRange>,
     #[serde(default)]
     hash: KeyHash,
+    #[serde(default)]
+    attributes: Vec<Listed>,
 }
 
 impl Fields {
-    fn into_checkpoint(self) -> Result<Checkpoint, RestoreError> {
+    fn into_checkpoint(mut self) -> Result<Checkpoint, RestoreError> {
         check_format(self.format)?;
+        Listed::add_to(self.attributes, &mut self.leases)?;
         let content = Content {
             seed: self.seed,
             tick: self.tick,
@@ -206,7 +256,17 @@ struct Stored(Fields);
 impl<'de> Deserialize<'de> for Stored {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         const FIELDS: &[&str] = &[
-            "format", "seed", "tick", "now", "floor", "log", "leases", "kept", "ranges", "hash",
+            "format",
+            "seed",
+            "tick",
+            "now",
+            "floor",
+            "log",
+            "leases",
+            "kept",
+            "ranges",
+            "hash",
+            "attributes",
         ];
         deserializer
             .deserialize_struct("Content", FIELDS, FieldsVisitor)
@@ -249,10 +309,15 @@ impl<'de> Visitor<'de> for FieldsVisitor {
             } else {
                 vec![]
             },
-            hash: if format == FORMAT {
+            hash: if format >= WITH_HASH {
                 next(&mut fields)?
             } else {
                 KeyHash::SipHash
+            },
+            attributes: if format == FORMAT {
+                next(&mut fields)?
+            } else {
+                vec![]
             },
         })
     }

@@ -8,8 +8,8 @@ use super::{RestoreError, SavedRange};
 use crate::clock::limits::{MAX_TICK, MIN_TICK};
 use crate::table::{MOST_SHARERS, table_can_hold};
 use crate::types::{
-    FencingToken, HashSeed, KINDS, Key, KeyHash, MAX_PERMITS, Mode, Nanos, OwnerId, Timestamp,
-    Token, are_compatible,
+    Attributes, FencingToken, HashSeed, KINDS, Key, KeyHash, MAX_PERMITS, Mode, Nanos, OwnerId,
+    Timestamp, Token, are_compatible,
 };
 
 /// The highest floor that can be restored. It leaves 2^55 tokens above it.
@@ -51,7 +51,7 @@ pub(crate) struct Log {
 ///
 /// Its times count from the moment of its checkpoint or export. In a journal they count from the
 /// origin of a clock: see [`Nanos::after_origin`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Saved {
     pub(crate) key: Key,
@@ -63,6 +63,32 @@ pub(crate) struct Saved {
     pub(crate) remaining: Nanos,
     #[cfg_attr(feature = "serde", serde(rename = "terms"))]
     pub(crate) options: Option<SavedOptions>,
+    /// Only the first hold of a lease has them. A checkpoint lists them apart (`bytes.rs`).
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub(crate) attributes: Option<Box<SavedAttributes>>,
+}
+
+/// The attributes of a lease; not all are the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SavedAttributes {
+    pub(crate) own: Attributes,
+    /// The limit that a call has set for its key. All permits of that key have it.
+    pub(crate) set_limit: Option<u32>,
+}
+
+impl SavedAttributes {
+    /// `None` if they say nothing.
+    pub(crate) fn of(own: &Attributes, set_limit: Option<u32>) -> Option<Box<Self>> {
+        (!own.is_default() || set_limit.is_some()).then(|| {
+            let own = own.clone();
+            Box::new(Self { own, set_limit })
+        })
+    }
+
+    pub(crate) fn is_valid(&self) -> bool {
+        let is_limit = |of| Mode::Permit { of }.is_valid();
+        self.own.is_valid() && self.set_limit.is_none_or(is_limit) && *self != Self::default()
+    }
 }
 
 /// The options of a hold; not all zero.
@@ -111,7 +137,22 @@ impl Saved {
 
     /// Returns `true` if nothing about this hold itself needs a queue.
     fn is_plain(&self) -> bool {
-        table_can_hold(self.mode) && self.entries == 1 && self.options.is_none()
+        table_can_hold(self.mode) && self.is_bare()
+    }
+
+    /// Returns `true` if it has nothing but its owner, its mode and its deadline.
+    pub(crate) fn is_bare(&self) -> bool {
+        self.entries == 1 && self.options.is_none() && self.attributes.is_none()
+    }
+
+    /// Returns the attributes of its lease, if it is the first hold.
+    pub(crate) fn attributes(&self) -> Attributes {
+        (self.attributes.as_ref()).map_or_else(Attributes::default, |saved| saved.own.clone())
+    }
+
+    /// Returns the limit that a call has set for the key of these holds.
+    pub(crate) fn set_limit(holds: &[Self]) -> Option<u32> {
+        (holds.iter()).find_map(|hold| hold.attributes.as_ref()?.set_limit)
     }
 
     fn has_max_hold(&self) -> bool {
@@ -196,7 +237,8 @@ impl Content {
             if lease.name() > next.name() {
                 return Err(RestoreError::Order { key: next.key });
             }
-            if lease.is_of(next) && (lease.owner != next.owner || next.entries != 1) {
+            let is_first = next.entries != 1 || next.attributes.is_some();
+            if lease.is_of(next) && (lease.owner != next.owner || is_first) {
                 let key = next.key;
                 let reason = "has holds that are not of one lease";
                 return Err(RestoreError::Lease { key, reason });
@@ -243,6 +285,10 @@ impl Content {
             let reason = "was entered by nobody";
             return Err(RestoreError::Lease { key, reason });
         }
+        if (lease.attributes.as_ref()).is_some_and(|own| !own.is_valid()) {
+            let reason = "has a value or permits that no lease can have";
+            return Err(RestoreError::Lease { key, reason });
+        }
         let Some(options) = &lease.options else {
             return Ok(());
         };
@@ -274,6 +320,8 @@ impl Content {
             "it has locks in spaces"
         } else if self.leases.iter().any(Saved::has_max_hold) {
             "it renews leases by itself"
+        } else if self.leases.iter().any(|own| own.attributes.is_some()) {
+            "it has leases with a value or with several permits"
         } else {
             return Ok(());
         };
@@ -315,6 +363,10 @@ fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
             out += 1;
             permits = permits.max(of);
         }
+    }
+    // That limit may have been any.
+    if Saved::set_limit(leases).is_some() {
+        permits = MAX_PERMITS;
     }
     // Also of a hold that a stronger one hides.
     let in_range = leases.iter().all(|hold| match hold.mode {

@@ -232,9 +232,13 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     }
 
     /// The leases that have expired since the last call, if the manager keeps them.
-    pub(crate) fn take_expired(self) -> Vec<Contents> {
+    pub(crate) fn take_expired(self) -> impl Iterator<Item = Seen> {
         let expired = self.engine.table.expired.as_ref();
-        expired.map_or_else(Vec::new, |expired| std::mem::take(&mut *expired.lock()))
+        let taken = expired.map_or_else(Vec::new, |expired| std::mem::take(&mut *expired.lock()));
+        taken.into_iter().map(|(contents, attributes)| Seen {
+            attributes,
+            ..Seen::plain(contents)
+        })
     }
 
     /// The lease with that key and token, if it is still there, over or not.

@@ -27,6 +27,7 @@
 //! - `release.rs`: a guard releases a lease of a queue or a lane.
 //! - `holders.rs`, `holds.rs`: the leases in a queue, and their holds.
 //! - `leases.rs`, `reassign.rs`, `upgrade.rs`, `watch.rs`: operations on a lease by its token.
+//! - `attributes.rs`: the value and the permits of a lease, and the limit of a semaphore.
 //! - `sets.rs`: the waiters and leases of an `acquire_all` that has no session yet.
 //! - `take_over.rs`: a lease moves into a queue.
 //! - `waits.rs`: the blockers of a waiter, for deadlock detection.
@@ -35,6 +36,7 @@
 //! - `observed.rs`: the order of a key's events, and its leases for a scan.
 
 mod admit;
+mod attributes;
 mod enter;
 mod frozen;
 mod groups;

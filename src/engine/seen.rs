@@ -4,14 +4,15 @@ use super::lease_times::reported_deadline;
 use super::ticks::Timeline;
 use crate::queue::Holder;
 use crate::table::{Contents, FIRST_HOLD, Found, Handle, Layout};
-use crate::types::{Key, Mode, Tick};
+use crate::types::{Attributes, Key, Mode, Tick};
 
 /// A lease as it was seen, in the table or in a queue.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Seen {
     pub(crate) contents: Contents,
     pub(crate) handle: Handle,
     pub(crate) mode: Mode,
+    pub(crate) attributes: Attributes,
 }
 
 impl Seen {
@@ -28,6 +29,7 @@ impl Seen {
             contents,
             handle: Handle::queued(contents.mode.get().code(), FIRST_HOLD),
             mode: contents.mode.get(),
+            attributes: Attributes::default(),
         }
     }
 
@@ -43,6 +45,7 @@ impl Seen {
             },
             handle: Handle::queued(holder.mode.code(), FIRST_HOLD),
             mode: holder.mode,
+            attributes: holder.attributes.clone(),
         }
     }
 

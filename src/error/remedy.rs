@@ -1,8 +1,8 @@
 //! The action that a caller takes after an error.
 
 use super::{
-    AcquireError, DurableError, LiftError, ReleaseError, RenewError, RevokeError, SessionError,
-    TransactionError, ValidateError,
+    AcquireError, DurableError, LiftError, LimitError, ReleaseError, RenewError, RevokeError,
+    SessionError, TransactionError, ValidateError,
 };
 use crate::routing::{NotServed, ShardError, ShardState};
 
@@ -111,7 +111,7 @@ remedies!(AcquireError, NotServed:
         | EpochExhausted | Unanswered | Overloaded | DiskFull;
     Over for Deadlock | SessionOver | Lapsed | Closed | Aborted | TooYoung;
     Fix for TtlTooShort | TtlTooLong | TokensExhausted | Permits | NotInSpace | Prepared | AcrossShards | Unroutable
-        | BackwardsRange | NotForwarding | TooManyLocks | KeyTooLong);
+        | BackwardsRange | NotForwarding | TooManyLocks | KeyTooLong | PermitCount | ValueTooLong);
 remedies!(SessionError, NotServed: Retry for AuthorityLost | Unanswered; Over for Over | Closed);
 remedies!(TransactionError, NotServed:
     Elsewhere for Moved;
@@ -121,11 +121,12 @@ remedies!(TransactionError, NotServed:
 remedies!(RenewError, NotServed:
     Retry for AuthorityLost | OutOfMemory | TokensNotReserved | Unanswered;
     Over for Expired | Closed;
-    Fix for NeverGranted | TtlTooShort | TtlTooLong | InSession | RaiseTooFar | OfRange);
+    Fix for NeverGranted | TtlTooShort | TtlTooLong | InSession | RaiseTooFar | OfRange | PermitCount | ValueTooLong);
 remedies!(ReleaseError, NotServed:
     Retry for Unanswered | InDoubt;
     Over for Expired | Closed | AuthorityLost; Fix for NeverGranted);
 remedies!(ValidateError, NotServed: Retry for AuthorityLost | Unanswered; Over for Expired; Fix for NeverGranted);
 remedies!(RevokeError, NotServed: Retry for Unanswered; Over for NotHeld);
 remedies!(LiftError, NotServed: Retry for Unanswered; Over for NotDelayed);
+remedies!(LimitError, NotServed: Retry for OutOfMemory | Unanswered; Over for NotHeld; Fix for Permits);
 remedies!(DurableError, NotServed: Retry for Stalled | Unanswered; Over for Lost | SessionOver | Closed; Fix for NoJournal);

@@ -52,7 +52,7 @@ use crate::queue::{
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::{self, Given, table_can_hold};
-use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey, Token};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey, Token, Value};
 
 impl LockManager {
     /// Waits until `key` is free, and then acquires a lease of length `ttl` on it for `owner`.
@@ -159,7 +159,7 @@ fn extras_for_name(engine: &Engine, key: Key, named: &impl ToKey) -> Option<Box<
     shards.with_name(key, named, |given| {
         let extras = match given {
             Given::Bytes(name) => match ShortName::new(name) {
-                Some(short) => Extras::Name(short),
+                Some(short) => Extras::Name(short, None),
                 None => Extras::pinned(key, shards.pin_given(key, given)),
             },
             _ => Extras::pinned(key, Some(shards.pin_given(key, given)?)),
@@ -170,8 +170,8 @@ fn extras_for_name(engine: &Engine, key: Key, named: &impl ToKey) -> Option<Box<
 
 /// The options that few acquisitions have.
 enum Extras {
-    /// The name of the key, until a short grant has failed.
-    Name(ShortName),
+    /// The name of the key, until a short grant has failed, and the value.
+    Name(ShortName, Option<Value>),
     Request(Request),
     /// The acquisition is under way on a coordinating node, with the name of its key if that is
     /// needed. Its state stays `New`.
@@ -182,8 +182,20 @@ impl Extras {
     /// Has the table keep the name, after a short grant has failed.
     #[inline(never)]
     fn pin_name(&mut self, engine: &Engine, key: Key) {
-        if let Self::Name(name) = self {
+        if let Self::Name(name, value) = self {
+            let value = value.take();
             *self = Self::pinned(key, engine.shards().pin_given(key, name.given()));
+            if let Some(own) = self.value() {
+                *own = value;
+            }
+        }
+    }
+
+    /// The place of the value, unless the request is under way.
+    fn value(&mut self) -> Option<&mut Option<Value>> {
+        match self {
+            Self::Name(_, value) | Self::Request(Request { value, .. }) => Some(value),
+            Self::Coordinated(..) => None,
         }
     }
 
@@ -227,9 +239,11 @@ impl ShortName {
 /// that resolves to the [`Lease`].
 ///
 /// The methods that return `Self` set options: [`shared`](Self::shared), [`permit`](Self::permit),
-/// [`mode`](Self::mode), [`reentrant`](Self::reentrant), [`at_least`](Self::at_least),
-/// [`lock_delay`](Self::lock_delay), [`min_hold`](Self::min_hold) and
-/// [`auto_renew`](Self::auto_renew). Then `.await` the acquisition, or call [`wait`](Self::wait),
+/// [`permits`](Self::permits), [`mode`](Self::mode), [`value`](Self::value),
+/// [`reentrant`](Self::reentrant), [`at_least`](Self::at_least), [`lock_delay`](Self::lock_delay),
+/// [`min_hold`](Self::min_hold) and [`auto_renew`](Self::auto_renew).
+///
+/// Then `.await` the acquisition, or call [`wait`](Self::wait),
 /// [`wait_timeout`](Self::wait_timeout), [`wait_until`](Self::wait_until),
 /// [`wait_for`](Self::wait_for) or [`try_now`](Self::try_now).
 ///
@@ -469,7 +483,7 @@ impl<'m> Acquire<'m> {
         let engine = self.engine.get();
         let mode = self.mode;
         if let Some(extras) = self.extras.as_deref_mut()
-            && let Extras::Name(name) = extras
+            && let Extras::Name(name, _) = extras
         {
             // A reentrant shared request may have to enter the owner's lease, instead of getting a
             // second one.
@@ -559,6 +573,9 @@ impl<'m> Acquire<'m> {
     #[inline]
     pub fn mode(mut self, mode: Mode) -> Self {
         self.mode = mode;
+        if let Some(options) = &mut self.options {
+            options.permits = None;
+        }
         self
     }
 
@@ -566,7 +583,7 @@ impl<'m> Acquire<'m> {
     ///
     /// No holder's limit is ever exceeded: a request is granted while fewer permits are held than
     /// its own `of`, and than that of each holder. So a higher limit takes effect when the last
-    /// holder with a lower one has gone.
+    /// holder with a lower one has gone, or with [`set_limit`](LockManager::set_limit).
     ///
     /// All waiters of a key are in one queue. So a request with a smaller `of` may delay later
     /// ones, even if their own `of` would admit them.
@@ -587,6 +604,78 @@ impl<'m> Acquire<'m> {
     #[inline]
     pub fn permit(self, of: u32) -> Self {
         self.mode(Mode::Permit { of })
+    }
+
+    /// Acquires `count` of `of` permits of the key as one lease: all of them, or none.
+    ///
+    /// The rules of [`permit`](Self::permit) apply. A request that waits has no permit yet, and
+    /// later requests wait behind it. So two large requests never block each other, and small ones
+    /// can't starve a large one. [`Lease::keep_permits`] gives some permits back.
+    ///
+    /// The request fails at once with [`PermitCount`](AcquireError::PermitCount) unless `count` is
+    /// from 1 to `of`. With [`reentrant`](Self::reentrant), it enters a lease that has at least
+    /// `count` permits, and takes no further ones.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager};
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// let cores = |job: u64, count| locks.acquire("cores", job, ttl).permits(count, 8).try_now();
+    /// let _large = cores(1, 6)?;
+    /// assert!(matches!(cores(2, 3), Err(AcquireError::Held { .. })));
+    /// assert!(matches!(cores(2, 9), Err(AcquireError::PermitCount { .. })));
+    /// let _small = cores(2, 2)?;
+    /// # Ok::<(), AcquireError>(())
+    /// ```
+    #[doc(alias = "acquire_many")]
+    #[doc(alias = "weight")]
+    #[inline]
+    pub fn permits(self, count: u32, of: u32) -> Self {
+        let mut this = self.permit(of);
+        if count != 1 {
+            this.options().permits = Some(count);
+        }
+        this
+    }
+
+    /// Gives the lease a value of up to [`Value::MAX_LEN`] bytes, such as the holder's address.
+    ///
+    /// The value comes with the grant and goes with the lease. Other callers find it in
+    /// [`Held`](AcquireError::Held), in [`holder`](LockManager::holder) and in all lists, so it
+    /// should be no secret. [`Lease::set_value`] replaces it, and so does a
+    /// [`reentrant`](Self::reentrant) request with a value. An empty value counts as none.
+    ///
+    /// The request fails at once with [`ValueTooLong`](AcquireError::ValueTooLong) if the value is
+    /// longer. The key's queue holds a lease with a value, so calls for it take a mutex.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager};
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// let _primary = locks.acquire("shard/7", 1, ttl).value("10.0.0.5:7000").wait()?;
+    /// let Err(AcquireError::Held { value, .. }) = locks.try_acquire("shard/7", 2, ttl) else {
+    ///     panic!("the key is held");
+    /// };
+    /// assert_eq!(value, Some("10.0.0.5:7000".into()));
+    /// # Ok::<(), AcquireError>(())
+    /// ```
+    pub fn value(mut self, value: impl Into<Value>) -> Self {
+        let key = self.plain.key;
+        let extras = (self.extras).get_or_insert_with(|| Box::new(Extras::pinned(key, None)));
+        if let Some(own) = extras.value() {
+            *own = value.into().non_empty();
+        }
+        // The paths for a lease without options would leave the value out.
+        self.options();
+        self
     }
 
     /// Enters the owner's existing lease on the key once more, if there is one, instead of waiting
@@ -917,7 +1006,8 @@ impl<'m> Acquire<'m> {
         {
             return None;
         }
-        (engine.queues()).glance(Joining::new(&self.plain, self.mode, self.reentrant))
+        let options = self.options.as_ref();
+        (engine.queues()).glance(joining(&self.plain, self.mode, self.reentrant, options))
     }
 
     /// Begins to wait behind the leases of a queue. False if none is surely in the way.
@@ -925,7 +1015,12 @@ impl<'m> Acquire<'m> {
     fn join_fast(&mut self, glance: Glance, waker: &Waker) -> bool {
         // Cloning and dropping a waker runs user code, which must not happen under a lock.
         let mut waker = Some(waker.clone());
-        let joining = Joining::new(&self.plain, self.mode, self.reentrant);
+        let joining = joining(
+            &self.plain,
+            self.mode,
+            self.reentrant,
+            self.options.as_ref(),
+        );
         let (state, more) = (&mut self.state, (self.waits, self.options.as_ref()));
         let joined = self.engine.get().queues().join_behind_queue(
             joining,
@@ -952,7 +1047,12 @@ impl<'m> Acquire<'m> {
             }
             if !glance.seems_free() {
                 let mut waker = Some(context.waker().clone());
-                let joining = Joining::new(&self.plain, self.mode, self.reentrant);
+                let joining = joining(
+                    &self.plain,
+                    self.mode,
+                    self.reentrant,
+                    self.options.as_ref(),
+                );
                 let (state, more) = (&mut self.state, (self.waits, self.options.as_ref()));
                 let mut new =
                     |hash, now| Some(begin_wait(state, joining, more, (hash, now), waker.take()));
@@ -1133,6 +1233,19 @@ impl<'m> Acquire<'m> {
     }
 }
 
+#[cfg_attr(not(debug_assertions), inline(always))]
+fn joining<'r>(
+    plain: &'r PlainRequest,
+    mode: Mode,
+    reentrant: bool,
+    options: Option<&LeaseOptions>,
+) -> Joining<'r> {
+    Joining {
+        permits: options.and_then(|own| own.permits).unwrap_or(1),
+        ..Joining::new(plain, mode, reentrant)
+    }
+}
+
 /// Makes the waiter of a request that has nothing more than these, and keeps it in its state.
 #[cfg_attr(not(debug_assertions), inline(always))]
 fn begin_wait(
@@ -1141,6 +1254,7 @@ fn begin_wait(
         plain,
         mode,
         reentrant,
+        ..
     }: Joining<'_>,
     (waits, options): (WaitPolicy, Option<&LeaseOptions>),
     at: (u64, Timestamp),

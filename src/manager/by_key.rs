@@ -9,10 +9,11 @@ use super::remote::{Wait, blocking};
 use super::{Lease, LockManager, Lost};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{
-    Coordination, KeyCall, KeyFailure, KeyOp, KeyResult, Target,
+    Coordination, KeyCall, KeyFailure, KeyOp, KeyReply, KeyResult, Target,
 };
 use crate::error::{
-    AcquireError, LiftError, ReleaseError, RenewError, RevokeError, TransactionError, ValidateError,
+    AcquireError, LiftError, LimitError, ReleaseError, RenewError, RevokeError, TransactionError,
+    ValidateError,
 };
 use crate::queue::{Acquired, PlainRequest};
 use crate::snapshot::Holder;
@@ -67,7 +68,7 @@ struct Reach {
 }
 
 impl Reach {
-    fn of(op: KeyOp, wait: Wait) -> Self {
+    fn of(op: &KeyOp, wait: Wait) -> Self {
         let is_holders = matches!(op, KeyOp::Validate | KeyOp::Renew(_) | KeyOp::Release);
         Self {
             needs_leader: is_holders || matches!(wait, Wait::Yield),
@@ -93,7 +94,7 @@ pub(crate) fn ask<'e>(
     (named, token): (Named<'_>, Option<FencingToken>),
     wait: Wait,
 ) -> Option<Asked<'e>> {
-    let (coordinator, target) = named.elsewhere(engine, Reach::of(op, wait))?;
+    let (coordinator, target) = named.elsewhere(engine, Reach::of(&op, wait))?;
     let lease = (target, token.map_or(Token::NONE, FencingToken::to_token));
     Some(Asked {
         engine,
@@ -125,15 +126,27 @@ impl Asked<'_> {
 
     /// The result of a renewal, of `set_ttl` or of a transfer.
     pub(super) async fn deadline(self) -> Result<Timestamp, RenewError> {
+        Ok(self.renewed().await?.until)
+    }
+
+    pub(super) async fn renewed(self) -> Result<KeyReply, RenewError> {
         let token = self.token;
-        let reply = self.result().await.map_err(|failure| match failure {
+        self.result().await.map_err(|failure| match failure {
             KeyFailure::Over => RenewError::Expired { token },
             KeyFailure::InSession => RenewError::InSession { token },
             KeyFailure::NoMemory => RenewError::OutOfMemory,
             KeyFailure::Unanswered => RenewError::Unanswered,
             KeyFailure::Closed => RenewError::Closed,
-        })?;
-        Ok(reply.until)
+        })
+    }
+
+    pub(super) async fn limited(self) -> Result<(), LimitError> {
+        match self.result().await {
+            Ok(_) => Ok(()),
+            Err(KeyFailure::Over) => Err(LimitError::NotHeld),
+            Err(KeyFailure::NoMemory) => Err(LimitError::OutOfMemory),
+            Err(_) => Err(LimitError::Unanswered),
+        }
     }
 
     pub(super) async fn released(self) -> Result<(), ReleaseError> {
@@ -149,7 +162,7 @@ impl Asked<'_> {
     pub(super) async fn validated(self) -> Result<Holder, ValidateError> {
         let token = self.token;
         let found = match self.result().await {
-            Ok(reply) => reply.leases.first().copied(),
+            Ok(reply) => reply.leases.into_iter().next(),
             Err(KeyFailure::Over) => return Err(ValidateError::Expired { token }),
             Err(_) => None,
         };
@@ -172,7 +185,7 @@ impl Asked<'_> {
 
     pub(super) async fn revoked(self) -> Result<Holder, RevokeError> {
         match self.result().await {
-            Ok(reply) => reply.leases.first().copied().ok_or(RevokeError::NotHeld),
+            Ok(reply) => reply.leases.into_iter().next().ok_or(RevokeError::NotHeld),
             Err(KeyFailure::Over) => Err(RevokeError::NotHeld),
             Err(_) => Err(RevokeError::Unanswered),
         }

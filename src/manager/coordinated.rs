@@ -16,10 +16,10 @@ use crate::engine::seam::coordination::{
     check_length,
 };
 use crate::error::{AcquireError, SessionError, TransactionError};
-use crate::queue::{Acquired, PlainRequest};
+use crate::queue::{Acquired, PlainRequest, check_request};
 use crate::sync::Arc;
 use crate::table::Given;
-use crate::types::{Key, MAX_PERMITS, Mode, OwnerId, Timestamp, Token};
+use crate::types::{Key, Mode, OwnerId, Timestamp, Token};
 
 /// A `max_hold` shortens no TTL below this, so that the grant outlasts its reply.
 const SHORTEST_HOLD: Duration = Duration::from_secs(1);
@@ -69,12 +69,7 @@ pub(crate) fn check(engine: &Engine, ttl: Duration, mode: Mode) -> Result<(), Ac
         .time
         .deadline_of(engine.time.now(), ttl)
         .map_err(|bad| plain.refused(Some(bad)))?;
-    match mode {
-        Mode::Permit { of } if !(1..=MAX_PERMITS).contains(&of) => {
-            Err(AcquireError::Permits { of })
-        }
-        _ => Ok(()),
-    }
+    check_request(mode, 1, None)
 }
 
 /// A key with its place among the shards.
@@ -143,6 +138,8 @@ pub(super) fn acquire(
     mut request: LeaseRequest,
 ) -> Result<Asking<Acquired>, AcquireError> {
     check(engine, request.ttl, request.mode)?;
+    let Conditions { permits, value, .. } = &request.conditions;
+    check_request(request.mode, permits.unwrap_or(1), value.as_ref())?;
     let target = named_target(engine, key, name)?;
     if let (Some(max_hold), None) = (request.conditions.max_hold, &request.session) {
         // The coordinator would take the shorter grant for one that a term has cut, and check it.

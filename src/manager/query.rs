@@ -80,10 +80,7 @@ impl LockManager {
                     None => continue 'again,
                 }
             }
-            for holder in &mut holders {
-                *holder = self.capped(*holder);
-            }
-            return holders;
+            return holders.into_iter().map(|own| self.capped(own)).collect();
         }
     }
 
@@ -152,8 +149,7 @@ impl LockManager {
         let now = self.engine.time.now();
         let expired = self.engine.leases().take_expired();
         expired
-            .into_iter()
-            .map(|lease| Holder::of(&self.engine, &Seen::plain(lease), now))
+            .map(|lease| Holder::of(&self.engine, &lease, now))
             .collect()
     }
 

@@ -10,6 +10,8 @@
 //! | lock | key `u128`, token `u64` |
 //! | id | owner `u64`, number `u64` |
 //! | mode | its index in [`MODES`] `u8`, permits `u32` |
+//! | value | a string that shares no bytes; it is empty for none |
+//! | attributes | number of permits `u64`, value |
 //! | steps | list of: step `u64`, mode |
 //!
 //! A *frame* is a magic of 8 bytes, the format as a `u32`, the content, and SipHash-2-4 of all that
@@ -41,7 +43,8 @@ use super::ShardError;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Steps};
 use crate::types::{
-    Epoch, FencingToken, HolderId, Key, MAX_PERMITS, Mode, Nanos, OwnerId, Timestamp, Token,
+    Attributes, Epoch, FencingToken, HolderId, Key, MAX_PERMITS, Mode, Nanos, OwnerId, Timestamp,
+    Token, Value,
 };
 
 /// A mode is stored as its index here.
@@ -340,6 +343,15 @@ impl Writer {
         });
     }
 
+    pub(super) fn value(&mut self, value: Option<&Value>) {
+        self.whole_string(value.map_or(&[], Value::as_bytes));
+    }
+
+    pub(super) fn attributes(&mut self, attributes: &Attributes) {
+        self.number(attributes.permits.into());
+        self.value(attributes.value.as_ref());
+    }
+
     /// `flags` are added to its index.
     pub(super) fn mode(&mut self, mode: Mode, flags: u8) {
         self.put([index_of(mode) + flags]);
@@ -623,6 +635,27 @@ impl<'b> Reader<'b> {
             Mode::Permit { of } if !(1..=MAX_PERMITS).contains(&of) => None,
             mode => Some(mode),
         }
+    }
+
+    /// A number of permits, or their limit.
+    pub(super) fn permits(&mut self) -> Option<u32> {
+        let count = self.number()?.try_into().ok()?;
+        (1..=MAX_PERMITS).contains(&count).then_some(count)
+    }
+
+    #[expect(clippy::option_option, reason = "the outer one is the error")]
+    pub(super) fn value(&mut self) -> Option<Option<Value>> {
+        match self.whole_string()? {
+            [] => Some(None),
+            bytes => (bytes.len() <= Value::MAX_LEN).then(|| Some(bytes.into())),
+        }
+    }
+
+    pub(super) fn attributes(&mut self) -> Option<Attributes> {
+        Some(Attributes {
+            permits: self.permits()?,
+            value: self.value()?,
+        })
     }
 
     pub(super) fn steps(&mut self) -> Option<Steps> {

@@ -8,7 +8,8 @@
 //! - the shard's epoch, and the next: two `u64`
 //! - holds of leases, by key and token: list of: key `u128`, owner `u64`, token `u64`, mode `u8`
 //!   (plus 128 if the lease was transferred), permits `u32`, times entered `u32`, remaining `u64`,
-//!   option of lease options
+//!   flags `u8`; with flag 1 lease options; with flag 2 attributes, and an option of the limit
+//!   that a call has set `u64`
 //!   - lease options: lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of
 //!     a renewal's TTL and next time, two `u64`
 //! - keys in a lock-delay or minimum hold: list of: key `u128`, remaining `u64`
@@ -37,12 +38,14 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::bytes::{Frame, MODES, Reader, Writer, index_of};
+use super::bytes::{Frame, MODES, Reader, Writer, flag, index_of};
 use super::export_content::{Epochs, Exported, SavedHolders, SavedRecord, SavedSession};
 use super::label::Client;
 use super::stored_record::SESSION;
 use super::{ShardError, Span, migrate};
-use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
+use crate::checkpoint::{
+    Bounds, Content, Renewal, Saved, SavedAttributes, SavedDelay, SavedOptions, SavedRange,
+};
 use crate::queue::{LockName, Numbered, Numbering, Phase};
 use crate::types::{Key, OwnerId, Token};
 
@@ -57,6 +60,9 @@ const TRANSFERRED: u8 = 128;
 const NUMERIC: u8 = 64;
 /// A flag in the tag of a record.
 const HAS_DETAILS: u8 = 128;
+// The flags of a hold.
+const HAS_OPTIONS: u64 = 1;
+const HAS_ATTRIBUTES: u64 = 2;
 
 /// The locks of a frozen shard with their transactions and sessions, made by
 /// [`Node::export`](crate::Node::export) for [`Node::import`](crate::Node::import).
@@ -371,15 +377,22 @@ impl Writer {
             self.put(hold.entries.to_le_bytes());
         }
         self.nanos(hold.remaining);
-        self.option(hold.options, |out, options| {
-            out.nanos(options.lock_delay);
-            out.nanos(options.min_hold);
-            out.option(options.max_hold, Self::nanos);
-            out.option(options.renewal, |out, renewal| {
+        let flags = flag(HAS_OPTIONS, hold.options.is_some())
+            | flag(HAS_ATTRIBUTES, hold.attributes.is_some());
+        self.put([flags as u8]);
+        if let Some(options) = &hold.options {
+            self.nanos(options.lock_delay);
+            self.nanos(options.min_hold);
+            self.option(options.max_hold, Self::nanos);
+            self.option(options.renewal, |out, renewal| {
                 out.nanos(renewal.ttl);
                 out.nanos(renewal.due);
             });
-        });
+        }
+        if let Some(attributes) = &hold.attributes {
+            self.attributes(&attributes.own);
+            self.option(attributes.set_limit.map(u64::from), Self::number);
+        }
     }
 }
 
@@ -527,18 +540,24 @@ impl Reader<'_> {
         let token = self.token()?;
         let [index] = self.take()?;
         let mode = self.mode_at(index % TRANSFERRED)?;
+        let entries = if self.is_compact {
+            self.number()?.try_into().ok()?
+        } else {
+            self.small()?
+        };
+        let remaining = self.nanos()?;
+        let flags = self.flags_up_to(HAS_ATTRIBUTES)?;
         let hold = Saved {
             key,
             owner,
             token,
             mode,
-            entries: if self.is_compact {
-                self.number()?.try_into().ok()?
-            } else {
-                self.small()?
-            },
-            remaining: self.nanos()?,
-            options: self.option(Self::options)?,
+            entries,
+            remaining,
+            options: self.if_flagged(flags & HAS_OPTIONS, Self::options)?,
+            attributes: self.if_flagged(flags & HAS_ATTRIBUTES, |reader| {
+                SavedAttributes::of(&reader.attributes()?, reader.option(Self::permits)?)
+            })?,
         };
         Some((hold, index >= TRANSFERRED))
     }

@@ -9,19 +9,20 @@
 //! set; 4 a call; 5 a lease; 6 a call and its receipt; 7 a lease and its facts. A field with a flag
 //! is left out unless that flag is set. A reader refuses the flags that it does not know.
 //!
-//! - receipt: token `u64` or 0, owner `u64`, mode, time
+//! - receipt: token `u64` or 0, owner `u64`, mode, time. If 128 is added to its mode, attributes
+//!   follow
 //! - facts: flags `u8`; the last change `u64`; the lock that it has entered, and its hold `u64`
-//! - details: flags `u8`; name; time of the grant `u64`; client; permits `u64`; value
+//! - details: flags `u8`; name; time of the grant `u64`; client
 //! - client: its origin in eight bytes, option of its label
 //!
-//! The name, the label and the value are strings that share no bytes.
+//! The name and the label are strings that share no bytes.
 
 use std::sync::Arc;
 
 use super::bytes::{Reader, Writer, flag};
 use super::label::{Client, label_of};
 use crate::queue::LockName;
-use crate::types::{Mode, Nanos, OwnerId, Token};
+use crate::types::{Attributes, Mode, Nanos, OwnerId, Token};
 
 // The tags of records.
 pub(super) const TRANSACTION: u8 = 0;
@@ -44,8 +45,9 @@ const IS_UNCOUNTED: u64 = 16;
 const HAS_NAME: u64 = 1;
 const HAS_GRANT_TIME: u64 = 2;
 const HAS_CLIENT: u64 = 4;
-const HAS_PERMITS: u64 = 8;
-const HAS_VALUE: u64 = 16;
+
+/// A flag in the mode of a receipt.
+const HAS_ATTRIBUTES: u8 = 128;
 
 /// What a holder is. Each item of a request says so.
 ///
@@ -75,7 +77,7 @@ pub(crate) enum Role {
 }
 
 /// The result of a call that must take effect once. Its retries get this.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Receipt {
     /// The lease that it has changed. `NONE` if the key had nothing to revoke or lift.
     pub(crate) token: Token,
@@ -83,6 +85,8 @@ pub(crate) struct Receipt {
     pub(crate) mode: Mode,
     /// The time that was left of a revoked lease, or of a lifted lock-delay.
     pub(crate) left: Nanos,
+    /// Those of a revoked lease.
+    pub(crate) attributes: Attributes,
 }
 
 /// What has happened to the hold of a guard. None of it is ever taken back.
@@ -117,21 +121,12 @@ pub(crate) struct Details {
     pub(crate) granted_at: Option<Nanos>,
     /// The coordinator that has asked for it.
     pub(crate) client: Option<Arc<Client>>,
-    /// The number of permits that it stands for.
-    pub(crate) permits: Option<u32>,
-    /// The bytes that its holder has given it.
-    pub(crate) value: Option<Arc<[u8]>>,
 }
 
 impl Details {
     /// `None` if it says nothing.
     pub(crate) fn boxed(self) -> Option<Box<Self>> {
         (self != Self::default()).then(|| Box::new(self))
-    }
-
-    /// Whether it has nothing but what operators see.
-    pub(crate) fn is_for_operators(&self) -> bool {
-        self.permits.is_none() && self.value.is_none()
     }
 }
 
@@ -184,7 +179,7 @@ impl Role {
 
     pub(crate) fn receipt(&self) -> Option<Receipt> {
         match self {
-            Self::Call(receipt) => receipt.as_deref().copied(),
+            Self::Call(receipt) => receipt.as_deref().cloned(),
             _ => None,
         }
     }
@@ -221,7 +216,7 @@ impl Role {
     #[inline]
     pub(crate) fn join(&mut self, other: &Self) {
         match other {
-            Self::Call(Some(receipt)) => self.add_receipt(**receipt),
+            Self::Call(Some(receipt)) => self.add_receipt(Receipt::clone(receipt)),
             Self::Lease(Some(facts)) => self.add_facts(facts),
             _ => self.add_kind(other.kind()),
         }
@@ -257,8 +252,12 @@ impl Writer {
                 self.put([CALL_WITH_RECEIPT | flags]);
                 self.token(receipt.token);
                 self.number(receipt.owner.0);
-                self.mode(receipt.mode, 0);
+                let has_attributes = !receipt.attributes.is_default();
+                self.mode(receipt.mode, u8::from(has_attributes) * HAS_ATTRIBUTES);
                 self.nanos(receipt.left);
+                if has_attributes {
+                    self.attributes(&receipt.attributes);
+                }
             }
             Role::Lease(Some(facts)) => {
                 self.put([LEASE_WITH_FACTS | flags]);
@@ -292,9 +291,7 @@ impl Writer {
     pub(super) fn details(&mut self, details: &Details) {
         let flags = flag(HAS_NAME, details.name.is_some())
             | flag(HAS_GRANT_TIME, details.granted_at.is_some())
-            | flag(HAS_CLIENT, details.client.is_some())
-            | flag(HAS_PERMITS, details.permits.is_some())
-            | flag(HAS_VALUE, details.value.is_some());
+            | flag(HAS_CLIENT, details.client.is_some());
         self.put([flags as u8]);
         if let Some(name) = &details.name {
             self.whole_string(name);
@@ -304,12 +301,6 @@ impl Writer {
         }
         if let Some(client) = &details.client {
             self.client(client);
-        }
-        if let Some(permits) = details.permits {
-            self.number(permits.into());
-        }
-        if let Some(value) = &details.value {
-            self.whole_string(value);
         }
     }
 }
@@ -328,14 +319,25 @@ impl Reader<'_> {
             SET => Role::Set,
             CALL => Role::Call(None),
             LEASE => Role::Lease(None),
-            CALL_WITH_RECEIPT => Role::Call(Some(Box::new(Receipt {
-                token: Token(self.number()?),
-                owner: OwnerId(self.number()?),
-                mode: self.mode()?,
-                left: self.nanos()?,
-            }))),
+            CALL_WITH_RECEIPT => Role::Call(Some(Box::new(self.receipt()?))),
             LEASE_WITH_FACTS => Role::Lease(Some(Box::new(self.facts()?))),
             _ => return None,
+        })
+    }
+
+    fn receipt(&mut self) -> Option<Receipt> {
+        let token = Token(self.number()?);
+        let owner = OwnerId(self.number()?);
+        let [index] = self.take()?;
+        Some(Receipt {
+            token,
+            owner,
+            mode: (self.mode_at(index % HAS_ATTRIBUTES)).filter(|mode| mode.is_valid())?,
+            left: self.nanos()?,
+            attributes: match index & HAS_ATTRIBUTES {
+                0 => Attributes::default(),
+                _ => self.attributes()?,
+            },
         })
     }
 
@@ -365,14 +367,12 @@ impl Reader<'_> {
     }
 
     pub(super) fn details(&mut self, last: &mut Option<Arc<Client>>) -> Option<Box<Details>> {
-        let flags = self.flags_up_to(HAS_VALUE)?;
+        let flags = self.flags_up_to(HAS_CLIENT)?;
         let bytes = |reader: &mut Self| reader.whole_string().map(Arc::from);
         Some(Box::new(Details {
             name: self.if_flagged(flags & HAS_NAME, bytes)?,
             granted_at: self.if_flagged(flags & HAS_GRANT_TIME, Self::nanos)?,
             client: self.if_flagged(flags & HAS_CLIENT, |reader| reader.client(last))?,
-            permits: self.if_flagged(flags & HAS_PERMITS, |own| own.number()?.try_into().ok())?,
-            value: self.if_flagged(flags & HAS_VALUE, bytes)?,
         }))
     }
 }

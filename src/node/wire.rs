@@ -30,7 +30,7 @@ use crate::queue::LockName;
 use crate::routing::Span;
 use crate::sync::Arc;
 
-use crate::types::{HolderId, Key, Loss, Mode, Nanos, Token};
+use crate::types::{Amendment, HolderId, Key, Loss, Mode, Nanos, Token, Value};
 
 /// The most items of a request, and the most spans of a reply.
 pub(crate) const MOST_ITEMS: usize = 2048;
@@ -136,7 +136,7 @@ impl Item {
         self.kind != HolderKind::Transaction
     }
 
-    /// No less than its size in a message.
+    /// No less than its size in a message. The reply to a call for a key may have a value.
     pub(super) fn size(&self) -> usize {
         let detail = match &self.target.detail {
             Detail::None => 0,
@@ -147,7 +147,8 @@ impl Item {
             Place::Range(span) => bytes_of(span),
             single => single.start().len(),
         };
-        112 + place + detail
+        let is_for_key = self.is_by_token && self.token == Token::NONE;
+        112 + place + detail + usize::from(is_for_key) * Value::MAX_LEN
     }
 }
 
@@ -208,6 +209,19 @@ impl Op {
             }
             _ => &Detail::None,
         }
+    }
+
+    /// The bytes of the value that it carries.
+    #[inline]
+    pub(crate) fn size_of_value(&self) -> usize {
+        let value = match self {
+            Self::Lock(ask) => (ask.options.as_ref()).and_then(|own| own.conditions.value.as_ref()),
+            Self::Lease(
+                LeaseOp::Amend(Amendment::Value(value)) | LeaseOp::AwaitChange(_, value),
+            ) => value.as_ref(),
+            _ => None,
+        };
+        value.map_or(0, Value::len)
     }
 
     pub(crate) fn most_items(&self) -> usize {

@@ -12,10 +12,12 @@ use super::waiter::Waiter;
 use super::{Request, SessionCore, Signal};
 use crate::sync::Arc;
 use crate::table::{BY_TOKEN, Contents, FIRST_HOLD, Handle, table_can_hold};
-use crate::types::{Key, Loss, Mode, OwnerId, Tick, Timestamp, Token};
+use crate::types::{Amendment, Attributes, Key, Loss, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// In place of the number of a hold: the watch is for a transfer.
 const TRANSFER: u64 = BY_TOKEN - 1;
+/// The same for a transfer or a new value.
+const CHANGE: u64 = BY_TOKEN - 2;
 
 /// A signal for the end of a lease, with the number of its guard's hold, or [`BY_TOKEN`].
 pub(crate) type Watch = (u64, Weak<Signal>);
@@ -30,6 +32,7 @@ pub(crate) struct Holder {
     pub(crate) granted: Option<Timestamp>,
     /// The strongest mode of its holds.
     pub(crate) mode: Mode,
+    pub(crate) attributes: Attributes,
     /// Its own deadline in ticks. In a session, [`Tick::ENDLESS`] or its cap.
     pub(crate) deadline: Tick,
     /// Its deadline is the end of `max_hold`.
@@ -105,6 +108,7 @@ impl Holder {
             owner: OwnerId(0),
             granted: None,
             mode: hold.mode,
+            attributes: Attributes::default(),
             deadline: hold.deadline,
             capped: false,
             was_transferred: false,
@@ -149,10 +153,29 @@ impl Holder {
         self.visit = summary.visit;
     }
 
+    /// Gives a lease that has just begun the attributes of its request.
+    #[inline]
+    pub(super) fn take_attributes(&mut self, request: &Request) {
+        self.attributes = request.attributes();
+        self.is_plain &= self.attributes.is_default();
+    }
+
+    /// Changes its attributes. Returns the signals that watch for that change.
+    pub(crate) fn amend(&mut self, amendment: &Amendment) -> Vec<Weak<Signal>> {
+        let before = self.attributes.value.clone();
+        self.attributes.amend(amendment, self.mode);
+        let mut signals = vec![];
+        if self.attributes.value != before {
+            move_watches(&mut self.watches, &mut signals, &|hold| hold == CHANGE);
+        }
+        signals
+    }
+
     /// Makes a lease that has ended blank again. False if it has too much history for that.
     #[inline]
     pub(super) fn wipe(&mut self) -> bool {
         self.session = None;
+        self.attributes = Attributes::default();
         self.offered.clear();
         self.is_new()
     }
@@ -210,7 +233,9 @@ impl Holder {
 
     #[inline]
     fn has_options_or_session(&self) -> bool {
-        self.session.is_some() || !matches!(&self.holds, Holds::One(_, hold) if !hold.has_options())
+        self.session.is_some()
+            || !self.attributes.is_default()
+            || !matches!(&self.holds, Holds::One(_, hold) if !hold.has_options())
     }
 
     /// The lease as the table would hold it, if it has nothing more.
@@ -768,6 +793,11 @@ impl Holder {
         !self.was_transferred
     }
 
+    /// Adds a signal that a transfer or a new value sets.
+    pub(crate) fn watch_change(&mut self, signal: &Arc<Signal>) {
+        self.watch(CHANGE, signal);
+    }
+
     /// Gives the lease another owner. Its holds lose their guards and their automatic renewal.
     /// Returns the signals of those guards, and those that watch for a transfer.
     pub(crate) fn transfer(&mut self, owner: OwnerId, tick: Tick) -> Vec<Weak<Signal>> {
@@ -845,6 +875,7 @@ impl Holder {
         session
             && self.is_of_owner(request)
             && self.mode.covers(request.mode)
+            && (self.mode == Mode::Exclusive || self.attributes.permits >= request.permits())
             && self.token >= request.plain.at_least
     }
 }

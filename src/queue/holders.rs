@@ -14,7 +14,7 @@ use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
 use self::index::{Entry, Index};
-use super::{Acquired, Hold, Holder, Request, SessionCore, Waiter};
+use super::{Acquired, Hold, Holder, Request, Waiter};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::types::{KINDS, Loss, Mode, OwnerId, Tick, Timestamp, Token, are_compatible};
@@ -41,8 +41,12 @@ pub(crate) struct Holders {
     kinds: [usize; KINDS],
     /// A bit for each of these that is not 0.
     present: u64,
-    /// The number of permits with each limit, in the order of the limits.
+    /// The number of leases that are permits with each limit, in the order of the limits.
     limits: Vec<(u32, usize)>,
+    /// The number of permits that these hold.
+    permits: u64,
+    /// The limit that counts in place of all others (`engine/queued/attributes.rs`).
+    pub(crate) set_limit: Option<u32>,
     in_sessions: usize,
     /// The tokens of the leases that may have former ones.
     upgraded: BTreeSet<Token>,
@@ -61,6 +65,8 @@ impl Default for Holders {
             kinds: [0; KINDS],
             present: 0,
             limits: vec![],
+            permits: 0,
+            set_limit: None,
             in_sessions: 0,
             upgraded: BTreeSet::new(),
         }
@@ -200,16 +206,20 @@ impl Holders {
         self.add(holder);
     }
 
-    /// Holds the lease of a grant: its token, its owner and its time.
+    /// Holds the lease of a grant: its token, its owner and its time. A request that is not bare
+    /// gives it a session and attributes.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn begin(
         &mut self,
         lease: (Token, OwnerId, Option<Timestamp>),
         hold: Hold,
-        session: Option<Arc<SessionCore>>,
+        request: Option<&Request>,
     ) -> &Holder {
         let mut holder = (self.spare.take()).unwrap_or_else(|| Box::new(Holder::blank()));
-        holder.begin(lease, hold, session);
+        holder.begin(lease, hold, request.and_then(|own| own.session.clone()));
+        if let Some(request) = request {
+            holder.take_attributes(request);
+        }
         self.add(holder)
     }
 
@@ -374,6 +384,7 @@ impl Holders {
         self.present |= 1 << entry.kind;
         self.due = self.due.min(entry.due());
         if let Some(limit) = entry.limit {
+            self.permits += u64::from(entry.permits);
             self.count_permit(limit);
         }
         if let Some(index) = self.index.get_mut() {
@@ -388,6 +399,7 @@ impl Holders {
         self.kinds[entry.kind] -= 1;
         self.present ^= u64::from(self.kinds[entry.kind] == 0) << entry.kind;
         if let Some(limit) = entry.limit {
+            self.permits -= u64::from(entry.permits);
             self.uncount_permit(limit);
         }
         if let Some(index) = self.index.get_mut() {
@@ -425,8 +437,15 @@ impl Holders {
     }
 
     /// The number of permits that are held.
-    pub(crate) fn permits(&self) -> usize {
-        self.kinds[Mode::Permit { of: 0 }.kind() as usize]
+    #[inline]
+    pub(crate) fn permits(&self) -> u64 {
+        self.permits
+    }
+
+    /// The limit that counts in place of that one.
+    #[inline]
+    pub(crate) fn limit_for(&self, of: u32) -> u32 {
+        self.set_limit.unwrap_or(of)
     }
 
     /// The lowest limit of those permits.
@@ -441,11 +460,12 @@ impl Holders {
         self.present & mode.excluded_kinds() == 0
     }
 
-    /// Whether the leases admit another one in that mode.
+    /// Whether the leases admit another one in that mode, which takes so many permits.
     #[inline]
-    pub(crate) fn admit(&self, mode: Mode) -> bool {
+    pub(crate) fn admit(&self, mode: Mode, permits: u32) -> bool {
+        let exceeds = |of| self.permits + u64::from(permits) > self.limit_for(of).into();
         match mode {
-            Mode::Permit { of } if self.permits() >= of as usize => false,
+            Mode::Permit { of } if exceeds(of) => false,
             _ if self.is_empty() => true,
             Mode::Exclusive => false,
             _ => self.are_compatible(mode),

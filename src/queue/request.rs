@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use crate::error::AcquireError;
 use crate::table::Handle;
-use crate::types::{Key, OwnerId, Tick, Token};
+use crate::types::{Key, Mode, OwnerId, Tick, Token, Value};
 
 /// The part of a request that a plain lease needs.
 ///
@@ -28,6 +29,27 @@ impl PlainRequest {
             ttl: Duration::ZERO,
             at_least: Token::NONE,
         }
+    }
+}
+
+/// Fails for a mode, a number of permits or a value that no key can grant.
+#[inline]
+pub(crate) fn check_request(
+    mode: Mode,
+    count: u32,
+    value: Option<&Value>,
+) -> Result<(), AcquireError> {
+    if let Mode::Permit { of } = mode {
+        if !mode.is_valid() {
+            return Err(AcquireError::Permits { of });
+        }
+        if !(1..=of).contains(&count) {
+            return Err(AcquireError::PermitCount { count, of });
+        }
+    }
+    match value.map(Value::len) {
+        Some(length) if length > Value::MAX_LEN => Err(AcquireError::ValueTooLong { length }),
+        _ => Ok(()),
     }
 }
 
@@ -57,12 +79,20 @@ pub(crate) struct LeaseOptions {
     pub(crate) min_hold: Duration,
     /// The manager renews the lease, for this time at most.
     pub(crate) max_hold: Option<Duration>,
+    /// The number of permits, unless that is 1. It is set only in the mode of a permit.
+    pub(crate) permits: Option<u32>,
 }
 
 impl LeaseOptions {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn is_empty(&self) -> bool {
-        self.max_hold.is_none() && self.lock_delay.is_zero() && self.min_hold.is_zero()
+        self.permits.is_none() && !self.has_times()
+    }
+
+    /// Whether they ask for renewals, or for a time after the end of the lease.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn has_times(&self) -> bool {
+        self.max_hold.is_some() || !self.lock_delay.is_zero() || !self.min_hold.is_zero()
     }
 }
 

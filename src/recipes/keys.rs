@@ -158,7 +158,7 @@ pub(super) async fn are_owned(
     } else {
         KeyOp::ValidateOwn
     };
-    let Some(results) = on_any_node(locks, op, leases, wait).await else {
+    let Some(results) = on_any_node(locks, op.clone(), leases, wait).await else {
         let engine = locks.engine();
         let names = leases.iter().map(|&(key, token)| engine.name(key, token));
         let is_owned = |name| match op {

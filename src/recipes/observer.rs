@@ -246,6 +246,7 @@ impl Observer {
                         let term = last.term().map(|(token, owner)| (token.to_token(), owner));
                         term.unwrap_or_default()
                     });
+                let seen = (seen.0, seen.1, None);
                 self.lookup.0.insert(coordinator.await_change(target, seen))
             };
             let reply = ready!(lookup.as_mut().poll(context));

@@ -197,6 +197,7 @@ impl Replica {
                 owner,
                 token,
                 remaining,
+                ..
             } => Refusal::Held {
                 owner,
                 token,

@@ -30,7 +30,7 @@ pub enum Mode {
     Exclusive,
     /// Other shared leases.
     Shared,
-    /// Other permits, up to `of` in all.
+    /// Other permits, up to `of` in all. One lease may hold [several](crate::Acquire::permits).
     Permit {
         /// The number of permits of the key. If its holders differ, the lowest one counts.
         of: u32,
@@ -127,6 +127,12 @@ impl Mode {
     #[inline]
     pub(crate) fn is_valid(self) -> bool {
         !matches!(self, Self::Permit { of } if of == 0 || of > MAX_PERMITS)
+    }
+
+    /// Whether a request in this mode may ask for so many permits.
+    #[inline]
+    pub(crate) fn allows(self, count: u32) -> bool {
+        !matches!(self, Self::Permit { of } if count == 0 || count > of || of > MAX_PERMITS)
     }
 
     /// The number of permits, if it is a permit.

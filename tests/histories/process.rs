@@ -195,6 +195,7 @@ fn denied(error: &AcquireError) -> Answer {
             owner,
             token,
             remaining,
+            ..
         } => Answer::Held(Blocker {
             owner: owner.0,
             token: token.get(),

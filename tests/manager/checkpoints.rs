@@ -555,3 +555,41 @@ fn the_holds_of_a_lease_stay_in_their_order() {
         .collect();
     assert_eq!(saved, ttls);
 }
+
+#[test]
+fn permits_values_and_a_set_limit_are_restored() {
+    let (locks, _) = manual();
+    let ask = |locks: &LockManager, count| {
+        let request = locks.acquire("k", 1, ms(50)).permits(count, 3);
+        request.try_now().map(tenure::Lease::detach)
+    };
+    ask(&locks, 1).unwrap();
+    locks.set_limit("k", 7).unwrap();
+    let token = ask(&locks, 3).unwrap();
+    ask(&locks, 2).unwrap();
+    locks.set_value("k", token, b"\xff").unwrap();
+    let text = locks.acquire("other", 2, ms(50)).value("Zürich \"7\"");
+    text.try_now().unwrap().detach();
+    let checkpoint = stored(&locks.checkpoint());
+    let json = serde_json::to_string(&checkpoint).unwrap();
+    assert!(
+        json.contains(r#""Zürich \"7\"""#),
+        "text stays text: {json}"
+    );
+    assert_eq!(
+        serde_json::from_str::<Checkpoint>(&json).unwrap(),
+        checkpoint
+    );
+
+    let builder = LockManager::builder().clock(ManualClock::new());
+    let restored = builder.restore(&checkpoint).unwrap();
+    let attributes = |holder: tenure::Holder| (holder.token, holder.permits, holder.value);
+    let mut listed = checkpoint.leases().map(attributes);
+    assert!(listed.any(|own| own == (token, 3, Some(b"\xff".into()))));
+    for key in ["k", "other"] {
+        let of = |locks: &LockManager| locks.holders(key).unwrap().into_iter().map(attributes);
+        assert!(of(&restored).eq(of(&locks)));
+    }
+    assert!(ask(&restored, 2).is_err());
+    assert!(ask(&restored, 1).is_ok(), "the seventh");
+}

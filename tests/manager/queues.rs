@@ -27,8 +27,10 @@ mod session_leases;
 mod sessions;
 mod shared;
 mod upgrades;
+mod values;
 mod wait_for;
 mod wakers;
+mod weights;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

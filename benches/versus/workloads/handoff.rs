@@ -17,6 +17,12 @@ pub(crate) fn run(bench: &mut Bench) {
         let runtime = tasks::runtime(2);
         row(bench, name, |slice| tasks::trials(&runtime, count, slice));
     }
+    for (name, count) in [("handoff/permits/2", 2), ("handoff/permits/16", 16)] {
+        let runtime = tasks::runtime(2);
+        row(bench, name, |slice| {
+            tasks::weighted_trials(&runtime, count, slice)
+        });
+    }
 }
 
 /// `trials` makes the contenders, with slices of that length.

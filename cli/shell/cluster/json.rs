@@ -8,6 +8,7 @@
 //! nothing was found.
 //!
 //! A key that is not UTF-8 also comes as `key_hex`. One that is truncated has `key_is_cut`.
+//! A lock has `permits` and `value` only if it has any; `value_hex` is like `key_hex`.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -154,14 +155,20 @@ fn blocked_key(blocked: &BlockedKey, out: &mut dyn Write) -> io::Result<()> {
     )
 }
 
-pub(super) fn lock(lock: &Lock, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn lock(lock: &Lock, mut out: &mut dyn Write) -> io::Result<()> {
     begin(&lock.key, out)?;
     write!(
         out,
         r#""state":"{}","mode":"{}","#,
         words::state(lock),
-        words::mode(lock.mode)
+        words::mode(lock)
     )?;
+    if lock.permits > 0 {
+        write!(out, r#""permits":{},"#, lock.permits)?;
+    }
+    if let Some(value) = &lock.value {
+        bytes_field("value", value.as_bytes(), &mut out)?;
+    }
     write!(
         out,
         r#""owner":"{}","holder":{},"#,

@@ -25,15 +25,17 @@ fn client(lock: &Lock) -> String {
     cell(lock.client.as_deref().map(label))
 }
 
+/// It has the column of values only if a lock has one.
 pub(super) fn locks(page: &Page<Lock>, mut out: &mut dyn Write) -> io::Result<()> {
     let header = [
         "KEY", "STATE", "MODE", "OWNER", "HOLDER", "CLIENT", "AGE", "LEFT", "TOKEN", "NODE",
+        "VALUE",
     ];
     let row = |lock: &Lock| {
         [
             key(&lock.key),
             words::state(lock).to_owned(),
-            words::mode(lock.mode),
+            words::mode(lock),
             lock.owner.0.to_string(),
             cell(lock.holder),
             client(lock),
@@ -41,6 +43,7 @@ pub(super) fn locks(page: &Page<Lock>, mut out: &mut dyn Write) -> io::Result<()
             cell(lock.remaining.map(time)),
             cell(lock.token),
             label(&lock.node),
+            cell(lock.value.as_ref().map(|value| Word(value.as_bytes()))),
         ]
     };
     let blocked_row = |blocked: &BlockedKey| {
@@ -58,7 +61,11 @@ pub(super) fn locks(page: &Page<Lock>, mut out: &mut dyn Write) -> io::Result<()
             .map(row)
             .chain(page.blocked.iter().map(blocked_row))
     };
-    print::table(header, rows, &mut out)
+    if page.items.iter().any(|lock| lock.value.is_some()) {
+        return print::table(header, rows, &mut out);
+    }
+    let [header @ .., _] = header;
+    print::table(header, || rows().map(|[row @ .., _]| row), &mut out)
 }
 
 /// One row for each blocker, for each blocked key, and for each waiter without any.
@@ -76,7 +83,7 @@ pub(super) fn waits(page: &Page<Wait>, mut out: &mut dyn Write) -> io::Result<()
             key(&waiter.key),
             holder_of(waiter),
             client(waiter),
-            words::mode(waiter.mode),
+            words::mode(waiter),
             cell(waiter.age.map(time)),
             cell(blocker.map(holder_of)),
             cell(blocker.map(client)),
@@ -85,7 +92,7 @@ pub(super) fn waits(page: &Page<Wait>, mut out: &mut dyn Write) -> io::Result<()
                     .map(words::state)
                     .or(blocked_for.and(Some("blocked"))),
             ),
-            cell(blocker.map(|lock| words::mode(lock.mode))),
+            cell(blocker.map(words::mode)),
             cell(blocker.and_then(|lock| lock.age).map(time)),
             cell(blocker.map_or(blocked_for, |lock| lock.remaining).map(time)),
         ]

@@ -18,11 +18,18 @@ pub(super) fn name(key: &KeyName) -> Cow<'_, [u8]> {
     }
 }
 
-pub(super) fn mode(mode: Mode) -> String {
-    match mode {
+/// A permit has the limit that counts, and the number of permits if there are several.
+pub(super) fn mode(lock: &Lock) -> String {
+    match lock.mode {
         Mode::Exclusive => "exclusive".into(),
         Mode::Shared => "shared".into(),
-        Mode::Permit { of } => format!("permit-of-{of}"),
+        Mode::Permit { of } => {
+            let of = lock.limit.unwrap_or(of);
+            match lock.permits {
+                1 => format!("permit-of-{of}"),
+                count => format!("{count}-permits-of-{of}"),
+            }
+        }
         Mode::IntentionShared => "intention-shared".into(),
         Mode::IntentionExclusive => "intention-exclusive".into(),
         Mode::SharedIntentionExclusive => "shared-intention-exclusive".into(),

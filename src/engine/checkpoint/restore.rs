@@ -170,10 +170,12 @@ impl<L: Layout> Restorer<'_, L> {
         }
         let kept = kept.map(|left| self.after(left));
         let restored = engine.with_cold(self.now, |thread| {
-            engine
-                .queues()
-                .lock(thread, key, hash)
-                .restore(holders, kept, self.is_import)
+            engine.queues().lock(thread, key, hash).restore(
+                holders,
+                kept,
+                Saved::set_limit(leases),
+                self.is_import,
+            )
         });
         restored.map_err(|_| RestoreError::NoRoom { key })
     }
@@ -185,6 +187,7 @@ impl<L: Layout> Restorer<'_, L> {
         let first = &holds[0];
         let others = &holds[1..];
         let mut holder = Holder::new(first.token, first.owner, None, self.hold(first)?);
+        holder.attributes = first.attributes();
         for other in others {
             holder.enter((self.hold(other)?, false), tick, |tick, length| {
                 time.after(tick, length)

@@ -7,7 +7,9 @@
 //! before, and above the tokens of all leases that were seen. The remaining time of each lease
 //! counts from the reading of the clock at the start, before which none of them was over.
 
-use crate::checkpoint::{Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
+use crate::checkpoint::{
+    Content, Renewal, Saved, SavedAttributes, SavedDelay, SavedOptions, SavedRange,
+};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::Engine;
 use crate::engine::lease_times::over_and_delayed;
@@ -74,6 +76,7 @@ impl<'e, L: Layout> Saver<'e, L> {
                 entries: 1,
                 remaining: remaining(time, lease.deadline, now),
                 options: None,
+                attributes: None,
             }),
             Scanned::Queue(key, queue) => {
                 let tick = time.tick_of(seen);
@@ -88,6 +91,10 @@ impl<'e, L: Layout> Saver<'e, L> {
                 for holder in holders.filter(|holder| !over.contains_key(&holder.token)) {
                     let before = self.leases.len();
                     self.save_holder(key, holder, tick);
+                    if let Some(first) = self.leases.get_mut(before) {
+                        let limit = holder.mode.permit_limit().and(queue.holders.set_limit);
+                        first.attributes = SavedAttributes::of(&holder.attributes, limit);
+                    }
                     if holder.was_transferred && self.leases.len() > before {
                         self.transferred.push((key, holder.token));
                     }
@@ -136,6 +143,7 @@ impl<'e, L: Layout> Saver<'e, L> {
                 entries: hold.times,
                 remaining: remaining(time, hold.deadline.min(ends), self.now),
                 options: (options != SavedOptions::default()).then_some(options),
+                attributes: None,
             });
         }
         if self.is_export

@@ -4,7 +4,7 @@ use crate::engine::ticks::{BadTtl, Timeline};
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
 use crate::table::Contents;
-use crate::types::{FencingToken, Nanos, OwnerId, Timestamp, Token};
+use crate::types::{FencingToken, Nanos, OwnerId, Timestamp, Token, Value};
 
 /// Why there is no lease.
 ///
@@ -16,6 +16,7 @@ pub(crate) enum Denied {
         owner: OwnerId,
         token: Token,
         remaining: Nanos,
+        value: Option<Value>,
     },
     /// No lease holds the key, but it is under a lock-delay for this many nanoseconds.
     Delayed {
@@ -34,6 +35,7 @@ impl Denied {
             owner: lease.owner,
             token: lease.token,
             remaining: time.nanos_until(lease.deadline, now),
+            value: None,
         }
     }
 }
@@ -46,10 +48,12 @@ impl From<Denied> for AcquireError {
                 owner,
                 token,
                 remaining,
+                value,
             } => Self::Held {
                 owner,
                 token: FencingToken::granted(token),
                 remaining: remaining.to_duration(),
+                value,
             },
             Denied::Delayed { remaining } => Self::Delayed {
                 remaining: remaining.to_duration(),

@@ -8,7 +8,7 @@ use crate::engine::lease_times::over_and_delayed;
 use crate::queue::{Holder, LockName, SessionCore};
 use crate::sync::Arc;
 use crate::table::Layout;
-use crate::types::{Key, Mode, OwnerId, Timestamp};
+use crate::types::{Attributes, Key, Mode, OwnerId, Timestamp};
 
 /// A live lease, or a lock in a space.
 pub(crate) struct Details {
@@ -18,6 +18,9 @@ pub(crate) struct Details {
     pub(crate) granted: Option<Timestamp>,
     pub(crate) session: Option<Arc<SessionCore>>,
     pub(crate) was_transferred: bool,
+    pub(crate) attributes: Attributes,
+    /// The limit that a call has set for its key, if it is a permit.
+    pub(crate) set_limit: Option<u32>,
 }
 
 impl Details {
@@ -75,6 +78,8 @@ impl<L: Layout> Scan<'_, L> {
             granted: engine.table.granted_at(key, token),
             session: None,
             was_transferred: false,
+            attributes: seen.attributes,
+            set_limit: (seen.mode.permit_limit()).and_then(|_| engine.queues().limit_of(key)),
         };
         if let Some(space) = space {
             details.granted = engine.spaces().granted_at(&space, (key, token));

@@ -5,7 +5,7 @@ use crate::engine::lease_times;
 use crate::queue::KeyQueue;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, WaiterSnapshot};
 use crate::table::{Contents, Layout};
-use crate::types::{FencingToken, Key, SharedSort, SlabMap, Timestamp};
+use crate::types::{Attributes, FencingToken, Key, SharedSort, SlabMap, Timestamp};
 
 impl<L: Layout> Scan<'_, L> {
     /// Snapshots of all keys that are held, waited for or under a lock-delay, in their order.
@@ -22,6 +22,7 @@ impl<L: Layout> Scan<'_, L> {
                     key.holders.extend(found.holders);
                     key.waiters.extend(found.waiters);
                     key.delayed = key.delayed.max(found.delayed);
+                    key.limit = key.limit.or(found.limit);
                 }
             }
         });
@@ -52,6 +53,8 @@ impl<L: Layout> Scan<'_, L> {
                     .map(|granted| now.saturating_duration_since(granted)),
                 remaining: lease_times::remaining(&self.engine.time, holder, now).to_duration(),
                 in_session: holder.session.is_some() && !holder.is_in_automatic_part(),
+                permits: holder.attributes.permits_in(holder.mode_at(tick)),
+                value: holder.attributes.value.clone(),
             });
         }
         let mut waiters = vec![];
@@ -61,6 +64,7 @@ impl<L: Layout> Scan<'_, L> {
                 mode: waiter.request.mode,
                 age: now.saturating_duration_since(waiter.since),
                 upgrades: waiter.request.upgrade.is_some(),
+                permits: waiter.request.attributes().permits_in(waiter.request.mode),
             });
         }
         KeySnapshot {
@@ -70,6 +74,7 @@ impl<L: Layout> Scan<'_, L> {
             holders,
             waiters,
             delayed: lock_delay_end.map(|until| self.engine.time.until(until, now)),
+            limit: queue.holders.set_limit,
         }
     }
 
@@ -96,9 +101,12 @@ impl<L: Layout> Scan<'_, L> {
                 age,
                 remaining: self.engine.time.until(deadline, now),
                 in_session: false,
+                permits: Attributes::default().permits_in(mode.get()),
+                value: None,
             }],
             waiters: vec![],
             delayed: None,
+            limit: None,
         }
     }
 }

@@ -75,6 +75,13 @@ enum Rival<'l> {
 }
 
 impl Rival<'_> {
+    fn permits(&self) -> u32 {
+        match self {
+            Self::Queued(holder) => holder.attributes.permits,
+            Self::InTable(_) => 1,
+        }
+    }
+
     /// By the end, and then by the token.
     fn rank(&self) -> (Tick, Token) {
         match self {
@@ -128,11 +135,11 @@ impl<L: Layout> LockedQueue<'_, L> {
     ) -> Result<Acquired, Obstacle> {
         debug_assert!(self.queue.lanes.is_none(), "open lanes hide leases");
         let holders = &self.queue.holders;
-        if self.queue.delayed_until.is_some() || !holders.admit(request.mode) {
+        if self.queue.delayed_until.is_some() || !holders.admit(request.mode, request.permits()) {
             return Err(Obstacle::Blocked);
         }
         if let Mode::Permit { of } = request.mode
-            && holders.permits() >= self.limit_in_queue(of) as usize
+            && holders.permits() + u64::from(request.permits()) > self.limit_in_queue(of).into()
         {
             return Err(Obstacle::Blocked);
         }
@@ -149,7 +156,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             deadline,
         };
         let reuses_slot = base.capacity.is_limited() && self.find_slot(grant, arrival)?;
-        let is_plain = request.fits_table();
+        let is_plain = request.fits_table() && self.queue.holders.set_limit.is_none();
         // Events say where a lease is.
         let is_like_table = is_plain && !self.thread.observed;
         let prefers_queue = matches!(arrival, Arrival::Next(_)) || self.queue.is_crowded();
@@ -186,8 +193,13 @@ impl<L: Layout> LockedQueue<'_, L> {
         let mut ask = request.plain.ask(self.hash, deadline, request.mode);
         ask.admitted = true;
         if let Mode::Permit { of } = request.mode {
-            ask.permits_held = self.queue.holders.permits();
+            let holders = &self.queue.holders;
+            // The table counts the new lease as one permit.
+            ask.permits_held = (holders.permits() + u64::from(request.permits()) - 1) as usize;
             ask.permit_limit = self.limit_in_queue(of);
+            if let Some(of) = holders.set_limit {
+                ask.mode = Mode::Permit { of };
+            }
         }
         ask
     }
@@ -237,7 +249,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[inline]
     fn prepare_timer(&mut self, grant: Grant<'_>) -> Result<(), Obstacle> {
         let request = grant.request;
-        if request.session.is_some() && request.options.is_empty() {
+        if request.session.is_some() && !request.options.has_times() {
             return Ok(());
         }
         self.need_timer().map_err(|cause| {
@@ -287,7 +299,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         let base = self.base;
         self.signal_grant(Loss::Over);
         failpoint!("queue/issued");
-        let mut hold = if is_like_table || request.is_bare() {
+        let is_bare = is_like_table || request.is_bare();
+        let mut hold = if is_bare {
             Hold {
                 mode: request.mode,
                 unguarded: request.unguarded,
@@ -305,7 +318,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.thread.counters.add_grant();
         let granted = (!is_like_table || base.table.labels_all()).then_some(now);
         let lease = (token, request.plain.owner, granted);
-        let holder = (self.queue.holders).begin(lease, hold, request.session.clone());
+        let holder = (self.queue.holders).begin(lease, hold, (!is_bare).then_some(request));
         let acquired = Acquired::queued(holder, FIRST_HOLD);
         if self.thread.observed {
             let granted = Change::of_holder(EventKind::Granted, self.key, holder);
@@ -385,7 +398,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Why the request is [blocked](Obstacle::Blocked).
     pub(super) fn busy(&mut self, request: &Request, now: Timestamp) -> Obstacle {
-        if let Some(denied) = self.rival(request.mode, Token::NONE, now) {
+        if let Some(denied) = self.rival(request, Token::NONE, now) {
             return denied.into();
         }
         // If the first waiter is tried again at a tick, this caller is not granted the key before
@@ -413,17 +426,23 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// The lease of the key that a refusal names, in the queue or in the table; but not that with
     /// the token `but`. `None` if the key has no other lease.
     ///
-    /// If leases exclude the wanted mode, it is the one of them that lasts longest. If all permits
-    /// are taken, it is the one whose end frees a permit. If the caller is blocked only by waiters,
+    /// If leases exclude the wanted mode, it is the one of them that lasts longest. If too many
+    /// permits are taken, it is the one whose end frees enough. If the caller is blocked only by waiters,
     /// it is the lease that lasts longest. So the answer depends only on which leases are held, and
     /// not on where they are stored: replicas have to give the same answers.
-    pub(super) fn rival(&mut self, mode: Mode, but: Token, now: Timestamp) -> Option<Denied> {
+    pub(super) fn rival(
+        &mut self,
+        request: &Request,
+        but: Token,
+        now: Timestamp,
+    ) -> Option<Denied> {
+        let mode = request.mode;
         let time = &self.base.time;
         let (mut found, _) = self.base.table.all_live(self.thread, self.key, self.hash);
         found.retain(|lease| lease.contents.token != but);
         let rival = match (self.last_rival(&found, mode.excluded_kinds(), but), mode) {
             (Some(excluding), _) => excluding,
-            (None, Mode::Permit { of }) => self.rival_for_permit(&found, of)?,
+            (None, Mode::Permit { of }) => self.rival_for_permits(&found, request.permits(), of)?,
             (None, _) => self.last_rival(&found, u64::MAX, but)?,
         };
         Some(match rival {
@@ -433,6 +452,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 owner: holder.owner,
                 token: holder.token,
                 remaining: lease_times::remaining(time, holder, now),
+                value: holder.attributes.value.clone(),
             },
             Rival::InTable(lease) => Denied::held(time, lease, now),
         })
@@ -461,11 +481,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// The number of permits that counts for a request with the limit `of`: the lowest among that
     /// one, those of the queue's leases, and those of the leases `in_table`.
     #[inline(never)]
-    pub(super) fn permit_limit(
-        &self,
-        of: u32,
-        in_table: &mut dyn Iterator<Item = &Contents>,
-    ) -> u32 {
+    fn permit_limit(&self, of: u32, in_table: &mut dyn Iterator<Item = &Contents>) -> u32 {
         if !self.base.table.heeds_limits_of_holders() {
             return of;
         }
@@ -476,19 +492,35 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// The same without the table.
     #[inline]
     fn limit_in_queue(&self, of: u32) -> u32 {
-        match self.queue.holders.permit_limit() {
+        let holders = &self.queue.holders;
+        holders.limit_for(match holders.permit_limit() {
             Some(limit) if self.base.table.heeds_limits_of_holders() => limit.min(of),
             _ => of,
-        }
+        })
     }
 
-    /// The lease whose end frees a permit for a request with the limit `of`.
-    fn rival_for_permit<'l>(&'l self, in_table: &'l [Found<L>], of: u32) -> Option<Rival<'l>> {
-        let permits = self.permit_limit(of, &mut in_table.iter().map(|found| &found.contents));
-        let holders = &self.queue.holders;
-        let too_many = (holders.len() + in_table.len()).saturating_sub(permits as usize);
+    /// The number of permits that have to be given back before `count` of `of` can be granted.
+    pub(super) fn missing_permits(
+        &self,
+        (count, of): (u32, u32),
+        in_table: &mut dyn ExactSizeIterator<Item = &Contents>,
+    ) -> u64 {
+        let held = self.queue.holders.permits() + in_table.len() as u64;
+        (held + u64::from(count)).saturating_sub(self.permit_limit(of, in_table).into())
+    }
+
+    /// The lease whose end frees enough permits for a request for `count` of `of`.
+    fn rival_for_permits<'l>(
+        &'l self,
+        in_table: &'l [Found<L>],
+        count: u32,
+        of: u32,
+    ) -> Option<Rival<'l>> {
+        let mut contents = in_table.iter().map(|found| &found.contents);
+        let missing = self.missing_permits((count, of), &mut contents).max(1);
         let mut all = vec![];
-        for holder in holders.first(too_many + 1) {
+        // Each has one permit at least.
+        for holder in (self.queue.holders).first(missing.try_into().unwrap_or(usize::MAX)) {
             all.push(Rival::Queued(holder));
         }
         for lease in in_table {
@@ -496,6 +528,10 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
         // A heartbeat may change a rank, so each is read only once.
         all.sort_by_cached_key(Rival::rank);
-        all.into_iter().nth(too_many)
+        let mut freed = 0;
+        all.into_iter().find(|rival| {
+            freed += u64::from(rival.permits());
+            freed >= missing
+        })
     }
 }

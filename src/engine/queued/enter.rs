@@ -21,7 +21,7 @@ use crate::queue::{Acquired, Entered, PlainRequest, Request, Shortage, WaitPolic
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Given, Layout, Marked, table_can_hold};
-use crate::types::{Key, Mode, OwnerId, Tick, Timestamp};
+use crate::types::{Key, Mode, OwnerId, Tick, Timestamp, Value};
 
 /// The resources that an acquisition may wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +47,9 @@ impl<L: Layout> RequestHandler<'_, L> {
     #[inline(never)]
     fn enter_or_wait(self, request: &Request) -> Result<Entered, Denied> {
         let queues = self.queues();
-        let joining = Joining::new(&request.plain, request.mode, request.reentrant);
-        let may_join = request.is_new() && !self.asks_records(request);
+        let joining = Joining::of(request);
+        let is_valid = request.value.as_ref().is_none_or(Value::is_valid);
+        let may_join = is_valid && request.is_new() && !self.asks_records(request);
         let glance = may_join.then(|| queues.glance(joining)).flatten();
         let mut waiter = None;
         let mut new = |hash, now| self.new_waiter(request, hash, now, &mut waiter);
@@ -178,11 +179,7 @@ impl<L: Layout> RequestHandler<'_, L> {
         if bad.is_some() && !waits || plain.at_least > MAX_AT_LEAST {
             return Err(Denied::Other(engine.shards().refuse(plain, bad)));
         }
-        if let Mode::Permit { of } = request.mode
-            && !request.mode.is_valid()
-        {
-            return Err(Denied::Other(AcquireError::Permits { of }));
-        }
+        request.check().map_err(Denied::Other)?;
         let hash = engine.table.hash(plain.key);
         let (first, second) = match may_wait {
             false => (WaitsFor::Nothing, WaitsFor::Nothing),
@@ -367,6 +364,7 @@ impl<L: Layout> LockedKey<'_, L> {
                     denied => Obstacle::Denied(denied),
                 });
         }
+        queued.check_set_limit(request).map_err(Denied::Other)?;
         if queued.queue.has_waiters() {
             return Err(Obstacle::Blocked);
         }

@@ -126,6 +126,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.queue.retry = None;
         let wants = self.answer_waiters(sessions, now);
         self.set_wants(wants);
+        if self.queue.holders.set_limit.is_some() {
+            self.review_set_limit();
+        }
         self.emit_ends();
         if self.thread.last_end.is_some() {
             self.queue.last = self.thread.last_end.take();
@@ -296,7 +299,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     ) {
         if let Ok(acquired) = &answer
             && !waiter.is_plain
-            && !waiter.request.options.is_empty()
+            && waiter.request.options.has_times()
             && waiter.request.upgrade.is_none()
         {
             self.queue.holders.offer(acquired, waiter);

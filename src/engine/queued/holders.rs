@@ -172,7 +172,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             && holder.deadline() < base.time.last_tick()
         {
             let seen = Seen::queued(key, holder, holder.deadline());
-            base.table.keep_expired(&seen.contents);
+            base.table
+                .keep_expired_with(&seen.contents, seen.attributes);
         }
         let lag = thread.tick - holder.deadline().min(thread.tick);
         match loss {

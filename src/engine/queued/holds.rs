@@ -8,7 +8,7 @@ use crate::engine::seam::Op;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, GuardedHolds, Holder, KeyQueue, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Handle, Layout, Name};
-use crate::types::{Key, Loss, Mode, Tick, Timestamp, Token};
+use crate::types::{Amendment, Key, Loss, Mode, Tick, Timestamp, Token};
 
 impl<L: Layout> RequestHandler<'_, L> {
     /// Notes that the hold has no guard any more. The hold stays, and can be left by token.
@@ -160,11 +160,19 @@ impl<L: Layout> LockedQueue<'_, L> {
                 // renew it.
                 hold.deadline = hold.cap.min(session.deadline());
             }
+            // An exclusive lease may become a permit with this hold.
+            holder.attributes.permits = holder.attributes.permits.max(request.permits());
+            let watches = match &request.value {
+                Some(value) => holder.amend(&Amendment::Value(Some(value.clone()))),
+                None => vec![],
+            };
             let hold = (hold, request.session.is_some());
             let number = holder.enter(hold, tick, |tick, length| time.after(tick, length));
-            Acquired::queued(holder, number)
+            (Acquired::queued(holder, number), watches)
         });
-        entered.ok_or(Denied::Again)
+        let (acquired, watches) = entered.ok_or(Denied::Again)?;
+        self.thread.signal_loss(&watches, Loss::Over);
+        Ok(acquired)
     }
 
     /// Leaves a hold; leaving the last one frees the key. `dropped` means that the guard was

@@ -6,7 +6,7 @@
 //! observed.
 
 use super::{LockedKey, QueueHandler};
-use crate::queue::{KeyQueue, PlainRequest, Waiter};
+use crate::queue::{KeyQueue, PlainRequest, Request, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Ask, Layout, Marked, Seems};
@@ -18,6 +18,7 @@ pub(crate) struct Joining<'r> {
     pub(crate) plain: &'r PlainRequest,
     pub(crate) mode: Mode,
     pub(crate) reentrant: bool,
+    pub(crate) permits: u32,
 }
 
 impl<'r> Joining<'r> {
@@ -27,6 +28,15 @@ impl<'r> Joining<'r> {
             plain,
             mode,
             reentrant,
+            permits: 1,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn of(request: &'r Request) -> Self {
+        Self {
+            permits: request.permits(),
+            ..Self::new(&request.plain, request.mode, request.reentrant)
         }
     }
 }
@@ -61,7 +71,8 @@ impl Glance {
 impl<L: Layout> QueueHandler<'_, L> {
     /// `None` unless the request is valid, and the engine has fast paths. It takes no lock.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn glance(self, Joining { plain, mode, .. }: Joining<'_>) -> Option<Glance> {
+    pub(crate) fn glance(self, joining: Joining<'_>) -> Option<Glance> {
+        let plain = joining.plain;
         let engine = self.engine;
         let now = engine.time.now();
         let hash = engine.table.hash(plain.key);
@@ -69,7 +80,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             #[inline(always)]
             |thread| {
                 self.deadline_fast(thread, plain, now)
-                    .filter(|_| mode.is_valid())?;
+                    .filter(|_| joining.mode.allows(joining.permits))?;
                 let seems = engine.table.peek(thread, plain.key, hash);
                 Some(Glance { hash, now, seems })
             },
@@ -106,7 +117,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         let holders = &queue.holders;
         let is_blocked = match holders.exclusive() {
             Some(holder) => !joining.reentrant || holder.owner != joining.plain.owner,
-            None => first_mode(queue, joining).is_some_and(|first| !holders.admit(first)),
+            None => first_request(queue, joining)
+                .is_some_and(|(mode, permits)| !holders.admit(mode, permits)),
         };
         let is_in_force = engine.time.is_before(now, holders.due())
             && !(holders.has_sessions() && holders.may_be_due(engine.time.tick_of(now)));
@@ -151,15 +163,19 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 }
 
-/// The mode of the request that the queue would grant next. `None` if more than its leases may
-/// decide about it, or about the new one.
+/// The mode and the permits of the request that the queue would grant next. `None` if more than its
+/// leases may decide about it, or about the new one.
 #[inline(never)]
-fn first_mode(queue: &KeyQueue, joining: Joining<'_>) -> Option<Mode> {
+fn first_request(queue: &KeyQueue, joining: Joining<'_>) -> Option<(Mode, u32)> {
     let is_simple = !joining.reentrant
         && !queue.has_upgraders()
         && queue.lanes.is_none()
-        && queue.wants.is_none();
-    is_simple.then(|| queue.first_mode().unwrap_or(joining.mode))
+        && queue.wants.is_none()
+        && (queue.holders.set_limit).is_none_or(|limit| joining.permits <= limit);
+    is_simple.then(|| match queue.head() {
+        Some(head) => (head.request.mode, head.request.permits()),
+        None => (joining.mode, joining.permits),
+    })
 }
 
 impl<L: Layout> LockedKey<'_, L> {
@@ -172,7 +188,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let queue = self.stripe.get_open(self.key);
         let is_new = queue.is_none();
         let first = match queue {
-            Some(queue) => first_mode(queue, joining)?,
+            Some(queue) => first_request(queue, joining)?.0,
             None => joining.mode,
         };
         if is_new && self.sessions.is_used() && self.take_over_set_lease().is_some() {

@@ -195,7 +195,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         for mode in [Mode::IntentionExclusive, Mode::Shared] {
             let mut held = in_table.iter().map(|found| found.contents.mode.get());
             if (wanted == mode || wanted == Mode::IntentionShared)
-                && self.queue.holders.admit(mode)
+                && self.queue.holders.admit(mode, 1)
                 && held.all(|held| mode.is_compatible(held))
             {
                 return Some(mode);

@@ -101,6 +101,7 @@ impl<L: Layout> LockedKey<'_, L> {
         &mut self,
         holders: Vec<Holder>,
         lock_delay_end: Option<Tick>,
+        set_limit: Option<u32>,
         emits: bool,
     ) -> Result<(), Refused> {
         let key = self.key;
@@ -122,6 +123,7 @@ impl<L: Layout> LockedKey<'_, L> {
             }
             queued.queue.holders.insert(holder);
         }
+        queued.queue.holders.set_limit = set_limit;
         if let Some(until) = lock_delay_end {
             queued.delay_until(until);
         }

@@ -124,7 +124,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 return upgraded.map_err(Denied::Other);
             }
             let token = queued.queue.holders.current(token);
-            if let Some(denied) = queued.rival(request.mode, token, now) {
+            if let Some(denied) = queued.rival(request, token, now) {
                 return Err(denied);
             }
             let until = queued.queue.delayed_until.unwrap_or(queued.thread.tick);

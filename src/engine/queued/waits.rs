@@ -254,8 +254,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 (BlockerQuery::Cycles, _) => false,
                 // With a permit to spare, it waits for something else, such as a thaw.
                 (BlockerQuery::Knots, Mode::Permit { of }) => {
-                    let limit = self.permit_limit(of, &mut in_table.iter());
-                    in_table.len() + queue.holders.len() >= limit as usize
+                    self.missing_permits((request.permits(), of), &mut in_table.iter()) > 0
                 }
                 _ => true,
             };

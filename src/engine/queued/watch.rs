@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::{LockedKey, LockedQueue, QueueHandler};
-use crate::queue::{PlainRequest, Signal};
+use crate::queue::{Holder, PlainRequest, Signal};
 use crate::sync::Arc;
 use crate::table::{BY_TOKEN, Layout, Marked, Name, RenewalFailure};
 use crate::types::{Key, Loss, Mode, OwnerId, Tick, Token};
@@ -53,10 +53,20 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Has a transfer of the lease set the signal, too.
     pub(crate) fn watch_transfer(self, name: &Name, signal: &Arc<Signal>) {
+        self.add_watch(name, signal, |holder| holder.watch_transfer(signal));
+    }
+
+    /// Has the key's queue hold the lease, and `add` the signal to it. If that returns false, the
+    /// event has happened already, and this sets the signal.
+    pub(super) fn add_watch(
+        self,
+        name: &Name,
+        signal: &Arc<Signal>,
+        add: impl FnOnce(&mut Holder) -> bool,
+    ) {
         self.engine.with_cold(self.engine.time.now(), |thread| {
             let watched = self.change_in_queue(thread, name, |queued| {
-                let holders = &mut queued.queue.holders;
-                Ok(holders.change(name.token, |holder| holder.watch_transfer(signal)))
+                Ok(queued.queue.holders.change(name.token, add))
             });
             let loss = match watched {
                 Ok(Some(false)) => Loss::Revoked,

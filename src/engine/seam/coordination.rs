@@ -14,7 +14,9 @@ use crate::queue::{Acquired, SessionCore, Signal};
 use crate::routing::{Routing, Span};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
-use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, Timestamp, Token};
+use crate::types::{
+    Amendment, FencingToken, HolderId, Interval, Key, Mode, OwnerId, Tick, Timestamp, Token, Value,
+};
 
 /// The guards of a coordinator have numbers from here on, in place of those of their holds.
 pub(crate) const FIRST_GUARD: u64 = 1 << 62;
@@ -76,9 +78,9 @@ pub(crate) trait Coordination: Send + Sync {
     /// the background.
     fn on_keys(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> KeyCall;
 
-    /// Like [`KeyOp::Holder`], once that is no longer the lease that was `seen`. Both numbers are 0
-    /// for a free key.
-    fn await_change(&self, target: Target, seen: (Token, OwnerId)) -> Boxed<'static, KeyResult>;
+    /// Like [`KeyOp::Holder`], once that is no longer the lease that was `seen`, or has another
+    /// value.
+    fn await_change(&self, target: Target, seen: SeenHolder) -> Boxed<'static, KeyResult>;
 
     /// Checks a lease that has no guard here, in the background.
     fn confirm(&self, target: Target, token: Token) -> Confirmation;
@@ -250,13 +252,16 @@ pub(crate) struct Bounds {
 }
 
 /// The options of a lease that its shard has to know.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Conditions {
     pub(crate) at_least: Token,
     pub(crate) lock_delay: Duration,
     pub(crate) min_hold: Duration,
     /// The shard sets the limit, and the coordinator renews.
     pub(crate) max_hold: Option<Duration>,
+    /// Their number, unless that is 1.
+    pub(crate) permits: Option<u32>,
+    pub(crate) value: Option<Value>,
     pub(crate) is_reentrant: bool,
     /// The number of the first holder of the lease that it is to enter, if its coordinator has one.
     /// That spares the shard a search.
@@ -266,13 +271,15 @@ pub(crate) struct Conditions {
 }
 
 /// A call for a key, or for its lease with a token.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum KeyOp {
     Validate,
     Renew(Duration),
     Release,
     SetTtl(Duration),
     Transfer(OwnerId),
+    Amend(Amendment),
+    SetLimit(u32),
     Revoke,
     LiftDelay,
     Holder,
@@ -281,6 +288,9 @@ pub(crate) enum KeyOp {
     ValidateOwn,
     ReleaseOwn,
 }
+
+/// The token, the owner and the value of a key's longest lease. The default is that of a free key.
+pub(crate) type SeenHolder = (Token, OwnerId, Option<Value>);
 
 /// A call for all leases of a session.
 #[derive(Clone, Copy, Debug)]

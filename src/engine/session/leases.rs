@@ -65,6 +65,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             return None;
         }
         match &request.session {
+            _ if request.value.is_some() => None,
             None => self.grant_with_options(plain, mode, &request.options),
             Some(session) if request.options.is_empty() => self.grant(session, plain, mode),
             Some(_) => None,

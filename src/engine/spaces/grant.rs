@@ -173,6 +173,7 @@ impl<L: Layout> LockedSpace<'_, L> {
                 owner: waiter.request.plain.owner,
                 token: FencingToken::MIN.to_token(),
                 remaining: nanos(waiter.request.plain.ttl),
+                value: None,
             },
             // An earlier waiter is next as soon as the manager can grant.
             None => Denied::Delayed {

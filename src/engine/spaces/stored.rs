@@ -195,6 +195,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             holders: vec![],
             waiters: vec![],
             delayed: None,
+            limit: None,
         })
     }
 
@@ -211,6 +212,8 @@ impl<L: Layout> LockedSpace<'_, L> {
                     .map(|granted| self.now.saturating_duration_since(granted)),
                 remaining: self.base.time.until(lock.deadline, self.now),
                 in_session: false,
+                permits: 0,
+                value: None,
             });
         }
         let mut waiters: Vec<_> = self.state.table.waiters().collect();
@@ -222,6 +225,7 @@ impl<L: Layout> LockedSpace<'_, L> {
                 mode: ask.mode,
                 age: self.now.saturating_duration_since(waiter.since),
                 upgrades: waiter.request.upgrade.is_some(),
+                permits: 0,
             });
         }
     }

@@ -8,7 +8,7 @@ use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::{Named, ask};
 use crate::manager::coordinated;
 use crate::manager::remote::{Wait, answer, blocking};
-use crate::queue::{Acquired, WaitPolicy};
+use crate::queue::{Acquired, Request, WaitPolicy};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::Given;
@@ -30,7 +30,7 @@ impl Acquire<'_> {
     pub(super) fn name(&self) -> Option<Arc<[u8]>> {
         let routes = self.engine.get().shards().routes()?;
         match self.extras.as_deref() {
-            Some(Extras::Name(name)) => match name.given() {
+            Some(Extras::Name(name, _)) => match name.given() {
                 Given::Bytes(name) => Some(name.into()),
                 _ => None,
             },
@@ -67,6 +67,12 @@ impl Acquire<'_> {
         request.conditions.lock_delay = options.lock_delay;
         request.conditions.min_hold = options.min_hold;
         request.conditions.max_hold = options.max_hold;
+        request.conditions.permits = options.permits;
+        if let Some(Extras::Name(_, value) | Extras::Request(Request { value, .. })) =
+            self.extras.as_deref()
+        {
+            request.conditions.value.clone_from(value);
+        }
         request.session.clone_from(&self.session);
         request.conditions.is_reentrant = self.reentrant;
         request.patience = match self.waits {

@@ -63,7 +63,7 @@ impl<'m> AcquireAll<'m> {
         }
         // The set may have some of its keys. An equal number may also be of another coordinator.
         let other = leases.iter().find(|lease| lease.owner != self.owner);
-        Ok(other.or(leases.last()).copied())
+        Ok(other.or(leases.last()).cloned())
     }
 
     #[cold]

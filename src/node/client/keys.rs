@@ -13,13 +13,13 @@ use super::calls::Order;
 use super::calls::Outcome;
 use super::holder::Holder as GuardHolder;
 use crate::engine::seam::coordination::{
-    Answer, KeyFailure, KeyOp, KeyReply, KeyResult, Slot, Target,
+    Answer, KeyFailure, KeyOp, KeyReply, KeyResult, SeenHolder, Slot, Target,
 };
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
-use crate::node::wire::leases::{LeaseOp, LeaseState, MOST_LEASES, Refusal};
-use crate::node::wire::{Digest, Found, Item, Op};
+use crate::node::wire::leases::{LeaseOp, LeaseState, Refusal, size_of_lease};
+use crate::node::wire::{Digest, Found, Item, MOST_BYTES, Op};
 use crate::snapshot::Holder;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::table::{BY_TOKEN, FIRST_HOLD};
@@ -80,7 +80,7 @@ impl Coordinator {
     }
 
     /// The items of a call for each of these keys and tokens.
-    pub(super) fn items_of(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> Vec<Item> {
+    pub(super) fn items_of(&self, op: &KeyOp, leases: Vec<(Target, Token)>) -> Vec<Item> {
         let hold = match op {
             KeyOp::ValidateOwn | KeyOp::ReleaseOwn => FIRST_HOLD,
             _ => BY_TOKEN,
@@ -99,7 +99,7 @@ impl Coordinator {
             each: Mutex::new(vec![Err(KeyFailure::Closed); items.len()]),
             caller: Some(caller),
         });
-        if let KeyOp::Release = op {
+        if let KeyOp::Release = results.op {
             // Each has a digest of its own.
             for (at, item) in items.into_iter().enumerate() {
                 self.ask_for_keys(Arc::clone(&results), at, vec![item]);
@@ -121,6 +121,8 @@ impl Coordinator {
             KeyOp::Release => Op::Lease(LeaseOp::Release(self.guarded_holds(&items[0]))),
             KeyOp::SetTtl(ttl) => Op::Lease(LeaseOp::SetTtl(nanos(ttl))),
             KeyOp::Transfer(owner) => Op::Lease(LeaseOp::Transfer(owner)),
+            KeyOp::Amend(ref amendment) => Op::Lease(LeaseOp::Amend(amendment.clone())),
+            KeyOp::SetLimit(limit) => Op::Lease(LeaseOp::SetLimit(limit)),
             KeyOp::Revoke => Op::Lease(LeaseOp::Revoke),
             KeyOp::LiftDelay => Op::Lease(LeaseOp::LiftDelay),
         };
@@ -152,8 +154,10 @@ impl Coordinator {
     ) {
         let mut next_page = None;
         // The leases of a key may take several replies.
-        if let (KeyOp::Holders, Ok(reply)) = (results.op, &mut result) {
-            next_page = reply.leases.get(MOST_LEASES - 1).map(|last| last.token);
+        if let (KeyOp::Holders, Ok(reply)) = (&results.op, &mut result) {
+            let sizes = (reply.leases.iter()).map(|own| size_of_lease(own.value.as_ref()));
+            let is_full = sizes.sum::<usize>() >= MOST_BYTES;
+            next_page = (reply.leases.last()).and_then(|last| is_full.then_some(last.token));
             if let Ok(before) = &mut results.each.lock()[at] {
                 before.leases.append(&mut reply.leases);
                 mem::swap(&mut before.leases, &mut reply.leases);
@@ -175,15 +179,14 @@ impl Coordinator {
         Digest::of_holds(key, holds)
     }
 
-    /// Waits until the longest lease of the key is not that of this token and owner, and returns
-    /// it.
+    /// Waits until the longest lease of the key is not as it was seen, and returns it.
     pub(super) async fn await_change(
         &self,
         target: Target,
-        (token, owner): (Token, OwnerId),
+        (token, owner, value): SeenHolder,
     ) -> KeyResult {
         let item = &self.item_of(target, token, BY_TOKEN);
-        let op = Op::Lease(LeaseOp::AwaitChange(owner));
+        let op = Op::Lease(LeaseOp::AwaitChange(owner, value));
         self.reply(item, &self.ask_one(op, item).await)
     }
 
@@ -218,6 +221,8 @@ impl Coordinator {
             token: FencingToken::granted(lease.token),
             deadline,
             remaining: deadline.saturating_duration_since(self.now()),
+            permits: lease.attributes.permits_in(lease.mode),
+            value: lease.attributes.value.clone(),
         }
     }
 
@@ -236,7 +241,7 @@ impl Coordinator {
         let key = item.target.key;
         let kept = Arc::clone(results);
         let done = move || drop(kept);
-        match (results.op, result) {
+        match (&results.op, result) {
             (KeyOp::Revoke, Ok(_)) => self.refresh_guards(key, None, done),
             (KeyOp::Release, Ok(_) | Err(KeyFailure::Unanswered)) => {
                 self.note_release(key, item.token, result.is_ok(), done);

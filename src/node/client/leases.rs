@@ -97,7 +97,7 @@ impl Coordinator {
     ) -> Result<(Arc<Holder>, Tokens), AcquireError> {
         for _ in 0..ATTEMPTS {
             let session = request.session.as_ref().map(|core| self.open_session(core));
-            let options = AskOptions::of(request.conditions, session);
+            let options = AskOptions::of(&request.conditions, session);
             let kind = Kind::Lease {
                 kind,
                 terms: Terms::of(options.as_deref()),

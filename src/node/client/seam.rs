@@ -8,7 +8,8 @@ use super::holder::{Holder, Kind};
 use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{
     Asking, Boxed, Calling, Confirmation, Confirmed, Coordination, Ending, KeyCall, KeyOp,
-    KeyResult, Known, LeaseRequest, Patience, RemoteGuard, RemoteTransaction, SessionOp, Target,
+    KeyResult, Known, LeaseRequest, Patience, RemoteGuard, RemoteTransaction, SeenHolder,
+    SessionOp, Target,
 };
 use crate::error::TransactionError;
 use crate::node::stored_record::HolderKind;
@@ -55,7 +56,7 @@ impl Coordination for Arc<Coordinator> {
     }
 
     fn on_keys(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> KeyCall {
-        let mut items = self.items_of(op, leases);
+        let mut items = self.items_of(&op, leases);
         let releases = matches!(op, KeyOp::Release).then(|| Releases::begin(self, &mut items));
         let call = Coordinator::on_keys(self, op, items);
         match releases {
@@ -64,7 +65,7 @@ impl Coordination for Arc<Coordinator> {
         }
     }
 
-    fn await_change(&self, target: Target, seen: (Token, OwnerId)) -> Boxed<'static, KeyResult> {
+    fn await_change(&self, target: Target, seen: SeenHolder) -> Boxed<'static, KeyResult> {
         let coordinator = Arc::clone(self);
         Box::pin(async move { Coordinator::await_change(&coordinator, target, seen).await })
     }

@@ -44,12 +44,10 @@ impl Lock {
         id: HolderId,
         ttl: Duration,
     ) -> Option<Box<Details>> {
-        let rest = self.rare.as_ref().and_then(|rare| rare.details.as_deref());
         let details = Details {
             name: self.told_name().cloned(),
             granted_at: self.granted.date(engine, ttl),
             client: engine.node_state().names.lock().client_of(id).cloned(),
-            ..rest.cloned().unwrap_or_default()
         };
         details.boxed()
     }
@@ -60,9 +58,6 @@ impl Lock {
         self.granted = details.granted_at.map_or(Granted::Unknown, Granted::At);
         if let Some(client) = &details.client {
             engine.node_state().names.lock().note_client(client);
-        }
-        if !details.is_for_operators() {
-            self.rare().details = details.clone().boxed();
         }
     }
 }

@@ -12,6 +12,7 @@
 //! | upgrade | finds the lease in its mode, unless a later downgrade refuses it |
 //! | downgrade, a guard's release | finds its fact |
 //! | by token: release, `set_ttl`, `transfer`; `revoke`, `lift_delay` | gets its receipt |
+//! | `set_value`, `keep_permits`, `set_limit` | gets its receipt |
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::{BY_TOKEN, FIRST_HOLD, Handle, Name, RenewalFailure};
-use crate::types::{HolderId, Key, Mode, Nanos, OwnerId, Tick, Token};
+use crate::types::{Attributes, HolderId, Key, Mode, Nanos, OwnerId, Tick, Token};
 
 /// Why a call has no result.
 #[derive(Debug)]
@@ -52,7 +53,7 @@ impl From<RenewalFailure> for Failure {
 }
 
 /// A lease as a call has found it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::node) struct Sighting {
     pub(in crate::node) token: Token,
     pub(in crate::node) owner: OwnerId,
@@ -60,6 +61,7 @@ pub(in crate::node) struct Sighting {
     pub(in crate::node) deadline: Tick,
     /// That of the hold that the call has named. It is not after the lease's.
     pub(in crate::node) own_deadline: Tick,
+    pub(in crate::node) attributes: Attributes,
 }
 
 impl From<&Seen> for Sighting {
@@ -70,6 +72,7 @@ impl From<&Seen> for Sighting {
             mode: seen.mode,
             deadline: seen.contents.deadline,
             own_deadline: seen.contents.deadline,
+            attributes: seen.attributes.clone(),
         }
     }
 }
@@ -303,11 +306,11 @@ impl Address<'_> {
     pub(in crate::node) fn change_lease(
         self,
         piece: &Piece<'_>,
-        op: LeaseOp,
+        op: &LeaseOp,
     ) -> Result<Change, Failure> {
         let engine = self.engine;
         let name = piece.name(engine);
-        match op {
+        match *op {
             LeaseOp::Fail => self.leave_hold(piece, true),
             LeaseOp::Withdraw => self.evaluate(|call| call.withdraw(piece)),
             LeaseOp::Weaken { order } => self.in_book(piece, |call, book| {
@@ -485,7 +488,7 @@ impl Call<'_> {
         &mut self,
         book: &mut Book,
         name: &Name,
-        op: LeaseOp,
+        op: &LeaseOp,
     ) -> Result<Change, Failure> {
         let known = book.record(self.id).and_then(|own| own.role.receipt());
         let receipt = if let Some(receipt) = known {
@@ -493,14 +496,14 @@ impl Call<'_> {
         } else {
             let receipt = self.change(book, name, op)?;
             if let Some(record) = book.record_mut(self.id) {
-                record.role.add_receipt(receipt);
+                record.role.add_receipt(receipt.clone());
             }
             receipt
         };
         let time = receipt.left;
         match op {
             _ if receipt.token == Token::NONE => Err(Failure::Over),
-            LeaseOp::SetTtl(_) => sight(self.engine, name).map(Change::Lease),
+            LeaseOp::SetTtl(_) | LeaseOp::Amend(_) => sight(self.engine, name).map(Change::Lease),
             LeaseOp::LiftDelay => Ok(Change::Lifted(time)),
             LeaseOp::Revoke => {
                 let deadline = self.engine.time.tick_of(self.now.saturating_plus(time));
@@ -510,6 +513,7 @@ impl Call<'_> {
                     mode: receipt.mode,
                     deadline,
                     own_deadline: deadline,
+                    attributes: receipt.attributes,
                 }))
             }
             _ => Ok(Change::Made),
@@ -518,13 +522,19 @@ impl Call<'_> {
 
     /// The receipt has no token if the key has nothing to revoke or lift. A late copy must not find
     /// a later lease.
-    fn change(&mut self, book: &mut Book, name: &Name, op: LeaseOp) -> Result<Receipt, Failure> {
+    fn change(&mut self, book: &mut Book, name: &Name, op: &LeaseOp) -> Result<Receipt, Failure> {
         let engine = self.engine;
         let mut receipt = Receipt {
             token: name.token,
             ..Receipt::default()
         };
-        match op {
+        match *op {
+            LeaseOp::Amend(ref amendment) => _ = engine.queues().amend(name, amendment)?,
+            LeaseOp::SetLimit(limit) => {
+                if !engine.queues().set_limit(name.key, limit)? {
+                    receipt.token = Token::NONE;
+                }
+            }
             LeaseOp::Release(known) => self.release_by_token(book, name, known)?,
             LeaseOp::Transfer(owner) => engine.requests().transfer(name, owner)?,
             LeaseOp::SetTtl(ttl) => {
@@ -543,6 +553,7 @@ impl Call<'_> {
                     owner: first.contents.owner,
                     mode: first.mode,
                     left: engine.time.nanos_until(first.contents.deadline, self.now),
+                    attributes: first.attributes.clone(),
                 });
             }
             _ => return Err(Failure::Over),

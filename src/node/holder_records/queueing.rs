@@ -8,7 +8,7 @@ use crate::queue::{Order, Published, Standing};
 const LATER_IDS: u64 = 1 << 28;
 
 /// See the head of this file.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::node) struct Queueing {
     pub(in crate::node) options: Option<AskOptions>,
     /// That of the coordinator.

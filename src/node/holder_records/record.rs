@@ -12,7 +12,7 @@ use crate::engine::Engine;
 use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::fingerprint;
 use crate::node::released_locks::Released;
-use crate::node::stored_record::{Details, Role};
+use crate::node::stored_record::Role;
 use crate::queue::{Acquired, LockName, Published, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -67,8 +67,6 @@ pub(super) struct RareLock {
     pub(super) extent: Option<Span>,
     /// For one that was lost before it arrived: the smallest span that had it.
     pub(super) home: Option<Span>,
-    /// Set if they have more than operators need.
-    pub(super) details: Option<Box<Details>>,
 }
 
 impl Lock {

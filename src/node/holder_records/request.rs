@@ -244,7 +244,7 @@ impl Address<'_> {
             return Err(AcquireError::Closed);
         }
         let attempt = (self.holders).call(engine, self.id, self.ttl, |call| {
-            call.queueing = Some(Box::new(*queueing));
+            call.queueing = Some(Box::new(queueing.clone()));
             call.ask(asked, waker.is_some())
         });
         match (attempt, waker) {
@@ -560,7 +560,7 @@ impl Call<'_> {
     /// Does what needs the coordinator of a new lease, which only its record names.
     fn after_recording(&mut self, book: &mut Book, key: Key) {
         self.admit_siblings(book, key);
-        let options = self.queueing.as_ref().and_then(|own| own.options);
+        let options = self.queueing.as_ref().and_then(|own| own.options.as_ref());
         if options.is_some_and(|own| own.conditions.replaces) {
             self.engine.waits().break_cycles_of(self.id.owner());
         }
@@ -723,7 +723,7 @@ impl Call<'_> {
         );
         let mut state = core.state.lock();
         state.upgrading = request.upgrade.map(|_| key);
-        let queueing = self.queueing.as_deref().copied().unwrap_or_default();
+        let queueing = self.queueing.as_deref().cloned().unwrap_or_default();
         let order = queueing.publish(&mut state);
         let given = state.age;
         let locks = state.locks.len();
@@ -778,6 +778,8 @@ impl Call<'_> {
         request.options.lock_delay = conditions.lock_delay;
         request.options.min_hold = conditions.min_hold;
         request.options.max_hold = conditions.max_hold;
+        request.options.permits = request.mode.permit_limit().and(conditions.permits);
+        request.value.clone_from(&conditions.value);
         request.reentrant = conditions.is_reentrant;
         if conditions.is_reentrant {
             self.holders.has_reentries.store(true, Ordering::SeqCst);

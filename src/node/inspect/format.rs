@@ -23,7 +23,7 @@ use crate::node::label::label_of;
 use crate::node::wire::frame::read_frame;
 use crate::routing::{Routing, ShardError};
 use crate::snapshot::SpaceRange;
-use crate::types::{FencingToken, OwnerId};
+use crate::types::{FencingToken, OwnerId, Value};
 
 const FRAME: Frame = Frame::of_protocol(*b"tenureIN");
 
@@ -414,6 +414,9 @@ fn write_item(out: &mut Writer, item: &Item) {
     out.number(lock.number);
     out.option(lock.remaining, Writer::time);
     out.mode(lock.mode, 0);
+    out.number(lock.permits.into());
+    out.option(lock.limit.map(u64::from), Writer::number);
+    out.value(lock.value.as_ref());
     out.number(lock.owner.0);
     out.option(lock.age, Writer::time);
     out.option(lock.holder, Writer::id);
@@ -436,6 +439,9 @@ fn read_item(reader: &mut Reader<'_>) -> Option<Item> {
             remaining,
             token: token.transpose().ok()?,
             mode: reader.mode()?,
+            permits: reader.number()?.try_into().ok()?,
+            limit: reader.option(Reader::permits)?,
+            value: reader.value()?,
             owner: OwnerId(reader.number()?),
             age: reader.option(Reader::time)?,
             holder: reader.option(Reader::id)?,
@@ -566,5 +572,8 @@ pub(super) fn size_of_key(key: &KeyName) -> usize {
 pub(super) fn size_of_item(item: &Item) -> usize {
     let lock = &item.lock;
     let labels = lock.node.len() + lock.client.as_ref().map_or(0, String::len);
-    size_of_key(&lock.key) + labels + 27 * item.blockers.len()
+    size_of_key(&lock.key)
+        + labels
+        + lock.value.as_ref().map_or(0, Value::len)
+        + 27 * item.blockers.len()
 }

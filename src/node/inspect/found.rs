@@ -8,7 +8,7 @@ use crate::engine::seam::LONGEST_TOLD;
 use crate::node::Node;
 use crate::routing::Span;
 use crate::snapshot::SpaceRange;
-use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId};
+use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId, Value, write_as_text};
 
 /// A longer name is cut off.
 pub(super) const LONGEST_NAME: usize = 1024;
@@ -74,22 +74,11 @@ impl KeyName {
     }
 
     fn write_known(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = match (&self.range, &self.name) {
-            (Some(range), _) => return write!(f, "{range}"),
-            (None, None) => return write!(f, "{}", self.key),
-            (None, Some(name)) => name,
-        };
-        for chunk in name.utf8_chunks() {
-            for character in chunk.valid().chars() {
-                if character.is_control() {
-                    write!(f, "{}", character.escape_default())?;
-                } else {
-                    write!(f, "{character}")?;
-                }
-            }
-            write!(f, "{}", chunk.invalid().escape_ascii())?;
+        match (&self.range, &self.name) {
+            (Some(range), _) => write!(f, "{range}"),
+            (None, None) => write!(f, "{}", self.key),
+            (None, Some(name)) => write_as_text(f, name),
         }
-        Ok(())
     }
 }
 
@@ -111,6 +100,14 @@ pub struct Lock {
     pub key: KeyName,
     /// The mode in which it is held or wanted.
     pub mode: Mode,
+    /// The number of [permits](crate::Acquire::permits) that it holds or wants; 0 in any other
+    /// mode.
+    pub permits: u32,
+    /// The limit that a call has [set](crate::LockManager::set_limit) for the key of a permit that
+    /// is held. It counts in place of the one in the mode.
+    pub limit: Option<u32>,
+    /// The [value](crate::Acquire::value) that it has, or will have.
+    pub value: Option<Value>,
     /// Its owner.
     pub owner: OwnerId,
     /// The fencing token of the grant. `None` for a waiter.

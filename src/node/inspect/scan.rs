@@ -452,6 +452,9 @@ impl<'d> Describer<'d> {
             is_prepared: recorded.is_some_and(|own| own.is_prepared),
             token: Some(FencingToken::granted(name.1)),
             remaining: Some(lease.remaining),
+            permits: lease.attributes.permits_in(lease.mode),
+            limit: lease.set_limit,
+            value: lease.attributes.value,
             age: recorded.map_or(age_here, |own| own.age(engine, age_here)),
             ..self.lock(key, row, lease.owner, lease.mode)
         };
@@ -484,6 +487,8 @@ impl<'d> Describer<'d> {
         let key = self.key(waiter.key(), told.as_deref(), place)?;
         let lock = Lock {
             age: Some(engine.time.now().saturating_duration_since(waiter.since)),
+            permits: request.attributes().permits_in(request.mode),
+            value: request.value.clone(),
             ..self.lock(key, waiting(waiter), request.plain.owner, request.mode)
         };
         let session = request
@@ -497,6 +502,9 @@ impl<'d> Describer<'d> {
         Lock {
             key,
             mode,
+            permits: 0,
+            limit: None,
+            value: None,
             owner,
             token: None,
             remaining: None,

@@ -59,10 +59,6 @@ impl PlainRow {
 }
 
 impl PlainLease {
-    fn fits(hold: &Saved) -> bool {
-        hold.entries == 1 && hold.options.is_none()
-    }
-
     fn of(hold: &Saved) -> Self {
         Self {
             owner: hold.owner,
@@ -80,6 +76,7 @@ impl PlainLease {
             entries: 1,
             remaining: self.deadline.since_origin(),
             options: None,
+            attributes: None,
         }
     }
 }
@@ -92,7 +89,7 @@ impl From<FullRow> for Row {
             ([only], None) if is_simple => Self::of_hold(only, row.name),
             (all, None)
                 if is_simple
-                    && all.iter().all(PlainLease::fits)
+                    && all.iter().all(Saved::is_bare)
                     && all.is_sorted_by(|one, next| one.token < next.token) =>
             {
                 let leases = all.iter().map(|hold| (hold.token, PlainLease::of(hold)));
@@ -106,9 +103,9 @@ impl From<FullRow> for Row {
 impl Row {
     /// The row of a key that has nothing but this hold.
     pub(crate) fn of_hold(hold: &Saved, name: Option<Arc<[u8]>>) -> Self {
-        if !PlainLease::fits(hold) {
+        if !hold.is_bare() {
             return Self::Full(Box::new(FullRow {
-                leases: vec![*hold],
+                leases: vec![hold.clone()],
                 name,
                 ..FullRow::default()
             }));
@@ -298,11 +295,13 @@ impl Row {
 
     /// About the number of its bytes in a delta.
     pub(super) fn size(&self) -> usize {
+        let size_of_hold =
+            |hold: &Saved| 100 + hold.attributes.as_ref().map_or(0, |of| of.own.size());
         let holds = match self {
-            Self::Full(row) => row.leases.len(),
-            _ => self.count(),
+            Self::Full(row) => row.leases.iter().map(size_of_hold).sum(),
+            _ => 100 * self.count(),
         };
-        40 + self.name().map_or(0, <[u8]>::len) + 100 * holds
+        40 + self.name().map_or(0, <[u8]>::len) + holds
     }
 }
 

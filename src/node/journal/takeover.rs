@@ -208,7 +208,7 @@ impl Parts {
                 .any(|hold| hold.remaining.after_origin() > self.now)
             {
                 for hold in holds {
-                    self.leases.push(self.resume(*hold));
+                    self.leases.push(self.resume(hold.clone()));
                 }
                 if row.transferred.binary_search(&token).is_ok() {
                     self.transferred.push((key, token));

@@ -127,6 +127,10 @@ fn roles_and_details_survive_a_snapshot_a_takeover_and_a_move() {
         owner: OwnerId(u64::MAX),
         mode: Mode::Permit { of: 4 },
         left: Nanos(9),
+        attributes: crate::types::Attributes {
+            permits: 3,
+            value: Some(b"\0\xff".into()),
+        },
     };
     let facts = Facts {
         last_change: Some(0),
@@ -142,19 +146,17 @@ fn roles_and_details_survive_a_snapshot_a_takeover_and_a_move() {
         name: Some(b"a".as_slice().into()),
         granted_at: Some(Nanos(1 << 60)),
         client: Some(Client::new(6, Some("worker-3")).into()),
-        permits: Some(7),
-        value: Some([0, 255].as_slice().into()),
     };
-    let empty_value = Details {
-        value: Some([].as_slice().into()),
+    let empty_name = Details {
+        name: Some([].as_slice().into()),
         ..Details::default()
     };
     for (role, details) in [
         (Role::Transaction, &all),
-        (Role::Set, &empty_value),
+        (Role::Set, &empty_name),
         (Role::Lease(None), &all),
-        (Role::Lease(Some(Box::new(facts))), &empty_value),
-        (Role::Call(None), &empty_value),
+        (Role::Lease(Some(Box::new(facts))), &empty_name),
+        (Role::Call(None), &empty_name),
         (Role::Call(Some(Box::new(receipt))), &all),
     ] {
         let [first, second] = [(); 2].map(|()| {

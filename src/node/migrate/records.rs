@@ -81,6 +81,7 @@ pub(super) fn decode(undone: &mut Vec<Range<u64>>, mut steps: impl Iterator<Item
             owner: OwnerId(owner),
             mode: mode_of(mode),
             left: Nanos(left),
+            ..Receipt::default()
         }),
         [SEAL, token, _, _, hold, _, low, high] if FencingToken::new(token).is_ok() => {
             let key = Key::from_raw(u128::from(low) | u128::from(high) << 64);

@@ -12,7 +12,7 @@ use crate::queue::LockName;
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::transaction::InSpace;
-use crate::types::{FencingToken, HolderId, Key, Token};
+use crate::types::{FencingToken, HolderId, Key, Token, Value};
 
 impl Serving<'_> {
     /// Asks for the locks of one holder. False if one has to ask a queue, in which it may wait.
@@ -101,8 +101,14 @@ impl Serving<'_> {
                     &mut self.room,
                 ))))
             }
-            (Err(error), _) => {
+            (Err(mut error), _) => {
                 is_final = true;
+                // Of many refusals, the caller gets only the first.
+                if let AcquireError::Held { value, .. } = &mut error {
+                    let size = value.as_ref().map_or(0, Value::len);
+                    value.take_if(|_| size > self.room);
+                    self.room = self.room.saturating_sub(size);
+                }
                 refused(error)
             }
         };
@@ -155,7 +161,7 @@ fn note_outlasting(engine: &Engine, item: &Item, options: &AskOptions) {
 
 /// The options of a lease, if the request is its first one and has any.
 pub(super) fn options(item: &Item, ask: &Ask) -> Option<AskOptions> {
-    let options = ask.options.as_deref().copied();
+    let options = ask.options.as_deref().cloned();
     options.filter(|_| item.token == Token::NONE)
 }
 

@@ -9,13 +9,13 @@ use super::serve::{Serving, done, lapsed};
 use crate::error::AcquireError;
 use crate::node::holder_records::{Change, Failure, Piece, Sighting};
 use crate::node::stored_record::HolderKind;
-use crate::node::wire::leases::{Hold, LeaseOp, LeaseState, MOST_LEASES, Standing};
+use crate::node::wire::leases::{Hold, LeaseOp, LeaseState, Standing, size_of_lease};
 use crate::node::wire::waits::Queued;
-use crate::node::wire::{Done, Found, Op, Verdict};
+use crate::node::wire::{Done, Found, MOST_BYTES, Op, Verdict};
 use crate::queue::Entered;
 use crate::routing::ShardState;
 use crate::table::{BY_TOKEN, Given, Pin};
-use crate::types::{Nanos, Tick};
+use crate::types::{Attributes, Nanos, Tick};
 
 impl Serving<'_> {
     /// Lets the key be routed as long as the result lives.
@@ -75,11 +75,19 @@ impl Serving<'_> {
     }
 
     pub(super) fn state_of(&self, lease: &Sighting, horizon: Tick) -> LeaseState {
+        // The items of a request are those of one call.
+        let is_shown = !matches!(self.request.op, Op::Confirm(Some(_)))
+            && (self.request.items.first()).is_some_and(|item| item.step == BY_TOKEN);
         LeaseState {
             token: lease.token,
             owner: lease.owner,
             mode: lease.mode,
             lasts: self.time_until(lease.deadline.min(horizon)),
+            attributes: if is_shown {
+                lease.attributes.clone()
+            } else {
+                Attributes::default()
+            },
         }
     }
 
@@ -107,7 +115,7 @@ impl Serving<'_> {
         let made = self.safe_until(Found::Nothing, Tick::ZERO);
         match *change {
             Change::Made => made,
-            Change::Lease(lease) => self.found(&lease, horizon),
+            Change::Lease(ref lease) => self.found(lease, horizon),
             Change::Lifted(lasts) => Done { lasts, ..made },
         }
     }
@@ -147,9 +155,9 @@ impl Serving<'_> {
     }
 
     /// Carries out a call that does not wait.
-    pub(super) fn call_lease(&mut self, piece: &Piece<'_>, op: LeaseOp) {
+    pub(super) fn call_lease(&mut self, piece: &Piece<'_>, op: &LeaseOp) {
         let address = self.address(piece.item.id, piece.item.ttl);
-        self.judge_lease(piece, |this, horizon| match op {
+        self.judge_lease(piece, |this, horizon| match *op {
             LeaseOp::LeaveGroup => piece.while_served(|| {
                 this.engine.queues().leave_part(&piece.name(this.engine));
                 Ok(this.changed(&Change::Made, horizon))
@@ -184,8 +192,14 @@ impl Serving<'_> {
         let later = all
             .iter()
             .filter(|own| own.contents.token > piece.item.token);
+        let mut room = MOST_BYTES / self.request.items.len();
         let states = later
-            .take(MOST_LEASES / self.request.items.len())
+            .take_while(|own| {
+                let size = size_of_lease(own.attributes.value.as_ref());
+                let fits = room > 0;
+                room = room.saturating_sub(size);
+                fits
+            })
             .map(|own| self.state_of(&own.into(), horizon));
         Ok(self.safe_until(Found::Leases(states.collect()), Tick::ZERO))
     }

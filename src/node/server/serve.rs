@@ -105,7 +105,7 @@ impl<'r> Serving<'r> {
                         return false;
                     }
                 }
-                Op::Lease(op) if op.is_for_group() => self.call_group(own, *op),
+                Op::Lease(op) if op.is_for_group() => self.call_group(own, op),
                 Op::Lease(LeaseOp::KeepLease(heartbeat, number)) => {
                     for piece in own {
                         self.keep_lease(piece, *heartbeat, *number);
@@ -117,7 +117,7 @@ impl<'r> Serving<'r> {
                     }
                 }
                 Op::Lease(op) if op.waits() => return false,
-                Op::Lease(op) => own.iter().for_each(|piece| self.call_lease(piece, *op)),
+                Op::Lease(op) => own.iter().for_each(|piece| self.call_lease(piece, op)),
                 Op::Search(_) => break,
                 Op::KeepPlace { waits: true, .. } => return false,
                 Op::KeepPlace { since, .. } => self.keep_place(own, *since),

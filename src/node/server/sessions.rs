@@ -141,8 +141,8 @@ impl Serving<'_> {
     }
 
     /// Carries out a call for the pieces of one group.
-    pub(super) fn call_group(&mut self, pieces: &[Piece<'_>], op: LeaseOp) {
-        let heartbeat = match op {
+    pub(super) fn call_group(&mut self, pieces: &[Piece<'_>], op: &LeaseOp) {
+        let heartbeat = match *op {
             LeaseOp::KeepGroup(heartbeat) => heartbeat,
             _ => Heartbeat::default(),
         };
@@ -153,7 +153,7 @@ impl Serving<'_> {
                 .iter()
                 .for_each(|piece| self.add(piece, Verdict::Later, false));
         };
-        if let LeaseOp::EndSession { unclean } = op {
+        if let LeaseOp::EndSession { unclean } = *op {
             self.end_session(&core, pieces, unclean);
         } else if lasts > Nanos::ZERO {
             self.engine.sessions().note(&core);

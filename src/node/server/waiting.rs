@@ -38,8 +38,9 @@ impl Serving<'_> {
             (&Op::Lease(LeaseOp::AwaitNews { feed, seen }), Some(piece)) => {
                 Box::pin(self.await_news(piece, feed, seen)).await;
             }
-            (&Op::Lease(LeaseOp::AwaitChange(owner)), Some(piece)) => {
-                Box::pin(self.await_change(piece, owner)).await;
+            (Op::Lease(LeaseOp::AwaitChange(owner, value)), Some(piece)) => {
+                let seen = (piece.item.token, *owner, value.clone());
+                Box::pin(self.await_change(piece, seen)).await;
             }
             _ => {}
         }

@@ -10,11 +10,12 @@ use std::task::{Context, Poll};
 use scopeguard::guard;
 
 use super::serve::{Serving, done};
+use crate::engine::seam::coordination::SeenHolder;
 use crate::node::holder_records::{Failure, Piece};
 use crate::node::wire::waits::{Graph, Queued};
 use crate::node::wire::{Done, Found, Verdict};
 use crate::table::{BY_TOKEN, FIRST_HOLD};
-use crate::types::{Loss, OwnerId, Tick, Token};
+use crate::types::{Loss, Tick, Token};
 
 impl Serving<'_> {
     /// Gives the verdict of a watch if it has `news`, or can't have any. False otherwise.
@@ -102,32 +103,35 @@ impl Serving<'_> {
         }
     }
 
-    fn report_change(&mut self, piece: &Piece<'_>, owner: OwnerId) -> bool {
+    fn report_change(&mut self, piece: &Piece<'_>, seen: &SeenHolder) -> bool {
         self.report(piece, |this, horizon| {
             let longest = this.longest(piece, horizon)?;
-            let seen = match &longest.result {
-                Ok(Found::Leases(leases)) => leases.first().map(|own| (own.token, own.owner)),
+            let lease = match &longest.result {
+                Ok(Found::Leases(leases)) => leases.first(),
                 _ => None,
             };
-            let is_same = seen.unwrap_or((Token::NONE, OwnerId(0))) == (piece.item.token, owner);
-            Ok((!is_same).then_some(longest))
+            let found = lease.map(|own| (own.token, own.owner, own.attributes.value.clone()));
+            Ok((found.unwrap_or_default() != *seen).then_some(longest))
         })
     }
 
-    /// Waits until the longest lease of the key has another token than the item, or another owner.
-    pub(super) async fn await_change(&mut self, piece: &Piece<'_>, owner: OwnerId) {
+    /// Waits until the longest lease of the key is not as it was `seen`.
+    pub(super) async fn await_change(&mut self, piece: &Piece<'_>, seen: SeenHolder) {
         let engine = self.engine;
         let queues = engine.queues();
         let _pin = self.pin(piece);
         let name = piece.name(engine);
         let is_free = piece.item.token == Token::NONE;
         let mut is_acknowledged = false;
-        while !self.report_change(piece, owner) {
+        while !self.report_change(piece, &seen) {
             let signal = if is_free {
                 queues.signal_of_grant(name.key)
             } else {
                 let signal = queues.signal(&name, Tick::ENDLESS);
-                queues.watch_transfer(&name, &signal);
+                let (_, owner, value) = &seen;
+                queues.watch_change(&name, &signal, |holder| {
+                    holder.owner == *owner && holder.attributes.value == *value
+                });
                 signal
             };
             let signal = guard(signal, |signal| {
@@ -137,7 +141,7 @@ impl Serving<'_> {
             });
             if signal.get().is_some() {
                 // The key has changed just now, or the engine has no room for the signal.
-                if !self.report_change(piece, owner) {
+                if !self.report_change(piece, &seen) {
                     self.add(piece, Verdict::Later, false);
                 }
                 return;

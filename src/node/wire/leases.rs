@@ -1,9 +1,10 @@
 //! The calls for leases and sessions, and their bytes.
 //!
 //! - further options: option of `max_hold`, flag "reentrant", flag "replaces", option of the number
-//!   of the holder that it enters, option of (number of the session, time that it lasts)
+//!   of the holder that it enters, option of (number of the session, time that it lasts), option of
+//!   the number of permits, value
 //! - call: its code in [`Writer::lease_op`], and its fields in their order
-//! - lease: token, owner, mode, time that it lasts
+//! - lease: token, owner, mode, time that it lasts, attributes
 //! - hold: number, lease, option of (span of its shard, incarnation, count of departures, time that
 //!   the part lasts, option of the time until the end of its `max_hold`)
 //! - part: incarnation, count of departures, option of the list of departed keys
@@ -17,13 +18,21 @@ use crate::node::bytes::{Reader, Writer};
 use crate::queue::MOST_DEPARTURES;
 use crate::routing::{Routing, Span};
 use crate::sync::Arc;
-use crate::types::{Key, Loss, Mode, Nanos, OwnerId, Timestamp, Token};
+use crate::types::{
+    Amendment, Attributes, Key, Loss, Mode, Nanos, OwnerId, Timestamp, Token, Value,
+};
 
 /// The receipt of a release is kept for so long if a late copy could end a further hold (I1).
 pub(crate) const RELEASE_MEMORY: std::time::Duration = std::time::Duration::from_secs(600);
 
-/// The most leases of one key in a reply. Each takes 40 bytes at most.
-pub(crate) const MOST_LEASES: usize = MOST_BYTES / 40;
+/// The most bytes of a lease in a reply, without its value.
+const LEASE_BYTES: usize = 48;
+
+/// The bytes that a lease with that value counts for. A reply takes no further lease of a key once
+/// they add up to [`MOST_BYTES`].
+pub(crate) fn size_of_lease(value: Option<&Value>) -> usize {
+    LEASE_BYTES + value.map_or(0, Value::len)
+}
 
 /// The index of each is its code.
 const LOSSES: [Loss; 6] = [
@@ -36,7 +45,7 @@ const LOSSES: [Loss; 6] = [
 ];
 
 /// All that a request for a lease says besides its item.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct AskOptions {
     pub(crate) conditions: Conditions,
     pub(crate) session: Option<InSession>,
@@ -61,10 +70,10 @@ impl AskOptions {
 
     /// `None` for a plain lease.
     #[inline]
-    pub(crate) fn of(conditions: Conditions, session: Option<InSession>) -> Option<Arc<Self>> {
-        (session.is_some() || conditions != Conditions::default()).then(|| {
+    pub(crate) fn of(conditions: &Conditions, session: Option<InSession>) -> Option<Arc<Self>> {
+        (session.is_some() || *conditions != Conditions::default()).then(|| {
             Arc::new(Self {
-                conditions,
+                conditions: conditions.clone(),
                 session,
             })
         })
@@ -74,7 +83,7 @@ impl AskOptions {
 /// A call for a lease, a key or a session. The step of its item is the number of a hold.
 ///
 /// An `order` numbers the changes of a guard's mode, so that no late copy undoes a later change.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum LeaseOp {
     /// To the mode of the item. It also gives up an upgrade.
     Weaken {
@@ -98,6 +107,8 @@ pub(crate) enum LeaseOp {
     Release(Digest),
     SetTtl(Nanos),
     Transfer(OwnerId),
+    Amend(Amendment),
+    SetLimit(u32),
     Revoke,
     LiftDelay,
     /// The lease that lasts longest.
@@ -112,8 +123,9 @@ pub(crate) enum LeaseOp {
         feed: u64,
         seen: u64,
     },
-    /// Waits until the longest lease of the key has another token than the item, or another owner.
-    AwaitChange(OwnerId),
+    /// Waits until the longest lease of the key has another token than the item, another owner or
+    /// another value.
+    AwaitChange(OwnerId, Option<Value>),
     /// The item has the id of a group, a span, and as its step the departures that are known.
     KeepGroup(Heartbeat),
     /// Lets the lease enter the part of the group with that number, or else renews it.
@@ -127,16 +139,16 @@ pub(crate) enum LeaseOp {
 }
 
 impl LeaseOp {
-    pub(crate) fn waits(self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         self.is_watch() || matches!(self, Self::Upgrade { waits: true, .. })
     }
 
     /// Whether it only waits for an event.
-    pub(crate) fn is_watch(self) -> bool {
-        matches!(self, Self::AwaitNews { .. } | Self::AwaitChange(_))
+    pub(crate) fn is_watch(&self) -> bool {
+        matches!(self, Self::AwaitNews { .. } | Self::AwaitChange(..))
     }
 
-    pub(crate) fn is_for_group(self) -> bool {
+    pub(crate) fn is_for_group(&self) -> bool {
         matches!(self, Self::KeepGroup(_) | Self::EndSession { .. })
     }
 }
@@ -175,13 +187,15 @@ pub(crate) struct Standing {
 }
 
 /// A lease with all its holds.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct LeaseState {
     pub(crate) token: Token,
     pub(crate) owner: OwnerId,
     pub(crate) mode: Mode,
     /// From the arrival of the request.
     pub(crate) lasts: Nanos,
+    /// A guard and a renewal get the default, since they have no use for them.
+    pub(crate) attributes: Attributes,
 }
 
 /// A grant whose guard has to name its hold.
@@ -235,11 +249,13 @@ impl Writer {
         self.option(options.session, |out, session| {
             out.numbers([session.number, session.lasts.0]);
         });
+        self.option(conditions.permits.map(u64::from), Self::number);
+        self.value(conditions.value.as_ref());
     }
 
     #[inline(never)]
-    pub(in crate::node) fn lease_op(&mut self, op: LeaseOp) {
-        match op {
+    pub(in crate::node) fn lease_op(&mut self, op: &LeaseOp) {
+        match *op {
             LeaseOp::Weaken { order } => self.numbers([0, order]),
             LeaseOp::Upgrade { order, ttl, waits } => self.numbers([1, order, ttl.0, waits.into()]),
             LeaseOp::Adopt => self.put([2]),
@@ -258,7 +274,16 @@ impl Writer {
                 self.loss(cause);
             }
             LeaseOp::AwaitNews { feed, seen } => self.numbers([20, feed, seen]),
-            LeaseOp::AwaitChange(owner) => self.numbers([13, owner.0]),
+            LeaseOp::AwaitChange(owner, ref value) => {
+                self.numbers([13, owner.0]);
+                self.value(value.as_ref());
+            }
+            LeaseOp::Amend(Amendment::Value(ref value)) => {
+                self.put([26]);
+                self.value(value.as_ref());
+            }
+            LeaseOp::Amend(Amendment::KeepPermits(count)) => self.numbers([27, count.into()]),
+            LeaseOp::SetLimit(limit) => self.numbers([28, limit.into()]),
             LeaseOp::KeepGroup(heartbeat) => {
                 self.put([14]);
                 self.heartbeat(heartbeat);
@@ -277,6 +302,7 @@ impl Writer {
         self.numbers([lease.token.0, lease.owner.0]);
         self.mode(lease.mode, 0);
         self.nanos(lease.lasts);
+        self.attributes(&lease.attributes);
     }
 
     pub(in crate::node) fn granted_hold(&mut self, hold: &Hold) {
@@ -339,6 +365,8 @@ impl Reader<'_> {
                 until: Timestamp::ZERO,
             })
         })?;
+        options.conditions.permits = self.option(Self::permits)?;
+        options.conditions.value = self.value()?;
         Some(())
     }
 
@@ -369,7 +397,10 @@ impl Reader<'_> {
                 feed: self.number()?,
                 seen: self.number()?,
             },
-            [13] => LeaseOp::AwaitChange(OwnerId(self.number()?)),
+            [13] => LeaseOp::AwaitChange(OwnerId(self.number()?), self.value()?),
+            [26] => LeaseOp::Amend(Amendment::Value(self.value()?)),
+            [27] => LeaseOp::Amend(Amendment::KeepPermits(self.permits()?)),
+            [28] => LeaseOp::SetLimit(self.permits()?),
             [14] => LeaseOp::KeepGroup(self.heartbeat()?),
             [24] => LeaseOp::KeepLease(self.heartbeat()?, self.number()?),
             [25] => LeaseOp::LeaveGroup,
@@ -386,11 +417,13 @@ impl Reader<'_> {
             owner: OwnerId(self.number()?),
             mode: self.mode()?,
             lasts: self.nanos()?,
+            attributes: self.attributes()?,
         })
     }
 
     pub(in crate::node) fn lease_states(&mut self) -> Option<Box<[LeaseState]>> {
-        self.at_most(MOST_LEASES, Self::lease_state).map(Into::into)
+        self.at_most(MOST_BYTES.div_ceil(LEASE_BYTES), Self::lease_state)
+            .map(Into::into)
     }
 
     pub(in crate::node) fn granted_hold(&mut self, routing: Routing) -> Option<Hold> {

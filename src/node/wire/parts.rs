@@ -50,7 +50,7 @@ impl Writer {
             Op::Lock(ask) => {
                 self.put([0, ask.waits.into()]);
                 self.option(ask.age, Self::number);
-                let conditions = ask.options.as_ref().map(|options| options.conditions);
+                let conditions = ask.options.as_ref().map(|options| &options.conditions);
                 self.option(conditions, |out, conditions| {
                     out.token(conditions.at_least);
                     out.time(conditions.lock_delay);
@@ -72,7 +72,7 @@ impl Writer {
             }
             Op::Lease(op) => {
                 self.put([13]);
-                self.lease_op(*op);
+                self.lease_op(op);
             }
             Op::KeepPlace { since, waits } => self.numbers([12, *since, (*waits).into()]),
         }
@@ -86,7 +86,12 @@ impl Writer {
                 owner,
                 token,
                 remaining,
-            } => self.numbers([16, owner.0, token.get(), nanos(remaining).0]),
+                ref value,
+            } => {
+                self.numbers([16, owner.0, token.get(), nanos(remaining).0]);
+                self.value(value.as_ref());
+            }
+            AcquireError::PermitCount { count, of } => self.numbers([36, count.into(), of.into()]),
             AcquireError::Delayed { remaining } => self.numbers([17, nanos(remaining).0]),
             AcquireError::Lapsed { token } => self.numbers([18, token.get()]),
             AcquireError::Aborted { by } => {
@@ -250,7 +255,7 @@ impl Reader<'_> {
         Some(Ask {
             waits,
             age,
-            options: conditions.and_then(|conditions| AskOptions::of(conditions, None)),
+            options: conditions.and_then(|conditions| AskOptions::of(&conditions, None)),
             turn: None,
         })
     }
@@ -309,6 +314,7 @@ impl Reader<'_> {
                 owner: OwnerId(self.number()?),
                 token: FencingToken::granted(self.token()?),
                 remaining: self.time()?,
+                value: self.value()?,
             },
             17 => AcquireError::Delayed {
                 remaining: self.time()?,
@@ -353,6 +359,10 @@ impl Reader<'_> {
             33 => AcquireError::Overloaded,
             34 => AcquireError::SessionOver,
             35 => AcquireError::DiskFull,
+            36 => AcquireError::PermitCount {
+                count: self.permits()?,
+                of: self.permits()?,
+            },
             _ => return None,
         })
     }

@@ -14,6 +14,7 @@ pub(super) struct Entry {
     pub(super) kind: usize,
     /// Of a permit.
     pub(super) limit: Option<u32>,
+    pub(super) permits: u32,
     deadline: Tick,
     renewal: Option<Tick>,
 }
@@ -26,6 +27,7 @@ impl Entry {
             owner: holder.owner,
             kind: holder.mode.kind() as usize,
             limit: holder.mode.permit_limit(),
+            permits: holder.attributes.permits,
             deadline: holder.deadline,
             renewal: holder.visit,
         }

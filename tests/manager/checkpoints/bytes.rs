@@ -28,6 +28,9 @@ fn checkpoint() -> Checkpoint {
     kept.try_now().unwrap().detach();
     let delayed = locks.acquire(5, 1, ms(10)).min_hold(ms(40)).try_now();
     delayed.unwrap().release().unwrap();
+    let weighted = locks.acquire(6, 1, ms(10)).permits(2, 3).value("v");
+    weighted.try_now().unwrap().detach();
+    locks.set_limit(6, 4).unwrap();
     locks.checkpoint()
 }
 
@@ -65,8 +68,8 @@ fn a_change_of_any_bit_is_seen() {
             let expected = match at {
                 0..8 => matches!(error, RestoreError::NotACheckpoint),
                 // This bit makes it a format that is known.
-                8 if (1..=5).contains(&changed[8]) => matches!(error, RestoreError::Damaged),
-                8..12 => matches!(error, RestoreError::Format { known: 5, .. }),
+                8 if (1..=6).contains(&changed[8]) => matches!(error, RestoreError::Damaged),
+                8..12 => matches!(error, RestoreError::Format { known: 6, .. }),
                 _ => matches!(error, RestoreError::Damaged),
             };
             assert!(expected, "bit {bit} of byte {at}: {error}");
@@ -112,11 +115,11 @@ fn counts_that_promise_too_much_take_no_memory() {
 #[test]
 fn bytes_of_a_later_format_are_told_as_such() {
     let mut bytes = checkpoint().to_bytes();
-    bytes[8] = 6;
-    let format = RestoreError::Format { found: 6, known: 5 };
+    bytes[8] = 7;
+    let format = RestoreError::Format { found: 7, known: 6 };
     assert_eq!(Checkpoint::from_bytes(&bytes), Err(format.clone()));
     let mut text = serde_json::to_value(checkpoint()).unwrap();
-    text["format"] = json!(6);
+    text["format"] = json!(7);
     let error = serde_json::from_value::<Checkpoint>(text).unwrap_err();
     assert_eq!(error.to_string(), format.to_string());
 }
@@ -127,12 +130,12 @@ fn the_binary_form_is_fixed() {
     let locks = builder.clock(ManualClock::new()).build().unwrap();
     hold(&locks, 7, 9, ms(1));
     let bytes = locks.checkpoint().to_bytes();
-    let mut content = b"tenureCP\x05\0\0\0".to_vec();
+    let mut content = b"tenureCP\x06\0\0\0".to_vec();
     // Format, seed, the tick of a million in three bytes, now, floor, no log; one lease: key,
     // owner, token, exclusive, entered once, a million nanoseconds, no options; no lock-delay,
-    // no range, `SipHash`.
-    content.extend([5, 5, 0xc0, 0x84, 0x3d, 0, 1, 0]);
-    content.extend([1, 7, 9, 1, 0, 1, 0xc0, 0x84, 0x3d, 0, 0, 0, 0]);
+    // no range, `SipHash`, no values or permits.
+    content.extend([6, 5, 0xc0, 0x84, 0x3d, 0, 1, 0]);
+    content.extend([1, 7, 9, 1, 0, 1, 0xc0, 0x84, 0x3d, 0, 0, 0, 0, 0]);
     assert_eq!(bytes, sealed(content));
 }
 

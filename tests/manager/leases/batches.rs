@@ -128,6 +128,7 @@ fn the_second_of_a_duplicate_is_told_who_holds_it() {
         owner: OwnerId(5),
         token,
         remaining: SECOND,
+        value: None,
     };
     assert_eq!(seen(&answers[2]), Err(held));
     drop(answers);

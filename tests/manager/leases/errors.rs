@@ -67,7 +67,8 @@ fn an_acquire_says_why_not_and_what_to_do_next() {
         AcquireError::Held {
             owner,
             token,
-            remaining
+            remaining,
+            value: None,
         }
     );
     advises(&error, &["41", &token.to_string(), "3s"]);

@@ -260,7 +260,10 @@ fn a_stale_release_says_so_and_leaves_the_successor_alone() {
                     .expect("the first lease is over")
             });
             let holder = manager.holder(KEY).unwrap();
-            assert_eq!(holder.map(|h| h.token), next.as_ref().map(Lease::token));
+            assert_eq!(
+                holder.as_ref().map(|h| h.token),
+                next.as_ref().map(Lease::token)
+            );
 
             assert_eq!(
                 manager.release(KEY, token),

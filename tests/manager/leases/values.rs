@@ -120,7 +120,7 @@ fn a_holder_tells_all_about_the_lease_and_the_guard_agrees() {
         (holder.deadline, holder.remaining),
         (lease.deadline(), lease.remaining())
     );
-    assert_eq!(manager.validate("a", lease.token()), Ok(holder));
+    assert_eq!(manager.validate("a", lease.token()), Ok(holder.clone()));
     assert_eq!(manager.iter().collect::<Vec<_>>(), [holder]);
     // Renewed by token, behind the guard's back: the guard sees it.
     assert!(manager.renew("a", lease.token(), SECOND * 9).is_ok());

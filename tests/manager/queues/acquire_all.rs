@@ -35,7 +35,7 @@ fn all_or_nothing_with_one_deadline() {
     let mut told = manager.holders("a").unwrap();
     told.extend(manager.validate("a", holder.token));
     told.extend(manager.iter().filter(|told| told.key == holder.key));
-    assert_eq!(told, [holder; 3]);
+    assert_eq!(told, vec![holder; 3]);
     blocker.release().expect("live");
     let held = all.granted();
     assert_eq!(held.tokens().len(), 3, "each once");

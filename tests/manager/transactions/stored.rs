@@ -142,7 +142,7 @@ fn a_restored_range_expires() {
 fn checkpoints_of_format_4_are_read() {
     let bytes = include_bytes!("format-4.checkpoint");
     let checkpoint = Checkpoint::from_bytes(bytes).unwrap();
-    assert_eq!((bytes[8], checkpoint.to_bytes()[8]), (4, 5));
+    assert_eq!((bytes[8], checkpoint.to_bytes()[8]), (4, 6));
     assert_eq!(
         checkpoint,
         serde_json::from_str(include_str!("format-4.json")).unwrap()

@@ -93,6 +93,25 @@ pub fn simulate_remote_callers<L: Log + 'static>() {
     });
 }
 
+/// The same with callers of semaphores in place of most others.
+pub fn simulate_quotas<L: Log + 'static>() {
+    let events = [
+        "leader killed",
+        "move to another log",
+        "permits given back",
+        "new value",
+        "query with values",
+        "grant under a set limit",
+        "request above a set limit",
+    ];
+    simulate(40, &events, |seed| {
+        let mut case = Remote::<L>::of_seed(seed);
+        let setting = &mut case.0.setting;
+        (setting.tenants, setting.transactions, setting.sessions) = (5, 1, 0);
+        vec![case]
+    });
+}
+
 /// Checks that some seeds give the same messages and tokens in each run.
 pub fn assert_seeds_replay<L: Log>() {
     for seed in 0..variable("TENURE_TEST_SEEDS").map_or(sample(5), |count| count.div_ceil(20)) {

@@ -188,6 +188,10 @@ impl<L: Log> World<L> {
         if at == setting.nodes {
             callers.extend(vec![&[Transaction][..]; setting.transactions]);
             callers.extend(vec![&[Session, Lease][..]; setting.sessions]);
+            for _ in 0..setting.tenants {
+                let tenant = self.new_guards(at);
+                self.hosts[at].guards.push(Box::pin(tenant.use_quotas()));
+            }
             let observer = self.new_guards(at);
             self.hosts[at].guards.push(Box::pin(observer.observe()));
         }

@@ -292,6 +292,11 @@ fn remote_callers_are_told_the_truth() {
 }
 
 #[test]
+fn permits_limits_and_values_outlast_each_fault() {
+    cases::simulate_quotas::<Arbiter>();
+}
+
+#[test]
 fn a_seed_of_remote_callers_replays() {
     cases::assert_seeds_replay::<Arbiter>();
 }

@@ -37,6 +37,30 @@ impl Lock for Semaphore {
     }
 }
 
+/// Each turn takes so many of [`PERMITS`], so that no two fit.
+const WEIGHT: u32 = 60;
+const PERMITS: u32 = 100;
+
+/// A semaphore of which each turn takes several permits.
+struct Weighted<S>(S);
+
+impl Lock for Weighted<LockManager> {
+    type Guard<'l> = Lease<'l>;
+
+    async fn lock(&self, me: u64) -> Lease<'_> {
+        let request = self.0.acquire(1, me, TTL).permits(WEIGHT, PERMITS);
+        request.await.expect("its turn")
+    }
+}
+
+impl Lock for Weighted<Semaphore> {
+    type Guard<'l> = SemaphorePermit<'l>;
+
+    async fn lock(&self, _: u64) -> SemaphorePermit<'_> {
+        self.0.acquire_many(WEIGHT).await.expect("never closed")
+    }
+}
+
 /// One task's turns.
 async fn turns<L: Lock>(lock: Arc<L>, meeting: Arc<Meeting>, me: u64) -> Tally {
     let mut tally = Tally::default();
@@ -89,6 +113,20 @@ pub fn trials(runtime: &Runtime, tasks: u64, length: Duration) -> Vec<Trial<'_>>
             among(runtime, &locks, tasks, length)
         }),
         Trial::new("tokio Semaphore", Kind::Product, move |_| {
+            among(runtime, &semaphore, tasks, length)
+        }),
+    ]
+}
+
+/// The same with several permits in each turn.
+pub fn weighted_trials(runtime: &Runtime, tasks: u64, length: Duration) -> Vec<Trial<'_>> {
+    let locks = Arc::new(Weighted(LockManager::new()));
+    let semaphore = Arc::new(Weighted(Semaphore::new(PERMITS as usize)));
+    vec![
+        Trial::new("tenure, permits().await", Kind::Tenure, move |_| {
+            among(runtime, &locks, tasks, length)
+        }),
+        Trial::new("tokio Semaphore, acquire_many", Kind::Product, move |_| {
             among(runtime, &semaphore, tasks, length)
         }),
     ]

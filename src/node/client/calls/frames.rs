@@ -210,10 +210,11 @@ impl Calls {
             if let Some(open) = self.requests.get_mut(name.slot as usize)
                 && (open.serial, open.stage, open.lane) == (name.serial, Stage::Unsent, lane)
             {
-                let earlier = self.all[open.call].earlier.as_deref();
+                let call = &self.all[open.call];
+                let earlier = call.earlier.as_deref();
                 let entries = earlier.map_or(0, |own| own.rollbacks.len() + own.aborts.len());
-                let bytes =
-                    load.size.bytes + open.batch.bytes + REQUEST_SIZE + ENTRY_SIZE * entries;
+                let head = REQUEST_SIZE + ENTRY_SIZE * entries + call.op.size_of_value();
+                let bytes = load.size.bytes + open.batch.bytes + head;
                 let items = load.size.items + open.batch.count;
                 let is_full = load.size.items > 0 && (bytes > MOST_BYTES || items > MOST_ITEMS);
                 if is_full || lacks_credit {

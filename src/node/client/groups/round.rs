@@ -286,7 +286,7 @@ impl Group {
     ) -> Result<Confirmed, TransactionError> {
         let mut of_lease = outcome.clone();
         if let Ok(Found::Hold(hold)) = &outcome.result {
-            of_lease.result = Ok(Found::Leases([hold.lease].into()));
+            of_lease.result = Ok(Found::Leases([hold.lease.clone()].into()));
         }
         let confirmed = holder.end_call(&Op::Confirm(ttl), items, &[of_lease])?;
         self.admit(holder, outcome, ttl.map_or(Nanos::ZERO, nanos), false);

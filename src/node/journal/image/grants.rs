@@ -186,7 +186,6 @@ impl Item {
             name: name.take_if(|_| self.naming == Naming::Told),
             granted_at: Some(self.granted_at).filter(|&date| date > Nanos::ZERO),
             client: self.client.clone(),
-            ..Details::default()
         };
         let listing = Listing {
             details: details.boxed(),
@@ -549,7 +548,6 @@ impl Image {
             && record.released.is_none()
             && record.locks.len() == 1
             && listing.earlier.is_empty()
-            && details.is_none_or(Details::is_for_operators)
             && (told.is_none() || row.name.is_none())
             && listing.home == row.name.clone().map(Home::Name)
             && (row.token, row.lease.owner, row.lease.mode) == (token, id.owner(), mode)

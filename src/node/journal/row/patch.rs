@@ -1,6 +1,6 @@
 //! The difference between two rows of a key. A delta has it in place of a row with many leases.
 
-use super::{FullRow, PlainLease, Row};
+use super::{FullRow, Row};
 use crate::checkpoint::Saved;
 use crate::queue::Numbering;
 use crate::types::{Key, SharedSort, Token};
@@ -24,7 +24,7 @@ pub(super) struct Lease<'r> {
 
 impl Lease<'_> {
     pub(super) fn is_plain(&self) -> bool {
-        matches!(self.holds, [only] if PlainLease::fits(only))
+        matches!(self.holds, [only] if only.is_bare())
             && !self.was_transferred
             && self.numbering.is_none()
     }

@@ -10,8 +10,8 @@ use fastrand::Rng;
 
 use super::ambush::OpenCall;
 use super::checker::Checker;
-use super::guards::Bank;
-use super::holders::{Holder, Kind, Target, Tick};
+use super::guards::{Bank, Quota};
+use super::holders::{Holder, Kind, POSITIONS, Target, Tick};
 use super::network::Network;
 use super::plan::Setting;
 
@@ -20,6 +20,7 @@ pub(super) struct Shared {
     pub(super) network: RefCell<Network>,
     pub(super) checker: RefCell<Checker>,
     pub(super) bank: Bank,
+    pub(super) quotas: RefCell<[Quota; POSITIONS]>,
     /// The call that a guard has polled last.
     pub(super) polled: Cell<Weak<OpenCall>>,
     /// The last owner, or tag of an ambush.
@@ -34,6 +35,7 @@ impl Shared {
             network: network.into(),
             checker: checker.into(),
             bank: Bank::default(),
+            quotas: RefCell::default(),
             polled: Cell::default(),
             serial: Cell::new(0),
             is_calm: Cell::new(false),

@@ -6,6 +6,7 @@
 //! lost, or a lock is called lost before its deadline. The checker's rules apply on top of that.
 
 mod leases;
+mod quotas;
 mod transactions;
 
 use std::cell::{Cell, RefCell};
@@ -17,6 +18,7 @@ use std::rc::Rc;
 
 use tenure::{AcquireError, FencingToken, Mode, Remedy};
 
+pub(super) use self::quotas::Quota;
 use super::ambush::{OpenCall, Operation};
 use super::checker::{Found, GuardEvent};
 use super::client::{Client, race};

@@ -42,6 +42,8 @@ pub struct Setting {
     pub transactions: usize,
     /// The number of those that hold only sessions and leases.
     pub sessions: usize,
+    /// The number of those that use semaphores (`guards/quotas.rs`).
+    pub tenants: usize,
     /// The callers ask for so many positions.
     pub positions: usize,
     /// The percentage of a transaction's locks that are ranges.
@@ -147,6 +149,7 @@ impl Decoder<'_> {
             ttl: self.pick(&[60, 120]),
             transactions: self.pick(&[2, 3, 4]),
             sessions,
+            tenants: 0,
             positions: self.pick(&[1, 2, POSITIONS, POSITIONS]),
             ranges: self.pick(&[0, 0, 40, 100]),
             sloth: self.pick(&[0, 15, 35]),

@@ -18,6 +18,8 @@ pub(super) struct Server {
     pub(super) node: Node,
     /// The names of the rows, of 40 bytes each.
     pub(super) rows: [String; POSITIONS],
+    /// Those of the semaphores.
+    pub(super) quotas: [String; POSITIONS],
     pub(super) index: Space,
     clock: ManualClock,
     now: Cell<Tick>,
@@ -48,16 +50,18 @@ impl Server {
             node = node.coordinating();
         }
         let node = node.build().unwrap();
-        let rows: [String; POSITIONS] = std::array::from_fn(|position| {
+        let name_at = |position: usize, first: u64| {
             let prefix = ["b", "d", "f", "h"][position];
-            let mut names = (0..).map(|number| format!("{prefix}/{number:038}"));
+            let mut names = (first..).map(|number| format!("{prefix}/{number:038}"));
             let is_there = |name: &String| node.slot_of(name) == Some(position as u32);
             let name = names.find(|name| setting.routing == Routing::Ranges || is_there(name));
             name.expect("each slot has a name")
-        });
+        };
+        let rows: [String; POSITIONS] = std::array::from_fn(|position| name_at(position, 0));
         Self {
             index: node.space(&rows[0]),
             rows,
+            quotas: std::array::from_fn(|position| name_at(position, 1 << 32)),
             node,
             clock,
             now: Cell::new(now),

@@ -77,7 +77,7 @@ impl Writer<'_> {
 
     pub(crate) fn holder(&mut self, key: (usize, Key), holder: &Holder) -> &mut Self {
         assert_eq!(holder.key, key.1);
-        self.text((holder.owner, holder.mode))
+        self.text((holder.owner, holder.mode, holder.permits, &holder.value))
             .token(key.0, holder.token)
             .time(holder.remaining)
     }

@@ -33,6 +33,8 @@ fn request(mode: Mode, ticks: u64) -> Request {
         min_hold: None,
         max_hold: None,
         has_floor: false,
+        permits: None,
+        value: None,
     }
 }
 

@@ -133,13 +133,29 @@ impl Case for Program {
 fn a_cluster_gives_the_answers_of_one_manager() {
     let mut events = vec!["split", "merge", "move", "hand-over"];
     events.extend(Difference::ALL.map(Difference::name));
-    seeds::simulate(1000, &events, |seed| {
-        let mut rng = fastrand::Rng::with_seed(seed).fork();
-        let setting = Setting::random(&mut rng);
-        let operations = program::random(&mut rng);
-        vec![Program {
-            setting,
-            operations,
-        }]
-    });
+    seeds::simulate(1000, &events, |seed| program_of(seed, false));
+}
+
+#[test]
+fn a_cluster_has_the_permits_limits_and_values_of_one_manager() {
+    let events = [
+        "split",
+        "merge",
+        "move",
+        "hand-over",
+        "set_limit",
+        "set_value",
+        "keep_permits",
+    ];
+    seeds::simulate(300, &events, |seed| program_of(seed, true));
+}
+
+fn program_of(seed: u64, has_attributes: bool) -> Vec<Program> {
+    let mut rng = fastrand::Rng::with_seed(seed).fork();
+    let setting = Setting::random(&mut rng);
+    let operations = program::random(&mut rng, has_attributes);
+    vec![Program {
+        setting,
+        operations,
+    }]
 }

@@ -52,6 +52,9 @@ pub(crate) struct Request {
     pub(crate) min_hold: Option<Time>,
     pub(crate) max_hold: Option<Time>,
     pub(crate) has_floor: bool,
+    /// It counts only in the mode of a permit.
+    pub(crate) permits: Option<u32>,
+    pub(crate) value: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -74,6 +77,8 @@ pub(crate) enum GuardCall {
     Downgrade,
     TryUpgrade(Mode, Time),
     Upgrade(Time),
+    SetValue(&'static str),
+    KeepPermits(u32),
     Watch,
 }
 
@@ -85,6 +90,8 @@ pub(crate) enum TokenCall {
     Release,
     SetTtl(Time),
     Transfer(u64),
+    SetValue(&'static str),
+    KeepPermits(u32),
     Watch,
 }
 
@@ -94,6 +101,7 @@ pub(crate) enum KeyCall {
     Holders,
     Revoke,
     LiftDelay,
+    SetLimit(u32),
     Replace(u64, Time),
 }
 
@@ -228,6 +236,34 @@ impl Chooser<'_> {
             min_hold: self.option(),
             max_hold: self.option(),
             has_floor: self.option().is_some(),
+            permits: None,
+            value: None,
+        }
+    }
+
+    fn value(&mut self) -> &'static str {
+        self.rng.choice(["", "a", "b", "c"]).unwrap()
+    }
+
+    /// A request with a value and mostly with permits, or a change of those or of their limit.
+    fn operation_with_attributes(&mut self) -> Operation {
+        let count = self.rng.choice([1, 1, 2, 2, 3, 5]).unwrap();
+        let (caller, pick) = (self.caller(), self.pick());
+        match self.rng.u8(..12) {
+            0 => Operation::Guard(caller.awaits, pick, GuardCall::SetValue(self.value())),
+            1 => Operation::Guard(caller.awaits, pick, GuardCall::KeepPermits(count)),
+            2 => Operation::Token(caller, pick, TokenCall::SetValue(self.value())),
+            3 => Operation::Token(caller, pick, TokenCall::KeepPermits(count)),
+            4..6 => Operation::Key(caller, self.key(), KeyCall::SetLimit(self.rng.u32(1..8))),
+            _ => {
+                let mut request = self.request();
+                if self.rng.u8(..4) > 0 {
+                    request.mode = Mode::Permit { of: 4 };
+                }
+                request.permits = Some(count);
+                request.value = self.rng.bool().then(|| self.value());
+                Operation::Acquire(caller, request)
+            }
         }
     }
 
@@ -380,7 +416,7 @@ impl Chooser<'_> {
 
 /// Some 40 operations. It ends with the holders of each key, now and after most leases have
 /// expired.
-pub(crate) fn random(rng: &mut Rng) -> Vec<Operation> {
+pub(crate) fn random(rng: &mut Rng, has_attributes: bool) -> Vec<Operation> {
     let mut keys: Vec<_> = (0..NAMES.len()).collect();
     rng.shuffle(&mut keys);
     keys.truncate(rng.choice([1, 2, 2, 5]).unwrap());
@@ -391,7 +427,14 @@ pub(crate) fn random(rng: &mut Rng) -> Vec<Operation> {
         weights: [8, 12, 4, 14, 14, 5].map(|weight| weight * u32::from(rng.bool())),
         rng,
     };
-    let mut operations: Vec<_> = (0..40).map(|_| chooser.operation()).collect();
+    let mut operations = vec![];
+    for _ in 0..40 {
+        operations.push(if has_attributes && chooser.rng.u8(..5) < 2 {
+            chooser.operation_with_attributes()
+        } else {
+            chooser.operation()
+        });
+    }
     for ticks in [0, 10, 15] {
         operations.push(Operation::Pass(ticks));
         for key in chooser.keys.clone() {

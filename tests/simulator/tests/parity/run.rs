@@ -9,7 +9,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tenure::{
-    AcquireError, Lease, LockManager, Lost, MultiLease, Savepoint, Session, Timestamp, Transaction,
+    AcquireError, Lease, LockManager, Lost, Mode, MultiLease, Savepoint, Session, Timestamp,
+    Transaction,
 };
 use tenure_simulator::layout::Name;
 
@@ -144,7 +145,8 @@ impl Log {
                     owner,
                     token,
                     remaining,
-                } => _ = out.text(owner).token(key, token).time(remaining),
+                    ref value,
+                } => _ = out.text((owner, value)).token(key, token).time(remaining),
                 AcquireError::Delayed { remaining } => _ = out.time(remaining),
                 _ => {}
             }
@@ -346,7 +348,13 @@ impl<'w> Run<'w> {
             let owner = owner_on(caller.node, request.owner);
             self.callers[caller.node].acquire(&self.keys[key], owner, request.ttl.ttl())
         };
-        acquire = acquire.mode(request.mode);
+        acquire = match (request.mode, request.permits) {
+            (Mode::Permit { of }, Some(count)) => acquire.permits(count, of),
+            (mode, _) => acquire.mode(mode),
+        };
+        if let Some(value) = request.value {
+            acquire = acquire.value(value);
+        }
         if request.is_reentrant {
             acquire = acquire.reentrant();
         }
@@ -402,6 +410,14 @@ impl<'w> Run<'w> {
                     .wait_timeout(Duration::ZERO);
                 self.log.result("a try to upgrade", key, &stronger);
                 self.describe_guard(at);
+            }
+            GuardCall::SetValue(value) => {
+                let set = either!(awaits, lease, set_value | set_value_async(value));
+                self.log.result("Lease::set_value", key, &set);
+            }
+            GuardCall::KeepPermits(count) => {
+                let kept = either!(awaits, lease, keep_permits | keep_permits_async(count));
+                self.log.result("Lease::keep_permits", key, &kept);
             }
             GuardCall::Watch => guard.watch = Some(lease.lost()),
             GuardCall::Upgrade(ttl) => {
@@ -469,6 +485,22 @@ impl<'w> Run<'w> {
                     either!(awaits, locks, transfer | transfer_async(key, token, owner));
                 ("transfer", transferred.map(|()| now))
             }
+            TokenCall::SetValue(value) => {
+                let set = either!(
+                    awaits,
+                    locks,
+                    set_value | set_value_async(key, token, value)
+                );
+                ("set_value", set.map(|()| now))
+            }
+            TokenCall::KeepPermits(count) => {
+                let kept = either!(
+                    awaits,
+                    locks,
+                    keep_permits | keep_permits_async(key, token, count)
+                );
+                ("keep_permits", kept.map(|()| now))
+            }
             TokenCall::Validate => {
                 let found = either!(awaits, locks, validate | validate_async(key, token));
                 self.log.write("validate", Some(at), |out| {
@@ -523,6 +555,10 @@ impl<'w> Run<'w> {
                 self.log.write("revoke", Some(at), |out| {
                     out.result(&revoked, |out, own| _ = out.holder(named, own));
                 });
+            }
+            KeyCall::SetLimit(limit) => {
+                let set = either!(awaits, locks, set_limit | set_limit_async(key, limit));
+                self.log.result("set_limit", Some(at), &set);
             }
             KeyCall::LiftDelay => {
                 let lifted = either!(awaits, locks, lift_delay | lift_delay_async(key));

@@ -1,0 +1,310 @@
+//! The calls that change the value or the permits of a lease, and the limit of a semaphore.
+
+use super::by_key::{Named, ask};
+use super::lease::renew_error;
+use super::remote::{Wait, blocking};
+use super::{Lease, LockManager};
+use crate::engine::Engine;
+use crate::engine::seam::coordination::KeyOp;
+use crate::error::{LimitError, RenewError};
+use crate::table::Given;
+use crate::types::{Amendment, FencingToken, MAX_PERMITS, Mode, ToKey, Value};
+
+/// Changes a lease on the node of its key. Returns the number of its permits.
+async fn amend(
+    engine: &Engine,
+    (named, token): (Named<'_>, FencingToken),
+    amendment: Amendment,
+    wait: Wait,
+) -> Result<u32, RenewError> {
+    let key = named.key;
+    let op = KeyOp::Amend(amendment.clone());
+    if let Some(asked) = ask(engine, op, (named, Some(token)), wait) {
+        return Ok(asked
+            .renewed()
+            .await?
+            .leases
+            .pop()
+            .map_or(0, |own| own.permits));
+    }
+    if engine.spaces().of(key).is_some() {
+        return Err(RenewError::OfRange { token });
+    }
+    let shards = engine.shards();
+    let _pin = shards.pin_given(key, named.bytes.map_or(Given::Pinned, Given::Bytes));
+    let _pin = shards.pin_or_refuse(key, &key)?;
+    shards.in_shard(key, || {
+        let name = engine.name(key, token.to_token());
+        let amended = engine.queues().amend(&name, &amendment);
+        let lease = amended.map_err(|failure| renew_error(failure, token))?;
+        Ok(lease.attributes.permits_in(lease.mode))
+    })
+}
+
+async fn set_value(
+    engine: &Engine,
+    lease: (Named<'_>, FencingToken),
+    value: Value,
+    wait: Wait,
+) -> Result<(), RenewError> {
+    let length = value.len();
+    if length > Value::MAX_LEN {
+        return Err(RenewError::ValueTooLong { length });
+    }
+    let amendment = Amendment::Value(value.non_empty());
+    amend(engine, lease, amendment, wait).await.map(drop)
+}
+
+async fn keep_permits(
+    engine: &Engine,
+    lease: (Named<'_>, FencingToken),
+    count: u32,
+    wait: Wait,
+) -> Result<(), RenewError> {
+    // A count out of range changes nothing, and the error gets the number of the lease's permits.
+    let kept = if count == 0 { MAX_PERMITS } else { count };
+    let amendment = Amendment::KeepPermits(kept.min(MAX_PERMITS));
+    let held = amend(engine, lease, amendment, wait).await?;
+    if count == 0 || held < count {
+        return Err(RenewError::PermitCount { count, held });
+    }
+    Ok(())
+}
+
+/// # The value and the permits
+///
+/// On a [coordinating](crate::node::NodeBuilder::coordinating) node these calls block for the
+/// answer, which is durable. A task calls the forms that end in `_async`. These may be dropped at
+/// any time, and a change that was polled continues.
+impl Lease<'_> {
+    /// Replaces the [value](crate::Acquire::value) of the lease. An empty value removes it.
+    ///
+    /// The token and the deadline stay. From now on the key's queue holds the lease, so calls for
+    /// it take a mutex.
+    ///
+    /// # Errors
+    ///
+    /// - [`RenewError::Expired`] if the lease is over. So a former holder can't change the value of
+    ///   a later one.
+    /// - [`RenewError::ValueTooLong`] for more than [`Value::MAX_LEN`] bytes.
+    /// - [`RenewError::Unanswered`] on a coordinating node. The call may still take effect, even
+    ///   after a later one.
+    /// - [`RenewError::NotServed`], [`RenewError::OutOfMemory`] and [`RenewError::Closed`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    ///
+    /// let locks = LockManager::new();
+    /// let lease = locks.try_acquire("import", 1, Duration::from_secs(10))?;
+    /// lease.set_value("at row 4000")?;
+    /// assert_eq!(locks.validate("import", lease.token())?.value, Some("at row 4000".into()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn set_value(&self, value: impl Into<Value>) -> Result<(), RenewError> {
+        let engine = self.open_engine()?;
+        blocking(set_value(engine, self.named(), value.into(), Wait::Block))
+    }
+
+    /// Like [`set_value`](Self::set_value), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn set_value_async(&self, value: impl Into<Value>) -> Result<(), RenewError> {
+        set_value(self.open_engine()?, self.named(), value.into(), Wait::Yield).await
+    }
+
+    /// Gives back all [permits](crate::Acquire::permits) of the lease but `count`. Waiters get them
+    /// at once.
+    ///
+    /// The call names what stays, so it is safe to repeat. The token and the deadline stay. It
+    /// applies to all [holds](Self#holds) of the lease.
+    ///
+    /// # Errors
+    ///
+    /// - [`RenewError::PermitCount`] if `count` is 0, or more than the lease has. Nothing has
+    ///   changed then.
+    /// - [`RenewError::Unanswered`] on a coordinating node. The call may still take effect, so rely
+    ///   on `count` permits only.
+    /// - The other errors of [`set_value`](Self::set_value).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    ///
+    /// let (locks, ttl) = (LockManager::new(), Duration::from_secs(10));
+    /// let query = locks.acquire("memory", 1, ttl).permits(8, 10).wait()?;
+    /// assert!(locks.acquire("memory", 2, ttl).permits(5, 10).try_now().is_err());
+    /// query.keep_permits(3)?;
+    /// assert!(locks.acquire("memory", 2, ttl).permits(5, 10).try_now().is_ok());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "give_back")]
+    #[doc(alias = "release_permits")]
+    #[doc(alias = "split")]
+    pub fn keep_permits(&self, count: u32) -> Result<(), RenewError> {
+        let engine = self.open_engine()?;
+        blocking(keep_permits(engine, self.named(), count, Wait::Block))
+    }
+
+    /// Like [`keep_permits`](Self::keep_permits), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn keep_permits_async(&self, count: u32) -> Result<(), RenewError> {
+        keep_permits(self.open_engine()?, self.named(), count, Wait::Yield).await
+    }
+
+    fn open_engine(&self) -> Result<&Engine, RenewError> {
+        if self.engine_ref().is_closed() {
+            return Err(RenewError::Closed);
+        }
+        Ok(self.engine_ref().get())
+    }
+
+    fn named(&self) -> (Named<'static>, FencingToken) {
+        let key = self.key();
+        (Named { key, bytes: None }, self.token())
+    }
+}
+
+/// # Values, permits and limits
+///
+/// On a [coordinating](crate::node::NodeBuilder::coordinating) node these calls block for the
+/// answer, which is durable. A task calls the forms that end in `_async`. These may be dropped at
+/// any time, and a change that was polled continues.
+impl LockManager {
+    /// Like [`Lease::set_value`], for the lease with that token.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, [`RenewError::NeverGranted`], and [`RenewError::OfRange`].
+    pub fn set_value(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        value: impl Into<Value>,
+    ) -> Result<(), RenewError> {
+        let lease = (self.named(&key), token);
+        blocking(set_value(&self.engine, lease, value.into(), Wait::Block))
+    }
+
+    /// Like [`set_value`](Self::set_value), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn set_value_async(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        value: impl Into<Value>,
+    ) -> Result<(), RenewError> {
+        let lease = (self.named(&key), token);
+        set_value(&self.engine, lease, value.into(), Wait::Yield).await
+    }
+
+    /// Like [`Lease::keep_permits`], for the lease with that token.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, [`RenewError::NeverGranted`], and [`RenewError::OfRange`].
+    pub fn keep_permits(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        count: u32,
+    ) -> Result<(), RenewError> {
+        let lease = (self.named(&key), token);
+        blocking(keep_permits(&self.engine, lease, count, Wait::Block))
+    }
+
+    /// Like [`keep_permits`](Self::keep_permits), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn keep_permits_async(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        count: u32,
+    ) -> Result<(), RenewError> {
+        keep_permits(&self.engine, (self.named(&key), token), count, Wait::Yield).await
+    }
+
+    /// Changes the limit of a semaphore while its permits are held.
+    ///
+    /// From now on, `limit` counts in place of the `of` of all holders, all waiters and all later
+    /// requests. A higher limit admits waiters at once. A lower one takes no permit away: nothing
+    /// is granted until enough have been given back. Requests for more than `limit` permits fail
+    /// with [`PermitCount`](crate::AcquireError::PermitCount), also those that wait.
+    ///
+    /// A free key has no memory. So the limit lasts as long as the key passes from permits to
+    /// permits, also through checkpoints, moves and failovers. Once the key is free, or held in
+    /// another mode, the `of` of requests counts again: change that too.
+    ///
+    /// Takes time in the number of the key's waiters.
+    ///
+    /// # Errors
+    ///
+    /// [`LimitError::NotHeld`] if the key has no permits, and [`LimitError::Permits`] unless
+    /// `limit` is from 1 to 2^30 - 1.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    ///
+    /// let (locks, ttl) = (LockManager::new(), Duration::from_secs(10));
+    /// let download = |worker: u64| locks.acquire("downloads", worker, ttl).permit(1).try_now();
+    /// let _first = download(1)?;
+    /// assert!(download(2).is_err());
+    /// locks.set_limit("downloads", 2)?;
+    /// assert!(download(2).is_ok());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "add_permits")]
+    #[doc(alias = "set_permits")]
+    pub fn set_limit(&self, key: impl ToKey, limit: u32) -> Result<(), LimitError> {
+        blocking(self.set_limit_with(&key, limit, Wait::Block))
+    }
+
+    /// Like [`set_limit`](Self::set_limit), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn set_limit_async(&self, key: impl ToKey, limit: u32) -> Result<(), LimitError> {
+        self.set_limit_with(&key, limit, Wait::Yield).await
+    }
+
+    async fn set_limit_with(
+        &self,
+        key: &impl ToKey,
+        limit: u32,
+        wait: Wait,
+    ) -> Result<(), LimitError> {
+        if !(Mode::Permit { of: limit }).is_valid() {
+            return Err(LimitError::Permits { of: limit });
+        }
+        if let Some(asked) = self.ask(KeyOp::SetLimit(limit), key, None, wait) {
+            return asked.limited().await;
+        }
+        let raw = self.key(key);
+        self.in_shard(raw, key, || {
+            match self.engine.queues().set_limit(raw, limit) {
+                Ok(true) => Ok(()),
+                Ok(false) => Err(LimitError::NotHeld),
+                Err(_) => Err(LimitError::OutOfMemory),
+            }
+        })
+    }
+}
