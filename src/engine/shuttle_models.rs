@@ -40,6 +40,7 @@ mod late;
 mod modes;
 mod moves;
 mod names;
+mod permits;
 mod queries;
 mod queued_leases;
 mod ranges;
