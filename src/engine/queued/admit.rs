@@ -517,7 +517,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         of: u32,
     ) -> Option<Rival<'l>> {
         let mut contents = in_table.iter().map(|found| &found.contents);
-        let missing = self.missing_permits((count, of), &mut contents).max(1);
+        // A request for more than the limit of the holders has to wait for all of them.
+        let held = self.queue.holders.permits() + in_table.len() as u64;
+        let missing = (self.missing_permits((count, of), &mut contents).min(held)).max(1);
         let mut all = vec![];
         // Each has one permit at least.
         for holder in (self.queue.holders).first(missing.try_into().unwrap_or(usize::MAX)) {

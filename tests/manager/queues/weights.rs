@@ -127,6 +127,18 @@ fn a_refusal_names_the_lease_whose_end_frees_enough() {
     }
 }
 
+/// I1.
+#[test]
+fn a_request_above_the_limit_of_a_holder_waits_for_its_end() {
+    let (manager, _) = manual();
+    let holder = manager.acquire("k", 1, HOUR).permit(2).try_now();
+    let ask = || manager.acquire("k", 2, HOUR).permits(3, 4);
+    assert!(is_held(&ask().try_now()));
+    let mut waiter = Task::pending(ask());
+    drop(holder);
+    drop(waiter.granted());
+}
+
 #[test]
 fn all_permits_of_a_lease_come_back_when_it_expires() {
     let (manager, clock) = manual();

@@ -450,7 +450,7 @@ impl World {
                 .get_or_init(|| locks.iter().collect())
                 .iter()
                 .filter(|holder| holder.key == layout.keys[&target])
-                .copied()
+                .cloned()
                 .collect(),
         }
     }
