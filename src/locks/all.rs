@@ -13,7 +13,7 @@ use std::{fmt, mem};
 
 use super::state::{Access, Ticket};
 use super::table::{Name, TableRef};
-use super::waiting::{block, cooperate};
+use super::waiting::{cooperate, poll_until_ready, poll_within};
 use crate::sync::spare::{Spare, SpareList};
 use crate::types::{FencingToken, sort_by_key};
 
@@ -62,14 +62,6 @@ impl Set<'_> {
             self.locked += 1;
         }
         Poll::Ready(())
-    }
-
-    fn wait(&mut self, timeout: Duration) -> Option<()> {
-        // The waker of a thread takes an allocation.
-        if self.poll(None).is_ready() {
-            return Some(());
-        }
-        block(timeout, |waker| self.poll(Some(waker)))
     }
 
     /// Unlocks the last key first: a waiter for an earlier one then finds the later ones free.
@@ -161,7 +153,7 @@ impl<'t, K: ?Sized> LockAll<'t, K> {
 
     /// Blocks the thread until all keys are locked; see [`Lock::wait`](super::Lock::wait).
     pub fn wait(mut self) -> MultiGuard<'t, K> {
-        while self.set.wait(Duration::MAX).is_none() {}
+        poll_until_ready(|waker| self.set.poll(waker));
         self.guard()
     }
 
@@ -169,7 +161,7 @@ impl<'t, K: ?Sized> LockAll<'t, K> {
     /// total.
     #[must_use = "dropping the guard releases the locks"]
     pub fn wait_timeout(mut self, timeout: Duration) -> Option<MultiGuard<'t, K>> {
-        self.set.wait(timeout)?;
+        poll_within(timeout, |waker| self.set.poll(waker))?;
         Some(self.guard())
     }
 

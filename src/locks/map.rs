@@ -4,23 +4,31 @@ mod all;
 mod claim;
 mod entries;
 mod entry;
+mod loads;
+mod lookup;
+mod member;
 mod one;
+mod retain;
 
 use std::borrow::Borrow;
 use std::fmt;
 use std::hash::Hash;
-use std::sync::OnceLock;
 
 pub use self::all::{LockAll, MultiGuard};
-use self::claim::{Claim, Wanted};
+use self::claim::{Claim, MapRef, Wanted};
 use self::entries::Entries;
-use self::entry::{Entry, Id};
+use self::entry::Entry;
+use self::loads::Round;
+pub use self::lookup::{Found, Lookup, Vacancy};
 pub use self::one::{Guard, Loaded, Lock, ReadGuard, ReadLock, WriteGuard, WriteLock};
-use super::Locks;
+pub use self::retain::Retain;
 use super::state::{Access, Usage};
-use super::stripes::{self, Stripes};
+use super::stripes::{Shared, Stripes};
 use crate::sync::Arc;
 use crate::types::{HashSeed, Key, Token, token_of_now};
+
+/// Reads an entry, and its round if it has one.
+type Look<K, V, R> = fn(&Entry<K, V>, Option<&Round<V>>) -> R;
 
 /// A borrowed form of `K` from which a [`LockMap`] can make a key of its own.
 ///
@@ -41,7 +49,7 @@ impl<K: Borrow<Q>, Q: Hash + Eq + ToOwned<Owned: Into<K>> + ?Sized> KeyRef<K> fo
 /// A map with a reader-writer lock for each key, also for a key without a value.
 ///
 /// A [guard](Guard) dereferences to its key's value as an `Option<V>`, and may be held across an
-/// `.await`. Callers wait as they do for [`Locks`]: fairly, on any runtime, and
+/// `.await`. Callers wait as they do for [`Locks`](super::Locks): fairly, on any runtime, and
 /// without a thread. But keys are compared, so unequal keys never share a lock, whatever their
 /// `Hash`. A free key without a value takes no memory.
 ///
@@ -69,26 +77,7 @@ impl<K: Borrow<Q>, Q: Hash + Eq + ToOwned<Owned: Into<K>> + ?Sized> KeyRef<K> fo
 /// # }
 /// ```
 pub struct LockMap<K, V> {
-    shared: Arc<Shared<K, V>>,
-}
-
-struct Shared<K, V> {
-    entries: stripes::Shared<Entries<K, V>>,
-    /// By these locks, callers take turns to load an entry's value. Allocated for the first load.
-    turns: OnceLock<Locks<Id>>,
-}
-
-/// A key without a value, and the turn to load that.
-struct Vacancy<'m, K, V> {
-    writing: WriteGuard<'m, K, V>,
-    _turn: super::Guard<'m>,
-}
-
-impl<'m, K, V> Vacancy<'m, K, V> {
-    fn fill(mut self, value: V) -> Loaded<'m, K, V> {
-        *self.writing = Some(value);
-        Loaded(self.writing.downgrade())
-    }
+    shared: Arc<Shared<Entries<K, V>>>,
 }
 
 impl<K, V> LockMap<K, V> {
@@ -105,10 +94,7 @@ impl<K, V> LockMap<K, V> {
     }
 
     fn above(seed: HashSeed, floor: Token) -> Self {
-        let shared = Arc::new(Shared {
-            entries: stripes::Shared::new(seed, floor, Entries::new),
-            turns: OnceLock::new(),
-        });
+        let shared = Arc::new(Shared::new(seed, floor, Entries::new));
         Self { shared }
     }
 
@@ -125,14 +111,14 @@ impl<K, V> LockMap<K, V> {
         self.len() == 0
     }
 
-    /// Returns the keys that [`len`](Self::len) counts, in no order. Lock one after the other to
-    /// visit or evict their values.
+    /// Returns the keys that have a value or a [load](Self::get_or_load) under way, in no order.
+    /// Lock one after the other to visit or evict their values.
     #[must_use]
     pub fn keys(&self) -> Vec<K>
     where
         K: Clone,
     {
-        self.keys_of(|entry| entry.has_value)
+        self.keys_of(|entry, round| entry.has_value || round.is_some_and(Round::is_loading))
     }
 
     /// Returns the keys that have a guard or a waiter, with a value or without, in no order. An
@@ -142,24 +128,31 @@ impl<K, V> LockMap<K, V> {
     where
         K: Clone,
     {
-        self.keys_of(|entry| entry.pins > 0)
+        self.keys_of(|entry, _| entry.pins > 0)
     }
 
-    fn keys_of(&self, is_selected: fn(&Entry<K, V>) -> bool) -> Vec<K>
+    fn keys_of(&self, is_selected: Look<K, V, bool>) -> Vec<K>
     where
         K: Clone,
     {
         let mut keys = Vec::new();
         for entries in self.stripes().each() {
-            let selected = entries.iter().filter(|entry| is_selected(entry));
+            let selected = entries
+                .iter()
+                .filter(|entry| is_selected(entry, entries.loads.find(entry.id)));
             keys.extend(selected.map(|entry| entry.key.clone()));
         }
         keys
     }
 
-    /// Removes the values, and returns them with their keys, in no order. It skips the
-    /// [keys in use](Self::keys_in_use). To get all values at a shutdown, start no new calls, and
-    /// wait until there are none. One round is not enough: a future may join its queue later.
+    /// Removes the values, and returns them with their keys, in no order. It waits for no lock, and
+    /// so skips the [keys in use](Self::keys_in_use); [`clear`](Self::clear) waits for them.
+    ///
+    /// The map will not keep the value of a [load](Self::get_or_load) that is under way. Its caller
+    /// still gets that value, but no caller that comes after the `drain` does.
+    ///
+    /// To get all values at a shutdown, start no new calls, and wait until there are none. One round
+    /// is not enough: a future may join its queue later.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() {
@@ -186,9 +179,44 @@ impl<K, V> LockMap<K, V> {
             .collect()
     }
 
+    /// Removes the values for which `keep` returns `false`. It locks one key after the other for
+    /// writing: first the free ones, and then it waits for those in use.
+    ///
+    /// So `keep` also gets the value of a load or a writer that is under way at the first poll. It
+    /// may miss values that come later. A task that holds a key of the map waits for ever.
+    /// [`Retain`] has the owned, blocking and `try` forms.
+    ///
+    /// It takes time in the number of keys, and clones each one. `keep` runs under no mutex.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future may be dropped at any time. Keys in use may then keep their values.
+    ///
+    /// ```
+    /// let map = tenure::LockMap::<u8, u8>::from_iter([(1, 10), (2, 20)]);
+    /// map.retain(|_key, value| *value > 10).wait(); // or `.await`
+    /// assert_eq!(map.keys(), [2]);
+    /// ```
+    pub fn retain<F: FnMut(&K, &mut V) -> bool>(&self, keep: F) -> Retain<'_, K, V, F>
+    where
+        K: Clone,
+    {
+        Retain::new(MapRef::Borrowed(&self.shared), keep, |keep, hold| {
+            let key = hold.key();
+            let value = hold.value_mut().and_then(Option::as_mut);
+            value.is_some_and(|value| keep(&key, value))
+        })
+    }
+
+    /// Like [`retain`](Self::retain), but removes all values. When it has ended, the map has no
+    /// value whose load began before the first poll.
+    pub fn clear(&self) -> Retain<'_, K, V> {
+        Retain::new(MapRef::Borrowed(&self.shared), (), |(), _| false)
+    }
+
     #[inline]
     fn stripes(&self) -> &Stripes<Entries<K, V>> {
-        &self.shared.entries.stripes
+        &self.shared.stripes
     }
 }
 
@@ -205,7 +233,7 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         identity: Key,
     ) -> Wanted<'_, 'k, K, V, Q> {
         Wanted {
-            map: &self.shared.entries,
+            map: &self.shared,
             hash: self.stripes().hash(identity),
             key,
             own: Q::to_map_key,
@@ -217,7 +245,7 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
         let mut key = Some(key);
         let id = self.stripes().stripe(hash).pin_own(hash, &mut key);
         let claim = id.map_or_else(Claim::none, |id| {
-            Claim::new(&self.shared.entries, id, access)
+            Claim::new(MapRef::Borrowed(&self.shared), id, access)
         });
         // If this panics, the claim is dropped. As the value that is returned, it would leak.
         drop(key);
@@ -230,7 +258,7 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.look(key, |entry| entry.has_value).unwrap_or(false)
+        self.look(key, |entry, _| entry.has_value)
     }
 
     /// Returns how many callers hold `key`, and how many wait for it. Other threads may have
@@ -240,21 +268,21 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let Some((id, mut usage)) = self.look(key, |entry| (entry.id, entry.state.usage())) else {
-            return Usage::default();
-        };
-        if let Some(turns) = self.shared.turns.get() {
-            usage.waiters += turns.usage(&id).waiters;
-        }
-        usage
+        self.look(key, |entry, round| {
+            let mut usage = entry.state.usage();
+            usage.waiters += round.map_or(0, Round::missed);
+            usage
+        })
     }
 
-    fn look<Q: Hash + Eq + ?Sized, R>(&self, key: &Q, f: fn(&Entry<K, V>) -> R) -> Option<R>
+    /// Returns the default if `key` has no entry.
+    fn look<Q: Hash + Eq + ?Sized, R: Default>(&self, key: &Q, look: Look<K, V, R>) -> R
     where
         K: Borrow<Q>,
     {
         let hash = self.stripes().hash(self.identity(key));
-        self.stripes().stripe(hash).find(hash, key).map(f)
+        let entries = self.stripes().stripe(hash);
+        (entries.find(hash, key)).map_or_default(|entry| look(entry, entries.loads.find(entry.id)))
     }
 
     /// Waits until `key` has no other holder, and locks it for writing.
@@ -377,9 +405,14 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     /// Locks `key` for reading. If it has no value, first inserts that of `load`, under the write
     /// lock. So other callers wait for the value, and don't load it again.
     ///
+    /// If a load ends without a value, a waiting caller runs its own. The newest caller follows the
+    /// oldest, since it has most of its timeout left. The oldest follows any other, so none starves.
+    ///
+    /// [`lookup`](Self::lookup) has the owned, blocking and `try` forms.
+    ///
     /// # Cancel safety
     ///
-    /// The future may be dropped at any time. If it was loading, the next caller loads instead.
+    /// The future may be dropped at any time. If it was loading, another caller loads instead.
     pub async fn get_or_load<Q: KeyRef<K> + ?Sized, F: Future<Output = V>>(
         &self,
         key: &Q,
@@ -388,9 +421,9 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        match self.read_or_reserve(key).await {
-            Ok(loaded) => loaded,
-            Err(vacancy) => vacancy.fill(load().await),
+        match self.lookup(key).await {
+            Found::Value(loaded) => loaded,
+            Found::Vacancy(vacancy) => vacancy.fill(load().await),
         }
     }
 
@@ -398,7 +431,8 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     ///
     /// # Errors
     ///
-    /// Returns the error of `load`. The key has no value then, and the next caller loads again.
+    /// Returns the error of `load`. The key has no value then, and another caller loads again. So
+    /// waiting callers fail one by one, unlike in [the shared form](Self::get_or_try_load_shared).
     pub async fn get_or_try_load<Q: KeyRef<K> + ?Sized, E, F: Future<Output = Result<V, E>>>(
         &self,
         key: &Q,
@@ -407,42 +441,86 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        match self.read_or_reserve(key).await {
-            Ok(loaded) => Ok(loaded),
-            Err(vacancy) => Ok(vacancy.fill(load().await?)),
+        match self.lookup(key).await {
+            Found::Value(loaded) => Ok(loaded),
+            Found::Vacancy(vacancy) => Ok(vacancy.fill(load().await?)),
         }
     }
 
-    async fn read_or_reserve<Q: KeyRef<K> + ?Sized>(
+    /// Like [`get_or_try_load`](Self::get_or_try_load), but the waiting callers fail together. If
+    /// your error is not `Clone`, wrap it by `map_err(Arc::new)`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `load`, or a clone of that of a load that this call has waited for.
+    /// Only calls that share errors of the same type get each other's. The map keeps no error: a
+    /// later caller loads again. A load that is cancelled or panics fails no other caller.
+    pub async fn get_or_try_load_shared<Q, E, F>(
         &self,
         key: &Q,
-    ) -> Result<Loaded<'_, K, V>, Vacancy<'_, K, V>>
+        load: impl FnOnce() -> F,
+    ) -> Result<Loaded<'_, K, V>, E>
+    where
+        K: Borrow<Q>,
+        Q: KeyRef<K> + ?Sized,
+        E: Clone + Send + Sync + 'static,
+        F: Future<Output = Result<V, E>>,
+    {
+        match self.lookup_shared(key).await {
+            Found::Value(loaded) => Ok(loaded),
+            Found::Vacancy(vacancy) => vacancy.finish(load().await),
+            Found::Failure(error) => Err(error),
+        }
+    }
+
+    /// Waits until `key` has a value, or until this caller is to load one. It is the first half of
+    /// [`get_or_load`](Self::get_or_load), and [`Lookup`] has the owned, blocking and `try` forms.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future may be dropped at any time; see [`Lookup`].
+    ///
+    /// ```
+    /// use tenure::locks::map::Found;
+    ///
+    /// let lengths = tenure::LockMap::<String, usize>::new();
+    /// let length = match lengths.lookup("alice").wait() {
+    ///     Found::Value(length) => length,
+    ///     Found::Vacancy(vacancy) => vacancy.fill("alice".len()),
+    /// };
+    /// assert_eq!(*length, 5);
+    /// ```
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn lookup<'k, Q: KeyRef<K> + ?Sized>(&self, key: &'k Q) -> Lookup<'_, 'k, K, V, Q>
     where
         K: Borrow<Q>,
     {
-        let reading = self.read(key).await;
-        if reading.is_some() {
-            return Ok(Loaded(reading));
-        }
-        // If all callers that miss the value queued as writers, the later ones would wait for the
-        // guard of the first. So they take turns, and each looks again.
-        let pin = self.wanted(key, self.identity(key)).pin(Access::Read);
-        drop(reading);
-        let new = || Locks::with_seed(self.stripes().seed());
-        let turn = self.shared.turns.get_or_init(new).write(&pin.id).await;
-        let reading = self.read(key).await;
-        if reading.is_some() {
-            return Ok(Loaded(reading));
-        }
-        drop(reading);
-        let writing = self.write(key).await;
-        if writing.is_some() {
-            return Ok(Loaded(writing.downgrade()));
-        }
-        Err(Vacancy {
-            writing,
-            _turn: turn,
-        })
+        self.lookup_shared(key)
+    }
+
+    /// Like [`lookup`](Self::lookup), but it also ends if a load that it waits for
+    /// [finishes](Vacancy::finish) with an `E`. It is the first half of
+    /// [`get_or_try_load_shared`](Self::get_or_try_load_shared).
+    ///
+    /// ```
+    /// use tenure::locks::map::Found;
+    ///
+    /// let numbers = tenure::LockMap::<String, u8>::new();
+    /// let number = match numbers.lookup_shared("seven").wait() {
+    ///     Found::Value(number) => Ok(number),
+    ///     Found::Vacancy(vacancy) => vacancy.finish("seven".parse()),
+    ///     Found::Failure(error) => Err(error),
+    /// };
+    /// assert!(number.is_err());
+    /// ```
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn lookup_shared<'k, Q, E>(&self, key: &'k Q) -> Lookup<'_, 'k, K, V, Q, E>
+    where
+        K: Borrow<Q>,
+        Q: KeyRef<K> + ?Sized,
+        E: Clone + Send + Sync + 'static,
+    {
+        Lookup::new(self.wanted(key, self.identity(key)))
     }
 
     /// Locks all `keys` for writing. A key may occur more than once.

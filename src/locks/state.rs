@@ -189,11 +189,7 @@ impl State {
         let Some(stored) = self.queue.as_mut().and_then(|queue| queue.waker(ticket)) else {
             return true;
         };
-        if let Some(waker) = waker
-            && !stored.as_ref().is_some_and(|old| old.will_wake(waker))
-        {
-            *replaced = stored.replace(waker.clone());
-        }
+        renew_waker(stored, waker, replaced);
         false
     }
 
@@ -228,6 +224,12 @@ impl State {
         }
     }
 
+    /// Adds a reader beside the present ones, whoever waits.
+    pub(super) fn add_reader(&mut self) {
+        debug_assert!(!self.is_free() && self.holders != Holders::WRITER);
+        self.holders.admit(Access::Read);
+    }
+
     /// Grants the key to the first waiters that the holders admit.
     #[inline(never)]
     fn serve(&mut self, wakes: &mut Wakes) {
@@ -247,6 +249,20 @@ impl State {
         } else {
             queue.trim();
         }
+    }
+}
+
+/// Stores `waker`, if there is one and it is new. Then `replaced` gets the earlier one.
+#[cfg_attr(not(debug_assertions), inline(always))]
+pub(super) fn renew_waker(
+    stored: &mut Option<Waker>,
+    waker: Option<&Waker>,
+    replaced: &mut Option<Waker>,
+) {
+    if let Some(waker) = waker
+        && !stored.as_ref().is_some_and(|old| old.will_wake(waker))
+    {
+        *replaced = stored.replace(waker.clone());
     }
 }
 
@@ -274,6 +290,14 @@ impl Wakes {
             if !others.is_empty() {
                 wake::wake_all(others);
             }
+        }
+    }
+}
+
+impl Extend<Waker> for Wakes {
+    fn extend<I: IntoIterator<Item = Waker>>(&mut self, wakers: I) {
+        for waker in wakers {
+            self.add(waker);
         }
     }
 }

@@ -54,10 +54,6 @@ pub(super) struct Stripes<S> {
 }
 
 impl<S> Stripes<S> {
-    pub(super) fn seed(&self) -> HashSeed {
-        self.seed
-    }
-
     /// The identity of a borrowed form of `K`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn identity<K: ?Sized>(&self, key: &(impl Hash + ?Sized)) -> Key {
@@ -73,6 +69,11 @@ impl<S> Stripes<S> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn stripe(&self, hash: u64) -> MutexGuard<'_, S> {
         self.all[(hash >> STRIPE_SHIFT) as usize % STRIPES].lock()
+    }
+
+    /// Locks the stripe with that index, if there is one.
+    pub(super) fn nth(&self, index: usize) -> Option<MutexGuard<'_, S>> {
+        self.all.get(index).map(Stripe::lock)
     }
 
     /// Locks one stripe after the other.
@@ -148,6 +149,15 @@ impl<S> StripesRef<'_, S> {
             Self::Borrowed(shared) => Arc::clone(shared.counted()),
             Self::Owned(counted) => counted,
         })
+    }
+}
+
+impl<S> Clone for StripesRef<'_, S> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Borrowed(shared) => Self::Borrowed(shared),
+            Self::Owned(counted) => Self::Owned(Arc::clone(counted)),
+        }
     }
 }
 

@@ -7,6 +7,28 @@ use crate::sync::Arc;
 use crate::sync::park::{Parker, time_left};
 use crate::sync::wake::wake_before_blocking;
 
+/// Polls a request once. Without a waker, it joins no queue.
+pub(super) fn poll_now<T>(poll: impl FnOnce(Option<&Waker>) -> Poll<T>) -> Option<T> {
+    match poll(None) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    }
+}
+
+/// Blocks the thread until a request is ready, for that time at most.
+pub(super) fn poll_within<T>(
+    timeout: Duration,
+    mut poll: impl FnMut(Option<&Waker>) -> Poll<T>,
+) -> Option<T> {
+    // The waker of a thread takes an allocation.
+    poll_now(&mut poll).or_else(|| block(timeout, |waker| poll(Some(waker))))
+}
+
+/// Blocks the thread until a request is ready.
+pub(super) fn poll_until_ready<T>(poll: impl FnMut(Option<&Waker>) -> Poll<T>) -> T {
+    poll_within(Duration::MAX, poll).expect("that timeout never ends")
+}
+
 /// Blocks the thread until `poll` is ready, for that time at most.
 #[inline(never)]
 pub(super) fn block<T>(timeout: Duration, mut poll: impl FnMut(&Waker) -> Poll<T>) -> Option<T> {

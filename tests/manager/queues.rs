@@ -14,6 +14,7 @@ mod driverless;
 mod late_polls;
 
 mod lock_delay;
+mod loads;
 mod lock_map;
 mod lost;
 mod min_hold;

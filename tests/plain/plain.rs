@@ -4,6 +4,8 @@
 // The real one needs leases.
 extern crate self as tenure_test_support;
 
+#[path = "../manager/queues/loads.rs"]
+mod loads;
 #[path = "../manager/queues/lock_map.rs"]
 mod lock_map;
 #[path = "../manager/queues/plain_locks.rs"]

@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 
 use super::claim::{Claim, Hold, Wanted};
 use crate::locks::state::Access;
-use crate::locks::waiting::{block, cooperate};
+use crate::locks::waiting::{cooperate, poll_now, poll_until_ready, poll_within};
 use crate::types::{FencingToken, Key};
 
 /// So many keys need no allocation for their order.
@@ -93,34 +93,19 @@ impl<'m, 'k, K: Borrow<Q>, V, Q: Eq + ?Sized> LockAll<'m, 'k, K, V, Q> {
     /// locked meanwhile.
     #[must_use = "dropping the guard releases the locks"]
     pub fn try_now(mut self) -> Option<MultiGuard<'m, K, V>> {
-        match self.poll_keys(None) {
-            Poll::Ready(guard) => Some(guard),
-            Poll::Pending => None,
-        }
+        poll_now(|waker| self.poll_keys(waker))
     }
 
     /// Blocks the thread until all keys are locked; see [`Lock::wait`](crate::locks::Lock::wait).
     pub fn wait(mut self) -> MultiGuard<'m, K, V> {
-        loop {
-            if let Some(guard) = self.wait_for(Duration::MAX) {
-                return guard;
-            }
-        }
+        poll_until_ready(|waker| self.poll_keys(waker))
     }
 
     /// Blocks the thread until all keys are locked. Returns `None` after `timeout` of real time in
     /// total.
     #[must_use = "dropping the guard releases the locks"]
     pub fn wait_timeout(mut self, timeout: Duration) -> Option<MultiGuard<'m, K, V>> {
-        self.wait_for(timeout)
-    }
-
-    fn wait_for(&mut self, timeout: Duration) -> Option<MultiGuard<'m, K, V>> {
-        // The waker of a thread takes an allocation.
-        match self.poll_keys(None) {
-            Poll::Ready(guard) => Some(guard),
-            Poll::Pending => block(timeout, |waker| self.poll_keys(Some(waker))),
-        }
+        poll_within(timeout, |waker| self.poll_keys(waker))
     }
 
     /// Locks one key after the other; see [`Claim::poll`].

@@ -11,9 +11,11 @@ use super::entries::Entries;
 use super::entry::{Id, Loan, Value};
 use crate::locks::state::{Access, Ticket, Wakes};
 use crate::locks::stripes::{Shared, Stripes, StripesRef};
+use crate::sync::Arc;
+use crate::sync::facade::MutexGuard;
 use crate::types::FencingToken;
 
-type MapRef<'m, K, V> = StripesRef<'m, Entries<K, V>>;
+pub(super) type MapRef<'m, K, V> = StripesRef<'m, Entries<K, V>>;
 
 /// A key that a caller has named, but not looked up yet.
 pub(super) struct Wanted<'m, 'k, K, V, Q: ?Sized> {
@@ -60,7 +62,7 @@ impl<'m, K: Borrow<Q>, V, Q: Eq + ?Sized> Wanted<'m, '_, K, V, Q> {
             .pin(self.hash, self.key, self.own)
             .0
             .id;
-        Claim::new(self.map, id, access)
+        Claim::new(MapRef::Borrowed(self.map), id, access)
     }
 }
 
@@ -87,13 +89,29 @@ impl<'m, K, V> Claim<'m, K, V> {
 
     /// Takes over a pin of that entry.
     #[inline]
-    pub(super) fn new(map: &'m Shared<Entries<K, V>>, id: Id, access: Access) -> Self {
+    pub(super) fn new(map: MapRef<'m, K, V>, id: Id, access: Access) -> Self {
         Self {
-            map: Some(MapRef::Borrowed(map)),
+            map: Some(map),
             id,
             access,
             ticket: None,
         }
+    }
+
+    /// Pins the same entry once more, unless this claim has no pin.
+    pub(super) fn another(&self, access: Access) -> Option<Self> {
+        let map = self.map.clone()?;
+        map.stripe(self.id.hash).get(self.id).0.pins += 1;
+        Some(Self::new(map, self.id, access))
+    }
+
+    /// Locks the entry's stripe, unless this claim has no pin.
+    pub(super) fn stripe(&self) -> Option<MutexGuard<'_, Entries<K, V>>> {
+        Some(self.map.as_ref()?.stripe(self.id.hash))
+    }
+
+    pub(super) fn has_pin(&self) -> bool {
+        self.map.is_some()
     }
 
     pub(super) fn is_waiting(&self) -> bool {
@@ -133,8 +151,9 @@ impl<'m, K, V> Claim<'m, K, V> {
         Poll::Ready(self.hold(loan))
     }
 
+    /// Passes the pin on to the hold of a caller that has become a holder.
     #[inline]
-    fn hold(&mut self, loan: Loan<V>) -> Hold<'m, K, V> {
+    pub(super) fn hold(&mut self, loan: Loan<V>) -> Hold<'m, K, V> {
         Hold {
             map: self.map.take(),
             id: self.id,
@@ -211,12 +230,24 @@ impl<K, V> Hold<'_, K, V> {
     /// The caller is the writer.
     pub(super) fn downgrade(&mut self) {
         debug_assert_eq!(self.access, Access::Write);
+        let id = self.id;
+        self.read_on(|entries, _, value, wakes| {
+            let (entry, counters) = entries.get(id);
+            *value = entry.downgrade(value.take().into_own(), counters, wakes);
+        });
+    }
+
+    /// Takes a step under the mutex, which leaves the holder a reader. The step gets the present
+    /// access, and the loan's value.
+    #[inline]
+    pub(super) fn read_on(
+        &mut self,
+        step: impl FnOnce(&mut Entries<K, V>, Access, &mut Value<V>, &mut Wakes),
+    ) {
         let Some(map) = &self.map else { return };
-        let value = self.loan.value.take().into_own();
         let mut wakes = Wakes::default();
         let mut entries = map.stripe(self.id.hash);
-        let (entry, counters) = entries.get(self.id);
-        self.loan.value = entry.downgrade(value, counters, &mut wakes);
+        step(&mut entries, self.access, &mut self.loan.value, &mut wakes);
         self.access = Access::Read;
     }
 
@@ -242,7 +273,12 @@ impl<K, V> Drop for Hold<'_, K, V> {
         let written = match &mut self.loan.value {
             Value::Own(value) => (self.access == Access::Write).then_some(value),
             shared @ Value::Shared(_) => {
-                drop(shared.take());
+                // The last reader of an evicted load drops the value, but only after the unlock.
+                if let Value::Shared(value) = shared.take()
+                    && let Some(last) = Arc::into_inner(value)
+                {
+                    *shared = Value::Own(last);
+                }
                 None
             }
         };

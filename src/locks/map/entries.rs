@@ -8,16 +8,21 @@ use std::borrow::Borrow;
 use hashbrown::HashTable;
 use hashbrown::hash_table::OccupiedEntry;
 
-use super::entry::{Counters, Entry, Id};
+use super::entry::{Counters, Entry, Id, Value};
+use super::loads::{Arrival, Loads};
+use crate::locks::state::{Access, Wakes};
 use crate::locks::stripes::{Tokens, shrink};
 
 /// Side by side in the table, the entries of different threads would share cache lines: calls on
 /// two threads then take a third longer.
 type Boxed<K, V> = Box<Entry<K, V>>;
 
+/// The first two fields share the cache line of the mutex.
+#[repr(C)]
 pub(super) struct Entries<K, V> {
     table: HashTable<Boxed<K, V>>,
     counters: Counters,
+    pub(super) loads: Loads<V>,
 }
 
 /// An entry, with the counters of its stripe.
@@ -41,6 +46,7 @@ impl<K, V> Entries<K, V> {
         Self {
             table: HashTable::new(),
             counters: Counters::new(tokens),
+            loads: Loads::new(),
         }
     }
 
@@ -91,6 +97,16 @@ impl<K, V> Entries<K, V> {
         Some(entry.id)
     }
 
+    /// Pins each entry.
+    pub(super) fn pin_all(&mut self) -> Vec<Id> {
+        let mut ids = Vec::with_capacity(self.table.len());
+        for entry in &mut self.table {
+            entry.pins += 1;
+            ids.push(entry.id);
+        }
+        ids
+    }
+
     /// The entry of a caller with a pin.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn get(&mut self, id: Id) -> Found<'_, K, V> {
@@ -112,8 +128,36 @@ impl<K, V> Entries<K, V> {
         Some(idle.key)
     }
 
-    /// Moves out the entries without a pin. All of them have a value.
+    /// Makes a reader of a member that holds the key with that `access` and `value`. If it has the
+    /// turn, the members that have missed get the value too.
+    pub(super) fn publish(
+        &mut self,
+        id: Id,
+        member: Arrival,
+        access: Access,
+        value: &mut Value<V>,
+        wakes: &mut Wakes,
+    ) {
+        let entry = pinned(&mut self.table, id).into_mut();
+        let round = self.loads.get(id);
+        match access {
+            Access::Read => {}
+            Access::Write if round.is_evicted() => {
+                entry.downgrade(None, &mut self.counters, wakes);
+            }
+            Access::Write => {
+                *value = entry.downgrade(value.take().into_own(), &mut self.counters, wakes);
+            }
+        }
+        round.publish(member, wakes, || {
+            entry.state.add_reader();
+            value.share()
+        });
+    }
+
+    /// Moves out the entries without a pin, which all have a value, and evicts the running loads.
     pub(super) fn drain_into(&mut self, drained: &mut Vec<Boxed<K, V>>) {
+        self.loads.evict();
         let before = drained.len();
         drained.extend(self.table.extract_if(|entry| entry.pins == 0));
         self.counters.values -= drained.len() - before;

@@ -47,6 +47,13 @@ impl Counters {
         self.last.0 += 1;
         self.last
     }
+
+    /// Lends a value under a new token.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn loan<V>(&mut self, value: Value<V>) -> Loan<V> {
+        let token = self.tokens.take();
+        Loan { token, value }
+    }
 }
 
 /// A key's value, in the form that its last holder has needed.
@@ -71,7 +78,7 @@ impl<V> Value<V> {
     }
 
     #[inline]
-    fn share(&mut self) -> Self {
+    pub(super) fn share(&mut self) -> Self {
         if let Self::Own(value @ Some(_)) = self {
             *self = Self::Shared(Arc::new(value.take()));
         }
@@ -128,8 +135,7 @@ impl<K, V> Entry<K, V> {
             Access::Write => Value::Own(self.value.take().into_own()),
             Access::Read => self.value.share(),
         };
-        let token = counters.tokens.take();
-        Loan { token, value }
+        counters.loan(value)
     }
 
     /// Forgets a holder, and takes the value of a writer.
@@ -146,7 +152,7 @@ impl<K, V> Entry<K, V> {
         self.state.unlock(wakes);
     }
 
-    /// Makes a reader of the writer, and returns the value to it.
+    /// Makes a reader of the writer, and returns the stored value to it.
     pub(super) fn downgrade(
         &mut self,
         value: Option<V>,

@@ -214,9 +214,15 @@ impl<K, V: fmt::Debug, const WRITES: bool> fmt::Debug for Guard<'_, K, V, WRITES
 
 /// A [`ReadGuard`] of a key that has a value, to which it dereferences.
 #[must_use = "dropping the guard releases the lock"]
-pub struct Loaded<'m, K, V>(pub(super) ReadGuard<'m, K, V>);
+pub struct Loaded<'m, K, V>(ReadGuard<'m, K, V>);
 
-impl<K, V> Loaded<'_, K, V> {
+impl<'m, K, V> Loaded<'m, K, V> {
+    /// The caller is a reader with a value.
+    #[inline]
+    pub(super) fn new(hold: Hold<'m, K, V>) -> Self {
+        Self(Guard { hold })
+    }
+
     /// Returns the [fencing token](Guard::token).
     #[must_use]
     pub fn token(&self) -> FencingToken {

@@ -212,7 +212,7 @@ fn a_key_is_loaded_once_and_again_only_after_a_failure() {
             }
         }))
     };
-    let [cancelled, mut failing, others @ ..] = [Ok(1), Err(()), Ok(3), Ok(4), Ok(5)].map(load);
+    let [cancelled, others @ .., mut failing] = [Ok(1), Ok(3), Ok(4), Ok(5), Err(())].map(load);
     drop(cancelled);
     let (mut others, mut guards, mut failure) = (Vec::from(others), vec![], None);
     // Each caller keeps its guard.
@@ -292,6 +292,8 @@ fn a_panic_in_any_call_of_a_key_loses_nothing() {
             drop(map.write_key(keys[0].clone()).wait());
             drop(map.read_owned(&keys[2]));
             drop(map.keys());
+            drop(map.lookup(&keys[1]).wait());
+            map.retain(|_, _| true).wait();
         });
         FUSE.set(0);
         let all = map.write_all(&keys).try_now().expect("all are free");
@@ -336,6 +338,8 @@ fn the_drop_of_a_key_or_a_value_may_call_the_map() {
         }
         assert_eq!(map.drain().len(), 1);
         drop(map.read_key(new()));
+        *map.write_key(new()).wait() = Some(new());
+        map.clear().wait();
     });
 }
 
