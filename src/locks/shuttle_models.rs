@@ -1,4 +1,5 @@
-//! Shuttle models of the lock of a key (`state.rs`), and of the entries of a map (`map/entry.rs`).
+//! Shuttle models of the lock of a key (`state.rs`), and of the entries and loads of a map
+//! (`map/entry.rs`, `map/loads.rs`).
 
 use std::sync::Arc;
 // Shuttle does not switch threads at these.
@@ -7,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use shuttle::future::block_on;
 use shuttle::thread;
 
+use super::map::Found;
 use crate::sync::shuttle_models::{check, join, poll};
 use crate::{HashSeed, LockMap, Locks};
 
@@ -126,5 +128,66 @@ fn shuttle_a_cancelled_waiter_leaves_the_value_and_no_entry() {
         join(leaver);
         join(last);
         assert_eq!(Arc::strong_count(&key), 1, "I9");
+    });
+}
+
+/// A load ends while its source changes. One thread then evicts by `keys`, or by `drain`, and looks
+/// the key up.
+///
+/// Has found: the load ends a step before its value is stored; the callers that have missed get an
+/// evicted value a step after the key's readers go on.
+#[test]
+fn shuttle_no_value_from_before_an_eviction_is_found_after_it() {
+    fn run(evict: fn(&LockMap<u64, &str>) -> bool) {
+        let map = LockMap::with_seed(HashSeed::new(3));
+        let Found::Vacancy(load) = map.lookup(&KEY).into_owned().wait() else {
+            unreachable!("the map is empty");
+        };
+        let loader = thread::spawn(|| drop(load.fill("old")));
+        if evict(&map) {
+            assert!(matches!(map.lookup(&KEY).wait(), Found::Vacancy(_)));
+        }
+        join(loader);
+    }
+    check(|| {
+        run(|map| {
+            for key in map.keys() {
+                map.blocking_write(&key).take();
+            }
+            true
+        });
+        // It skips a value that the loader still holds.
+        run(|map| !map.drain().is_empty() || !map.contains_key(&KEY));
+    });
+}
+
+/// A load is given up. Of four waiters, the newest leaves with the turn, and another one may leave
+/// as it gets the turn or the value.
+///
+/// Has found: a member that leaves keeps the turn; a member that leaves stays a reader.
+#[test]
+fn shuttle_the_turn_to_load_is_never_lost() {
+    check(|| {
+        let map = LockMap::<u64, u64>::with_seed(HashSeed::new(3));
+        let given_up = map.lookup(&KEY).wait();
+        let mut waiting = [(); 4].map(|()| Box::pin(map.lookup(&KEY).into_owned()));
+        assert!(waiting.iter_mut().all(|waiter| poll(waiter).is_none()));
+        let [first, mut leaver, second, newest] = waiting;
+        drop(given_up);
+        assert!(poll(&mut leaver).is_none());
+        let loads = Arc::new(AtomicU64::new(0));
+        let callers = [first, second].map(|caller| {
+            let loads = Arc::clone(&loads);
+            // Each keeps its guard.
+            thread::spawn(move || match block_on(caller) {
+                Found::Value(value) => value,
+                Found::Vacancy(load) => load.fill(loads.fetch_add(1, Ordering::SeqCst)),
+            })
+        });
+        let leaver = thread::spawn(|| drop(leaver));
+        drop(newest);
+        assert_eq!(callers.map(join).map(|value| *value), [0, 0]);
+        join(leaver);
+        assert_eq!(map.drain(), [(KEY, 0)], "I9");
     });
 }
