@@ -188,6 +188,9 @@ fn shuttle_the_turn_to_load_is_never_lost() {
         drop(newest);
         assert_eq!(callers.map(join).map(|value| *value), [0, 0]);
         join(leaver);
-        assert_eq!(map.drain(), [(KEY, 0)], "I9");
+        assert!(
+            map.keys_in_use().is_empty() && map.try_write(&KEY).is_some(),
+            "I9"
+        );
     });
 }

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::task::Waker;
 
-use tenure::locks::map::{Found, Loaded, Vacancy};
+use tenure::locks::map::{Found, Loaded, Lookup, Vacancy};
 use tenure::{LockMap, Locks};
 use tenure_test_support::task::waiting;
 use tokio::task::{JoinSet, yield_now};
@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::*;
 
 type Map = LockMap<u8, u32>;
+type Caller<'m, V> = Task<Lookup<'m, 'static, u8, V>>;
 
 #[track_caller]
 fn vacancy<K, V, E>(found: Option<Found<'_, K, V, E>>) -> Vacancy<'_, K, V, E> {
@@ -33,6 +34,18 @@ fn value<K, V, E>(found: Option<Found<'_, K, V, E>>) -> Loaded<'_, K, V> {
 
 fn begin_load(map: &Map, key: u8) -> Vacancy<'_, u8, u32> {
     vacancy(map.lookup(&key).try_now())
+}
+
+/// A load of the key 1, and callers that have waited since an earlier one.
+fn second_load<V, const N: usize>(
+    map: &LockMap<u8, V>,
+) -> (Vacancy<'_, u8, V>, [Caller<'_, V>; N]) {
+    let first = vacancy(map.lookup(&1).try_now());
+    let mut earlier = [(); N].map(|()| Task::pending(map.lookup(&1)));
+    let mut newest = Task::pending(map.lookup(&1));
+    drop(first);
+    assert!(earlier.iter_mut().all(|caller| caller.poll().is_none()));
+    (vacancy(newest.poll()), earlier)
 }
 
 /// Returns once so many threads wait for the key 1.
@@ -173,11 +186,7 @@ fn an_eviction_by_keys_covers_a_load() {
 #[test]
 fn a_drained_load_serves_only_the_callers_that_came_before_it() {
     let map = Map::new();
-    let cancelled = begin_load(&map, 1);
-    let [mut earlier, mut loader] = [(); 2].map(|()| Task::pending(map.lookup(&1)));
-    drop(cancelled);
-    assert!(earlier.poll().is_none());
-    let load = vacancy(loader.poll());
+    let (load, [mut earlier]) = second_load(&map);
     assert_eq!(map.usage(&1).waiters, 1);
     assert!(map.drain().is_empty());
     let mut later = Task::pending(map.lookup(&1));
@@ -194,15 +203,11 @@ fn a_drained_value_that_panics_in_its_drop_leaves_the_key_free() {
     struct Fragile;
     impl Drop for Fragile {
         fn drop(&mut self) {
-            panic!("the value");
+            assert!(thread::panicking(), "the value");
         }
     }
     let map = LockMap::<u8, Fragile>::new();
-    let cancelled = vacancy(map.lookup(&1).try_now());
-    let [mut earlier, mut loader] = [(); 2].map(|()| Task::pending(map.lookup(&1)));
-    drop(cancelled);
-    assert!(earlier.poll().is_none());
-    let load = vacancy(loader.poll());
+    let (load, [earlier]) = second_load(&map);
     drop(map.drain());
     drop(load.fill(Fragile));
     assert!(catch_unwind(AssertUnwindSafe(|| drop(earlier))).is_err());
@@ -212,14 +217,12 @@ fn a_drained_value_that_panics_in_its_drop_leaves_the_key_free() {
 #[test]
 fn a_value_that_a_writer_inserts_ends_the_wait_of_all_callers() {
     let map = Map::new();
-    let cancelled = begin_load(&map, 1);
-    let mut callers = [(); 3].map(|()| Task::pending(map.lookup(&1)));
-    drop(cancelled);
-    assert!(callers[0].poll().is_none() && callers[1].poll().is_none());
-    let mut writer = Task::pending(map.write(&1));
-    assert!(callers[2].poll().is_none(), "it has the turn");
+    let (load, mut callers) = second_load::<_, 3>(&map);
+    let (mut writer, mut reader) = (Task::pending(map.write(&1)), Task::pending(map.read(&1)));
+    drop(load);
     *writer.poll().expect("it is first") = Some(7);
-    let values = [2, 1, 0].map(|at| value(callers[at].poll()));
+    let _reading = reader.poll().expect("it is next");
+    let values = callers.each_mut().map(|caller| value(caller.poll()));
     assert!(values.iter().all(|value| **value == 7));
 }
 
