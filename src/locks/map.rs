@@ -151,8 +151,8 @@ impl<K, V> LockMap<K, V> {
     /// The map will not keep the value of a [load](Self::get_or_load) that is under way. Its caller
     /// still gets that value, but no caller that comes after the `drain` does.
     ///
-    /// To get all values at a shutdown, start no new calls, and wait until there are none. One round
-    /// is not enough: a future may join its queue later.
+    /// To get all values at a shutdown, start no new calls, and wait until there are none. One
+    /// pass is not enough: a future may join its queue later.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() {
@@ -203,8 +203,7 @@ impl<K, V> LockMap<K, V> {
     {
         Retain::new(MapRef::Borrowed(&self.shared), keep, |keep, hold| {
             let key = hold.key();
-            let value = hold.value_mut().and_then(Option::as_mut);
-            value.is_some_and(|value| keep(&key, value))
+            hold.slot().as_mut().is_some_and(|value| keep(&key, value))
         })
     }
 
@@ -406,7 +405,8 @@ impl<K: Hash + Eq, V> LockMap<K, V> {
     /// lock. So other callers wait for the value, and don't load it again.
     ///
     /// If a load ends without a value, a waiting caller runs its own. The newest caller follows the
-    /// oldest, since it has most of its timeout left. The oldest follows any other, so none starves.
+    /// oldest, since it has most of its timeout left. The oldest follows any other, so that
+    /// none starves.
     ///
     /// [`lookup`](Self::lookup) has the owned, blocking and `try` forms.
     ///

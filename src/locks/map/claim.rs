@@ -228,6 +228,12 @@ impl<K, V> Hold<'_, K, V> {
     }
 
     /// The caller is the writer.
+    #[inline]
+    pub(super) fn slot(&mut self) -> &mut Option<V> {
+        self.value_mut().expect("a writer owns the value")
+    }
+
+    /// The caller is the writer.
     pub(super) fn downgrade(&mut self) {
         debug_assert_eq!(self.access, Access::Write);
         let id = self.id;

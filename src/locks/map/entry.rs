@@ -6,6 +6,8 @@
 //!    it has a pin or a value.
 //! 2. A writer moves the value out, and a reader clones its `Arc`. Both let go of it before they
 //!    leave. So a writer finds the value in the entry, and its `Arc` without a clone.
+//!
+//! The readers of an evicted load (`loads.rs`) share a value that the entry never has.
 
 use std::mem;
 

@@ -1,4 +1,4 @@
-//! The callers that want one key's value loaded: its [`Round`]. The stripe's mutex orders all steps.
+//! The callers that wait for one key's load: its [`Round`]. The stripe's mutex orders all steps.
 //!
 //! A lookup that finds no value at once is a *member* of the round until it ends. One member at a
 //! time has the *turn*, and only that one asks for the write lock. If all did, the later ones would
@@ -16,9 +16,9 @@
 //!    is taken whenever a member has missed, and each such member is older than the running load.
 //! 2. A member with the turn and a value makes readers of all that have missed. They pass the key's
 //!    queue, since they have been through it.
-//! 3. If the oldest member leaves with the turn, the newest gets it. That one has the most time left
-//!    if all have one timeout. After any other member the oldest gets it, so that short timeouts
-//!    can't starve a caller with a long one.
+//! 3. If the oldest member leaves with the turn, the newest gets it. That one has the most time
+//!    left if all have one timeout. After any other member the oldest gets it, so that short
+//!    timeouts can't starve a caller with a long one.
 //! 4. The map does not keep the value of an *evicted* load. Only its loader and the members of
 //!    rule 2 get it. Those that came during the load miss it, and are served by the next one.
 //!

@@ -203,7 +203,7 @@ pub struct Vacancy<'m, K, V, E = Infallible> {
 impl<'m, K, V, E> Vacancy<'m, K, V, E> {
     /// Inserts the value, and turns the lock into a read lock. The waiting callers get that value.
     pub fn fill(mut self, value: V) -> Loaded<'m, K, V> {
-        *self.hold.value_mut().expect("a loader is a writer") = Some(value);
+        *self.hold.slot() = Some(value);
         self.member.publish(self.hold)
     }
 

@@ -15,7 +15,7 @@ use super::one::Loaded;
 use crate::locks::state::{Access, Wakes};
 use crate::sync::facade::MutexGuard;
 
-/// A place in a round. Dropping it passes on the turn, and unlocks a key that was granted meanwhile.
+/// A place in a round. Dropping it passes on the turn, and a lock that was granted meanwhile.
 pub(super) struct Member<'m, K, V> {
     /// Keeps the entry. It has no pin once another member has the place.
     pin: Claim<'m, K, V>,

@@ -199,7 +199,7 @@ impl<K, V, const WRITES: bool> Deref for Guard<'_, K, V, WRITES> {
 impl<K, V> DerefMut for WriteGuard<'_, K, V> {
     #[inline]
     fn deref_mut(&mut self) -> &mut Option<V> {
-        self.hold.value_mut().expect("a writer owns the value")
+        self.hold.slot()
     }
 }
 

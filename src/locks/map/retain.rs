@@ -1,6 +1,6 @@
 //! The request that visits each key as a writer, to remove values.
 //!
-//! It first visits the free keys, stripe by stripe. Then it waits for the others, for one at a time.
+//! It first visits the free keys, stripe by stripe. Then it waits for the others, one at a time.
 //! In two queues at once, it could close a cycle between two tasks that only read.
 
 use std::fmt;
@@ -101,7 +101,7 @@ impl<'m, K, V, F> Retain<'m, K, V, F> {
     fn visit(&mut self, mut hold: Hold<'m, K, V>) {
         if !(self.keeps)(&mut self.filter, &mut hold) {
             // Its drop may call the map, so the key is unlocked first.
-            let _removed = hold.value_mut().and_then(Option::take);
+            let _removed = hold.slot().take();
             drop(hold);
         }
     }
