@@ -199,7 +199,7 @@ impl<K, V, const WRITES: bool> Deref for Guard<'_, K, V, WRITES> {
 impl<K, V> DerefMut for WriteGuard<'_, K, V> {
     #[inline]
     fn deref_mut(&mut self) -> &mut Option<V> {
-        self.hold.value_mut().expect("a writer owns the value")
+        self.hold.slot()
     }
 }
 
@@ -214,9 +214,15 @@ impl<K, V: fmt::Debug, const WRITES: bool> fmt::Debug for Guard<'_, K, V, WRITES
 
 /// A [`ReadGuard`] of a key that has a value, to which it dereferences.
 #[must_use = "dropping the guard releases the lock"]
-pub struct Loaded<'m, K, V>(pub(super) ReadGuard<'m, K, V>);
+pub struct Loaded<'m, K, V>(ReadGuard<'m, K, V>);
 
-impl<K, V> Loaded<'_, K, V> {
+impl<'m, K, V> Loaded<'m, K, V> {
+    /// The caller is a reader with a value.
+    #[inline]
+    pub(super) fn new(hold: Hold<'m, K, V>) -> Self {
+        Self(Guard { hold })
+    }
+
     /// Returns the [fencing token](Guard::token).
     #[must_use]
     pub fn token(&self) -> FencingToken {
