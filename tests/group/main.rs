@@ -14,6 +14,7 @@ mod guards;
 mod members;
 mod options;
 mod recovery;
+mod tenants;
 
 use std::thread;
 use std::time::{Duration, Instant};

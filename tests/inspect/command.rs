@@ -506,3 +506,26 @@ fn the_lookup_of_a_name_does_not_count_against_the_timeout() {
         assert!(output.status.success(), "{output:?}");
     });
 }
+
+#[test]
+fn locks_are_listed_with_their_permits_and_values() {
+    let service = Service::with_secret();
+    let client = service.client("shop");
+    let _plain = client.try_acquire(ZOE, 1, TTL).unwrap();
+    assert_eq!(service.table("locks")[0].last().unwrap(), "NODE");
+
+    let request = client.acquire(ALICE, 2, TTL).permits(3, 8);
+    let lease = request.value("Zürich:7000").try_now().unwrap();
+    client.set_limit(ALICE, 16).unwrap();
+    let table = service.table("locks");
+    let column = |at: usize| table.iter().map(|row| &*row[at]).collect::<Vec<_>>();
+    assert_eq!(column(2), ["MODE", "3-permits-of-16", "exclusive"]);
+    assert_eq!(column(10), ["VALUE", "Zürich:7000", "-"]);
+
+    lease.set_value(b"two\nlines \xff").unwrap();
+    assert!(service.table("locks").iter().all(|row| row.len() == 11));
+    let listed = &service.json("locks accounts/")["locks"][0];
+    assert_eq!(listed["permits"], json!(3));
+    assert_eq!(listed["value"], json!("two\nlines \u{fffd}"));
+    assert_eq!(listed["value_hex"], json!("74776f0a6c696e657320ff"));
+}

@@ -13,8 +13,8 @@ mod deferred;
 mod driverless;
 mod late_polls;
 
-mod lock_delay;
 mod loads;
+mod lock_delay;
 mod lock_map;
 mod lost;
 mod min_hold;
