@@ -292,7 +292,7 @@ fn remote_callers_are_told_the_truth() {
 }
 
 #[test]
-fn permits_limits_and_values_outlast_each_fault() {
+fn remote_tenants_keep_their_permits_limits_and_values() {
     cases::simulate_quotas::<Arbiter>();
 }
 

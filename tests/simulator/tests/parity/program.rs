@@ -260,6 +260,10 @@ impl Chooser<'_> {
                 if self.rng.u8(..4) > 0 {
                     request.mode = Mode::Permit { of: 4 };
                 }
+                // A coordinator renews at other moments, so `Held` might name another sharer.
+                request
+                    .max_hold
+                    .take_if(|_| request.mode != Mode::Exclusive);
                 request.permits = Some(count);
                 request.value = self.rng.bool().then(|| self.value());
                 Operation::Acquire(caller, request)
