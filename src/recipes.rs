@@ -31,11 +31,14 @@ mod observer;
 pub mod once;
 mod quorum;
 mod shards;
+mod timer;
 
 pub use self::election::{Campaign, Election, Leader, Leadership};
 pub use self::observer::{Changed, Observer};
 pub use self::once::{Once, OnceError};
 #[cfg(feature = "quorum-servers")]
 pub use self::quorum::Server;
-pub use self::quorum::{Asking, Claim, Node, NodeError, Quorum, QuorumError, QuorumLease};
+pub use self::quorum::{
+    Asking, Claim, Node, NodeError, Quorum, QuorumError, QuorumLease, QuorumRequest,
+};
 pub use self::shards::{Changes, Member, ShardPool};

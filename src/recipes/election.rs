@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::keys::{Pinned, RecipeKey};
 use crate::manager::engine_ref::EngineRef;
@@ -274,6 +274,43 @@ impl Campaign {
         Leadership::new(lease, &self.announcer.0, self.ttl)
     }
 
+    /// Like [`wait_timeout`](Self::wait_timeout), until `deadline` in real time.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn wait_until(self, deadline: Instant) -> Result<Leadership, AcquireError> {
+        self.wait_timeout(deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Blocks the thread for up to `timeout` of real time, and stays in the queue at the timeout;
+    /// see [`Acquire::wait_for`].
+    ///
+    /// The election may be won between two calls. Observers then see this candidate lead, so call
+    /// again within the TTL.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`wait_timeout`](Self::wait_timeout). Once a call has returned the leadership or
+    /// another error, every later call returns `TimedOut` at once.
+    pub fn wait_for(&mut self, timeout: Duration) -> Result<Leadership, AcquireError> {
+        match self.acquire.wait_for(timeout) {
+            Err(AcquireError::TimedOut) => Err(AcquireError::TimedOut),
+            lease => self.resolve(lease),
+        }
+    }
+
+    /// The answer of a campaign that its caller may keep for long. So observers can't wait for its
+    /// drop.
+    fn resolve(
+        &self,
+        lease: Result<Lease<'static>, AcquireError>,
+    ) -> Result<Leadership, AcquireError> {
+        let election = &self.announcer.0;
+        election.announce();
+        Leadership::new(lease, election, self.ttl)
+    }
+
     /// Wins the election now, or returns why that is not possible. Never waits.
     ///
     /// # Errors
@@ -301,15 +338,8 @@ impl Future for Campaign {
 
     /// Polls the campaign. Does not panic: after it has resolved, it stays pending.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.acquire.poll_lease_slow(context) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(lease) => {
-                let election = &self.announcer.0;
-                // This can't wait for the drop of the future, which may come much later.
-                election.announce();
-                Poll::Ready(Leadership::new(lease, election, self.ttl))
-            }
-        }
+        let lease = self.acquire.poll_lease_slow(context);
+        lease.map(|lease| self.resolve(lease))
     }
 }
 

@@ -31,12 +31,13 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use super::election::{Election, Leader};
-use super::keys::{unanswered, unknown};
+use super::keys::{holders_of, unanswered, unknown};
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{Boxed, KeyResult};
 use crate::manager::Acquire;
 use crate::manager::by_key::Named;
 use crate::manager::engine_ref::EngineRef;
+use crate::manager::remote::{Wait, blocking};
 use crate::queue::{PlainRequest, Request};
 use crate::types::Token;
 use crate::{AcquireError, FencingToken, Lease, Lost, OwnerId};
@@ -98,6 +99,16 @@ impl Observed {
     /// A transfer changes the owner, and keeps the token.
     fn term(self) -> Option<(FencingToken, OwnerId)> {
         self.0.map(|leader| (leader.token, leader.owner))
+    }
+
+    /// Takes the place of the last report if it differs from that. The caller then has to report
+    /// it.
+    fn replaces(&self, last: &mut Option<Self>) -> bool {
+        let is_news = last.map(Self::term) != Some(self.term());
+        if is_news {
+            *last = Some(*self);
+        }
+        is_news
     }
 }
 
@@ -194,32 +205,61 @@ impl Observer {
         self.wait_timeout(Duration::MAX)
     }
 
-    /// Blocks the thread until the leader changes, for up to `timeout` of real time.
+    /// Blocks the thread until the leader changes, for up to `timeout` of real time. The observer
+    /// goes on watching at the timeout.
     ///
     /// # Errors
     ///
     /// Those of [`changed`](Self::changed), and [`AcquireError::TimedOut`].
     pub fn wait_timeout(&mut self, timeout: Duration) -> Result<Option<Leader>, AcquireError> {
         // `None` if the sum overflows: then there is no limit.
-        let deadline = Instant::now().checked_add(timeout);
-        if self.election.locks.engine().coordinator().is_some() {
-            let engine = self.election.locks.engine().share();
-            let changed = block_on(self.changed(), deadline, Some(&engine));
-            return changed.unwrap_or(Err(AcquireError::TimedOut));
-        }
-        loop {
-            if let Some(Observed(leader)) = self.next_change()? {
-                return Ok(leader);
-            }
-            let left = deadline.map_or(timeout, |deadline| {
-                deadline.saturating_duration_since(Instant::now())
-            });
-            if let Some(watch) = &mut self.watch
-                && watch.over.wait_timeout(left).is_none()
-            {
-                return Err(AcquireError::TimedOut);
-            }
-        }
+        self.block(Instant::now().checked_add(timeout))
+    }
+
+    /// Like [`wait_timeout`](Self::wait_timeout), until `deadline` in real time.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn wait_until(&mut self, deadline: Instant) -> Result<Option<Leader>, AcquireError> {
+        self.block(Some(deadline))
+    }
+
+    /// Looks the leader up, and returns it if it has changed. Never waits for a change.
+    ///
+    /// On a coordinating node it blocks for the answer, like [`Election::leader`]. So it finds a
+    /// change whose report is still on its way.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`changed`](Self::changed), and [`AcquireError::TimedOut`] if there is no change.
+    pub fn try_now(&mut self) -> Result<Option<Leader>, AcquireError> {
+        blocking(self.try_with(Wait::Block))
+    }
+
+    /// Like [`try_now`](Self::try_now), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn try_async(&mut self) -> Result<Option<Leader>, AcquireError> {
+        self.try_with(Wait::Yield).await
+    }
+
+    async fn try_with(&mut self, wait: Wait) -> Result<Option<Leader>, AcquireError> {
+        let key = [self.election.key()];
+        let holder = holders_of(&self.election.locks, &key, wait).await?.pop();
+        let found = Observed(holder.flatten().map(Leader::from));
+        // Its answer may be older than this one.
+        *self.lookup.0 = None;
+        let is_news = found.replaces(&mut self.last_reported);
+        is_news.then_some(found.0).ok_or(AcquireError::TimedOut)
+    }
+
+    fn block(&mut self, deadline: Option<Instant>) -> Result<Option<Leader>, AcquireError> {
+        let engine = self.election.locks.engine().share();
+        let changed = block_on(self.changed(), deadline, Some(&engine));
+        changed.unwrap_or(Err(AcquireError::TimedOut))
     }
 
     /// Polls the next change on a coordinating node.
@@ -252,8 +292,7 @@ impl Observer {
             let reply = ready!(lookup.as_mut().poll(context));
             *self.lookup.0 = None;
             let found = Observed(reply.map_err(unanswered)?.leases.pop().map(Leader::from));
-            if self.last_reported.map(Observed::term) != Some(found.term()) {
-                self.last_reported = Some(found);
+            if found.replaces(&mut self.last_reported) {
                 return Poll::Ready(Ok(found.0));
             }
         }
@@ -264,8 +303,7 @@ impl Observer {
     fn next_change(&mut self) -> Result<Option<Observed>, AcquireError> {
         loop {
             let found = Observed(self.election.leader().map_err(unknown)?);
-            if self.last_reported.map(Observed::term) != Some(found.term()) {
-                self.last_reported = Some(found);
+            if found.replaces(&mut self.last_reported) {
                 return Ok(Some(found));
             }
             if let Some(watch) = &self.watch

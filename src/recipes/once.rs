@@ -15,11 +15,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::outcomes::{Call, Outcomes, Run};
-use super::keys::RecipeKey;
+use super::keys::{RecipeKey, try_with};
+use super::timer::within;
 use crate::engine::block_on::block_on;
+use crate::manager::coordinated::as_timeout;
 use crate::manager::remote::Wait;
 use crate::resources::NotDurable;
-use crate::{Acquire, AcquireError, FencingToken, Key, Lease, LockManager, OwnerId};
+use crate::{AcquireError, FencingToken, Key, Lease, LockManager, OwnerId};
 
 /// How long outcomes are kept by default.
 const KEPT: Duration = Duration::from_hours(24);
@@ -102,6 +104,7 @@ pub struct Once<T> {
     name: Arc<str>,
     ttl: Duration,
     kept: Duration,
+    max_wait: Option<Duration>,
     fingerprint: Option<Fingerprint>,
     #[cfg(feature = "sqlite")]
     allows_savepoints: bool,
@@ -115,6 +118,7 @@ impl<T> Clone for Once<T> {
             name: Arc::clone(&self.name),
             ttl: self.ttl,
             kept: self.kept,
+            max_wait: self.max_wait,
             fingerprint: self.fingerprint.clone(),
             #[cfg(feature = "sqlite")]
             allows_savepoints: self.allows_savepoints,
@@ -231,6 +235,7 @@ impl<T> Once<T> {
             name: name.into(),
             ttl,
             kept: KEPT,
+            max_wait: None,
             fingerprint: None,
             #[cfg(feature = "sqlite")]
             allows_savepoints: false,
@@ -246,6 +251,36 @@ impl<T> Once<T> {
     #[must_use]
     pub fn keep_for(mut self, time: Duration) -> Self {
         self.kept = time;
+        self
+    }
+
+    /// Sets how long a call waits while other callers run the operation. Default: no limit, but for
+    /// the `max_wait` of a coordinating node.
+    ///
+    /// The call then runs nothing, and fails with [`AcquireError::TimedOut`] in
+    /// [`OnceError::Acquire`]. With zero it tries once, and never waits. Applies to calls through
+    /// this handle. A blocked thread counts real time, and a task the time of the manager's clock.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::recipes::{Once, OnceError};
+    /// use tenure::{AcquireError, LockManager};
+    ///
+    /// let payments = Once::new(&LockManager::new(), "payments", Duration::from_secs(30));
+    /// let payments = payments.max_wait(Duration::ZERO);
+    /// let paid = payments.run("order 42", |_| {
+    ///     // The client retries while its first request is under way.
+    ///     let retry = payments.run("order 42", |_| Ok::<_, ()>("paid twice"));
+    ///     assert_eq!(retry, Err(OnceError::Acquire(AcquireError::TimedOut)));
+    ///     Ok::<_, ()>("paid")
+    /// });
+    /// assert_eq!(paid, Ok("paid"));
+    /// ```
+    #[must_use]
+    pub fn max_wait(mut self, time: Duration) -> Self {
+        self.max_wait = Some(time);
         self
     }
 
@@ -304,8 +339,15 @@ impl<T> Once<T> {
 
     /// Waits until no other caller runs the operation. Each call is an owner of its own, so that
     /// none takes another one's lease for its own.
-    fn turn(&self, key: Key) -> Acquire<'_> {
-        self.locks.acquire(key, OwnerId::unique(), self.ttl)
+    async fn turn(&self, key: Key, wait: Wait) -> Result<Lease<'_>, AcquireError> {
+        let turn = self.locks.acquire(key, OwnerId::unique(), self.ttl);
+        match (self.max_wait, wait) {
+            (Some(Duration::ZERO), _) => try_with(turn, wait).await.map_err(as_timeout),
+            (Some(limit), Wait::Yield) => within(&self.locks, limit, turn).await?,
+            (None, Wait::Yield) => turn.await,
+            (Some(limit), _) => turn.wait_timeout(limit),
+            (None, _) => turn.wait(),
+        }
     }
 }
 
@@ -373,12 +415,7 @@ impl<T: Clone> Once<T> {
             // Kept while this caller queues again; see `outcomes.rs`.
             let mut kept = None;
             loop {
-                let turn = self.turn(key);
-                let lease = match wait {
-                    Wait::Yield => turn.await,
-                    _ => turn.wait(),
-                };
-                let lease = lease.map_err(OnceError::Acquire)?;
+                let lease = self.turn(key, wait).await.map_err(OnceError::Acquire)?;
                 if !self.must_wait(key, lease.token())? {
                     return Ok(lease);
                 }

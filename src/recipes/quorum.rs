@@ -42,6 +42,7 @@
 mod error;
 mod lease;
 mod node;
+mod request;
 mod round;
 #[cfg(feature = "quorum-servers")]
 mod server;
@@ -57,15 +58,13 @@ pub use self::error::QuorumError;
 use self::error::failures;
 pub use self::lease::QuorumLease;
 pub use self::node::{Claim, Node, NodeError};
+pub use self::request::QuorumRequest;
 use self::round::{Answers, Grant, Timer, deadline, grace, granted};
 #[cfg(feature = "quorum-servers")]
 pub use self::server::Server;
+use crate::FencingToken;
 use crate::clock::Suspension;
 use crate::engine::block_on::block_on;
-use crate::{FencingToken, HashSeed};
-
-/// The longest backoff before the first retry. It doubles up to the last one.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 /// A lock that a majority of independent nodes has to grant, with one fencing token.
 ///
@@ -91,7 +90,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 ///
 /// Once a majority has answered, a call waits for the other nodes for a twentieth of the TTL, and
 /// half a second at most. For these timeouts, a quorum and its clones share one thread. It starts
-/// when a node first fails to answer at once.
+/// when a node first fails to answer at once, or a [request](Self::request) first pauses.
 ///
 /// # Examples
 ///
@@ -199,13 +198,11 @@ impl<N: Node> Quorum<N> {
         name: impl Into<Vec<u8>>,
         ttl: Duration,
     ) -> Asking<'_, Result<QuorumLease<N>, QuorumError>> {
-        Asking(Box::pin(self.claim(name.into(), ttl)))
+        Asking(Box::pin(self.claim(name.into(), ttl, None)))
     }
 
-    /// Asks for the lock until it is granted, with jittered backoff: clients that retry at the same
-    /// moment would split the vote again.
-    ///
-    /// `sleep` makes the pauses, with the timer of your runtime. For a timeout, drop the future.
+    /// Like an awaited [`request`](Self::request), but `sleep` makes the pauses, with the timer of
+    /// your runtime.
     ///
     /// # Errors
     ///
@@ -238,17 +235,14 @@ impl<N: Node> Quorum<N> {
         ttl: Duration,
         mut sleep: impl FnMut(Duration) -> S,
     ) -> Result<QuorumLease<N>, QuorumError> {
-        let name = name.into();
-        let (mut longest, last) = PAUSES;
-        loop {
-            match self.try_acquire(name.clone(), ttl).await {
-                Err(QuorumError::Held { .. }) => {}
-                other => return other,
+        let pause = |length| {
+            let sleeping = sleep(length);
+            async {
+                sleeping.await;
+                true
             }
-            let part = HashSeed::random().get() as u32;
-            sleep(longest.mul_f64(f64::from(part) / f64::from(u32::MAX))).await;
-            longest = (2 * longest).min(last);
-        }
+        };
+        self.claim_until(name.into(), ttl, None, pause).await
     }
 
     /// Each node, with its own copy of the claim.
@@ -258,7 +252,14 @@ impl<N: Node> Quorum<N> {
             .zip((0..).map(|number| claim.for_node(number)))
     }
 
-    async fn claim(&self, name: Vec<u8>, ttl: Duration) -> Result<QuorumLease<N>, QuorumError> {
+    /// Asks for the lock once. It waits for no answer beyond the `limit`, but for its release.
+    async fn claim(
+        &self,
+        name: Vec<u8>,
+        ttl: Duration,
+        limit: Option<Instant>,
+    ) -> Result<QuorumLease<N>, QuorumError> {
+        let limited = |end: Instant| limit.map_or(end, |limit| limit.min(end));
         let majority = self.majority();
         let spare_nodes = self.nodes.len().saturating_sub(majority);
         let mut retries = 0;
@@ -267,8 +268,8 @@ impl<N: Node> Quorum<N> {
             let claim = Claim::new(name.clone(), ttl);
             let suspension = Suspension::from_now();
             let began = Instant::now();
-            let end = began + claim.safe_ttl();
-            let mut answers = self.request(&claim, began, end, straggler_wait).await;
+            let end = limited(began + claim.safe_ttl());
+            let mut answers = self.ask_all(&claim, began, end, straggler_wait).await;
             let failed_before = failures(&answers).count();
             // If a node fails between the two steps, one whose answer was not awaited can replace
             // it.
@@ -276,8 +277,8 @@ impl<N: Node> Quorum<N> {
                 && granted(&answers).count() >= majority
                 && answers.iter().any(Option::is_none);
             straggler_wait = grace(end).max(4 * began.elapsed());
-            let timeout = has_spare.then_some(straggler_wait);
-            let error = match self.agree(&claim, &mut answers, timeout).await {
+            let timeout = has_spare.then(|| limited(Instant::now() + straggler_wait));
+            let error = match self.agree(&claim, &mut answers, timeout.or(limit)).await {
                 Some(token) => match QuorumLease::new(self, &claim, token, &answers, suspension) {
                     Some(lease) => return Ok(lease),
                     None => QuorumError::TooSlow,
@@ -293,7 +294,7 @@ impl<N: Node> Quorum<N> {
             };
             self.release(&claim, end).await;
             let has_failed = retries < spare_nodes && failures(&answers).count() > failed_before;
-            if !has_spare && !has_failed {
+            if !has_spare && !has_failed || has_passed(limit) {
                 return Err(error);
             }
             retries += 1;
@@ -302,7 +303,7 @@ impl<N: Node> Quorum<N> {
 
     /// The first step: asks all nodes for the lock. After a majority of grants, it waits for
     /// `straggler_wait`.
-    async fn request(
+    async fn ask_all(
         &self,
         claim: &Claim,
         began: Instant,
@@ -337,11 +338,11 @@ impl<N: Node> Quorum<N> {
         &self,
         claim: &Claim,
         answers: &mut Answers<Grant>,
-        timeout: Option<Duration>,
+        limit: Option<Instant>,
     ) -> Option<FencingToken> {
         let majority = self.majority();
         let end = deadline(answers, majority)?;
-        let end = timeout.map_or(end, |timeout| end.min(Instant::now() + timeout));
+        let end = limit.map_or(end, |limit| limit.min(end));
         let mut tokens: Vec<FencingToken> = granted(answers).map(|grant| grant.token).collect();
         tokens.sort_unstable();
         debug_assert!(tokens.len() >= majority, "a deadline needs a majority");
@@ -418,6 +419,10 @@ impl<N: Node> Quorum<N> {
             |done: &Answers<()>| (granted(done).count() >= self.majority()).then_some(grace);
         self.timer.round(requests.collect(), end, timeout).await;
     }
+}
+
+fn has_passed(limit: Option<Instant>) -> bool {
+    limit.is_some_and(|limit| limit <= Instant::now())
 }
 
 /// Whether a node has refused because of another claim.

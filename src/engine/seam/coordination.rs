@@ -55,6 +55,10 @@ pub(crate) trait Coordination: Send + Sync {
     /// How long a caller waits for an answer.
     fn timeout(&self) -> Duration;
 
+    /// Resolves at that time on the node's clock, or to `false` once its client is closed, or its
+    /// member has stopped.
+    fn pause_until(&self, at: Timestamp) -> Boxed<'static, bool>;
+
     /// Begins a transaction.
     fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn RemoteTransaction>;
 

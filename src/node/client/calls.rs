@@ -192,6 +192,16 @@ pub(crate) struct Identity {
     pub(crate) label: Option<String>,
 }
 
+/// How far the client or member of a node has shut down.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Service {
+    Running,
+    /// It refuses waits, and still delivers its clean-ups.
+    Stopping,
+    /// It has given up its transport since.
+    Stopped,
+}
+
 /// See the head of this file.
 pub(super) struct Calls {
     identity: Identity,
@@ -199,8 +209,7 @@ pub(super) struct Calls {
     /// How long a caller waits for an answer.
     call_timeout: Nanos,
     has_transport: bool,
-    /// Set while the node shuts down.
-    refuses_waits: bool,
+    service: Service,
     is_closed: bool,
     all: Slab<Box<Call>>,
     requests: Slab<Open>,
@@ -225,7 +234,7 @@ impl Calls {
             drift,
             call_timeout: nanos(call_timeout),
             has_transport: false,
-            refuses_waits: false,
+            service: Service::Running,
             is_closed: false,
             all: Slab::new(),
             requests: Slab::new(),
@@ -288,7 +297,7 @@ impl Calls {
             None => gives_up,
         };
         self.timeouts.add(first_look, ticket);
-        if self.is_closed || self.refuses_waits && is_wait {
+        if self.is_closed || self.service == Service::Stopping && is_wait {
             self.all[slot]
                 .outcomes
                 .fill(Outcome::failed(AcquireError::Closed));
@@ -435,7 +444,10 @@ impl Calls {
     pub(super) fn set_transport(&mut self, has_one: bool, call_timeout: Duration, now: Timestamp) {
         self.has_transport = has_one;
         self.call_timeout = nanos(call_timeout);
-        self.refuses_waits = false;
+        self.service = match self.service {
+            Service::Stopping | Service::Stopped if !has_one => Service::Stopped,
+            _ => Service::Running,
+        };
         if !has_one {
             for request in self.links.remote_requests() {
                 self.fail(request, AcquireError::NotForwarding, now);
@@ -443,10 +455,14 @@ impl Calls {
         }
     }
 
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.service != Service::Running
+    }
+
     /// Fails all waits for locks, and later ones until the transport changes. Returns the operation
     /// and the items of each that a node may have.
     pub(super) fn refuse_waits(&mut self, now: Timestamp) -> Vec<(Op, Vec<Item>)> {
-        self.refuses_waits = true;
+        self.service = Service::Stopping;
         let mut sent = vec![];
         // One that is over may have a grant that its future has not taken yet.
         for slot in self.slots_where(|call| call.op.waits() && !call.op.is_watch()) {

@@ -264,12 +264,18 @@ impl Coordinator {
         self.delivery.lock().calls.outcomes_so_far(call)
     }
 
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.delivery.lock().calls.is_withdrawn()
+    }
+
     /// Fails all waits for locks with `Closed`, and gives their requests up as clean-ups. A grant
     /// may be on its way, and a future that nobody polls would not give that back.
     pub(in crate::node) fn withdraw_waits(&self) {
         let _postponed = postpone();
         let since = self.now();
-        for (op, items) in self.change(|calls, moment| calls.refuse_waits(moment.now)) {
+        let sent = self.change(|calls, moment| calls.refuse_waits(moment.now));
+        self.wake_sleepers();
+        for (op, items) in sent {
             let Op::Lock(ask) = op else { continue };
             let op = match (ask.options, items[0].is_lease()) {
                 (Some(_), _) => Op::Lease(LeaseOp::Withdraw),

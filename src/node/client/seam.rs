@@ -23,6 +23,11 @@ impl Coordination for Arc<Coordinator> {
         Coordinator::call_timeout(self)
     }
 
+    fn pause_until(&self, at: Timestamp) -> Boxed<'static, bool> {
+        let coordinator = Arc::clone(self);
+        Box::pin(async move { Coordinator::pause_until(&coordinator, at).await })
+    }
+
     fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn RemoteTransaction> {
         self.holder(owner, ttl, Kind::Transaction)
     }

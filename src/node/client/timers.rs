@@ -121,6 +121,32 @@ impl Coordinator {
         !self.is_closed()
     }
 
+    /// The sleep of a caller that waits. It also ends, with false, when waits are withdrawn.
+    pub(super) async fn pause_until(&self, at: Timestamp) -> bool {
+        let mut timer = self.timer();
+        poll_fn(|context| {
+            let slept = timer.poll(at, context);
+            // Afterwards: a withdrawal that comes later finds the waker.
+            if self.is_withdrawn() {
+                return Poll::Ready(false);
+            }
+            slept.map(|()| !self.is_closed())
+        })
+        .await
+    }
+
+    /// Has each future that sleeps check its condition. Their timers stay.
+    pub(super) fn wake_sleepers(&self) {
+        let mut wakers = vec![];
+        for (_, (_, sleeper)) in &mut self.timers.lock().sleepers {
+            if let Sleeper::Future(waker) = sleeper {
+                // A clone would run user code under the lock. The next poll stores a waker again.
+                wakers.push(mem::replace(waker, Waker::noop().clone()));
+            }
+        }
+        wake_all(wakers);
+    }
+
     /// The result of a future, unless that takes longer.
     pub(crate) async fn within<T>(
         &self,

@@ -25,6 +25,8 @@ use super::{NEW_TURNS, Once, OnceError};
 #[cfg(feature = "postgres")]
 use crate::Lease;
 #[cfg(feature = "postgres")]
+use crate::manager::remote::Wait;
+#[cfg(feature = "postgres")]
 use crate::reservation::remote::postgres::borrowed::{PROBED, probed};
 #[cfg(feature = "postgres")]
 use crate::reservation::remote::postgres::commit::{DURABLE, confirmed};
@@ -144,7 +146,7 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
         let mut new_turns = 0..NEW_TURNS;
         loop {
             let lease = self
-                .turn(self.key(key).key)
+                .turn(self.key(key).key, Wait::Yield)
                 .await
                 .map_err(OnceError::Acquire)?;
             // At a higher level, the outcome of another process could not be read in the same

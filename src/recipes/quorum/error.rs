@@ -26,6 +26,8 @@ pub enum QuorumError {
     TooSlow,
     /// The lock is over: another client may have had it since.
     Lost,
+    /// The lock was not granted within the caller's timeout.
+    TimedOut,
 }
 
 impl QuorumError {
@@ -71,6 +73,9 @@ impl fmt::Display for QuorumError {
             ),
             Self::Lost => f.write_str(
                 "the lock is over: stop writing under its token, and acquire it again",
+            ),
+            Self::TimedOut => f.write_str(
+                "the lock was not granted in time: ask again, or wait for longer",
             ),
             Self::TooSlow => f.write_str(
                 "the nodes answered after the lock had expired: ask for a longer TTL, or shorten the clients' timeouts",

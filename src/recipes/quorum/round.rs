@@ -65,7 +65,7 @@ pub(super) struct Timer {
 impl Timer {
     /// Resolves to `true` at that time. Resolves to `false` at once if it can't wait, as in a
     /// forked child.
-    async fn sleep_until(&self, end: Instant) -> bool {
+    pub(super) async fn sleep_until(&self, end: Instant) -> bool {
         let start = || Some((Process::this(), LockManager::builder().build().ok()?));
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             let built = self.locks.get_or_init(start).as_ref();

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tenure::recipes::{Election, Leadership, Observer};
+use tenure::recipes::{Election, Leader, Leadership, Observer};
 use tenure::{AcquireError, Loss, OwnerId, ReleaseError, RenewError};
 use tenure_test_support::observed::assert_says;
 use tenure_test_support::setup::{manual, ms, on, pass};
@@ -423,5 +423,57 @@ fn a_transfer_ends_the_leadership_and_outlives_its_guard() {
             Some(2)
         );
         assert_eq!(of_the_lease.now(), None);
+    }
+}
+
+#[test]
+fn a_campaign_keeps_its_place_between_two_waits_and_leaves_it_at_a_deadline() {
+    let (locks, _) = manual();
+    let election = Election::new(&locks, "e");
+    let first = election.campaign(1, ms(10)).wait_until(Instant::now());
+    let first = first.expect("free");
+    let gives_up = election.campaign(9, ms(10));
+    let timed_out = gives_up.wait_until(Instant::now() + ms(1));
+    assert_eq!(timed_out.err(), Some(AcquireError::TimedOut));
+    let mut second = election.campaign(2, ms(10));
+    assert_eq!(second.wait_for(ms(1)).err(), Some(AcquireError::TimedOut));
+    let mut third = Task::pending(election.campaign(3, ms(10)));
+    drop(first);
+    assert!(third.poll().is_none());
+    assert_eq!(second.wait_for(TIMEOUT).expect("next").owner(), OwnerId(2));
+    assert_eq!(second.wait_for(TIMEOUT).err(), Some(AcquireError::TimedOut));
+}
+
+#[test]
+fn a_campaign_that_is_kept_after_its_win_has_woken_the_observers() {
+    let (locks, _) = manual();
+    let election = Election::new(&locks, "e");
+    let mut observer = election.observe();
+    assert_eq!(observer.wait(), Ok(None));
+    let waiting = Task::pending(observer.changed());
+    let mut campaign = election.campaign(1, ms(10));
+    let _leadership = campaign.wait_for(TIMEOUT).expect("free");
+    assert_eq!(waiting.wakes(), 1);
+}
+
+#[test]
+fn each_way_to_ask_an_observer_reports_a_change_once() {
+    type Ask = fn(&mut Observer) -> Result<Option<Leader>, AcquireError>;
+    let ways: [Ask; 3] = [
+        Observer::try_now,
+        |observer| Task::new(observer.try_async()).poll().expect("at once"),
+        |observer| observer.wait_until(Instant::now() + ms(1)),
+    ];
+    let (locks, _) = manual();
+    let election = Election::new(&locks, "e");
+    for (owner, ask) in (1..).zip(ways) {
+        let mut observer = election.observe();
+        assert_eq!(ask(&mut observer), Ok(None));
+        let _leadership = election.campaign(owner, ms(10)).try_now().expect("free");
+        let leader = ask(&mut observer).expect("a change");
+        assert_eq!(leader.map(|leader| leader.owner), Some(OwnerId(owner)));
+        for ask in ways {
+            assert_eq!(ask(&mut observer), Err(AcquireError::TimedOut));
+        }
     }
 }

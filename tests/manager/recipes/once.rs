@@ -331,3 +331,28 @@ fn a_late_success_is_told_that_another_value_has_overtaken_it() {
     assert!(matches!(late, Err(OnceError::Overtaken { .. })), "{late:?}");
     assert_eq!(slow.outcome("42"), None);
 }
+
+#[test]
+fn a_caller_with_a_longest_wait_gives_up_and_runs_nothing() {
+    let (locks, clock) = manual();
+    let once = Once::new(&locks, "pay", TTL);
+    let timed_out: Outcome<u32> = Err(OnceError::Acquire(tenure::AcquireError::TimedOut));
+    let mut first = Task::pending(once.run_async("order", async |_| {
+        work(&locks, TTL / 2).await;
+        Ok::<_, &str>(1)
+    }));
+    for limit in [Duration::ZERO, Duration::from_millis(1)] {
+        assert_eq!(
+            once.clone().max_wait(limit).run("order", |_| Ok(2)),
+            timed_out
+        );
+    }
+    let [short, endless] = [TTL / 4, Duration::MAX].map(|limit| once.clone().max_wait(limit));
+    let mut gives_up = Task::pending(short.run_async("order", async |_| Ok(3)));
+    let mut stays = Task::pending(endless.run_async("order", async |_| Ok::<_, &str>(4)));
+    clock.advance(TTL / 4);
+    locks.advance();
+    assert_eq!((gives_up.wakes(), gives_up.poll()), (1, Some(timed_out)));
+    clock.advance(TTL / 4);
+    assert_eq!((first.poll(), stays.poll()), (Some(Ok(1)), Some(Ok(1))));
+}

@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use tenure::recipes::{Claim, Node, NodeError, Quorum, QuorumError, QuorumLease};
 use tenure::{FencingToken, LockManager};
 use tenure_test_support::ledger::{Ledger, TERM};
+use tenure_test_support::task::Task;
 use tenure_test_support::threads::within;
-use tenure_test_support::timeout::TIMEOUT;
+use tenure_test_support::timeout::{TIMEOUT, eventually};
 
 use crate::recipes::quorum::managers;
 
@@ -435,4 +436,50 @@ fn a_lease_that_has_another_owner_is_not_renewed() {
 fn a_quorum_without_nodes_is_unavailable() {
     let refused = quorum_of(vec![]).0.try_acquire(NAME, TTL).wait();
     assert!(matches!(refused, Err(QuorumError::Unavailable { .. })));
+}
+
+#[test]
+fn a_request_is_refused_or_waits_until_the_lock_is_free() {
+    let (quorum, nodes) = quorum_of(managers(3));
+    let request = || quorum.request(NAME, TTL);
+    let first = request().wait_timeout(Duration::ZERO).unwrap();
+    let held = Some(QuorumError::Held { majority: 2 });
+    assert_eq!(request().try_now().err(), held);
+    assert_eq!(Task::new(request().try_async()).poll().unwrap().err(), held);
+    for timeout in [Duration::ZERO, Duration::from_millis(50)] {
+        let deadline = Instant::now() + timeout;
+        let timed_out = request().wait_until(deadline).err();
+        assert_eq!(timed_out, Some(QuorumError::TimedOut));
+        assert!(deadline <= Instant::now());
+    }
+    let token = first.token();
+    let asked = nodes[0].requests.load(Ordering::Relaxed);
+    let second = thread::scope(|scope| {
+        let second = scope.spawn(|| request().wait());
+        eventually("a retry", || {
+            nodes[0].requests.load(Ordering::Relaxed) > asked + 2
+        });
+        first.release().wait();
+        second.join().unwrap().unwrap()
+    });
+    assert!(second.token() > token);
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    let (third, ()) =
+        (runtime.unwrap()).block_on(async { tokio::join!(biased; request(), second.release()) });
+    assert!(third.unwrap().is_live());
+}
+
+#[test]
+fn a_request_keeps_its_timeout_while_nodes_hang_and_leaves_no_lease() {
+    // The nodes hang in the first round, or in the second.
+    for link in [Link::Hangs, Link::Freezing] {
+        let (quorum, nodes) = quorum_of(managers(3));
+        nodes[0].skip_tokens(5);
+        nodes[1].set(link);
+        nodes[2].set(Link::Hangs);
+        let start = Instant::now();
+        let answer = (quorum.request(NAME, TTL)).wait_timeout(Duration::from_millis(50));
+        assert_eq!(answer.err(), Some(QuorumError::TimedOut));
+        assert!(start.elapsed() < TIMEOUT && nodes[0].locks.is_empty());
+    }
 }
