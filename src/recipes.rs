@@ -1,5 +1,5 @@
 //! Recipes for common uses of leases: leader election, shard ownership, a lock on a majority of
-//! nodes, and operations that run once.
+//! nodes, operations that run once, and scheduled jobs.
 //!
 //! All are built on the leases of a [`LockManager`](crate::LockManager), so each is also an example
 //! for a recipe of your own. Their values own a handle of the manager: they can be stored, sent to
@@ -16,6 +16,8 @@
 //!   Dolev, 1995; Lynch and Shvartsman, 1997).
 //! - [`Once`]: an operation that runs once for each idempotency key, like the `Idempotency-Key` of
 //!   payment services. All callers get its outcome.
+//! - [`Job`]: work that is due by a schedule. One machine does each run, and another one takes it
+//!   over after a crash.
 //!
 //! On a [coordinating](crate::node::NodeBuilder::coordinating) node, all but the quorum work across
 //! the cluster. Their synchronous calls then block for other nodes: in a task, use the forms that
@@ -26,6 +28,7 @@
 //! tokens ([`Fenced`](crate::Fenced)).
 
 mod election;
+mod job;
 mod keys;
 mod observer;
 pub mod once;
@@ -34,6 +37,7 @@ mod shards;
 mod timer;
 
 pub use self::election::{Campaign, Election, Leader, Leadership};
+pub use self::job::{Job, JobError, NextRun, Run, Schedule};
 pub use self::observer::{Changed, Observer};
 pub use self::once::{Once, OnceError};
 #[cfg(feature = "quorum-servers")]

@@ -1,6 +1,7 @@
 //! The keys of recipes, which have to be found under each routing, and their lookups on any node.
 
 use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
 use crate::engine::seam::coordination::{KeyFailure, KeyOp, KeyResult};
 use crate::manager::by_key::{Named, results};
@@ -9,8 +10,13 @@ use crate::routing::{NotServed, Routing};
 use crate::table::Pin;
 use crate::types::Token;
 use crate::{
-    Acquire, AcquireError, FencingToken, Holder, Key, Lease, LockManager, ToKey, ValidateError,
+    Acquire, AcquireError, FencingToken, Holder, Key, Lease, LockManager, RenewError, ToKey,
+    ValidateError,
 };
+
+/// How often the request for a lease that marks work as done may go unanswered. Together, they
+/// outlast a failover.
+pub(super) const MARK_ATTEMPTS: usize = 3;
 
 /// A key that its manager can route as long as this lives.
 #[derive(Clone, Debug)]
@@ -145,6 +151,20 @@ pub(super) async fn holders_of(
     results?.into_iter().map(holder).collect()
 }
 
+/// All leases of the key, in the order of their tokens.
+pub(super) async fn all_holders_of(
+    locks: &LockManager,
+    key: Key,
+    wait: Wait,
+) -> Result<Vec<Holder>, AcquireError> {
+    let Some(results) = on_any_node(locks, KeyOp::Holders, &[(key, Token::NONE)], wait).await
+    else {
+        return locks.holders(key).map_err(unknown);
+    };
+    let result = results?.pop().ok_or(AcquireError::Unanswered)?;
+    Ok(result.map_err(unanswered)?.leases)
+}
+
 /// Whether each lease is in force, and was not transferred. If it `releases` them, that says
 /// whether it was so until now.
 pub(super) async fn are_owned(
@@ -173,6 +193,27 @@ pub(super) async fn are_owned(
         Err(failure) => Err(unanswered(failure)),
     };
     results?.into_iter().map(is_owned).collect()
+}
+
+/// Renews a lease without a guard. It is no error if that is over.
+pub(super) async fn prolong(
+    locks: &LockManager,
+    key: Key,
+    token: FencingToken,
+    ttl: Duration,
+    wait: Wait,
+) -> Result<(), AcquireError> {
+    let renewed = match wait {
+        Wait::Yield => locks.renew_async(key, token, ttl).await,
+        _ => locks.renew(key, token, ttl),
+    };
+    match renewed {
+        Ok(_) | Err(RenewError::Expired { .. }) => Ok(()),
+        Err(RenewError::NotServed { state, epoch }) => Err(NotServed { state, epoch }.into()),
+        Err(RenewError::AuthorityLost) => Err(AcquireError::AuthorityLost),
+        Err(RenewError::Closed) => Err(AcquireError::Closed),
+        Err(_) => Err(AcquireError::Unanswered),
+    }
 }
 
 /// Tries to acquire a lease without a guard, and returns its token.

@@ -11,6 +11,7 @@ mod founding;
 #[cfg(target_os = "linux")]
 mod full_disks;
 mod guards;
+mod jobs;
 mod members;
 mod options;
 mod recovery;

@@ -1,6 +1,7 @@
 //! The recipes, most of them on the manual clock.
 
 mod election;
+mod job;
 mod once;
 mod once_connections;
 mod once_fingerprints;
@@ -27,6 +28,9 @@ fn the_values_of_recipes_can_be_sent() {
     shared::<recipes::Leadership>();
     shared::<recipes::ShardPool>();
     shared::<recipes::Member>();
+    shared::<recipes::Job>();
+    shared::<recipes::Run>();
+    sent::<recipes::NextRun>();
     sent::<recipes::Campaign>();
     sent::<recipes::Observer>();
     sent::<recipes::Changed<'static>>();

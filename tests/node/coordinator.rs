@@ -7,6 +7,7 @@ mod exchange;
 mod faults;
 mod groups;
 mod holds;
+mod jobs;
 mod keys;
 mod leases;
 mod likeness;

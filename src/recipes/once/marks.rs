@@ -13,11 +13,8 @@ use parking_lot::Mutex;
 
 use super::Once;
 use crate::manager::remote::Wait;
-use crate::recipes::keys::{RecipeKey, holders_of, try_to_keep};
+use crate::recipes::keys::{MARK_ATTEMPTS, RecipeKey, holders_of, try_to_keep};
 use crate::{AcquireError, Key, Lease, OwnerId, Timestamp};
-
-/// How often a request for a mark may go unanswered. Together, they outlast a failover.
-const ATTEMPTS: usize = 3;
 
 /// The mark of an operation. Its owner is a hash of the fingerprint.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,7 +100,7 @@ impl<T> Once<T> {
             return true;
         }
         let ttl = self.locks.engine().time.nearest_ttl(self.kept);
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MARK_ATTEMPTS {
             let acquire = self.locks.acquire(key.key, mark.0, ttl).shared();
             match try_to_keep(acquire, wait).await {
                 Ok(_) => return true,

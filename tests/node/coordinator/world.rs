@@ -241,7 +241,11 @@ impl World {
     }
 
     pub(crate) fn tick(&self) {
-        self.clock.advance(STEP);
+        self.jump(STEP);
+    }
+
+    pub(crate) fn jump(&self, time: Duration) {
+        self.clock.advance(time);
         for node in &self.nodes {
             node.advance();
         }
