@@ -9,11 +9,13 @@ pub mod postgres;
 pub mod sqlite;
 
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use self::marks::Codec;
 use self::outcomes::{Call, Outcomes, Run};
 use super::keys::{RecipeKey, try_with};
 use super::timer::within;
@@ -67,7 +69,8 @@ type Fingerprint = Arc<[u8]>;
 ///
 /// - [`run`](Self::run) and [`run_async`](Self::run_async) keep them in memory, for all clones.
 ///   Any other `Once` of that name, on this manager or on any node of its cluster, runs nothing
-///   meanwhile, and fails with [`AlreadyDone`](OnceError::AlreadyDone).
+///   meanwhile. It gets the outcome if both [share](Self::share_outcomes) their outcomes, and
+///   otherwise fails with [`AlreadyDone`](OnceError::AlreadyDone).
 /// - `run_in_postgres` and `run_in_sqlite` keep them in a table. The operation's changes and its
 ///   outcome commit atomically, in one transaction.
 ///
@@ -106,6 +109,8 @@ pub struct Once<T> {
     kept: Duration,
     max_wait: Option<Duration>,
     fingerprint: Option<Fingerprint>,
+    /// Set if outcomes are shared.
+    codec: Option<Codec<T>>,
     #[cfg(feature = "sqlite")]
     allows_savepoints: bool,
     outcomes: Arc<Mutex<Outcomes<T>>>,
@@ -120,6 +125,7 @@ impl<T> Clone for Once<T> {
             kept: self.kept,
             max_wait: self.max_wait,
             fingerprint: self.fingerprint.clone(),
+            codec: self.codec,
             #[cfg(feature = "sqlite")]
             allows_savepoints: self.allows_savepoints,
             outcomes: Arc::clone(&self.outcomes),
@@ -145,6 +151,9 @@ pub enum OnceError<E> {
     Failed(E),
     /// The operation has succeeded in another process, or through another [`Once`] of that name,
     /// which has its outcome. This call has run nothing.
+    ///
+    /// The outcome was not [shared](Once::share_outcomes), is too long for that, or can't be
+    /// decoded here.
     AlreadyDone,
     /// The lease that keeps other callers out could not be acquired.
     Acquire(AcquireError),
@@ -185,8 +194,8 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
             Self::Acquire(error) => error.fmt(f),
             Self::NotDurable(why) => why.fmt(f),
             Self::AlreadyDone => f.write_str(
-                "the operation is done, but another caller has its outcome: read what it has stored, or keep \
-                 outcomes in a database",
+                "the operation is done, but another caller has its outcome: read what it has stored, call \
+                 `share_outcomes` on all machines, or keep longer outcomes in a database",
             ),
             Self::Overtaken { token } => write!(
                 f,
@@ -226,8 +235,9 @@ impl<E: std::error::Error + 'static> std::error::Error for OnceError<E> {
 impl<T> Once<T> {
     /// Operations of that name, whose callers hold leases of length `ttl`.
     ///
-    /// Only this value and its clones share outcomes. Others of the same name wait for each other,
-    /// and learn that an operation is [done](OnceError::AlreadyDone).
+    /// This value and its clones have the same outcomes. Others of the same name wait for each
+    /// other, and learn that an operation is [done](OnceError::AlreadyDone), or get its
+    /// [shared](Self::share_outcomes) outcome.
     #[must_use]
     pub fn new(locks: &LockManager, name: impl Into<Arc<str>>, ttl: Duration) -> Self {
         Self {
@@ -237,6 +247,7 @@ impl<T> Once<T> {
             kept: KEPT,
             max_wait: None,
             fingerprint: None,
+            codec: None,
             #[cfg(feature = "sqlite")]
             allows_savepoints: false,
             outcomes: Arc::new(Mutex::new(Outcomes::new())),
@@ -251,6 +262,67 @@ impl<T> Once<T> {
     #[must_use]
     pub fn keep_for(mut self, time: Duration) -> Self {
         self.kept = time;
+        self
+    }
+
+    /// Gives outcomes to the other `Once`s of this name, on any machine, and takes theirs. They
+    /// travel as text.
+    ///
+    /// An outcome of up to 1,000 bytes becomes part of the [value](crate::Value) of the lease that
+    /// marks its success. For a longer one, the others get [`AlreadyDone`](OnceError::AlreadyDone).
+    /// Journals and checkpoints store that value, and operators can list it. So share no secret.
+    ///
+    /// A single manager then has such a lease for each success too, so that its checkpoints keep
+    /// the outcomes.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    /// use tenure::recipes::Once;
+    ///
+    /// let locks = LockManager::new();
+    /// let machine = || Once::new(&locks, "payments", Duration::from_secs(30)).share_outcomes();
+    /// assert_eq!(machine().run("order 42", |_| Ok::<_, ()>(1001)), Ok(1001));
+    /// assert_eq!(machine().run("order 42", |_| Ok::<_, ()>(1002)), Ok(1001));
+    /// ```
+    #[must_use]
+    pub fn share_outcomes(self) -> Self
+    where
+        T: fmt::Display + FromStr,
+    {
+        self.share_outcomes_with(
+            |outcome| Some(outcome.to_string().into_bytes()),
+            |bytes| str::from_utf8(bytes).ok()?.parse().ok(),
+        )
+    }
+
+    /// Like [`share_outcomes`](Self::share_outcomes), in a format of your own.
+    ///
+    /// If one of the functions returns `None`, the other callers get
+    /// [`AlreadyDone`](OnceError::AlreadyDone).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    /// use tenure::recipes::Once;
+    ///
+    /// let payments = Once::new(&LockManager::new(), "payments", Duration::from_secs(30));
+    /// let payments: Once<(u16, String)> = payments.share_outcomes_with(
+    ///     |response| serde_json::to_vec(response).ok(),
+    ///     |bytes| serde_json::from_slice(bytes).ok(),
+    /// );
+    /// ```
+    #[must_use]
+    pub fn share_outcomes_with(
+        mut self,
+        encode: fn(&T) -> Option<Vec<u8>>,
+        decode: fn(&[u8]) -> Option<T>,
+    ) -> Self {
+        self.codec = Some(Codec { encode, decode });
         self
     }
 
@@ -431,8 +503,7 @@ impl<T: Clone> Once<T> {
             match mark.map_err(OnceError::Acquire)? {
                 // A clone has set it just now, and its outcome is about to be final.
                 Some(_) if call.has_success() => continue,
-                Some(mark) if self.is_of_other_request(mark) => return Err(OnceError::KeyReused),
-                Some(_) => return Err(OnceError::AlreadyDone),
+                Some(mark) => return self.outcome_in(&mark),
                 None => renew(&lease, self.ttl, wait).await,
             }
             if let Some(run) = Run::begin(&call, lease.token())? {
@@ -446,13 +517,16 @@ impl<T: Clone> Once<T> {
         let token = lease.token();
         // Another `Once` may have had its turn meanwhile. A clone is left to `outcomes.rs`.
         if lease.deadline() <= self.locks.now()
-            && let Ok(Some(_)) = self.read_mark(&mark_key, wait).await
+            && let Ok(Some(mark)) = self.read_mark(&mark_key, wait).await
             && !call.has_success()
         {
-            return Err(OnceError::Overtaken { token });
+            let later = self.outcome_in::<E>(&mark).ok();
+            let later = later.filter(|_| mark.run() > Some(token));
+            return later.ok_or(OnceError::Overtaken { token });
         }
         run.finish(outcome);
-        let _lease = if self.set_mark(&mark_key, &lease, wait).await {
+        let mark = self.own_mark(|| run.success());
+        let _lease = if self.set_mark(&mark_key, mark, &lease, wait).await {
             Some(lease)
         } else {
             // Without a mark, only the lease keeps other callers from running it again.

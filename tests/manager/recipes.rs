@@ -6,6 +6,7 @@ mod once;
 mod once_connections;
 mod once_fingerprints;
 mod once_overlaps;
+mod once_sharing;
 mod quorum;
 mod quorum_faults;
 mod shards;

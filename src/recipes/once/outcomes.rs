@@ -271,6 +271,13 @@ impl<'o, T: Clone> Run<'o, T> {
         }
     }
 
+    /// The key's success so far, with the token of its run. That may be a later run than this one.
+    pub(super) fn success(&self) -> Option<(FencingToken, T)> {
+        let outcomes = self.once.outcomes.lock();
+        let success = outcomes.successes.get(&self.key)?;
+        Some((success.token, success.outcome.clone()))
+    }
+
     /// The answer to the caller of a run that has finished; `None` while a later run may replace
     /// the success.
     pub(super) fn answer<E>(&self) -> Option<Result<T, OnceError<E>>> {
