@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use super::keys::{Pinned, RecipeKey};
 use crate::manager::engine_ref::EngineRef;
+use crate::manager::remote::{Wait, blocking};
 use crate::queue::{PlainRequest, Request, WaitPolicy};
 use crate::types::Token;
 use crate::{
     Acquire, AcquireError, FencingToken, Holder, Key, Lease, LockManager, Lost, OwnerId,
-    ReleaseError, RenewError, RevokeError, Timestamp, ToKey, ValidateError,
+    ReleaseError, RenewError, RevokeError, Timestamp, ToKey, ValidateError, Value,
 };
 
 /// An election: one of all candidates leads at a time, in FIFO order.
@@ -69,7 +70,7 @@ pub struct Election {
 }
 
 /// The leader, as seen from outside.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
     /// The owner that campaigned.
@@ -80,6 +81,8 @@ pub struct Leader {
     pub deadline: Timestamp,
     /// The time from the lookup to that deadline.
     pub remaining: Duration,
+    /// The [value](Campaign::value) that the leader has given, such as its address.
+    pub value: Option<Value>,
 }
 
 impl From<Holder> for Leader {
@@ -89,6 +92,7 @@ impl From<Holder> for Leader {
             token: holder.token,
             deadline: holder.deadline,
             remaining: holder.remaining,
+            value: holder.value,
         }
     }
 }
@@ -235,6 +239,32 @@ pub struct Campaign {
 }
 
 impl Campaign {
+    /// Gives the candidate a value, such as its address; see [`Acquire::value`].
+    ///
+    /// From the moment at which it leads, [`Election::leader`] and observers return that value, and
+    /// so does the refusal of another candidate's try.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    /// use tenure::recipes::Election;
+    ///
+    /// let election = Election::new(&LockManager::new(), "indexer");
+    /// let campaign = election.campaign(1, Duration::from_secs(5));
+    /// let leadership = campaign.value("10.0.0.1:80").wait()?;
+    /// let mut observer = election.observe();
+    /// assert_eq!(observer.wait()?.and_then(|leader| leader.value), Some("10.0.0.1:80".into()));
+    /// leadership.set_value("10.0.0.1:81")?;
+    /// assert_eq!(observer.wait()?.and_then(|leader| leader.value), Some("10.0.0.1:81".into()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn value(self, value: impl Into<Value>) -> Self {
+        let acquire = self.acquire.value(value);
+        Self { acquire, ..self }
+    }
+
     /// Sets how long there is no leader after a leadership that ends uncleanly; see
     /// [`Acquire::lock_delay`].
     pub fn lock_delay(self, delay: Duration) -> Self {
@@ -362,7 +392,7 @@ pub struct Leadership {
     lease: Lease<'static>,
     ttl: Duration,
     /// After the lease, so that observers are notified once that is released.
-    _announcer: Announcer,
+    announcer: Announcer,
 }
 
 impl Leadership {
@@ -374,7 +404,7 @@ impl Leadership {
         Ok(Self {
             lease: lease?,
             ttl,
-            _announcer: Announcer(election.clone()),
+            announcer: Announcer(election.clone()),
         })
     }
 
@@ -464,6 +494,40 @@ impl Leadership {
             return Err(RenewError::Expired { token });
         }
         self.lease.renew(ttl)
+    }
+
+    /// Replaces the leader's [value](Campaign::value), and wakes the observers. An empty value
+    /// removes it. This is the `Proclaim` of etcd.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Lease::set_value`]: [`RenewError::Expired`] if the leadership is over.
+    pub fn set_value(&self, value: impl Into<Value>) -> Result<(), RenewError> {
+        blocking(self.proclaim(async { self.lease.set_value(value) }, Wait::Block))
+    }
+
+    /// Like [`set_value`](Self::set_value), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn set_value_async(&self, value: impl Into<Value>) -> Result<(), RenewError> {
+        (self.proclaim(self.lease.set_value_async(value), Wait::Yield)).await
+    }
+
+    async fn proclaim(
+        &self,
+        change: impl Future<Output = Result<(), RenewError>>,
+        wait: Wait,
+    ) -> Result<(), RenewError> {
+        // A transfer keeps the token, but the value then belongs to the new leader.
+        if !(self.lease.is_live_with(wait).await && self.is_owned()) {
+            let token = self.token();
+            return Err(RenewError::Expired { token });
+        }
+        change.await?;
+        self.announcer.0.announce();
+        Ok(())
     }
 
     /// Returns a future that resolves when the leadership is over, to the way in which it ended;

@@ -75,8 +75,8 @@ const USUAL_DELAY: Duration = Duration::from_mins(2);
 /// # Cost
 ///
 /// A job has one lease, and one more for each run that is under way or was finished before an
-/// earlier one. A run takes seven requests. Each waiting caller looks
-/// the job up when a run is due or ends, once a minute, and about once in a TTL during a run.
+/// earlier one. A run takes seven requests. Each waiting caller looks the job up when a run is due
+/// or ends, once a minute, and about once in a TTL during a run.
 ///
 /// # Examples
 ///

@@ -33,14 +33,14 @@ use std::time::{Duration, Instant};
 use super::election::{Election, Leader};
 use super::keys::{holders_of, unanswered, unknown};
 use crate::engine::block_on::block_on;
-use crate::engine::seam::coordination::{Boxed, KeyResult};
+use crate::engine::seam::coordination::{Boxed, KeyResult, SeenHolder};
 use crate::manager::Acquire;
 use crate::manager::by_key::Named;
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::remote::{Wait, blocking};
 use crate::queue::{PlainRequest, Request};
 use crate::types::Token;
-use crate::{AcquireError, FencingToken, Lease, Lost, OwnerId};
+use crate::{AcquireError, Lease, Lost, OwnerId};
 
 /// The longest time for which an observer relies on its watch, on the manager's clock.
 const RECHECK: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ struct Watch {
 
 impl Watch {
     /// Places a watch that ends with the leader's lease, or after a second.
-    fn place(election: &Election, leader: Option<Leader>) -> Result<Self, AcquireError> {
+    fn place(election: &Election, leader: Option<&Leader>) -> Result<Self, AcquireError> {
         let ttl = leader.map_or(RECHECK, |leader| leader.remaining.min(RECHECK));
         let lease = match Self::acquire(election, ttl) {
             Err(AcquireError::TtlTooShort { min, .. }) => Self::acquire(election, min)?,
@@ -91,24 +91,24 @@ impl Watch {
     }
 }
 
-/// The current leader, if there is one.
-#[derive(Clone, Copy, Debug)]
-struct Observed(Option<Leader>);
+/// The parts of a leader whose change is reported. A transfer changes the owner, and keeps the
+/// token.
+fn identity(leader: Option<&Leader>) -> SeenHolder {
+    leader.map_or_default(|own| (own.token.to_token(), own.owner, own.value.clone()))
+}
 
-impl Observed {
-    /// A transfer changes the owner, and keeps the token.
-    fn term(self) -> Option<(FencingToken, OwnerId)> {
-        self.0.map(|leader| (leader.token, leader.owner))
-    }
+/// The last leader that an observer has returned.
+#[derive(Debug)]
+struct Reported(SeenHolder);
 
-    /// Takes the place of the last report if it differs from that. The caller then has to report
-    /// it.
-    fn replaces(&self, last: &mut Option<Self>) -> bool {
-        let is_news = last.map(Self::term) != Some(self.term());
-        if is_news {
-            *last = Some(*self);
-        }
-        is_news
+impl Reported {
+    /// No lease has the token 0 and an owner, so the first lookup finds a change.
+    const NOTHING: Self = Self((Token::NONE, OwnerId(1), None));
+
+    /// Notes that leader, and returns `true` if it is news. The caller then has to report it.
+    fn update(&mut self, leader: Option<&Leader>) -> bool {
+        let before = std::mem::replace(&mut self.0, identity(leader));
+        before != self.0
     }
 }
 
@@ -119,11 +119,12 @@ impl Observed {
 ///
 /// A change is reported:
 ///
-/// - at once after a campaign, a resignation, or [`Election::depose`];
+/// - at once after a campaign, a resignation, [`Election::depose`], or a new
+///   [value](super::Leadership::set_value) of the leader;
 /// - within a tick of the deadline if the leader's lease expires, provided that the driver thread
 ///   is scheduled, or [`advance`](crate::LockManager::advance) is called;
-/// - within a second if a lease on the key is granted, transferred, released or revoked without the
-///   election.
+/// - within a second if a lease on the key is granted, transferred, released, revoked or given a
+///   value without the election.
 ///
 /// A coordinating node is told of each change at once, by the node of the key.
 ///
@@ -147,8 +148,7 @@ impl Observed {
 #[derive(Debug)]
 pub struct Observer {
     election: Election,
-    /// The last leader that it has returned.
-    last_reported: Option<Observed>,
+    reported: Reported,
     watch: Option<Watch>,
     /// On a coordinating node, this takes the place of a watch.
     lookup: Lookup,
@@ -168,14 +168,14 @@ impl Observer {
     pub(super) fn new(election: &Election) -> Self {
         Self {
             election: election.clone(),
-            last_reported: None,
+            reported: Reported::NOTHING,
             watch: None,
             lookup: Lookup::default(),
         }
     }
 
-    /// Returns a future that resolves when the leader differs from the last one returned, or when
-    /// there is none any more. The first future resolves at once.
+    /// Returns a future that resolves when the leader or its value differs from the last one
+    /// returned, or when there is no leader any more. The first future resolves at once.
     ///
     /// # Errors
     ///
@@ -249,11 +249,11 @@ impl Observer {
     async fn try_with(&mut self, wait: Wait) -> Result<Option<Leader>, AcquireError> {
         let key = [self.election.key()];
         let holder = holders_of(&self.election.locks, &key, wait).await?.pop();
-        let found = Observed(holder.flatten().map(Leader::from));
+        let found = holder.flatten().map(Leader::from);
         // Its answer may be older than this one.
         *self.lookup.0 = None;
-        let is_news = found.replaces(&mut self.last_reported);
-        is_news.then_some(found.0).ok_or(AcquireError::TimedOut)
+        let is_news = self.reported.update(found.as_ref());
+        is_news.then_some(found).ok_or(AcquireError::TimedOut)
     }
 
     fn block(&mut self, deadline: Option<Instant>) -> Result<Option<Leader>, AcquireError> {
@@ -279,40 +279,34 @@ impl Observer {
                 };
                 let target = named.target(engine, coordinator);
                 let target = target.ok_or(AcquireError::Unroutable)?;
-                // No lease has the token 0 and an owner, so the first lookup ends at once.
-                let seen = self
-                    .last_reported
-                    .map_or((Token::NONE, OwnerId(1)), |last| {
-                        let term = last.term().map(|(token, owner)| (token.to_token(), owner));
-                        term.unwrap_or_default()
-                    });
-                let seen = (seen.0, seen.1, None);
+                let seen = self.reported.0.clone();
                 self.lookup.0.insert(coordinator.await_change(target, seen))
             };
             let reply = ready!(lookup.as_mut().poll(context));
             *self.lookup.0 = None;
-            let found = Observed(reply.map_err(unanswered)?.leases.pop().map(Leader::from));
-            if found.replaces(&mut self.last_reported) {
-                return Poll::Ready(Ok(found.0));
+            let found = reply.map_err(unanswered)?.leases.pop().map(Leader::from);
+            if self.reported.update(found.as_ref()) {
+                return Poll::Ready(Ok(found));
             }
         }
     }
 
-    /// Returns the change to report, if there is one. Otherwise, a watch is in place that is older
-    /// than this read of the leader.
-    fn next_change(&mut self) -> Result<Option<Observed>, AcquireError> {
+    /// Polls the next change on any other manager. While it is pending, a watch is in place that is
+    /// older than the last read of the leader.
+    fn poll_here(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<Leader>, AcquireError>> {
         loop {
-            let found = Observed(self.election.leader().map_err(unknown)?);
-            if found.replaces(&mut self.last_reported) {
-                return Ok(Some(found));
+            let found = self.election.leader().map_err(unknown)?;
+            if self.reported.update(found.as_ref()) {
+                return Poll::Ready(Ok(found));
             }
-            if let Some(watch) = &self.watch
-                && watch.over.now().is_none()
-            {
-                return Ok(None);
+            if let Some(watch) = &mut self.watch {
+                ready!(Pin::new(&mut watch.over).poll(context));
             }
             self.watch = None;
-            self.watch = Some(Watch::place(&self.election, found.0)?);
+            self.watch = Some(Watch::place(&self.election, found.as_ref())?);
         }
     }
 }
@@ -327,17 +321,9 @@ impl Future for Changed<'_> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         if self.0.election.locks.engine().coordinator().is_some() {
-            return self.0.poll_elsewhere(context);
-        }
-        loop {
-            if let Some(change) = self.0.next_change().transpose() {
-                return Poll::Ready(change.map(|Observed(leader)| leader));
-            }
-            if let Some(watch) = &mut self.0.watch
-                && Pin::new(&mut watch.over).poll(context).is_pending()
-            {
-                return Poll::Pending;
-            }
+            self.0.poll_elsewhere(context)
+        } else {
+            self.0.poll_here(context)
         }
     }
 }

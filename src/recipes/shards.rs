@@ -34,8 +34,8 @@ use super::keys::{Pinned, RecipeKey, are_owned, holders_of, try_to_keep, try_wit
 use crate::manager::remote::{Wait, blocking};
 use crate::types::{SharedSort, SlabMap, Token};
 use crate::{
-    AcquireError, FencingToken, Holder, Key, Lease, LockManager, Loss, Lost, OwnerId, Session,
-    SessionError, Timestamp, ToKey, ValidateError,
+    AcquireError, FencingToken, Holder, Key, Lease, LockManager, Loss, Lost, OwnerId, RenewError,
+    Session, SessionError, Timestamp, ToKey, ValidateError, Value,
 };
 
 /// The number of slots in a block; see [`ShardPool::slots`].
@@ -96,6 +96,7 @@ pub struct ShardPool {
     name: Key,
     shards: usize,
     lock_delay: Duration,
+    value: Option<Value>,
     /// Keeps the names of its keys, on a node that routes by them.
     names: Arc<Mutex<SlabMap<Key, Pinned>>>,
 }
@@ -109,6 +110,7 @@ impl ShardPool {
             name: locks.key(name),
             shards,
             lock_delay: Duration::ZERO,
+            value: None,
             names: Arc::default(),
         }
     }
@@ -120,6 +122,27 @@ impl ShardPool {
     #[must_use]
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;
+        self
+    }
+
+    /// Gives members a value, such as their address; see [`Acquire::value`](crate::Acquire::value).
+    /// Applies to members that join through this handle.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    /// use tenure::recipes::ShardPool;
+    ///
+    /// let pool = ShardPool::new(&LockManager::new(), "orders", 4);
+    /// let member = pool.clone().value("10.0.0.7:80").join(7, Duration::from_secs(5))?;
+    /// assert_eq!(pool.members_with_values()?, [(7.into(), Some("10.0.0.7:80".into()))]);
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    #[must_use]
+    pub fn value(mut self, value: impl Into<Value>) -> Self {
+        self.value = Some(value.into());
         self
     }
 
@@ -178,6 +201,31 @@ impl ShardPool {
         Ok(slots.iter().map(|slot| slot.worker).collect())
     }
 
+    /// Like [`members`](Self::members), with the [value](Self::value) of each.
+    ///
+    /// The lease on a shard has no value. To reach its [`owner`](Self::owner), find that worker in
+    /// this list.
+    ///
+    /// # Errors
+    ///
+    /// Those of `members`.
+    pub fn members_with_values(&self) -> Result<Vec<(OwnerId, Option<Value>)>, AcquireError> {
+        let slots = blocking(self.slots(Wait::Block))?;
+        Ok(slots.into_iter().map(Slot::with_value).collect())
+    }
+
+    /// Like [`members_with_values`](Self::members_with_values), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn members_with_values_async(
+        &self,
+    ) -> Result<Vec<(OwnerId, Option<Value>)>, AcquireError> {
+        let slots = self.slots(Wait::Yield).await?;
+        Ok(slots.into_iter().map(Slot::with_value).collect())
+    }
+
     /// Makes `worker` a member for `ttl`, counted from the last [`keep_alive`](Member::keep_alive).
     /// Never waits.
     ///
@@ -188,8 +236,8 @@ impl ShardPool {
     /// # Errors
     ///
     /// [`AcquireError::Held`] if that worker of this manager or coordinator is a member already.
-    /// This includes a worker that has died, until its TTL has passed. The others are those of
-    /// [`LockManager::try_acquire`].
+    /// This includes a worker that has died, until its TTL has passed. The others are
+    /// [`AcquireError::ValueTooLong`] and those of [`LockManager::try_acquire`].
     pub fn join(&self, worker: impl Into<OwnerId>, ttl: Duration) -> Result<Member, AcquireError> {
         blocking(self.join_with(worker.into(), ttl, Wait::Block))
     }
@@ -230,11 +278,13 @@ impl ShardPool {
         let mut above = last.and_then(|slot| slot.token.next());
         let mut number = 0;
         let slot = loop {
-            let slot = session.acquire(self.derived("slot", number));
-            let slot = match above {
-                Some(above) => slot.at_least(above),
-                None => slot,
-            };
+            let mut slot = session.acquire(self.derived("slot", number));
+            if let Some(above) = above {
+                slot = slot.at_least(above);
+            }
+            if let Some(value) = &self.value {
+                slot = slot.value(value.clone());
+            }
             // A try for a slot that was just seen held would cost a round trip.
             if is_one_manager || slots.iter().all(|slot| slot.number != number) {
                 match try_with(slot, wait).await {
@@ -286,6 +336,7 @@ impl ShardPool {
                     token: holder.token,
                     number,
                     worker: holder.owner,
+                    value: holder.value,
                 }));
             }
             if further.is_none() {
@@ -317,14 +368,19 @@ impl ShardPool {
 }
 
 /// A member, as other members see it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Slot {
     token: FencingToken,
     number: u64,
     worker: OwnerId,
+    value: Option<Value>,
 }
 
 impl Slot {
+    fn with_value(self) -> (OwnerId, Option<Value>) {
+        (self.worker, self.value)
+    }
+
     /// Returns the position in the order of joining.
     fn join_order(&self) -> (FencingToken, u64) {
         (self.token, self.number)
@@ -433,6 +489,26 @@ impl Member {
     fn slot_lease(&self) -> (Key, FencingToken) {
         let (token, number) = self.slot;
         (self.pool.derived("slot", number), token)
+    }
+
+    /// Replaces the member's [value](ShardPool::value). An empty value removes it.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LockManager::set_value`]: [`RenewError::Expired`] if the membership is over.
+    pub fn set_value(&self, value: impl Into<Value>) -> Result<(), RenewError> {
+        let (key, token) = self.slot_lease();
+        self.pool.locks.set_value(key, token, value)
+    }
+
+    /// Like [`set_value`](Self::set_value), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn set_value_async(&self, value: impl Into<Value>) -> Result<(), RenewError> {
+        let (key, token) = self.slot_lease();
+        self.pool.locks.set_value_async(key, token, value).await
     }
 
     /// Returns a future that resolves when the membership is over, to the way in which it ended.

@@ -25,6 +25,7 @@ mod outages;
 mod pacing;
 mod placement;
 mod proxy;
+mod recipes;
 #[cfg(unix)]
 mod restores;
 mod terms;

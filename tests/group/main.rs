@@ -14,6 +14,7 @@ mod guards;
 mod jobs;
 mod members;
 mod options;
+mod recipes;
 mod recovery;
 
 use std::thread;

@@ -14,6 +14,7 @@ mod shards_model;
 mod shards_pools;
 mod shards_restarts;
 mod terms;
+mod values;
 
 use std::task::Poll;
 use std::time::Duration;

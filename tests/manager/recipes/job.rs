@@ -134,7 +134,7 @@ fn machines_with_skewed_clocks_agree_on_the_runs() {
 fn a_late_or_long_run_does_not_delay_the_next_one() {
     let (locks, clock) = manual();
     let [slow, other] = [begun(hourly(&locks)), hourly(&locks)];
-    jump(&locks, &clock, 2 * HOUR - MINUTE);
+    jump(&locks, &clock, 119 * MINUTE);
     let long = take(&slow, 1);
     pass(&locks, &clock, MINUTE);
     assert_eq!(drain(&other), [2]);
@@ -163,7 +163,7 @@ fn runs_that_go_one_at_a_time_keep_their_order() {
 fn a_run_that_is_too_old_to_be_caught_up_still_goes_alone() {
     let (locks, clock) = manual();
     let [first, second] = [(); 2].map(|()| begun(hourly(&locks).one_at_a_time().catch_up(0)));
-    jump(&locks, &clock, 2 * HOUR - SECOND);
+    jump(&locks, &clock, (2 * HOUR).saturating_sub(SECOND));
     let run = take(&first, 1);
     pass(&locks, &clock, 2 * SECOND);
     assert_idle(&second);

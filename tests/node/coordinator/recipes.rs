@@ -268,3 +268,39 @@ fn the_heartbeat_of_a_member_that_is_cut_off_gives_up_after_a_third_of_its_ttl()
     world.network().cut_off = None;
     world.run(member.keep_alive_async()).unwrap();
 }
+
+#[test]
+fn the_values_of_recipes_reach_another_node_through_moves_and_failovers() {
+    for has_journals in [false, true] {
+        let world = World::new(has_journals);
+        let [own, other] = [world.client(), &world.nodes[0]];
+        let campaign = Election::new(own, "z").campaign(1, TTL).value("first");
+        let leadership = world.run(campaign.auto_renew(100 * TTL)).unwrap();
+        let mut observer = Election::new(other, "z").observe();
+        let leader = world.run(observer.try_async()).unwrap().unwrap();
+        assert_eq!(leader.value, Some("first".into()));
+        let pool = |node| ShardPool::new(node, "pool", 1);
+        let member = world.run(pool(own).value("first").join_async(7, 100 * TTL));
+        let member = member.unwrap();
+        let pay = |node, key: &str, receipt: u32| -> Outcome {
+            let once = Once::new(node, "pay", TTL).share_outcomes();
+            world.run(once.run_async(key, async |_| Ok(receipt)))
+        };
+        let mut last = "first";
+        for (server, value) in [(1, "second"), (0, "third"), (2, "fourth")] {
+            assert_eq!(pay(own, value, 1), Ok(1));
+            let mut changed = pin!(observer.changed());
+            assert!(world.run_for(10 * STEP, changed.as_mut()).is_none());
+            world.relocate(2, server);
+            assert!(world.run_for(2 * TTL, changed.as_mut()).is_none());
+            assert_eq!(pay(other, value, 2), Ok(1));
+            let members = world.run(pool(other).members_with_values_async());
+            assert_eq!(members, Ok(vec![(OwnerId(7), Some(last.into()))]));
+            world.run(member.set_value_async(value)).unwrap();
+            world.run(leadership.set_value_async(value)).unwrap();
+            let leader = world.run_for(10 * STEP, changed).unwrap().unwrap();
+            assert_eq!(leader.unwrap().value, Some(value.into()));
+            last = value;
+        }
+    }
+}

@@ -146,8 +146,10 @@ pub(crate) enum RecipeCall {
     Depose,
     Observe,
     KeepLeading(Pick),
+    Proclaim(Pick, u8),
     Resign(Pick),
     RunOnce { key: usize, fails: bool },
+    RunJob { fails: bool },
     Join(u64, Time),
     Rebalance(Pick),
     KeepMember(Pick),
@@ -366,7 +368,7 @@ impl Chooser<'_> {
     }
 
     fn recipe_operation(&mut self) -> Operation {
-        let call = match self.rng.u8(..18) {
+        let call = match self.rng.u8(..21) {
             0..3 => RecipeCall::Campaign {
                 owner: self.owner(),
                 ttl: self.time(),
@@ -385,6 +387,10 @@ impl Chooser<'_> {
             11..15 => RecipeCall::Rebalance(self.pick()),
             15 => RecipeCall::KeepMember(self.pick()),
             16 => RecipeCall::Leave(self.pick()),
+            17 => RecipeCall::Proclaim(self.pick(), self.rng.u8(..3)),
+            18..20 => RecipeCall::RunJob {
+                fails: self.rng.bool(),
+            },
             _ => RecipeCall::Members,
         };
         Operation::Recipe(self.caller(), call)

@@ -3,7 +3,9 @@
 use std::pin::{Pin, pin};
 use std::task::Poll;
 
-use tenure::recipes::{Campaign, Election, Leader, Leadership, Member, Observer, Once, ShardPool};
+use tenure::recipes::{
+    Campaign, Election, Job, Leader, Leadership, Member, Observer, Once, Schedule, ShardPool,
+};
 use tenure::{AcquireError, LockManager};
 
 use crate::answer::Writer;
@@ -23,13 +25,15 @@ pub(crate) struct Recipes {
     elections: [Election; 2],
     pools: [ShardPool; 2],
     onces: [Once<u64>; 2],
+    jobs: [Job; 2],
     runs: u64,
     locks: LockManager,
 }
 
 fn write_leader(out: &mut Writer<'_>, leader: Option<Leader>) {
     if let Some(leader) = leader {
-        out.text(leader.owner).token(ELECTION, leader.token);
+        out.text((leader.owner, leader.value))
+            .token(ELECTION, leader.token);
     }
 }
 
@@ -42,7 +46,13 @@ impl Recipes {
             members: vec![],
             elections: callers.map(|locks| Election::new(locks, "leader of the bank")),
             pools: callers.map(|locks| ShardPool::new(locks, "partitions of the bank", SHARDS)),
-            onces: callers.map(|locks| Once::new(locks, "payments of the bank", Time(5).ttl())),
+            onces: callers.map(|locks| {
+                Once::new(locks, "payments of the bank", Time(5).ttl()).share_outcomes()
+            }),
+            jobs: callers.map(|locks| {
+                let schedule = Schedule::every(Time(2).ttl());
+                Job::new(locks, "report of the bank", schedule, Time(3).ttl()).catch_up(2)
+            }),
             runs: 0,
             locks: callers[0].clone(),
         }
@@ -78,7 +88,7 @@ impl Recipes {
     pub(crate) fn observe(&self, log: &mut Log) {
         for (_, last) in &self.observers {
             log.write("Observer::changed", Some(ELECTION), |out| {
-                write_leader(out, *last);
+                write_leader(out, last.clone());
             });
         }
     }
@@ -89,7 +99,7 @@ impl Recipes {
         let key = Some(ELECTION);
         match call {
             RecipeCall::Campaign { owner, ttl, waits } => {
-                let campaign = election.campaign(owner, ttl.ttl());
+                let campaign = election.campaign(owner, ttl.ttl()).value(owner.to_string());
                 if waits {
                     self.campaigns.push(campaign);
                 } else {
@@ -123,6 +133,13 @@ impl Recipes {
                 log.deadline(("Leadership::keep_alive", key), &kept, self.locks.now());
                 log.write("is_leader", key, |out| _ = out.text(leadership.is_leader()));
             }
+            RecipeCall::Proclaim(pick, length) => {
+                let leadership = &self.leaders[index(pick, self.leaders.len())?];
+                let value = "v".repeat(length.into());
+                let set = either!(awaits, leadership, set_value | set_value_async(value));
+                log.result("Leadership::set_value", key, &set);
+            }
+            RecipeCall::RunJob { fails } => self.run_job(caller, fails, log),
             RecipeCall::Resign(pick) => {
                 let leadership = self.leaders.remove(index(pick, self.leaders.len())?);
                 log.result(
@@ -147,6 +164,17 @@ impl Recipes {
         Some(())
     }
 
+    fn run_job(&self, Caller { node, awaits }: Caller, fails: bool, log: &mut Log) {
+        let request = self.jobs[node].next_run();
+        let run = either!(awaits, request, try_now | try_async());
+        let dates = run.as_ref().map(|run| (run.due(), run.skipped()));
+        log.write("next_run", None, |out| _ = out.text(dates));
+        if let Some(run) = run.ok().filter(|_| !fails) {
+            let finished = either!(awaits, run, finish | finish_async());
+            log.write("Run::finish", None, |out| _ = out.text(finished));
+        }
+    }
+
     fn take_in_pool(&mut self, caller: Caller, call: RecipeCall, log: &mut Log) -> Option<()> {
         let Caller { node, awaits } = caller;
         let pool = &self.pools[node];
@@ -154,6 +182,7 @@ impl Recipes {
         match call {
             RecipeCall::Join(worker, ttl) => {
                 let worker = crate::run::owner_on(node, worker);
+                let pool = pool.clone().value(worker.to_string());
                 let joined = either!(awaits, pool, join | join_async(worker, ttl.ttl()));
                 log.write("join", None, |out| out.result(&joined, |_, _| ()));
                 self.members.extend(joined.ok());
@@ -186,9 +215,9 @@ impl Recipes {
             _ => log.write("members", None, |out| {
                 // Their order is that of their tokens, which are of several shards.
                 let mut members = if awaits {
-                    now(pool.members_async()).unwrap()
+                    now(pool.members_with_values_async()).unwrap()
                 } else {
-                    pool.members().unwrap()
+                    pool.members_with_values().unwrap()
                 };
                 members.sort_unstable();
                 let holder = |at| {

@@ -257,7 +257,8 @@ impl Guards {
             let seen = election.leader_async().await;
             if until > client.shared.now() {
                 self.note("election");
-                let is_other = |seen: &Option<Leader>| seen.map(|own| own.token) != Some(token);
+                let is_other =
+                    |seen: &Option<Leader>| seen.as_ref().map(|own| own.token) != Some(token);
                 if seen.as_ref().is_ok_and(is_other) || lost.now().is_some() {
                     self.fail(&format!(
                         "{owner} leads, but hears {seen:?}, {:?}",
