@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | claim | 10^15 + date | a caller is at work on that run, or wants to be | with its guard |
 //! | finished | 2 · 10^15 + date | that run is finished | when a floor covers it |
-//! | floor | 3 · 10^15 + date | no run up to that date is left to do | when a higher one covers it |
+//! | floor | 3 · 10^15 + date | no run up to that date is left to do | when a higher one comes |
 //!
 //! These numbers are stored data: checkpoints and journals have them. The last two kinds are
 //! *marks*. They have no guard.
