@@ -11,8 +11,10 @@ mod founding;
 #[cfg(target_os = "linux")]
 mod full_disks;
 mod guards;
+mod jobs;
 mod members;
 mod options;
+mod recipes;
 mod recovery;
 mod tenants;
 

@@ -1,10 +1,12 @@
 //! The recipes, most of them on the manual clock.
 
 mod election;
+mod job;
 mod once;
 mod once_connections;
 mod once_fingerprints;
 mod once_overlaps;
+mod once_sharing;
 mod quorum;
 mod quorum_faults;
 mod shards;
@@ -12,6 +14,7 @@ mod shards_model;
 mod shards_pools;
 mod shards_restarts;
 mod terms;
+mod values;
 
 use std::task::Poll;
 use std::time::Duration;
@@ -27,6 +30,9 @@ fn the_values_of_recipes_can_be_sent() {
     shared::<recipes::Leadership>();
     shared::<recipes::ShardPool>();
     shared::<recipes::Member>();
+    shared::<recipes::Job>();
+    shared::<recipes::Run>();
+    sent::<recipes::NextRun>();
     sent::<recipes::Campaign>();
     sent::<recipes::Observer>();
     sent::<recipes::Changed<'static>>();
