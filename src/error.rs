@@ -19,6 +19,8 @@ use crate::{FencingToken, Key, OwnerId, Value};
 /// Nothing was granted. No other lease was changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+// A tag of its own is read faster than one in the spare values of a `Duration`.
+#[repr(u64)]
 pub enum AcquireError {
     /// A live lease holds the key.
     ///

@@ -198,7 +198,8 @@ impl Drop for Life {
 
 impl Holder {
     /// Describes a lease that was seen at the clock reading `now`.
-    pub(crate) fn of(engine: &Engine, seen: &Seen, now: Timestamp) -> Self {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(crate) fn of(engine: &Engine, seen: Seen, now: Timestamp) -> Self {
         let lease = &seen.contents;
         Self {
             mode: seen.mode,
@@ -208,7 +209,7 @@ impl Holder {
             deadline: engine.time.start_of(lease.deadline),
             remaining: engine.time.until(lease.deadline, now),
             permits: seen.attributes.permits_in(seen.mode),
-            value: seen.attributes.value.clone(),
+            value: seen.attributes.value,
         }
     }
 
@@ -219,7 +220,7 @@ impl Holder {
         lease.deadline = lease
             .deadline
             .min(engine.authority().term_end(lease.key, lease.token));
-        Self::of(engine, &seen, now)
+        Self::of(engine, seen, now)
     }
 }
 
@@ -556,7 +557,7 @@ impl LockManager {
         if let Some(found) = engine.live_fast(name.key, name.hash, now)
             && found.token == name.token
             && !engine.time.is_distributed()
-            && let Some(holder) = self.still_live(&Seen::plain(found))
+            && let Some(holder) = self.still_live(Seen::plain(found))
         {
             return Ok(holder);
         }
@@ -769,14 +770,16 @@ impl LockManager {
     /// The thread may have slept since the earlier reading. Meanwhile another thread that has also
     /// slept may have granted this lease, with a deadline that had already passed.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn still_live(&self, seen: &Seen) -> Option<Holder> {
+    fn still_live(&self, seen: Seen) -> Option<Holder> {
         let now = self.engine.time.now();
-        let live = self.engine.time.is_before(now, seen.contents.deadline);
-        live.then(|| Holder::of(&self.engine, seen, now))
+        if !self.engine.time.is_before(now, seen.contents.deadline) {
+            return None;
+        }
+        Some(Holder::of(&self.engine, seen, now))
     }
 
     /// Describes a lease for a list of all, if it is live and not wholly exported.
-    fn live(&self, seen: &Seen, now: Timestamp) -> Option<Holder> {
+    fn live(&self, seen: Seen, now: Timestamp) -> Option<Holder> {
         let engine = &*self.engine;
         let lock = (seen.contents.key, seen.contents.token);
         let has_left = engine.time.is_distributed()

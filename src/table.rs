@@ -460,17 +460,21 @@ impl<L: Layout> Table<L> {
     /// Adds a lease to the expired ones, if they are collected.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn keep_expired(&self, lease: &Contents) {
-        self.keep_expired_with(lease, Attributes::default());
+        self.keep_expired_with(lease, Attributes::default);
     }
 
     /// The same for a lease of a queue.
     #[inline]
-    pub(crate) fn keep_expired_with(&self, lease: &Contents, attributes: Attributes) {
+    pub(crate) fn keep_expired_with(
+        &self,
+        lease: &Contents,
+        attributes: impl FnOnce() -> Attributes,
+    ) {
         // Of an exported lease, only the copy has expired.
         if let Some(expired) = &self.expired
             && !self.is_exported(lease.key)
         {
-            expired.lock().push((*lease, attributes));
+            expired.lock().push((*lease, attributes()));
         }
     }
 

@@ -4,7 +4,7 @@ use super::lease_times::reported_deadline;
 use super::ticks::Timeline;
 use crate::queue::Holder;
 use crate::table::{Contents, FIRST_HOLD, Found, Handle, Layout};
-use crate::types::{Attributes, Key, Mode, Tick};
+use crate::types::{Attributes, Key, Mode};
 
 /// A lease as it was seen, in the table or in a queue.
 #[derive(Clone, Debug)]
@@ -24,6 +24,7 @@ impl Seen {
     }
 
     /// A lease with these contents, for a caller that does not need to know where it is stored.
+    #[inline]
     pub(crate) fn plain(contents: Contents) -> Self {
         Self {
             contents,
@@ -33,24 +34,14 @@ impl Seen {
         }
     }
 
-    /// A lease that a queue holds, with that deadline, for the guard of its first hold.
-    pub(in crate::engine) fn queued(key: Key, holder: &Holder, deadline: Tick) -> Self {
+    /// A lease that a queue holds, for the guard of its first hold. It has the deadline that is
+    /// reported to other callers.
+    pub(in crate::engine) fn reported(time: &Timeline, key: Key, holder: &Holder) -> Self {
         Self {
-            contents: Contents {
-                key,
-                token: holder.token,
-                owner: holder.owner,
-                deadline,
-                mode: holder.mode.into(),
-            },
+            contents: holder.contents(key, reported_deadline(time, holder)),
             handle: Handle::queued(holder.mode.code(), FIRST_HOLD),
             mode: holder.mode,
             attributes: holder.attributes.clone(),
         }
-    }
-
-    /// A lease that a queue holds, with the deadline that is reported to other callers.
-    pub(in crate::engine) fn reported(time: &Timeline, key: Key, holder: &Holder) -> Self {
-        Self::queued(key, holder, reported_deadline(time, holder))
     }
 }

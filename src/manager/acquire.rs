@@ -191,6 +191,15 @@ impl Extras {
         }
     }
 
+    #[inline(never)]
+    fn with_value(extras: Option<Box<Self>>, key: Key, value: Value) -> Box<Self> {
+        let mut extras = extras.unwrap_or_else(|| Box::new(Self::pinned(key, None)));
+        if let Some(own) = extras.value() {
+            *own = value.non_empty();
+        }
+        extras
+    }
+
     /// The place of the value, unless the request is under way.
     fn value(&mut self) -> Option<&mut Option<Value>> {
         match self {
@@ -667,12 +676,11 @@ impl<'m> Acquire<'m> {
     /// assert_eq!(value, Some("10.0.0.5:7000".into()));
     /// # Ok::<(), AcquireError>(())
     /// ```
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn value(mut self, value: impl Into<Value>) -> Self {
-        let key = self.plain.key;
-        let extras = (self.extras).get_or_insert_with(|| Box::new(Extras::pinned(key, None)));
-        if let Some(own) = extras.value() {
-            *own = value.into().non_empty();
-        }
+        // By value: a reference would keep each acquisition of the caller out of registers.
+        let extras = Extras::with_value(self.extras.take(), self.plain.key, value.into());
+        self.extras = ManuallyDrop::new(Some(extras));
         // The paths for a lease without options would leave the value out.
         self.options();
         self

@@ -7,18 +7,30 @@ use super::{Lease, LockManager};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::KeyOp;
 use crate::error::{LimitError, RenewError};
-use crate::table::Given;
+use crate::table::{BY_TOKEN, Given, Name};
 use crate::types::{Amendment, FencingToken, MAX_PERMITS, Mode, ToKey, Value};
+
+/// The lease that a call is for.
+#[derive(Clone, Copy)]
+struct Subject<'n> {
+    named: Named<'n>,
+    token: FencingToken,
+    /// That of its guard, or [`BY_TOKEN`].
+    hold: u64,
+}
 
 /// Changes a lease on the node of its key. Returns the number of its permits.
 async fn amend(
     engine: &Engine,
-    (named, token): (Named<'_>, FencingToken),
+    Subject { named, token, hold }: Subject<'_>,
     amendment: Amendment,
     wait: Wait,
 ) -> Result<u32, RenewError> {
     let key = named.key;
-    let op = KeyOp::Amend(amendment.clone());
+    let op = match hold {
+        BY_TOKEN => KeyOp::Amend(amendment.clone()),
+        _ => KeyOp::AmendOwn(amendment.clone()),
+    };
     if let Some(asked) = ask(engine, op, (named, Some(token)), wait) {
         return Ok(asked
             .renewed()
@@ -34,7 +46,10 @@ async fn amend(
     let _pin = shards.pin_given(key, named.bytes.map_or(Given::Pinned, Given::Bytes));
     let _pin = shards.pin_or_refuse(key, &key)?;
     shards.in_shard(key, || {
-        let name = engine.name(key, token.to_token());
+        let name = Name {
+            hold,
+            ..engine.name(key, token.to_token())
+        };
         let amended = engine.queues().amend(&name, &amendment);
         let lease = amended.map_err(|failure| renew_error(failure, token))?;
         Ok(lease.attributes.permits_in(lease.mode))
@@ -43,7 +58,7 @@ async fn amend(
 
 async fn set_value(
     engine: &Engine,
-    lease: (Named<'_>, FencingToken),
+    lease: Subject<'_>,
     value: Value,
     wait: Wait,
 ) -> Result<(), RenewError> {
@@ -57,7 +72,7 @@ async fn set_value(
 
 async fn keep_permits(
     engine: &Engine,
-    lease: (Named<'_>, FencingToken),
+    lease: Subject<'_>,
     count: u32,
     wait: Wait,
 ) -> Result<(), RenewError> {
@@ -84,8 +99,8 @@ impl Lease<'_> {
     ///
     /// # Errors
     ///
-    /// - [`RenewError::Expired`] if the lease is over. So a former holder can't change the value of
-    ///   a later one.
+    /// - [`RenewError::Expired`] if the lease is over, or was transferred. So a former holder can't
+    ///   change the value of a later one.
     /// - [`RenewError::ValueTooLong`] for more than [`Value::MAX_LEN`] bytes.
     /// - [`RenewError::Unanswered`] on a coordinating node. The call may still take effect, even
     ///   after a later one.
@@ -105,7 +120,7 @@ impl Lease<'_> {
     /// ```
     pub fn set_value(&self, value: impl Into<Value>) -> Result<(), RenewError> {
         let engine = self.open_engine()?;
-        blocking(set_value(engine, self.named(), value.into(), Wait::Block))
+        blocking(set_value(engine, self.subject(), value.into(), Wait::Block))
     }
 
     /// Like [`set_value`](Self::set_value), for a task.
@@ -114,7 +129,13 @@ impl Lease<'_> {
     ///
     /// Those of that method.
     pub async fn set_value_async(&self, value: impl Into<Value>) -> Result<(), RenewError> {
-        set_value(self.open_engine()?, self.named(), value.into(), Wait::Yield).await
+        set_value(
+            self.open_engine()?,
+            self.subject(),
+            value.into(),
+            Wait::Yield,
+        )
+        .await
     }
 
     /// Gives back all [permits](crate::Acquire::permits) of the lease but `count`. Waiters get them
@@ -149,7 +170,7 @@ impl Lease<'_> {
     #[doc(alias = "split")]
     pub fn keep_permits(&self, count: u32) -> Result<(), RenewError> {
         let engine = self.open_engine()?;
-        blocking(keep_permits(engine, self.named(), count, Wait::Block))
+        blocking(keep_permits(engine, self.subject(), count, Wait::Block))
     }
 
     /// Like [`keep_permits`](Self::keep_permits), for a task.
@@ -158,7 +179,7 @@ impl Lease<'_> {
     ///
     /// Those of that method.
     pub async fn keep_permits_async(&self, count: u32) -> Result<(), RenewError> {
-        keep_permits(self.open_engine()?, self.named(), count, Wait::Yield).await
+        keep_permits(self.open_engine()?, self.subject(), count, Wait::Yield).await
     }
 
     fn open_engine(&self) -> Result<&Engine, RenewError> {
@@ -168,9 +189,13 @@ impl Lease<'_> {
         Ok(self.engine_ref().get())
     }
 
-    fn named(&self) -> (Named<'static>, FencingToken) {
+    fn subject(&self) -> Subject<'static> {
         let key = self.key();
-        (Named { key, bytes: None }, self.token())
+        Subject {
+            named: Named { key, bytes: None },
+            token: self.token(),
+            hold: self.hold(),
+        }
     }
 }
 
@@ -191,7 +216,7 @@ impl LockManager {
         token: FencingToken,
         value: impl Into<Value>,
     ) -> Result<(), RenewError> {
-        let lease = (self.named(&key), token);
+        let lease = self.subject(&key, token);
         blocking(set_value(&self.engine, lease, value.into(), Wait::Block))
     }
 
@@ -206,7 +231,7 @@ impl LockManager {
         token: FencingToken,
         value: impl Into<Value>,
     ) -> Result<(), RenewError> {
-        let lease = (self.named(&key), token);
+        let lease = self.subject(&key, token);
         set_value(&self.engine, lease, value.into(), Wait::Yield).await
     }
 
@@ -221,7 +246,7 @@ impl LockManager {
         token: FencingToken,
         count: u32,
     ) -> Result<(), RenewError> {
-        let lease = (self.named(&key), token);
+        let lease = self.subject(&key, token);
         blocking(keep_permits(&self.engine, lease, count, Wait::Block))
     }
 
@@ -236,7 +261,7 @@ impl LockManager {
         token: FencingToken,
         count: u32,
     ) -> Result<(), RenewError> {
-        keep_permits(&self.engine, (self.named(&key), token), count, Wait::Yield).await
+        keep_permits(&self.engine, self.subject(&key, token), count, Wait::Yield).await
     }
 
     /// Changes the limit of a semaphore while its permits are held.
@@ -284,6 +309,14 @@ impl LockManager {
     /// Those of that method.
     pub async fn set_limit_async(&self, key: impl ToKey, limit: u32) -> Result<(), LimitError> {
         self.set_limit_with(&key, limit, Wait::Yield).await
+    }
+
+    fn subject<'n>(&self, key: &'n impl ToKey, token: FencingToken) -> Subject<'n> {
+        Subject {
+            named: self.named(key),
+            token,
+            hold: BY_TOKEN,
+        }
     }
 
     async fn set_limit_with(

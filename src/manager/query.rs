@@ -52,7 +52,7 @@ impl LockManager {
                     .into_iter()
                     .max_by_key(|seen| seen.contents.deadline)?,
             };
-            if let Some(holder) = self.still_live(&seen) {
+            if let Some(holder) = self.still_live(seen) {
                 return Some(self.capped(holder));
             }
         }
@@ -73,7 +73,7 @@ impl LockManager {
     pub(crate) fn all_holders(&self, key: Key) -> Vec<Holder> {
         'again: loop {
             let mut holders = vec![];
-            for seen in &self.all_live(key) {
+            for seen in self.all_live(key) {
                 match self.still_live(seen) {
                     Some(holder) => holders.push(holder),
                     // If one is over, others may have come since.
@@ -149,7 +149,7 @@ impl LockManager {
         let now = self.engine.time.now();
         let expired = self.engine.leases().take_expired();
         expired
-            .map(|lease| Holder::of(&self.engine, &lease, now))
+            .map(|lease| Holder::of(&self.engine, lease, now))
             .collect()
     }
 
@@ -175,7 +175,7 @@ impl LockManager {
                     _ => self.engine.spaces().all_live(),
                 };
                 class += 1;
-                ready.extend(found.iter().filter_map(|seen| self.live(seen, now)));
+                ready.extend(found.into_iter().filter_map(|seen| self.live(seen, now)));
             }
             ready.pop_front()
         })

@@ -154,7 +154,7 @@ impl Holder {
     }
 
     /// Gives a lease that has just begun the attributes of its request.
-    #[inline]
+    #[inline(never)]
     pub(super) fn take_attributes(&mut self, request: &Request) {
         self.attributes = request.attributes();
         self.is_plain &= self.attributes.is_default();
@@ -175,7 +175,9 @@ impl Holder {
     #[inline]
     pub(super) fn wipe(&mut self) -> bool {
         self.session = None;
-        self.attributes = Attributes::default();
+        if !self.attributes.is_default() {
+            self.attributes = Attributes::default();
+        }
         self.offered.clear();
         self.is_new()
     }
@@ -241,13 +243,19 @@ impl Holder {
     /// The lease as the table would hold it, if it has nothing more.
     pub(crate) fn as_plain(&self, key: Key) -> Option<Contents> {
         let is_bare = self.has_no_history() && !self.has_options_or_session();
-        (is_bare && table_can_hold(self.mode)).then(|| Contents {
+        (is_bare && table_can_hold(self.mode)).then(|| self.contents(key, self.deadline))
+    }
+
+    /// What a cell would say of it, with that deadline.
+    #[inline]
+    pub(crate) fn contents(&self, key: Key, deadline: Tick) -> Contents {
+        Contents {
             key,
             token: self.token,
             owner: self.owner,
-            deadline: self.deadline,
+            deadline,
             mode: self.mode.into(),
-        })
+        }
     }
 
     /// Whether it is a plain lease that no guard watches. Then nothing follows from its end.

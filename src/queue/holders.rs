@@ -217,7 +217,9 @@ impl Holders {
     ) -> &Holder {
         let mut holder = (self.spare.take()).unwrap_or_else(|| Box::new(Holder::blank()));
         holder.begin(lease, hold, request.and_then(|own| own.session.clone()));
-        if let Some(request) = request {
+        if let Some(request) = request
+            && (request.options.permits.is_some() || request.value.is_some())
+        {
             holder.take_attributes(request);
         }
         self.add(holder)
@@ -383,9 +385,9 @@ impl Holders {
         self.kinds[entry.kind] += 1;
         self.present |= 1 << entry.kind;
         self.due = self.due.min(entry.due());
-        if let Some(limit) = entry.limit {
+        if entry.limit > 0 {
             self.permits += u64::from(entry.permits);
-            self.count_permit(limit);
+            self.count_permit(entry.limit);
         }
         if let Some(index) = self.index.get_mut() {
             std::hint::cold_path();
@@ -398,9 +400,9 @@ impl Holders {
         let entry = read();
         self.kinds[entry.kind] -= 1;
         self.present ^= u64::from(self.kinds[entry.kind] == 0) << entry.kind;
-        if let Some(limit) = entry.limit {
+        if entry.limit > 0 {
             self.permits -= u64::from(entry.permits);
-            self.uncount_permit(limit);
+            self.uncount_permit(entry.limit);
         }
         if let Some(index) = self.index.get_mut() {
             std::hint::cold_path();

@@ -3,7 +3,6 @@
 
 use super::Observers;
 use super::metrics::{HAS_REPORTERS, Metrics};
-use crate::engine::Seen;
 use crate::engine::seam::ShardHandler;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::Timeline;
@@ -24,12 +23,12 @@ pub(in crate::engine) struct Change {
 }
 
 impl Change {
+    #[inline]
     pub(in crate::engine) fn of_holder(kind: EventKind, key: Key, holder: &Holder) -> Self {
-        let Seen { contents, mode, .. } = Seen::queued(key, holder, holder.deadline());
         Self {
             kind,
-            contents,
-            mode,
+            contents: holder.contents(key, holder.deadline()),
+            mode: holder.mode,
             granted: holder.granted,
         }
     }

@@ -17,10 +17,19 @@ use crate::types::{Amendment, Key, Loss, Mode};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Changes a live lease, and returns it. Waiters get the permits that it has given back.
+    ///
+    /// A guard names a hold, and fails if a transfer has taken that. A coordinator's guard names
+    /// the first hold, which may have been left.
     pub(crate) fn amend(self, name: &Name, amendment: &Amendment) -> Result<Seen, RenewalFailure> {
         let time = &self.engine.time;
         self.engine.with_cold(time.now(), |thread| {
             self.change_in_queue(thread, name, |queued| {
+                let tick = queued.thread.tick;
+                if (queued.queue.holders.get(name.token)).is_some_and(|holder| {
+                    holder.was_transferred && !holder.is_good(name.hold, tick)
+                }) {
+                    return Err(RenewalFailure::Ended(Ended::Expired));
+                }
                 // Subscribers get the event of a renewal.
                 let changed = queued.change_holder(name.token, true, |holder| {
                     let watches = holder.amend(amendment);

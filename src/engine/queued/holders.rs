@@ -5,7 +5,6 @@
 use std::sync::Weak;
 
 use super::{LockedKey, LockedQueue};
-use crate::engine::Seen;
 use crate::engine::lease_times::{self, MIN_RENEWED_TICKS};
 use crate::engine::observe::{Change, kind_of};
 use crate::engine::ticks::Timeline;
@@ -171,9 +170,9 @@ impl<L: Layout> LockedQueue<'_, L> {
             && !matches!(loss, Loss::Revoked | Loss::Moved)
             && holder.deadline() < base.time.last_tick()
         {
-            let seen = Seen::queued(key, holder, holder.deadline());
+            let contents = holder.contents(key, holder.deadline());
             base.table
-                .keep_expired_with(&seen.contents, seen.attributes);
+                .keep_expired_with(&contents, || holder.attributes.clone());
         }
         let lag = thread.tick - holder.deadline().min(thread.tick);
         match loss {

@@ -288,9 +288,10 @@ pub(crate) enum KeyOp {
     LiftDelay,
     Holder,
     Holders,
-    /// These two count a lease that was transferred as over.
+    /// These three count a lease that was transferred as over.
     ValidateOwn,
     ReleaseOwn,
+    AmendOwn(Amendment),
 }
 
 /// The token, the owner and the value of a key's longest lease. The default is that of a free key.

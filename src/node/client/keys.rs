@@ -82,7 +82,7 @@ impl Coordinator {
     /// The items of a call for each of these keys and tokens.
     pub(super) fn items_of(&self, op: &KeyOp, leases: Vec<(Target, Token)>) -> Vec<Item> {
         let hold = match op {
-            KeyOp::ValidateOwn | KeyOp::ReleaseOwn => FIRST_HOLD,
+            KeyOp::ValidateOwn | KeyOp::ReleaseOwn | KeyOp::AmendOwn(_) => FIRST_HOLD,
             _ => BY_TOKEN,
         };
         let items = leases.into_iter();
@@ -121,7 +121,9 @@ impl Coordinator {
             KeyOp::Release => Op::Lease(LeaseOp::Release(self.guarded_holds(&items[0]))),
             KeyOp::SetTtl(ttl) => Op::Lease(LeaseOp::SetTtl(nanos(ttl))),
             KeyOp::Transfer(owner) => Op::Lease(LeaseOp::Transfer(owner)),
-            KeyOp::Amend(ref amendment) => Op::Lease(LeaseOp::Amend(amendment.clone())),
+            KeyOp::Amend(ref amendment) | KeyOp::AmendOwn(ref amendment) => {
+                Op::Lease(LeaseOp::Amend(amendment.clone()))
+            }
             KeyOp::SetLimit(limit) => Op::Lease(LeaseOp::SetLimit(limit)),
             KeyOp::Revoke => Op::Lease(LeaseOp::Revoke),
             KeyOp::LiftDelay => Op::Lease(LeaseOp::LiftDelay),

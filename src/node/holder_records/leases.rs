@@ -503,7 +503,10 @@ impl Call<'_> {
         let time = receipt.left;
         match op {
             _ if receipt.token == Token::NONE => Err(Failure::Over),
-            LeaseOp::SetTtl(_) | LeaseOp::Amend(_) => sight(self.engine, name).map(Change::Lease),
+            LeaseOp::SetTtl(_) | LeaseOp::Amend(_) => {
+                let by_token = self.engine.name(name.key, name.token);
+                sight(self.engine, &by_token).map(Change::Lease)
+            }
             LeaseOp::LiftDelay => Ok(Change::Lifted(time)),
             LeaseOp::Revoke => {
                 let deadline = self.engine.time.tick_of(self.now.saturating_plus(time));

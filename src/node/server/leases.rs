@@ -76,8 +76,11 @@ impl Serving<'_> {
 
     pub(super) fn state_of(&self, lease: &Sighting, horizon: Tick) -> LeaseState {
         // The items of a request are those of one call.
-        let is_shown = !matches!(self.request.op, Op::Confirm(Some(_)))
-            && (self.request.items.first()).is_some_and(|item| item.step == BY_TOKEN);
+        let is_shown = match self.request.op {
+            Op::Lease(LeaseOp::Amend(_)) => true,
+            Op::Confirm(Some(_)) => false,
+            _ => (self.request.items.first()).is_some_and(|item| item.step == BY_TOKEN),
+        };
         LeaseState {
             token: lease.token,
             owner: lease.owner,

@@ -12,8 +12,8 @@ pub(super) struct Entry {
     pub(super) token: Token,
     owner: OwnerId,
     pub(super) kind: usize,
-    /// Of a permit.
-    pub(super) limit: Option<u32>,
+    /// That of a permit, or else 0.
+    pub(super) limit: u32,
     pub(super) permits: u32,
     deadline: Tick,
     renewal: Option<Tick>,
@@ -26,7 +26,7 @@ impl Entry {
             token: holder.token,
             owner: holder.owner,
             kind: holder.mode.kind() as usize,
-            limit: holder.mode.permit_limit(),
+            limit: holder.mode.permit_limit().unwrap_or(0),
             permits: holder.attributes.permits,
             deadline: holder.deadline,
             renewal: holder.visit,

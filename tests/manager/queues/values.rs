@@ -157,6 +157,31 @@ fn a_value_stays_through_a_renewal_a_change_of_mode_and_a_transfer() {
     assert_eq!(values(&manager, "k"), only("mine"));
 }
 
+/// I1: the new owner counts on all permits.
+#[test]
+fn the_guard_of_a_transferred_lease_changes_neither_value_nor_permits() {
+    let (manager, _) = manual();
+    let request = manager.acquire("k", 1, HOUR).permits(3, 4).value("mine");
+    let lease = request.try_now().expect("free");
+    let token = lease.token();
+    manager.transfer("k", token, 2).expect("live");
+    assert_eq!(lease.set_value("x"), Err(RenewError::Expired { token }));
+    assert_eq!(lease.keep_permits(1), Err(RenewError::Expired { token }));
+    let holder = manager.validate("k", token).expect("live");
+    assert_eq!((holder.permits, holder.value), (3, Some("mine".into())));
+    manager.keep_permits("k", token, 1).expect("live");
+}
+
+#[test]
+fn a_further_hold_sets_the_value_after_the_first_one_has_gone() {
+    let (manager, _) = manual();
+    let enter = || manager.acquire("k", 1, HOUR).reentrant().try_now();
+    let (outer, inner) = (enter().expect("free"), enter().expect("entered"));
+    outer.release().expect("live");
+    inner.set_value("inner").expect("live");
+    assert_eq!(values(&manager, "k"), only("inner"));
+}
+
 #[test]
 fn a_further_hold_replaces_the_value_only_if_it_has_one() {
     let (manager, _) = manual();
@@ -221,5 +246,5 @@ fn all_sharers_are_listed_with_their_longest_values() {
         lease.expect("shared").detach();
     }
     let expected: Vec<_> = (0..1_000).map(|owner| Some(value(owner))).collect();
-    assert!(values(&manager, "k") == expected);
+    assert_eq!(values(&manager, "k"), expected);
 }
