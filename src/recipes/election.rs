@@ -503,7 +503,9 @@ impl Leadership {
     ///
     /// Those of [`Lease::set_value`]: [`RenewError::Expired`] if the leadership is over.
     pub fn set_value(&self, value: impl Into<Value>) -> Result<(), RenewError> {
-        blocking(self.proclaim(async { self.lease.set_value(value) }, Wait::Block))
+        self.lease.set_value(value)?;
+        self.announcer.0.announce();
+        Ok(())
     }
 
     /// Like [`set_value`](Self::set_value), for a task.
@@ -512,20 +514,7 @@ impl Leadership {
     ///
     /// Those of that method.
     pub async fn set_value_async(&self, value: impl Into<Value>) -> Result<(), RenewError> {
-        (self.proclaim(self.lease.set_value_async(value), Wait::Yield)).await
-    }
-
-    async fn proclaim(
-        &self,
-        change: impl Future<Output = Result<(), RenewError>>,
-        wait: Wait,
-    ) -> Result<(), RenewError> {
-        // A transfer keeps the token, but the value then belongs to the new leader.
-        if !(self.lease.is_live_with(wait).await && self.is_owned()) {
-            let token = self.token();
-            return Err(RenewError::Expired { token });
-        }
-        change.await?;
+        self.lease.set_value_async(value).await?;
         self.announcer.0.announce();
         Ok(())
     }
