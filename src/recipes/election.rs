@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use super::keys::{Pinned, RecipeKey};
 use crate::manager::engine_ref::EngineRef;
-use crate::manager::remote::{Wait, blocking};
 use crate::queue::{PlainRequest, Request, WaitPolicy};
 use crate::types::Token;
 use crate::{
