@@ -243,9 +243,13 @@ impl Authority {
         self.state.lock().resigns
     }
 
+    pub(super) fn has_resigned(&self) -> bool {
+        self.has_resigned.load(Ordering::Acquire)
+    }
+
     /// Whether the manager has the authority, or tries to get it.
     pub(super) fn campaigns(&self) -> bool {
-        self.exists.load(Ordering::Acquire) && !self.has_resigned.load(Ordering::Acquire)
+        self.exists.load(Ordering::Acquire) && !self.has_resigned()
     }
 
     /// Stores the result of the last call of the backend.

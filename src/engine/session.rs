@@ -6,6 +6,7 @@ mod leases;
 mod map;
 mod options;
 mod parts;
+mod renewal;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
@@ -26,7 +27,7 @@ use crate::queue::{PlainRequest, SessionCore};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex};
 use crate::table::{Due, Layout};
-use crate::types::{HolderId, Loss, OwnerId, Tick, Timestamp, Token};
+use crate::types::{HolderId, OwnerId, Tick, Timestamp, Token};
 
 /// The least number of ticks for which an `acquire_all` keeps its keys without a poll. Its future
 /// is woken three times in that time, and each needs a tick.
@@ -221,7 +222,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     }
 
     /// The tick until which an `acquire_all` keeps its keys, if it was polled at the clock reading
-    /// `now`. An authority matters only for the last grant, so its limit does not count here.
+    /// `now`. An authority matters only for the last grant, so its limit does not count here. An
+    /// automatic renewal reaches as far.
     fn poll_deadline(self, now: Timestamp, ttl: Duration) -> Tick {
         let last = self.engine.time.last_tick();
         let until = self.engine.time.resumed(now, nanos(ttl)).unwrap_or(last);
@@ -254,18 +256,20 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
                 // waiter, which drops a waker and so must be kept until no lock is held.
                 thread.waiters.push(waiter);
             }
+        } else if core.is_renewed() {
+            self.renew_after(thread, Arc::clone(&core));
         }
         self.set_timer(&core);
     }
 
-    /// Sets the session's timer, if it still has one: to its deadline, or to the tick at which the
-    /// future of an `acquire_all` is woken next.
+    /// Sets the session's timer, if it still has one: to its deadline, to its next automatic
+    /// renewal, or to the tick at which the future of an `acquire_all` is woken next.
     pub(crate) fn set_timer(self, core: &SessionCore) {
         let book = core.book.lock();
         if let Some(timer) = book.timer {
             // Set even if the session is over: the thread that has found it over may leave the rest
             // to the timer.
-            let due = if core.gathers() {
+            let due = if core.gathers() || core.is_renewed() {
                 self.next_poll(core, self.engine.time.current_tick())
             } else {
                 core.deadline()
@@ -275,7 +279,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         }
     }
 
-    /// The tick after `tick` at which the future of an `acquire_all` is woken.
+    /// The tick after `tick` at which the future of an `acquire_all` is woken, or the manager
+    /// renews the session.
     #[inline(never)]
     fn next_poll(self, core: &SessionCore, tick: Tick) -> Tick {
         let until = core.until().max(tick + 1);
@@ -347,7 +352,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         }
         for signal in watches.drain(..) {
             if let Some(signal) = signal.upgrade() {
-                thread.wake_later(signal.set(Loss::SessionOver));
+                thread.wake_later(signal.set(core.loss()));
             }
         }
         ScopeGuard::into_inner(left);

@@ -44,6 +44,7 @@ pub(crate) use self::names::Names;
 use super::coordinated::{self, Pending};
 use super::engine_ref::EngineRef;
 use super::multi_lease::{Backing, DeferredSet, SPARE};
+use super::remote::{Wait, blocking};
 use super::{Acquire, LockManager, MultiLease, Session};
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{Patience, RemoteGuard};
@@ -61,7 +62,7 @@ impl LockManager {
     ///
     /// Returns an [`AcquireAll`]: `.await` it, or block with [`AcquireAll::wait_timeout`]. The
     /// result is one guard with one deadline, which counts from the poll that takes the last key,
-    /// and a fencing token for each key.
+    /// and a fencing token for each key. [`AcquireAll::auto_renew`] makes the manager renew it.
     ///
     /// Every call acquires its keys in the same internal order, whatever the order of `keys`. So
     /// callers of this method never deadlock with each other. In a cycle with a
@@ -132,6 +133,7 @@ impl LockManager {
             names,
             owner: owner.into(),
             ttl,
+            max_hold: None,
             state: State::Untried,
         }
     }
@@ -140,6 +142,8 @@ impl LockManager {
 /// A pending acquisition of several keys, made by
 /// [`LockManager::acquire_all`](crate::LockManager::acquire_all): a future that resolves to the
 /// [`MultiLease`].
+///
+/// It has the same calls to wait, to try and to time out as an [`Acquire`].
 ///
 /// # Cancel safety
 ///
@@ -155,6 +159,7 @@ pub struct AcquireAll<'m> {
     names: Names,
     owner: OwnerId,
     ttl: Duration,
+    max_hold: Option<Duration>,
 }
 
 enum State<'m> {
@@ -205,6 +210,105 @@ struct Underway<'m> {
 }
 
 impl<'m> AcquireAll<'m> {
+    /// Makes the manager renew all leases each time a third of their TTL has passed.
+    ///
+    /// This ends when they are released, one of them is lost, or all have been held for `max_hold`.
+    /// In the last case they end, and [`MultiLease::lost`] resolves to
+    /// [`MaxHold`](crate::Loss::MaxHold). No [`renew`](MultiLease::renew) goes beyond that limit
+    /// either. It counts from the last grant, so the wait does not use it up.
+    ///
+    /// The renewals run like those of [`Acquire::auto_renew`]. They don't follow a lease that has
+    /// left a node that does not coordinate. If the acquisition has begun already, it releases its
+    /// keys and starts over.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    ///
+    /// let locks = LockManager::new();
+    /// let (ttl, max_hold) = (Duration::from_secs(10), Duration::from_secs(3600));
+    /// let both = locks.acquire_all(["from", "to"], 1, ttl).auto_renew(max_hold).try_now()?;
+    /// // ... work for up to an hour ...
+    /// both.release()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn auto_renew(mut self, max_hold: Duration) -> Self {
+        self.max_hold = Some(max_hold);
+        if !matches!(self.state, State::Done) {
+            self.state = self.first_state();
+        }
+        self
+    }
+
+    /// Only a session has a timer that renews the leases.
+    fn first_state<'n>(&self) -> State<'n> {
+        match self.max_hold {
+            Some(_) => State::NeedsSession,
+            None => State::Untried,
+        }
+    }
+
+    /// Whether it has not begun. No call leaves it in need of a session.
+    fn is_new(&self) -> bool {
+        matches!(self.state, State::Untried | State::NeedsSession)
+    }
+
+    /// Acquires all keys now, or none, and returns why that is not possible. Never waits.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Acquire::try_now`], for the first key that is refused.
+    pub fn try_now(self) -> Result<MultiLease<'m>, AcquireError> {
+        blocking(self.try_with(Wait::Block))
+    }
+
+    /// Like [`try_now`](Self::try_now), but awaits the answers of the keys' shards on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// That of this type.
+    pub async fn try_async(self) -> Result<MultiLease<'m>, AcquireError> {
+        self.try_with(Wait::Yield).await
+    }
+
+    async fn try_with(mut self, wait: Wait) -> Result<MultiLease<'m>, AcquireError> {
+        if !self.is_new() {
+            return Err(AcquireError::TimedOut);
+        }
+        if let Some(set) = self.grant_fast() {
+            return Ok(self.guard_of(set));
+        }
+        // Releases the keys of a record.
+        self.state = State::Done;
+        if self.engine.get().coordinator().is_some() {
+            return self.try_coordinated(wait).await;
+        }
+        loop {
+            match self.try_in_session() {
+                // It starts over, for the same reasons as a wait does.
+                Ok(None) | Err(AcquireError::SessionOver) => {}
+                Ok(Some(all)) => return Ok(all),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn try_in_session(&self) -> Result<Option<MultiLease<'m>>, AcquireError> {
+        let mut underway = self.begin()?;
+        for at in 0..self.keys.len() {
+            let lease = self.ask(&underway.session, at).try_now_slow()?;
+            underway.held.push((lease.key(), lease.detach()));
+        }
+        self.complete(underway)
+    }
+
     /// Blocks the thread until all keys are granted.
     ///
     /// # Errors
@@ -233,13 +337,19 @@ impl<'m> AcquireAll<'m> {
     ///
     /// Those of [`wait`](Self::wait), and [`AcquireError::TimedOut`].
     pub fn wait_timeout(mut self, timeout: Duration) -> Result<MultiLease<'m>, AcquireError> {
-        if self.engine.get().coordinator().is_some()
-            && timeout.is_zero()
-            && matches!(self.state, State::Untried)
-        {
-            return self.try_coordinated().map_err(coordinated::as_timeout);
+        if self.engine.get().coordinator().is_some() && timeout.is_zero() && self.is_new() {
+            return self.try_now().map_err(coordinated::as_timeout);
         }
         self.block(Some(timeout))
+    }
+
+    /// Like [`wait_timeout`](Self::wait_timeout), with a `deadline` in real time.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn wait_until(self, deadline: Instant) -> Result<MultiLease<'m>, AcquireError> {
+        self.wait_timeout(deadline.saturating_duration_since(Instant::now()))
     }
 
     /// Blocks the thread for `timeout` of real time at most, and keeps the granted keys at the
@@ -449,7 +559,8 @@ impl<'m> AcquireAll<'m> {
             keys: std::mem::take(&mut self.keys),
             owner: self.owner,
             ttl: self.ttl,
-            state: State::Untried,
+            max_hold: self.max_hold,
+            state: self.first_state(),
         }
     }
 
@@ -557,11 +668,12 @@ impl<'m> AcquireAll<'m> {
         debug_assert_eq!(held.len(), self.keys.len(), "all keys are held");
         let now = engine.time.now();
         let term = engine.authority().term_end_of(session.core());
+        let cap = (self.max_hold).map(|max_hold| engine.sessions().cap_after(max_hold));
         let deadline = match engine.terms().deadline_within(term, now, self.ttl) {
-            Ok(deadline) => deadline,
+            Ok(deadline) => cap.map_or(deadline, |cap| deadline.min(cap)),
             // The acquisition starts over, and waits for the authority with its first key, or fails
             // there.
-            Err(BadTtl::NoAuthority) => return Ok(None),
+            Err(BadTtl::NoAuthority) if !held.is_empty() => return Ok(None),
             Err(bad) => return Err(self.plain(Key::from_raw(0)).refused(Some(bad))),
         };
         if !session.core().book.lock().seal(held.len()) {
@@ -579,7 +691,10 @@ impl<'m> AcquireAll<'m> {
             return Ok(None);
         }
         // Until now, the timer was set near the end of the manager's time.
-        engine.sessions().set_timer(session.core());
+        match cap {
+            Some(cap) => engine.sessions().renew_until(session.core(), cap),
+            None => engine.sessions().set_timer(session.core()),
+        }
         Ok(Some(MultiLease {
             backing: set.map_or(Backing::Session(session), Backing::Deferred),
             owner: self.owner,

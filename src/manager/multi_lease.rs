@@ -12,7 +12,7 @@ use super::remote::{Wait, blocking};
 use super::{Lost, Session};
 use crate::engine::seam::Op;
 use crate::engine::seam::coordination::RemoteGuard;
-use crate::error::{RenewError, SessionError};
+use crate::error::{ReleaseError, RenewError, SessionError};
 use crate::sync::Arc;
 use crate::sync::spare::{Spare, SpareList};
 use crate::table::InSession;
@@ -28,8 +28,8 @@ thread_local!(pub(super) static SPARE: Spare<(Key, FencingToken)> = const { Spar
 /// deadline passes.
 ///
 /// The leases belong to the set as to a [`Session`](crate::Session), so they can't be renewed one
-/// by one. For a guard that moves into another task, call
-/// [`into_owned`](crate::AcquireAll::into_owned) on the request.
+/// by one. Call [`renew`](Self::renew), or acquire them with
+/// [`auto_renew`](crate::AcquireAll::auto_renew).
 #[must_use = "dropping it releases the leases"]
 pub struct MultiLease<'m> {
     pub(super) backing: Backing<'m>,
@@ -44,10 +44,22 @@ pub(super) enum Backing<'m> {
     Coordinated(CoordinatedSet<'m>),
 }
 
+impl<'m> Backing<'m> {
+    fn engine(&self) -> &EngineRef<'m> {
+        match self {
+            Self::Session(session) => session.engine_ref(),
+            Self::Deferred(DeferredSet { engine, .. })
+            | Self::Coordinated(CoordinatedSet { engine, .. }) => engine,
+        }
+    }
+}
+
 /// Leases that a coordinator has (`distributed.rs`).
 pub(super) struct CoordinatedSet<'m> {
     pub(super) engine: EngineRef<'m>,
     pub(super) holder: Arc<dyn RemoteGuard>,
+    /// `false` once it is detached, or another guard has taken it over.
+    pub(super) releases: bool,
 }
 
 /// Leases that a record has (`engine/session/deferred/sets.rs`).
@@ -94,15 +106,16 @@ impl Drop for DeferredSet<'_> {
     }
 }
 
-impl MultiLease<'_> {
+impl<'m> MultiLease<'m> {
     /// The session of the leases, which is made now if there is none.
     fn session(&self) -> Session<'_> {
-        let (engine, core) = match &self.backing {
+        let engine = self.backing.engine();
+        let core = match &self.backing {
             Backing::Coordinated(_) => unreachable!("each caller asks the holder instead"),
-            Backing::Session(session) => (session.engine_ref(), Arc::clone(session.core())),
-            Backing::Deferred(DeferredSet { engine, record, .. }) => {
+            Backing::Session(session) => Arc::clone(session.core()),
+            Backing::Deferred(DeferredSet { record, .. }) => {
                 let set = record.expect("a guard has its record until it is consumed");
-                (engine, engine.get().sessions().session_of_set(set))
+                engine.get().sessions().session_of_set(set)
             }
         };
         Session::new(engine.clone(), core).kept_open()
@@ -178,6 +191,17 @@ impl MultiLease<'_> {
         session.deadline().min(limit)
     }
 
+    /// Returns how long the leases still last, or zero if they are not [live](Self::is_live); see
+    /// [`Lease::remaining`](crate::Lease::remaining).
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        if !self.is_live() {
+            return Duration::ZERO;
+        }
+        let deadline = self.deadline();
+        deadline.saturating_duration_since(self.backing.engine().get().time.now())
+    }
+
     /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
     #[must_use]
     pub fn is_live(&self) -> bool {
@@ -245,16 +269,15 @@ impl MultiLease<'_> {
             SessionError::AuthorityLost => RenewError::AuthorityLost,
             SessionError::Unanswered => RenewError::Unanswered,
             SessionError::NotServed { state, epoch } => RenewError::NotServed { state, epoch },
-            SessionError::Over | SessionError::Closed => RenewError::Expired {
+            SessionError::Closed => RenewError::Closed,
+            SessionError::Over => RenewError::Expired {
                 token: self.first_token(),
             },
         })
     }
 
     /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
-    /// [`Revoked`](crate::Loss::Revoked). Their deadline counts as
-    /// [`SessionOver`](crate::Loss::SessionOver), or as [`Expired`](crate::Loss::Expired) on a
-    /// coordinating node.
+    /// [`Revoked`](crate::Loss::Revoked).
     pub fn lost(&self) -> Lost {
         if let Backing::Coordinated(set) = &self.backing {
             return set.lost();
@@ -267,9 +290,11 @@ impl MultiLease<'_> {
     ///
     /// # Errors
     ///
-    /// Those of [`Session::close`]. [`SessionError::Over`] also if only one lease was lost before.
+    /// Those of [`Lease::release`](crate::Lease::release), with the token of the lease that was
+    /// lost, or else of the first key. The other leases are released all the same. A coordinating
+    /// node always names the first key's token.
     #[inline]
-    pub fn release(mut self) -> Result<(), SessionError> {
+    pub fn release(mut self) -> Result<(), ReleaseError> {
         if !self.release_fast() {
             return self.release_blocking();
         }
@@ -286,7 +311,7 @@ impl MultiLease<'_> {
     }
 
     #[inline(never)]
-    fn release_blocking(self) -> Result<(), SessionError> {
+    fn release_blocking(self) -> Result<(), ReleaseError> {
         blocking(self.release_slow(Wait::Block))
     }
 
@@ -300,7 +325,7 @@ impl MultiLease<'_> {
     /// # Cancel safety
     ///
     /// Dropping it is like dropping the guard.
-    pub async fn release_async(mut self) -> Result<(), SessionError> {
+    pub async fn release_async(mut self) -> Result<(), ReleaseError> {
         if self.release_fast() {
             return Ok(());
         }
@@ -315,18 +340,81 @@ impl MultiLease<'_> {
         }
     }
 
-    async fn release_slow(&self, wait: Wait) -> Result<(), SessionError> {
+    async fn release_slow(&self, wait: Wait) -> Result<(), ReleaseError> {
         if let Backing::Coordinated(set) = &self.backing {
-            return set.release(wait).await;
+            return set.release(self.first_token(), wait).await;
         }
 
         let session = self.session();
         // After the end, a lease that is over could not be distinguished from one that has ended
         // with the session.
         let checked = session.apply_to_moved(Op::Check);
-        session.end(wait).await?;
-        checked?;
-        lost_token(&session).map_or(Ok(()), |_| Err(SessionError::Over))
+        let ended = session.end(wait).await.and(checked);
+        match (ended, lost_token(&session)) {
+            (Ok(()), None) => Ok(()),
+            (Ok(()) | Err(SessionError::Over), lost) => Err(ReleaseError::Expired {
+                token: lost.unwrap_or(self.first_token()),
+            }),
+            (Err(SessionError::AuthorityLost), _) => Err(ReleaseError::AuthorityLost),
+            (Err(SessionError::Unanswered), _) => Err(ReleaseError::Unanswered),
+            (Err(SessionError::Closed), _) => Err(ReleaseError::Closed),
+            (Err(SessionError::NotServed { state, epoch }), _) => {
+                Err(ReleaseError::NotServed { state, epoch })
+            }
+        }
+    }
+
+    /// Gives up the guard and keeps the leases, and returns their [keys and tokens](Self::tokens).
+    ///
+    /// The leases then last until their deadline, or until each is
+    /// [released](crate::LockManager::release) by its token. They can't be renewed by token. An
+    /// [automatic renewal](crate::AcquireAll::auto_renew) goes on until one of them has ended.
+    #[must_use = "the leases stay until their deadline"]
+    pub fn detach(mut self) -> Vec<(Key, FencingToken)> {
+        match self.take_backing() {
+            Backing::Session(session) => drop(session.kept_open()),
+            Backing::Coordinated(set) => set.detach(),
+            Backing::Deferred(mut set) => {
+                if let Some(record) = set.record.take() {
+                    set.engine.get().sessions().detach_set(record);
+                }
+            }
+        }
+        std::mem::take(&mut self.held)
+    }
+
+    /// Returns the same guard without the borrow of the manager, like
+    /// [`Lease::into_owned`](crate::Lease::into_owned).
+    pub fn into_owned(mut self) -> MultiLease<'static> {
+        let engine = self.backing.engine().to_owned_ref();
+        let backing = match self.take_backing() {
+            Backing::Session(session) => Backing::Session(session.into_owned()),
+            Backing::Coordinated(mut set) => Backing::Coordinated(CoordinatedSet {
+                engine,
+                holder: Arc::clone(&set.holder),
+                releases: std::mem::take(&mut set.releases),
+            }),
+            Backing::Deferred(mut set) => Backing::Deferred(DeferredSet {
+                engine,
+                record: set.record.take(),
+                unwinding: set.unwinding,
+            }),
+        };
+        MultiLease {
+            backing,
+            owner: self.owner,
+            held: std::mem::take(&mut self.held),
+        }
+    }
+
+    /// Leaves a guard whose drop releases nothing.
+    fn take_backing(&mut self) -> Backing<'m> {
+        let released = Backing::Deferred(DeferredSet {
+            engine: self.backing.engine().clone(),
+            record: None,
+            unwinding: false,
+        });
+        std::mem::replace(&mut self.backing, released)
     }
 }
 

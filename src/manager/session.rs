@@ -39,10 +39,10 @@ impl LockManager {
 /// One TTL for any number of leases, made by [`LockManager::session`](crate::LockManager::session).
 ///
 /// The leases of a session have no deadline of their own. They last as long as the session, and one
-/// [`keep_alive`](Self::keep_alive) prolongs all of them. A session ends when it is closed or
-/// dropped, or when its deadline passes. All its keys are then free, and its acquisitions that
-/// still wait fail with [`SessionOver`](AcquireError::SessionOver). A session that is over stays
-/// over.
+/// [`keep_alive`](Self::keep_alive) prolongs all of them. With [`auto_renew`](Self::auto_renew),
+/// the manager makes those calls. A session ends when it is closed or dropped, or when its deadline
+/// passes. All its keys are then free, and its acquisitions that still wait fail with
+/// [`SessionOver`](AcquireError::SessionOver). A session that is over stays over.
 ///
 /// The leases are independent otherwise: if one is revoked, its own guard reports that, and the
 /// session continues. For keys that are needed together, use
@@ -134,6 +134,46 @@ impl<'m> Session<'m> {
     /// blocked for `delay`; see [`Acquire::lock_delay`]. Consul's default is 15 s.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;
+        self
+    }
+
+    /// Makes the manager keep the session alive, each time a third of its TTL has passed.
+    ///
+    /// This ends when the session is closed, or `max_hold` from now. In the second case the session
+    /// ends, and [`lost`](Self::lost) resolves to [`MaxHold`](Loss::MaxHold). Its leases report
+    /// [`SessionOver`](Loss::SessionOver). No [`keep_alive`](Self::keep_alive) goes beyond that
+    /// limit either. The call never shortens the session, so a `max_hold` below the TTL may end
+    /// later.
+    ///
+    /// The renewals run like those of [`Acquire::auto_renew`]. They don't follow a lease that has
+    /// [left](Self::take_moved) a node that does not coordinate.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Loss, ManualClock};
+    ///
+    /// let clock = ManualClock::new();
+    /// let locks = LockManager::builder().clock(clock.clone()).driver(false).build()?;
+    /// let second = Duration::from_secs(1);
+    /// let session = locks.session(1, 3 * second)?.auto_renew(60 * second);
+    /// let lease = session.try_acquire("a")?;
+    /// for _ in 0..61 {
+    ///     assert!(lease.is_live());
+    ///     clock.advance(second);
+    ///     locks.advance();
+    /// }
+    /// assert_eq!(session.lost().now(), Some(Loss::MaxHold));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn auto_renew(self, max_hold: Duration) -> Self {
+        let time = &self.engine.get().time;
+        // A session that is over keeps the cause of its end.
+        if !self.engine.is_closed() && !self.core.is_over(time.current_tick()) {
+            let sessions = self.engine.get().sessions();
+            sessions.renew_until(&self.core, sessions.cap_after(max_hold));
+        }
         self
     }
 
@@ -326,24 +366,23 @@ impl<'m> Session<'m> {
     pub fn lost(&self) -> Lost {
         let signal = Signal::new();
         let mut book = self.core.book.lock();
+        let is_over = book.closed;
         if let Some((_, loss)) = book.lost {
             signal.set(loss);
-        } else if book.closed {
-            let closed = self.engine.is_closed();
-            signal.set(if closed {
-                Loss::Closed
-            } else {
-                Loss::SessionOver
-            });
-        } else {
+        } else if !is_over {
             add_watch(&mut book.watches, Arc::downgrade(&signal), |watch| watch);
         }
         drop(book);
+        if is_over && self.engine.is_closed() {
+            signal.set(Loss::Closed);
+        } else if is_over {
+            signal.set(self.core.loss());
+        }
         // After the signal is there: an export or the end of the term sets it, or is seen here.
         if self.has_exported_lease() {
             signal.set(Loss::Moved);
         } else if self.confirm(Tick::ZERO).is_err() {
-            signal.set(Loss::SessionOver);
+            signal.set(self.core.loss());
         } else if let Some(coordinator) = self.coordinator() {
             coordinator.watch_session(&self.core, &signal);
         }

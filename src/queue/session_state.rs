@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{self, AtomicBool};
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
@@ -36,6 +36,9 @@ pub(crate) struct SessionCore {
     /// The deadline that is reported while the session `GATHERS` keys: the last possible tick.
     last: Tick,
     word: AtomicU64,
+    /// The end of its `max_hold`, or [`Tick::ENDLESS`] without automatic renewal. Only a caller that
+    /// owns the guard sets it. The lock of the book publishes it to the timer.
+    cap: atomic::AtomicU64,
     /// It is an automatic part (`engine/queued/groups.rs`). Set before other threads find it.
     is_automatic: AtomicBool,
     pub(crate) book: Mutex<Book>,
@@ -266,6 +269,7 @@ impl SessionCore {
             ttl,
             last: deadline,
             word: AtomicU64::new(deadline.0 << FLAGS),
+            cap: atomic::AtomicU64::new(Tick::ENDLESS.0),
             is_automatic: AtomicBool::new(false),
             book: Mutex::new(Book::default()),
         }
@@ -294,6 +298,44 @@ impl SessionCore {
 
     pub(crate) fn make_automatic(&self) {
         self.is_automatic.store(true, Ordering::Relaxed);
+    }
+
+    /// No keep-alive goes beyond this tick.
+    #[inline]
+    pub(crate) fn cap(&self) -> Tick {
+        Tick(self.cap.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_cap(&self, cap: Tick) {
+        debug_assert!(cap < Tick::ENDLESS, "that stands for no automatic renewal");
+        self.cap.store(cap.0, Ordering::Relaxed);
+    }
+
+    /// Whether its deadline is the end of its `max_hold`.
+    pub(crate) fn is_capped(&self) -> bool {
+        self.deadline() >= self.cap()
+    }
+
+    /// Whether the manager has yet to renew it.
+    pub(crate) fn is_renewed(&self) -> bool {
+        self.cap() < Tick::ENDLESS && !self.is_capped()
+    }
+
+    /// The loss that its guard reports if it is over, or its term has lapsed. The guard of a set
+    /// names the causes of a lease.
+    #[cold]
+    pub(crate) fn loss(&self) -> Loss {
+        let is_set = self.book.lock().sealed;
+        let word = self.word.load(Ordering::Acquire);
+        if word & (OVER | CLOSED) == OVER && self.is_capped() {
+            Loss::MaxHold
+        } else if !is_set {
+            Loss::SessionOver
+        } else if word & CLOSED == 0 {
+            Loss::Expired
+        } else {
+            Loss::Released
+        }
     }
 
     /// Reads the departures of a part.
@@ -348,24 +390,31 @@ impl SessionCore {
 
     /// Whether the session is over at that tick. If so, it is over for good.
     pub(crate) fn is_over(&self, tick: Tick) -> bool {
+        self.live_word(tick).is_none()
+    }
+
+    /// The word, unless the session [is over](Self::is_over) at that tick.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn live_word(&self, tick: Tick) -> Option<u64> {
         let mut word = self.word.load(Ordering::Acquire);
         loop {
             if word & OVER != 0 {
-                return true;
+                return None;
             }
             if deadline_in(word) > tick {
-                return false;
+                return Some(word);
             }
             match self.change(word, word | OVER) {
-                Ok(_) => return true,
+                Ok(_) => return None,
                 Err(other) => word = other,
             }
         }
     }
 
-    /// Makes the session last until that deadline or longer, and returns its deadline. `None` if it
-    /// is over.
+    /// Makes the session last until that deadline or longer, as far as its cap allows. Returns its
+    /// deadline, or `None` if it is over.
     pub(crate) fn keep_alive(&self, tick: Tick, deadline: Tick) -> Option<Tick> {
+        let deadline = deadline.min(self.cap());
         self.move_deadline(tick, |word| {
             deadline_in(word).max(deadline).0 << FLAGS | word & GATHERS
         })
@@ -380,17 +429,13 @@ impl SessionCore {
     /// Takes one compare-and-swap if no other thread moves the deadline, and none if it stays the
     /// same.
     fn move_deadline(&self, tick: Tick, to: impl Fn(u64) -> u64) -> Option<Tick> {
-        while !self.is_over(tick) {
-            let word = self.word.load(Ordering::Acquire);
-            if word & OVER != 0 {
-                break;
-            }
+        loop {
+            let word = self.live_word(tick)?;
             let new = to(word);
             if new == word || self.change(word, new).is_ok() {
                 return Some(deadline_in(new));
             }
         }
-        None
     }
 
     /// Closes the session. False if it was over before.

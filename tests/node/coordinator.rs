@@ -19,6 +19,7 @@ mod order;
 mod programs;
 mod pushes;
 mod recipes;
+mod renewals;
 mod resealed;
 mod sizes;
 mod summaries;

@@ -96,3 +96,31 @@ fn a_session_of_a_manager_that_resigns_is_kept_alive_no_more() {
     assert_eq!(session.deadline(), deadline);
     session.close().unwrap();
 }
+
+#[test]
+fn a_manager_renews_sessions_and_sets_through_its_terms_until_it_resigns() {
+    let (ledger, locks) = Ledger::with_manager();
+    let session = locks.session(1, TTL).unwrap().auto_renew(Duration::MAX);
+    let lease = session.try_acquire("a").unwrap();
+    let set = locks
+        .acquire_all(["b", "c"], 1, TTL)
+        .auto_renew(Duration::MAX);
+    let set = set.try_now().unwrap();
+    ledger.pass(3 * TERM.max(TTL), &[&locks]);
+    assert!(lease.is_live() && set.is_live());
+    locks.resign();
+    ledger.pass(TTL, &[&locks]);
+    assert!(!lease.is_live() && !set.is_live());
+}
+
+#[test]
+fn a_set_without_keys_needs_the_authority_too() {
+    let (_ledger, locks) = Ledger::with_manager();
+    locks.resign();
+    let request = || locks.acquire_all([""; 0], 1, TTL);
+    assert_eq!(
+        request().try_now().unwrap_err(),
+        AcquireError::AuthorityLost
+    );
+    assert_eq!(request().wait().unwrap_err(), AcquireError::AuthorityLost);
+}

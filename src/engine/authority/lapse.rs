@@ -124,7 +124,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         for session in engine.sessions.all() {
             let is_watched = !session.book.lock().watches.is_empty();
             if is_watched && terms.is_over_at(self.term_end_of(&session), tick) {
-                session.signal(Loss::SessionOver);
+                session.signal(session.loss());
             }
         }
     }

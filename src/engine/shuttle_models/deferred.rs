@@ -2,7 +2,7 @@
 //! threads that need their queue or their session.
 
 use super::*;
-use crate::error::SessionError;
+use crate::error::ReleaseError;
 
 /// The guard and the queue that takes the lease over agree on which of them ends it.
 ///
@@ -50,9 +50,9 @@ fn shuttle_a_set_is_released_or_has_lost_a_key() {
 
         let set = world.locks.acquire_all([KEY, OTHER], 1, LONG).wait();
         let set = set.expect("the keys are free");
-        assert!(world.locks.revoke(key).is_ok());
+        let token = world.locks.revoke(key).expect("it is held").token;
         let passer = world.spawn(|world| world.pass_by(2));
-        assert_eq!(set.release(), Err(SessionError::Over));
+        assert_eq!(set.release(), Err(ReleaseError::Expired { token }));
         join(passer);
         world.settle();
     });

@@ -21,6 +21,11 @@ impl<'m> AcquireAll<'m> {
         let mut request =
             coordinated::lease_request(&self.plain(Key::from_raw(0)), Mode::Exclusive);
         request.patience = patience;
+        if let Some(max_hold) = self.max_hold {
+            request.conditions.max_hold = Some(max_hold);
+            // The shards of a set don't know its `max_hold`.
+            request.ttl = (self.ttl).min(self.engine.get().time.nearest_ttl(max_hold));
+        }
         let targets = self.targets();
         let asking = match self.engine.get().coordinator() {
             Some(coordinator) => targets.map(|targets| coordinator.acquire_all(targets, request)),
@@ -67,8 +72,9 @@ impl<'m> AcquireAll<'m> {
     }
 
     #[cold]
-    pub(super) fn try_coordinated(&self) -> Result<MultiLease<'m>, AcquireError> {
-        let granted = self.coordinate(Patience::None).block(self.engine.get())?;
+    pub(super) async fn try_coordinated(&self, wait: Wait) -> Result<MultiLease<'m>, AcquireError> {
+        let pending = self.coordinate(Patience::None);
+        let granted = pending.answer(self.engine.get(), wait).await?;
         Ok(self.coordinated_guard(granted))
     }
 
@@ -86,6 +92,7 @@ impl<'m> AcquireAll<'m> {
             backing: Backing::Coordinated(CoordinatedSet {
                 engine: self.engine.clone(),
                 holder,
+                releases: true,
             }),
             owner: self.owner,
             held: self.keys.iter().map(|key| key.0).zip(tokens).collect(),

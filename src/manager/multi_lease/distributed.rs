@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{CoordinatedSet, lost_token};
 use crate::engine::seam::Op;
-use crate::error::{RenewError, SessionError};
+use crate::error::{ReleaseError, RenewError};
 use crate::manager::durable::Durable;
 use crate::manager::lease::bad_ttl;
 use crate::manager::remote::{Wait, blocking, confirmed_until};
@@ -54,16 +54,28 @@ impl CoordinatedSet<'_> {
         Lost::new(self.holder.signal()).of(self.engine.get())
     }
 
-    pub(super) async fn release(&self, wait: Wait) -> Result<(), SessionError> {
+    /// Releases all leases. The `token` is for an error that names no lease.
+    pub(super) async fn release(
+        &self,
+        token: FencingToken,
+        wait: Wait,
+    ) -> Result<(), ReleaseError> {
         let call = Arc::clone(&self.holder).call(Op::Release);
-        let ended = coordinated::answer(self.engine.get(), wait, call).await;
-        ended.map(drop).map_err(coordinated::session_error)
+        let ended = confirmed_until(self.engine.get(), wait, call).await;
+        ended.map(drop).map_err(|why| why.of_release(token))
+    }
+
+    pub(super) fn detach(mut self) {
+        self.releases = false;
+        drop(Arc::clone(&self.holder).call(Op::Detach));
     }
 }
 
 impl Drop for CoordinatedSet<'_> {
     fn drop(&mut self) {
-        drop(Arc::clone(&self.holder).call(Op::Abort));
+        if self.releases {
+            drop(Arc::clone(&self.holder).call(Op::Abort));
+        }
     }
 }
 

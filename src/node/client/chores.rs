@@ -24,7 +24,7 @@ pub(super) struct Chores(Option<Box<Plan>>);
 pub(super) struct Plan {
     /// The end of its automatic renewal, or 0.
     pub(super) renewed_until: Timestamp,
-    /// The next renewal of a transaction is not before this, once that end cuts them short.
+    /// The next renewal of a transaction or a set is not before this, once that end cuts it short.
     pub(super) own_turn: Timestamp,
     pub(super) terms: TermChecks,
     pub(super) slot: Option<Slot>,

@@ -49,7 +49,7 @@ use crate::queue::{SessionCore, Signal};
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
 use crate::table::BY_TOKEN;
-use crate::types::{HolderId, Key, Loss, OwnerId, Timestamp, Token};
+use crate::types::{HolderId, Key, OwnerId, Timestamp, Token};
 
 pub(super) type Groups = BTreeMap<GroupName, Arc<Group>>;
 
@@ -129,13 +129,16 @@ impl Group {
             return;
         }
         let limit = self.limit(coordinator);
+        let loss = (self.session.as_ref()).map(|session| coordinator.loss_of(session));
         let mut roster = self.roster.lock();
         let lapsed = roster.loosen_lapsed(limit, now);
         let until = roster.until();
         let mut wakers = vec![];
-        if until.min(limit) <= now {
+        if let Some(loss) = loss
+            && until.min(limit) <= now
+        {
             for signal in roster.watches.drain(..) {
-                Signal::set_if_watched(&signal, Loss::SessionOver, &mut wakers);
+                Signal::set_if_watched(&signal, loss, &mut wakers);
             }
         }
         let is_renewal = roster.renew_at <= now;

@@ -402,6 +402,12 @@ impl Coordinator {
     }
 }
 
+/// A deadline that is so near to the end of a `max_hold` counts as that end. A shard counts from
+/// its grant or renewal, and the coordinator from its request or the reply.
+pub(super) fn slack(ttl: Duration) -> Duration {
+    ttl / 4
+}
+
 /// The error of a call for a lock that is held.
 pub(super) fn error_of(item: &Item, error: &AcquireError) -> TransactionError {
     match *error {
@@ -448,6 +454,11 @@ impl Holder {
 
     pub(super) fn is_transaction(&self) -> bool {
         matches!(self.kind, Kind::Transaction)
+    }
+
+    /// Whether it is neither a transaction nor a set.
+    pub(super) fn is_single_lease(&self) -> bool {
+        self.kind.on_shard() == HolderKind::Lease
     }
 
     #[inline]
@@ -1013,9 +1024,8 @@ impl Holder {
         }
     }
 
-    /// A shard counts a `max_hold` from its grant, and the coordinator from the reply.
     pub(super) fn slack(&self) -> Duration {
-        self.ttl / 4
+        slack(self.ttl)
     }
 
     /// Releases all locks. The answer says whether each was in force until then.

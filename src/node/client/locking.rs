@@ -27,7 +27,6 @@ use super::upkeep::Watch;
 use crate::engine::seam::coordination::{Bounds, Detail, Patience, Place, Target, check_count};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::AskOptions;
 use crate::node::wire::{Ask, Found, Item, Op, Seen};
 use crate::routing::Span;
@@ -207,7 +206,7 @@ impl Holder {
     fn give_up_request(&self, first: u64) {
         if self.is_transaction() {
             self.state.lock().requests().parking.get_or_insert_default();
-        } else if self.kind.on_shard() == HolderKind::Lease {
+        } else if self.is_single_lease() {
             // An end takes less memory on its shard than a rollback.
             return drop(self.end());
         }

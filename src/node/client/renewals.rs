@@ -5,7 +5,7 @@
 //! | a lease with `auto_renew` | a third of its TTL after its grant | it joins a group |
 //! | a lease in a cohort (`groups.rs`) | a TTL before the end of its `max_hold` | it gets loose |
 //! | a loose lease with `auto_renew` | at that end | it leaves its group |
-//! | a transaction with `auto_renew` | three times in a TTL | it is renewed |
+//! | a transaction or a set with `auto_renew` | three times in a TTL | it is renewed |
 //! | any other one whose answer a term has cut short | see [`TermChecks`] | it is checked |
 //!
 //! So a lease that is released early never joins a group, and costs no message.
@@ -58,11 +58,11 @@ impl Holder {
         let period = self.coordinator.period_of(self.ttl);
         let end = state.chores.renewed_until();
         let early = |due| bring_forward(due, period);
-        if self.is_transaction() {
-            // One that has no lock may get some, and one that has failed may restart.
+        if !self.is_single_lease() {
+            // A transaction that has no lock may get some, and one that has failed may restart.
             let due = match state.check() {
                 Err(TransactionError::Ended) => NEVER,
-                Err(_) if state.is_detached => NEVER,
+                Err(_) if state.is_detached || !self.is_transaction() => NEVER,
                 Err(_) => now.saturating_plus(period),
                 Ok(()) => {
                     let own_turn = state.chores.plan().map(|plan| plan.own_turn);
@@ -98,14 +98,14 @@ impl Holder {
     }
 
     /// Renews the locks for so long. The shard of a lease ends it then, and the locks of a
-    /// transaction are left to expire (invariant 5).
+    /// transaction or a set are left to expire (invariant 5).
     pub(crate) fn auto_renew(&self, max_hold: Duration) {
         let now = self.coordinator.now();
         let mut state = self.state.lock();
         state.chores.plan_mut().renewed_until = now.saturating_add(max_hold);
         if !state.locks.is_empty() {
             let mut due = now.saturating_plus(self.coordinator.period_of(self.ttl));
-            if self.is_transaction() {
+            if !self.is_single_lease() {
                 due = state.renew_at;
             }
             // A slow grant has used up a part of the TTL.
@@ -113,6 +113,21 @@ impl Holder {
         }
         drop(state);
         self.schedule();
+    }
+
+    /// What a guard's renewal for that TTL may ask for. The shards of a set don't know its
+    /// `max_hold`. `None` near that end, which the automatic renewals reach.
+    #[inline]
+    pub(super) fn within_max_hold(&self, ttl: Duration) -> Option<Duration> {
+        if self.is_single_lease() {
+            return Some(ttl);
+        }
+        let end = self.state.lock().chores.renewed_until();
+        if end == Timestamp::ZERO {
+            return Some(ttl);
+        }
+        let left = end.saturating_duration_since(self.coordinator.now());
+        (left > self.slack()).then(|| ttl.min(left))
     }
 
     /// A call by token has set the deadline.
@@ -151,7 +166,7 @@ impl Holder {
         }
     }
 
-    /// Renews a transaction, or the locks of a request under way, for that TTL.
+    /// Renews a transaction, a set, or the locks of a request under way, for that TTL.
     pub(super) fn send_heartbeat(self: &Arc<Self>, ttl: Duration) {
         let coordinator = &self.coordinator;
         let next = coordinator
@@ -198,7 +213,7 @@ impl Coordinator {
                 if needs_check {
                     checks.push(Arc::clone(&holder));
                 }
-            } else if holder.is_transaction() {
+            } else if !holder.is_single_lease() {
                 holder.send_heartbeat(holder.ttl.min(left));
             } else if holder.session().is_some() {
                 holder.loosen();

@@ -34,12 +34,17 @@ impl Coordination for Arc<Coordinator> {
     fn acquire_all(
         &self,
         targets: Vec<Target>,
-        request: LeaseRequest,
+        mut request: LeaseRequest,
     ) -> Asking<(Arc<dyn RemoteGuard>, Vec<FencingToken>)> {
         let coordinator = Arc::clone(self);
+        // It counts from the last grant, which no shard knows.
+        let max_hold = request.conditions.max_hold.take();
         Box::pin(async move {
             let (holder, tokens) =
                 Coordinator::acquire_all(&coordinator, &targets, &request, HolderKind::Set).await?;
+            if let Some(max_hold) = max_hold {
+                holder.auto_renew(max_hold);
+            }
             Ok((holder as _, tokens.into_vec()))
         })
     }
@@ -133,14 +138,18 @@ impl RemoteGuard for Holder {
 
     fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed> {
         match op {
-            Op::Renew(ttl) => Box::pin(self.spawn_confirm(Some(ttl))),
+            Op::Renew(ttl) => Box::pin(self.spawn_confirm(self.within_max_hold(ttl))),
             Op::Release => self.await_change(self.release(wire::Op::Commit, false)),
             Op::Drop { unclean } => {
                 self.await_change(self.release(wire::Op::UnawaitedCommit, unclean))
             }
             Op::Downgrade => self.await_change(self.downgrade()),
             Op::Detach => {
-                self.detach_guard();
+                if self.is_single_lease() {
+                    self.detach_guard();
+                } else {
+                    self.detach();
+                }
                 self.await_change(Err(TransactionError::Ended))
             }
             Op::Abort => {

@@ -4,6 +4,9 @@
 //! expires. The answer to its end has the incarnation of each part. Where that differs from the
 //! cohort's, the leases are ended by name.
 //!
+//! With `auto_renew`, the session's timer on its own node begins the heartbeats
+//! (`engine/session/renewal.rs`).
+//!
 //! A request carries the latest deadline that a heartbeat has asked for. A later heartbeat goes to
 //! the request's node too, but does not wait for that. So unless the grant joins a cohort that is
 //! there, the request catches up with that heartbeat by a call of its own.
@@ -13,7 +16,7 @@ use std::collections::BTreeSet;
 use super::calls::Order;
 use super::calls::Outcome;
 use super::groups::{Group, GroupName, Roster, Round, Tally};
-use super::holder::{Holder, Kind};
+use super::holder::{Holder, Kind, slack};
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
     Answer, Confirmation, Confirmed, Place, SessionOp, Target,
@@ -132,6 +135,17 @@ impl Coordinator {
         session.is_over(self.tick_of(self.now()))
     }
 
+    /// The loss of a session whose known deadline has passed. That is a little before its own.
+    pub(super) fn loss_of(&self, session: &SessionCore) -> Loss {
+        if session.is_capped()
+            && self.safe_end(session) <= self.now().saturating_add(slack(session.ttl))
+        {
+            Loss::MaxHold
+        } else {
+            Loss::SessionOver
+        }
+    }
+
     /// The id of the session's parts.
     pub(super) fn id_of_session(&self, session: &SessionCore) -> HolderId {
         let new = || self.new_id(session.owner).number();
@@ -182,7 +196,7 @@ impl Coordinator {
         }
         let until = self.deadline_of(session);
         if until <= self.now() {
-            signal.set(Loss::SessionOver);
+            signal.set(self.loss_of(session));
             return;
         }
         let group = self.open_group(session);
@@ -220,8 +234,15 @@ impl Coordinator {
         let (ttl, deadline) = match op {
             SessionOp::End => return self.end_session(session, !session.was_closed()),
             _ if self.is_over(session) => return Answer::ready(Err(TransactionError::Ended)),
-            SessionOp::KeepAlive(deadline) => (Some(session.ttl), deadline),
-            SessionOp::Check => (None, Tick::ZERO),
+            SessionOp::KeepAlive(deadline) if deadline <= session.cap() => {
+                (Some(session.ttl), deadline)
+            }
+            // The shards don't know the cap, so the last heartbeat asks for less.
+            SessionOp::KeepAlive(_) if !session.is_capped() => {
+                let left = (self.start_of(session.cap())).saturating_duration_since(self.now());
+                (Some(left.min(session.ttl).max(self.tick)), session.cap())
+            }
+            SessionOp::KeepAlive(_) | SessionOp::Check => (None, Tick::ZERO),
         };
         let (answer, round) = Round::new(&self.open_group(session), ttl, Some(deadline));
         round.begin(self);

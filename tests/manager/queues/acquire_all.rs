@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tenure::{
-    AcquireError, EventKind, LockManager, Loss, ManualClock, MultiLease, OwnerId, RenewError,
-    SessionError, Timestamp,
+    AcquireError, EventKind, LockManager, Loss, ManualClock, MultiLease, OwnerId, ReleaseError,
+    RenewError, Timestamp,
 };
 use tenure_test_support::observed::{assert_says, kinds};
 use tenure_test_support::setup::{assert_idle, coordinates, manual, manual_with, ms, pass};
@@ -253,13 +253,9 @@ fn any_number_of_keys_is_renewed_and_expires_together() {
         pass(&manager, &clock, 9);
         assert_eq!((manager.len(), lost.now()), (count as usize, None));
         pass(&manager, &clock, 1);
-        let cause = if coordinates() {
-            Loss::Expired
-        } else {
-            Loss::SessionOver
-        };
-        assert_eq!((manager.len(), lost.now()), (0, Some(cause)));
-        assert_eq!(all.release(), Err(SessionError::Over));
+        assert_eq!((manager.len(), lost.now()), (0, Some(Loss::Expired)));
+        let token = all.tokens()[0].1;
+        assert_eq!(all.release(), Err(ReleaseError::Expired { token }));
     }
 }
 
@@ -297,7 +293,7 @@ fn the_loss_of_one_key_is_the_loss_of_the_set() {
             Some(ms(20)),
             "I3"
         );
-        assert_eq!(all.release(), Err(SessionError::Over));
+        assert_eq!(all.release(), Err(ReleaseError::Expired { token }));
         assert_eq!(manager.len(), usize::from(way == "transfer"));
     }
 }

@@ -5,7 +5,6 @@ use std::task::Poll;
 
 use tenure::{
     AcquireError, DurableError, FencingToken, Lease, Loss, Mode, ReleaseError, RenewError,
-    SessionError,
 };
 use tenure_test_support::setup::less_drift;
 
@@ -210,7 +209,8 @@ fn acquire_all_waits_for_keys_on_several_nodes() {
     assert!(all.is_live() && world.locks() == 3);
     world.nodes[2].revoke("x").unwrap();
     assert_eq!(world.run(all.lost()), Loss::Revoked);
-    assert_eq!((all.release(), world.locks()), (Err(SessionError::Over), 0));
+    assert!(matches!(all.release(), Err(ReleaseError::Expired { .. })));
+    assert_eq!(world.locks(), 0);
 }
 
 #[test]

@@ -79,7 +79,7 @@ fn a_session_and_a_set_promise_no_more_time_once_a_lease_has_left() {
         }
         assert!(!session.is_live() && session.deadline() <= here.now());
         assert!(!set.is_live() && set.deadline() <= here.now());
-        assert_eq!(set.release(), Err(refusal));
+        assert_eq!(set.release(), Err(ReleaseError::NotServed { state, epoch }));
 
         assert_eq!(session.take_moved(), [(here.key(LONG_NAME), token)]);
         assert!(session.is_live() && session.lost().now().is_none());

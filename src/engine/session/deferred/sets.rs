@@ -26,9 +26,9 @@
 use smallvec::SmallVec;
 
 use super::{Kind, List, Record, RecordedLease, own_list};
-use crate::engine::Base;
 use crate::engine::session::{MIN_POLL_TICKS, SessionHandler, Sessions};
 use crate::engine::thread_state::{self, ThreadState};
+use crate::engine::{Base, Engine};
 use crate::queue::{Acquired, PlainRequest, SessionCore};
 use crate::sync::Arc;
 use crate::table::{Contents, InSession, Layout, Place, SessionLease};
@@ -198,6 +198,18 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(crate) fn forget_set(self, set: InSession) {
         let mut list = self.engine.sessions.deferred.lock(set.session);
         list.free_slot(set.slot);
+    }
+
+    /// Takes the place of the guard of a set, which no caller can renew any more. The cells name
+    /// the record, so that stays until the deadline.
+    pub(crate) fn detach_set(self, set: InSession) {
+        let core = self.session_of_set(set);
+        let deadline = core.deadline();
+        let end = move |engine: &Engine<L>| {
+            engine.sessions().end(&core, true);
+            engine.sessions().forget_set(set);
+        };
+        self.engine.expiry().alarm(deadline, end);
     }
 
     /// The deadline of a set that has no session.
