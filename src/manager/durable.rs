@@ -166,6 +166,12 @@ impl Durable {
         self.block(Instant::now().checked_add(timeout))
     }
 
+    /// Like [`wait_timeout`](Self::wait_timeout), with a `deadline` in real time.
+    #[must_use]
+    pub fn wait_until(&self, deadline: Instant) -> Option<Result<Timestamp, DurableError>> {
+        self.block(Some(deadline))
+    }
+
     fn block(&self, deadline: Option<Instant>) -> Option<Result<Timestamp, DurableError>> {
         let answer = poll_fn(|context| self.poll_ref(context));
         match self.now() {
@@ -237,6 +243,12 @@ impl Flush {
     #[must_use]
     pub fn wait_timeout(&self, timeout: Duration) -> Option<Result<(), DurableError>> {
         Some(self.0.wait_timeout(timeout)?.map(drop))
+    }
+
+    /// Like [`wait_timeout`](Self::wait_timeout), with a `deadline` in real time.
+    #[must_use]
+    pub fn wait_until(&self, deadline: Instant) -> Option<Result<(), DurableError>> {
+        Some(self.0.wait_until(deadline)?.map(drop))
     }
 }
 

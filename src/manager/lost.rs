@@ -80,11 +80,9 @@ impl Lost {
 
     /// Blocks the thread until the lease or session is over, and returns how it ended.
     #[must_use]
-    pub fn wait(self) -> Loss {
-        let engine = self.engine.upgrade();
-        let loss = block_on(self, None, engine.as_deref());
+    pub fn wait(mut self) -> Loss {
         // Without a deadline, `block_on` always returns an answer.
-        loss.unwrap_or(Loss::Closed)
+        self.block(None).unwrap_or(Loss::Closed)
     }
 
     /// Blocks the thread for `timeout` of real time at most, and returns `None` if the lease or
@@ -92,7 +90,16 @@ impl Lost {
     #[must_use]
     pub fn wait_timeout(&mut self, timeout: Duration) -> Option<Loss> {
         // `None` if the sum overflows: then there is no limit.
-        let deadline = Instant::now().checked_add(timeout);
+        self.block(Instant::now().checked_add(timeout))
+    }
+
+    /// Like [`wait_timeout`](Self::wait_timeout), with a `deadline` in real time.
+    #[must_use]
+    pub fn wait_until(&mut self, deadline: Instant) -> Option<Loss> {
+        self.block(Some(deadline))
+    }
+
+    fn block(&mut self, deadline: Option<Instant>) -> Option<Loss> {
         let engine = self.engine.upgrade();
         block_on(self, deadline, engine.as_deref())
     }

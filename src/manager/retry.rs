@@ -1,6 +1,6 @@
 //! Retries with exponential backoff and full jitter, for callers that must not wait in a queue.
 
-use std::future::{Future, ready};
+use std::future::Future;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -252,7 +252,7 @@ impl Retry {
     ) -> Result<Lease<'_>, AcquireError> {
         let (key, _pin) = locks.pinned(key);
         let owner = owner.into();
-        let attempt = || ready(locks.try_acquire(&key, owner, ttl));
+        let attempt = || locks.acquire(&key, owner, ttl).try_async();
         let retrying = Retryable::retry(attempt, self.delays(locks));
         retrying.sleep(sleep).when(is_transient).await
     }

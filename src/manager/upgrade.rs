@@ -10,8 +10,10 @@ use std::time::{Duration, Instant};
 use self::distributed::explain;
 use super::Lease;
 use super::acquire::State;
-use super::coordinated::Pending;
+use super::coordinated::{self, Pending, as_timeout};
+use super::remote::{Wait, blocking};
 use crate::engine::block_on::block_on;
+use crate::engine::seam::coordination::Patience;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Entered, PlainRequest, Request};
 use crate::types::{Mode, Token};
@@ -105,6 +107,9 @@ impl<'m> Lease<'m> {
 /// A pending upgrade of a lease to a stronger mode, made by [`Lease::upgrade`] or
 /// [`Lease::upgrade_to`].
 ///
+/// It has the same calls to wait, to try and to time out as an [`Acquire`](crate::Acquire). It
+/// borrows the lease, so for a task of its own, move the [owned lease](Lease::into_owned) there.
+///
 /// # Cancel safety
 ///
 /// May be dropped at any time. The lease then keeps its mode, unless the upgrade was granted at
@@ -138,7 +143,7 @@ impl<'a, 'm> Upgrade<'a, 'm> {
     /// # Errors
     ///
     /// See [`Lease::upgrade`].
-    pub fn wait(self) -> Result<(), AcquireError> {
+    pub fn wait(mut self) -> Result<(), AcquireError> {
         self.block(None)
     }
 
@@ -152,16 +157,78 @@ impl<'a, 'm> Upgrade<'a, 'm> {
     /// [`LockManager::holders`](crate::LockManager::holders) then returns the leases that still
     /// share the key.
     pub fn wait_timeout(mut self, timeout: Duration) -> Result<(), AcquireError> {
+        if timeout.is_zero() && self.lease.is_coordinated() && self.upgrading.is_new() {
+            return self.try_now().map_err(as_timeout);
+        }
+        self.wait_for(timeout)
+    }
+
+    /// Like [`wait_timeout`](Self::wait_timeout), with a `deadline` in real time.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn wait_until(self, deadline: Instant) -> Result<(), AcquireError> {
+        self.wait_timeout(deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Blocks the thread for `timeout` of real time at most, and stays in the queue at the timeout.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`wait_timeout`](Self::wait_timeout). After any other result, each later call
+    /// returns `TimedOut` at once.
+    pub fn wait_for(&mut self, timeout: Duration) -> Result<(), AcquireError> {
+        if let State::Done = self.upgrading.state {
+            return Err(AcquireError::TimedOut);
+        }
         self.upgrading.lift_max_wait(self.lease);
+        // `None` if the sum overflows: then there is no limit.
         self.block(Instant::now().checked_add(timeout))
     }
 
-    fn block(mut self, deadline: Option<Instant>) -> Result<(), AcquireError> {
-        if self.lease.is_coordinated()
-            && deadline.is_some_and(|deadline| deadline <= Instant::now())
-        {
-            return self.upgrading.try_coordinated(self.lease);
+    /// Upgrades the lease now, or returns why that is not possible. Never waits.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Lease::upgrade`], and [`AcquireError::Held`] with a lease that is in the way.
+    /// [`AcquireError::TimedOut`] if the upgrade was polled before: it then leaves the queue.
+    pub fn try_now(self) -> Result<(), AcquireError> {
+        blocking(self.try_with(Wait::Block))
+    }
+
+    /// Like [`try_now`](Self::try_now), but awaits the answer of the key's shard on a
+    /// [coordinating](crate::node::NodeBuilder::coordinating) node.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// That of this type.
+    pub async fn try_async(self) -> Result<(), AcquireError> {
+        self.try_with(Wait::Yield).await
+    }
+
+    async fn try_with(mut self, wait: Wait) -> Result<(), AcquireError> {
+        let Self { lease, upgrading } = &mut self;
+        if !upgrading.is_new() {
+            return Err(AcquireError::TimedOut);
         }
+        let acquired = if lease.is_coordinated() {
+            let pending = upgrading.coordinate(lease, Patience::None);
+            pending.answer(lease.engine_ref().get(), wait).await?
+        } else if lease.covers(upgrading.mode) {
+            return Ok(());
+        } else {
+            (upgrading.try_here(lease)).map_err(|error| explain(lease, error))?
+        };
+        lease.become_upgraded(&acquired);
+        Ok(())
+    }
+
+    fn block(&mut self, deadline: Option<Instant>) -> Result<(), AcquireError> {
         let engine = self.lease.engine_ref().clone();
         let answer = block_on(self, deadline, Some(engine.get()));
         answer.unwrap_or(Err(AcquireError::TimedOut))
@@ -191,6 +258,26 @@ impl Upgrading {
             state: State::New,
             coordinated: None,
         }
+    }
+
+    fn is_new(&self) -> bool {
+        matches!(self.state, State::New) && self.coordinated.is_none()
+    }
+
+    /// The answer of this manager without a wait.
+    fn try_here(&self, lease: &Lease<'_>) -> Result<Acquired, AcquireError> {
+        let request = self.request(lease)?;
+        let engine = lease.engine_ref().get();
+        if let Some(acquired) = engine.leases().upgrade_in_table(&request) {
+            return Ok(acquired);
+        }
+        coordinated::check(engine, self.ttl, self.mode)?;
+        if let Some(deadlock) = engine.queues().deadlock_of_upgrade(&request) {
+            return Err(deadlock);
+        }
+        let acquired = engine.queues().upgrade_now(&request)?;
+        engine.waits().break_cycles_of(lease.owner());
+        Ok(acquired)
     }
 
     fn poll(

@@ -344,6 +344,8 @@ impl<'m> Transaction<'m> {
 /// Pending locks of a transaction, made by [`Transaction::lock_all`]: a future that resolves to
 /// their fencing tokens.
 ///
+/// It has the calls of a [`TransactionLock`](crate::TransactionLock).
+///
 /// # Cancel safety
 ///
 /// May be dropped at any time. The transaction then has the locks that it had before. If it asks
@@ -382,6 +384,29 @@ impl LockAll<'_, '_> {
     pub fn wait_timeout(mut self, timeout: Duration) -> Result<Vec<FencingToken>, AcquireError> {
         if timeout.is_zero() {
             return self.try_now().map_err(as_timeout);
+        }
+        self.wait_for(timeout)
+    }
+
+    /// Like [`wait_timeout`](Self::wait_timeout), with a `deadline` in real time.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn wait_until(self, deadline: Instant) -> Result<Vec<FencingToken>, AcquireError> {
+        self.wait_timeout(deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Blocks the thread for `timeout` of real time at most, and keeps the granted locks and its
+    /// place in the queue at the timeout, like
+    /// [`TransactionLock::wait_for`](crate::TransactionLock::wait_for).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn wait_for(&mut self, timeout: Duration) -> Result<Vec<FencingToken>, AcquireError> {
+        if self.new.is_none() && self.waiting.is_none() {
+            return Err(AcquireError::TimedOut);
         }
         self.lock_now().unwrap_or_else(|| self.block(Some(timeout)))
     }

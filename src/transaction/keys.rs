@@ -5,7 +5,7 @@ use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Transaction;
 use super::request::LockRequest;
@@ -127,6 +127,10 @@ impl<'m> Transaction<'m> {
 /// A pending lock of a transaction, made by [`Transaction::lock`]: a future that resolves to the
 /// lock's fencing token.
 ///
+/// It has the same calls to wait, to try and to time out as an [`Acquire`](crate::Acquire). It
+/// borrows the transaction, so for a task of its own, move the
+/// [owned transaction](Transaction::into_owned) there.
+///
 /// # Cancel safety
 ///
 /// May be dropped at any time. The transaction then leaves the queue, and keeps the locks that it
@@ -135,7 +139,8 @@ impl<'m> Transaction<'m> {
 ///
 /// On a manager, each timeout lets the requests go ahead that only this one was holding back. So a
 /// range, a `lock_all` or a writer among readers needs a timeout in which its present holders can
-/// finish. For a shorter one, keep the future, and put the timeout around `&mut` of it.
+/// finish. For a shorter one, call [`wait_for`](Self::wait_for), or put the timeout around `&mut`
+/// of the future.
 ///
 /// A stronger mode that was granted at that moment stays, with its new [token](Transaction::token).
 #[must_use = "a lock does nothing until it is awaited or waited for"]
@@ -164,7 +169,39 @@ impl TransactionLock<'_, '_> {
         self.0.wait(Some(timeout))
     }
 
-    /// Like [`Transaction::try_lock`], but awaits the answer on a
+    /// Like [`wait_timeout`](Self::wait_timeout), with a `deadline` in real time.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn wait_until(self, deadline: Instant) -> Result<FencingToken, AcquireError> {
+        self.wait_timeout(deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Blocks the thread for `timeout` of real time at most, and stays in the queue at the timeout.
+    ///
+    /// A [coordinating](crate::node::NodeBuilder::coordinating) node renews the transaction's other
+    /// locks only during these calls, unless it has [`auto_renew`](Transaction::auto_renew).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`wait_timeout`](Self::wait_timeout). After any other result, each later call
+    /// returns `TimedOut` at once.
+    pub fn wait_for(&mut self, timeout: Duration) -> Result<FencingToken, AcquireError> {
+        self.0.wait_for(timeout)
+    }
+
+    /// Locks the key now, or returns why that is not possible, like [`Transaction::try_lock`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method. [`AcquireError::TimedOut`] if the lock was polled before: it then
+    /// leaves the queue.
+    pub fn try_now(mut self) -> Result<FencingToken, AcquireError> {
+        self.0.try_now()
+    }
+
+    /// Like [`try_now`](Self::try_now), but awaits the answer on a
     /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors

@@ -346,10 +346,19 @@ impl<'t> LockRequest<'t> {
         self.try_here()
     }
 
-    /// The answer without a wait for the key, in a task. A request that was polled before leaves
-    /// its queue first.
+    /// Like [`answer_now_slow`](Self::answer_now_slow), for a request that may have been polled.
+    pub(super) fn try_now(&mut self) -> Answer {
+        if !self.is_new() {
+            return Err(AcquireError::TimedOut);
+        }
+        self.answer_now_slow()
+    }
+
+    /// The same in a task.
     pub(super) async fn try_async(&mut self) -> Answer {
-        self.give_up();
+        if !self.is_new() {
+            return Err(AcquireError::TimedOut);
+        }
         if self.state.coordinated().is_some() {
             return self
                 .coordinate(Patience::None)
@@ -393,6 +402,19 @@ impl<'t> LockRequest<'t> {
         if timeout == Some(Duration::ZERO) && self.is_new() {
             return self.answer_now_slow().map_err(as_timeout);
         }
+        self.block_in_queue(timeout)
+    }
+
+    /// Blocks, and keeps the request at the timeout.
+    pub(super) fn wait_for(&mut self, timeout: Duration) -> Answer {
+        if let Stage::Done = *self.stage {
+            return Err(AcquireError::TimedOut);
+        }
+        (self.answer_plain()).unwrap_or_else(|| self.block_in_queue(Some(timeout)))
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn block_in_queue(&mut self, timeout: Option<Duration>) -> Answer {
         if timeout.is_some() && self.state.coordinated().is_some() && self.is_new() {
             *self.stage = Stage::Coordinated(self.coordinate(Patience::Endless));
         }

@@ -13,7 +13,7 @@ use std::ops::{
 };
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Transaction;
 use super::request::{InSpace, LockRequest, Target};
@@ -448,6 +448,8 @@ impl Transaction<'_> {
 /// A pending lock in a [`Space`], made by [`Transaction::lock_at`], [`Transaction::lock_range`] or
 /// their forms for byte strings: a future that resolves to the lock's fencing token.
 ///
+/// It has the calls of a [`TransactionLock`](crate::TransactionLock).
+///
 /// # Cancel safety
 ///
 /// That of a [`TransactionLock`](crate::TransactionLock).
@@ -473,7 +475,37 @@ impl SpaceLock<'_> {
         self.0.block(Some(timeout))
     }
 
-    /// Like [`Transaction::try_lock_range`], but awaits the answer on a
+    /// Like [`wait_timeout`](Self::wait_timeout), with a `deadline` in real time.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn wait_until(self, deadline: Instant) -> Result<FencingToken, AcquireError> {
+        self.wait_timeout(deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Blocks the thread for `timeout` of real time at most, and stays in the queue at the timeout,
+    /// like [`TransactionLock::wait_for`](crate::TransactionLock::wait_for).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn wait_for(&mut self, timeout: Duration) -> Result<FencingToken, AcquireError> {
+        self.0.wait_for(timeout)
+    }
+
+    /// Takes the lock now, or returns why that is not possible, like
+    /// [`Transaction::try_lock_range`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method. [`AcquireError::TimedOut`] if the lock was polled before: it then
+    /// leaves the queue.
+    pub fn try_now(mut self) -> Result<FencingToken, AcquireError> {
+        self.0.try_now()
+    }
+
+    /// Like [`try_now`](Self::try_now), but awaits the answer on a
     /// [coordinating](crate::node::NodeBuilder::coordinating) node.
     ///
     /// # Errors

@@ -20,6 +20,7 @@ mod programs;
 mod pushes;
 mod recipes;
 mod renewals;
+mod requests;
 mod resealed;
 mod sizes;
 mod summaries;

@@ -15,7 +15,7 @@ use crate::types::Key;
 impl Upgrading {
     /// Makes the request for the coordinator.
     #[cold]
-    fn coordinate(&self, lease: &Lease<'_>, patience: Patience) -> Pending<Acquired> {
+    pub(super) fn coordinate(&self, lease: &Lease<'_>, patience: Patience) -> Pending<Acquired> {
         let token = lease.token();
         let asking = coordinated::check(lease.engine_ref().get(), self.ttl, self.mode)
             .and(lease.coordinated().ok_or(AcquireError::Closed))
@@ -35,17 +35,6 @@ impl Upgrading {
         if lease.is_coordinated() && self.coordinated.is_none() {
             self.coordinated = Some(self.coordinate(lease, Patience::Endless));
         }
-    }
-
-    /// Asks the coordinator once, for a wait that has no time.
-    #[cold]
-    pub(super) fn try_coordinated(&mut self, lease: &mut Lease<'_>) -> Result<(), AcquireError> {
-        self.coordinated = None;
-        let upgraded = self
-            .coordinate(lease, Patience::None)
-            .block(lease.engine_ref().get());
-        lease.become_upgraded(&upgraded.map_err(coordinated::as_timeout)?);
-        Ok(())
     }
 
     #[cold]
