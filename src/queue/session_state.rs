@@ -36,8 +36,8 @@ pub(crate) struct SessionCore {
     /// The deadline that is reported while the session `GATHERS` keys: the last possible tick.
     last: Tick,
     word: AtomicU64,
-    /// The end of its `max_hold`, or [`Tick::ENDLESS`] without automatic renewal. Only a caller that
-    /// owns the guard sets it. The lock of the book publishes it to the timer.
+    /// The end of its `max_hold`, or [`Tick::ENDLESS`] without automatic renewal. Only the owner of
+    /// the guard sets it. The lock of the book publishes it to the timer.
     cap: atomic::AtomicU64,
     /// It is an automatic part (`engine/queued/groups.rs`). Set before other threads find it.
     is_automatic: AtomicBool,

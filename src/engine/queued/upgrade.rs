@@ -144,6 +144,9 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             locked.take_over_token(request.upgrade?).ok()?;
             let mut queued = locked.queue()?;
+            // A caller without a lease does not block another upgrade.
+            (queued.queue.upgraded_by(request))
+                .filter(|holder| holder.is_good(request.hold, queued.thread.tick))?;
             let other = queued.deadlocked_upgrader(request)?;
             Some(queued.deadlock_of(&[request.plain.owner, other]))
         })
