@@ -87,6 +87,8 @@ const EVENTS: &[&str] = &[
     "upgrade of a lease",
     "release in a session",
     "session closed",
+    "session that renews itself",
+    "set that renews itself",
     "re-entry",
     "renewal by token",
     "release by token",

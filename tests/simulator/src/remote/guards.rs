@@ -57,10 +57,11 @@ impl Guards {
                 match kind {
                     Kind::Transaction => self.transaction(holder).await,
                     Kind::Session => self.session(owner).await,
-                    Kind::Lease => match client.below(4) {
+                    Kind::Lease => match client.below(5) {
                         0 => self.lease(owner).await,
                         1 => self.reentries(owner).await,
                         2 => self.lease_by_token(owner).await,
+                        3 => self.set(owner).await,
                         _ => self.election(owner).await,
                     },
                 }
@@ -221,7 +222,7 @@ impl Guards {
         }
     }
 
-    /// Judges the refusal of a request for these accounts, which was made at that tick.
+    /// Judges the refusal of a request for these ascending accounts, which was made at that tick.
     fn judge_refusal(&self, owner: u64, error: &AcquireError, accounts: &[usize], asked: Tick) {
         self.judge(owner, error, error.remedy(), 0);
         let mut checker = self.client.shared.checker.borrow_mut();
@@ -229,7 +230,7 @@ impl Guards {
             AcquireError::Held { owner, token, .. } => {
                 // A range may be refused for the lock that an earlier waiter waits for.
                 let within = match accounts[0] {
-                    row @ ..POSITIONS => row..row + 1,
+                    first @ ..POSITIONS => first..accounts[accounts.len() - 1] + 1,
                     _ => POSITIONS..2 * POSITIONS,
                 };
                 // The answer does not say in which mode it is held.

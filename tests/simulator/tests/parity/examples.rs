@@ -184,7 +184,7 @@ fn a_member_asks_another_node_at_once_for_a_shard_that_has_come_and_gone() {
         })
     };
     agrees(&[
-        Operation::AcquireAll(1, [0, 3], 1, Time(20)),
+        Operation::AcquireAll(SECOND, [0, 3], 1, Time(20), None),
         move_shard(2, 0, 22),
         Operation::Set(0, SetCall::Release),
         move_shard(0, 2, 52),

@@ -100,6 +100,7 @@ pub(crate) enum KeyCall {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SessionCall {
     KeepAlive,
+    AutoRenew(Time),
     Inspect,
     Watch,
     Close,
@@ -113,6 +114,7 @@ pub(crate) enum SetCall {
     Renew(Time),
     Watch,
     Release,
+    Detach,
     Drop,
 }
 
@@ -157,7 +159,8 @@ pub(crate) enum Operation {
     Key(Caller, usize, KeyCall),
     Open(usize, u64, Time, Option<Time>),
     Session(bool, Pick, SessionCall),
-    AcquireAll(usize, [usize; 2], u64, Time),
+    /// With the owner, the TTL and the `max_hold`.
+    AcquireAll(Caller, [usize; 2], u64, Time, Option<Time>),
     Set(Pick, SetCall),
     Begin(usize, u64, Time),
     Transaction(Pick, TransactionCall),
@@ -268,7 +271,7 @@ impl Chooser<'_> {
     }
 
     fn session_operation(&mut self) -> Operation {
-        let call = match self.rng.u8(..14) {
+        let call = match self.rng.u8(..16) {
             0..4 => {
                 return Operation::Open(
                     self.rng.usize(..2),
@@ -282,6 +285,7 @@ impl Chooser<'_> {
             10 => SessionCall::Watch,
             11 => SessionCall::Close,
             12 => SessionCall::Drop,
+            13..15 => SessionCall::AutoRenew(self.time()),
             _ => SessionCall::Panic,
         };
         Operation::Session(self.rng.bool(), self.pick(), call)
@@ -289,14 +293,22 @@ impl Chooser<'_> {
 
     fn set_operation(&mut self) -> Operation {
         let keys = [self.key(), self.key()];
-        let call = match self.rng.u8(..8) {
+        let call = match self.rng.u8(..9) {
             0..3 => {
-                return Operation::AcquireAll(self.rng.usize(..2), keys, self.owner(), self.time());
+                let max_hold = self.rng.bool().then(|| self.time());
+                return Operation::AcquireAll(
+                    self.caller(),
+                    keys,
+                    self.owner(),
+                    self.time(),
+                    max_hold,
+                );
             }
             3 => SetCall::Inspect,
             4 => SetCall::Renew(self.time()),
             5 => SetCall::Watch,
             6 => SetCall::Release,
+            7 => SetCall::Detach,
             _ => SetCall::Drop,
         };
         Operation::Set(self.pick(), call)

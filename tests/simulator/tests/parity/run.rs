@@ -9,7 +9,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tenure::{
-    AcquireError, Lease, LockManager, Lost, MultiLease, Savepoint, Session, Timestamp, Transaction,
+    AcquireError, Key, Lease, LockManager, Lost, MultiLease, Savepoint, Session, Timestamp,
+    Transaction,
 };
 use tenure_simulator::layout::Name;
 
@@ -167,6 +168,8 @@ pub(crate) struct Run<'w> {
     waits: Vec<Wait<'w>>,
     guards: Vec<Guard<'w>>,
     sets: Vec<(MultiLease<'w>, Option<Lost>)>,
+    /// The keys of the sets that were detached.
+    detached: Vec<Key>,
     transactions: Vec<(Transaction<'w>, usize, Vec<Savepoint>)>,
     sessions: Vec<(Session<'w>, Option<Lost>)>,
     watches: Vec<(usize, Option<Lost>)>,
@@ -182,6 +185,7 @@ impl<'w> Run<'w> {
             waits: vec![],
             guards: vec![],
             sets: vec![],
+            detached: vec![],
             transactions: vec![],
             sessions: vec![],
             watches: vec![],
@@ -213,7 +217,7 @@ impl<'w> Run<'w> {
 
     pub(crate) fn is_in_set(&self, key: usize) -> bool {
         let key = self.callers[0].key(&self.keys[key]);
-        self.sets.iter().any(|(set, _)| set.token(key).is_some())
+        self.detached.contains(&key) || self.sets.iter().any(|(set, _)| set.token(key).is_some())
     }
 
     fn now(&self) -> Timestamp {
@@ -247,8 +251,8 @@ impl<'w> Run<'w> {
             Operation::Session(awaits, pick, call) => {
                 self.on_session(awaits, index(pick, self.sessions.len())?, call);
             }
-            Operation::AcquireAll(node, keys, owner, ttl) => {
-                self.acquire_all(node, keys, owner_on(node, owner), ttl.ttl());
+            Operation::AcquireAll(caller, keys, owner, ttl, max_hold) => {
+                self.acquire_all(caller, keys, owner, ttl, max_hold);
             }
             Operation::Set(pick, call) => self.on_set(index(pick, self.sets.len())?, call),
             Operation::Begin(node, owner, ttl) => {
@@ -397,9 +401,12 @@ impl<'w> Run<'w> {
                 self.log.result("downgrade", key, &weaker);
             }
             GuardCall::TryUpgrade(mode, ttl) => {
-                let stronger = lease
-                    .upgrade_to(mode, ttl.ttl())
-                    .wait_timeout(Duration::ZERO);
+                let upgrade = lease.upgrade_to(mode, ttl.ttl());
+                let stronger = if awaits {
+                    self::now(upgrade.try_async())
+                } else {
+                    upgrade.wait_timeout(Duration::ZERO)
+                };
                 self.log.result("a try to upgrade", key, &stronger);
                 self.describe_guard(at);
             }
@@ -558,6 +565,13 @@ impl<'w> Run<'w> {
                     out.time(session.deadline().saturating_duration_since(now));
                 }
             }),
+            SessionCall::AutoRenew(max_hold) => {
+                let (session, watch) = self.sessions.remove(at);
+                // So that it does not end in the same instant as a lease.
+                let max_hold = max_hold.ttl().saturating_sub(Duration::from_millis(10));
+                self.sessions
+                    .insert(at, (session.auto_renew(max_hold), watch));
+            }
             SessionCall::Watch => *watch = Some(session.lost()),
             SessionCall::Close => {
                 let (session, _) = self.sessions.remove(at);
@@ -569,12 +583,21 @@ impl<'w> Run<'w> {
         }
     }
 
-    fn acquire_all(&mut self, node: usize, keys: [usize; 2], owner: u64, ttl: Duration) {
+    fn acquire_all(
+        &mut self,
+        Caller { node, awaits }: Caller,
+        keys: [usize; 2],
+        owner: u64,
+        ttl: Time,
+        max_hold: Option<Time>,
+    ) {
         let locks = self.callers[node];
         let names = keys.map(|at| &self.keys[at]);
-        let answer = locks
-            .acquire_all(names, owner, ttl)
-            .wait_timeout(Duration::ZERO);
+        let mut request = locks.acquire_all(names, owner_on(node, owner), ttl.ttl());
+        if let Some(time) = max_hold {
+            request = request.auto_renew(time.ttl());
+        }
+        let answer = either!(awaits, request, try_now | try_async());
         self.log.write("acquire_all", None, |out| {
             out.result(&answer, |out, set| {
                 for (at, name) in keys.into_iter().zip(names) {
@@ -591,7 +614,7 @@ impl<'w> Run<'w> {
         match call {
             SetCall::Inspect => self.log.write("MultiLease::is_live", None, |out| {
                 if set.is_live() {
-                    out.time(set.deadline().saturating_duration_since(now));
+                    out.time(set.remaining());
                 }
             }),
             SetCall::Renew(ttl) => {
@@ -602,6 +625,10 @@ impl<'w> Run<'w> {
             SetCall::Release => {
                 let released = self.sets.remove(at).0.release();
                 self.log.result("MultiLease::release", None, &released);
+            }
+            SetCall::Detach => {
+                let keys = self.sets.remove(at).0.detach();
+                self.detached.extend(keys.into_iter().map(|(key, _)| key));
             }
             SetCall::Drop => drop(self.sets.remove(at)),
         }

@@ -1,4 +1,4 @@
-//! The callers with leases: single ones, re-entries, sessions and elections.
+//! The callers with leases: single ones, sets, re-entries, sessions and elections.
 
 use std::collections::BTreeMap;
 
@@ -72,6 +72,51 @@ impl Guards {
             .ok()
     }
 
+    /// Holds two rows by `acquire_all`, which the coordinator renews.
+    pub(super) async fn set(&self, owner: u64) -> Option<()> {
+        let (client, node) = (&self.client, &self.server.node);
+        let ttl = duration(client.setting.ttl);
+        let mut rows = vec![self.row(), self.row()];
+        rows.sort_unstable();
+        rows.dedup();
+        let asked = client.shared.now();
+        for &row in &rows {
+            self.asks(owner, row, Mode::Exclusive, 0);
+        }
+        let names = rows.iter().map(|&row| &self.server.rows[row]);
+        let request = node.acquire_all(names, owner, ttl).auto_renew(1000 * ttl);
+        let set = if client.chance(50) {
+            request.try_async().await
+        } else {
+            self.wait(owner, &rows, Mode::Exclusive, request).await
+        };
+        let set = set
+            .inspect_err(|error| self.judge_refusal(owner, error, &rows, asked))
+            .ok()?;
+        let token_of = |row: usize| set.token(node.key(&self.server.rows[row])).unwrap();
+        for &row in &rows {
+            self.got(owner, row, token_of(row));
+        }
+        let granted = client.shared.now();
+        let mut until = 0;
+        for _ in 0..client.pick(&[1, 5]) {
+            until = self.server.tick_of(set.deadline());
+            for &row in &rows {
+                self.claim(owner, row, Mode::Exclusive, token_of(row), until);
+            }
+            client.sleep(client.setting.ttl / 4).await;
+        }
+        if until > granted + client.setting.ttl {
+            self.note("set that renews itself");
+        }
+        self.withdraw(owner);
+        let released = set.release_async().await;
+        released
+            .inspect(|()| self.enter(owner, GuardEvent::Ended))
+            .inspect_err(|error| self.judge(owner, error, error.remedy(), until))
+            .ok()
+    }
+
     /// Gives the guard of a lease up, and goes on by its token.
     pub(super) async fn lease_by_token(&self, owner: u64) -> Option<()> {
         let (client, node) = (&self.client, &self.server.node);
@@ -131,7 +176,11 @@ impl Guards {
             .server
             .node
             .session(owner, duration(client.setting.ttl));
-        let session = session.unwrap();
+        let mut session = session.unwrap();
+        let is_renewed = client.chance(40);
+        if is_renewed {
+            session = session.auto_renew(1000 * duration(client.setting.ttl));
+        }
         // By row: each with its step, and the end of its promise.
         let mut leases = BTreeMap::<usize, (Lease<'_>, u64, Tick)>::new();
         for step in 0..client.pick(&[1, 3, 6]) {
@@ -153,7 +202,13 @@ impl Guards {
                 }
             }
             client.sleep(client.pick(&[3, 20])).await;
-            if let Err(error) = session.keep_alive_async().await {
+            if is_renewed {
+                let before = session.deadline();
+                client.sleep(client.setting.ttl / 3).await;
+                if session.deadline() > before && !leases.is_empty() {
+                    self.note("session that renews itself");
+                }
+            } else if let Err(error) = session.keep_alive_async().await {
                 let until = leases.values().map(|lease| lease.2).min();
                 self.judge(owner, &error, error.remedy(), until.unwrap_or(0));
                 return None;
