@@ -20,6 +20,8 @@ mod order;
 mod programs;
 mod pushes;
 mod recipes;
+mod renewals;
+mod requests;
 mod resealed;
 mod sizes;
 mod summaries;
