@@ -22,7 +22,8 @@ pub enum EventKind {
     Expired,
     /// The lease was revoked.
     Revoked,
-    /// The manager has stopped renewing the lease, because it has reached its `max_hold`.
+    /// The manager has stopped renewing the lease, because it has reached its `max_hold`, or the
+    /// manager has resigned.
     GivenUp,
     /// The key is no longer held or waited for, and the manager keeps nothing of it.
     Reclaimed,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tenure::reservation::Authority;
-use tenure::{AcquireError, SessionError};
+use tenure::{AcquireError, Loss, SessionError};
 use tenure_test_support::ledger::{Ledger, TERM, TTL};
 use tenure_test_support::setup::share;
 
@@ -98,7 +98,7 @@ fn a_session_of_a_manager_that_resigns_is_kept_alive_no_more() {
 }
 
 #[test]
-fn a_manager_renews_sessions_and_sets_through_its_terms_until_it_resigns() {
+fn a_manager_renews_leases_sessions_and_sets_through_its_terms_until_it_resigns() {
     let (ledger, locks) = Ledger::with_manager();
     let session = locks.session(1, TTL).unwrap().auto_renew(Duration::MAX);
     let lease = session.try_acquire("a").unwrap();
@@ -106,11 +106,14 @@ fn a_manager_renews_sessions_and_sets_through_its_terms_until_it_resigns() {
         .acquire_all(["b", "c"], 1, TTL)
         .auto_renew(Duration::MAX);
     let set = set.try_now().unwrap();
+    let single = locks.acquire("d", 1, TTL).auto_renew(Duration::MAX);
+    let single = single.try_now().unwrap();
     ledger.pass(3 * TERM.max(TTL), &[&locks]);
-    assert!(lease.is_live() && set.is_live());
+    assert!(lease.is_live() && set.is_live() && single.is_live());
     locks.resign();
     ledger.pass(TTL, &[&locks]);
     assert!(!lease.is_live() && !set.is_live());
+    assert_eq!(single.lost().now(), Some(Loss::Expired));
 }
 
 #[test]

@@ -68,9 +68,16 @@ impl<L: Layout> LockedQueue<'_, L> {
         let time = &self.base.time;
         let key = self.key;
         let tick = self.thread.tick;
+        // Its successor waits until no lease is held.
+        let has_resigned = self.base.authority.has_resigned();
         let given_up = self.change_holder(token, false, |holder| {
             let was_renewed = holder.is_auto_renewed();
-            holder.maintain(tick, |hold| auto_renew(hold, time, now, tick));
+            holder.maintain(tick, |hold| {
+                if has_resigned {
+                    hold.auto_renewal = None;
+                }
+                auto_renew(hold, time, now, tick);
+            });
             let given_up = Change::of_holder(EventKind::GivenUp, key, holder);
             (was_renewed && !holder.is_auto_renewed()).then_some(given_up)
         });
