@@ -179,7 +179,7 @@ impl Stream {
         ring.waker.take()
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn next(&self, waker: Option<&Waker>) -> Poll<Option<Result<Event, Missed>>> {
         let next = self.ring.lock().next();
         let (Poll::Pending, Some(waker)) = (&next, waker) else {

@@ -89,7 +89,7 @@ use crate::routing::ShardState;
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::process::Process;
-use crate::table::{Checks, Ended, Given, Name, Wanted};
+use crate::table::{Checks, Contents, Ended, Given, Name, Wanted};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, ToKey, Token};
 
 /// An embedded lock manager: grants leases on keys, each with a fencing token that only rises.
@@ -200,16 +200,28 @@ impl Holder {
     /// Describes a lease that was seen at the clock reading `now`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn of(engine: &Engine, seen: Seen, now: Timestamp) -> Self {
-        let lease = &seen.contents;
+        let plain = Self::plain(engine, &seen.contents, now);
         Self {
             mode: seen.mode,
+            permits: seen.attributes.permits_in(seen.mode),
+            value: seen.attributes.value,
+            ..plain
+        }
+    }
+
+    /// The same for a lease of the table, which has no attributes.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn plain(engine: &Engine, lease: &Contents, now: Timestamp) -> Self {
+        let mode = lease.mode.get();
+        Self {
+            mode,
             key: lease.key,
             owner: lease.owner,
             token: FencingToken::granted(lease.token),
             deadline: engine.time.start_of(lease.deadline),
             remaining: engine.time.until(lease.deadline, now),
-            permits: seen.attributes.permits_in(seen.mode),
-            value: seen.attributes.value,
+            permits: mode.permit_limit().is_some().into(),
+            value: None,
         }
     }
 
@@ -550,6 +562,7 @@ impl LockManager {
     /// [`ValidateError::Expired`] if the lease is over, and [`ValidateError::NeverGranted`] if
     /// `token` was never granted for `key`. [`ValidateError::AuthorityLost`] while the manager's
     /// term has lapsed.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn validate(&self, key: impl ToKey, token: FencingToken) -> Result<Holder, ValidateError> {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.to_token());
@@ -557,9 +570,9 @@ impl LockManager {
         if let Some(found) = engine.live_fast(name.key, name.hash, now)
             && found.token == name.token
             && !engine.time.is_distributed()
-            && let Some(holder) = self.still_live(Seen::plain(found))
+            && let Some(now) = self.now_before(found.deadline)
         {
-            return Ok(holder);
+            return Ok(Holder::plain(engine, &found, now));
         }
         self.validate_slow(name.key, token, key)
     }
@@ -771,11 +784,15 @@ impl LockManager {
     /// slept may have granted this lease, with a deadline that had already passed.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn still_live(&self, seen: Seen) -> Option<Holder> {
-        let now = self.engine.time.now();
-        if !self.engine.time.is_before(now, seen.contents.deadline) {
-            return None;
-        }
+        let now = self.now_before(seen.contents.deadline)?;
         Some(Holder::of(&self.engine, seen, now))
+    }
+
+    /// A new reading of the clock, if that is before the `deadline`.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn now_before(&self, deadline: Tick) -> Option<Timestamp> {
+        let now = self.engine.time.now();
+        self.engine.time.is_before(now, deadline).then_some(now)
     }
 
     /// Describes a lease for a list of all, if it is live and not wholly exported.

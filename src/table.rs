@@ -464,7 +464,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The same for a lease of a queue.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn keep_expired_with(
         &self,
         lease: &Contents,

@@ -64,13 +64,11 @@ enum Choice {
     Victim(Victim),
 }
 
-const OF_LEASES: [(&str, Choice); 17] = [
+const OF_LEASES: [(&str, Choice); 15] = [
     ("plain", Choice::Plain),
     ("shared", Choice::Shared),
     ("permit_4", Choice::Permit(4)),
     ("permit_100", Choice::Permit(100)),
-    ("weighted", Choice::Weighted),
-    ("value", Choice::Value),
     ("reentrant", Choice::Reentrant),
     ("at_least", Choice::AtLeast),
     ("lock_delay", Choice::LockDelay),
@@ -83,6 +81,9 @@ const OF_LEASES: [(&str, Choice); 17] = [
     ("subscriber", Choice::Subscriber),
     ("keep_expired", Choice::KeepExpired),
 ];
+
+const OF_ATTRIBUTES: [(&str, Choice); 2] =
+    [("weighted", Choice::Weighted), ("value", Choice::Value)];
 
 const OF_TRANSACTIONS: [(&str, Choice); 8] = [
     ("tx", Choice::Plain),
@@ -98,11 +99,13 @@ const OF_TRANSACTIONS: [(&str, Choice); 8] = [
 type Event = fn(&mut Cell<'_>, u64) -> Done;
 
 pub(super) fn entries() -> impl Iterator<Item = Entry> {
-    let of_leases = OF_LEASES.map(|row| (row, events::<Leases>()));
+    let of_leases = OF_LEASES.map(|row| (row, events::<Leases<false>>()));
+    let of_attributes = OF_ATTRIBUTES.map(|row| (row, events::<Leases<true>>()));
     let of_transactions = OF_TRANSACTIONS.map(|row| (row, events::<Transactions>()));
+    let rows = [&of_leases[..], &of_attributes, &of_transactions].concat();
     let mut entries = vec![];
     for (place, is_node) in [("manager", false), ("node", true)] {
-        for ((option, choice), events) in of_leases.into_iter().chain(of_transactions) {
+        for &((option, choice), events) in &rows {
             entries.extend(events.map(|(event, run)| Entry {
                 name: format!("{place}_{option}_{event}"),
                 repetitions: 2 * MANY,
@@ -228,9 +231,11 @@ trait Kind {
     fn abandon(guard: Self::Guard<'_>);
 }
 
-struct Leases;
+/// The caller chooses its option at run time, and each further choice costs all of its rows. So
+/// the rows with permits and values have a caller of their own.
+struct Leases<const HAS_ATTRIBUTES: bool>;
 
-impl Leases {
+impl<const HAS_ATTRIBUTES: bool> Leases<HAS_ATTRIBUTES> {
     #[inline(always)]
     fn ask(caller: Caller<'_>, key: u64, turn: u64) -> Acquire<'_> {
         if let Some(session) = caller.session {
@@ -238,8 +243,8 @@ impl Leases {
         }
         let request = caller.locks.acquire(key, turn % OWNERS, black_box(TTL));
         match caller.choice {
-            Choice::Weighted => request.permits(5, 100),
-            Choice::Value => request.value(ADDRESS.clone()),
+            Choice::Weighted if HAS_ATTRIBUTES => request.permits(5, 100),
+            Choice::Value if HAS_ATTRIBUTES => request.value(ADDRESS.clone()),
             Choice::Reentrant => request.reentrant(),
             Choice::AtLeast => request.at_least(FencingToken::MIN),
             Choice::LockDelay => request.lock_delay(Duration::from_secs(1)),
@@ -250,7 +255,7 @@ impl Leases {
     }
 }
 
-impl Kind for Leases {
+impl<const HAS_ATTRIBUTES: bool> Kind for Leases<HAS_ATTRIBUTES> {
     type Guard<'m> = tenure::Lease<'m>;
     type Waiter<'m> = Acquire<'m>;
 

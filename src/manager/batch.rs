@@ -157,9 +157,7 @@ impl LockManager {
             || !self.engine.gains_by_batches()
             || self.engine.coordinator().is_some()
         {
-            for key in keys {
-                answers.push(self.try_acquire(key, owner, ttl));
-            }
+            answers.extend(keys.map(|key| self.try_acquire(key, owner, ttl)));
             return;
         }
         let mut chunk = [Key::from_raw(0); CHUNK];

@@ -181,7 +181,7 @@ impl Session<'_> {
 
     /// Renews or checks the leases that were exported, and drops those that are over. Fails unless
     /// the others are back. The caller has changed the session before (`engine/queued/frozen.rs`).
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::manager) fn apply_to_moved(&self, op: Op) -> Result<(), SessionError> {
         self.engine.get().leases().apply_to_moved(&self.core, op)
     }

@@ -124,7 +124,11 @@ async fn load(
         else {
             return Ok(None);
         };
-        if head.is_sealed || holder.is_none_or(|holder| holder.owner.0 != head.writer) {
+        if head.is_sealed
+            || holder
+                .as_ref()
+                .is_none_or(|holder| holder.owner.0 != head.writer)
+        {
             match journal.fence(writer).await {
                 Err(JournalError::Replaced) => {}
                 fenced => break fenced.map(|()| holder.map(|holder| holder.token))?,
