@@ -157,7 +157,9 @@ impl LockManager {
             || !self.engine.gains_by_batches()
             || self.engine.coordinator().is_some()
         {
-            answers.extend(keys.map(|key| self.try_acquire(key, owner, ttl)));
+            for key in keys {
+                answers.push(self.try_acquire(key, owner, ttl));
+            }
             return;
         }
         let mut chunk = [Key::from_raw(0); CHUNK];

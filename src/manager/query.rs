@@ -146,11 +146,11 @@ impl LockManager {
     /// ```
     #[must_use]
     pub fn take_expired(&self) -> Vec<Holder> {
-        let now = self.engine.time.now();
-        let expired = self.engine.leases().take_expired();
-        expired
-            .map(|lease| Holder::of(&self.engine, lease, now))
-            .collect()
+        let describe = |lease: Seen| {
+            let end = self.engine.time.start_of(lease.contents.deadline);
+            Holder::of(&self.engine, lease, end)
+        };
+        self.engine.leases().take_expired().map(describe).collect()
     }
 
     /// Returns an iterator over the live leases, in no particular order.

@@ -42,7 +42,7 @@ pub(crate) struct Holders {
     /// A bit for each of these that is not 0.
     present: u64,
     /// The number of leases that are permits with each limit, in the order of the limits.
-    limits: Vec<(u32, usize)>,
+    limits: SmallVec<(u32, usize), 1>,
     /// The number of permits that these hold.
     permits: u64,
     /// The limit that counts in place of all others (`engine/queued/attributes.rs`).
@@ -64,7 +64,7 @@ impl Default for Holders {
             sessions_until: Cell::new(Tick::ENDLESS),
             kinds: [0; KINDS],
             present: 0,
-            limits: vec![],
+            limits: SmallVec::new(),
             permits: 0,
             set_limit: None,
             in_sessions: 0,

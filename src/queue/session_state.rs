@@ -104,6 +104,7 @@ impl Book {
 
     /// Takes out a lease of a queue that has ended or has another owner. Returns the signals that
     /// the caller has to set.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn lose_lease(&mut self, key: Key, token: Token, loss: Loss) -> Vec<Weak<Signal>> {
         if self.is_part {
             // The coordinator learns of these in other ways.

@@ -179,7 +179,7 @@ fn fencing(value: u64) -> FencingToken {
     FencingToken::new(value).expect("it was granted")
 }
 
-fn seen(holder: Holder) -> Seen {
+fn seen(holder: &Holder) -> Seen {
     Seen {
         token: holder.token.get(),
         owner: holder.owner.0,
@@ -814,7 +814,7 @@ impl<'m> Process<'m> {
             },
             Ask::Release { .. } => released(manager.release(Slow(key), fencing(token))),
             _ => match manager.validate(Slow(key), fencing(token)) {
-                Ok(holder) => Answer::Found(seen(holder)),
+                Ok(holder) => Answer::Found(seen(&holder)),
                 Err(ValidateError::NeverGranted { .. }) => Answer::NeverGranted,
                 Err(_) => Answer::Over,
             },
@@ -826,7 +826,10 @@ impl<'m> Process<'m> {
         let key = self.key();
         let call = self.call(Ask::Holder);
         let holder = self.shared.manager.holder(Slow(key)).unwrap();
-        let answer = holder.map(seen).map_or(Answer::Over, Answer::Found);
+        let answer = holder
+            .as_ref()
+            .map(seen)
+            .map_or(Answer::Over, Answer::Found);
         self.returned(key, call, answer);
     }
 
@@ -856,7 +859,7 @@ impl<'m> Process<'m> {
                     continue;
                 }
                 Everyone {
-                    holders: std::mem::take(&mut holders).into_iter().map(seen).collect(),
+                    holders: std::mem::take(&mut holders).iter().map(seen).collect(),
                     waiters: None,
                     kept: None,
                     floor: None,
@@ -868,7 +871,7 @@ impl<'m> Process<'m> {
                     checkpoint.now().as_nanos() + left.as_nanos() as u64
                 });
                 Everyone {
-                    holders: leases.map(seen).collect(),
+                    holders: leases.map(|lease| seen(&lease)).collect(),
                     waiters: None,
                     kept: Some((kept, kept)),
                     floor: Some(checkpoint.floor().map_or(0, FencingToken::get)),
@@ -910,7 +913,10 @@ impl<'m> Process<'m> {
         let key = self.key();
         let call = self.call(Ask::Revoke);
         let revoked = self.shared.manager.revoke(Slow(key));
-        let answer = revoked.map(seen).map_or(Answer::Over, Answer::Found);
+        let answer = revoked
+            .as_ref()
+            .map(seen)
+            .map_or(Answer::Over, Answer::Found);
         self.returned(key, call, answer);
     }
 }

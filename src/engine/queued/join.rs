@@ -172,7 +172,10 @@ fn first_request(queue: &KeyQueue, joining: Joining<'_>) -> Option<(Mode, u32)> 
         && queue.lanes.is_none()
         && queue.wants.is_none()
         && (queue.holders.set_limit).is_none_or(|limit| joining.permits <= limit);
-    is_simple.then(|| match queue.head() {
+    if !is_simple {
+        return None;
+    }
+    Some(match queue.head() {
         Some(head) => (head.request.mode, head.request.permits()),
         None => (joining.mode, joining.permits),
     })

@@ -90,9 +90,11 @@ impl<'m> Lease<'m> {
             Self::release_on_node(iter::once(first).chain(leases), answers);
         } else if first.engine.is_closed() || !first.engine.get().gains_by_batches() {
             answers.push(first.release());
-            for lease in leases {
-                answers.push(lease.release());
-            }
+            // A loop would copy each lease out of a flattened list of results once more.
+            leases.for_each(
+                #[inline(always)]
+                |lease| answers.push(lease.release()),
+            );
         } else {
             Self::release_chunks(iter::once(first).chain(leases), answers);
         }

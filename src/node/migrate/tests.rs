@@ -4,7 +4,7 @@ use super::records::decode;
 use crate::node::journal_handle::Journal;
 use crate::node::stored_record::{HolderKind, Receipt, Role};
 use crate::node::{Export, Node, Routing};
-use crate::types::{Mode, Nanos, OwnerId, Token};
+use crate::types::{Attributes, Mode, Nanos, OwnerId, Token};
 use crate::{LockManager, ManualClock};
 
 fn stored(name: &str) -> Vec<u8> {
@@ -77,6 +77,7 @@ fn the_parts_of_a_receipt_are_joined_and_real_rollbacks_stay() {
     ];
     undone.extend([part(6, Mode::Shared.code()), part(8, 500)]);
     let receipt = Receipt {
+        attributes: Attributes::default(),
         token: Token(1 << 48 | 9),
         owner: OwnerId(7),
         mode: Mode::Shared,
