@@ -212,6 +212,7 @@ impl<L: Layout> Engine<L> {
                 let now = state.last.now;
                 // The table has found it live at that reading, so this can't wrap.
                 let end = self.time.start_of(held.deadline);
+                debug_assert!(now < end);
                 let remaining = Nanos(end.as_nanos().wrapping_sub(now.as_nanos()));
                 if is_second && state.is_limited {
                     self.finish_slow(state, now);

@@ -692,7 +692,7 @@ impl<'m> AcquireAll<'m> {
         }
         // Until now, the timer was set near the end of the manager's time.
         match cap {
-            Some(cap) => engine.sessions().renew_until(session.core(), cap),
+            Some(cap) => engine.renew_session_until(session.core(), cap),
             None => engine.sessions().set_timer(session.core()),
         }
         Ok(Some(MultiLease {

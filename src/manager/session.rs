@@ -171,8 +171,8 @@ impl<'m> Session<'m> {
         let time = &self.engine.get().time;
         // A session that is over keeps the cause of its end.
         if !self.engine.is_closed() && !self.core.is_over(time.current_tick()) {
-            let sessions = self.engine.get().sessions();
-            sessions.renew_until(&self.core, sessions.cap_after(max_hold));
+            let engine = self.engine.get();
+            engine.renew_session_until(&self.core, engine.sessions().cap_after(max_hold));
         }
         self
     }

@@ -427,9 +427,9 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// the token `but`. `None` if the key has no other lease.
     ///
     /// If leases exclude the wanted mode, it is the one of them that lasts longest. If too many
-    /// permits are taken, it is the one whose end frees enough. If the caller is blocked only by waiters,
-    /// it is the lease that lasts longest. So the answer depends only on which leases are held, and
-    /// not on where they are stored: replicas have to give the same answers.
+    /// permits are taken, it is the one whose end frees enough. If the caller is blocked only by
+    /// waiters, it is the lease that lasts longest. So the answer depends only on which leases are
+    /// held, and not on where they are stored: replicas have to give the same answers.
     pub(super) fn rival(
         &mut self,
         request: &Request,

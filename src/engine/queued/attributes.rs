@@ -107,7 +107,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
     }
 
-    /// Forgets the limit that was set, unless permits are held, or are the next thing to be granted.
+    /// Forgets the limit that was set, unless permits are held, or are to be granted next.
     #[cold]
     pub(super) fn review_set_limit(&mut self) {
         let holders = &self.queue.holders;

@@ -24,36 +24,35 @@ impl<L: Layout> SessionHandler<'_, L> {
         time.after(time.current_tick() + 1, max_hold)
     }
 
-    /// Makes the manager keep the session alive up to the `cap`. A later deadline stays.
-    pub(crate) fn renew_until(self, core: &Arc<SessionCore>, cap: Tick) {
-        core.set_cap(cap);
-        // It may have less than a third of its TTL left.
-        self.renew(core);
-        self.set_timer(core);
-    }
-
     pub(super) fn renew_after(self, thread: &mut ThreadState, core: Arc<SessionCore>) {
-        let job = move |engine: &Engine<L>| engine.sessions().renew(&core);
+        let job = move |engine: &Engine<L>| engine.renew_session(&core);
         self.engine.expiry().run_after(thread, job);
     }
+}
 
-    fn renew(self, core: &Arc<SessionCore>) {
-        let engine = self.engine;
+/// A heartbeat needs the handlers of both sessions and leases.
+impl<L: Layout> Engine<L> {
+    /// Makes the manager keep the session alive up to the `cap`. A later deadline stays.
+    pub(crate) fn renew_session_until(&self, core: &Arc<SessionCore>, cap: Tick) {
+        core.set_cap(cap);
+        // It may have less than a third of its TTL left.
+        self.renew_session(core);
+        self.sessions().set_timer(core);
+    }
+
+    fn renew_session(&self, core: &Arc<SessionCore>) {
         // The guard could not renew it either: after a resignation, or if its set has lost a lease.
-        let is_refused = engine.authority.has_resigned() || core.book.lock().lost.is_some();
+        let is_refused = self.authority.has_resigned() || core.book.lock().lost.is_some();
         if is_refused || !core.is_renewed() {
             return;
         }
-        let now = engine.time.now();
+        let now = self.time.now();
         // Also while the term has lapsed: no holder sees the new deadline before the next term.
-        let deadline = self.poll_deadline(now, core.ttl);
-        if let Some(coordinator) = engine.coordinator() {
+        let deadline = self.sessions().poll_deadline(now, core.ttl);
+        if let Some(coordinator) = self.coordinator() {
             // The session gets the deadline when its shards have answered.
             drop(coordinator.on_session(core, SessionOp::KeepAlive(deadline)));
-        } else if core
-            .keep_alive(engine.time.tick_of(now), deadline)
-            .is_some()
-        {
+        } else if core.keep_alive(self.time.tick_of(now), deadline).is_some() {
             // The guard reports a lease that has left.
             let _ = self.pass_on_heartbeat(core, core.ttl);
         }
@@ -63,11 +62,11 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// are back. Fails if one is not back.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn pass_on_heartbeat(
-        self,
+        &self,
         core: &Arc<SessionCore>,
         ttl: Duration,
     ) -> Result<(), SessionError> {
-        self.note(core);
-        self.engine.leases().apply_to_moved(core, Op::Renew(ttl))
+        self.sessions().note(core);
+        self.leases().apply_to_moved(core, Op::Renew(ttl))
     }
 }

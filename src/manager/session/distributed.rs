@@ -175,7 +175,7 @@ impl Session<'_> {
         let engine = self.engine.get();
         let deadline = self.core.keep_alive(engine.time.tick_of(now), wanted);
         let deadline = deadline.ok_or(SessionError::Over)?;
-        engine.sessions().pass_on_heartbeat(&self.core, ttl)?;
+        engine.pass_on_heartbeat(&self.core, ttl)?;
         Ok(engine.time.start_of(self.confirm(deadline)?))
     }
 
