@@ -12,9 +12,7 @@ mod ranges;
 use std::fmt;
 use std::time::Duration;
 
-pub(crate) use self::content::{
-    Content, Log, Renewal, Saved, SavedAttributes, SavedDelay, SavedOptions,
-};
+pub(crate) use self::content::{Content, Log, Renewal, Saved, SavedDelay, SavedOptions};
 pub use self::error::RestoreError;
 pub(crate) use self::ranges::{Bounds, SavedRange};
 use crate::snapshot::{Holder, SpaceRange};

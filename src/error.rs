@@ -539,12 +539,13 @@ pub enum LiftError {
     },
 }
 
-/// The reason why [`set_limit`](crate::LockManager::set_limit) failed.
+/// The reason why [`set_limit`](crate::LockManager::set_limit) or
+/// [`clear_limit`](crate::LockManager::clear_limit) failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LimitError {
-    /// No permit of the key is held. So the next request brings its own limit.
-    NotHeld,
+    /// More permits are held than one of their requests has allowed, so the limit has to stay.
+    InUse,
     /// The limit is out of range: a semaphore has from 1 to 2^30 - 1 permits.
     Permits {
         /// The requested limit.
@@ -710,7 +711,8 @@ impl fmt::Display for AcquireError {
             Self::Permits { of } => bad_limit(f, *of),
             Self::PermitCount { count, of } => write!(
                 f,
-                "{count} of {of} permits can never be granted: ask for 1 to {of}, or raise the limit"
+                "{count} of {of} permits can never be granted: ask for 1 to {of}, or raise the \
+                 limit of the request, and any that `set_limit` has set"
             ),
             Self::ValueTooLong { length } => value_too_long(f, *length),
             Self::TimedOut => f.write_str(
@@ -930,9 +932,9 @@ impl fmt::Display for RevokeError {
 impl fmt::Display for LimitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::NotHeld => f.write_str(
-                "no permit of the key is held, so it has no limit to change: pass the new limit \
-                 with the next request",
+            Self::InUse => f.write_str(
+                "more permits are held than their requests have allowed: set the limit that they \
+                 name, and clear it when enough have been given back",
             ),
             Self::Permits { of } => bad_limit(f, of),
             Self::OutOfMemory => f.write_str(

@@ -309,6 +309,7 @@ impl KeyQueue {
             && self.delayed_until.is_none()
             && self.watches.is_empty()
             && self.lanes.is_none()
+            && self.holders.set_limit.is_none()
     }
 
     /// Prepares an empty queue for another key.
@@ -319,7 +320,6 @@ impl KeyQueue {
         self.retry = None;
         self.last = None;
         self.new_sets = None;
-        self.holders.set_limit = None;
         self.waiters.trim();
     }
 

@@ -54,7 +54,10 @@ pub struct KeySnapshot {
 impl KeySnapshot {
     /// Whether the key has no holders and no waiters, and has no lock-delay.
     pub(crate) fn is_empty(&self) -> bool {
-        self.holders.is_empty() && self.waiters.is_empty() && self.delayed.is_none()
+        self.holders.is_empty()
+            && self.waiters.is_empty()
+            && self.delayed.is_none()
+            && self.limit.is_none()
     }
 
     /// Writes the most readable name that the key has.

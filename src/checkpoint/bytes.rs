@@ -12,7 +12,7 @@
 //!
 //! Only format 6 is written. The earlier ones differ so:
 //!
-//! - Formats 1 to 5 end before the list of values and permits.
+//! - Formats 1 to 5 end before the list of values and permits, and that of set limits.
 //! - Formats 1 to 4 also lack the hash of names, which is `SipHash`.
 //! - Formats 1 to 3 also lack the list of the locks of spaces.
 //! - In format 1, a lease with several holds has one row, with their number and the sum of their
@@ -27,7 +27,7 @@ use serde::ser::{Serialize, SerializeStruct, Serializer};
 use siphasher::sip::SipHasher24;
 
 use super::content::Log;
-use super::{Checkpoint, Content, RestoreError, Saved, SavedAttributes, SavedDelay, SavedRange};
+use super::{Checkpoint, Content, RestoreError, Saved, SavedDelay, SavedRange};
 use crate::types::{Attributes, HashSeed, Key, KeyHash, Nanos, Timestamp, Token, Value};
 
 const FORMAT: u32 = 6;
@@ -144,7 +144,7 @@ impl Checkpoint {
 impl Serialize for Checkpoint {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let content = &self.content;
-        let mut fields = serializer.serialize_struct("Content", 11)?;
+        let mut fields = serializer.serialize_struct("Content", 12)?;
         fields.serialize_field("format", &FORMAT)?;
         fields.serialize_field("seed", &content.seed)?;
         fields.serialize_field("tick", &content.tick)?;
@@ -156,6 +156,7 @@ impl Serialize for Checkpoint {
         fields.serialize_field("ranges", &content.ranges)?;
         fields.serialize_field("hash", &content.hash)?;
         fields.serialize_field("attributes", &Listed::of(&content.leases))?;
+        fields.serialize_field("limits", &content.limits)?;
         fields.end()
     }
 }
@@ -173,18 +174,16 @@ struct Listed {
     /// The index of its first hold.
     lease: usize,
     permits: u32,
-    limit: Option<u32>,
     value: Option<Value>,
 }
 
 impl Listed {
     fn of(holds: &[Saved]) -> Vec<Self> {
         let listed = holds.iter().enumerate().filter_map(|(lease, hold)| {
-            let SavedAttributes { own, set_limit } = hold.attributes.as_deref()?.clone();
+            let own = hold.attributes.as_deref()?.clone();
             Some(Self {
                 lease,
                 permits: own.permits,
-                limit: set_limit,
                 value: own.value,
             })
         });
@@ -202,9 +201,8 @@ impl Listed {
                 permits: listed.permits,
                 value: listed.value,
             };
-            let set_limit = listed.limit;
             let hold = holds.get_mut(listed.lease).ok_or_else(unfit)?;
-            hold.attributes = Some(Box::new(SavedAttributes { own, set_limit }));
+            hold.attributes = Some(Box::new(own));
         }
         Ok(())
     }
@@ -227,6 +225,8 @@ struct Fields {
     hash: KeyHash,
     #[serde(default)]
     attributes: Vec<Listed>,
+    #[serde(default)]
+    limits: Vec<(Key, u32)>,
 }
 
 impl Fields {
@@ -241,6 +241,7 @@ impl Fields {
             log: self.log,
             leases: self.leases,
             kept: self.kept,
+            limits: self.limits,
             ranges: self.ranges,
             hash: self.hash,
         };
@@ -267,6 +268,7 @@ impl<'de> Deserialize<'de> for Stored {
             "ranges",
             "hash",
             "attributes",
+            "limits",
         ];
         deserializer
             .deserialize_struct("Content", FIELDS, FieldsVisitor)
@@ -315,6 +317,11 @@ impl<'de> Visitor<'de> for FieldsVisitor {
                 KeyHash::SipHash
             },
             attributes: if format == FORMAT {
+                next(&mut fields)?
+            } else {
+                vec![]
+            },
+            limits: if format == FORMAT {
                 next(&mut fields)?
             } else {
                 vec![]

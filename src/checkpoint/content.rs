@@ -33,6 +33,8 @@ pub(crate) struct Content {
     pub(crate) leases: Vec<Saved>,
     /// Keys in a lock-delay or minimum hold; sorted.
     pub(crate) kept: Vec<SavedDelay>,
+    /// The limits that calls have set; sorted by key.
+    pub(crate) limits: Vec<(Key, u32)>,
     /// Sorted by key and token.
     pub(crate) ranges: Vec<SavedRange>,
     pub(crate) hash: KeyHash,
@@ -63,32 +65,10 @@ pub(crate) struct Saved {
     pub(crate) remaining: Nanos,
     #[cfg_attr(feature = "serde", serde(rename = "terms"))]
     pub(crate) options: Option<SavedOptions>,
-    /// Only the first hold of a lease has them. A checkpoint lists them apart (`bytes.rs`).
+    /// Only the first hold of a lease has them, unless they are the default. A checkpoint lists
+    /// them apart (`bytes.rs`).
     #[cfg_attr(feature = "serde", serde(skip))]
-    pub(crate) attributes: Option<Box<SavedAttributes>>,
-}
-
-/// The attributes of a lease; not all are the default.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SavedAttributes {
-    pub(crate) own: Attributes,
-    /// The limit that a call has set for its key. All permits of that key have it.
-    pub(crate) set_limit: Option<u32>,
-}
-
-impl SavedAttributes {
-    /// `None` if they say nothing.
-    pub(crate) fn of(own: &Attributes, set_limit: Option<u32>) -> Option<Box<Self>> {
-        (!own.is_default() || set_limit.is_some()).then(|| {
-            let own = own.clone();
-            Box::new(Self { own, set_limit })
-        })
-    }
-
-    pub(crate) fn is_valid(&self) -> bool {
-        let is_limit = |of| Mode::Permit { of }.is_valid();
-        self.own.is_valid() && self.set_limit.is_none_or(is_limit) && *self != Self::default()
-    }
+    pub(crate) attributes: Option<Box<Attributes>>,
 }
 
 /// The options of a hold; not all zero.
@@ -147,12 +127,7 @@ impl Saved {
 
     /// Returns the attributes of its lease, if it is the first hold.
     pub(crate) fn attributes(&self) -> Attributes {
-        (self.attributes.as_ref()).map_or_else(Attributes::default, |saved| saved.own.clone())
-    }
-
-    /// Returns the limit that a call has set for the key of these holds.
-    pub(crate) fn set_limit(holds: &[Self]) -> Option<u32> {
-        (holds.iter()).find_map(|hold| hold.attributes.as_ref()?.set_limit)
+        self.attributes.as_deref().cloned().unwrap_or_default()
     }
 
     fn has_max_hold(&self) -> bool {
@@ -172,10 +147,11 @@ impl Saved {
 }
 
 impl Content {
-    /// Sorted leases, delayed keys and ranges alone, as the export of a shard has them.
+    /// Sorted leases, delayed keys, limits and ranges alone, as the export of a shard has them.
     pub(crate) fn of_leases(
         leases: Vec<Saved>,
         kept: Vec<SavedDelay>,
+        limits: Vec<(Key, u32)>,
         ranges: Vec<SavedRange>,
     ) -> Self {
         Self {
@@ -186,6 +162,7 @@ impl Content {
             log: None,
             leases,
             kept,
+            limits,
             ranges,
             hash: KeyHash::SipHash,
         }
@@ -220,6 +197,25 @@ impl Content {
         self.leases.chunk_by(|one, other| one.key == other.key)
     }
 
+    /// Returns the time for which the key stays in a lock-delay or minimum hold.
+    pub(crate) fn delay_of(&self, key: Key) -> Option<Nanos> {
+        let at = self.kept.binary_search_by_key(&key, |kept| kept.key).ok()?;
+        Some(self.kept[at].remaining)
+    }
+
+    /// Returns the limit that a call has set for the key.
+    pub(crate) fn limit_of(&self, key: Key) -> Option<u32> {
+        let at = self.limits.binary_search_by_key(&key, |own| own.0).ok()?;
+        Some(self.limits[at].1)
+    }
+
+    /// Returns the keys that have a delay or a limit, each once.
+    pub(crate) fn marked_keys(&self) -> impl Iterator<Item = Key> {
+        let limited = self.limits.iter().map(|own| own.0);
+        let delayed = self.kept.iter().map(|kept| kept.key);
+        delayed.chain(limited.filter(|&key| self.delay_of(key).is_none()))
+    }
+
     /// Checks that a manager can be in this state. All other code relies on it.
     pub(crate) fn check(&self) -> Result<(), RestoreError> {
         let tick = self.tick.to_duration();
@@ -249,6 +245,14 @@ impl Content {
                 return Err(RestoreError::Order { key: pair[1].key });
             }
         }
+        if let Some(pair) = self.limits.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
+            return Err(RestoreError::Order { key: pair[1].0 });
+        }
+        for &(key, of) in &self.limits {
+            if !(Mode::Permit { of }).is_valid() {
+                return Err(RestoreError::Modes { key });
+            }
+        }
         for lease in &self.leases {
             self.check_lease(lease)?;
         }
@@ -266,7 +270,7 @@ impl Content {
             return Err(RestoreError::Order { key: pair[1].key });
         }
         for leases in self.by_key() {
-            check_modes(leases)?;
+            check_modes(leases, self.limit_of(leases[0].key).is_some())?;
         }
         self.log.map_or(Ok(()), |log| self.check_log(log))
     }
@@ -285,7 +289,7 @@ impl Content {
             let reason = "was entered by nobody";
             return Err(RestoreError::Lease { key, reason });
         }
-        if (lease.attributes.as_ref()).is_some_and(|own| !own.is_valid()) {
+        if (lease.attributes.as_ref()).is_some_and(|own| !own.is_valid() || own.is_default()) {
             let reason = "has a value or permits that no lease can have";
             return Err(RestoreError::Lease { key, reason });
         }
@@ -322,6 +326,8 @@ impl Content {
             "it renews leases by itself"
         } else if self.leases.iter().any(|own| own.attributes.is_some()) {
             "it has leases with a value or with several permits"
+        } else if !self.limits.is_empty() {
+            "it has limits that were set"
         } else {
             return Ok(());
         };
@@ -341,7 +347,7 @@ pub(crate) fn mode_of(holds: &[Saved]) -> Mode {
 }
 
 /// Checks that these leases can be on one key at the same time.
-fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
+fn check_modes(leases: &[Saved], has_set_limit: bool) -> Result<(), RestoreError> {
     if let [
         Saved {
             mode: Mode::Exclusive,
@@ -365,7 +371,7 @@ fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
         }
     }
     // That limit may have been any.
-    if Saved::set_limit(leases).is_some() {
+    if has_set_limit {
         permits = MAX_PERMITS;
     }
     // Also of a hold that a stronger one hides.

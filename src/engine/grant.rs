@@ -37,7 +37,7 @@ pub(crate) use crate::table::CHUNK;
 use crate::table::{
     Ask, Cell, ChainGrant, Checks, Given, Granted, LastStamp, Layout, Local, Stamp,
 };
-use crate::types::{FencingToken, Key, Mode, Nanos, OwnerId, Tick, Timestamp, Token};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 use crate::wheel::Wheel;
 
 /// The highest `at_least` that a caller may ask for. A jump of tokens moves the tokens of all keys,
@@ -210,16 +210,12 @@ impl<L: Layout> Engine<L> {
             }
             ChainGrant::Held(held) => {
                 let now = state.last.now;
-                // The table has found it live at that reading, so this can't wrap.
-                let end = self.time.start_of(held.deadline);
-                debug_assert!(now < end);
-                let remaining = Nanos(end.as_nanos().wrapping_sub(now.as_nanos()));
                 if is_second && state.is_limited {
                     self.finish_slow(state, now);
                 } else {
                     thread_state::put_back(state);
                 }
-                Ok(Err(Denied::held_for(&held, remaining).into()))
+                Ok(Err(Denied::held(&self.time, &held, now).into()))
             }
             ChainGrant::Neither => Err(state),
         }

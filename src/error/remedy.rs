@@ -128,5 +128,5 @@ remedies!(ReleaseError, NotServed:
 remedies!(ValidateError, NotServed: Retry for AuthorityLost | Unanswered; Over for Expired; Fix for NeverGranted);
 remedies!(RevokeError, NotServed: Retry for Unanswered; Over for NotHeld);
 remedies!(LiftError, NotServed: Retry for Unanswered; Over for NotDelayed);
-remedies!(LimitError, NotServed: Retry for OutOfMemory | Unanswered; Over for NotHeld; Fix for Permits);
+remedies!(LimitError, NotServed: Retry for InUse | OutOfMemory | Unanswered; Fix for Permits);
 remedies!(DurableError, NotServed: Retry for Stalled | Unanswered; Over for Lost | SessionOver | Closed; Fix for NoJournal);

@@ -264,23 +264,24 @@ impl LockManager {
         keep_permits(&self.engine, self.subject(&key, token), count, Wait::Yield).await
     }
 
-    /// Changes the limit of a semaphore while its permits are held.
+    /// Gives a semaphore a limit of its own, also while its permits are held.
     ///
     /// From now on, `limit` counts in place of the `of` of all holders, all waiters and all later
     /// requests. A higher limit admits waiters at once. A lower one takes no permit away: nothing
     /// is granted until enough have been given back. Requests for more than `limit` permits fail
-    /// with [`PermitCount`](crate::AcquireError::PermitCount), also those that wait.
+    /// with [`PermitCount`](crate::AcquireError::PermitCount), also those that wait. So does a
+    /// request for more than its own `of`.
     ///
-    /// A free key has no memory. So the limit lasts as long as the key passes from permits to
-    /// permits, also through checkpoints, moves and failovers. Once the key is free, or held in
-    /// another mode, the `of` of requests counts again: change that too.
+    /// The limit stays until [`clear_limit`](Self::clear_limit), also while the key is free, and
+    /// through checkpoints, moves and failovers. Only a crash that loses the key's locks loses it.
+    /// Until then the key takes memory, which [`max_keys`](crate::Builder::max_keys) does not
+    /// count, and its leases cost as much as those with an option.
     ///
     /// Takes time in the number of the key's waiters.
     ///
     /// # Errors
     ///
-    /// [`LimitError::NotHeld`] if the key has no permits, and [`LimitError::Permits`] unless
-    /// `limit` is from 1 to 2^30 - 1.
+    /// [`LimitError::Permits`] unless `limit` is from 1 to 2^30 - 1.
     ///
     /// # Examples
     ///
@@ -294,12 +295,14 @@ impl LockManager {
     /// assert!(download(2).is_err());
     /// locks.set_limit("downloads", 2)?;
     /// assert!(download(2).is_ok());
+    /// locks.clear_limit("downloads")?;
+    /// assert!(download(2).is_err());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[doc(alias = "add_permits")]
     #[doc(alias = "set_permits")]
     pub fn set_limit(&self, key: impl ToKey, limit: u32) -> Result<(), LimitError> {
-        blocking(self.set_limit_with(&key, limit, Wait::Block))
+        blocking(self.set_limit_with(&key, Some(limit), Wait::Block))
     }
 
     /// Like [`set_limit`](Self::set_limit), for a task.
@@ -308,7 +311,26 @@ impl LockManager {
     ///
     /// Those of that method.
     pub async fn set_limit_async(&self, key: impl ToKey, limit: u32) -> Result<(), LimitError> {
-        self.set_limit_with(&key, limit, Wait::Yield).await
+        self.set_limit_with(&key, Some(limit), Wait::Yield).await
+    }
+
+    /// Removes the limit that [`set_limit`](Self::set_limit) has set, if there is one. The `of` of
+    /// requests counts again.
+    ///
+    /// # Errors
+    ///
+    /// [`LimitError::InUse`] while more permits are held than the lowest `of` among their holders.
+    pub fn clear_limit(&self, key: impl ToKey) -> Result<(), LimitError> {
+        blocking(self.set_limit_with(&key, None, Wait::Block))
+    }
+
+    /// Like [`clear_limit`](Self::clear_limit), for a task.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub async fn clear_limit_async(&self, key: impl ToKey) -> Result<(), LimitError> {
+        self.set_limit_with(&key, None, Wait::Yield).await
     }
 
     fn subject<'n>(&self, key: &'n impl ToKey, token: FencingToken) -> Subject<'n> {
@@ -322,22 +344,16 @@ impl LockManager {
     async fn set_limit_with(
         &self,
         key: &impl ToKey,
-        limit: u32,
+        limit: Option<u32>,
         wait: Wait,
     ) -> Result<(), LimitError> {
-        if !(Mode::Permit { of: limit }).is_valid() {
-            return Err(LimitError::Permits { of: limit });
+        if let Some(of) = limit.filter(|&of| !Mode::Permit { of }.is_valid()) {
+            return Err(LimitError::Permits { of });
         }
         if let Some(asked) = self.ask(KeyOp::SetLimit(limit), key, None, wait) {
             return asked.limited().await;
         }
         let raw = self.key(key);
-        self.in_shard(raw, key, || {
-            match self.engine.queues().set_limit(raw, limit) {
-                Ok(true) => Ok(()),
-                Ok(false) => Err(LimitError::NotHeld),
-                Err(_) => Err(LimitError::OutOfMemory),
-            }
-        })
+        self.in_shard(raw, key, || self.engine.queues().set_limit(raw, limit))
     }
 }

@@ -143,7 +143,7 @@ impl Asked<'_> {
     pub(super) async fn limited(self) -> Result<(), LimitError> {
         match self.result().await {
             Ok(_) => Ok(()),
-            Err(KeyFailure::Over) => Err(LimitError::NotHeld),
+            Err(KeyFailure::Over) => Err(LimitError::InUse),
             Err(KeyFailure::NoMemory) => Err(LimitError::OutOfMemory),
             Err(_) => Err(LimitError::Unanswered),
         }

@@ -8,8 +8,7 @@
 //! - the shard's epoch, and the next: two `u64`
 //! - holds of leases, by key and token: list of: key `u128`, owner `u64`, token `u64`, mode `u8`
 //!   (plus 128 if the lease was transferred), permits `u32`, times entered `u32`, remaining `u64`,
-//!   flags `u8`; with flag 1 lease options; with flag 2 attributes, and an option of the limit
-//!   that a call has set `u64`
+//!   flags `u8`; with flag 1 lease options; with flag 2 attributes
 //!   - lease options: lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of
 //!     a renewal's TTL and next time, two `u64`
 //! - keys in a lock-delay or minimum hold: list of: key `u128`, remaining `u64`
@@ -34,6 +33,7 @@
 //!   hold `u64`, list of its holds
 //!   - its holds: number `u64` (even if it is the first, or of a session), token `u64`, 1 if it
 //!     has a guard or else 0 `u8`, option of the mode if it has lapsed
+//! - if there are any, the limits that calls have set, by key: list of: key `u128`, limit `u64`
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,9 +43,7 @@ use super::export_content::{Epochs, Exported, SavedHolders, SavedRecord, SavedSe
 use super::label::Client;
 use super::stored_record::SESSION;
 use super::{ShardError, Span, migrate};
-use crate::checkpoint::{
-    Bounds, Content, Renewal, Saved, SavedAttributes, SavedDelay, SavedOptions, SavedRange,
-};
+use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::queue::{LockName, Numbered, Numbering, Phase};
 use crate::types::{Key, OwnerId, Token};
 
@@ -155,9 +153,9 @@ impl Export {
         self.shard.content.leases.is_empty() && self.shard.content.ranges.is_empty()
     }
 
-    /// Whether a key is in a lock-delay or a minimum hold.
-    pub(super) fn has_delays(&self) -> bool {
-        !self.shard.content.kept.is_empty()
+    /// Whether a key is in a lock-delay or a minimum hold, or has a limit that was set.
+    pub(super) fn has_marked_keys(&self) -> bool {
+        self.shard.content.marked_keys().next().is_some()
     }
 
     /// Returns the export as bytes.
@@ -186,6 +184,12 @@ impl Export {
         out.list(names, Writer::name);
         out.list(&content.ranges, Writer::range);
         out.holders(holders);
+        if !content.limits.is_empty() {
+            out.list(&content.limits, |out, &(key, limit)| {
+                out.key(key);
+                out.number(limit.into());
+            });
+        }
         out.finish()
     }
 
@@ -390,8 +394,7 @@ impl Writer {
             });
         }
         if let Some(attributes) = &hold.attributes {
-            self.attributes(&attributes.own);
-            self.option(attributes.set_limit.map(u64::from), Self::number);
+            self.attributes(attributes);
         }
     }
 }
@@ -429,7 +432,13 @@ impl Reader<'_> {
         } else {
             migrate::exports::read_rest(self, format)?
         };
-        let content = Content::of_leases(leases, kept, ranges);
+        let limits = if format == FRAME.known && self.len() > 0 {
+            let limits = self.list(|reader| Some((reader.key()?, reader.permits()?)))?;
+            Some(limits).filter(|limits| !limits.is_empty())?
+        } else {
+            vec![]
+        };
+        let content = Content::of_leases(leases, kept, limits, ranges);
         let shard = Exported {
             span,
             epochs,
@@ -556,7 +565,7 @@ impl Reader<'_> {
             remaining,
             options: self.if_flagged(flags & HAS_OPTIONS, Self::options)?,
             attributes: self.if_flagged(flags & HAS_ATTRIBUTES, |reader| {
-                SavedAttributes::of(&reader.attributes()?, reader.option(Self::permits)?)
+                reader.attributes().map(Box::new)
             })?,
         };
         Some((hold, index >= TRANSFERRED))

@@ -163,14 +163,10 @@ impl Exported {
         self.keys().next().is_none() && self.content.ranges.is_empty() && self.holders.is_empty()
     }
 
-    /// The keys that are held or under a lock-delay. One may come several times.
+    /// The keys that are held, under a lock-delay, or have a limit. One may come several times.
     pub(super) fn keys(&self) -> impl Iterator<Item = Key> {
-        let kept = self.content.kept.iter().map(|delay| delay.key);
-        self.content
-            .leases
-            .iter()
-            .map(|lease| lease.key)
-            .chain(kept)
+        let held = self.content.leases.iter().map(|lease| lease.key);
+        held.chain(self.content.marked_keys())
     }
 }
 

@@ -6,6 +6,7 @@
 //! amortized time in the logarithm of their number at most, if not said otherwise.
 
 mod index;
+mod limits;
 
 use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeSet, HashMap};
@@ -14,6 +15,7 @@ use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
 use self::index::{Entry, Index};
+use self::limits::Limits;
 use super::{Acquired, Hold, Holder, Request, Waiter};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
@@ -41,8 +43,7 @@ pub(crate) struct Holders {
     kinds: [usize; KINDS],
     /// A bit for each of these that is not 0.
     present: u64,
-    /// The number of leases that are permits with each limit, in the order of the limits.
-    limits: SmallVec<(u32, usize), 1>,
+    limits: Limits,
     /// The number of permits that these hold.
     permits: u64,
     /// The limit that counts in place of all others (`engine/queued/attributes.rs`).
@@ -64,7 +65,7 @@ impl Default for Holders {
             sessions_until: Cell::new(Tick::ENDLESS),
             kinds: [0; KINDS],
             present: 0,
-            limits: SmallVec::new(),
+            limits: Limits::default(),
             permits: 0,
             set_limit: None,
             in_sessions: 0,
@@ -387,7 +388,7 @@ impl Holders {
         self.due = self.due.min(entry.due());
         if entry.limit > 0 {
             self.permits += u64::from(entry.permits);
-            self.count_permit(entry.limit);
+            self.limits.add(entry.limit);
         }
         if let Some(index) = self.index.get_mut() {
             std::hint::cold_path();
@@ -402,39 +403,11 @@ impl Holders {
         self.present ^= u64::from(self.kinds[entry.kind] == 0) << entry.kind;
         if entry.limit > 0 {
             self.permits -= u64::from(entry.permits);
-            self.uncount_permit(entry.limit);
+            self.limits.remove(entry.limit);
         }
         if let Some(index) = self.index.get_mut() {
             std::hint::cold_path();
             index.remove(read());
-        }
-    }
-
-    #[inline]
-    fn place_of_limit(&self, limit: u32) -> Result<usize, usize> {
-        match self.limits.first() {
-            // Nearly all keys have one limit.
-            Some(&(lowest, _)) if lowest == limit => Ok(0),
-            _ => self.limits.binary_search_by_key(&limit, |entry| entry.0),
-        }
-    }
-
-    #[inline]
-    fn count_permit(&mut self, limit: u32) {
-        match self.place_of_limit(limit) {
-            Ok(at) => self.limits[at].1 += 1,
-            Err(at) if at == self.limits.len() => self.limits.push((limit, 1)),
-            Err(at) => self.limits.insert(at, (limit, 1)),
-        }
-    }
-
-    #[inline]
-    fn uncount_permit(&mut self, limit: u32) {
-        if let Ok(at) = self.place_of_limit(limit) {
-            self.limits[at].1 -= 1;
-            if self.limits.pop_if(|last| last.1 == 0).is_none() && self.limits[at].1 == 0 {
-                self.limits.remove(at);
-            }
         }
     }
 
@@ -453,7 +426,7 @@ impl Holders {
     /// The lowest limit of those permits.
     #[inline]
     pub(crate) fn permit_limit(&self) -> Option<u32> {
-        Some(self.limits.first()?.0)
+        self.limits.lowest()
     }
 
     /// Whether another owner may have a lease in that mode beside all of these, as long as there

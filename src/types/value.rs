@@ -1,7 +1,8 @@
 //! The small value that a holder keeps with its lease.
 
 use std::fmt;
-use std::sync::Arc;
+
+use triomphe::ThinArc;
 
 /// A few bytes that a holder keeps with its lease, such as its address.
 ///
@@ -23,8 +24,9 @@ use std::sync::Arc;
 /// assert_eq!(Value::from(b"\xff").as_str(), None);
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-// A thin pointer keeps errors and leases small.
-pub struct Value(Arc<Vec<u8>>);
+// A thin pointer keeps errors and leases small. And its drop passes on no address, so a result
+// that may have a value can stay in registers.
+pub struct Value(ThinArc<(), u8>);
 
 impl Value {
     /// The most bytes that a lease can have as its value: 1,024.
@@ -33,17 +35,17 @@ impl Value {
     /// Returns its bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        &self.0.slice
     }
 
     /// Returns its text, or `None` if its bytes are not UTF-8.
     #[must_use]
     pub fn as_str(&self) -> Option<&str> {
-        str::from_utf8(&self.0).ok()
+        str::from_utf8(self.as_bytes()).ok()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.as_bytes().len()
     }
 
     /// `None` if it is empty: a lease has no such value.
@@ -58,21 +60,20 @@ impl Value {
 }
 
 impl From<Vec<u8>> for Value {
-    fn from(mut bytes: Vec<u8>) -> Self {
-        bytes.shrink_to_fit();
-        Self(Arc::new(bytes))
+    fn from(bytes: Vec<u8>) -> Self {
+        Self::from(&bytes)
     }
 }
 
 impl From<String> for Value {
     fn from(text: String) -> Self {
-        text.into_bytes().into()
+        Self::from(&text)
     }
 }
 
 impl<T: AsRef<[u8]> + ?Sized> From<&T> for Value {
     fn from(bytes: &T) -> Self {
-        bytes.as_ref().to_vec().into()
+        Self(ThinArc::from_header_and_slice((), bytes.as_ref()))
     }
 }
 
@@ -84,7 +85,7 @@ impl AsRef<[u8]> for Value {
 
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_as_text(f, &self.0)
+        write_as_text(f, self.as_bytes())
     }
 }
 
@@ -92,7 +93,7 @@ impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.as_str() {
             Some(text) => text.fmt(f),
-            None => write!(f, "b\"{}\"", self.0.escape_ascii()),
+            None => write!(f, "b\"{}\"", self.as_bytes().escape_ascii()),
         }
     }
 }

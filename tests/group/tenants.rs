@@ -80,9 +80,7 @@ fn no_tenant_passes_its_limit_and_clients_find_their_primary() {
 
     // The second tenant has a lower limit than its requests know of.
     let tenants = [Tenant::new("acme", LIMIT), Tenant::new("zeta", 6)];
-    let request = clients[0].acquire("zeta", 1, LONG).permit(LIMIT);
-    let _standing = request.try_now().unwrap();
-    clients[1].set_limit("zeta", 7).unwrap();
+    clients[1].set_limit("zeta", 6).unwrap();
 
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -109,4 +107,26 @@ fn no_tenant_passes_its_limit_and_clients_find_their_primary() {
             members.start(&[crashed]);
         }
     });
+}
+
+/// The release may reach the next leader before the waits do.
+#[test]
+fn a_lower_limit_outlasts_a_failover_at_which_its_key_is_free() {
+    let mut members = Members::founded(3);
+    let client = members.client();
+    let ask = |count| (client.acquire("acme", OwnerId::unique(), LONG)).permits(count, 16);
+    let all = ask(16).try_now().unwrap();
+    client.set_limit("acme", 4).unwrap();
+    let crashed = members.crash_leader();
+    eventually("the release", || {
+        client
+            .release("acme", all.token())
+            .is_err_and(|error| error.remedy() == Remedy::Over)
+    });
+    members.start(&[crashed]);
+    members.crash_leader();
+    let _first = ask(4).wait_timeout(TIMEOUT).unwrap();
+    assert!(matches!(ask(4).try_now(), Err(AcquireError::Held { .. })));
+    client.clear_limit("acme").unwrap();
+    ask(4).try_now().unwrap().detach();
 }

@@ -565,6 +565,7 @@ fn permits_values_and_a_set_limit_are_restored() {
     };
     ask(&locks, 1).unwrap();
     locks.set_limit("k", 7).unwrap();
+    locks.set_limit("free", 1).unwrap();
     let token = ask(&locks, 3).unwrap();
     ask(&locks, 2).unwrap();
     locks.set_value("k", token, b"\xff").unwrap();
@@ -592,4 +593,7 @@ fn permits_values_and_a_set_limit_are_restored() {
     }
     assert!(ask(&restored, 2).is_err());
     assert!(ask(&restored, 1).is_ok(), "the seventh");
+    let two = restored.acquire("free", 1, ms(50)).permits(2, 3).try_now();
+    let error = tenure::AcquireError::PermitCount { count: 2, of: 1 };
+    assert_eq!(two.map(drop), Err(error));
 }

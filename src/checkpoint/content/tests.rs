@@ -1,5 +1,5 @@
 use super::*;
-use crate::types::{Attributes, Nanos, OwnerId, Token};
+use crate::types::{Nanos, OwnerId, Token};
 
 #[test]
 fn each_hold_of_a_lease_needs_a_possible_number_of_permits() {
@@ -11,8 +11,9 @@ fn each_hold_of_a_lease_needs_a_possible_number_of_permits() {
         entries: 1,
         remaining: Nanos(1),
         options: None,
-        attributes: Attributes::default(),
+        attributes: None,
     };
-    let is_valid = |of| check_modes(&[Mode::Exclusive, Mode::Permit { of }].map(hold)).is_ok();
+    let is_valid =
+        |of| check_modes(&[Mode::Exclusive, Mode::Permit { of }].map(hold), false).is_ok();
     assert_eq!([0, 1, MAX_PERMITS + 1].map(is_valid), [false, true, false]);
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::checkpoint::{Content, Renewal, RestoreError, Saved, SavedDelay};
+use crate::checkpoint::{Content, Renewal, RestoreError, Saved};
 use crate::engine::Engine;
 use crate::engine::observe::Change;
 use crate::engine::ticks::nanos;
@@ -19,7 +19,7 @@ pub(crate) fn restore<L: Layout>(
     content: &Content,
     grace: Duration,
 ) -> Result<(), RestoreError> {
-    let leases = content.len() + content.kept.len();
+    let leases = content.len() + content.marked_keys().count();
     // A checkpoint is not an atomic snapshot: a slot may have passed from one of its leases to
     // another in between, so it may have a few more than `max_keys`. They keep their slots, and the
     // next ones are given when enough of them have ended. (Of a replica, `Content::check` has
@@ -76,20 +76,19 @@ fn put_keys<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(
         if !restorer.is_import {
             restorer.engine.spaces().note_stray(key);
         }
-        let found = content.kept.binary_search_by_key(&key, |kept| kept.key);
-        let delay = found.ok().map(|at| content.kept[at].remaining);
-        if delay.is_none() && Saved::fit_table(leases) {
+        let is_marked = content.delay_of(key).is_some() || content.limit_of(key).is_some();
+        if !is_marked && Saved::fit_table(leases) {
             for lease in leases {
                 restorer.restore_plain(lease)?;
             }
         } else {
-            restorer.restore_queue(key, leases, delay)?;
+            restorer.restore_queue(key, leases, content)?;
         }
     }
-    for &SavedDelay { key, remaining } in &content.kept {
+    for key in content.marked_keys() {
         let held = content.leases.binary_search_by_key(&key, |lease| lease.key);
         if held.is_err() {
-            restorer.restore_queue(key, &[], Some(remaining))?;
+            restorer.restore_queue(key, &[], content)?;
         }
     }
     Ok(())
@@ -160,7 +159,7 @@ impl<L: Layout> Restorer<'_, L> {
         self,
         key: Key,
         leases: &[Saved],
-        kept: Option<Nanos>,
+        content: &Content,
     ) -> Result<(), RestoreError> {
         let engine = self.engine;
         let hash = engine.table.hash(key);
@@ -168,12 +167,12 @@ impl<L: Layout> Restorer<'_, L> {
         for holds in leases.chunk_by(Saved::is_of) {
             holders.push(self.holder(holds)?);
         }
-        let kept = kept.map(|left| self.after(left));
+        let kept = content.delay_of(key).map(|left| self.after(left));
         let restored = engine.with_cold(self.now, |thread| {
             engine.queues().lock(thread, key, hash).restore(
                 holders,
                 kept,
-                Saved::set_limit(leases),
+                content.limit_of(key),
                 self.is_import,
             )
         });

@@ -7,9 +7,7 @@
 //! before, and above the tokens of all leases that were seen. The remaining time of each lease
 //! counts from the reading of the clock at the start, before which none of them was over.
 
-use crate::checkpoint::{
-    Content, Renewal, Saved, SavedAttributes, SavedDelay, SavedOptions, SavedRange,
-};
+use crate::checkpoint::{Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::Engine;
 use crate::engine::lease_times::over_and_delayed;
@@ -17,7 +15,7 @@ use crate::engine::observe::Scanned;
 use crate::engine::ticks::{Timeline, nanos};
 use crate::queue::{Hold, Holder, Numbering, delayed};
 use crate::table::Layout;
-use crate::types::{Key, Nanos, Tick, Timestamp, Token};
+use crate::types::{Key, Nanos, SharedSort, Tick, Timestamp, Token};
 
 /// The content of a checkpoint of this moment; see the head of this file.
 pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
@@ -41,6 +39,7 @@ pub(crate) struct Saver<'e, L: Layout> {
     is_export: bool,
     leases: Vec<Saved>,
     kept: Vec<SavedDelay>,
+    limits: Vec<(Key, u32)>,
     /// Sorted.
     pub(crate) ranges: Vec<SavedRange>,
     /// The keys and tokens of the leases that were transferred. Only an export has them.
@@ -57,6 +56,7 @@ impl<'e, L: Layout> Saver<'e, L> {
             is_export,
             leases: vec![],
             kept: vec![],
+            limits: vec![],
             ranges: vec![],
             transferred: vec![],
             numberings: vec![],
@@ -87,13 +87,16 @@ impl<'e, L: Layout> Saver<'e, L> {
                         remaining: remaining(time, until, now),
                     });
                 }
+                self.limits
+                    .extend(queue.holders.set_limit.map(|limit| (key, limit)));
                 let holders = queue.holders.iter();
                 for holder in holders.filter(|holder| !over.contains_key(&holder.token)) {
                     let before = self.leases.len();
                     self.save_holder(key, holder, tick);
-                    if let Some(first) = self.leases.get_mut(before) {
-                        let limit = holder.mode.permit_limit().and(queue.holders.set_limit);
-                        first.attributes = SavedAttributes::of(&holder.attributes, limit);
+                    if let Some(first) = self.leases.get_mut(before)
+                        && !holder.attributes.is_default()
+                    {
+                        first.attributes = Some(Box::new(holder.attributes.clone()));
                     }
                     if holder.was_transferred && self.leases.len() > before {
                         self.transferred.push((key, holder.token));
@@ -175,16 +178,17 @@ impl<'e, L: Layout> Saver<'e, L> {
         self.engine.time.nanos_until(tick, self.now)
     }
 
-    /// The number of holds and lock-delays so far.
+    /// The number of holds, lock-delays and limits so far.
     pub(crate) fn len(&self) -> usize {
-        self.leases.len() + self.kept.len()
+        self.leases.len() + self.kept.len() + self.limits.len()
     }
 
     pub(crate) fn finish(mut self) -> Content {
         // A stable sort, which keeps the holds of a lease in their order.
         self.leases.sort_by_key(Saved::name);
         self.kept.sort_by_key(|kept| kept.key);
-        Content::of_leases(self.leases, self.kept, self.ranges)
+        self.limits.order_by_key(|own| own.0);
+        Content::of_leases(self.leases, self.kept, self.limits, self.ranges)
     }
 }
 

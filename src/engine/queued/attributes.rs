@@ -3,17 +3,21 @@
 //! The table knows only leases with one permit and no value, and only the limits that their
 //! requests have named. So the queue takes a lease over before such a change.
 //!
-//! A limit that a call has *set* counts in place of all limits that requests name. While a key has
-//! one, its queue holds all its permits. So the table is asked only for their tokens, and each
-//! stored permit carries that limit to the next manager.
+//! A limit that a call has *set* counts in place of all limits that requests name. It stays while
+//! the key is free: no journal has the waiters, so after a failover a busy key may seem free. A
+//! key with such a limit keeps its queue, which holds all its leases. So the table is asked only
+//! for their tokens.
+//!
+//! A freeze closes the gate of a shard, *then* looks for its keys. A call puts the mark of a free
+//! key, *then* reads the gate. So the limit is in the export, or the call fails.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::Seen;
-use crate::error::AcquireError;
-use crate::queue::{Holder, Request, Signal};
+use crate::error::{AcquireError, LimitError};
+use crate::queue::{Holder, PlainRequest, Request, Signal};
 use crate::sync::Arc;
-use crate::table::{Ended, Layout, Name, RenewalFailure};
-use crate::types::{Amendment, Key, Loss, Mode};
+use crate::table::{Ended, Layout, Marked, Name, RenewalFailure};
+use crate::types::{Amendment, Key, Loss, Mode, Tick};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Changes a live lease, and returns it. Waiters get the permits that it has given back.
@@ -61,24 +65,70 @@ impl<L: Layout> QueueHandler<'_, L> {
         self.peek_at_queue(key, |queue| queue.holders.set_limit)
     }
 
-    /// Sets the limit of a key that has permits. False if it has none.
-    pub(crate) fn set_limit(self, key: Key, limit: u32) -> Result<bool, RenewalFailure> {
+    /// Sets or clears the limit of a key.
+    pub(crate) fn set_limit(self, key: Key, limit: Option<u32>) -> Result<(), LimitError> {
         self.with_key(key, self.engine.table.hash(key), |locked| {
-            locked.changing(|locked| locked.set_limit(limit))
+            locked.changing(|locked| {
+                locked.serve();
+                let changed = match limit {
+                    Some(limit) => locked.set_limit(limit),
+                    None => locked.clear_limit(),
+                };
+                locked.serve();
+                changed
+            })
         })
     }
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    fn set_limit(&mut self, limit: u32) -> Result<bool, RenewalFailure> {
-        self.serve();
-        if !self.take_over(&|lease| lease.mode.get().permit_limit().is_some()) {
-            return Err(RenewalFailure::NoMemory);
+    /// Gives the key a mark and a queue, whether it is held or free.
+    fn need_queue(&mut self) -> Result<(), LimitError> {
+        let ask = PlainRequest::blank(self.key).ask(self.hash, Tick::ZERO, Mode::Exclusive);
+        while !self.has_queue() {
+            let marked = match self.base.table.put_lone_mark(self.thread, &ask) {
+                Marked::Yes => self.mark(),
+                lone => lone,
+            };
+            match marked {
+                Marked::Yes | Marked::Ended => _ = self.stripe.get_or_insert(self.key),
+                Marked::Full => return Err(LimitError::OutOfMemory),
+                // Its lease has just ended.
+                Marked::Free => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// No manager could restore more permits than their requests have allowed.
+    fn clear_limit(&mut self) -> Result<(), LimitError> {
+        let Some(queued) = self.queue() else {
+            return Ok(());
+        };
+        let holders = &mut queued.queue.holders;
+        let is_exceeded = |lowest: u32| holders.permits() > lowest.into();
+        if holders.set_limit.is_some() && holders.permit_limit().is_some_and(is_exceeded) {
+            return Err(LimitError::InUse);
+        }
+        holders.set_limit = None;
+        Ok(())
+    }
+
+    fn set_limit(&mut self, limit: u32) -> Result<(), LimitError> {
+        // A manager that is closed grants nothing.
+        if self.stripe.is_closed() {
+            return Ok(());
+        }
+        self.take_over_session_lease();
+        self.need_queue()?;
+        if let Some(refusal) = self.base.shards().refusal(self.key) {
+            return Err(refusal.into());
         }
         let now = self.refresh_now();
-        let Some(mut queued) = self.queue().filter(|own| own.queue.holders.permits() > 0) else {
-            return Ok(false);
-        };
+        let mut queued = self.queue_or_new();
+        if !queued.take_over(&|_| true) {
+            return Err(LimitError::OutOfMemory);
+        }
         queued.queue.holders.set_limit = Some(limit);
         let mut waiters = vec![];
         queued.queue.copy_waiters(&mut waiters);
@@ -89,8 +139,7 @@ impl<L: Layout> LockedKey<'_, L> {
             // The last reference to a waiter drops a waker, which is user code.
             queued.thread.waiters.push(waiter);
         }
-        self.serve();
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -104,16 +153,6 @@ impl<L: Layout> LockedQueue<'_, L> {
                 Err(AcquireError::PermitCount { count, of })
             }
             _ => Ok(()),
-        }
-    }
-
-    /// Forgets the limit that was set, unless permits are held, or are to be granted next.
-    #[cold]
-    pub(super) fn review_set_limit(&mut self) {
-        let holders = &self.queue.holders;
-        let next = self.queue.first_mode().filter(|_| holders.is_empty());
-        if holders.permits() == 0 && next.and_then(Mode::permit_limit).is_none() {
-            self.queue.holders.set_limit = None;
         }
     }
 }

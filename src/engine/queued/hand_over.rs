@@ -126,9 +126,6 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.queue.retry = None;
         let wants = self.answer_waiters(sessions, now);
         self.set_wants(wants);
-        if self.queue.holders.set_limit.is_some() {
-            self.review_set_limit();
-        }
         self.emit_ends();
         if self.thread.last_end.is_some() {
             self.queue.last = self.thread.last_end.take();

@@ -283,7 +283,7 @@ pub(crate) enum KeyOp {
     SetTtl(Duration),
     Transfer(OwnerId),
     Amend(Amendment),
-    SetLimit(u32),
+    SetLimit(Option<u32>),
     Revoke,
     LiftDelay,
     Holder,

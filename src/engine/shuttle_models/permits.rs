@@ -63,11 +63,12 @@ fn shuttle_a_lower_limit_against_grants_of_the_table() {
         };
         let first = try_one(&world).expect("free");
         let rivals = [(); 2].map(|()| world.spawn(move |world| try_one(world).filter(|_| toss())));
-        world.locks.set_limit(KEY, 2).expect("one is held");
+        world.locks.set_limit(KEY, 2).expect("valid");
         let later = try_one(&world);
         let held: Vec<_> = rivals.into_iter().filter_map(join).collect();
         assert!(later.is_none() || held.is_empty(), "I1: 3 of 2 permits");
         drop((first, later, held));
+        world.locks.clear_limit(KEY).expect("free");
         world.settle();
     });
 }

@@ -90,11 +90,9 @@ impl<'m> Lease<'m> {
             Self::release_on_node(iter::once(first).chain(leases), answers);
         } else if first.engine.is_closed() || !first.engine.get().gains_by_batches() {
             answers.push(first.release());
-            // A loop would copy each lease out of a flattened list of results once more.
-            leases.for_each(
-                #[inline(always)]
-                |lease| answers.push(lease.release()),
-            );
+            for lease in &mut leases {
+                answers.push(lease.release());
+            }
         } else {
             Self::release_chunks(iter::once(first).chain(leases), answers);
         }

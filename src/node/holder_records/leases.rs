@@ -12,7 +12,7 @@
 //! | upgrade | finds the lease in its mode, unless a later downgrade refuses it |
 //! | downgrade, a guard's release | finds its fact |
 //! | by token: release, `set_ttl`, `transfer`; `revoke`, `lift_delay` | gets its receipt |
-//! | `set_value`, `keep_permits`, `set_limit` | gets its receipt |
+//! | `set_value`, `keep_permits`, `set_limit`, `clear_limit` | gets its receipt |
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use super::call::{Address, Call};
 use super::verdicts::Piece;
 use crate::engine::ticks::nanos;
 use crate::engine::{Engine, Seen};
-use crate::error::AcquireError;
+use crate::error::{AcquireError, LimitError};
 use crate::node::ended_transactions::{End, Ending};
 use crate::node::stored_record::{Facts, Receipt};
 use crate::node::wire::Digest;
@@ -533,11 +533,12 @@ impl Call<'_> {
         };
         match *op {
             LeaseOp::Amend(ref amendment) => _ = engine.queues().amend(name, amendment)?,
-            LeaseOp::SetLimit(limit) => {
-                if !engine.queues().set_limit(name.key, limit)? {
-                    receipt.token = Token::NONE;
-                }
-            }
+            LeaseOp::SetLimit(limit) => match engine.queues().set_limit(name.key, limit) {
+                Ok(()) => {}
+                Err(LimitError::InUse) => receipt.token = Token::NONE,
+                Err(LimitError::OutOfMemory) => return Err(Failure::Refused(Refusal::NoMemory)),
+                Err(_) => return Err(Failure::Later),
+            },
             LeaseOp::Release(known) => self.release_by_token(book, name, known)?,
             LeaseOp::Transfer(owner) => engine.requests().transfer(name, owner)?,
             LeaseOp::SetTtl(ttl) => {

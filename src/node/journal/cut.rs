@@ -572,6 +572,7 @@ impl JournalHandler<'_> {
                 .kept
                 .first()
                 .map(|kept| kept.remaining.after_origin()),
+            limit: content.limits.first().map(|own| own.1),
             name: name.or_else(|| Some(engine.table.shown_name(key)?.as_bytes().into())),
             transferred: transferred.into_iter().map(|(_, token)| token).collect(),
             numberings: numberings

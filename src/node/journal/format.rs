@@ -16,8 +16,8 @@
 //!   log
 //!   - a base: span, version, what is added to its times `i128`
 //! - a row: 0 and a key that is free; 1, a hold and an option of its key's name; or 2, key, list of
-//!   holds, option of the end of its lock-delay or minimum hold, option of its name, list of token
-//!   `u64` and numbers of holds
+//!   holds, flags `u8`, with flag 1 the end of its lock-delay or minimum hold, with flag 2 the
+//!   limit that a call has set `u64`, option of its name, list of token `u64` and numbers of holds
 //! - a lock in a space: 0 and a lock that is over; or 1 and the lock
 //! - a holder: head, list of locks that it has no more, list of its new locks, list of released
 //!   locks as in an export
@@ -58,6 +58,10 @@ use crate::node::released_locks::{Released, Rest};
 use crate::node::stored_record::{LOCAL_SESSION, SESSION};
 use crate::queue::LockName;
 use crate::types::{Key, Token};
+
+/// The flags of a row.
+const IS_KEPT: u64 = 1;
+const HAS_LIMIT: u64 = 2;
 
 pub(in crate::node) const FORMAT: u32 = 4;
 const FRAME: Frame = Frame {
@@ -265,7 +269,14 @@ impl Writer {
         self.list(&row.leases, |out, hold| {
             out.saved_hold(hold, row.transferred.binary_search(&hold.token).is_ok());
         });
-        self.option(row.kept, Self::timestamp);
+        let flags = flag(IS_KEPT, row.kept.is_some()) | flag(HAS_LIMIT, row.limit.is_some());
+        self.put([flags as u8]);
+        if let Some(kept) = row.kept {
+            self.timestamp(kept);
+        }
+        if let Some(limit) = row.limit {
+            self.number(limit.into());
+        }
         self.option(row.name.as_deref(), Self::string);
         self.list(&row.numberings, |out, (token, numbering)| {
             out.token(*token);
@@ -475,10 +486,12 @@ impl Reader<'_> {
             }
             leases.push(hold);
         }
+        let flags = self.flags_up_to(HAS_LIMIT)?;
         let mut row = FullRow {
             transferred,
             leases,
-            kept: self.option(Self::timestamp)?,
+            kept: self.if_flagged(flags & IS_KEPT, Self::timestamp)?,
+            limit: self.if_flagged(flags & HAS_LIMIT, Self::permits)?,
             name: self.option(Self::string)?.map(Into::into),
             numberings: self.list(|reader| Some((Token(reader.number()?), reader.numbering()?)))?,
         };

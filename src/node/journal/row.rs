@@ -45,6 +45,8 @@ pub(crate) struct FullRow {
     pub(crate) leases: Vec<Saved>,
     /// The end of its lock-delay.
     pub(crate) kept: Option<Timestamp>,
+    /// The limit that a call has set.
+    pub(crate) limit: Option<u32>,
     /// Its bytes, if routing or introspection needs them.
     pub(crate) name: Option<Arc<[u8]>>,
     /// The tokens of the leases that were transferred.
@@ -85,6 +87,7 @@ impl From<FullRow> for Row {
     fn from(row: FullRow) -> Self {
         let is_simple = row.transferred.is_empty() && row.numberings.is_empty();
         match (&row.leases[..], row.kept) {
+            _ if row.limit.is_some() => Self::Full(Box::new(row)),
             ([], None) => Self::Free,
             ([only], None) if is_simple => Self::of_hold(only, row.name),
             (all, None)
@@ -296,7 +299,7 @@ impl Row {
     /// About the number of its bytes in a delta.
     pub(super) fn size(&self) -> usize {
         let size_of_hold =
-            |hold: &Saved| 100 + hold.attributes.as_ref().map_or(0, |of| of.own.size());
+            |hold: &Saved| 100 + hold.attributes.as_ref().map_or(0, |own| own.size());
         let holds = match self {
             Self::Full(row) => row.leases.iter().map(size_of_hold).sum(),
             _ => 100 * self.count(),

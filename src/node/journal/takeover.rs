@@ -29,6 +29,7 @@ struct Parts {
     now: Timestamp,
     leases: Vec<Saved>,
     kept: Vec<SavedDelay>,
+    limits: Vec<(Key, u32)>,
     ranges: Vec<SavedRange>,
     names: Vec<(Key, Arc<[u8]>)>,
     transferred: Vec<LockName>,
@@ -233,6 +234,10 @@ impl Parts {
             self.kept.push(SavedDelay { key, remaining });
             is_in_use = true;
         }
+        if let Some(limit) = row.limit {
+            self.limits.push((key, limit));
+            is_in_use = true;
+        }
         if has_changed {
             self.over.push(key);
         }
@@ -373,7 +378,7 @@ impl Parts {
     }
 
     fn finish(self, span: &Span, epoch: Epoch) -> Result<Exported, ShardError> {
-        let content = Content::of_leases(self.leases, self.kept, self.ranges);
+        let content = Content::of_leases(self.leases, self.kept, self.limits, self.ranges);
         content.check().map_err(ShardError::malformed)?;
         debug_assert!(
             self.holders.records.is_sorted_by_key(|saved| saved.id),

@@ -8,7 +8,7 @@ use crate::node::label::Client;
 use crate::node::stored_record::{Details, Entry, Facts, Receipt, Role};
 use crate::node::{Export, Routing};
 use crate::queue::{Phase, Steps};
-use crate::types::{Attributes, Key, OwnerId, Timestamp, Token};
+use crate::types::{Key, OwnerId, Timestamp, Token};
 use crate::{HolderId, LockManager, ManualClock, Mode};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -77,7 +77,7 @@ fn a_delta_of_an_earlier_epoch_changes_no_image() {
 /// A snapshot of slot 0, with one record that lists a lease.
 fn snapshot_with(node: &Node, role: &Role, details: &Details) -> Vec<u8> {
     let lease = Saved {
-        attributes: Attributes::default(),
+        attributes: None,
         key: node.key("a"),
         owner: OwnerId(1),
         token: Token(5),

@@ -93,12 +93,12 @@ impl NodeHandler<'_> {
 }
 
 impl Exported {
-    /// Whether the key is held, or under a lock-delay.
+    /// Whether the key is held, under a lock-delay, or has a limit.
     fn has_key(&self, key: Key) -> bool {
         let leases = &self.content.leases;
-        let kept = &self.content.kept;
         leases.binary_search_by_key(&key, |lease| lease.key).is_ok()
-            || kept.binary_search_by_key(&key, |delay| delay.key).is_ok()
+            || self.content.delay_of(key).is_some()
+            || self.content.limit_of(key).is_some()
     }
 
     fn lease(&self, lock: &LockName) -> Option<&Saved> {

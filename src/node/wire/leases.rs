@@ -108,7 +108,7 @@ pub(crate) enum LeaseOp {
     SetTtl(Nanos),
     Transfer(OwnerId),
     Amend(Amendment),
-    SetLimit(u32),
+    SetLimit(Option<u32>),
     Revoke,
     LiftDelay,
     /// The lease that lasts longest.
@@ -283,7 +283,10 @@ impl Writer {
                 self.value(value.as_ref());
             }
             LeaseOp::Amend(Amendment::KeepPermits(count)) => self.numbers([27, count.into()]),
-            LeaseOp::SetLimit(limit) => self.numbers([28, limit.into()]),
+            LeaseOp::SetLimit(limit) => {
+                self.put([28]);
+                self.option(limit.map(u64::from), Self::number);
+            }
             LeaseOp::KeepGroup(heartbeat) => {
                 self.put([14]);
                 self.heartbeat(heartbeat);
@@ -400,7 +403,7 @@ impl Reader<'_> {
             [13] => LeaseOp::AwaitChange(OwnerId(self.number()?), self.value()?),
             [26] => LeaseOp::Amend(Amendment::Value(self.value()?)),
             [27] => LeaseOp::Amend(Amendment::KeepPermits(self.permits()?)),
-            [28] => LeaseOp::SetLimit(self.permits()?),
+            [28] => LeaseOp::SetLimit(self.option(Self::permits)?),
             [14] => LeaseOp::KeepGroup(self.heartbeat()?),
             [24] => LeaseOp::KeepLease(self.heartbeat()?, self.number()?),
             [25] => LeaseOp::LeaveGroup,

@@ -240,7 +240,7 @@ fn a_transaction_counts_the_permits_of_leases() {
     assert!(is_held(&transaction.try_lock("k", Mode::Permit { of: 2 })));
     lease.keep_permits(1).expect("live");
     let token = transaction.try_lock("k", Mode::Permit { of: 2 });
-    manager.set_limit("k", 5).expect("held");
+    manager.set_limit("k", 5).expect("valid");
     assert_eq!(transaction.try_lock("k", Mode::Permit { of: 2 }), token);
     transaction.commit().expect("live");
 }
@@ -252,7 +252,7 @@ fn a_higher_limit_admits_the_waiters_and_later_requests() {
         let ask = |count| manager.acquire("k", 1, HOUR).permits(count, of);
         let mut leases: Vec<_> = (0..of).flat_map(|_| ask(1).try_now()).collect();
         let mut waiters = [2, 2].map(|count| Task::pending(ask(count)));
-        manager.set_limit("k", of + 3).expect("held");
+        manager.set_limit("k", of + 3).expect("valid");
         leases.push(waiters[0].granted());
         assert!(waiters[1].poll().is_none());
         drop(waiters);
@@ -265,11 +265,11 @@ fn a_higher_limit_admits_the_waiters_and_later_requests() {
 
 /// I1.
 #[test]
-fn a_lower_limit_takes_nothing_away_and_lasts_while_the_key_is_in_use() {
+fn a_lower_limit_takes_nothing_away_and_lasts_until_it_is_cleared() {
     let (manager, _) = manual();
     let ask = || manager.acquire("k", 1, HOUR).permit(5);
     let mut leases: Vec<_> = (0..3).flat_map(|_| ask().try_now()).collect();
-    manager.set_limit("k", 1).expect("held");
+    manager.set_limit("k", 1).expect("valid");
     assert!(leases.iter().all(tenure::Lease::is_live));
     for _ in 0..3 {
         let mut next = Task::pending(ask());
@@ -281,22 +281,52 @@ fn a_lower_limit_takes_nothing_away_and_lasts_while_the_key_is_in_use() {
         assert!(is_held(&ask().try_now()));
     }
     leases.clear();
-    assert_eq!(manager.set_limit("k", 1), Err(LimitError::NotHeld));
+    assert_eq!(
+        [(); 2].map(|()| ask().try_now()).iter().flatten().count(),
+        1
+    );
+    assert_eq!(manager.clear_limit("k"), Ok(()));
     leases.extend((0..6).flat_map(|_| ask().try_now()));
     assert_eq!(leases.len(), 5, "the limit of the requests counts again");
 }
 
 #[test]
-fn a_limit_ends_when_the_key_passes_to_another_mode() {
+fn a_limit_outlasts_leases_of_other_modes() {
     let (manager, _) = manual();
     let ask = || manager.acquire("k", 1, HOUR).permits(2, 4);
-    let permits = ask().try_now().expect("free");
-    manager.set_limit("k", 2).expect("held");
-    let mut exclusive = Task::pending(manager.acquire("k", 2, HOUR));
+    let exclusive = manager.try_acquire("k", 2, HOUR).expect("free");
+    manager.set_limit("k", 2).expect("valid");
     let mut behind = [(); 2].map(|()| Task::pending(ask()));
-    drop(permits);
-    drop(exclusive.granted());
-    let _both = behind.each_mut().map(Task::granted);
+    drop(exclusive);
+    let first = behind[0].granted();
+    assert!(behind[1].poll().is_none());
+    drop((behind, first));
+    drop(
+        manager
+            .acquire("k", 2, HOUR)
+            .shared()
+            .try_now()
+            .expect("free"),
+    );
+    let _first = ask().try_now().expect("free");
+    assert!(is_held(&ask().try_now()));
+}
+
+#[test]
+fn a_free_key_gets_a_limit_which_stays_while_holders_need_it() {
+    let (manager, _) = manual();
+    assert_eq!(manager.clear_limit("k"), Ok(()));
+    manager.set_limit("k", 3).expect("valid");
+    let ask = || manager.acquire("k", 1, HOUR).permit(2).try_now();
+    let mut leases: Vec<_> = (0..4).flat_map(|_| ask()).collect();
+    assert_eq!(leases.len(), 3);
+    assert_eq!(manager.clear_limit("k"), Err(LimitError::InUse));
+    leases.pop();
+    assert_eq!(manager.clear_limit("k"), Ok(()));
+    assert!(is_held(&ask()));
+    drop(leases);
+    assert_idle(&manager);
+    assert!(manager.snapshot().is_empty(), "the key takes no memory");
 }
 
 #[test]
@@ -307,7 +337,7 @@ fn requests_above_a_lower_limit_fail_and_hold_up_no_other() {
     let mut large = Task::pending(ask(8));
     let mut small = Task::pending(ask(2));
     let _next = Task::pending(ask(5));
-    manager.set_limit("k", 5).expect("held");
+    manager.set_limit("k", 5).expect("valid");
     let error = Some(Err(AcquireError::PermitCount { count: 8, of: 5 }));
     assert_eq!(large.poll().map(|own| own.map(drop)), error);
     let _small = small.granted();
@@ -316,10 +346,8 @@ fn requests_above_a_lower_limit_fail_and_hold_up_no_other() {
 }
 
 #[test]
-fn a_limit_needs_permits_and_a_number_in_range() {
+fn a_limit_needs_a_number_in_range() {
     let (manager, _) = manual();
-    let _exclusive = manager.try_acquire("k", 1, HOUR).expect("free");
-    assert_eq!(manager.set_limit("k", 3), Err(LimitError::NotHeld));
     for of in [0, 1 << 30] {
         assert_eq!(manager.set_limit("k", of), Err(LimitError::Permits { of }));
     }

@@ -241,7 +241,7 @@ impl LocalShards {
         }
         self.held.iter().all(|(span, &epoch)| {
             let export = node.export(span, (epoch + 1).0);
-            export.is_ok_and(|export| export.is_empty() && !export.has_delays())
+            export.is_ok_and(|export| export.is_empty() && !export.has_marked_keys())
         })
     }
 

@@ -49,6 +49,7 @@ impl FullRow {
     fn emptied(&self) -> Self {
         Self {
             kept: self.kept,
+            limit: self.limit,
             name: self.name.clone(),
             ..Self::default()
         }

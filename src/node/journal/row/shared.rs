@@ -71,6 +71,14 @@ impl Row {
     #[inline]
     pub(in crate::node::journal) fn insert(&mut self, key: Key, new: PlainRow) {
         match self {
+            Self::Full(row) if new.lease.mode == Mode::Exclusive && row.limit.is_some() => {
+                **row = FullRow {
+                    leases: vec![new.saved_hold(key)],
+                    limit: row.limit,
+                    name: new.name.or(row.name.take()),
+                    ..FullRow::default()
+                };
+            }
             _ if new.lease.mode == Mode::Exclusive => *self = Self::Plain(new),
             Self::Plain(old) if old.token != new.token => {
                 let both = [(old.token, old.lease), (new.token, new.lease)];

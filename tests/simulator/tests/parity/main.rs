@@ -144,6 +144,7 @@ fn a_cluster_has_the_permits_limits_and_values_of_one_manager() {
         "move",
         "hand-over",
         "set_limit",
+        "clear_limit",
         "set_value",
         "keep_permits",
     ];

@@ -102,6 +102,7 @@ pub(crate) enum KeyCall {
     Revoke,
     LiftDelay,
     SetLimit(u32),
+    ClearLimit,
     Replace(u64, Time),
 }
 
@@ -259,7 +260,8 @@ impl Chooser<'_> {
             1 => Operation::Guard(caller.awaits, pick, GuardCall::KeepPermits(count)),
             2 => Operation::Token(caller, pick, TokenCall::SetValue(self.value())),
             3 => Operation::Token(caller, pick, TokenCall::KeepPermits(count)),
-            4..6 => Operation::Key(caller, self.key(), KeyCall::SetLimit(self.rng.u32(1..8))),
+            4 => Operation::Key(caller, self.key(), KeyCall::SetLimit(self.rng.u32(1..8))),
+            5 => Operation::Key(caller, self.key(), KeyCall::ClearLimit),
             _ => {
                 let mut request = self.request();
                 if self.rng.u8(..4) > 0 {

@@ -566,6 +566,10 @@ impl<'w> Run<'w> {
                 let set = either!(awaits, locks, set_limit | set_limit_async(key, limit));
                 self.log.result("set_limit", Some(at), &set);
             }
+            KeyCall::ClearLimit => {
+                let cleared = either!(awaits, locks, clear_limit | clear_limit_async(key));
+                self.log.result("clear_limit", Some(at), &cleared);
+            }
             KeyCall::LiftDelay => {
                 let lifted = either!(awaits, locks, lift_delay | lift_delay_async(key));
                 self.log.write("lift_delay", Some(at), |out| {

@@ -2,7 +2,7 @@
 //! back, replace the value, and lower the limit.
 //!
 //! 1. The permits that callers count on never exceed the limit (I1).
-//! 2. A lower limit counts for the requests that follow it, as long as its caller has a permit.
+//! 2. A lower limit counts for the requests that follow it, also after the key was free.
 //! 3. A query lists each lease that is counted on. It has the permits and the value of the last
 //!    change that was acknowledged before the query, or of a later one.
 
@@ -24,6 +24,8 @@ const LOWER_LIMIT: u32 = 3;
 pub(in crate::remote) struct Quota {
     /// By owner.
     claims: BTreeMap<u64, Claim>,
+    /// The tick at which the lower limit was first acknowledged.
+    lowered: Option<Tick>,
 }
 
 #[derive(Clone, Debug)]
@@ -34,8 +36,6 @@ struct Claim {
     permits: RangeInclusive<u32>,
     /// The versions of its value: the last one that was acknowledged, and the last one sent.
     versions: RangeInclusive<u32>,
-    /// The tick at which its lower limit was acknowledged.
-    has_lowered: Option<Tick>,
 }
 
 impl Guards {
@@ -78,7 +78,6 @@ impl Guards {
             until: self.server.tick_of(lease.deadline()),
             permits: count..=count,
             versions: 0..=0,
-            has_lowered: None,
         };
         self.mention(owner, &("has permits", at, &claim));
         (client.shared.quotas.borrow_mut()[at].claims).insert(owner, claim);
@@ -121,14 +120,15 @@ impl Guards {
                 change(&|claim| claim.versions = version..=version);
                 self.note("new value");
             }
-            4 => {
+            // It stays, so it must not come too early.
+            4 if self.client.below(4) == 0 => {
                 let node = &self.server.node;
                 let set = node.set_limit_async(&self.server.quotas[at], LOWER_LIMIT);
                 let judge = |error: tenure::LimitError| {
                     self.judge(owner, &error, error.remedy(), before.until);
                 };
                 set.await.map_err(judge).ok()?;
-                change(&|claim| _ = claim.has_lowered.get_or_insert(shared.now()));
+                (shared.quotas.borrow_mut()[at].lowered).get_or_insert(shared.now());
             }
             _ => {
                 let renewed = lease.renew_async(duration(self.client.setting.ttl)).await;
@@ -151,7 +151,7 @@ impl Guards {
     /// Rules 1 and 2.
     fn check_limit(&self, at: usize) {
         let claims = self.claims(at);
-        let lowered = claims.values().filter_map(|own| own.has_lowered).min();
+        let lowered = self.client.shared.quotas.borrow()[at].lowered;
         let limit = if lowered.is_some_and(|tick| claims.values().any(|own| own.asked > tick)) {
             self.note("grant under a set limit");
             LOWER_LIMIT
