@@ -204,8 +204,8 @@ impl fmt::Display for NotServed {
                  shard, with a kind of key that the routing takes (for ranges: a long name itself, not its `Key`)",
             ),
             (_, 0) => f.write_str(
-                "the key's shard has never been open on this node: open it, or ask the node that serves it (with a \
-                 `LogReplica`, see its `check`)",
+                "the key's shard has never been open on this node: open it, or ask the node that serves it (on a \
+                 client, query with `holder_async` or `holders_async`; with a `LogReplica`, see its `check`)",
             ),
             (ShardState::Open, epoch) => write!(
                 f,

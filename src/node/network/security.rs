@@ -37,7 +37,10 @@ enum Kind {
 }
 
 impl Security {
-    /// TLS 1.3 between the owners of a secret, without certificates. It takes some 20 ms.
+    /// TLS 1.3 between the owners of a secret, without certificates.
+    ///
+    /// The call takes some 20 ms. In a build without optimisation it takes seconds, unless your
+    /// manifest has `opt-level = 2` under `[profile.dev.package.ring]`.
     ///
     /// Choose random bytes, as from `openssl rand -hex 32`, and another secret for each cluster.
     /// A stranger at the listener can try guesses offline. So a listener beyond loopback refuses a
