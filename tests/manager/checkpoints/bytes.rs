@@ -102,9 +102,10 @@ fn a_missing_or_added_end_is_seen() {
 fn counts_that_promise_too_much_take_no_memory() {
     let empty = LockManager::new().checkpoint().to_bytes();
     let content = &empty[..empty.len() - 8];
-    // The last bytes are the numbers of leases, of lock-delays and of ranges, and the hash.
-    assert_eq!(content[content.len() - 4..], [0; 4]);
-    for at in [2, 3, 4] {
+    // The last bytes are the numbers of leases, of lock-delays and of ranges, the hash, and the
+    // numbers of values and of limits.
+    assert_eq!(content[content.len() - 6..], [0; 6]);
+    for at in [1, 2, 4, 5, 6] {
         let mut content = content[..content.len() - at].to_vec();
         content.extend([0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]);
         let error = Checkpoint::from_bytes(&sealed(content)).unwrap_err();
@@ -133,9 +134,9 @@ fn the_binary_form_is_fixed() {
     let mut content = b"tenureCP\x06\0\0\0".to_vec();
     // Format, seed, the tick of a million in three bytes, now, floor, no log; one lease: key,
     // owner, token, exclusive, entered once, a million nanoseconds, no options; no lock-delay,
-    // no range, `SipHash`, no values or permits.
+    // no range, `SipHash`, no values or permits, no limits.
     content.extend([6, 5, 0xc0, 0x84, 0x3d, 0, 1, 0]);
-    content.extend([1, 7, 9, 1, 0, 1, 0xc0, 0x84, 0x3d, 0, 0, 0, 0, 0]);
+    content.extend([1, 7, 9, 1, 0, 1, 0xc0, 0x84, 0x3d, 0, 0, 0, 0, 0, 0]);
     assert_eq!(bytes, sealed(content));
 }
 
