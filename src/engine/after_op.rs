@@ -161,10 +161,10 @@ fn notify(mut state: Box<ThreadState>) {
         && thread.waiters.is_empty()
         && let Some(waker) = thread.wakes.pop()
     {
-        let _waker = guard(waker, wake::wake_one);
+        let waker = guard(waker, wake::wake_one);
         thread_state::put(state);
         failpoint!("handover/waking");
-        return;
+        return wake::wake_one(ScopeGuard::into_inner(waker));
     }
     let wakes = guard(std::mem::take(&mut thread.wakes), wake::wake_all);
     let reports = std::mem::take(&mut thread.reports);

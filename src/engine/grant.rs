@@ -210,12 +210,13 @@ impl<L: Layout> Engine<L> {
             }
             ChainGrant::Held(held) => {
                 let now = state.last.now;
+                let denied = Denied::held(&self.time, &held, now);
                 if is_second && state.is_limited {
                     self.finish_slow(state, now);
                 } else {
                     thread_state::put_back(state);
                 }
-                Ok(Err(Denied::held(&self.time, &held, now).into()))
+                Ok(Err(denied.into()))
             }
             ChainGrant::Neither => Err(state),
         }

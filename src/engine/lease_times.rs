@@ -113,16 +113,16 @@ pub(super) fn delayed_until(
     };
     let mut until = holder.delayed_until;
     for (number, hold) in holder.numbered() {
-        // No caller has had this hold.
-        if holder.is_offered(number) {
-            continue;
-        }
         let has_lapsed = hold.deadline <= current_tick;
         let hold_end = if has_lapsed { Some(hold.deadline) } else { end };
+        let mut own = hold.min_until;
         if let Some(end) = hold_end {
-            until = until.max(delayed(hold, end, |end, delay| time.after(end, delay)));
+            own = own.max(delayed(hold, end, |end, delay| time.after(end, delay)));
         }
-        until = until.max(hold.min_until);
+        // No caller has had a hold that is still offered.
+        if own > current_tick && !holder.is_offered(number) {
+            until = until.max(own);
+        }
     }
     (until > current_tick).then_some(until)
 }

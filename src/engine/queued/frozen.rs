@@ -142,8 +142,8 @@ impl<L: Layout> LockedKey<'_, L> {
         self.serve();
     }
 
-    /// Ends the key's leases and refuses its waiters, and leaves no lock-delay and no limit. Its gate
-    /// is closed, and the table was swept. Returns their sessions.
+    /// Ends the key's leases and refuses its waiters, and leaves no lock-delay and no limit. Its
+    /// gate is closed, and the table was swept. Returns their sessions.
     pub(crate) fn evict(&mut self, loss: Loss) -> Vec<Arc<SessionCore>> {
         let base = self.base;
         let key = self.key;

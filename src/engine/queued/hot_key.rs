@@ -8,6 +8,7 @@
 //! successor needs no walk of the bucket, only a token. If both are plain, the `Holder` stays, and
 //! gets the new token, owner and deadline.
 
+use std::hint::cold_path;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -76,15 +77,20 @@ impl<L: Layout> QueueHandler<'_, L> {
             return None;
         }
         let plain = &next.request.plain;
-        let deadline = self.deadline_fast(thread, plain, now)?;
         // A timer that fires too early is set again then.
-        if queue.timer?.set_to > deadline {
+        let is_timed = |deadline: &Tick| queue.timer.is_some_and(|own| own.set_to <= *deadline);
+        let Some(deadline) = self.deadline_fast(thread, plain, now).filter(is_timed) else {
+            cold_path();
             return None;
-        }
+        };
         let (owner, since, set) = (plain.owner, next.since, next.set);
-        let acquired = match set {
-            None => self.issue_next(thread, plain, hash, deadline)?,
-            Some(_) => self.issue_to_set(thread, next, deadline, now)?,
+        let issued = match set {
+            None => self.issue_next(thread, plain, hash, deadline),
+            Some(_) => self.issue_to_set(thread, next, deadline, now),
+        };
+        let Some(acquired) = issued else {
+            cold_path();
+            return None;
         };
         // The caller may take it at once, but needs this lock to do anything with it.
         let waker = next.answer.grant(acquired);
