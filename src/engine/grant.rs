@@ -37,7 +37,7 @@ pub(crate) use crate::table::CHUNK;
 use crate::table::{
     Ask, Cell, ChainGrant, Checks, Given, Granted, LastStamp, Layout, Local, Stamp,
 };
-use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
+use crate::types::{FencingToken, Key, Mode, Nanos, OwnerId, Tick, Timestamp, Token};
 use crate::wheel::Wheel;
 
 /// The highest `at_least` that a caller may ask for. A jump of tokens moves the tokens of all keys,
@@ -210,7 +210,11 @@ impl<L: Layout> Engine<L> {
             }
             ChainGrant::Held(held) => {
                 let now = state.last.now;
-                let denied = Denied::held(&self.time, &held, now);
+                // The table has found it live at that reading.
+                let end = self.time.start_of(held.deadline);
+                debug_assert!(now < end);
+                let denied =
+                    Denied::held_for(&held, Nanos(end.as_nanos().wrapping_sub(now.as_nanos())));
                 if is_second && state.is_limited {
                     self.finish_slow(state, now);
                 } else {

@@ -31,10 +31,15 @@ impl Denied {
     /// That lease is in the way, at the clock reading `now`.
     #[inline]
     pub(in crate::engine) fn held(time: &Timeline, lease: &Contents, now: Timestamp) -> Self {
+        Self::held_for(lease, time.nanos_until(lease.deadline, now))
+    }
+
+    #[inline]
+    pub(super) fn held_for(lease: &Contents, remaining: Nanos) -> Self {
         Self::Held {
             owner: lease.owner,
             token: lease.token,
-            remaining: time.nanos_until(lease.deadline, now),
+            remaining,
             value: None,
         }
     }
