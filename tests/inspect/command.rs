@@ -523,7 +523,10 @@ fn locks_are_listed_with_their_permits_and_values() {
     assert_eq!(column(10), ["VALUE", "Zürich:7000", "-"]);
 
     lease.set_value(b"two\nlines \xff").unwrap();
-    assert!(service.table("locks").iter().all(|row| row.len() == 11));
+    assert_eq!(
+        service.table("locks")[1][10..].join(" "),
+        r"two\nlines \xff"
+    );
     let listed = &service.json("locks accounts/")["locks"][0];
     assert_eq!(listed["permits"], json!(3));
     assert_eq!(listed["value"], json!("two\nlines \u{fffd}"));
