@@ -839,6 +839,14 @@ impl<'m> Acquire<'m> {
         if !self.is_coordinated() {
             return self.try_now();
         }
+        self.try_async_slow().await
+    }
+
+    /// The same without the fast paths, which would take much code at each caller.
+    pub(crate) async fn try_async_slow(self) -> Result<Lease<'m>, AcquireError> {
+        if !self.is_coordinated() {
+            return self.try_now_slow();
+        }
         let acquired = self.coordinate(self.name(), false)?.await?;
         Ok(self.lease(&acquired))
     }

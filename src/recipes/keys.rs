@@ -226,7 +226,7 @@ pub(super) async fn try_to_keep(
 
 pub(super) async fn try_with(acquire: Acquire<'_>, wait: Wait) -> Result<Lease<'_>, AcquireError> {
     match wait {
-        Wait::Yield => acquire.try_async().await,
+        Wait::Yield => acquire.try_async_slow().await,
         _ => acquire.try_now_slow(),
     }
 }

@@ -174,6 +174,7 @@ impl TransactionLock<'_, '_> {
     /// # Errors
     ///
     /// Those of that method.
+    #[inline]
     pub fn wait_until(self, deadline: Instant) -> Result<FencingToken, AcquireError> {
         self.wait_timeout(deadline.saturating_duration_since(Instant::now()))
     }
