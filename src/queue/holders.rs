@@ -40,7 +40,7 @@ pub(crate) struct Holders {
     /// its deadline, so it is 0 if there is another one.
     sessions_until: Cell<Tick>,
     /// The number of leases in each kind of mode.
-    kinds: [usize; KINDS],
+    kinds: [u32; KINDS],
     /// A bit for each of these that is not 0.
     present: u64,
     limits: Limits,
@@ -450,7 +450,7 @@ impl Holders {
     /// Whether the other leases block the upgrade of this one to that mode.
     pub(crate) fn block_upgrade(&self, own: &Holder, mode: Mode) -> bool {
         for (kind, count) in (0..).zip(self.kinds) {
-            let has_others = count > usize::from(kind == own.mode.kind());
+            let has_others = count > u32::from(kind == own.mode.kind());
             if has_others && !are_compatible(mode.kind(), kind) {
                 return true;
             }

@@ -525,7 +525,7 @@ fn locks_are_listed_with_their_permits_and_values() {
     lease.set_value(b"two\nlines \xff").unwrap();
     assert_eq!(
         service.table("locks")[1][10..].join(" "),
-        r"two\nlines \xff"
+        r#""two\nlines \xff""#
     );
     let listed = &service.json("locks accounts/")["locks"][0];
     assert_eq!(listed["permits"], json!(3));

@@ -122,7 +122,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         };
         let is_in_force = engine.time.is_before(now, holders.due())
             && !(holders.has_sessions() && holders.may_be_due(engine.time.tick_of(now)));
-        if !is_blocked || !is_in_force || !self.is_open(key) {
+        // No limit is below one permit.
+        let is_refused =
+            joining.permits > 1 && (holders.set_limit).is_some_and(|limit| joining.permits > limit);
+        if !is_blocked || !is_in_force || is_refused || !self.is_open(key) {
             return None;
         }
         let pushed = (engine.queues.0).push(
@@ -170,8 +173,7 @@ fn first_request(queue: &KeyQueue, joining: Joining<'_>) -> Option<(Mode, u32)> 
     let is_simple = !joining.reentrant
         && !queue.has_upgraders()
         && queue.lanes.is_none()
-        && queue.wants.is_none()
-        && (queue.holders.set_limit).is_none_or(|limit| joining.permits <= limit);
+        && queue.wants.is_none();
     if !is_simple {
         return None;
     }

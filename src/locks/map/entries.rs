@@ -17,8 +17,7 @@ use crate::locks::stripes::{Tokens, shrink};
 /// two threads then take a third longer.
 type Boxed<K, V> = Box<Entry<K, V>>;
 
-/// The first two fields share the cache line of the mutex.
-#[repr(C)]
+/// With its mutex, it fills one cache line.
 pub(super) struct Entries<K, V> {
     table: HashTable<Boxed<K, V>>,
     counters: Counters,

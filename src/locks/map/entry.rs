@@ -31,23 +31,18 @@ pub(super) struct Id {
 pub(super) struct Counters {
     /// The entries with `has_value`.
     pub(super) values: usize,
-    last: Number,
+    /// It also numbers the entries. With another counter, a stripe would take two cache lines.
     tokens: Tokens,
 }
 
 impl Counters {
     pub(super) fn new(tokens: Tokens) -> Self {
-        Self {
-            values: 0,
-            last: Number::default(),
-            tokens,
-        }
+        Self { values: 0, tokens }
     }
 
     #[inline]
     pub(super) fn next_number(&mut self) -> Number {
-        self.last.0 += 1;
-        self.last
+        Number(self.tokens.take().get())
     }
 
     /// Lends a value under a new token.

@@ -206,26 +206,31 @@ pub(super) struct Left<V> {
     _waiter: Option<Waiter>,
 }
 
-/// The rounds of one stripe. Few entries have one, so an entry has no field for it.
-pub(super) struct Loads<V>(HashTable<Round<V>>);
+/// The rounds of one stripe. Few entries have one, so an entry has no field for it. `None` until
+/// the first round.
+pub(super) struct Loads<V>(Option<Box<HashTable<Round<V>>>>);
 
 impl<V> Loads<V> {
     pub(super) fn new() -> Self {
-        Self(HashTable::new())
+        Self(None)
+    }
+
+    fn rounds(&mut self) -> &mut HashTable<Round<V>> {
+        self.0.get_or_insert_default()
     }
 
     pub(super) fn find(&self, id: Id) -> Option<&Round<V>> {
-        self.0.find(id.hash, |round| round.id == id)
+        self.0.as_ref()?.find(id.hash, |round| round.id == id)
     }
 
     /// The round of a member.
     pub(super) fn get(&mut self, id: Id) -> &mut Round<V> {
-        let round = self.0.find_mut(id.hash, |round| round.id == id);
+        let round = self.rounds().find_mut(id.hash, |round| round.id == id);
         round.expect("a round stays while it has a member")
     }
 
     pub(super) fn join(&mut self, id: Id, errors: TypeId) -> Arrival {
-        let slot = (self.0).entry(id.hash, |round| round.id == id, |round| round.id.hash);
+        let slot = (self.rounds()).entry(id.hash, |round| round.id == id, |round| round.id.hash);
         let round = slot.or_insert_with(|| Round::new(id)).into_mut();
         round.members += 1;
         round.last.0 += 1;
@@ -239,7 +244,7 @@ impl<V> Loads<V> {
     }
 
     pub(super) fn leave(&mut self, id: Id, member: Arrival, wakes: &mut Wakes) -> Left<V> {
-        let Ok(mut found) = self.0.find_entry(id.hash, |round| round.id == id) else {
+        let Ok(mut found) = self.rounds().find_entry(id.hash, |round| round.id == id) else {
             unreachable!("a round stays while it has a member");
         };
         let round = found.get_mut();
@@ -253,14 +258,15 @@ impl<V> Loads<V> {
         round.members -= 1;
         if round.members == 0 {
             found.remove();
-            shrink(&mut self.0, |round| round.id.hash);
+            shrink(self.rounds(), |round| round.id.hash);
         }
         left
     }
 
     /// Evicts each running load (rule 4).
     pub(super) fn evict(&mut self) {
-        for turn in self.0.iter_mut().filter_map(|round| round.turn.as_mut()) {
+        let rounds = self.0.iter_mut().flat_map(|rounds| rounds.iter_mut());
+        for turn in rounds.filter_map(|round| round.turn.as_mut()) {
             if turn.phase == Phase::Loading {
                 turn.phase = Phase::Evicted;
             }

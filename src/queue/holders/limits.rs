@@ -5,9 +5,9 @@
 pub(super) struct Limits {
     lowest: u32,
     /// The leases with that limit. If there is none, the key has no permits.
-    count: usize,
+    count: u32,
     /// The other limits, each with its leases. The highest comes first.
-    higher: Vec<(u32, usize)>,
+    higher: Vec<(u32, u32)>,
 }
 
 impl Limits {

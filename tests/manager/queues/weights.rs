@@ -313,6 +313,24 @@ fn a_limit_outlasts_leases_of_other_modes() {
 }
 
 #[test]
+fn a_request_above_a_set_limit_fails_behind_a_lease_of_any_mode() {
+    for is_shared in [false, true] {
+        let (manager, _) = manual();
+        let other = manager.acquire("k", 2, HOUR);
+        let other = if is_shared { other.shared() } else { other };
+        let _other = other.try_now().expect("free");
+        manager.set_limit("k", 1).expect("valid");
+        let ask = || manager.acquire("k", 1, HOUR).permits(2, 4);
+        for request in [ask(), ask().value("mine"), ask().lock_delay(HOUR)] {
+            assert_eq!(
+                Task::new(request).poll().map(|own| own.map(drop)),
+                Some(Err(AcquireError::PermitCount { count: 2, of: 1 }))
+            );
+        }
+    }
+}
+
+#[test]
 fn a_free_key_gets_a_limit_which_stays_while_holders_need_it() {
     let (manager, _) = manual();
     assert_eq!(manager.clear_limit("k"), Ok(()));

@@ -75,6 +75,8 @@ pub(crate) struct History {
     causes: BTreeSet<(usize, Difference)>,
     /// Those that a transaction or a set has asked for.
     grouped: BTreeSet<usize>,
+    /// The keys of each set with `auto_renew`.
+    renewed_sets: Vec<[usize; 2]>,
     begins_watch: bool,
 }
 
@@ -104,9 +106,14 @@ impl History {
             }
             Operation::Key(caller, key, KeyCall::Replace(..)) => {
                 self.places.insert((key, Some(caller.node)));
+                self.note_taken(key, run);
             }
-            Operation::AcquireAll(_, keys, ..)
-            | Operation::Transaction(_, TransactionCall::LockAll(keys, _)) => {
+            Operation::Key(_, key, KeyCall::Revoke) => self.note_taken(key, run),
+            Operation::AcquireAll(_, keys, .., max_hold) => {
+                self.grouped.extend(keys);
+                self.renewed_sets.extend(max_hold.and(Some(keys)));
+            }
+            Operation::Transaction(_, TransactionCall::LockAll(keys, _)) => {
                 self.grouped.extend(keys);
             }
             Operation::Transaction(_, TransactionCall::Lock(key, _)) => {
@@ -130,6 +137,9 @@ impl History {
 
     fn note_call(&mut self, key: usize, call: TokenCall, run: &Run<'_>) {
         let is_renewed = self.renewed.contains(&key);
+        if matches!(call, TokenCall::Release | TokenCall::Transfer(_)) {
+            self.note_taken(key, run);
+        }
         match call {
             TokenCall::Release => {
                 let is_guarded = self.entered.contains(&key) && run.has_guard(key);
@@ -149,6 +159,15 @@ impl History {
                 .watched_in_set
                 .extend(run.is_in_set(key).then_some(key)),
             _ => {}
+        }
+    }
+
+    /// The automatic renewal that finds a key of a set lost has renewed the other one.
+    fn note_taken(&mut self, key: usize, run: &Run<'_>) {
+        if run.is_in_set(key) {
+            let sets = self.renewed_sets.iter().filter(|set| set.contains(&key));
+            let others = sets.flatten().filter(|other| **other != key);
+            (self.causes).extend(others.map(|&other| (other, Difference::Shards)));
         }
     }
 
