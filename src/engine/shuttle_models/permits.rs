@@ -52,7 +52,7 @@ fn shuttle_several_permits_against_single_ones() {
 /// The limit falls from 4 to 2 while the table grants and releases permits. After that call, a
 /// request is granted only within the new limit (I1).
 ///
-/// Has found: a limit is set without taking over the permits of the table.
+/// Has found: the permits that the table has granted do not count against a set limit.
 #[test]
 fn shuttle_a_lower_limit_against_grants_of_the_table() {
     check(|| {
