@@ -111,7 +111,10 @@ impl History {
             Operation::Key(_, key, KeyCall::Revoke) => self.note_taken(key, run),
             Operation::AcquireAll(_, keys, .., max_hold) => {
                 self.grouped.extend(keys);
-                self.renewed_sets.extend(max_hold.and(Some(keys)));
+                if max_hold.is_some() {
+                    self.renewed.extend(keys);
+                    self.renewed_sets.push(keys);
+                }
             }
             Operation::Transaction(_, TransactionCall::LockAll(keys, _)) => {
                 self.grouped.extend(keys);
