@@ -92,9 +92,10 @@ pub(super) fn assemble(found: &Merged, unanswered: Spans) -> Overview {
     });
     let mut assembly = Assembly {
         rosters,
-        members: members.collect(),
+        members: BTreeMap::new(),
         shards: BTreeMap::new(),
     };
+    assembly.members.extend(members);
     for report in &found.reports {
         assembly.add_report(report);
     }
