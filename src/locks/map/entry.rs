@@ -16,11 +16,18 @@ use crate::locks::stripes::Tokens;
 use crate::sync::Arc;
 use crate::types::FencingToken;
 
-/// Of an entry. No two in a stripe have the same.
+/// Of an entry. No two with one hash have the same at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Number(u64);
 
-/// Names an entry without its key.
+impl Number {
+    #[inline]
+    pub(super) fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
+
+/// Names an entry without its key, for as long as it has a pin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Id {
     pub(super) hash: u64,
@@ -31,18 +38,12 @@ pub(super) struct Id {
 pub(super) struct Counters {
     /// The entries with `has_value`.
     pub(super) values: usize,
-    /// It also numbers the entries. With another counter, a stripe would take two cache lines.
     tokens: Tokens,
 }
 
 impl Counters {
     pub(super) fn new(tokens: Tokens) -> Self {
         Self { values: 0, tokens }
-    }
-
-    #[inline]
-    pub(super) fn next_number(&mut self) -> Number {
-        Number(self.tokens.take().get())
     }
 
     /// Lends a value under a new token.
