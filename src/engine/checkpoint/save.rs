@@ -186,7 +186,7 @@ impl<'e, L: Layout> Saver<'e, L> {
     pub(crate) fn finish(mut self) -> Content {
         // A stable sort, which keeps the holds of a lease in their order.
         self.leases.sort_by_key(Saved::name);
-        self.kept.order_by_key(|kept| kept.key);
+        self.kept.sort_by_key(|kept| kept.key);
         self.limits.order_by_key(|own| own.0);
         Content::of_leases(self.leases, self.kept, self.limits, self.ranges)
     }

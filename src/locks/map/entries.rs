@@ -32,26 +32,9 @@ fn has_key<K: Borrow<Q>, V, Q: Eq + ?Sized>(hash: u64, key: &Q) -> impl Fn(&Boxe
     move |entry| entry.id.hash == hash && entry.key.borrow() == key
 }
 
-/// The same for a search that may end with a new entry. If it finds none, `unused` is a number for
-/// that. A counter of numbers would not fit into the stripe's cache line.
-#[inline]
-fn has_key_or_takes<K: Borrow<Q>, V, Q: Eq + ?Sized>(
-    hash: u64,
-    key: &Q,
-    unused: &mut Number,
-) -> impl FnMut(&Boxed<K, V>) -> bool {
-    move |entry| {
-        let is_found = has_key(hash, key)(entry);
-        if !is_found && entry.id.hash == hash {
-            *unused = entry.id.number.next().max(*unused);
-        }
-        is_found
-    }
-}
-
 #[cfg_attr(not(debug_assertions), inline(always))]
 fn pinned<K, V>(table: &mut HashTable<Boxed<K, V>>, id: Id) -> OccupiedEntry<'_, Boxed<K, V>> {
-    match table.find_entry(id.hash, |entry| entry.id == id) {
+    match table.find_entry(id.hash, |entry| entry.id.number == id.number) {
         Ok(entry) => entry,
         Err(_) => unreachable!("an entry with a pin stays (rule 1)"),
     }
@@ -92,11 +75,9 @@ impl<K, V> Entries<K, V> {
     where
         K: Borrow<Q>,
     {
-        let mut number = Number::default();
-        let is_wanted = has_key_or_takes(hash, key, &mut number);
-        let entry = match self.table.find_entry(hash, is_wanted) {
+        let entry = match self.table.find_entry(hash, has_key(hash, key)) {
             Ok(entry) => entry.into_mut(),
-            Err(absent) => insert(absent.into_table(), Id { hash, number }, own(key)),
+            Err(absent) => insert(absent.into_table(), hash, own(key)),
         };
         entry.pins += 1;
         (entry, &mut self.counters)
@@ -107,11 +88,9 @@ impl<K, V> Entries<K, V> {
     where
         K: Eq,
     {
-        let mut number = Number::default();
-        let is_wanted = has_key_or_takes(hash, key.as_ref()?, &mut number);
-        let entry = match self.table.find_mut(hash, is_wanted) {
+        let entry = match self.table.find_mut(hash, has_key(hash, key.as_ref()?)) {
             Some(entry) => entry,
-            None => insert(&mut self.table, Id { hash, number }, key.take()?),
+            None => insert(&mut self.table, hash, key.take()?),
         };
         entry.pins += 1;
         Some(entry.id)
@@ -191,8 +170,9 @@ impl<K, V> Entries<K, V> {
 }
 
 #[inline]
-fn insert<K, V>(table: &mut HashTable<Boxed<K, V>>, id: Id, key: K) -> &mut Boxed<K, V> {
-    let entry = Box::new(Entry::new(id, key));
-    let inserted = table.insert_unique(id.hash, entry, |entry| entry.id.hash);
+fn insert<K, V>(table: &mut HashTable<Boxed<K, V>>, hash: u64, key: K) -> &mut Boxed<K, V> {
+    let number = Number::unique();
+    let entry = Box::new(Entry::new(Id { hash, number }, key));
+    let inserted = table.insert_unique(hash, entry, |entry| entry.id.hash);
     inserted.into_mut()
 }

@@ -9,25 +9,38 @@
 //!
 //! The readers of an evicted load (`loads.rs`) share a value that the entry never has.
 
+use std::cell::Cell;
 use std::mem;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::locks::state::{Access, State, Wakes};
 use crate::locks::stripes::Tokens;
 use crate::sync::Arc;
 use crate::types::FencingToken;
 
-/// Of an entry. No two with one hash have the same at once.
+/// Of an entry. No two have the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Number(u64);
 
 impl Number {
+    /// The numbers of one thread rise, so a simulation orders its entries alike in each run. With a
+    /// counter of its own, a stripe would take two cache lines.
     #[inline]
-    pub(super) fn next(self) -> Self {
-        Self(self.0 + 1)
+    pub(super) fn unique() -> Self {
+        /// A thread takes so many numbers at once.
+        const BLOCK: u64 = 1 << 16;
+        static TAKEN: AtomicU64 = AtomicU64::new(BLOCK);
+        thread_local!(static NEXT: Cell<u64> = const { Cell::new(0) });
+        let mut next = NEXT.get();
+        if next.is_multiple_of(BLOCK) {
+            next = TAKEN.fetch_add(BLOCK, Ordering::Relaxed);
+        }
+        NEXT.set(next + 1);
+        Self(next)
     }
 }
 
-/// Names an entry without its key, for as long as it has a pin.
+/// Names an entry without its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Id {
     pub(super) hash: u64,

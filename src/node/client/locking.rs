@@ -32,7 +32,7 @@ use crate::node::wire::{Ask, Found, Item, Op, Seen};
 use crate::routing::Span;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, MutexGuard};
-use crate::types::{FencingToken, Key, Loss, Mode, SharedSort, Timestamp, Token};
+use crate::types::{FencingToken, Key, Loss, Mode, Timestamp, Token};
 
 /// After a wait, a request tries so many keys, and twice as many after each success. So it takes
 /// linear time, however many are held.
@@ -520,7 +520,7 @@ impl<'h> Locking<'h> {
         }
         let (pieces, outcomes) = self.ask(pieces.into(), false).with_items().await;
         all.extend(pieces.into_iter().zip(outcomes));
-        all.order_by(|one, other| one.0.target.place.start().cmp(other.0.target.place.start()));
+        all.sort_by(|one, other| one.0.target.place.start().cmp(other.0.target.place.start()));
         Ok(all.into_iter().unzip())
     }
 

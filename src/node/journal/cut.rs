@@ -31,7 +31,7 @@ use crate::routing::{Span, SpanMap};
 use crate::sync::Ordering;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
-use crate::types::{Key, SharedSort, Timestamp, Token};
+use crate::types::{Key, Timestamp, Token};
 
 /// About the bytes of a lock in a space without its bounds, and of a holder.
 const RANGE_SIZE: usize = 120;
@@ -584,7 +584,7 @@ impl JournalHandler<'_> {
             row.name = engine.node_state().names.lock().outlasting(key);
         }
         row.transferred.sort_unstable();
-        row.numberings.order_by_key(|(token, _)| *token);
+        row.numberings.sort_by_key(|(token, _)| *token);
         let mut row = Row::from(row);
         // So far, its times count from `now`.
         row.convert_times(|time| now.saturating_plus(time.since_origin()));
