@@ -2,6 +2,7 @@
 //! table grants without a lock.
 
 use super::*;
+use crate::LimitError;
 
 /// The permits under which holders are at work.
 #[derive(Clone, Default)]
@@ -16,6 +17,12 @@ impl InUse {
         self.0.fetch_sub(permits, StdOrdering::SeqCst);
         assert_eq!(lease.release(), Ok(()), "I3: the lease ended early");
     }
+}
+
+/// A single permit of so many, if one is free.
+fn try_one(world: &World, of: u32) -> Option<Lease<'static>> {
+    let lease = world.locks.acquire(KEY, 1, LONG).permit(of).try_now();
+    lease.ok().map(Lease::into_owned)
 }
 
 /// Callers want 1, 1, 2 and 3 of three permits. The last one gives two back, and keeps the third
@@ -57,17 +64,35 @@ fn shuttle_several_permits_against_single_ones() {
 fn shuttle_a_lower_limit_against_grants_of_the_table() {
     check(|| {
         let world = World::new();
-        let try_one = |world: &World| {
-            let lease = world.locks.acquire(KEY, 1, LONG).permit(4).try_now();
-            lease.ok().map(Lease::into_owned)
-        };
-        let first = try_one(&world).expect("free");
-        let rivals = [(); 2].map(|()| world.spawn(move |world| try_one(world).filter(|_| toss())));
+        let first = try_one(&world, 4).expect("free");
+        let rivals = [(); 2].map(|()| world.spawn(|world| try_one(world, 4).filter(|_| toss())));
         world.locks.set_limit(KEY, 2).expect("valid");
-        let later = try_one(&world);
+        let later = try_one(&world, 4);
         let held: Vec<_> = rivals.into_iter().filter_map(join).collect();
         assert!(later.is_none() || held.is_empty(), "I1: 3 of 2 permits");
         drop((first, later, held));
+        world.locks.clear_limit(KEY).expect("free");
+        world.settle();
+    });
+}
+
+/// The limit rises from 2 to 3 while the table grants permits. After that call, exactly three are
+/// to be had (I1), and they are too many for the limit that their requests name.
+///
+/// Has found: the queue does not take over the permits that the table has granted.
+#[test]
+fn shuttle_a_higher_limit_against_grants_of_the_table() {
+    check(|| {
+        let world = World::new();
+        let first = try_one(&world, 2).expect("free");
+        let rivals = [(); 2].map(|()| world.spawn(|world| try_one(world, 2)));
+        world.locks.set_limit(KEY, 3).expect("valid");
+        let mut held = vec![first];
+        held.extend(rivals.into_iter().filter_map(join));
+        held.extend((0..3).filter_map(|_| try_one(&world, 2)));
+        assert_eq!(held.len(), 3, "I1: the permits in use");
+        assert_eq!(world.locks.clear_limit(KEY), Err(LimitError::InUse));
+        drop(held);
         world.locks.clear_limit(KEY).expect("free");
         world.settle();
     });
