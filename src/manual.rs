@@ -34,6 +34,9 @@ page!(network, "../docs/users/network.md");
 page!(recipes, "../docs/users/recipes.md");
 #[cfg(any(feature = "tokio", not(doctest)))]
 page!(testing, "../docs/users/testing.md");
+page!(options, "../docs/users/options.md");
+page!(errors, "../docs/users/errors.md");
+page!(limits, "../docs/users/limits.md");
 page!(guarantees, "../docs/users/guarantees.md");
 page!(performance, "../docs/users/performance.md");
 page!(low_level, "../docs/users/low-level.md");
