@@ -67,6 +67,9 @@ pub mod reservation;
 pub mod resources;
 #[cfg(feature = "leases")]
 mod routing;
+#[cfg(feature = "tokio-runtime")]
+#[doc(hidden)]
+pub mod runtime;
 #[cfg(any(
     feature = "etcd",
     feature = "network",

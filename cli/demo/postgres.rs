@@ -5,7 +5,7 @@ use std::process;
 
 use tenure::FencingToken;
 use tenure::resources::postgres;
-use tokio::runtime::Runtime;
+use tenure::runtime::PrivateRuntime;
 use tokio_postgres::{Client, NoTls};
 
 use super::account::{Access, Account, Answer, Failure, KEY, OPENING_BALANCE, convert, failed};
@@ -79,15 +79,13 @@ impl Account for Schema {
 /// A connection to the server, in that schema.
 struct Connection {
     client: Client,
-    runtime: Runtime,
+    runtime: PrivateRuntime,
 }
 
 impl Connection {
     fn begin(server: &str, schema: &str) -> Result<Self, Failure> {
         let config = parse_postgres(server).map_err(|cause| format!("PostgreSQL: {cause}"))?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = PrivateRuntime::without_threads()?;
         let client = runtime
             .block_on(async {
                 let (client, connection) = config.connect(NoTls).await?;

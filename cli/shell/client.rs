@@ -217,13 +217,3 @@ impl Client {
         })
     }
 }
-
-/// Runs a future on this thread. It does not wait for a lookup of a host name that hangs.
-pub(super) fn block_on<T>(future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let output = runtime.block_on(future);
-    runtime.shutdown_background();
-    output
-}

@@ -7,6 +7,7 @@ use std::{env, io};
 
 use tenure::address::{self, lookup};
 use tenure::node::network::{Client, Network, NetworkError, Security};
+use tenure::runtime::PrivateRuntime;
 use tenure::secret::files;
 
 use crate::duration;
@@ -80,11 +81,7 @@ fn read(origin: &str, path: &Path) -> io::Result<Vec<u8>> {
 fn look_up(nodes: &[&str]) -> io::Result<()> {
     let addresses = nodes.iter().copied().flat_map(address::split);
     let hosts = addresses.map(|(host, _)| host.to_owned()).collect();
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime
-        .enable_time()
-        .build()?
-        .block_on(lookup::prepare(hosts));
+    PrivateRuntime::without_threads()?.block_on(lookup::prepare(hosts));
     Ok(())
 }
 

@@ -7,6 +7,8 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::time::Instant;
 
+use tenure::runtime::PrivateRuntime;
+
 use self::entry::Entry;
 use super::client::{
     self, CONNECT_PERIOD, Client, FAILOVER_PERIOD, Failure, Node, RETRY_PAUSE, TIMEOUT,
@@ -41,7 +43,8 @@ pub(super) fn run(args: &Args) -> io::Result<()> {
         .pattern
         .as_ref()
         .map(|pattern| pattern.as_encoded_bytes());
-    let mut entries = client::block_on(list_with_retries(&mut client, pattern))?;
+    let mut entries =
+        PrivateRuntime::without_threads()?.block_on(list_with_retries(&mut client, pattern))?;
     entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     // A scan may return a name twice.
     entries.dedup_by(|a, b| a.name == b.name);

@@ -12,8 +12,10 @@ use std::thread::{self, JoinHandle};
 
 use socket2::SockRef;
 use tokio::net::TcpStream;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+
+use crate::runtime::PrivateRuntime;
 
 /// Dropping it blocks until all its tasks are dropped, since they keep the directory open.
 pub(super) struct RaftThread {
@@ -23,14 +25,16 @@ pub(super) struct RaftThread {
 }
 
 impl RaftThread {
-    /// Call it where blocking is allowed: a failure drops a runtime.
     pub(super) fn start() -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let runtime = PrivateRuntime::without_threads()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("tenure-raft".to_owned())
-            .spawn(move || _ = runtime.block_on(stopped))?;
+            .spawn(move || {
+                _ = runtime.block_on(stopped);
+                runtime.shut_down_and_wait();
+            })?;
         Ok(Self {
             runtime: handle,
             running: Some((stop, thread)),

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
+use tenure::runtime::PrivateRuntime;
 use tenure::server::syntax::Address;
 
 use super::member::{self, explain};
@@ -50,12 +51,7 @@ pub(super) fn run(args: &Args) -> io::Result<()> {
     start_log(args.log);
     raise_descriptor_limit();
     // The member has threads of its own.
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_all().build()?;
-    let served = runtime.block_on(serve(args));
-    // A probe may be waiting for a snapshot.
-    runtime.shutdown_background();
-    served
+    PrivateRuntime::without_threads()?.block_on(serve(args))
 }
 
 async fn serve(args: &Args) -> io::Result<()> {

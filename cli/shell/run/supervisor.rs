@@ -6,6 +6,7 @@
 use std::time::Duration;
 use std::{io, thread};
 
+use tenure::runtime::PrivateRuntime;
 use tokio::time::timeout;
 
 use super::args::Args;
@@ -18,7 +19,7 @@ use super::schedule::{Schedule, now};
 use super::tree::Tree;
 #[cfg(unix)]
 use super::unix::{Events, Job};
-use crate::shell::client::{self, FAILOVER_PERIOD};
+use crate::shell::client::FAILOVER_PERIOD;
 use crate::shell::escape::Word;
 
 /// The time for a release if the user wants to end, or the server is known to fail.
@@ -31,7 +32,7 @@ const GONE: &str = "it has expired, or was deleted or replaced";
 /// Returns the exit code. `listen` is called inside the runtime.
 pub(super) fn run(args: &Args, listen: impl FnOnce() -> io::Result<Events>) -> io::Result<i32> {
     let mut lock = Lock::new(args)?;
-    client::block_on(async {
+    PrivateRuntime::without_threads()?.block_on(async {
         let mut events = listen()?;
         Ok(match acquire(args, &mut lock, &mut events).await {
             Ok(lease) => hold(args, &mut lock, &lease, &mut events).await,

@@ -84,7 +84,7 @@ impl Dialer {
     pub(super) fn new(security: &Security, threads: &Threads, node: &Node) -> Arc<Self> {
         let dialer = Arc::new(Self {
             security: security.clone(),
-            runtime: threads.handle.clone(),
+            runtime: threads.handle().clone(),
             origin: node.locks.engine().origin,
             fingerprint: node.fingerprint(),
             answers: Sender::of(node),

@@ -96,7 +96,7 @@ impl Listener {
         let threads = Threads::start(options.threads.unwrap_or(cpus.min(MOST_THREADS)))?;
         let address: Arc<str> = bound.address.as_str().into();
         let (socket, local_address) = {
-            let _runtime = threads.handle.enter();
+            let _runtime = threads.handle().enter();
             bound.listen()?
         };
         let shared = Arc::new(Shared {
@@ -144,7 +144,7 @@ impl Listener {
         _ = service.welcome.set(welcome.write().into());
         self.shared.dialer.set_lineage(welcome.lineage);
         let tasks = Arc::clone(&self.shared);
-        self.threads.handle.spawn(async move {
+        self.threads.handle().spawn(async move {
             let both = async { tokio::join!(tasks.accept_all(), tasks.follow_shards()) };
             tasks.closed.run_until_cancelled(both).await;
         });

@@ -193,7 +193,9 @@ impl Monitor {
         });
         let threads = Threads::start(1)?;
         let ticking = Arc::clone(&shared).tick();
-        (threads.handle).spawn(closed.clone().run_until_cancelled_owned(ticking));
+        threads
+            .handle()
+            .spawn(closed.clone().run_until_cancelled_owned(ticking));
         Ok(Self { shared, threads })
     }
 
@@ -209,7 +211,9 @@ impl Monitor {
             targets.entry(endpoint.origin).or_insert_with(|| {
                 let ended = self.shared.closed.child_token();
                 let task = Arc::clone(&self.shared).monitor(endpoint.clone());
-                (self.threads.handle).spawn(ended.clone().run_until_cancelled_owned(task));
+                self.threads
+                    .handle()
+                    .spawn(ended.clone().run_until_cancelled_owned(task));
                 Target {
                     hearing: Hearing::Unknown,
                     ticks_left: SILENT_TICKS,

@@ -3,33 +3,30 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::Handle;
 
 use super::error::NetworkError;
 use super::pending::Pending;
 use crate::manager::remote::never_wait_on_this_thread;
+use crate::runtime::PrivateRuntime;
 
 /// Dropping it ends all tasks, without waiting. So a task that never ends must not own it.
 #[derive(Debug)]
 pub(in crate::node) struct Threads {
-    runtime: Option<Runtime>,
-    pub(super) handle: Handle,
+    runtime: PrivateRuntime,
 }
 
 impl Threads {
     pub(super) fn start(count: usize) -> Result<Arc<Self>, NetworkError> {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(count)
-            .thread_name("tenure-network")
-            // They run wakers. If one waited for a call, it would hold up the answer.
-            .on_thread_start(never_wait_on_this_thread)
-            .enable_all()
-            .build()
-            .map_err(|error| NetworkError::Thread(Arc::new(error)))?;
-        Ok(Arc::new(Self {
-            handle: runtime.handle().clone(),
-            runtime: Some(runtime),
-        }))
+        // They run wakers. If one waited for a call, it would hold up the answer.
+        let runtime =
+            PrivateRuntime::with_threads("tenure-network", count, never_wait_on_this_thread)
+                .map_err(|error| NetworkError::Thread(Arc::new(error)))?;
+        Ok(Arc::new(Self { runtime }))
+    }
+
+    pub(super) fn handle(&self) -> &Handle {
+        self.runtime.handle()
     }
 
     /// Runs a call to its end, even if all other owners of the threads go meanwhile.
@@ -39,7 +36,7 @@ impl Threads {
     ) -> Pending<T, E> {
         let (sender, pending) = Pending::channel();
         let threads = Arc::clone(self);
-        self.handle.spawn(async move {
+        self.runtime.spawn(async move {
             _ = sender.send(call.await);
             drop(threads);
         });
@@ -55,7 +52,7 @@ impl Threads {
     ) -> Pending<T, E> {
         let (mut sender, pending) = Pending::channel();
         let threads = Arc::clone(self);
-        self.handle.spawn(async move {
+        self.runtime.spawn(async move {
             let mut call = std::pin::pin!(call);
             tokio::select! {
                 answer = &mut call => drop(sender.send(answer)),
@@ -67,14 +64,5 @@ impl Threads {
             drop(threads);
         });
         pending
-    }
-}
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        // An ordinary drop panics inside a runtime.
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
     }
 }

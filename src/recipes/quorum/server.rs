@@ -1,17 +1,16 @@
 //! A lock server as a node of a quorum.
 
+use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::{fmt, io, mem};
 
-use parking_lot::Mutex;
 use redis::aio::ConnectionLike;
 use redis::{Cmd, FromRedisValue, RedisError};
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 
 use super::{Claim, Node, NodeError};
 use crate::FencingToken;
-use crate::sync::process::Process;
+use crate::runtime::PrivateRuntime;
 
 /// A [lock server](crate::manual::server) as a node of a [`Quorum`](super::Quorum), through a
 /// connection that can be cloned.
@@ -92,32 +91,14 @@ async fn in_tokio<T>(
 ) -> Result<T, RedisError> {
     let mut request = pin!(request);
     poll_fn(|context| {
-        let runtime = Handle::try_current().or_else(|_| fallback_runtime())?;
+        let runtime = match Handle::try_current() {
+            Ok(callers) => callers,
+            Err(_) => PrivateRuntime::of_process()?.handle().clone(),
+        };
         let _inside = runtime.enter();
         request.as_mut().poll(context)
     })
     .await
-}
-
-/// The runtime for callers that have none. A forked child gets its own.
-fn fallback_runtime() -> io::Result<Handle> {
-    static RUNTIME: Mutex<Option<(Process, Handle)>> = Mutex::new(None);
-    let mut known = RUNTIME.lock();
-    if let Some((process, handle)) = &*known
-        && process.is_this()
-    {
-        return Ok(handle.clone());
-    }
-    let runtime = Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("tenure-quorum")
-        .enable_all()
-        .build()?;
-    let handle = runtime.handle().clone();
-    // Connections that were opened in it may live as long as the process.
-    mem::forget(runtime);
-    *known = Some((Process::this(), handle.clone()));
-    Ok(handle)
 }
 
 fn to_token(number: u64) -> Result<FencingToken, NodeError> {

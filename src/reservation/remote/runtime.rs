@@ -8,16 +8,13 @@
 
 use std::future::Future;
 use std::io;
-use std::mem;
-use std::sync::Arc;
 use std::thread;
 
-use arc_swap::ArcSwapOption;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Handle, Runtime};
 
 use super::retry::unavailable;
 use crate::reservation::ReservationError;
-use crate::sync::process::Process;
+use crate::runtime::PrivateRuntime;
 
 /// Runs the future that `make` returns to its end, on the runtime of the process.
 pub(in crate::reservation) fn block_on<T, F>(
@@ -27,13 +24,14 @@ where
     T: Send,
     F: Future<Output = Result<T, ReservationError>>,
 {
-    block_on_runtime(&runtime().map_err(|error| no_runtime(&error))?.1, make)
+    let runtime = PrivateRuntime::of_process().map_err(|error| no_runtime(&error))?;
+    block_on_runtime(&runtime, make)
 }
 
 /// A runtime that runs on the thread that waits for it, and only meanwhile. It is built at its
 /// first use.
 #[derive(Default)]
-pub(crate) struct Local(Option<Runtime>);
+pub(crate) struct Local(Option<PrivateRuntime>);
 
 impl Local {
     /// Runs the future that `make` returns to its end.
@@ -47,21 +45,9 @@ impl Local {
     {
         let runtime = match self.0.take() {
             Some(runtime) => runtime,
-            None => Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .map_err(|error| no_runtime(&error))?,
+            None => PrivateRuntime::without_threads().map_err(|error| no_runtime(&error))?,
         };
         block_on_runtime(self.0.insert(runtime), make)
-    }
-}
-
-impl Drop for Local {
-    fn drop(&mut self) {
-        // An ordinary drop panics inside another runtime.
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
     }
 }
 
@@ -93,37 +79,6 @@ where
         call.join()
             .unwrap_or_else(|_| Err(unavailable("the call panicked: report it")))
     })
-}
-
-/// The runtime of this process. Never dropped, since a runtime must not be dropped inside another.
-///
-/// A child that was forked has a copy without its thread, which nothing would ever wake: it gets
-/// one of its own.
-fn runtime() -> io::Result<Arc<(Process, Runtime)>> {
-    /// Replaced after a fork. (Not behind a lock: a thread could hold it as the process forks.)
-    static RUNTIME: ArcSwapOption<(Process, Runtime)> = ArcSwapOption::const_empty();
-    let this = Process::this();
-    loop {
-        let before = RUNTIME.load_full();
-        if let Some(runtime) = &before
-            && runtime.0 == this
-        {
-            return Ok(Arc::clone(runtime));
-        }
-        let built = Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("tenure-remote")
-            .enable_all()
-            .build()?;
-        let built = Arc::new((this, built));
-        let found = RUNTIME.compare_and_swap(&before, Some(Arc::clone(&built)));
-        if found.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr) {
-            // The parent's, if there is one, is not to be ended here.
-            mem::forget(before);
-        } else if let Ok((_, second)) = Arc::try_unwrap(built).map_err(mem::forget) {
-            second.shutdown_background();
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,3 +1,5 @@
+use tokio::runtime::Builder;
+
 use super::*;
 
 #[test]
