@@ -1,4 +1,4 @@
-//! Reads passwords from files, and keeps them out of error messages.
+//! Keeps passwords out of error messages.
 
 use std::ffi::OsString;
 
@@ -67,14 +67,6 @@ fn follows_a_secret_flag(unknown: &str, arguments: &[OsString]) -> bool {
             FLAGS.iter().any(|secret| flag.starts_with(secret))
         }
     })
-}
-
-/// The text of a file with secrets. No error has its name, which may be the secret by mistake.
-#[cfg(feature = "serve")]
-pub(crate) fn read(path: &std::path::Path) -> std::io::Result<String> {
-    use tenure::secret::files;
-
-    files::text(files::read(path)?)
 }
 
 /// Parses a URL or a connection string of PostgreSQL.

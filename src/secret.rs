@@ -9,8 +9,13 @@ pub mod files;
     feature = "server"
 ))]
 pub mod pem;
-#[cfg(any(feature = "network", feature = "server"))]
-pub(crate) mod tls;
+#[cfg(any(
+    feature = "etcd-tls",
+    feature = "network",
+    feature = "postgres-tls",
+    feature = "server"
+))]
+pub mod tls;
 #[cfg(any(feature = "network", feature = "server"))]
 pub mod validity;
 

@@ -24,7 +24,7 @@ use super::types::{from_vote, size, to_snapshot, to_vote};
 use super::wire::{
     Description, Hello, Introduction, PREAMBLE, Purpose, check_settings, receive, send,
 };
-use crate::secret::tls::Stream;
+use crate::secret::tls::stream::Stream;
 
 /// How long a heartbeat waits for the disk.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(10);

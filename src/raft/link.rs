@@ -21,7 +21,7 @@ use super::observer::{Observer, Task};
 use super::timing::within;
 use super::types::{Types, size};
 use super::wire::{Dialer, Purpose, receive_bytes, send};
-use crate::secret::tls::Stream;
+use crate::secret::tls::stream::Stream;
 
 /// The failures of a node are logged at this interval. All are counted.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);

@@ -22,7 +22,7 @@ use super::rejoin::log_end;
 use super::service::Service;
 use super::types::position;
 use super::wire::{decode, encode};
-use crate::secret::tls::Stream;
+use crate::secret::tls::stream::Stream;
 
 /// The pauses after a refused connection, which is cheap, and after any other failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::history::{Greeting, History};
 use super::timing::{Timing, within};
-use crate::secret::tls::Stream;
+use crate::secret::tls::stream::Stream;
 
 /// A byte with which no request of a client begins, and the version of this protocol. Nodes of
 /// different versions refuse each other.

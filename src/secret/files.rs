@@ -31,6 +31,15 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     read_bounded(path).map_err(|error| io::Error::other(format!("can't read the file: {error}")))
 }
 
+/// The text of a file with secrets.
+///
+/// # Errors
+///
+/// Those of [`read`], and if it is in another encoding than UTF-8.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    text(read(path)?)
+}
+
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = vec![];
     match File::open(path)?.take(MOST_BYTES).read_to_end(&mut bytes)? as u64 {

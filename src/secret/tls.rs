@@ -1,194 +1,51 @@
-//! TLS 1.3 by a shared secret, without certificates to issue or renew.
-//!
-//! The secret and a salt give an Ed25519 key, by PBKDF2. Each side shows it as a raw public key
-//! (RFC 7250), and accepts only the keys of its own secrets.
+//! The cryptography and the protocol versions of TLS. Each configuration begins here, and its
+//! caller adds the certificates.
 
-use std::num::NonZeroU32;
+#[cfg(any(feature = "network", feature = "server"))]
+pub(crate) mod shared_secret;
+#[cfg(any(feature = "network", feature = "server"))]
+pub(crate) mod stream;
+
 use std::sync::Arc;
 
-use ring::pbkdf2;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio_rustls::rustls::client::AlwaysResolvesClientRawPublicKeys;
-use tokio_rustls::rustls::client::danger::{
-    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
-};
-use tokio_rustls::rustls::crypto::{self, CryptoProvider};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::AlwaysResolvesServerRawPublicKeys;
-use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use tokio_rustls::rustls::sign::CertifiedKey;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
-    SignatureScheme, version,
+    ClientConfig, ConfigBuilder, ConfigSide, DEFAULT_VERSIONS, ServerConfig,
+    SupportedProtocolVersion, WantsVerifier, WantsVersions, version,
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-/// Any peer that connects sees the public key, and can try secrets against it.
-const ROUNDS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
-/// The PKCS #8 document of an Ed25519 key, up to its 32 bytes (RFC 8410).
-const KEY_PREFIX: [u8; 16] = [
-    0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
-];
+/// The versions of TLS that one side accepts.
+pub type TlsVersions = &'static [&'static SupportedProtocolVersion];
 
-/// A connection after its handshake.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {
-    #[cfg(any(feature = "group", feature = "server"))]
-    fn socket(&mut self) -> &mut TcpStream;
+/// Both sides are this crate, so TLS 1.3 is enough.
+pub const BETWEEN_NODES: TlsVersions = &[&version::TLS13];
+/// Stores, Redis clients and proxies may have only TLS 1.2.
+pub const WITH_OTHER_PROGRAMS: TlsVersions = DEFAULT_VERSIONS;
+
+/// The algorithms. The default provider of the process is the application's to choose, so this
+/// crate neither reads nor sets it.
+#[must_use]
+#[expect(deprecated, reason = "the other provider takes minutes to build")]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
 }
 
-impl Stream for TcpStream {
-    #[cfg(any(feature = "group", feature = "server"))]
-    fn socket(&mut self) -> &mut TcpStream {
-        self
-    }
+/// Begins the configuration of the side that connects.
+#[must_use]
+pub fn client_builder(versions: TlsVersions) -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    with_versions(ClientConfig::builder_with_provider(provider()), versions)
 }
 
-impl Stream for TlsStream<TcpStream> {
-    #[cfg(any(feature = "group", feature = "server"))]
-    fn socket(&mut self) -> &mut TcpStream {
-        self.get_mut().0
-    }
+/// Begins the configuration of the side that listens.
+#[must_use]
+pub fn server_builder(versions: TlsVersions) -> ConfigBuilder<ServerConfig, WantsVerifier> {
+    with_versions(ServerConfig::builder_with_provider(provider()), versions)
 }
 
-/// Either side of a TLS connection.
-pub(crate) fn boxed(stream: impl Into<TlsStream<TcpStream>>) -> Box<dyn Stream> {
-    Box::new(stream.into())
-}
-
-#[derive(Debug)]
-struct Verifier {
-    provider: Arc<CryptoProvider>,
-    keys: Vec<CertificateDer<'static>>,
-}
-
-/// Both sides of a connection. The first secret is this node's own. Takes some 20 ms for each.
-pub(crate) fn configure<S: AsRef<[u8]>>(
-    salt: &str,
-    secrets: &[S],
-) -> Result<(TlsAcceptor, TlsConnector), Error> {
-    #[expect(
-        deprecated,
-        reason = "the other provider takes a C compiler and minutes to build"
-    )]
-    let provider = Arc::new(crypto::ring::default_provider());
-    let derive = |secret: &S| {
-        let mut seed = [0; 32];
-        pbkdf2::derive(
-            pbkdf2::PBKDF2_HMAC_SHA256,
-            ROUNDS,
-            salt.as_bytes(),
-            secret.as_ref(),
-            &mut seed,
-        );
-        let document = PrivatePkcs8KeyDer::from([&KEY_PREFIX[..], &seed].concat());
-        let key = provider.key_provider.load_private_key(document.into())?;
-        let public = key
-            .public_key()
-            .ok_or(Error::NoCertificatesPresented)?
-            .to_vec();
-        Ok(Arc::new(CertifiedKey::new(vec![public.into()], key)))
-    };
-    let keys = secrets
-        .iter()
-        .map(derive)
-        .collect::<Result<Vec<_>, Error>>()?;
-    let own = keys.first().ok_or(Error::NoCertificatesPresented)?;
-    let verifier = Arc::new(Verifier {
-        provider: Arc::clone(&provider),
-        keys: keys.iter().flat_map(|key| key.cert.clone()).collect(),
-    });
-    let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&[&version::TLS13])?
-        .with_client_cert_verifier(verifier.clone())
-        .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(
-            Arc::clone(own),
-        )));
-    let client = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&version::TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
-            Arc::clone(own),
-        )));
-    Ok((Arc::new(server).into(), Arc::new(client).into()))
-}
-
-impl Verifier {
-    fn check(&self, key: &CertificateDer<'_>) -> Result<(), Error> {
-        self.keys
-            .iter()
-            .any(|known| known == key)
-            .then_some(())
-            .ok_or(CertificateError::UnknownIssuer.into())
-    }
-}
-
-/// The methods that the two traits have in common.
-macro_rules! verify_signatures {
-    () => {
-        fn verify_tls12_signature(
-            &self,
-            _: &[u8],
-            _: &CertificateDer<'_>,
-            _: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Err(Error::General("nodes use TLS 1.3".to_owned()))
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            key: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            let algorithms = &self.provider.signature_verification_algorithms;
-            crypto::verify_tls13_signature_with_raw_key(
-                message,
-                &key.as_ref().into(),
-                signature,
-                algorithms,
-            )
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            vec![SignatureScheme::ED25519]
-        }
-
-        fn requires_raw_public_keys(&self) -> bool {
-            true
-        }
-    };
-}
-
-impl ServerCertVerifier for Verifier {
-    verify_signatures!();
-
-    fn verify_server_cert(
-        &self,
-        key: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.check(key).map(|()| ServerCertVerified::assertion())
-    }
-}
-
-impl ClientCertVerifier for Verifier {
-    verify_signatures!();
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        key: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.check(key).map(|()| ClientCertVerified::assertion())
-    }
+fn with_versions<S: ConfigSide>(
+    builder: ConfigBuilder<S, WantsVersions>,
+    versions: TlsVersions,
+) -> ConfigBuilder<S, WantsVerifier> {
+    let builder = builder.with_protocol_versions(versions);
+    builder.expect("the provider has cipher suites for TLS 1.2 and 1.3")
 }

@@ -4,12 +4,12 @@
 //! error names the file: its name may be the secret in the wrong place.
 
 use clap::Arg;
+use tenure::secret::files;
 
 use super::credentials::reads_as_list;
 use super::declaration::Options;
 use super::error::Error;
 use super::layer::{FILE_SUFFIX, Layer};
-use crate::secrets;
 
 /// Leaves each secret to the last layer that sets it in either way.
 pub(super) fn choose(declared: &[Arg], layers: &mut [Layer]) -> Result<(), Error> {
@@ -43,7 +43,7 @@ pub(super) fn layer(declared: &[Arg], options: &Options, layers: &[Layer]) -> Re
         let (Some(origin), Some(path)) = (origin, options.secret_file(field)) else {
             continue;
         };
-        let text = secrets::read(path).map_err(|error| Error::SecretFile {
+        let text = files::read_text(path).map_err(|error| Error::SecretFile {
             origin: origin.to_owned(),
             cause: error.to_string(),
         })?;

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::{env, io};
 
 use tenure::address::bracketed;
+use tenure::secret::files;
 use tenure::server::syntax::{Address, Host};
-
-use crate::secrets;
 
 const DEFAULT_PORT: u16 = 7379;
 /// Not a variable of clap, since it comes after all other ways to give a password, and its flag
@@ -104,7 +103,7 @@ impl Options {
 /// The password in a file. An empty one is none, as in a variable.
 fn first_line(origin: &str, path: &Path) -> io::Result<Option<String>> {
     let text =
-        secrets::read(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))?;
+        files::read_text(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))?;
     Ok(tenure::secret::lines(&text).next().map(str::to_owned))
 }
 

@@ -4,42 +4,36 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use tenure::secret::tls::{WITH_OTHER_PROGRAMS, client_builder, provider};
+use tenure::secret::{files, pem, trim};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
 use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-    crypto,
+    CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
 /// Trusts the certificates of the file, or else those of the system.
 pub(super) fn connector(ca_file: Option<&Path>) -> io::Result<TlsConnector> {
     let trusted = match ca_file {
         Some(path) => {
-            let pem = tenure::secret::files::read(path)
+            let text = files::read(path)
                 .map_err(|error| io::Error::other(format!("--ca-file: {error}")))?;
-            CertificateDer::pem_slice_iter(tenure::secret::trim(&pem))
-                .collect::<Result<_, _>>()
-                // The parser's message would quote the file, which may be a private key.
-                .map_err(|_| io::Error::other("--ca-file: the file is not valid PEM"))?
+            pem::certificates(trim(&text))
+                .map_err(|cause| io::Error::other(format!("--ca-file: the file {cause}")))?
         }
         None => rustls_native_certs::load_native_certs().certs,
     };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted.iter().cloned());
-    #[expect(deprecated, reason = "it is the provider of the server")]
-    let provider = Arc::new(crypto::ring::default_provider());
-    let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone())
+    let standard = WebPkiServerVerifier::builder_with_provider(roots.into(), provider())
         .build()
         .map_err(|_| io::Error::other("no certificate to trust: give one in PEM with --ca-file"))?;
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
+    let config = client_builder(WITH_OTHER_PROGRAMS)
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Verifier { standard, trusted }))
         .with_no_client_auth();

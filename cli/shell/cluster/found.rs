@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use tenure::node::cluster::{Cluster, File};
 #[cfg(feature = "cluster")]
+use tenure::secret::files;
+#[cfg(feature = "cluster")]
 use tenure::server::ClusterOptions;
 
-#[cfg(feature = "cluster")]
-use crate::secrets;
 use crate::shell::connection::failure;
 
 #[derive(Debug, clap::Args)]
@@ -112,7 +112,7 @@ impl Store {
         }
         let mut cluster = ClusterOptions::new(name, url);
         let file = self.password_file.as_deref();
-        let from_file = file.map(secrets::read).transpose()?;
+        let from_file = file.map(files::read_text).transpose()?;
         let from_file = from_file.as_deref().map(tenure::secret::trim_text);
         match (&self.user, self.password.as_deref().or(from_file)) {
             (Some(user), Some(password)) => {

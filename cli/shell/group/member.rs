@@ -7,9 +7,9 @@ use clap::ValueEnum;
 use tenure::node::group::{Group, GroupBuilder, GroupError};
 use tenure::node::network::{Network, NetworkError, Security};
 use tenure::node::{Node, NodeBuilder, Routing};
+use tenure::secret::files;
 use tenure::{HashSeed, KeyHash, LockManager};
 
-use crate::secrets;
 use crate::serve::exit_as_invalid;
 use crate::shell::connection::{self, ADVICE, Credentials, failure};
 
@@ -121,7 +121,7 @@ impl Options {
 
 /// It takes exactly 32 digits, so that no decimal number is read as another one.
 fn read_seed(path: &Path) -> io::Result<HashSeed> {
-    let text = secrets::read(path)?;
+    let text = files::read_text(path)?;
     let digits = tenure::secret::trim_text(&text);
     match u128::from_str_radix(digits, 16) {
         Ok(seed) if digits.len() == 32 => Ok(HashSeed::new(seed)),

@@ -16,7 +16,7 @@ use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, ServerConfig, crypto, version};
+use tokio_rustls::rustls::{CertificateError, Error};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::error::NetworkError;
@@ -24,6 +24,7 @@ use super::events::Events;
 use crate::address::{split, without_zone};
 use crate::secret::files::{Content, Source, Watch};
 use crate::secret::pem::{self, Unusable};
+use crate::secret::tls::{BETWEEN_NODES, client_builder, provider, server_builder};
 use crate::secret::validity::{Concern, Validity};
 
 pub(super) struct Certificates {
@@ -147,25 +148,18 @@ impl Loaded {
         let chain = parse("own chain", &sources[1], &contents[1], pem::certificates)?;
         let key = parse("key", &sources[2], &contents[2], pem::key)?;
         let roots = Arc::new(roots);
-        #[expect(deprecated, reason = "the other provider takes minutes to build")]
-        let provider = Arc::new(crypto::ring::default_provider());
         let client_verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
         let client_verifier = client_verifier.build().map_err(refused)?;
-        let server_verifier =
-            WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(roots, provider());
         let server_verifier = server_verifier.build().map_err(refused)?;
-        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&version::TLS13])
-            .map_err(refused)?
+        let mut server = server_builder(BETWEEN_NODES)
             .with_client_cert_verifier(Arc::clone(&client_verifier))
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(refused)?;
         // A resumed session would outlast its certificate.
         server.send_tls13_tickets = 0;
-        let client = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&version::TLS13])
-            .map_err(refused)?
+        let client = client_builder(BETWEEN_NODES)
             .with_webpki_verifier(Arc::clone(&server_verifier))
             .with_client_auth_cert(chain.clone(), key)
             .map_err(refused)?;

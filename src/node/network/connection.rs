@@ -39,7 +39,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use super::queue::{Budget, Dropped, LONGEST_FRAME, PREFIX, Queue};
-use crate::secret::tls::Stream;
+use crate::secret::tls::stream::Stream;
 
 const TICK: Duration = Duration::from_secs(1);
 /// So many ticks may pass without a whole frame, or while the socket takes no byte.

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use super::connection::in_time;
 use super::{Network, NetworkError, Security, Threads, address};
 use crate::raft::wire::{Handshake, PREAMBLE, Shaken};
-use crate::secret::tls::Stream;
+use crate::secret::tls::stream::Stream;
 
 /// Serves a connection with that first byte. It drops the last argument once the peer has passed
 /// its check. Until then, the connection counts as a handshake.

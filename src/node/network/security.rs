@@ -11,7 +11,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, rustls};
 use super::certificates::{Certificates, refused, server_name};
 use super::error::NetworkError;
 use crate::secret::files::Source;
-use crate::secret::tls::{self, Stream, boxed};
+use crate::secret::tls::shared_secret;
+use crate::secret::tls::stream::{Stream, boxed};
 use crate::secret::{is_guessable, trim};
 
 const SHORTEST_SECRET: usize = 16;
@@ -74,7 +75,7 @@ impl Security {
             let reason = "a secret needs 16 bytes or more: make one with `openssl rand -hex 32`";
             return Err(NetworkError::BadOption { reason });
         }
-        let (acceptor, connector) = tls::configure(SALT, &secrets).map_err(refused)?;
+        let (acceptor, connector) = shared_secret::configure(SALT, &secrets).map_err(refused)?;
         Ok(Self(Kind::Secret {
             acceptor,
             connector,

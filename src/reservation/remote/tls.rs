@@ -9,6 +9,7 @@ use tokio_rustls::rustls::{self, ClientConfig};
 
 use crate::secret::files::{Content, Source};
 use crate::secret::pem;
+use crate::secret::tls::{WITH_OTHER_PROGRAMS, client_builder};
 
 /// TLS to etcd or `PostgreSQL`: the certificate authorities to trust, and a client certificate if
 /// the servers ask for one.
@@ -154,12 +155,7 @@ impl Loaded {
         let refused = |error: rustls::Error| TlsError::Refused {
             reason: error.to_string(),
         };
-        #[expect(deprecated, reason = "the other provider takes minutes to build")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(refused)?
-            .with_root_certificates(roots);
+        let builder = client_builder(WITH_OTHER_PROGRAMS).with_root_certificates(roots);
         let mut config = match &texts[..] {
             [_, certificate, key] => {
                 let chain = pem::certificates(certificate).or(Err(TlsError::Certificate))?;

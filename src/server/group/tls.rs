@@ -8,7 +8,8 @@ use tokio_rustls::rustls::Error;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::raft::wire::{Handshake, Shaken};
-use crate::secret::tls::{boxed, configure};
+use crate::secret::tls::shared_secret::configure;
+use crate::secret::tls::stream::boxed;
 
 pub(super) struct Keys(TlsAcceptor, TlsConnector);
 

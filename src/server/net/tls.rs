@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
-use tokio_rustls::rustls::{ServerConfig, crypto};
 
 use crate::secret::files::{Content, Source, Watch};
 use crate::secret::pem::{self, Unusable};
+use crate::secret::tls::{WITH_OTHER_PROGRAMS, server_builder};
 use crate::secret::validity::{Concern, Validity};
 use crate::server::error::{ErrorKind, ServerError};
 use crate::server::stats::Stats;
@@ -128,15 +129,8 @@ impl Files {
         let chain = parse(chain, pem::certificates)
             .map_err(|cause| invalid("tls-cert", certificate, cause))?;
         let private = parse(private, pem::key).map_err(|cause| invalid("tls-key", key, cause))?;
-        #[expect(
-            deprecated,
-            reason = "the other provider takes a C compiler and minutes to build"
-        )]
-        let provider = Arc::new(crypto::ring::default_provider());
         let validity = Validity::of(&chain);
-        ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| ServerError::new(ErrorKind::Tls, error.to_string()))?
+        server_builder(WITH_OTHER_PROGRAMS)
             .with_no_client_auth()
             .with_single_cert(chain, private)
             .map(|config| (config, validity))

@@ -1,0 +1,30 @@
+//! A connection to another node, with or without TLS.
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsStream;
+
+/// A connection after its handshake.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {
+    #[cfg(any(feature = "group", feature = "server"))]
+    fn socket(&mut self) -> &mut TcpStream;
+}
+
+impl Stream for TcpStream {
+    #[cfg(any(feature = "group", feature = "server"))]
+    fn socket(&mut self) -> &mut TcpStream {
+        self
+    }
+}
+
+impl Stream for TlsStream<TcpStream> {
+    #[cfg(any(feature = "group", feature = "server"))]
+    fn socket(&mut self) -> &mut TcpStream {
+        self.get_mut().0
+    }
+}
+
+/// Either side of a TLS connection.
+pub(crate) fn boxed(stream: impl Into<TlsStream<TcpStream>>) -> Box<dyn Stream> {
+    Box::new(stream.into())
+}
