@@ -6,6 +6,7 @@ mod cluster;
 mod connection;
 mod escape;
 mod group;
+mod json;
 mod locks;
 mod print;
 mod run;

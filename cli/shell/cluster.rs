@@ -10,6 +10,7 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 
 use clap::Subcommand;
+use serde::Serialize;
 use tenure::HolderId;
 use tenure::node::Span;
 use tenure::node::inspect::{
@@ -263,11 +264,11 @@ impl Args {
     }
 
     /// Prints a list, and returns whether it is complete.
-    fn show<T>(
+    fn show<T, J: Serialize>(
         &self,
         page: &Page<T>,
         table: Printer<Page<T>>,
-        (name, object): (&str, print::Object<T>),
+        (name, object): (&str, fn(&T) -> J),
     ) -> io::Result<bool> {
         print::to_stdout(|out| {
             if self.json {

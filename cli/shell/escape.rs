@@ -30,33 +30,12 @@ impl Display for Word<'_> {
     }
 }
 
-/// A JSON string. Beyond what JSON requires, it escapes all characters that are not printable.
-pub(super) struct JsonString<'a>(pub(super) &'a str);
-
-impl Display for JsonString<'_> {
-    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        out.write_char('"')?;
-        for character in self.0.chars() {
-            if is_plain(character) {
-                out.write_char(character)?;
-            } else if matches!(character, '"' | '\\') {
-                write!(out, "\\{character}")?;
-            } else {
-                for unit in character.encode_utf16(&mut [0; 2]) {
-                    write!(out, "\\u{unit:04x}")?;
-                }
-            }
-        }
-        out.write_char('"')
-    }
-}
-
 /// A server's message, without control characters.
 pub(super) fn message(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
 /// Whether the character is printable, and neither a double quote nor a backslash.
-fn is_plain(character: char) -> bool {
+pub(super) fn is_plain(character: char) -> bool {
     character == '\'' || character.escape_debug().len() == 1
 }

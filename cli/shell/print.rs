@@ -1,11 +1,11 @@
-//! The parts of tables and of JSON that all lists share.
+//! The output of all lists, and their tables.
 
 use std::io::{self, BufWriter, Write};
 use std::iter;
 
 use unicode_width::UnicodeWidthStr;
 
-use super::escape::{JsonString, Word};
+use super::escape::Word;
 
 /// A wider cell shifts the rest of its own row, and does not widen its column.
 const MAX_WIDTH: usize = 64;
@@ -29,6 +29,9 @@ pub(super) fn note(text: &str) {
 }
 
 /// Writes the rows in columns. It makes them twice, since there may be millions.
+///
+/// `comfy-table` would keep all rows in memory, and pad each to the widest cell. A single name of a
+/// lock server may have 64 KiB.
 pub(super) fn table<const N: usize, R: Iterator<Item = [String; N]>>(
     header: [&str; N],
     rows: impl Fn() -> R,
@@ -74,53 +77,4 @@ pub(super) fn time(millis: u64) -> String {
         seconds @ ..3600 => format!("{}m{:02}s", seconds / 60, seconds % 60),
         seconds => format!("{}h{:02}m", seconds / 3600, seconds / 60 % 60),
     }
-}
-
-/// A JSON string, or null.
-pub(super) fn text(value: Option<impl ToString>) -> String {
-    value.map_or_else(
-        || "null".to_owned(),
-        |own| JsonString(&own.to_string()).to_string(),
-    )
-}
-
-/// A JSON number or boolean, or null.
-pub(super) fn plain(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "null".to_owned(), |own| own.to_string())
-}
-
-/// Writes one entry.
-pub(super) type Object<T> = fn(&T, &mut dyn Write) -> io::Result<()>;
-
-/// A field with a list, which has one entry on each line.
-pub(super) fn list<T>(
-    name: &str,
-    items: &[T],
-    object: Object<T>,
-    out: &mut dyn Write,
-) -> io::Result<()> {
-    write!(out, r#""{name}":["#)?;
-    for (index, item) in items.iter().enumerate() {
-        writeln!(out, "{}", separator(index))?;
-        object(item, out)?;
-    }
-    write!(out, "{}]", if items.is_empty() { "" } else { "\n" })
-}
-
-pub(super) fn separator(index: usize) -> &'static str {
-    if index == 0 { "" } else { "," }
-}
-
-/// A field and a comma. If the bytes are not UTF-8, a second field has them in hexadecimal.
-pub(super) fn bytes_field(key: &str, bytes: &[u8], out: &mut impl Write) -> io::Result<()> {
-    let text = String::from_utf8_lossy(bytes);
-    write!(out, r#""{key}":{},"#, JsonString(&text))?;
-    if text.as_bytes() != bytes {
-        write!(out, r#""{key}_hex":""#)?;
-        for byte in bytes {
-            write!(out, "{byte:02x}")?;
-        }
-        write!(out, r#"","#)?;
-    }
-    Ok(())
 }

@@ -66,17 +66,7 @@ pub(super) fn slot(name: &[u8]) -> usize {
         let end = rest.iter().position(|&byte| byte == b'}');
         end.filter(|&end| end > 0).map(|end| &rest[..end])
     });
-    // CRC-16 with the polynomial 0x1021.
-    let crc = part.unwrap_or(name).iter().fold(0_u16, |crc, &byte| {
-        (0..8).fold(crc ^ u16::from(byte) << 8, |crc, _| {
-            let shifted = crc << 1;
-            if crc & 0x8000 == 0 {
-                shifted
-            } else {
-                shifted ^ 0x1021
-            }
-        })
-    });
+    let crc = crc16::State::<crc16::XMODEM>::calculate(part.unwrap_or(name));
     usize::from(crc) % SLOTS
 }
 

@@ -2,10 +2,12 @@
 
 use std::io::{self, Write};
 
+use serde::Serialize;
 use tenure::node::group::{MemberStatus, Status};
 
 use crate::shell::connection::failure;
-use crate::shell::print::{self, cell, label, list, note, plain, text};
+use crate::shell::json;
+use crate::shell::print::{self, cell, label, note};
 
 /// Prints the status, and then fails unless it has a leader.
 pub(super) fn show(status: &Status, as_json: bool) -> io::Result<()> {
@@ -51,36 +53,52 @@ fn table(status: &Status, mut out: &mut dyn Write) -> io::Result<()> {
 }
 
 /// The fields are those of [`Status`]. From `address` on, they are about the member that reports.
-fn json(status: &Status, out: &mut dyn Write) -> io::Result<()> {
-    let fields = [
-        ("name", text(Some(&status.name))),
-        ("leader", text(status.leader.as_ref())),
-        ("address", text(status.address.as_ref())),
-        ("role", text(Some(status.role))),
-        ("term", status.term.to_string()),
-        ("first_entry", status.first_entry.to_string()),
-        ("last_entry", status.last_entry.to_string()),
-        ("applied_entry", status.applied_entry.to_string()),
-        ("round_trip_us", status.round_trip.as_micros().to_string()),
-        ("sync_time_us", status.sync_time.as_micros().to_string()),
-        ("waiting", text(status.waiting.as_ref())),
-    ];
-    write!(out, "{{")?;
-    for (name, value) in fields {
-        write!(out, r#""{name}":{value},"#)?;
-    }
-    list("members", &status.members, member, out)?;
-    writeln!(out, "}}")
+#[derive(Serialize)]
+struct StatusJson<'a> {
+    name: &'a str,
+    leader: Option<&'a str>,
+    address: Option<&'a str>,
+    role: String,
+    term: u64,
+    first_entry: u64,
+    last_entry: u64,
+    applied_entry: u64,
+    round_trip_us: u128,
+    sync_time_us: u128,
+    waiting: Option<&'a str>,
+    members: Vec<MemberJson<'a>>,
 }
 
-fn member(member: &MemberStatus, out: &mut dyn Write) -> io::Result<()> {
-    write!(
-        out,
-        r#"{{"address":{},"is_voter":{},"is_online":{},"lag":{},"version":{}}}"#,
-        text(Some(&member.address)),
-        member.is_voter,
-        member.is_online(),
-        plain(member.lag),
-        text(member.version.as_ref()),
-    )
+#[derive(Serialize)]
+struct MemberJson<'a> {
+    address: &'a str,
+    is_voter: bool,
+    is_online: bool,
+    lag: Option<u64>,
+    version: Option<&'a str>,
+}
+
+fn json(status: &Status, out: &mut dyn Write) -> io::Result<()> {
+    let members = status.members.iter().map(|member| MemberJson {
+        address: &member.address,
+        is_voter: member.is_voter,
+        is_online: member.is_online(),
+        lag: member.lag,
+        version: member.version.as_deref(),
+    });
+    let object = StatusJson {
+        name: &status.name,
+        leader: status.leader.as_deref(),
+        address: status.address.as_deref(),
+        role: status.role.to_string(),
+        term: status.term,
+        first_entry: status.first_entry,
+        last_entry: status.last_entry,
+        applied_entry: status.applied_entry,
+        round_trip_us: status.round_trip.as_micros(),
+        sync_time_us: status.sync_time.as_micros(),
+        waiting: status.waiting.as_deref(),
+        members: members.collect(),
+    };
+    json::write(&object, out)
 }

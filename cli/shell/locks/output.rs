@@ -2,9 +2,12 @@
 
 use std::io::{self, Write};
 
+use serde::{Serialize, Serializer};
+
 use super::entry::{Entry, Holder};
 use crate::shell::escape::Word;
-use crate::shell::print::{self, bytes_field, separator};
+use crate::shell::json::{self, BytesField};
+use crate::shell::print;
 
 const HEADER: [&str; 6] = ["NAME", "KIND", "HOLDER", "TOKEN", "LEFT", "WAITERS"];
 
@@ -33,25 +36,47 @@ fn rows(entry: &Entry) -> impl Iterator<Item = [String; HEADER.len()]> {
     })
 }
 
-/// An array with one name on each line. Tokens are strings, since many parsers round numbers above
-/// 2^53.
+/// An array with one name on each line.
 pub(super) fn json(entries: &[Entry], out: &mut impl Write) -> io::Result<()> {
-    write!(out, "[")?;
-    for (index, entry) in entries.iter().enumerate() {
-        write!(out, "{}\n{{", separator(index))?;
-        bytes_field("name", &entry.name, out)?;
-        bytes_field("kind", &entry.kind, out)?;
-        write!(out, r#""waiters":{},"holders":["#, entry.waiters)?;
-        for (index, holder) in entry.holders.iter().enumerate() {
-            write!(out, "{}{{", separator(index))?;
-            bytes_field("holder", &holder.value, out)?;
-            write!(out, r#""token":"{}","left_ms":"#, holder.token)?;
-            match holder.millis_left {
-                Some(millis) => write!(out, "{millis}}}")?,
-                None => write!(out, "null}}")?,
-            }
-        }
-        write!(out, "]}}")?;
+    json::write(&EntriesJson(entries), out)
+}
+
+struct EntriesJson<'a>(&'a [Entry]);
+
+impl Serialize for EntriesJson<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.iter().map(entry_json))
     }
-    writeln!(out, "{}]", if entries.is_empty() { "" } else { "\n" })
+}
+
+#[derive(Serialize)]
+struct EntryJson {
+    #[serde(flatten)]
+    name: BytesField,
+    #[serde(flatten)]
+    kind: BytesField,
+    waiters: i64,
+    holders: Vec<HolderJson>,
+}
+
+#[derive(Serialize)]
+struct HolderJson {
+    #[serde(flatten)]
+    holder: BytesField,
+    token: String,
+    left_ms: Option<u64>,
+}
+
+fn entry_json(entry: &Entry) -> EntryJson {
+    let holder = |holder: &Holder| HolderJson {
+        holder: BytesField::new("holder", &holder.value),
+        token: holder.token.to_string(),
+        left_ms: holder.millis_left,
+    };
+    EntryJson {
+        name: BytesField::new("name", &entry.name),
+        kind: BytesField::new("kind", &entry.kind),
+        waiters: entry.waiters,
+        holders: entry.holders.iter().map(holder).collect(),
+    }
 }

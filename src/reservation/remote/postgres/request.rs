@@ -111,22 +111,7 @@ impl Column for String {
 
 impl Column for Vec<u8> {
     fn parse(text: Option<&str>) -> Option<Self> {
-        let (pairs, []) = text?.strip_prefix(r"\x")?.as_bytes().as_chunks() else {
-            return None;
-        };
-        let mut bytes = Vec::with_capacity(pairs.len());
-        for &[high, low] in pairs {
-            bytes.push(digit(high)? << 4 | digit(low)?);
-        }
-        Some(bytes)
-    }
-}
-
-fn digit(character: u8) -> Option<u8> {
-    match character {
-        b'0'..=b'9' => Some(character - b'0'),
-        b'a'..=b'f' => Some(character - b'a' + 10),
-        _ => None,
+        hex::decode(text?.strip_prefix(r"\x")?).ok()
     }
 }
 
