@@ -38,7 +38,7 @@
 //   telemetry           reports to the `metrics` and `tracing` facades
 // Replication
 //   journal             turns locks into deltas, deltas into images, and an image into a shard
-//   journal_handle      `Journal`: the bytes in and out of a journal, for a log or a member
+//   journal_handle      `JournalHandle`: the bytes in and out of a journal, for a log or a member
 //   log                 `LogReplica`: a journal with a protocol that decides which replica leads
 //   group               a `LogReplica` on the log of `crate::raft`
 //   cluster             nodes that share a map of shards in a store
@@ -93,7 +93,7 @@ pub use self::export::Export;
 #[cfg(fuzzing)]
 pub use self::export::ended_locks;
 use self::handler::NodeHandler;
-use self::journal_handle::Journal;
+use self::journal_handle::JournalHandle;
 pub use self::log::{Change, LogBuilder, LogError, LogReplica, NextProposal, Proposal};
 use self::moves::ShardCounts;
 pub use self::readiness::Served;
@@ -158,8 +158,8 @@ use crate::types::{Epoch, FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
 #[derive(Clone)]
 pub struct Node {
     locks: LockManager,
-    holders: Arc<holder_records::Holders>,
-    server: Arc<server::Server>,
+    holders: Arc<holder_records::HolderRecords>,
+    server: Arc<server::NodeServer>,
     logs: Arc<log::Directory>,
     retry_throttle: Arc<log::SharedThrottle>,
     routing: Routing,

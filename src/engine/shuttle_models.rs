@@ -63,7 +63,7 @@ use super::thread_state::ThreadState;
 use super::ticks::Timeline;
 use super::{Engine, Options};
 use crate::error::AcquireError;
-use crate::node::holder_records::remote::Remote;
+use crate::node::holder_records::remote::ModelledTransaction;
 use crate::routing::{Routes, Routing, Span};
 use crate::sync::Arc;
 use crate::sync::shuttle_models::{check, join, poll};
@@ -206,8 +206,8 @@ impl World {
     }
 
     /// The transaction of that owner, whose coordinator is the model.
-    fn remote(&self, owner: u64) -> Remote<'_> {
-        Remote::new(&self.engine, HolderId::new(owner, 1), LONG)
+    fn remote(&self, owner: u64) -> ModelledTransaction<'_> {
+        ModelledTransaction::new(&self.engine, HolderId::new(owner, 1), LONG)
     }
 
     /// A session of owner 1.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::label::{cut_label, default_label};
-use super::server::Server;
+use super::server::NodeServer;
 use super::{Node, Routing, seam};
 use crate::clock::limits::Drift;
 use crate::error::BuildError;
@@ -519,7 +519,7 @@ impl NodeBuilder {
         let label = self.label.unwrap_or_else(|| default_label(origin));
         let holders = seam::attach(locks.engine(), &label);
         let node = Node {
-            server: Server::attach(
+            server: NodeServer::attach(
                 locks.engine(),
                 &holders,
                 &logs,

@@ -73,7 +73,7 @@ pub(super) fn flag(bit: u64, is_set: bool) -> u64 {
 
 /// A kind of frame.
 #[derive(Clone, Copy)]
-pub(super) struct Frame {
+pub(super) struct FrameKind {
     pub(super) magic: [u8; 8],
     /// The newest format.
     pub(super) known: u32,
@@ -153,17 +153,17 @@ fn shared_end(one: &[u8], other: &[u8]) -> usize {
     count.min(u8::MAX.into())
 }
 
-pub(super) struct Writer {
+pub(super) struct ByteWriter {
     bytes: Vec<u8>,
     pub(super) is_compact: bool,
     /// In a compact frame: the last string.
     last: Vec<u8>,
 }
 
-impl Writer {
+impl ByteWriter {
     /// Begins a frame.
     #[inline]
-    pub(super) fn new(frame: Frame, format: u32, capacity: usize) -> Self {
+    pub(super) fn new(frame: FrameKind, format: u32, capacity: usize) -> Self {
         debug_assert!(
             (1..=frame.known).contains(&format),
             "no reader knows that format"
@@ -363,26 +363,26 @@ impl Writer {
     }
 }
 
-/// Adds a [whole string](Writer::whole_string) to compact parts without a frame.
+/// Adds a [whole string](ByteWriter::whole_string) to compact parts without a frame.
 pub(super) fn append_string(parts: &mut Vec<u8>, bytes: &[u8]) {
-    let mut out = Writer::unframed(0);
+    let mut out = ByteWriter::unframed(0);
     out.bytes = std::mem::take(parts);
     out.whole_string(bytes);
     *parts = out.bytes;
 }
 
 /// Each method returns `None` if the bytes end, or are not of that form.
-pub(super) struct Reader<'b> {
+pub(super) struct ByteReader<'b> {
     bytes: &'b [u8],
     pub(super) is_compact: bool,
     /// In a compact frame: the last string.
     last: Vec<u8>,
 }
 
-impl<'b> Reader<'b> {
+impl<'b> ByteReader<'b> {
     /// Checks a frame, and returns its format and a reader of its content.
     #[inline]
-    pub(super) fn new(bytes: &'b [u8], frame: Frame) -> Result<(u32, Self), ShardError> {
+    pub(super) fn new(bytes: &'b [u8], frame: FrameKind) -> Result<(u32, Self), ShardError> {
         let (format, reader) = Self::enclosed(bytes, frame)?;
         match bytes.split_last_chunk() {
             Some((summed, sum)) if checksum(summed, reader.is_compact) == *sum => {
@@ -394,7 +394,7 @@ impl<'b> Reader<'b> {
 
     /// The same for a frame within another one, whose checksum has covered it.
     #[inline]
-    pub(super) fn enclosed(bytes: &'b [u8], frame: Frame) -> Result<(u32, Self), ShardError> {
+    pub(super) fn enclosed(bytes: &'b [u8], frame: FrameKind) -> Result<(u32, Self), ShardError> {
         let Some(rest) = bytes.strip_prefix(&frame.magic) else {
             return Err(ShardError::NotAnExport);
         };
@@ -449,7 +449,7 @@ impl<'b> Reader<'b> {
         self.take().map(u64::from_le_bytes)
     }
 
-    /// See [`Writer::difference`].
+    /// See [`ByteWriter::difference`].
     #[inline]
     pub(super) fn difference(&mut self, last: &mut u64) -> Option<u64> {
         let coded = self.number()?;

@@ -61,9 +61,9 @@
 //! # Locks
 //!
 //! No mutex of this layer is held while another one is taken, a sequel is run or dropped, or the
-//! [`Host`] is called. `leases.rs`, `retries.rs`, `renewals.rs`, `groups.rs` and `watches.rs` have
-//! exceptions, and the drop of a holder takes the list of leases. The calls ask their
-//! [`Whereabouts`] under their lock.
+//! [`CoordinatorHost`] is called. `leases.rs`, `retries.rs`, `renewals.rs`, `groups.rs` and
+//! `watches.rs` have exceptions, and the drop of a holder takes the list of leases. The calls ask
+//! their [`Whereabouts`] under their lock.
 
 mod batches;
 mod caller;
@@ -100,16 +100,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use self::calls::Calls;
-pub(crate) use self::calls::{Identity, Whereabouts};
+pub(crate) use self::calls::{CoordinatorIdentity, Whereabouts};
 use self::deadlock::BusyNodes;
-use self::delivery::Delivery;
+use self::delivery::CallDelivery;
 use self::doubts::Doubts;
-use self::groups::Groups;
-use self::leases::Leases;
-use self::renewals::Schedule;
+use self::groups::LeaseGroups;
+use self::leases::CoordinatedLeases;
+use self::renewals::RenewalSchedule;
 pub(crate) use self::stamps::Stamps;
-use self::timers::Timers;
-use self::watches::Watches;
+use self::timers::CoordinatorTimers;
+use self::watches::HolderWatches;
 use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::{Patience, Place};
 use crate::engine::ticks::nanos;
@@ -123,7 +123,7 @@ use crate::types::{Timestamp, Victim};
 const LOCAL_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The node of a coordinator.
-pub(crate) trait Host: Whereabouts + Send + Sync {
+pub(crate) trait CoordinatorHost: Whereabouts + Send + Sync {
     fn now(&self) -> Timestamp;
     /// Calls [`Coordinator::fire`] with that time, once it has come.
     fn set_alarm(&self, at: Timestamp);
@@ -144,7 +144,7 @@ pub(crate) trait Host: Whereabouts + Send + Sync {
 /// See the head of this file.
 pub(crate) struct Coordinator {
     me: Weak<Self>,
-    host: Box<dyn Host>,
+    host: Box<dyn CoordinatorHost>,
     /// Distinguishes this node from all others, also from an earlier one at the same address.
     pub(crate) origin: u64,
     tick: Duration,
@@ -160,21 +160,21 @@ pub(crate) struct Coordinator {
     count: AtomicU64,
     /// Set before the calls and timers are dropped. A new one is listed, *then* reads this.
     is_closed: AtomicBool,
-    timers: Mutex<Timers>,
-    delivery: Mutex<Delivery>,
-    leases: Mutex<Leases>,
+    timers: Mutex<CoordinatorTimers>,
+    delivery: Mutex<CallDelivery>,
+    leases: Mutex<CoordinatedLeases>,
     doubts: Mutex<Doubts>,
     left_turns: Mutex<turns::LeftTurns>,
-    groups: Mutex<Groups>,
-    schedule: Schedule,
-    watches: Mutex<Watches>,
+    groups: Mutex<LeaseGroups>,
+    schedule: RenewalSchedule,
+    watches: Mutex<HolderWatches>,
     telemetry: Telemetry,
 }
 
 impl Coordinator {
     pub(crate) fn new(
-        host: Box<dyn Host>,
-        identity: Identity,
+        host: Box<dyn CoordinatorHost>,
+        identity: CoordinatorIdentity,
         (tick, drift): (Duration, Drift),
         max_wait: Duration,
         victim: Victim,
@@ -196,13 +196,13 @@ impl Coordinator {
             call_timeout: AtomicU64::new(nanos(LOCAL_CALL_TIMEOUT).0),
             count: AtomicU64::new(1),
             timers: Mutex::default(),
-            delivery: Mutex::new(Delivery::new(calls)),
+            delivery: Mutex::new(CallDelivery::new(calls)),
             is_closed: AtomicBool::new(false),
             leases: Mutex::default(),
             doubts: Mutex::default(),
             left_turns: Mutex::default(),
             groups: Mutex::default(),
-            schedule: Schedule::default(),
+            schedule: RenewalSchedule::default(),
             watches: Mutex::default(),
             telemetry,
         })

@@ -216,11 +216,11 @@ pub use self::hooks::{Hook, HookKind, Hooks};
 #[cfg(fuzzing)]
 pub use self::map::fuzzing::fuzz_map;
 use self::map::log::Charter;
-use self::member::lookup::Lookup;
-use self::member::request::{Goal, Halves, Move, Request};
-use self::member::shared::{Shared, State, Watcher};
+use self::member::lookup::RouteLookup;
+use self::member::request::{Goal, Halves, MoveGoal, ShardRequest};
+use self::member::shared::{SharedMember, SharedMemberState, Watcher};
 pub use self::pending::Pending;
-use self::pending::{Reply, channel};
+use self::pending::{PendingReply, channel};
 pub use self::routes::{Member, Route, Routes};
 pub use self::store::{Changes, MAX_VALUE, SessionId, Store, StoreError};
 #[cfg(feature = "etcd")]
@@ -254,7 +254,7 @@ pub struct Cluster(Arc<Handle>);
 
 /// Stops the member when it is dropped.
 struct Handle {
-    shared: Arc<Shared>,
+    shared: Arc<SharedMember>,
     /// The member's node, as its user gets it.
     node: Node,
 }
@@ -328,7 +328,7 @@ impl Cluster {
         ClusterBuilder::new(node, Arc::new(store), address.into())
     }
 
-    fn shared(&self) -> &Shared {
+    fn shared(&self) -> &SharedMember {
         &self.0.shared
     }
 
@@ -463,7 +463,9 @@ impl Cluster {
     /// ```
     pub fn serving(&self, key: impl ToKey) -> Pending<Route> {
         match self.node().span_of(key) {
-            Some(span) => self.submit(|state, reply| state.lookups.push(Lookup::new(span, reply))),
+            Some(span) => {
+                self.submit(|state, reply| state.lookups.push(RouteLookup::new(span, reply)))
+            }
             None => Pending::ready(Err(ClusterError::Unroutable)),
         }
     }
@@ -482,7 +484,7 @@ impl Cluster {
     /// - [`ClusterError::CalledOff`] if the target has gone, the store did not take the export, a
     ///   [hook](Hook::fail) has failed, or the shard has moved on.
     pub fn move_shard(&self, span: impl Into<Span>, address: impl Into<String>) -> Pending<()> {
-        self.request(Goal::Moved(Move {
+        self.request(Goal::Moved(MoveGoal {
             span: span.into(),
             address: address.into(),
             pins: false,
@@ -501,7 +503,7 @@ impl Cluster {
     /// Those of [`move_shard`](Self::move_shard), except that an earlier pin is replaced. After
     /// `CalledOff` the pin stays, and the next rebalancing tries the move again.
     pub fn pin(&self, span: impl Into<Span>, address: impl Into<String>) -> Pending<()> {
-        self.request(Goal::Moved(Move {
+        self.request(Goal::Moved(MoveGoal {
             span: span.into(),
             address: address.into(),
             pins: true,
@@ -591,10 +593,10 @@ impl Cluster {
     }
 
     fn request(&self, goal: Goal) -> Pending<()> {
-        self.submit(|state, reply| state.requests.push(Request::new(goal, reply)))
+        self.submit(|state, reply| state.requests.push(ShardRequest::new(goal, reply)))
     }
 
-    fn submit<T>(&self, queue: impl FnOnce(&mut State, Reply<T>)) -> Pending<T> {
+    fn submit<T>(&self, queue: impl FnOnce(&mut SharedMemberState, PendingReply<T>)) -> Pending<T> {
         self.shared().update(|state| {
             if let Some(reason) = &state.stopped {
                 return Pending::ready(Err(reason.clone()));

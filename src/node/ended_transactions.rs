@@ -29,7 +29,7 @@ pub(crate) type Fingerprints = SmallVec<u64, 4>;
 
 /// How a transaction has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum TransactionEnding {
     Committed,
     /// By a commit, which has left pieces of these ranges to other nodes.
     CommittedInPart(Box<Released>),
@@ -39,7 +39,7 @@ pub(crate) enum Ending {
     Aborted(Option<OwnerId>),
 }
 
-impl Ending {
+impl TransactionEnding {
     /// That of a commit without a loss. The notes need only have its ranges.
     #[inline(never)]
     pub(crate) fn of_commit(notes: &Released) -> Self {
@@ -55,9 +55,9 @@ impl Ending {
 /// All that stays of a transaction in some shards: the reply to a retry of its end. The shards of
 /// one journal share it.
 #[derive(Debug)]
-pub(crate) struct End {
+pub(crate) struct TransactionEnd {
     pub(crate) id: HolderId,
-    pub(crate) ending: Ending,
+    pub(crate) ending: TransactionEnding,
     /// The [`fingerprint`]s of the locks that its commit has found in force.
     pub(crate) released: Fingerprints,
     /// It is in no shard. It refuses late requests, and confirms nothing: a failover may have
@@ -67,13 +67,13 @@ pub(crate) struct End {
     pub(crate) listings: AtomicU32,
 }
 
-impl End {
+impl TransactionEnd {
     /// Several shards share an end with so many released locks at most. Each export has only the
     /// ends of its shard, so those of a large transaction stay small.
     pub(crate) const FEW_LOCKS: usize = 32;
 
     #[inline]
-    pub(crate) fn new(id: HolderId, ending: Ending, released: Fingerprints) -> Self {
+    pub(crate) fn new(id: HolderId, ending: TransactionEnding, released: Fingerprints) -> Self {
         Self {
             id,
             ending,
@@ -95,10 +95,10 @@ impl End {
         mut released: Fingerprints,
     ) -> Self {
         let Some(lock) = lost else {
-            return Self::new(id, Ending::of_commit(notes), released);
+            return Self::new(id, TransactionEnding::of_commit(notes), released);
         };
         released.retain(|own| notes.rest_of(*own).is_none_or(<[_]>::is_empty));
-        Self::new(id, Ending::Lost(Box::new(lock)), released)
+        Self::new(id, TransactionEnding::Lost(Box::new(lock)), released)
     }
 
     /// That of a holder that has released its only lock, which has that [`fingerprint`].
@@ -106,7 +106,7 @@ impl End {
     pub(crate) fn of_one(id: HolderId, lock: u64) -> Self {
         let mut released = Fingerprints::new();
         released.push(lock);
-        Self::new(id, Ending::Committed, released)
+        Self::new(id, TransactionEnding::Committed, released)
     }
 
     /// Whether an image may free that lock because of this end. A large transaction has noted its
@@ -119,7 +119,7 @@ impl End {
     /// The rest of one of its released locks.
     pub(crate) fn rest_of(&self, lock: u64) -> &[Bounds] {
         match &self.ending {
-            Ending::CommittedInPart(ranges) => ranges.rest_of(lock).unwrap_or_default(),
+            TransactionEnding::CommittedInPart(ranges) => ranges.rest_of(lock).unwrap_or_default(),
             _ => &[],
         }
     }
@@ -143,20 +143,24 @@ impl End {
     /// Its phase, in the formats that have no ends.
     pub(crate) fn phase(&self) -> Phase {
         match self.ending {
-            Ending::Committed | Ending::CommittedInPart(_) | Ending::Lost(_) => Phase::Ended,
-            Ending::Aborted(by) => Phase::Aborted(by),
+            TransactionEnding::Committed
+            | TransactionEnding::CommittedInPart(_)
+            | TransactionEnding::Lost(_) => Phase::Ended,
+            TransactionEnding::Aborted(by) => Phase::Aborted(by),
         }
     }
 
     pub(crate) fn lost(&self) -> Option<LockName> {
         match &self.ending {
-            Ending::Lost(lock) => Some(**lock),
-            Ending::Committed | Ending::CommittedInPart(_) | Ending::Aborted(_) => None,
+            TransactionEnding::Lost(lock) => Some(**lock),
+            TransactionEnding::Committed
+            | TransactionEnding::CommittedInPart(_)
+            | TransactionEnding::Aborted(_) => None,
         }
     }
 }
 
-impl PartialEq for End {
+impl PartialEq for TransactionEnd {
     fn eq(&self, other: &Self) -> bool {
         self.id == other.id
             && self.ending == other.ending
@@ -165,7 +169,7 @@ impl PartialEq for End {
     }
 }
 
-impl Eq for End {}
+impl Eq for TransactionEnd {}
 
 /// A generation is stored in lists of so many ends. They take half of the memory of an ended
 /// transaction, and a list that grew would leave holes in the heap.
@@ -176,15 +180,15 @@ const GROWTH: usize = 4;
 /// The ends of a shard, in *generations* that are dropped together. In an export, the times are
 /// those of a clock whose origin is the moment of the export.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Ends<T = Arc<End>>(Vec<(Timestamp, Vec<T>)>);
+pub(crate) struct ShardEnds<T = Arc<TransactionEnd>>(Vec<(Timestamp, Vec<T>)>);
 
-impl<T> Default for Ends<T> {
+impl<T> Default for ShardEnds<T> {
     fn default() -> Self {
         Self(vec![])
     }
 }
 
-impl<T> Ends<T> {
+impl<T> ShardEnds<T> {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -244,7 +248,7 @@ impl<T> Ends<T> {
     }
 }
 
-impl Ends {
+impl ShardEnds {
     /// The time of the generation that is remembered for at least a TTL from now, and for a quarter
     /// more at most.
     pub(crate) fn generation(now: Timestamp, ttl: Duration) -> Timestamp {
@@ -258,7 +262,7 @@ impl Ends {
         &mut self,
         other: &Self,
         convert: impl Fn(Timestamp) -> Timestamp,
-    ) -> Vec<Arc<End>> {
+    ) -> Vec<Arc<TransactionEnd>> {
         self.absorb_converted(other, &convert)
     }
 
@@ -267,7 +271,7 @@ impl Ends {
         &mut self,
         other: &Self,
         convert: &dyn Fn(Timestamp) -> Timestamp,
-    ) -> Vec<Arc<End>> {
+    ) -> Vec<Arc<TransactionEnd>> {
         debug_assert!(
             self.0.is_sorted_by_key(|(until, _)| *until),
             "the oldest generation is first"

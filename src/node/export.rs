@@ -38,16 +38,16 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::bytes::{Frame, MODES, Reader, Writer, flag, index_of};
+use super::bytes::{ByteReader, ByteWriter, FrameKind, MODES, flag, index_of};
 use super::export_content::{Epochs, Exported, SavedHolders, SavedRecord, SavedSession};
-use super::label::Client;
+use super::label::ClientRun;
 use super::stored_record::SESSION;
 use super::{ShardError, Span, migrate};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::queue::{LockName, Numbered, Numbering, Phase};
 use crate::types::{Key, OwnerId, Token};
 
-const FRAME: Frame = Frame {
+const FRAME: FrameKind = FrameKind {
     magic: *b"tenureSX",
     known: 4,
     compact_from: u32::MAX,
@@ -169,7 +169,7 @@ impl Export {
             transferred,
             holders,
         } = &self.shard;
-        let mut out = Writer::new(FRAME, FRAME.known, 256 + PLAIN_BYTES * content.leases.len());
+        let mut out = ByteWriter::new(FRAME, FRAME.known, 256 + PLAIN_BYTES * content.leases.len());
         out.put(self.fingerprint.to_le_bytes());
         out.span(span);
         out.epoch(epochs.source);
@@ -181,8 +181,8 @@ impl Export {
             out.key(kept.key);
             out.nanos(kept.remaining);
         });
-        out.list(names, Writer::name);
-        out.list(&content.ranges, Writer::range);
+        out.list(names, ByteWriter::name);
+        out.list(&content.ranges, ByteWriter::range);
         out.holders(holders);
         if !content.limits.is_empty() {
             out.list(&content.limits, |out, &(key, limit)| {
@@ -202,7 +202,7 @@ impl Export {
     /// [`Damaged`](ShardError::Damaged) or [`Malformed`](ShardError::Malformed) if `to_bytes` did
     /// not write these bytes, or they have changed since.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ShardError> {
-        let (format, mut reader) = Reader::new(bytes, FRAME)?;
+        let (format, mut reader) = ByteReader::new(bytes, FRAME)?;
         let export = reader.export(format).filter(|_| reader.len() == 0);
         let export =
             export.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))?;
@@ -254,7 +254,7 @@ impl fmt::Debug for Export {
     }
 }
 
-impl Writer {
+impl ByteWriter {
     fn name(&mut self, (key, name): &(Key, Arc<[u8]>)) {
         self.key(*key);
         self.string(name);
@@ -399,7 +399,7 @@ impl Writer {
     }
 }
 
-impl Reader<'_> {
+impl ByteReader<'_> {
     fn export(&mut self, format: u32) -> Option<Export> {
         let fingerprint = u128::from_le_bytes(self.take()?);
         let span = self.span()?;
@@ -521,7 +521,7 @@ impl Reader<'_> {
     pub(super) fn saved_record(
         &mut self,
         tag: u8,
-        last_client: &mut Option<Arc<Client>>,
+        last_client: &mut Option<Arc<ClientRun>>,
     ) -> Option<SavedRecord> {
         Some(SavedRecord {
             role: self.role(tag & !HAS_DETAILS)?,

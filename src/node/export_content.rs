@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ended_transactions::{End, Ends, fingerprint};
+use super::ended_transactions::{ShardEnds, TransactionEnd, fingerprint};
 use super::released_locks::{Released, Rest};
-use super::stored_record::{Details, Role};
+use super::stored_record::{LockDetails, RecordRole};
 use crate::checkpoint::Content;
 use crate::queue::{LockName, Numbering, Phase, Steps};
 use crate::routing::Span;
@@ -44,7 +44,7 @@ pub(crate) struct SavedHolders {
     /// For the leases that were entered more than once.
     pub(crate) holds: Vec<(LockName, Numbering)>,
     /// Only at a takeover, with times from now. An export has them among its records.
-    pub(crate) ends: Ends,
+    pub(crate) ends: ShardEnds,
     /// Only at a takeover: the smallest spans that had the locks that are lost.
     pub(crate) homes: SlabMap<LockName, Span>,
 }
@@ -65,7 +65,7 @@ pub(crate) struct SavedSession {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SavedRecord {
     pub(crate) id: HolderId,
-    pub(crate) role: Role,
+    pub(crate) role: RecordRole,
     pub(crate) ttl: Duration,
     pub(crate) age: Option<u64>,
     pub(crate) phase: Phase,
@@ -82,7 +82,7 @@ pub(crate) struct SavedRecord {
     /// among the released ones.
     pub(crate) earlier: Vec<(LockName, Vec<Token>)>,
     /// Those of its locks that have any, sorted.
-    pub(crate) details: Vec<(LockName, Box<Details>)>,
+    pub(crate) details: Vec<(LockName, Box<LockDetails>)>,
 }
 
 impl SavedRecord {
@@ -90,7 +90,7 @@ impl SavedRecord {
     pub(crate) fn new(id: HolderId, ttl: Duration, kept_for: Duration) -> Self {
         Self {
             id,
-            role: Role::Transaction,
+            role: RecordRole::Transaction,
             ttl,
             age: None,
             phase: Phase::Active,
@@ -105,7 +105,7 @@ impl SavedRecord {
     }
 
     /// Adds an end of the same transaction.
-    pub(crate) fn add_end(&mut self, end: &End, kept_for: Duration) {
+    pub(crate) fn add_end(&mut self, end: &TransactionEnd, kept_for: Duration) {
         self.phase = self.phase.later(end.phase());
         self.kept_for = self.kept_for.max(kept_for);
         self.released.extend(end.notes());

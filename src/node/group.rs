@@ -74,7 +74,7 @@ use std::sync::Arc;
 pub use self::admin::Admin;
 pub use self::builder::GroupBuilder;
 pub use self::error::GroupError;
-use self::service::Shared;
+use self::service::GroupService;
 use super::network::{Listener, Pending};
 use super::{Node, NodeBuilder};
 pub use crate::raft::{MemberStatus, Role, Status};
@@ -88,7 +88,7 @@ pub struct Group(Arc<Handle>);
 
 /// Stops the member when it is dropped.
 struct Handle {
-    shared: Arc<Shared>,
+    shared: Arc<GroupService>,
     /// The member's node, as its user gets it.
     node: Node,
 }
@@ -133,7 +133,7 @@ impl Group {
         GroupBuilder::new(node, directory.into(), address.into())
     }
 
-    fn shared(&self) -> &Arc<Shared> {
+    fn shared(&self) -> &Arc<GroupService> {
         &self.0.shared
     }
 

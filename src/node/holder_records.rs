@@ -39,7 +39,7 @@
 //!    share. It also keeps the wound of a shard without a journal, since no failover undoes that.
 //! 3. *A lease and its record change together*, under the lock of the shard's book. So an
 //!    export or a cut finds both or neither. Only a hand-over and a wound come from other threads:
-//!    each reader of a record first lets it [catch up](book::Book::catch_up) with those.
+//!    each reader of a record first lets it [catch up](book::ShardBook::catch_up) with those.
 //!    A range may have records in several books. So its calls read `ranges`, and an export writes
 //!    that from before it stops its book until it has marked its shard. An import and a thaw
 //!    write it from before they open their gate until their book serves. An import also writes it
@@ -91,17 +91,17 @@ use crossbeam_utils::CachePadded;
 use foldhash::fast::{FixedState, RandomState};
 use smallvec::SmallVec;
 
-pub(super) use self::book::Shard;
-pub(super) use self::call::Address;
-use self::ended::Ended;
-pub(super) use self::leases::{Change, Failure, Sighting, sight};
-pub(super) use self::operators::{Busy, Recorded};
+pub(super) use self::book::RecordShard;
+pub(super) use self::call::Addressee;
+use self::ended::EndIndex;
+pub(super) use self::leases::{LeaseCallFailure, LeaseChange, Sighting, sight};
+pub(super) use self::operators::{Busy, RecordedLock};
 pub(super) use self::queueing::Queueing;
 use self::reentries::Uncounted;
-pub(super) use self::request::{Asked, Target, WaitingLock};
-pub(super) use self::verdicts::{Piece, Shards};
+pub(super) use self::request::{LockArguments, LockExtent, WaitingLock};
+pub(super) use self::verdicts::{RecordShards, ShardPiece};
 use super::export_content::{SavedHolders, SavedRecord};
-use super::journal::Log;
+use super::journal::JournalCore;
 use super::stored_record::HolderKind;
 use crate::engine::Engine;
 use crate::queue::{TransactionCore, Waiter};
@@ -116,27 +116,27 @@ const STRIPES: usize = if MODELLED { 1 } else { 64 };
 const SWEEP_PAUSE: Duration = Duration::from_micros(20);
 
 /// The holders at rest, each with the shard of its record, or one that this has replaced.
-type Resting = HashMap<HolderId, Arc<Shard>, RandomState>;
+type Resting = HashMap<HolderId, Arc<RecordShard>, RandomState>;
 
 /// A holder is in one of the two maps at most.
 #[derive(Debug, Default)]
-struct Stripe {
-    active: HashMap<HolderId, Holder, RandomState>,
+struct HolderStripe {
+    active: HashMap<HolderId, ActiveHolder, RandomState>,
     resting: Resting,
 }
 
 /// See the head of this file.
-pub(crate) struct Holders {
+pub(crate) struct HolderRecords {
     routing: Routing,
-    stripes: Box<[CachePadded<Mutex<Stripe>>]>,
+    stripes: Box<[CachePadded<Mutex<HolderStripe>>]>,
     /// The shards that are open or frozen.
-    directory: ShardedLock<SpanMap<Arc<Shard>>>,
+    directory: ShardedLock<SpanMap<Arc<RecordShard>>>,
     /// Rises after each change of the directory, and when ends have arrived.
     generation: AtomicU64,
     /// Read by each call that may change a range. A range may have records in several shards, so
     /// the lock of one book does not keep a cut or a move out.
     ranges: ShardedLock<()>,
-    ended: Ended,
+    ended: EndIndex,
     uncounted: Uncounted,
     /// Set before a book gets its first further hold. It saves other releases by token a look.
     has_reentries: AtomicBool,
@@ -146,12 +146,12 @@ pub(crate) struct Holders {
 
 /// An active holder in the index of the node.
 #[derive(Debug)]
-struct Holder {
+struct ActiveHolder {
     core: Arc<TransactionCore>,
     kind: HolderKind,
     /// Those with its records, or those that they have replaced.
-    shards: SmallVec<Arc<Shard>, 6>,
-    /// The [`Holders::generation`] at which `shards` was brought up to date.
+    shards: SmallVec<Arc<RecordShard>, 6>,
+    /// The [`HolderRecords::generation`] at which `shards` was brought up to date.
     generation: u64,
     /// Its locks are in its core, where waiters and timers find them. Most transactions never wait.
     is_published: bool,
@@ -168,7 +168,7 @@ fn stripe_of(id: HolderId) -> usize {
     FixedState::default().hash_one(id) as usize % STRIPES
 }
 
-impl Holders {
+impl HolderRecords {
     pub(super) fn new(routing: Routing) -> Self {
         Self {
             routing,
@@ -176,7 +176,7 @@ impl Holders {
             directory: ShardedLock::default(),
             generation: AtomicU64::new(0),
             ranges: ShardedLock::default(),
-            ended: Ended::new(),
+            ended: EndIndex::new(),
             uncounted: Uncounted::default(),
             has_reentries: AtomicBool::new(false),
             next_sweep: AtomicU64::new(Tick::ENDLESS.0),
@@ -184,16 +184,16 @@ impl Holders {
     }
 
     #[inline]
-    fn stripe(&self, id: HolderId) -> MutexGuard<'_, Stripe> {
+    fn stripe(&self, id: HolderId) -> MutexGuard<'_, HolderStripe> {
         self.stripes[stripe_of(id)].lock()
     }
 
     #[inline]
-    pub(super) fn directory(&self) -> impl std::ops::Deref<Target = SpanMap<Arc<Shard>>> {
+    pub(super) fn directory(&self) -> impl std::ops::Deref<Target = SpanMap<Arc<RecordShard>>> {
         (self.directory.read()).unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change_directory<R>(&self, change: impl FnOnce(&mut SpanMap<Arc<Shard>>) -> R) -> R {
+    fn change_directory<R>(&self, change: impl FnOnce(&mut SpanMap<Arc<RecordShard>>) -> R) -> R {
         let mut directory = (self.directory.write()).unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut directory);
         self.generation.fetch_add(1, Ordering::SeqCst);
@@ -216,11 +216,11 @@ impl Holders {
     }
 
     #[inline(never)]
-    pub(super) fn shard_at(&self, position: &[u8]) -> Option<Arc<Shard>> {
+    pub(super) fn shard_at(&self, position: &[u8]) -> Option<Arc<RecordShard>> {
         Some(Arc::clone(&self.directory().find(position)?.1))
     }
 
-    pub(super) fn shards_in(&self, span: &Span) -> Vec<Arc<Shard>> {
+    pub(super) fn shards_in(&self, span: &Span) -> Vec<Arc<RecordShard>> {
         let directory = self.directory();
         let shards = directory.overlapping(span);
         shards.map(|(_, shard)| Arc::clone(shard)).collect()
@@ -244,7 +244,7 @@ impl Holders {
     }
 
     /// Makes the holders at rest active whose time is up. Returns the tick of the next one.
-    fn wake_due(&self, engine: &Engine, shards: &[Arc<Shard>], tick: Tick) -> Tick {
+    fn wake_due(&self, engine: &Engine, shards: &[Arc<RecordShard>], tick: Tick) -> Tick {
         let mut next = Tick::ENDLESS;
         let mut due = vec![];
         for shard in shards {
@@ -274,7 +274,7 @@ impl Holders {
             let _postponed = crate::sync::wake::postpone();
             let stripe = &mut self.stripe(id).active;
             if let Some(holder) = stripe.get_mut(&id)
-                && call::Call::new(engine, self, id, holder)
+                && call::HolderCall::new(engine, self, id, holder)
                     .forget_if_idle(tick)
                     .is_none()
             {
@@ -306,7 +306,7 @@ impl Holders {
             visited += stripe.active.len() + stripe.resting.len();
             stripe.drop_departed();
             stripe.active.retain(|&id, holder| {
-                let due = call::Call::new(engine, self, id, holder).forget_if_idle(tick);
+                let due = call::HolderCall::new(engine, self, id, holder).forget_if_idle(tick);
                 next = next.min(due.unwrap_or(Tick::ENDLESS));
                 due.is_some()
             });
@@ -330,7 +330,7 @@ impl Holders {
     }
 }
 
-impl fmt::Debug for Holders {
+impl fmt::Debug for HolderRecords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Holders").finish_non_exhaustive()
     }
@@ -338,9 +338,9 @@ impl fmt::Debug for Holders {
 
 /// A shard that opens.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Arrival<'a> {
+pub(crate) struct OpeningShard<'a> {
     pub(crate) span: &'a Span,
-    pub(crate) journal: Option<&'a Arc<Log>>,
+    pub(crate) journal: Option<&'a Arc<JournalCore>>,
     /// Those that have a record there.
     pub(crate) sessions: &'a [HolderId],
     pub(crate) holders: &'a SavedHolders,
@@ -348,7 +348,7 @@ pub(crate) struct Arrival<'a> {
 
 /// Why a shard is marked as exported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Departure {
+pub(crate) enum ExportReason {
     /// It moves with all its locks.
     Planned,
     /// The lead of its journal has ended. No caller reads the export.

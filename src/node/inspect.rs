@@ -47,22 +47,22 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use self::broadcast::Scope;
-use self::clients::Choice;
+use self::clients::ClientChoice;
 pub use self::clients::{Client, ClientName, EndedClient, ParseProcessIdError, ProcessId};
-use self::format::Message;
+use self::format::InspectionMessage;
 pub(super) use self::format::is_message;
-use self::found::Row;
+use self::found::RowId;
 pub use self::found::{
     BlockedKey, Cursor, Deadlock, Ended, HotKey, KeyName, Lock, MemberState, Page,
     ParseCursorError, ShardStatus, SilentMember, Wait,
 };
 use self::merged::Merged;
-use self::messages::{IfPrepared, Listing, Question, Rows, Subject, Whom};
+use self::messages::{EndSubject, IfPrepared, InspectionQuestion, ListQuestion, RowFilter, Whom};
 pub use self::overview::{Member, Overview, Shard};
 use self::query::MOST_ROWS;
 pub use self::query::Query;
 pub(super) use self::roster::{Assignment, Enrolled, Roster};
-use self::spans::Spans;
+use self::spans::SpanSet;
 pub(super) use self::state::Inspections;
 use super::wire::frame;
 use super::{Node, Routing, ShardError, Span};
@@ -83,7 +83,7 @@ impl Node {
         let call_timeout = self.engine().transport().map(|own| own.call_timeout);
         Inspector(Scope {
             node: self.clone(),
-            spans: Spans::of([self.routing.whole()]),
+            spans: SpanSet::of([self.routing.whole()]),
             timeout: call_timeout.unwrap_or(LOCAL_TIMEOUT),
             shards: vec![],
             is_overdue: Arc::default(),
@@ -132,11 +132,11 @@ pub(super) fn receive(
     bytes: &[u8],
 ) -> Result<Option<Vec<u8>>, ShardError> {
     match format::read(fingerprint, routing, bytes)? {
-        Message::Request(request) => {
+        InspectionMessage::Request(request) => {
             let reply = serve::reply(node.ok_or(frame::UNKNOWN)?, &request);
             Ok(Some(format::write_reply(fingerprint, &reply)))
         }
-        Message::Reply(reply) => {
+        InspectionMessage::Reply(reply) => {
             if reply.id.origin == engine.origin {
                 engine.node_state().inspections.deliver(reply);
             }
@@ -190,14 +190,14 @@ impl Inspector {
     /// node answers for that part.
     pub fn within(mut self, span: impl Into<Span>) -> Self {
         let span = span.into().within(&self.0.node.routing.whole());
-        self.0.spans = self.0.spans.within(&Spans::of(span));
+        self.0.spans = self.0.spans.within(&SpanSet::of(span));
         self
     }
 
     /// Leaves out these spans. Pass those that have [not answered](Page::unanswered) for one page,
     /// so that the next pages don't wait for them again.
     pub fn except(mut self, spans: impl IntoIterator<Item = Span>) -> Self {
-        let spans = Spans::of(self.of_cluster(spans));
+        let spans = SpanSet::of(self.of_cluster(spans));
         self.0.spans = self.0.spans.without(&spans);
         self
     }
@@ -247,7 +247,7 @@ impl Inspector {
     /// For each page, each node reads all of its locks, some 30,000 in a request.
     pub fn locks(&self, query: Query) -> Inquiry<Page<Lock>> {
         self.inquire(|scope| async move {
-            let (found, unanswered) = scope.broadcast(list(query, Rows::All)).await;
+            let (found, unanswered) = scope.broadcast(list(query, RowFilter::All)).await;
             let mut page = empty_page(&found, unanswered);
             for item in found.items.into_values() {
                 match item.lock.as_blocked() {
@@ -264,7 +264,7 @@ impl Inspector {
     /// It costs about as much as a page of [`locks`](Self::locks), and less if nothing waits.
     pub fn waits(&self, query: Query) -> Inquiry<Page<Wait>> {
         self.inquire(|mut scope| async move {
-            let (found, mut unanswered) = scope.broadcast(list(query, Rows::Waiters)).await;
+            let (found, mut unanswered) = scope.broadcast(list(query, RowFilter::Waiters)).await;
             let blockers = found.items.values().flat_map(|item| &item.blockers);
             let blockers = blockers.copied().collect();
             let locks = describe(&mut scope, blockers, &mut unanswered).await;
@@ -293,7 +293,7 @@ impl Inspector {
     pub fn hot_keys(&self, limit: usize) -> Inquiry<Page<HotKey>> {
         self.inquire(|scope| async move {
             let (found, unanswered) = scope
-                .broadcast(Question::Hot(limit.clamp(1, MOST_ROWS)))
+                .broadcast(InspectionQuestion::Hot(limit.clamp(1, MOST_ROWS)))
                 .await;
             let mut page = empty_page(&found, unanswered);
             page.items = found.hot;
@@ -307,14 +307,14 @@ impl Inspector {
     /// for as long as it serves one of the shards that are asked for.
     pub fn deadlocks(&self) -> Inquiry<Page<Deadlock>> {
         self.inquire(|mut scope| async move {
-            let (mut found, unanswered) = scope.broadcast(Question::Deadlocks).await;
+            let (mut found, unanswered) = scope.broadcast(InspectionQuestion::Deadlocks).await;
             let waits = found.deadlocks.iter_mut().flat_map(|own| &mut own.waits);
             let nameless = waits.map(|(_, key)| key).filter(|key| key.key.hides_name());
             let nameless: Vec<_> = nameless.collect();
             if !nameless.is_empty() {
                 let keys = nameless.iter().map(|key| key.key).take(MOST_ROWS).collect();
                 scope.spans = scope.spans.without(&unanswered);
-                let (named, _) = scope.broadcast(Question::Names(keys)).await;
+                let (named, _) = scope.broadcast(InspectionQuestion::Names(keys)).await;
                 for key in nameless {
                     if let Some(name) = named.names.get(&key.key) {
                         key.set_name(&scope.node, name.clone());
@@ -334,7 +334,7 @@ impl Inspector {
     /// Without a cluster, it lists the nodes that answer.
     pub fn overview(&self) -> Inquiry<Overview> {
         self.inquire(|scope| async move {
-            let (found, unanswered) = scope.broadcast(Question::Shards).await;
+            let (found, unanswered) = scope.broadcast(InspectionQuestion::Shards).await;
             overview::assemble(&found, unanswered)
         })
     }
@@ -378,7 +378,7 @@ impl Inspector {
             // An end that reached only the other nodes would still meet its locks after a move.
             match reason_to_spare(&scope, id).await {
                 Some(spared) => spared,
-                None => end_everywhere(scope, Subject::Holder(id), IfPrepared::Spare).await,
+                None => end_everywhere(scope, EndSubject::Holder(id), IfPrepared::Spare).await,
             }
         })
     }
@@ -394,7 +394,7 @@ impl Inspector {
     ///
     /// If it is dropped, some shards may have ended the holder, and others not.
     pub fn force_end(&self, id: HolderId) -> Inquiry<Ended> {
-        self.inquire(|scope| end_everywhere(scope, Subject::Holder(id), IfPrepared::End))
+        self.inquire(|scope| end_everywhere(scope, EndSubject::Holder(id), IfPrepared::End))
     }
 
     /// Ends all transactions, leases, sessions and waits of a [client](Self::clients) that is known
@@ -449,7 +449,7 @@ impl Inspector {
 }
 
 /// A page with all but its items.
-fn empty_page<T>(found: &Merged, unanswered: Spans) -> Page<T> {
+fn empty_page<T>(found: &Merged, unanswered: SpanSet) -> Page<T> {
     Page {
         items: vec![],
         blocked: vec![],
@@ -475,7 +475,9 @@ fn spared<T>(page: &Page<T>, is_prepared: bool) -> Option<Ended> {
 async fn reason_to_spare(scope: &Scope, id: HolderId) -> Option<Ended> {
     let mut query = Query::new().holder(id).limit(1);
     loop {
-        let (found, silent) = scope.broadcast(list(query.clone(), Rows::Prepared)).await;
+        let (found, silent) = scope
+            .broadcast(list(query.clone(), RowFilter::Prepared))
+            .await;
         let page = empty_page::<Lock>(&found, silent);
         if let Some(spared) = spared(&page, !found.items.is_empty()) {
             return Some(spared);
@@ -484,12 +486,14 @@ async fn reason_to_spare(scope: &Scope, id: HolderId) -> Option<Ended> {
     }
 }
 
-async fn end_everywhere(mut scope: Scope, subject: Subject, if_prepared: IfPrepared) -> Ended {
+async fn end_everywhere(mut scope: Scope, subject: EndSubject, if_prepared: IfPrepared) -> Ended {
     let mut ended = Ended::default();
-    let mut unconfirmed = Spans::default();
+    let mut unconfirmed = SpanSet::default();
     let mut has_more = true;
     while has_more && !ended.is_spared {
-        let (found, silent) = scope.broadcast(Question::End(subject, if_prepared)).await;
+        let (found, silent) = scope
+            .broadcast(InspectionQuestion::End(subject, if_prepared))
+            .await;
         has_more = false;
         for counts in found.counts.values() {
             ended.locks = ended.locks.saturating_add(counts.locks);
@@ -511,12 +515,12 @@ async fn end_everywhere(mut scope: Scope, subject: Subject, if_prepared: IfPrepa
 
 async fn find_clients(mut scope: Scope, whom: Whom) -> Page<Client> {
     let mut clients = vec![];
-    let mut unanswered = Spans::default();
+    let mut unanswered = SpanSet::default();
     let mut unnamed = 0;
     let mut after = None;
     loop {
         let (mut found, silent) = scope
-            .broadcast(Question::Clients(whom.clone(), after))
+            .broadcast(InspectionQuestion::Clients(whom.clone(), after))
             .await;
         clients.extend(
             std::mem::take(&mut found.clients)
@@ -549,26 +553,26 @@ async fn end_client(scope: Scope, name: ClientName, if_prepared: IfPrepared) -> 
         ..EndedClient::default()
     };
     match (choice, spared) {
-        (Choice::Ambiguous, _) => {
+        (ClientChoice::Ambiguous, _) => {
             result.is_ambiguous = true;
             result.ended.unconfirmed = page.unanswered;
             result.ended.silent_members = page.silent_members;
         }
         (_, Some(spared)) => result.ended = spared,
         // An earlier call may have freed its locks, and a failover could still bring them back.
-        (Choice::Idle, None) => {
-            result.ended = end_everywhere(scope, Subject::Nothing, if_prepared).await;
+        (ClientChoice::Idle, None) => {
+            result.ended = end_everywhere(scope, EndSubject::Nothing, if_prepared).await;
         }
-        (Choice::Process(process), None) => {
+        (ClientChoice::Process(process), None) => {
             result.process = Some(process);
-            result.ended = end_everywhere(scope, Subject::Client(process.0), if_prepared).await;
+            result.ended = end_everywhere(scope, EndSubject::Client(process.0), if_prepared).await;
         }
     }
     result
 }
 
-fn list(query: Query, rows: Rows) -> Question {
-    Question::List(Listing {
+fn list(query: Query, rows: RowFilter) -> InspectionQuestion {
+    InspectionQuestion::List(ListQuestion {
         query,
         rows,
         last: None,
@@ -587,15 +591,15 @@ fn named_by(waiter: &Lock, mut blocker: Lock) -> Lock {
 /// Reads these rows from the spans that are not `unanswered`, and adds those that fall silent.
 async fn describe(
     scope: &mut Scope,
-    mut rows: BTreeSet<Row>,
-    unanswered: &mut Spans,
-) -> SlabMap<Row, Lock> {
+    mut rows: BTreeSet<RowId>,
+    unanswered: &mut SpanSet,
+) -> SlabMap<RowId, Lock> {
     let mut locks = SlabMap::new();
     while !rows.is_empty() {
         scope.spans = scope.spans.without(unanswered);
         let some: Vec<_> = rows.iter().copied().take(MOST_ROWS).collect();
         let bounds = (some[0], some[some.len() - 1]);
-        let question = list(Query::new().limit(MOST_ROWS), Rows::Only(some));
+        let question = list(Query::new().limit(MOST_ROWS), RowFilter::Only(some));
         let (found, silent) = scope.broadcast(question).await;
         *unanswered = unanswered.with(&silent);
         let last = found.last.unwrap_or(bounds.1).clamp(bounds.0, bounds.1);

@@ -73,20 +73,20 @@ mod waits;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
-use self::cut::Round;
-pub(crate) use self::delta::operation::Head;
-pub(super) use self::delta::operation::{Frees, Grant, Operation, Operations};
+use self::cut::CutRound;
+pub(crate) use self::delta::operation::OperationHead;
+pub(super) use self::delta::operation::{DeltaOperation, Frees, Operations, PlainGrant};
 pub(crate) use self::delta::{
-    Base, Changes, Delta, Header, Holder, HolderChange, Home, Listing, Section, SessionState,
-    Source, Start, Version,
+    Delta, DeltaSource, EpochBase, HolderChange, HolderHeader, Home, LockSteps, RecordName,
+    Section, SectionChanges, SessionState, Start, Version,
 };
-pub(super) use self::format::Known;
+pub(super) use self::format::ReadParts;
 use self::image::Image;
-use self::notes::Inbox;
+use self::notes::JournalInbox;
 pub(super) use self::notes::note_range;
 pub(crate) use self::records::{Likely, NotedEnd, ShardCut};
-pub(crate) use self::row::{FullRow, Row};
-pub(crate) use self::sequence::Edges;
+pub(crate) use self::row::{FullRow, KeyRow};
+pub(crate) use self::sequence::EntryEdges;
 use self::sequence::Sequence;
 use self::time_updates::TimeUpdates;
 use super::handler::NodeHandler;
@@ -98,20 +98,20 @@ use crate::table::HeldName;
 use crate::types::{Epoch, Key, Timestamp};
 
 /// One journal.
-pub(crate) struct Log {
+pub(crate) struct JournalCore {
     /// Distinguishes its deltas from those of all other journals.
     origin: u64,
     /// Orders the journals of a process by age. Addresses would give another order in each run.
     pub(super) serial: u64,
-    state: Mutex<State>,
-    inbox: Mutex<Inbox>,
+    state: Mutex<JournalState>,
+    inbox: Mutex<JournalInbox>,
     /// Set while a cut reads.
     is_cutting: AtomicBool,
     probe: BacklogProbe,
 }
 
 /// Omits the images, which may have millions of locks.
-impl fmt::Debug for Log {
+impl fmt::Debug for JournalCore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Log")
             .field("serial", &self.serial)
@@ -120,7 +120,7 @@ impl fmt::Debug for Log {
 }
 
 #[derive(Default)]
-struct State {
+struct JournalState {
     images: SpanMap<Image>,
     /// The spans that have left this log, with their last epochs here. Their late deltas are
     /// ignored.
@@ -139,7 +139,7 @@ struct State {
     /// The number of attempts at a delta.
     readings: u64,
     in_flight: Option<InFlight>,
-    round: Option<Round>,
+    round: Option<CutRound>,
     /// This many shards are being imported. They are led already, and their keys would look free.
     takeovers: usize,
     time_updates: TimeUpdates,
@@ -149,14 +149,14 @@ struct State {
 #[derive(Debug, Default)]
 struct Led {
     epoch: Epoch,
-    pins: Pins,
-    /// The last of the [`State::readings`] that has had it.
+    pins: NamePins,
+    /// The last of the [`JournalState::readings`] that has had it.
     reading: u64,
 }
 
 /// Keep the names of the keys in an image, so that the note of a release can be routed
 /// (`table/names`).
-type Pins = HashMap<Key, HeldName, foldhash::fast::RandomState>;
+type NamePins = HashMap<Key, HeldName, foldhash::fast::RandomState>;
 
 /// The delta of the last cut, until it is applied.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::journal::format::{self, FORMAT, Framing};
-use super::journal::{Delta, Edges, JournalHandler, Log};
+use super::journal::{Delta, EntryEdges, JournalCore, JournalHandler};
 use super::{Node, NotServed, ShardError, ShardState, Span, migrate};
 use crate::error::DurableError;
 use crate::manager::{Durable, Flush};
@@ -32,22 +32,22 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// - To move a span, await [`hand_over`](Self::hand_over). Then take its
 ///   [`snapshot_of`](Self::snapshot_of), and apply that in the other journal. Never apply it there
 ///   again after a [`forget`](Self::forget): it would bring the span back.
-pub(super) struct Journal {
+pub(super) struct JournalHandle {
     node: Node,
-    log: Arc<Log>,
+    log: Arc<JournalCore>,
     /// The last delta that it has cut, with its bytes. The leader need not read these again.
     last_cut: Mutex<Option<(Vec<u8>, Delta)>>,
 }
 
-impl Drop for Journal {
+impl Drop for JournalHandle {
     fn drop(&mut self) {
         self.resign();
     }
 }
 
-impl Journal {
+impl JournalHandle {
     pub(super) fn new(node: &Node) -> Self {
-        let log = Log::new(TIMEOUT);
+        let log = JournalCore::new(TIMEOUT);
         node.locks.engine().telemetry().add_source(&log);
         Self {
             node: node.clone(),
@@ -56,7 +56,7 @@ impl Journal {
         }
     }
 
-    pub(super) fn log(&self) -> &Arc<Log> {
+    pub(super) fn log(&self) -> &Arc<JournalCore> {
         &self.log
     }
 
@@ -90,7 +90,7 @@ impl Journal {
     fn apply_framed(&self, bytes: &[u8], framing: Framing, age: Nanos) -> Result<(), ShardError> {
         let delta = self.read_framed(bytes, framing).inspect_err(|error| {
             if *error != ShardError::NotADelta {
-                let edges = Edges::new(bytes, format::HEAD);
+                let edges = EntryEdges::new(bytes, format::HEAD);
                 self.log.fail_to_read(edges, error.clone());
             }
         })?;

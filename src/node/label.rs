@@ -31,13 +31,13 @@ pub(super) fn label_of(bytes: &[u8]) -> Option<&str> {
 
 /// One run of a node that coordinates. A restart has the same label, and a new origin.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Client {
+pub(crate) struct ClientRun {
     pub(super) origin: u64,
     /// `None` stands for the default.
     pub(super) given_label: Option<Box<str>>,
 }
 
-impl Client {
+impl ClientRun {
     pub(super) fn new(origin: u64, label: Option<&str>) -> Self {
         Self {
             origin,

@@ -475,7 +475,7 @@ impl LogReplica {
 /// For a group.
 #[cfg(feature = "group")]
 impl LogReplica {
-    pub(super) fn journal(&self) -> &super::journal::Log {
+    pub(super) fn journal(&self) -> &super::journal::JournalCore {
         self.0.setup.journal.log()
     }
 

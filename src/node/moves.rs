@@ -45,11 +45,11 @@ use std::time::Duration;
 
 use self::publishers::Publishers;
 pub(crate) use self::scan::ShardCounts;
-use super::ended_transactions::Ends;
+use super::ended_transactions::ShardEnds;
 use super::export_content::{Epochs, Exported, SavedHolders};
 use super::handler::NodeHandler;
-use super::holder_records::{Arrival, Departure, Leaving};
-use super::journal::Log;
+use super::holder_records::{ExportReason, Leaving, OpeningShard};
+use super::journal::JournalCore;
 use crate::engine::checkpoint::{Saver, import_keys, import_ranges};
 use crate::engine::observe::Scanned;
 use crate::routing::{Gate, NotServed, ShardError, ShardMap, ShardState, Span};
@@ -71,10 +71,10 @@ struct Frozen {
 
 /// Its lock is held for every change of shards.
 #[derive(Debug, Default)]
-pub(super) struct Moves(Mutex<State>);
+pub(super) struct Moves(Mutex<MovesState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct MovesState {
     frozen: SlabMap<Span, Frozen>,
     /// Changes that have begun and not ended. One that has panicked may have left leases in a
     /// closed shard.
@@ -94,7 +94,7 @@ impl NodeHandler<'_> {
     }
 
     /// Tells the routes if all leases are in shards whose gates are open (`routing/settled.rs`).
-    fn settle(self, state: &State) {
+    fn settle(self, state: &MovesState) {
         let has_plain_gates =
             !self.engine.table.has_journals() && !self.engine.time.has_shard_terms();
         if has_plain_gates && state.frozen.is_empty() && state.unfinished == 0 {
@@ -178,7 +178,7 @@ impl NodeHandler<'_> {
             let record = map.get(span, &[ShardState::Frozen])?;
             let gate = record.gate;
             let exported_for = record.exported_for;
-            let journal = Log::of(record);
+            let journal = JournalCore::of(record);
             drop(map);
             if epoch != gate.epoch() || exported_for > Epoch::NONE {
                 self.check_epoch(epoch, gate.epoch().max(exported_for))?;
@@ -236,7 +236,7 @@ impl NodeHandler<'_> {
                 source,
                 next: epoch,
             };
-            Ok(self.seal_and_read(span, epochs, frozen, Departure::Planned))
+            Ok(self.seal_and_read(span, epochs, frozen, ExportReason::Planned))
         })
     }
 
@@ -245,7 +245,7 @@ impl NodeHandler<'_> {
         span: &Span,
         epochs: Epochs,
         frozen: &mut Frozen,
-        departure: Departure,
+        departure: ExportReason,
     ) -> Exported {
         debug_assert!(frozen.has_all_keys, "the sweep has stopped all grants");
         debug_assert!(
@@ -253,7 +253,11 @@ impl NodeHandler<'_> {
             "an export is for a higher epoch"
         );
         // Not in `seal`: this locks the journal's state, which comes before the holders' `ranges`.
-        let journal = self.routes.map().find(span.start()).and_then(Log::of);
+        let journal = self
+            .routes
+            .map()
+            .find(span.start())
+            .and_then(JournalCore::of);
         frozen.lasting = journal.map_or(vec![], |log| self.journals().keep_names(&log, span));
         let seal = || {
             let shards = &self.engine.shards;
@@ -346,7 +350,7 @@ impl NodeHandler<'_> {
                     &content,
                     sessions.into_values(),
                 ),
-                ends: Ends::default(),
+                ends: ShardEnds::default(),
                 homes: SlabMap::new(),
                 holds,
             },
@@ -385,7 +389,7 @@ impl NodeHandler<'_> {
     fn drop_leases(self, all: &mut SlabMap<Span, Frozen>, span: &Span) {
         let map = self.routes.map();
         let record = map.find(span.start());
-        let journal = record.and_then(Log::of);
+        let journal = record.and_then(JournalCore::of);
         let unexported = record
             .filter(|record| record.exported_for == Epoch::NONE)
             .map(|record| record.gate.epoch());
@@ -399,7 +403,7 @@ impl NodeHandler<'_> {
                 source,
                 next: source + 1,
             };
-            self.seal_and_read(span, epochs, frozen, Departure::Deposed);
+            self.seal_and_read(span, epochs, frozen, ExportReason::Deposed);
         }
         let refusal = self.shut(span, ShardState::Closed);
         if let Some(log) = &journal {
@@ -463,7 +467,7 @@ impl NodeHandler<'_> {
     pub(super) fn put_export(
         self,
         export: &Exported,
-        journal: Option<&Arc<Log>>,
+        journal: Option<&Arc<JournalCore>>,
     ) -> Result<(), ShardError> {
         let engine = self.engine;
         let span = &export.span;
@@ -544,7 +548,7 @@ impl NodeHandler<'_> {
     }
 
     /// Gives the leases of an export their transactions and sessions, and opens the gate.
-    fn open_imported(self, export: &Exported, journal: Option<&Arc<Log>>) {
+    fn open_imported(self, export: &Exported, journal: Option<&Arc<JournalCore>>) {
         let engine = self.engine;
         let span = &export.span;
         let sessions = engine.sessions();
@@ -559,7 +563,7 @@ impl NodeHandler<'_> {
         engine.interventions.begin_counting();
         let open = self.open_gate(export.epochs.next);
         let ids: Vec<_> = joined.iter().map(|(saved, _)| saved.id).collect();
-        let arrival = Arrival {
+        let arrival = OpeningShard {
             span,
             journal,
             sessions: &ids,
@@ -586,7 +590,7 @@ impl NodeHandler<'_> {
         self.wake_awaiting(Some(span));
     }
 
-    fn open_records(self, arrival: Arrival<'_>, open_gate: &dyn Fn()) {
+    fn open_records(self, arrival: OpeningShard<'_>, open_gate: &dyn Fn()) {
         self.engine
             .node_state()
             .holders

@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::label::Client;
+use super::label::ClientRun;
 use crate::types::{HolderId, Key, Timestamp};
 
 /// A map that keeps the last `N` keys that were put in, and up to as many before those.
-struct Recent<K, V, const N: usize> {
+struct RecentMap<K, V, const N: usize> {
     newer: BTreeMap<K, V>,
     older: BTreeMap<K, V>,
 }
 
-impl<K, V, const N: usize> Default for Recent<K, V, N> {
+impl<K, V, const N: usize> Default for RecentMap<K, V, N> {
     fn default() -> Self {
         Self {
             newer: BTreeMap::new(),
@@ -24,7 +24,7 @@ impl<K, V, const N: usize> Default for Recent<K, V, N> {
     }
 }
 
-impl<K: Ord, V, const N: usize> Recent<K, V, N> {
+impl<K: Ord, V, const N: usize> RecentMap<K, V, N> {
     /// The value of the key, which is made if there is none.
     fn put(&mut self, key: K, value: impl FnOnce() -> V) -> &mut V {
         let known = self.older.remove(&key);
@@ -42,34 +42,34 @@ impl<K: Ord, V, const N: usize> Recent<K, V, N> {
 /// A client that has called the node, or whose locks have arrived there.
 #[derive(Clone)]
 pub(super) struct Acquaintance {
-    pub(super) client: Arc<Client>,
+    pub(super) client: Arc<ClientRun>,
     /// The time of one of its last frames. Its link has that of the very last.
     pub(super) heard: Option<Timestamp>,
 }
 
 /// See the head of this file.
 #[derive(Default)]
-pub(super) struct Names {
+pub(super) struct OperatorNames {
     /// This node's own coordinator, which is never forgotten.
-    own: Option<Arc<Client>>,
+    own: Option<Arc<ClientRun>>,
     /// By their origins.
-    clients: Recent<u64, Acquaintance, 8192>,
+    clients: RecentMap<u64, Acquaintance, 8192>,
     /// The keys that may have been in a deadlock.
-    awaited: Recent<Key, Arc<[u8]>, 1024>,
+    awaited: RecentMap<Key, Arc<[u8]>, 1024>,
     /// The keys that may outlast the record with their name: a minimum hold or a lock-delay blocks
     /// them, or a further hold keeps their lease.
-    outlasting: Recent<Key, Arc<[u8]>, 16_384>,
+    outlasting: RecentMap<Key, Arc<[u8]>, 16_384>,
 }
 
-impl Names {
-    pub(super) fn set_own(&mut self, client: Client) {
+impl OperatorNames {
+    pub(super) fn set_own(&mut self, client: ClientRun) {
         self.own = Some(Arc::new(client));
     }
 
     /// Notes a frame of a client.
     pub(super) fn note_frame(&mut self, origin: u64, label: Option<&str>, at: Timestamp) {
         let new = || Acquaintance {
-            client: Arc::new(Client::new(origin, label)),
+            client: Arc::new(ClientRun::new(origin, label)),
             heard: None,
         };
         self.clients.put(origin, new).heard = Some(at);
@@ -77,14 +77,14 @@ impl Names {
 
     /// Notes the last frame of a link that has ended.
     pub(super) fn note_last_frame(&mut self, origin: u64, at: Timestamp) {
-        let Recent { newer, older } = &mut self.clients;
+        let RecentMap { newer, older } = &mut self.clients;
         if let Some(known) = newer.get_mut(&origin).or_else(|| older.get_mut(&origin)) {
             known.heard = known.heard.max(Some(at));
         }
     }
 
     /// Notes a client whose lock has arrived.
-    pub(super) fn note_client(&mut self, client: &Arc<Client>) {
+    pub(super) fn note_client(&mut self, client: &Arc<ClientRun>) {
         self.clients.put(client.origin, || Acquaintance {
             client: Arc::clone(client),
             heard: None,
@@ -92,16 +92,17 @@ impl Names {
     }
 
     /// The coordinator that has made the id, if this node has heard of that.
-    pub(super) fn client_of(&self, id: HolderId) -> Option<&Arc<Client>> {
+    pub(super) fn client_of(&self, id: HolderId) -> Option<&Arc<ClientRun>> {
         let maps = [&self.clients.newer, &self.clients.older].into_iter();
-        let nearest = maps.filter_map(|map| map.range(..=Client::last_origin_of(id)).next_back());
+        let nearest =
+            maps.filter_map(|map| map.range(..=ClientRun::last_origin_of(id)).next_back());
         let nearest = nearest.map(|(_, known)| &known.client).chain(&self.own);
         let makers = nearest.filter(|client| client.has_made(id));
         makers.max_by_key(|client| client.origin)
     }
 
     pub(super) fn clients(&self) -> Vec<Acquaintance> {
-        let Recent { newer, older } = &self.clients;
+        let RecentMap { newer, older } = &self.clients;
         newer.values().chain(older.values()).cloned().collect()
     }
 

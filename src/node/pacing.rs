@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) use self::last_commit::LastCommit;
 pub(super) use self::latency::Latency;
-pub(super) use self::throttle::{Copies, Throttle};
+pub(super) use self::throttle::{CopyTimes, Throttle};
 use crate::engine::ticks::nanos;
 
 /// The smoothed time of a round trip, and its mean deviation, as in RFC 6298.

@@ -8,11 +8,11 @@ use std::sync::OnceLock;
 use std::task::Waker;
 
 use super::client::{Coordinator, Stamps};
-use super::holder_records::Holders;
+use super::holder_records::HolderRecords;
 use super::inspect::Inspections;
 use super::journal::note_range;
 use super::moves::Moves;
-use super::names::Names;
+use super::names::OperatorNames;
 use super::readiness::awaiting::Awaiting;
 use super::telemetry::Telemetry;
 use super::transport::Transport;
@@ -32,11 +32,11 @@ pub(super) struct NodeState {
     pub(super) moves: Moves,
     pub(super) transport: Mutex<Option<Arc<Transport>>>,
     pub(super) awaiting: Awaiting,
-    pub(super) holders: Arc<Holders>,
+    pub(super) holders: Arc<HolderRecords>,
     pub(super) inspections: Inspections,
     /// Whether the records keep the names that coordinators tell. Unset means no.
     pub(super) keeps_names: OnceLock<bool>,
-    pub(super) names: Mutex<Names>,
+    pub(super) names: Mutex<OperatorNames>,
     pub(super) stamps: Arc<Stamps>,
     /// Each node has one, for the requests that it serves.
     pub(super) coordinator: OnceLock<Arc<Coordinator>>,
@@ -44,8 +44,8 @@ pub(super) struct NodeState {
 }
 
 /// Makes a node of an engine that has routes. Returns its records.
-pub(crate) fn attach(engine: &Engine, label: &str) -> Arc<Holders> {
-    let holders = Arc::new(Holders::new(engine.node().routes.routing));
+pub(crate) fn attach(engine: &Engine, label: &str) -> Arc<HolderRecords> {
+    let holders = Arc::new(HolderRecords::new(engine.node().routes.routing));
     let state = NodeState {
         moves: Moves::default(),
         transport: Mutex::new(None),

@@ -46,19 +46,19 @@ use std::time::Duration;
 
 use self::feeds::Feeds;
 use self::flushes::Flushes;
-use self::limit::Limit;
-pub(super) use self::link::{Outlet, Stream};
+use self::limit::PendingLimit;
+pub(super) use self::link::{AnswerStream, ReturnPath};
 use self::placeholders::Placeholders;
 use self::proofs::Proofs;
 use self::rejoin_windows::RejoinWindows;
-use self::service::Links;
+use self::service::CoordinatorLinks;
 use self::waits::Waits;
 use super::Routing;
-use super::client::{Coordinator, Host, Identity, Stamps, Whereabouts};
-use super::holder_records::Holders;
-use super::label::Client;
+use super::client::{Coordinator, CoordinatorHost, CoordinatorIdentity, Stamps, Whereabouts};
+use super::holder_records::HolderRecords;
+use super::label::ClientRun;
 use super::log::Directory;
-use super::wire::link::{Message, OpenFrame, read};
+use super::wire::link::{LinkMessage, OpenFrame, read};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::queue::SessionCore;
@@ -67,17 +67,17 @@ use crate::sync::{Arc, AtomicBool, Mutex};
 use crate::types::{Nanos, Timestamp, Victim};
 
 /// See the head of this file.
-pub(super) struct Server {
+pub(super) struct NodeServer {
     engine: Weak<Engine>,
-    holders: Arc<Holders>,
+    holders: Arc<HolderRecords>,
     logs: Arc<Directory>,
     routing: Routing,
     pub(super) fingerprint: u128,
     /// The way of the answers to this node's own coordinator.
-    own_stream: Stream,
-    links: Mutex<Links>,
+    own_stream: AnswerStream,
+    links: Mutex<CoordinatorLinks>,
     flushes: Flushes,
-    limit: Limit,
+    limit: PendingLimit,
     /// A sweep clears it, *then* reads the limit. A call adds to that, *then* sets it.
     has_sweep: AtomicBool,
     waits: Mutex<Waits>,
@@ -88,18 +88,18 @@ pub(super) struct Server {
     stamps: Arc<Stamps>,
 }
 
-impl Server {
+impl NodeServer {
     /// Gives a node's engine its coordinator.
     pub(super) fn attach(
         engine: &Engine,
-        holders: &Arc<Holders>,
+        holders: &Arc<HolderRecords>,
         logs: &Arc<Directory>,
         (routing, fingerprint): (Routing, u128),
         label: Option<String>,
         max_wait: Duration,
         max_pending: usize,
     ) -> Arc<Self> {
-        let own = Client::new(engine.origin, label.as_deref());
+        let own = ClientRun::new(engine.origin, label.as_deref());
         engine.node_state().names.lock().set_own(own);
         let stamps = Arc::clone(&engine.node_state().stamps);
         if !engine.time.is_simulated() {
@@ -114,7 +114,8 @@ impl Server {
             fingerprint,
             own_stream: Arc::new(move |answer| {
                 if let Some(engine) = weak.upgrade()
-                    && let Ok(Some(Message::Answer(answer))) = read(fingerprint, routing, &answer)
+                    && let Ok(Some(LinkMessage::Answer(answer))) =
+                        read(fingerprint, routing, &answer)
                     && let Some(coordinator) = engine.any_coordinator()
                 {
                     coordinator.receive(&answer);
@@ -122,7 +123,7 @@ impl Server {
             }),
             links: Mutex::default(),
             flushes: Flushes::default(),
-            limit: Limit::new(max_pending),
+            limit: PendingLimit::new(max_pending),
             has_sweep: AtomicBool::new(false),
             waits: Mutex::default(),
             placeholders: Placeholders::default(),
@@ -132,7 +133,7 @@ impl Server {
             stamps: Arc::clone(&stamps),
         });
         let host = Box::new(Arc::clone(&server));
-        let identity = Identity {
+        let identity = CoordinatorIdentity {
             origin: engine.origin,
             fingerprint,
             label,
@@ -161,7 +162,7 @@ fn set_alarm(engine: &Engine, at: Timestamp, job: impl FnOnce(&Engine) + Send + 
     }
 }
 
-impl Whereabouts for Arc<Server> {
+impl Whereabouts for Arc<NodeServer> {
     fn has_shard_at(&self, position: &[u8]) -> bool {
         self.holders.generation() > 0 && self.holders.directory().find(position).is_some()
     }
@@ -171,7 +172,7 @@ impl Whereabouts for Arc<Server> {
     }
 }
 
-impl Host for Arc<Server> {
+impl CoordinatorHost for Arc<NodeServer> {
     fn now(&self) -> Timestamp {
         self.engine
             .upgrade()
@@ -190,9 +191,9 @@ impl Host for Arc<Server> {
 
     fn serve(&self, frame: &[u8]) {
         if let Some(engine) = self.engine.upgrade()
-            && let Ok(Some(Message::Frame(frame))) = read(self.fingerprint, self.routing, frame)
+            && let Ok(Some(LinkMessage::Frame(frame))) = read(self.fingerprint, self.routing, frame)
         {
-            let outlet = Outlet::Stream(Arc::clone(&self.own_stream));
+            let outlet = ReturnPath::Stream(Arc::clone(&self.own_stream));
             self.receive(&engine, &frame, Some(outlet));
         }
     }

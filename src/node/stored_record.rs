@@ -19,8 +19,8 @@
 
 use std::sync::Arc;
 
-use super::bytes::{Reader, Writer, flag};
-use super::label::{Client, label_of};
+use super::bytes::{ByteReader, ByteWriter, flag};
+use super::label::{ClientRun, label_of};
 use crate::queue::LockName;
 use crate::types::{Attributes, Mode, Nanos, OwnerId, Token};
 
@@ -66,19 +66,19 @@ pub(crate) enum HolderKind {
 
 /// The kind of a record, with what its shard has decided for a holder of that kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum RecordRole {
     #[default]
     Transaction,
     Set,
     /// It has a receipt once it has taken effect.
-    Call(Option<Box<Receipt>>),
+    Call(Option<Box<CallReceipt>>),
     /// Most leases are only granted, renewed and released, and have no facts.
     Lease(Option<Box<Facts>>),
 }
 
 /// The result of a call that must take effect once. Its retries get this.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Receipt {
+pub(crate) struct CallReceipt {
     /// The lease that it has changed. `NONE` if the key had nothing to revoke or lift.
     pub(crate) token: Token,
     pub(crate) owner: OwnerId,
@@ -95,7 +95,7 @@ pub(crate) struct Facts {
     /// The order of the last change of its mode that has taken effect, or was given up.
     pub(crate) last_change: Option<u64>,
     /// Set if it is a further hold. Then its record has no lock.
-    pub(crate) entry: Option<Entry>,
+    pub(crate) entry: Option<FurtherHold>,
     /// A release by token waits for this guard (`holder_records/reentries.rs`).
     pub(crate) defers_release: bool,
     /// The guard has left its hold while that was in force.
@@ -106,7 +106,7 @@ pub(crate) struct Facts {
 
 /// A further hold in a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct FurtherHold {
     /// With the token that the lease had then.
     pub(crate) lease: LockName,
     pub(crate) hold: u64,
@@ -114,16 +114,16 @@ pub(crate) struct Entry {
 
 /// What a record may have of a lock besides its key, token and steps. No grant depends on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Details {
+pub(crate) struct LockDetails {
     /// The name of its key, for operators.
     pub(crate) name: Option<Arc<[u8]>>,
     /// The time of day of its grant, since the Unix epoch. So no move has to convert it.
     pub(crate) granted_at: Option<Nanos>,
     /// The coordinator that has asked for it.
-    pub(crate) client: Option<Arc<Client>>,
+    pub(crate) client: Option<Arc<ClientRun>>,
 }
 
-impl Details {
+impl LockDetails {
     /// `None` if it says nothing.
     pub(crate) fn boxed(self) -> Option<Box<Self>> {
         (self != Self::default()).then(|| Box::new(self))
@@ -140,7 +140,7 @@ impl HolderKind {
     }
 }
 
-impl From<HolderKind> for Role {
+impl From<HolderKind> for RecordRole {
     #[inline]
     fn from(kind: HolderKind) -> Self {
         match kind {
@@ -152,7 +152,7 @@ impl From<HolderKind> for Role {
     }
 }
 
-impl Role {
+impl RecordRole {
     #[inline]
     pub(crate) fn kind(&self) -> HolderKind {
         match self {
@@ -177,7 +177,7 @@ impl Role {
         }
     }
 
-    pub(crate) fn receipt(&self) -> Option<Receipt> {
+    pub(crate) fn receipt(&self) -> Option<CallReceipt> {
         match self {
             Self::Call(receipt) => receipt.as_deref().cloned(),
             _ => None,
@@ -205,7 +205,7 @@ impl Role {
         }
     }
 
-    pub(crate) fn add_receipt(&mut self, receipt: Receipt) {
+    pub(crate) fn add_receipt(&mut self, receipt: CallReceipt) {
         self.add_kind(HolderKind::Call);
         if let Self::Call(own) = self {
             *own = Some(Box::new(receipt));
@@ -216,7 +216,7 @@ impl Role {
     #[inline]
     pub(crate) fn join(&mut self, other: &Self) {
         match other {
-            Self::Call(Some(receipt)) => self.add_receipt(Receipt::clone(receipt)),
+            Self::Call(Some(receipt)) => self.add_receipt(CallReceipt::clone(receipt)),
             Self::Lease(Some(facts)) => self.add_facts(facts),
             _ => self.add_kind(other.kind()),
         }
@@ -235,20 +235,20 @@ impl Facts {
     }
 }
 
-impl Writer {
+impl ByteWriter {
     #[inline]
     pub(super) fn kind(&mut self, kind: HolderKind) {
         self.put([kind as u8]);
     }
 
     /// `flags` are added to its tag.
-    pub(super) fn role(&mut self, role: &Role, flags: u8) {
+    pub(super) fn role(&mut self, role: &RecordRole, flags: u8) {
         match role {
-            Role::Transaction => self.put([TRANSACTION | flags]),
-            Role::Set => self.put([SET | flags]),
-            Role::Call(None) => self.put([CALL | flags]),
-            Role::Lease(None) => self.put([LEASE | flags]),
-            Role::Call(Some(receipt)) => {
+            RecordRole::Transaction => self.put([TRANSACTION | flags]),
+            RecordRole::Set => self.put([SET | flags]),
+            RecordRole::Call(None) => self.put([CALL | flags]),
+            RecordRole::Lease(None) => self.put([LEASE | flags]),
+            RecordRole::Call(Some(receipt)) => {
                 self.put([CALL_WITH_RECEIPT | flags]);
                 self.token(receipt.token);
                 self.number(receipt.owner.0);
@@ -259,7 +259,7 @@ impl Writer {
                     self.attributes(&receipt.attributes);
                 }
             }
-            Role::Lease(Some(facts)) => {
+            RecordRole::Lease(Some(facts)) => {
                 self.put([LEASE_WITH_FACTS | flags]);
                 self.facts(facts);
             }
@@ -282,13 +282,13 @@ impl Writer {
         }
     }
 
-    pub(super) fn client(&mut self, client: &Client) {
+    pub(super) fn client(&mut self, client: &ClientRun) {
         self.put(client.origin.to_le_bytes());
         let label = client.given_label.as_deref().map(str::as_bytes);
         self.option(label, Self::whole_string);
     }
 
-    pub(super) fn details(&mut self, details: &Details) {
+    pub(super) fn details(&mut self, details: &LockDetails) {
         let flags = flag(HAS_NAME, details.name.is_some())
             | flag(HAS_GRANT_TIME, details.granted_at.is_some())
             | flag(HAS_CLIENT, details.client.is_some());
@@ -305,7 +305,7 @@ impl Writer {
     }
 }
 
-impl Reader<'_> {
+impl ByteReader<'_> {
     #[inline]
     pub(super) fn kind(&mut self) -> Option<HolderKind> {
         let [code] = self.take()?;
@@ -313,23 +313,23 @@ impl Reader<'_> {
     }
 
     /// The rest of a role whose tag was read.
-    pub(super) fn role(&mut self, tag: u8) -> Option<Role> {
+    pub(super) fn role(&mut self, tag: u8) -> Option<RecordRole> {
         Some(match tag {
-            TRANSACTION => Role::Transaction,
-            SET => Role::Set,
-            CALL => Role::Call(None),
-            LEASE => Role::Lease(None),
-            CALL_WITH_RECEIPT => Role::Call(Some(Box::new(self.receipt()?))),
-            LEASE_WITH_FACTS => Role::Lease(Some(Box::new(self.facts()?))),
+            TRANSACTION => RecordRole::Transaction,
+            SET => RecordRole::Set,
+            CALL => RecordRole::Call(None),
+            LEASE => RecordRole::Lease(None),
+            CALL_WITH_RECEIPT => RecordRole::Call(Some(Box::new(self.receipt()?))),
+            LEASE_WITH_FACTS => RecordRole::Lease(Some(Box::new(self.facts()?))),
             _ => return None,
         })
     }
 
-    fn receipt(&mut self) -> Option<Receipt> {
+    fn receipt(&mut self) -> Option<CallReceipt> {
         let token = Token(self.number()?);
         let owner = OwnerId(self.number()?);
         let [index] = self.take()?;
-        Some(Receipt {
+        Some(CallReceipt {
             token,
             owner,
             mode: (self.mode_at(index % HAS_ATTRIBUTES)).filter(|mode| mode.is_valid())?,
@@ -346,7 +346,7 @@ impl Reader<'_> {
         Some(Facts {
             last_change: self.if_flagged(flags & HAS_CHANGE, Self::number)?,
             entry: self.if_flagged(flags & HAS_ENTRY, |reader| {
-                Some(Entry {
+                Some(FurtherHold {
                     lease: reader.lock()?,
                     hold: reader.number()?,
                 })
@@ -358,18 +358,21 @@ impl Reader<'_> {
     }
 
     /// Most locks have the client of the one before. They share that `last` one.
-    pub(super) fn client(&mut self, last: &mut Option<Arc<Client>>) -> Option<Arc<Client>> {
+    pub(super) fn client(&mut self, last: &mut Option<Arc<ClientRun>>) -> Option<Arc<ClientRun>> {
         let origin = self.hash()?;
         let label = self.option(|reader| label_of(reader.whole_string()?))?;
         last.take_if(|last| last.origin != origin || last.given_label.as_deref() != label);
-        let client = last.get_or_insert_with(|| Arc::new(Client::new(origin, label)));
+        let client = last.get_or_insert_with(|| Arc::new(ClientRun::new(origin, label)));
         Some(Arc::clone(client))
     }
 
-    pub(super) fn details(&mut self, last: &mut Option<Arc<Client>>) -> Option<Box<Details>> {
+    pub(super) fn details(
+        &mut self,
+        last: &mut Option<Arc<ClientRun>>,
+    ) -> Option<Box<LockDetails>> {
         let flags = self.flags_up_to(HAS_CLIENT)?;
         let bytes = |reader: &mut Self| reader.whole_string().map(Arc::from);
-        Some(Box::new(Details {
+        Some(Box::new(LockDetails {
             name: self.if_flagged(flags & HAS_NAME, bytes)?,
             granted_at: self.if_flagged(flags & HAS_GRANT_TIME, Self::nanos)?,
             client: self.if_flagged(flags & HAS_CLIENT, |reader| reader.client(last))?,

@@ -39,18 +39,18 @@ mod shards;
 use std::sync::Arc;
 
 #[cfg(feature = "network")]
-pub(super) use self::connections::{ConnectionProbe, Refused, Unsent};
+pub(super) use self::connections::{ConnectionProbe, ConnectionRefusal, Unsent};
 use self::events::Event;
 #[cfg(feature = "group")]
 pub(super) use self::groups::GroupProbe;
-pub(super) use self::journals::{Backlog, BacklogProbe};
-pub(super) use self::logs::{LogProbe, Role, Standing};
-pub(super) use self::members::{MapCounts, MemberProbe, MemberStatus, StoreFailure};
+pub(super) use self::journals::{BacklogProbe, UncommittedChanges};
+pub(super) use self::logs::{LogProbe, ReplicaStanding, ReportedRole};
+pub(super) use self::members::{MapCounts, MemberProbe, ReportedStatus, StoreFailure};
 use self::recorder::Recorder;
+pub(super) use self::sampler::SampleSource;
 use self::sampler::Sampler;
-pub(super) use self::sampler::Source;
 use self::series::Series;
-pub(super) use self::shards::Move;
+pub(super) use self::shards::ShardMovement;
 use crate::engine::Engine;
 use crate::sync::wake::{catch_panic, run_unless_postponed};
 
@@ -107,12 +107,12 @@ impl<T> IfOn<T> {
 
 /// The handle by which the parts of one node report. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Telemetry(IfOn<Arc<Reporter>>);
+pub(crate) struct Telemetry(IfOn<Arc<NodeReporter>>);
 
 #[cfg(not(any(feature = "metrics", feature = "tracing")))]
 const _: () = assert!(size_of::<(Telemetry, LogProbe, MemberProbe, BacklogProbe)>() == 0);
 
-struct Reporter {
+struct NodeReporter {
     label: Box<str>,
     recorder: Recorder,
     sampler: Sampler,
@@ -122,7 +122,7 @@ impl Telemetry {
     /// Registers the series of the node with that label, which calls the recorder.
     pub(super) fn new(engine: &Engine, label: &str) -> Self {
         let telemetry = Self(IfOn::new(|| {
-            Arc::new(Reporter {
+            Arc::new(NodeReporter {
                 label: label.into(),
                 recorder: Recorder::register(label, series::is_of_node),
                 sampler: Sampler::new(engine),
@@ -142,7 +142,7 @@ impl Telemetry {
     }
 }
 
-impl Reporter {
+impl NodeReporter {
     /// Runs the user's code now, or when the thread's locks are free. Only the latter allocates.
     fn deliver(self: &Arc<Self>, report: impl FnOnce(&Self) + 'static) {
         let reporter = Arc::clone(self);

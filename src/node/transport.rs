@@ -6,11 +6,11 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
-use super::server::Outlet;
 #[cfg(feature = "network")]
-use super::server::Stream;
+use super::server::AnswerStream;
+use super::server::ReturnPath;
 use super::wire::frame;
-use super::wire::link::{self, Answer, Message, OpenFrame};
+use super::wire::link::{self, LinkAnswer, LinkMessage, OpenFrame};
 use super::{Node, Routing, ShardError, Span, inspect};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
@@ -46,28 +46,28 @@ use crate::types::Timestamp;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
-    address: Address,
+    address: CallPosition,
     leader: Option<u64>,
-    content: Content,
-    sender: Arc<Sender>,
+    content: CallContent,
+    sender: Arc<CallSender>,
 }
 
 /// The bytes of a call.
 #[derive(Clone)]
-struct Content(Arc<OpenFrame>);
+struct CallContent(Arc<OpenFrame>);
 
-impl PartialEq for Content {
+impl PartialEq for CallContent {
     fn eq(&self, other: &Self) -> bool {
         self.0.bytes() == other.0.bytes()
     }
 }
 
-impl Eq for Content {}
+impl Eq for CallContent {}
 // No code of the user's runs under its lock.
-impl UnwindSafe for Content {}
-impl RefUnwindSafe for Content {}
+impl UnwindSafe for CallContent {}
+impl RefUnwindSafe for CallContent {}
 
-impl fmt::Debug for Content {
+impl fmt::Debug for CallContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.bytes().fmt(f)
     }
@@ -75,12 +75,12 @@ impl fmt::Debug for Content {
 
 /// The position of a call. A transport that follows leaders never asks for its span.
 #[derive(Clone, Debug, Eq)]
-struct Address {
+struct CallPosition {
     place: Place,
     span: OnceLock<Box<Span>>,
 }
 
-impl Address {
+impl CallPosition {
     fn new(place: Place) -> Self {
         Self {
             place,
@@ -89,7 +89,7 @@ impl Address {
     }
 }
 
-impl PartialEq for Address {
+impl PartialEq for CallPosition {
     fn eq(&self, other: &Self) -> bool {
         self.place == other.place
     }
@@ -97,22 +97,22 @@ impl PartialEq for Address {
 
 /// The node of a call, which it does not keep running.
 #[derive(Clone, Debug)]
-pub(super) struct Sender {
+pub(super) struct CallSender {
     engine: Weak<Engine>,
     fingerprint: u128,
     routing: Routing,
 }
 
-impl PartialEq for Sender {
+impl PartialEq for CallSender {
     fn eq(&self, other: &Self) -> bool {
         self.engine.ptr_eq(&other.engine)
     }
 }
 
-impl Eq for Sender {}
+impl Eq for CallSender {}
 // A panic of the user's code leaves an engine in order.
-impl UnwindSafe for Sender {}
-impl RefUnwindSafe for Sender {}
+impl UnwindSafe for CallSender {}
+impl RefUnwindSafe for CallSender {}
 
 impl Forwarded {
     /// Returns the smallest span that has one of its locks. Send the bytes to the node that serves
@@ -171,7 +171,7 @@ impl Forwarded {
     }
 }
 
-impl Sender {
+impl CallSender {
     pub(super) fn of(node: &Node) -> Self {
         Self {
             engine: node.locks.engine().weak_share(),
@@ -184,8 +184,8 @@ impl Sender {
     pub(super) fn answer(&self, bytes: &[u8]) -> Result<(), ShardError> {
         let message = link::read(self.fingerprint, self.routing, bytes)?;
         match (message, self.engine.upgrade()) {
-            (Some(Message::Frame(_)), _) => return Err(frame::UNKNOWN),
-            (Some(Message::Answer(answer)), Some(engine)) => take_answer(&engine, &answer),
+            (Some(LinkMessage::Frame(_)), _) => return Err(frame::UNKNOWN),
+            (Some(LinkMessage::Answer(answer)), Some(engine)) => take_answer(&engine, &answer),
             (None, Some(engine)) => {
                 take_other(&engine, None, (self.fingerprint, self.routing), bytes)?;
             }
@@ -228,7 +228,7 @@ impl Sender {
 /// The arguments of [`Node::forward_with`].
 pub(super) struct Transport {
     pub(super) call_timeout: Duration,
-    sender: Arc<Sender>,
+    sender: Arc<CallSender>,
     send: Box<dyn Fn(Forwarded) + Send + Sync>,
 }
 
@@ -237,9 +237,9 @@ impl Transport {
     /// lock.
     pub(super) fn send(&self, place: Place, leader: Option<u64>, frame: Arc<OpenFrame>) {
         (self.send)(Forwarded {
-            address: Address::new(place),
+            address: CallPosition::new(place),
             leader,
-            content: Content(frame),
+            content: CallContent(frame),
             sender: Arc::clone(&self.sender),
         });
     }
@@ -296,7 +296,7 @@ impl Node {
     ) {
         self.locks.engine().set_transport(Some(Transport {
             call_timeout: timeout,
-            sender: Arc::new(Sender::of(self)),
+            sender: Arc::new(CallSender::of(self)),
             send: Box::new(send),
         }));
     }
@@ -325,8 +325,10 @@ impl Node {
     pub fn receive(&self, bytes: &[u8]) -> Result<Option<Vec<u8>>, ShardError> {
         let engine = self.locks.engine();
         match link::read(self.fingerprint, self.routing, bytes)? {
-            Some(Message::Frame(frame)) => return Ok(self.server.receive(engine, &frame, None)),
-            Some(Message::Answer(answer)) => take_answer(engine, &answer),
+            Some(LinkMessage::Frame(frame)) => {
+                return Ok(self.server.receive(engine, &frame, None));
+            }
+            Some(LinkMessage::Answer(answer)) => take_answer(engine, &answer),
             None => return take_other(engine, Some(self), (self.fingerprint, self.routing), bytes),
         }
         Ok(None)
@@ -351,21 +353,21 @@ impl Node {
         bytes: &[u8],
         reply: impl FnOnce(Vec<u8>) + Send + 'static,
     ) -> Result<(), ShardError> {
-        self.receive_at(bytes, Outlet::Once(Box::new(reply)))
+        self.receive_at(bytes, ReturnPath::Once(Box::new(reply)))
             .map(drop)
     }
 }
 
 impl Node {
     /// Returns the origin of the coordinator, if the message is a frame.
-    fn receive_at(&self, bytes: &[u8], outlet: Outlet) -> Result<Option<u64>, ShardError> {
+    fn receive_at(&self, bytes: &[u8], outlet: ReturnPath) -> Result<Option<u64>, ShardError> {
         let engine = self.locks.engine();
         match link::read(self.fingerprint, self.routing, bytes)? {
-            Some(Message::Frame(frame)) => {
+            Some(LinkMessage::Frame(frame)) => {
                 self.server.receive(engine, &frame, Some(outlet));
                 return Ok(Some(frame.head.origin));
             }
-            Some(Message::Answer(answer)) => take_answer(engine, &answer),
+            Some(LinkMessage::Answer(answer)) => take_answer(engine, &answer),
             None => {
                 let cluster = (self.fingerprint, self.routing);
                 if let Some(answer) = take_other(engine, Some(self), cluster, bytes)? {
@@ -392,8 +394,8 @@ impl Node {
         }
     }
 
-    /// Makes the present transport fetch the frames, by [`Sender::flush`]. The node calls `wake`
-    /// once when it has some, outside all locks. Requests that come until then share them.
+    /// Makes the present transport fetch the frames, by [`CallSender::flush`]. The node calls
+    /// `wake` once when it has some, outside all locks. Requests that come until then share them.
     #[cfg(feature = "network")]
     pub(super) fn send_when(&self, wake: impl Fn() + Send + Sync + 'static) {
         if let Some(coordinator) = self.locks.engine().any_coordinator() {
@@ -404,15 +406,15 @@ impl Node {
 
 /// A connection of the network to this node. Its drop ends the waits that came over it.
 #[cfg(feature = "network")]
-pub(super) struct Connection {
+pub(super) struct InboundConnection {
     node: Node,
-    stream: Stream,
+    stream: AnswerStream,
     /// That of the coordinator at its other end.
     origin: Option<u64>,
 }
 
 #[cfg(feature = "network")]
-impl Connection {
+impl InboundConnection {
     /// The node passes its answers to `send`, at any time and outside all locks.
     pub(super) fn new(node: &Node, send: impl Fn(Vec<u8>) + Send + Sync + 'static) -> Self {
         Self {
@@ -430,7 +432,7 @@ impl Connection {
         let _postponed = crate::sync::wake::postpone();
         let mut result = Ok(());
         for bytes in messages {
-            let outlet = Outlet::Stream(Arc::clone(&self.stream));
+            let outlet = ReturnPath::Stream(Arc::clone(&self.stream));
             match self.node.receive_at(bytes, outlet) {
                 Ok(origin) => self.origin = origin.or(self.origin),
                 Err(error) => result = Err(error),
@@ -441,7 +443,7 @@ impl Connection {
 }
 
 #[cfg(feature = "network")]
-impl Drop for Connection {
+impl Drop for InboundConnection {
     fn drop(&mut self) {
         if let Some(origin) = self.origin {
             let engine = self.node.locks.engine();
@@ -450,7 +452,7 @@ impl Drop for Connection {
     }
 }
 
-fn take_answer(engine: &Engine, answer: &Answer) {
+fn take_answer(engine: &Engine, answer: &LinkAnswer) {
     if let Some((_, routes)) = &answer.head.routes {
         engine.table.note_wish_for_names(routes.wants_names);
     }

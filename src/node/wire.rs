@@ -4,7 +4,7 @@
 //! A request is one operation for many *items*, each a lock of some holder. Its receiver carries it
 //! out for the items that it serves, and gives a *verdict* on each.
 //!
-//! A call for all locks of a holder sends each node a [`Summary`] in place of the items. If the
+//! A call for all locks of a holder sends each node a [`LockSummary`] in place of the items. If the
 //! records there have other locks, as after a move or a loss, the coordinator sends the items.
 //! Their verdicts say which lock is lost, and where the others are.
 
@@ -21,8 +21,8 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::leases::{AskOptions, Hold, LeaseOp, LeaseState, News, Part, Refusal};
-use self::waits::{Graph, Queued, Search, Turn};
+use self::leases::{AskOptions, FeedNews, GroupPart, LeaseOp, LeaseRefusal, LeaseState, NamedHold};
+use self::waits::{Graph, SearchStep, WaitAcknowledgement, WaitTurn};
 use super::stored_record::HolderKind;
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::error::AcquireError;
@@ -44,7 +44,7 @@ pub(crate) type Indexes = SmallVec<usize, 6>;
 pub(crate) type Borders = Box<[Box<[u8]>]>;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Item {
+pub(crate) struct RequestItem {
     pub(crate) id: HolderId,
     pub(crate) kind: HolderKind,
     pub(crate) ttl: Duration,
@@ -61,12 +61,12 @@ pub(crate) struct Item {
     /// Its id has no record of the lease. It is not sent.
     pub(crate) is_by_token: bool,
     /// Set if a summary can stand for it. It is not sent.
-    pub(crate) seen: Option<Seen>,
+    pub(crate) seen: Option<LastAnswer>,
 }
 
 /// The last answer for a lock that is on one node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct LastAnswer {
     /// The origin of that node.
     pub(crate) node: u64,
     /// The lock's token there, which later steps may have raised.
@@ -75,7 +75,7 @@ pub(crate) struct Seen {
 
 /// The locks that a holder has on one node, as its coordinator knows them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Summary {
+pub(crate) struct LockSummary {
     pub(crate) id: HolderId,
     pub(crate) ttl: Duration,
     /// Later steps don't count: their replies may be on their way.
@@ -129,7 +129,7 @@ fn bytes_of(span: &Span) -> usize {
     span.start().len() + span.end().len()
 }
 
-impl Item {
+impl RequestItem {
     /// Whether it is a lease, alone or in a set. Its grant is durable before the reply.
     #[inline]
     pub(super) fn is_lease(&self) -> bool {
@@ -153,19 +153,19 @@ impl Item {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ask {
+pub(crate) struct LockAsk {
     /// The request has one item, and waits in its queue.
     pub(crate) waits: bool,
     pub(crate) age: Option<u64>,
     /// Set for a lease that has options or a session.
     pub(crate) options: Option<Arc<AskOptions>>,
     /// Set for a wait, and for the pieces of a range that waits.
-    pub(crate) turn: Option<Turn>,
+    pub(crate) turn: Option<WaitTurn>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Op {
-    Lock(Ask),
+pub(crate) enum RequestOp {
+    Lock(LockAsk),
     /// Checks the locks, and renews them if it has a TTL.
     Confirm(Option<Duration>),
     Prepare,
@@ -176,7 +176,7 @@ pub(crate) enum Op {
     Rollback(Range<u64>),
     Lease(LeaseOp),
     /// A step of the search for a deadlock.
-    Search(Arc<Search>),
+    Search(Arc<SearchStep>),
     /// Gives a range its placeholders, for the turn that has begun at that step. They last for a
     /// few seconds, or for as long as a request `waits` for each piece.
     KeepPlace {
@@ -185,7 +185,7 @@ pub(crate) enum Op {
     },
 }
 
-impl Op {
+impl RequestOp {
     /// Whether summaries can stand for its items.
     pub(crate) fn takes_summaries(&self) -> bool {
         matches!(
@@ -266,25 +266,25 @@ pub(crate) struct RequestName {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RequestId {
+pub(crate) struct LinkRequestId {
     pub(crate) origin: u64,
     pub(crate) name: RequestName,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Request<'r> {
-    pub(crate) id: RequestId,
+pub(crate) struct LinkRequest<'r> {
+    pub(crate) id: LinkRequestId,
     /// The origin of the node for which it was made, unless it has been sent elsewhere since.
     pub(crate) expected: Option<u64>,
-    pub(crate) op: &'r Op,
+    pub(crate) op: &'r RequestOp,
     /// Only a request for one holder has these.
     pub(crate) earlier: Option<&'r Earlier>,
     /// Either this list or the next is empty.
-    pub(crate) items: &'r [&'r Item],
-    pub(crate) summaries: &'r [Summary],
+    pub(crate) items: &'r [&'r RequestItem],
+    pub(crate) summaries: &'r [LockSummary],
 }
 
-impl Request<'_> {
+impl LinkRequest<'_> {
     /// The id and the TTL of its first holder.
     pub(crate) fn holder(&self) -> Option<(HolderId, Duration)> {
         let of_summary = self.summaries.first().map(|first| (first.id, first.ttl));
@@ -292,19 +292,19 @@ impl Request<'_> {
     }
 }
 
-pub(crate) type Verdicts = SmallVec<Verdict, 1>;
+pub(crate) type Verdicts = SmallVec<ShardVerdict, 1>;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Reply {
+pub(crate) struct LinkReply {
     pub(crate) name: RequestName,
     /// Set while the request waits.
-    pub(crate) queued: Option<Box<Queued>>,
+    pub(crate) queued: Option<Box<WaitAcknowledgement>>,
     /// One for each item or summary, or none in the acknowledgement of a wait.
     pub(crate) verdicts: Verdicts,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Routes {
+pub(crate) struct AnnouncedRoutes {
     /// Some of the spans that the node serves.
     pub(crate) serves: Vec<Span>,
     /// Some spans with the leaders of their logs, as far as that node knows.
@@ -313,7 +313,7 @@ pub(crate) struct Routes {
     pub(crate) wants_names: bool,
 }
 
-impl Reply {
+impl LinkReply {
     /// One without verdicts.
     #[inline]
     pub(crate) fn pending(name: RequestName) -> Self {
@@ -326,17 +326,17 @@ impl Reply {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum ShardVerdict {
     /// The receiver does not have the item's shard, or just the locks of the summary.
     Elsewhere,
     /// It has the shard, but can't answer for it now.
     Later,
-    Done(Done),
+    Done(DoneVerdict),
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Done {
-    pub(crate) result: Result<Found, Box<AcquireError>>,
+pub(crate) struct DoneVerdict {
+    pub(crate) result: Result<OpResult, Box<AcquireError>>,
     /// For how long the lock is safe, from the arrival of the request.
     pub(crate) lasts: Nanos,
     /// The shard has a journal, and the result has committed there.
@@ -349,7 +349,7 @@ pub(crate) struct Done {
 
 /// The result of an operation that has succeeded.
 #[derive(Clone, Debug)]
-pub(crate) enum Found {
+pub(crate) enum OpResult {
     Nothing,
     /// The lock with its present token. The key may differ from the item's, for a range.
     Lock(Option<Box<Key>>, Token),
@@ -357,14 +357,14 @@ pub(crate) enum Found {
     Borders(Borders),
     Graph(Box<Graph>),
     /// The grant of a further hold or of a lease in a session, or the renewal of one in a group.
-    Hold(Box<Hold>),
+    Hold(Box<NamedHold>),
     /// The lease that a call by hold or token has found, or those of a key.
     Leases(Box<[LeaseState]>),
-    Refused(Refusal),
+    Refused(LeaseRefusal),
     Loss(Loss),
     /// The number of the feed that watches a lease.
     Feed(u64),
-    News(Box<News>),
+    News(Box<FeedNews>),
     /// The node's part of a group, in the shard of the item.
-    Part(Box<Part>),
+    Part(Box<GroupPart>),
 }

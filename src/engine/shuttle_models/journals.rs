@@ -2,13 +2,13 @@
 //! has.
 
 use super::*;
-use crate::node::journal::{Changes, Log};
+use crate::node::journal::{JournalCore, SectionChanges};
 use crate::types::{Epoch, Nanos, OwnerId, Timestamp, Token};
 
 /// A node whose only shard has a journal.
-pub(super) fn journaled() -> (Arc<World>, Arc<Log>) {
+pub(super) fn journaled() -> (Arc<World>, Arc<JournalCore>) {
     let world = World::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false);
-    let log = Log::new(LONG);
+    let log = JournalCore::new(LONG);
     assert_eq!(world.shards().lead(&log, &Span::from(0), Epoch(1)), Ok(()));
     world.commit(&log);
     (world, log)
@@ -16,20 +16,20 @@ pub(super) fn journaled() -> (Arc<World>, Arc<Log>) {
 
 impl World {
     /// Cuts and applies until nothing is left.
-    pub(super) fn commit(&self, log: &Arc<Log>) {
+    pub(super) fn commit(&self, log: &Arc<JournalCore>) {
         let journals = self.shards().journals();
         while let Some(delta) = journals.cut(log) {
             assert_eq!(journals.apply(log, delta, Nanos::ZERO), Ok(()));
         }
     }
 
-    fn image(&self, log: &Log) -> Changes {
+    fn image(&self, log: &JournalCore) -> SectionChanges {
         let mut snapshot = self.shards().journals().snapshot(log).expect("no gap");
         *snapshot.sections.remove(0).changes.unwrap_or_default()
     }
 
     /// The tokens and deadlines that the image has for the key.
-    pub(super) fn shipped(&self, log: &Log) -> Vec<(Token, Timestamp)> {
+    pub(super) fn shipped(&self, log: &JournalCore) -> Vec<(Token, Timestamp)> {
         let rows = self.image(log).rows.into_iter();
         let own = rows.filter(|(key, _)| *key == Key::from_raw(KEY.into()));
         let leases = own.flat_map(|(key, row)| row.to_full(key).leases);
@@ -190,7 +190,7 @@ fn shuttle_no_delta_has_a_recorded_lock_without_its_transaction() {
 
 impl World {
     /// Applies a few deltas. After each, the image lists all leases of that owner, and no others.
-    pub(super) fn cut_and_check_listings(&self, log: &Arc<Log>, owner: u64) {
+    pub(super) fn cut_and_check_listings(&self, log: &Arc<JournalCore>, owner: u64) {
         let journals = self.shards().journals();
         for delta in (0..4).filter_map(|_| journals.cut(log)) {
             assert_eq!(journals.apply(log, delta, Nanos::ZERO), Ok(()));

@@ -5,12 +5,12 @@ use std::slice::from_ref;
 use super::journals::journaled;
 use super::*;
 use crate::TransactionError::{Aborted, Moved};
-use crate::node::holder_records::remote::Held;
+use crate::node::holder_records::remote::RemoteLock;
 use crate::types::Epoch;
 
 impl World {
     /// An exclusive lock of transaction 1, on a free key.
-    fn remote_lock(&self, key: u64) -> Held {
+    fn remote_lock(&self, key: u64) -> RemoteLock {
         self.remote(1).try_lock(key, Mode::Exclusive).expect("free")
     }
 }
@@ -35,7 +35,7 @@ fn with_two_slots(spans: &[Span]) -> (Arc<World>, [u64; 2]) {
 }
 
 /// Two nodes. The first has two shards, and transaction 1 has a range that lies in both.
-fn with_divided_range() -> ([Arc<World>; 2], [Span; 2], Held) {
+fn with_divided_range() -> ([Arc<World>; 2], [Span; 2], RemoteLock) {
     let middle = 50_u64.to_be_bytes();
     let spans = [Span::keys("", middle), Span::keys(middle, "")];
     let [a, b] = [(); 2].map(|()| World::closed(Routes::new(Routing::Ranges, 20, None), false));
@@ -173,7 +173,7 @@ fn shuttle_an_end_finds_its_locks_through_a_split_and_a_merge() {
         let whole = Span::from(0..2);
         let (world, keys) = with_two_slots(from_ref(&whole));
         let commits = toss();
-        let end = move |world: &World, locks: [Held; 2]| {
+        let end = move |world: &World, locks: [RemoteLock; 2]| {
             let [left, right] = slots();
             let locks = [(&left, locks[0]), (&right, locks[1])];
             if commits {

@@ -4,39 +4,39 @@
 use std::ops::Range;
 
 use super::Coordinator;
-use super::calls::Order;
-use super::calls::Outcome;
-use crate::node::wire::{Item, Op};
+use super::calls::CallArguments;
+use super::calls::ItemOutcome;
+use crate::node::wire::{RequestItem, RequestOp};
 use crate::sync::Arc;
 
 /// The items for one node. A `T` says what some of them stand for.
-pub(super) struct Batch<T> {
+pub(super) struct NodeBatch<T> {
     node: Option<u64>,
     entries: Vec<(T, Range<usize>)>,
-    items: Vec<Item>,
+    items: Vec<RequestItem>,
 }
 
 /// The outcomes of a batch.
-pub(super) struct Answers<'a, T> {
+pub(super) struct BatchOutcomes<'a, T> {
     entries: &'a [(T, Range<usize>)],
-    items: &'a [Item],
-    outcomes: &'a [Outcome],
+    items: &'a [RequestItem],
+    outcomes: &'a [ItemOutcome],
     /// Otherwise the call timeout of a renewal has passed, and these are the outcomes so far.
     pub(super) is_final: bool,
 }
 
-impl<T> Answers<'_, T> {
-    pub(super) fn each(&self) -> impl Iterator<Item = (&T, &[Item], &[Outcome])> {
+impl<T> BatchOutcomes<'_, T> {
+    pub(super) fn each(&self) -> impl Iterator<Item = (&T, &[RequestItem], &[ItemOutcome])> {
         (self.entries.iter())
             .map(|(entry, own)| (entry, &self.items[own.clone()], &self.outcomes[own.clone()]))
     }
 }
 
-impl<T: Send + Sync + 'static> Batch<T> {
+impl<T: Send + Sync + 'static> NodeBatch<T> {
     /// Sorts the entries by the node that is likely to have their first item.
     pub(super) fn for_each_node(
         coordinator: &Coordinator,
-        entries: impl IntoIterator<Item = (T, Vec<Item>)>,
+        entries: impl IntoIterator<Item = (T, Vec<RequestItem>)>,
     ) -> Vec<Self> {
         // In the order of their first entries: origins are random, and a simulation has to replay.
         let mut batches: Vec<Self> = vec![];
@@ -64,10 +64,10 @@ impl<T: Send + Sync + 'static> Batch<T> {
     pub(super) fn send(
         self,
         coordinator: &Arc<Coordinator>,
-        op: Op,
-        take: impl Fn(&Arc<Coordinator>, &Answers<'_, T>) + Send + Sync + 'static,
+        op: RequestOp,
+        take: impl Fn(&Arc<Coordinator>, &BatchOutcomes<'_, T>) + Send + Sync + 'static,
     ) {
-        let order = Order {
+        let order = CallArguments {
             timeout: coordinator.timeout_for(&op),
             op,
             earlier: None,
@@ -75,8 +75,11 @@ impl<T: Send + Sync + 'static> Batch<T> {
             cleans_up_since: None,
         };
         let entries = self.entries;
-        let take = move |coordinator: &Arc<_>, items: &[Item], outcomes: &[Outcome], is_final| {
-            let answers = Answers {
+        let take = move |coordinator: &Arc<_>,
+                         items: &[RequestItem],
+                         outcomes: &[ItemOutcome],
+                         is_final| {
+            let answers = BatchOutcomes {
                 entries: &entries,
                 items,
                 outcomes,

@@ -1,5 +1,6 @@
 //! The calls of a coordinator and its links, as plain data. Calls, answers and the time go in.
-//! Frames, ended calls and the next timeout come out, as [`Effects`]. `delivery.rs` has the lock.
+//! Frames, ended calls and the next timeout come out, as [`CallEffects`]. `delivery.rs` has the
+//! lock.
 //!
 //! A *call* is one operation for some items. It has one *request* for each node, until each item
 //! has its result. A *link* carries the requests for one node (`wire/link.rs`). Those whose node is
@@ -58,20 +59,20 @@ use slab::Slab;
 use smallvec::SmallVec;
 
 use self::hot_keys::HotKeys;
-use self::link::Links;
-pub(crate) use self::outcomes::Outcome;
+use self::link::NodeLinks;
+pub(crate) use self::outcomes::ItemOutcome;
 use self::packing::Form;
 use self::requests::Open;
-use self::routes::Routes;
-use super::deadlines::{Deadlines, Ticket, shrink_slab};
+use self::routes::LearnedRoutes;
+use super::deadlines::{DeadlineTicket, Deadlines, shrink_slab};
 use super::{Coordinator, NEVER};
 use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::Place;
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
 use crate::node::wire::link::OpenFrame;
-use crate::node::wire::waits::Queued;
-use crate::node::wire::{Earlier, Item, Op};
+use crate::node::wire::waits::WaitAcknowledgement;
+use crate::node::wire::{Earlier, RequestItem, RequestOp};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::types::{Nanos, Timestamp};
@@ -80,10 +81,10 @@ use crate::types::{Nanos, Timestamp};
 const MOST_OVERDUE: usize = 1 << 16;
 
 /// The arguments of a call.
-pub(super) struct Order {
-    pub(super) op: Op,
+pub(super) struct CallArguments {
+    pub(super) op: RequestOp,
     pub(super) earlier: Option<Arc<Earlier>>,
-    pub(super) items: Vec<Item>,
+    pub(super) items: Vec<RequestItem>,
     /// An outcome is `Unanswered` after this, unless it waits for a lock. For a range, it counts
     /// from the last piece, and for a watch from the last answer of its node.
     pub(super) timeout: Duration,
@@ -93,26 +94,27 @@ pub(super) struct Order {
 
 /// Names a call. Dropping it has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct CallId(Ticket);
+pub(super) struct CallId(DeadlineTicket);
 
-pub(super) type Sequel = Box<dyn FnOnce(&Arc<Coordinator>, Vec<Item>, Vec<Outcome>) + Send>;
+pub(super) type CallSequel =
+    Box<dyn FnOnce(&Arc<Coordinator>, Vec<RequestItem>, Vec<ItemOutcome>) + Send>;
 
 /// What follows a call.
 pub(super) enum Awaiter {
     /// The call stays until the future takes it.
     Future(Option<Waker>),
-    Sequel(Sequel),
+    Sequel(CallSequel),
 }
 
-pub(super) struct Call {
+pub(super) struct PendingCall {
     number: u64,
-    pub(super) op: Op,
+    pub(super) op: RequestOp,
     earlier: Option<Arc<Earlier>>,
     /// Those of the caller, and then the further pieces of their ranges.
-    pub(super) items: Vec<Item>,
+    pub(super) items: Vec<RequestItem>,
     /// For each further piece, the index of its outcome.
     further: Vec<usize>,
-    pub(super) outcomes: Vec<Outcome>,
+    pub(super) outcomes: Vec<ItemOutcome>,
     /// The slots of its requests.
     open: SmallVec<u32, 4>,
     timeout: Nanos,
@@ -123,16 +125,16 @@ pub(super) struct Call {
     is_new_work: bool,
     pub(super) has_sent: bool,
     /// The last acknowledgement of its wait, until the caller takes it.
-    pub(super) queued: Option<Box<Queued>>,
+    pub(super) queued: Option<Box<WaitAcknowledgement>>,
     pub(super) awaiter: Awaiter,
 }
 
-impl Call {
+impl PendingCall {
     pub(super) fn is_over(&self) -> bool {
         self.open.is_empty()
     }
 
-    fn wake(&mut self, effects: &mut Effects) {
+    fn wake(&mut self, effects: &mut CallEffects) {
         if let Awaiter::Future(waker) = &mut self.awaiter {
             effects.wakers.extend(waker.take());
         }
@@ -155,7 +157,7 @@ pub(super) struct Moment<'m> {
 }
 
 /// Where a frame goes.
-pub(super) enum Address {
+pub(super) enum FrameAddress {
     ThisNode,
     /// To the node that serves the place, or leads its log under that name.
     Transport(Place, Option<u64>),
@@ -163,10 +165,10 @@ pub(super) enum Address {
 
 /// The work that a change leaves to its caller, outside of the lock.
 #[derive(Default)]
-pub(super) struct Effects {
-    pub(super) frames: SmallVec<(Address, Arc<OpenFrame>), 1>,
+pub(super) struct CallEffects {
+    pub(super) frames: SmallVec<(FrameAddress, Arc<OpenFrame>), 1>,
     pub(super) wakers: Vec<Waker>,
-    pub(super) sequels: Vec<(Sequel, Vec<Item>, Vec<Outcome>)>,
+    pub(super) sequels: Vec<(CallSequel, Vec<RequestItem>, Vec<ItemOutcome>)>,
     /// The error of each request that has had no verdict.
     pub(super) undelivered: Vec<AcquireError>,
     /// The numbers of copies after a loss, and after a refusal.
@@ -174,7 +176,7 @@ pub(super) struct Effects {
     pub(super) after_refusals: usize,
 }
 
-impl Effects {
+impl CallEffects {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.frames.is_empty()
@@ -185,7 +187,7 @@ impl Effects {
 }
 
 /// What a coordinator says about itself in each frame.
-pub(crate) struct Identity {
+pub(crate) struct CoordinatorIdentity {
     pub(crate) origin: u64,
     pub(crate) fingerprint: u128,
     /// Unless it is the default.
@@ -194,7 +196,7 @@ pub(crate) struct Identity {
 
 /// How far the client or member of a node has shut down.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Service {
+enum ShutdownStage {
     Running,
     /// It refuses waits, and still delivers its clean-ups.
     Stopping,
@@ -204,18 +206,18 @@ enum Service {
 
 /// See the head of this file.
 pub(super) struct Calls {
-    identity: Identity,
+    identity: CoordinatorIdentity,
     drift: Drift,
     /// How long a caller waits for an answer.
     call_timeout: Nanos,
     has_transport: bool,
-    service: Service,
+    service: ShutdownStage,
     is_closed: bool,
-    all: Slab<Box<Call>>,
+    all: Slab<Box<PendingCall>>,
     requests: Slab<Open>,
-    links: Links,
+    links: NodeLinks,
     hot_keys: HotKeys,
-    routes: Routes,
+    routes: LearnedRoutes,
     timeouts: Deadlines,
     pauses: Deadlines,
     /// The serial number of the last request, and the number of the last frame.
@@ -223,29 +225,29 @@ pub(super) struct Calls {
     last_frame: u64,
     /// The number of clean-ups that have outlasted the call timeout.
     overdue: usize,
-    pub(super) effects: Effects,
+    pub(super) effects: CallEffects,
 }
 
 impl Calls {
-    pub(super) fn new(identity: Identity, drift: Drift, call_timeout: Duration) -> Self {
+    pub(super) fn new(identity: CoordinatorIdentity, drift: Drift, call_timeout: Duration) -> Self {
         Self {
-            links: Links::new(identity.origin),
+            links: NodeLinks::new(identity.origin),
             identity,
             drift,
             call_timeout: nanos(call_timeout),
             has_transport: false,
-            service: Service::Running,
+            service: ShutdownStage::Running,
             is_closed: false,
             all: Slab::new(),
             requests: Slab::new(),
             hot_keys: HotKeys::default(),
-            routes: Routes::default(),
+            routes: LearnedRoutes::default(),
             timeouts: Deadlines::default(),
             pauses: Deadlines::default(),
             last_request: 0,
             last_frame: 0,
             overdue: 0,
-            effects: Effects::default(),
+            effects: CallEffects::default(),
         }
     }
 
@@ -253,7 +255,7 @@ impl Calls {
     pub(super) fn begin(
         &mut self,
         number: u64,
-        order: Order,
+        order: CallArguments,
         awaiter: Awaiter,
         is_new_work: bool,
         moment: Moment<'_>,
@@ -274,13 +276,15 @@ impl Calls {
         } else {
             now.saturating_plus(timeout)
         };
-        let slot = self.all.insert(Box::new(Call {
+        let slot = self.all.insert(Box::new(PendingCall {
             number,
             op: order.op,
             earlier: order.earlier,
             items: order.items,
             further: vec![],
-            outcomes: (0..count).map(|_| Outcome::blank(number, now)).collect(),
+            outcomes: (0..count)
+                .map(|_| ItemOutcome::blank(number, now))
+                .collect(),
             open: SmallVec::new(),
             timeout,
             gives_up,
@@ -291,16 +295,16 @@ impl Calls {
             queued: None,
             awaiter,
         }));
-        let ticket = Ticket { number, slot };
+        let ticket = DeadlineTicket { number, slot };
         let first_look = match order.cleans_up_since {
             Some(_) => gives_up.min(now.saturating_plus(self.call_timeout)),
             None => gives_up,
         };
         self.timeouts.add(first_look, ticket);
-        if self.is_closed || self.service == Service::Stopping && is_wait {
+        if self.is_closed || self.service == ShutdownStage::Stopping && is_wait {
             self.all[slot]
                 .outcomes
-                .fill(Outcome::failed(AcquireError::Closed));
+                .fill(ItemOutcome::failed(AcquireError::Closed));
         } else {
             self.ask(slot, 0..count, form, 0, moment);
         }
@@ -308,13 +312,13 @@ impl Calls {
         CallId(ticket)
     }
 
-    pub(super) fn get_mut(&mut self, CallId(ticket): CallId) -> Option<&mut Call> {
+    pub(super) fn get_mut(&mut self, CallId(ticket): CallId) -> Option<&mut PendingCall> {
         let call = self.all.get_mut(ticket.slot)?;
         (call.number == ticket.number).then_some(call)
     }
 
     /// Takes out a call, and cancels its requests. The caller drops it outside of the lock.
-    pub(super) fn take(&mut self, id: CallId, now: Timestamp) -> Option<Box<Call>> {
+    pub(super) fn take(&mut self, id: CallId, now: Timestamp) -> Option<Box<PendingCall>> {
         for request in mem::take(&mut self.get_mut(id)?.open) {
             self.note_given_up(request, now);
             self.abandon(request, now);
@@ -322,12 +326,12 @@ impl Calls {
         Some(self.remove(id.0.slot))
     }
 
-    /// Takes out a call that [is over](Call::is_over).
-    pub(super) fn take_ended(&mut self, id: CallId) -> Box<Call> {
+    /// Takes out a call that [is over](PendingCall::is_over).
+    pub(super) fn take_ended(&mut self, id: CallId) -> Box<PendingCall> {
         self.remove(id.0.slot)
     }
 
-    fn remove(&mut self, slot: usize) -> Box<Call> {
+    fn remove(&mut self, slot: usize) -> Box<PendingCall> {
         let call = self.all.remove(slot);
         debug_assert!(call.is_over(), "no request outlives its call");
         self.overdue -= usize::from(call.is_overdue);
@@ -381,7 +385,7 @@ impl Calls {
     }
 
     /// The outcomes that a call would have if it gave up now.
-    pub(super) fn outcomes_so_far(&mut self, id: CallId) -> Option<Vec<Outcome>> {
+    pub(super) fn outcomes_so_far(&mut self, id: CallId) -> Option<Vec<ItemOutcome>> {
         let mut outcomes = self.get_mut(id)?.outcomes.clone();
         let call = &self.all[id.0.slot];
         for &request in &call.open {
@@ -411,7 +415,7 @@ impl Calls {
         }
     }
 
-    fn time_out(&mut self, ticket: Ticket, now: Timestamp) {
+    fn time_out(&mut self, ticket: DeadlineTicket, now: Timestamp) {
         let has_room = self.overdue < MOST_OVERDUE;
         let first = self
             .get_mut(CallId(ticket))
@@ -445,8 +449,8 @@ impl Calls {
         self.has_transport = has_one;
         self.call_timeout = nanos(call_timeout);
         self.service = match self.service {
-            Service::Stopping | Service::Stopped if !has_one => Service::Stopped,
-            _ => Service::Running,
+            ShutdownStage::Stopping | ShutdownStage::Stopped if !has_one => ShutdownStage::Stopped,
+            _ => ShutdownStage::Running,
         };
         if !has_one {
             for request in self.links.remote_requests() {
@@ -456,13 +460,13 @@ impl Calls {
     }
 
     pub(super) fn is_withdrawn(&self) -> bool {
-        self.service != Service::Running
+        self.service != ShutdownStage::Running
     }
 
     /// Fails all waits for locks, and later ones until the transport changes. Returns the operation
     /// and the items of each that a node may have.
-    pub(super) fn refuse_waits(&mut self, now: Timestamp) -> Vec<(Op, Vec<Item>)> {
-        self.service = Service::Stopping;
+    pub(super) fn refuse_waits(&mut self, now: Timestamp) -> Vec<(RequestOp, Vec<RequestItem>)> {
+        self.service = ShutdownStage::Stopping;
         let mut sent = vec![];
         // One that is over may have a grant that its future has not taken yet.
         for slot in self.slots_where(|call| call.op.waits() && !call.op.is_watch()) {
@@ -470,7 +474,8 @@ impl Calls {
             if call.has_sent {
                 sent.push((call.op.clone(), call.items.clone()));
             }
-            call.outcomes.fill(Outcome::failed(AcquireError::Closed));
+            call.outcomes
+                .fill(ItemOutcome::failed(AcquireError::Closed));
             self.fail_call(slot, &AcquireError::Closed, now);
         }
         sent
@@ -482,10 +487,10 @@ impl Calls {
         for slot in self.slots_where(|call| !call.is_over()) {
             self.fail_call(slot, &AcquireError::Closed, now);
         }
-        self.links = Links::new(self.identity.origin);
+        self.links = NodeLinks::new(self.identity.origin);
     }
 
-    fn slots_where(&self, is_chosen: fn(&Call) -> bool) -> Vec<usize> {
+    fn slots_where(&self, is_chosen: fn(&PendingCall) -> bool) -> Vec<usize> {
         let chosen = self.all.iter().filter(|(_, call)| is_chosen(call));
         chosen.map(|(slot, _)| slot).collect()
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::calls::Outcome;
+use super::calls::ItemOutcome;
 use super::timers::TimerId;
 use super::{Coordinator, NEVER};
 use crate::clock::limits::Drift;
@@ -14,7 +14,7 @@ use crate::types::{Key, Nanos, Timestamp};
 const EARLIEST: u64 = 8;
 
 /// When a holder is due, and a number that orders those of one time.
-pub(super) type Slot = (Timestamp, u64);
+pub(super) type ScheduleSlot = (Timestamp, u64);
 
 /// Most holders have none.
 #[derive(Default)]
@@ -27,12 +27,12 @@ pub(super) struct Plan {
     /// The next renewal of a transaction or a set is not before this, once that end cuts it short.
     pub(super) own_turn: Timestamp,
     pub(super) terms: TermChecks,
-    pub(super) slot: Option<Slot>,
-    pub(super) member: Option<Member>,
+    pub(super) slot: Option<ScheduleSlot>,
+    pub(super) member: Option<GroupPlace>,
 }
 
 /// The place of a holder in its group (`groups.rs`). It changes under the lock of the roster.
-pub(super) struct Member {
+pub(super) struct GroupPlace {
     pub(super) key: Key,
     pub(super) cohort: Option<Arc<Deadline>>,
     /// Its `max_hold` does not end before this.
@@ -60,7 +60,7 @@ impl Deadline {
     }
 }
 
-impl Member {
+impl GroupPlace {
     #[inline]
     pub(super) fn is_in_cohort(&self) -> bool {
         self.cohort.is_some()
@@ -91,7 +91,7 @@ impl TermChecks {
     /// Set if a term has cut short an answer that lasts `until` then, to a request for that TTL.
     #[inline]
     pub(super) fn of(
-        outcome: &Outcome,
+        outcome: &ItemOutcome,
         until: Timestamp,
         ttl: Nanos,
         drift: Drift,
@@ -126,7 +126,7 @@ impl Chores {
     }
 
     #[inline]
-    pub(super) fn member(&self) -> Option<&Member> {
+    pub(super) fn member(&self) -> Option<&GroupPlace> {
         self.plan()?.member.as_ref()
     }
 
@@ -142,7 +142,7 @@ impl Chores {
 
     /// Notes an answer to a request for that TTL. True if a term has cut it short.
     #[inline]
-    pub(super) fn note(&mut self, outcome: &Outcome, ttl: Nanos, drift: Drift) -> bool {
+    pub(super) fn note(&mut self, outcome: &ItemOutcome, ttl: Nanos, drift: Drift) -> bool {
         let terms = TermChecks::of(outcome, outcome.until, ttl, drift);
         terms.map(|own| self.plan_mut().terms.add(own)).is_some()
     }

@@ -46,18 +46,21 @@ use std::time::Duration;
 
 use scopeguard::guard;
 
-use self::graph::{Known, Member, Remedy};
+use self::graph::{CycleRemedy, CycleWait, KnownWaits};
 use super::Coordinator;
-use super::calls::{Order, Outcome};
-use super::delivery::Call;
-use super::holder::Holder;
+use super::calls::{CallArguments, ItemOutcome};
+use super::delivery::CallFuture;
+use super::holder::CoordinatedHolder;
 use super::timers::race;
 use super::watching::Stir;
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::engine::ticks::nanos;
 use crate::error::Cycle;
-use crate::node::wire::waits::{Break, Graph, Question, Queued, Search, Stamp, Wait, WaitAddress};
-use crate::node::wire::{Found, Item, MOST_ITEMS, Op};
+use crate::node::wire::waits::{
+    Break, ClusterTime, Graph, GraphWait, SearchQuestion, SearchStep, WaitAcknowledgement,
+    WaitAddress,
+};
+use crate::node::wire::{MOST_ITEMS, OpResult, RequestItem, RequestOp};
 use crate::routing::SpanMap;
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Key, Timestamp, Token};
@@ -81,13 +84,13 @@ const GRACE: Duration = Duration::from_millis(20);
 pub(super) type BusyNodes = Vec<(u64, Place, Timestamp)>;
 
 impl Coordinator {
-    pub(super) fn search(&self, question: Question) -> Op {
+    pub(super) fn search(&self, question: SearchQuestion) -> RequestOp {
         let sent = self.stamps.at(self.now());
-        Op::Search(Arc::new(Search { sent, question }))
+        RequestOp::Search(Arc::new(SearchStep { sent, question }))
     }
 
     /// The outcomes of a call, at about twice the time of its first answer at the latest.
-    async fn without_stragglers(&self, call: &mut Call<'_>) -> Vec<Outcome> {
+    async fn without_stragglers(&self, call: &mut CallFuture<'_>) -> Vec<ItemOutcome> {
         let start = self.now();
         let mut time = FIRST_LOOK;
         let mut had_answer = false;
@@ -128,19 +131,19 @@ impl Coordinator {
 
 /// What the futures of one wait tell each other. One task polls them all, so it needs no waker.
 #[derive(Default)]
-pub(super) struct News {
+pub(super) struct DetectionNews {
     /// The last acknowledgement.
-    pub(super) queued: Option<Queued>,
+    pub(super) queued: Option<WaitAcknowledgement>,
     /// The holder is its victim.
     pub(super) cycle: Option<Cycle>,
 }
 
 /// The searches of one wait.
 pub(super) struct Detection<'w> {
-    holder: &'w Holder,
-    awaited: &'w Item,
-    placeholders: Option<&'w Item>,
-    news: &'w Mutex<News>,
+    holder: &'w CoordinatedHolder,
+    awaited: &'w RequestItem,
+    placeholders: Option<&'w RequestItem>,
+    news: &'w Mutex<DetectionNews>,
     /// The first search leaves out a silent node, which may have no part in the cycle.
     is_hasty: bool,
     /// For one step.
@@ -148,22 +151,22 @@ pub(super) struct Detection<'w> {
     /// A step has had no answer, so a cycle may have been missed.
     is_incomplete: bool,
     /// Set once all its shards watch the holder: one of its locks for each of their nodes.
-    watched_locks: Option<Vec<Item>>,
+    watched_locks: Option<Vec<RequestItem>>,
 }
 
 /// Takes about so many items, from all parts of the list.
-fn take_spread(items: &mut Vec<Item>, count: usize) -> Vec<Item> {
+fn take_spread(items: &mut Vec<RequestItem>, count: usize) -> Vec<RequestItem> {
     let stride = items.len().div_ceil(count);
     let mut indexes = 0_usize..;
-    let is_taken = |_: &mut Item| indexes.next().is_some_and(|at| at.is_multiple_of(stride));
+    let is_taken = |_: &mut RequestItem| indexes.next().is_some_and(|at| at.is_multiple_of(stride));
     items.extract_if(.., is_taken).collect()
 }
 
 /// The shards whose feeds these outcomes name.
-fn shards_of(outcomes: &[Outcome]) -> SpanMap<()> {
+fn shards_of(outcomes: &[ItemOutcome]) -> SpanMap<()> {
     let mut shards = SpanMap::default();
     for outcome in outcomes {
-        if let Ok(Found::Graph(graph)) = &outcome.result {
+        if let Ok(OpResult::Graph(graph)) = &outcome.result {
             for (_, shard) in &graph.feeds {
                 for piece in shards.missing(shard) {
                     shards.insert(piece, ());
@@ -176,10 +179,10 @@ fn shards_of(outcomes: &[Outcome]) -> SpanMap<()> {
 
 impl<'w> Detection<'w> {
     pub(super) fn new(
-        holder: &'w Holder,
-        awaited: &'w Item,
-        placeholders: Option<&'w Item>,
-        news: &'w Mutex<News>,
+        holder: &'w CoordinatedHolder,
+        awaited: &'w RequestItem,
+        placeholders: Option<&'w RequestItem>,
+        news: &'w Mutex<DetectionNews>,
     ) -> Self {
         Self {
             holder,
@@ -256,7 +259,7 @@ impl<'w> Detection<'w> {
             let places = locks.iter().map(|lock| lock.target.place.clone());
             let places = places.chain(take(&mut others));
             let items: Vec<_> = (places.map(|own| self.item_at(self.awaited.id, own))).collect();
-            let op = coordinator.search(Question::Watch);
+            let op = coordinator.search(SearchQuestion::Watch);
             let outcomes = coordinator.call(op, None, &items, self.call_timeout).await;
             holder.end_placing(&items, &outcomes);
             holder.review_watch();
@@ -275,7 +278,7 @@ impl<'w> Detection<'w> {
         self.watched_locks = is_watched.then_some(firsts);
     }
 
-    fn note_failures(&mut self, outcomes: &[Outcome]) {
+    fn note_failures(&mut self, outcomes: &[ItemOutcome]) {
         let coordinator = &self.holder.coordinator;
         if outcomes.iter().any(|outcome| outcome.result.is_err()) {
             coordinator.busy.lock().clear();
@@ -290,7 +293,7 @@ impl<'w> Detection<'w> {
     }
 
     /// The acknowledgement of another arrival than that one.
-    async fn next_queue(&self, last: Option<Stamp>) -> Queued {
+    async fn next_queue(&self, last: Option<ClusterTime>) -> WaitAcknowledgement {
         poll_fn(|_| match self.news.lock().queued {
             Some(queued) if Some(queued.arrived) != last => Poll::Ready(queued),
             _ => Poll::Pending,
@@ -298,9 +301,9 @@ impl<'w> Detection<'w> {
         .await
     }
 
-    fn item(&self, id: HolderId, key: Key, place: Place, step: u64) -> Item {
+    fn item(&self, id: HolderId, key: Key, place: Place, step: u64) -> RequestItem {
         let detail = Detail::None;
-        Item {
+        RequestItem {
             id,
             target: Target { key, place, detail },
             step,
@@ -314,16 +317,16 @@ impl<'w> Detection<'w> {
     }
 
     /// An item that asks for the wait of a holder.
-    fn item_at(&self, id: HolderId, place: Place) -> Item {
+    fn item_at(&self, id: HolderId, place: Place) -> RequestItem {
         self.item(id, self.awaited.target.key, place, 0)
     }
 
-    fn item_of(&self, wait: &Wait) -> Item {
+    fn item_of(&self, wait: &GraphWait) -> RequestItem {
         self.item(wait.id, wait.key, wait.address.place.clone(), wait.number)
     }
 
     /// The items for this wait and for these busy nodes, and the most waits to ask a node for.
-    fn first_items(&self, mut places: Vec<Place>) -> (Vec<Item>, usize) {
+    fn first_items(&self, mut places: Vec<Place>) -> (Vec<RequestItem>, usize) {
         let most = if places.is_empty() { 0 } else { FEW_WAITS };
         places.insert(0, self.awaited.target.place.first());
         let item = |place| self.item_at(self.awaited.id, place);
@@ -331,10 +334,14 @@ impl<'w> Detection<'w> {
     }
 
     /// Takes one step. Returns the answer for each item, with the origin of its node.
-    async fn ask(&mut self, question: Question, items: &[Item]) -> Vec<(Option<u64>, Graph)> {
+    async fn ask(
+        &mut self,
+        question: SearchQuestion,
+        items: &[RequestItem],
+    ) -> Vec<(Option<u64>, Graph)> {
         let coordinator = &self.holder.coordinator;
-        let is_announcement = matches!(question, Question::Announce { .. });
-        let needs_all = !is_announcement && !matches!(question, Question::Follow { .. });
+        let is_announcement = matches!(question, SearchQuestion::Announce { .. });
+        let needs_all = !is_announcement && !matches!(question, SearchQuestion::Follow { .. });
         // A lock that the holder has given up must not lead to this wait.
         let earlier = self.holder.earlier().filter(|_| is_announcement);
         let mut call = coordinator.call(
@@ -350,8 +357,8 @@ impl<'w> Detection<'w> {
         };
         self.note_failures(&outcomes);
         let now = coordinator.now();
-        let graph_of = |outcome: Outcome| {
-            if let Ok(Found::Graph(graph)) = outcome.result {
+        let graph_of = |outcome: ItemOutcome| {
+            if let Ok(OpResult::Graph(graph)) = outcome.result {
                 coordinator.stamps.observe(graph.read, now);
                 return (outcome.node, *graph);
             }
@@ -374,9 +381,11 @@ impl<'w> Detection<'w> {
             place: self.awaited.target.place.first(),
             step: self.awaited.step,
         };
-        let answers = self.ask(Question::Announce { address, most }, &items).await;
+        let answers = self
+            .ask(SearchQuestion::Announce { address, most }, &items)
+            .await;
         let mut is_awaited = self.placeholders.is_some();
-        let mut known = Known::default();
+        let mut known = KnownWaits::default();
         for (node, graph) in answers {
             is_awaited |= graph.is_awaited || node.is_none();
             known.add(node, graph);
@@ -388,7 +397,7 @@ impl<'w> Detection<'w> {
     }
 
     /// A cycle through this wait, or else the items for the next step.
-    fn walk(&self, known: &mut Known) -> Result<Vec<Member>, Vec<Item>> {
+    fn walk(&self, known: &mut KnownWaits) -> Result<Vec<CycleWait>, Vec<RequestItem>> {
         let walk = known.walk(self.awaited.id, self.awaited.step);
         if walk.cycle.is_some() || walk.nodes.len() > 2 {
             self.holder.coordinator.note_busy(walk.nodes);
@@ -414,12 +423,12 @@ impl<'w> Detection<'w> {
         }
     }
 
-    async fn find_cycle(&mut self) -> Option<Vec<Member>> {
-        let mut known = Known::default();
+    async fn find_cycle(&mut self) -> Option<Vec<CycleWait>> {
+        let mut known = KnownWaits::default();
         let (mut items, mut most) = self.first_items(self.holder.coordinator.busy_nodes());
         let mut steps = 0;
         while !items.is_empty() {
-            for (node, graph) in self.ask(Question::Follow { most }, &items).await {
+            for (node, graph) in self.ask(SearchQuestion::Follow { most }, &items).await {
                 known.add(node, graph);
             }
             match self.walk(&mut known) {
@@ -439,11 +448,11 @@ impl<'w> Detection<'w> {
     /// Lets the node of this wait count the deadlock that it has failed with.
     fn report(&self, cycle: Cycle) {
         let coordinator = &self.holder.coordinator;
-        let Item {
+        let RequestItem {
             id, step, target, ..
         } = self.awaited;
-        let order = Order {
-            op: coordinator.search(Question::Report(cycle)),
+        let order = CallArguments {
+            op: coordinator.search(SearchQuestion::Report(cycle)),
             earlier: None,
             items: vec![self.item(*id, target.key, target.place.first(), *step)],
             timeout: PAUSE,
@@ -453,18 +462,18 @@ impl<'w> Detection<'w> {
     }
 
     /// Confirms a cycle, and ends one of its waits.
-    async fn break_cycle(&mut self, cycle: &[Member]) {
+    async fn break_cycle(&mut self, cycle: &[CycleWait]) {
         let coordinator = &self.holder.coordinator;
         let start = coordinator.now();
         let items: Vec<_> = graph::waiters_of(cycle)
             .map(|(wait, _)| self.item_of(wait))
             .collect();
-        let answers = self.ask(Question::Confirm, &items).await;
+        let answers = self.ask(SearchQuestion::Confirm, &items).await;
         let again = answers.iter().map(|(_, graph)| graph.waits.first());
         if !graph::is_unchanged(cycle, again) {
             return;
         }
-        let Remedy { at, next, error } = graph::remedy(cycle);
+        let CycleRemedy { at, next, error } = graph::remedy(cycle);
         if cycle[at].wait.id == self.awaited.id
             && let Some(error) = error
         {
@@ -477,9 +486,10 @@ impl<'w> Detection<'w> {
         let order = Break {
             step: cycle[at].wait.address.step,
             next,
-            until: Stamp(answers[at].1.read.0.saturating_add(grace.0)),
+            until: ClusterTime(answers[at].1.read.0.saturating_add(grace.0)),
             cycle: error,
         };
-        self.ask(Question::Break(order), &items[at..=at]).await;
+        self.ask(SearchQuestion::Break(order), &items[at..=at])
+            .await;
     }
 }

@@ -13,14 +13,17 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use super::calls::{Address, Awaiter, CallId, Calls, Effects, Moment, Order, Outcome, Sequel};
-use super::timers::Timer;
+use super::calls::{
+    Awaiter, CallArguments, CallEffects, CallId, CallSequel, Calls, FrameAddress, ItemOutcome,
+    Moment,
+};
+use super::timers::CoordinatorTimer;
 use super::{Coordinator, LOCAL_CALL_TIMEOUT, NEVER};
 use crate::error::AcquireError;
 use crate::node::wire::leases::LeaseOp;
-use crate::node::wire::link::Answer;
-use crate::node::wire::waits::Queued;
-use crate::node::wire::{Earlier, Item, Op};
+use crate::node::wire::link::LinkAnswer;
+use crate::node::wire::waits::WaitAcknowledgement;
+use crate::node::wire::{Earlier, RequestItem, RequestOp};
 use crate::routing::Span;
 use crate::sync::wake::{catch_panic, postpone, postpones, run_unless_postponed, wake_all};
 use crate::sync::{Arc, Mutex, MutexGuard};
@@ -30,7 +33,7 @@ use crate::types::Timestamp;
 pub(in crate::node) type WakeSender = Arc<dyn Fn() + Send + Sync>;
 
 /// The calls, and what their effects need.
-pub(super) struct Delivery {
+pub(super) struct CallDelivery {
     calls: Calls,
     wake_sender: Option<WakeSender>,
     /// The sender was woken, and has not flushed yet.
@@ -41,7 +44,7 @@ pub(super) struct Delivery {
     unfinished: usize,
 }
 
-impl Delivery {
+impl CallDelivery {
     pub(super) fn new(calls: Calls) -> Self {
         Self {
             calls,
@@ -60,19 +63,19 @@ pub(super) trait Asker: Sync {
     fn has_lock_on(&self, node: &dyn Fn() -> Option<u64>) -> bool;
 
     /// Gives up the steps of these items, which are its newest, and which no node has seen.
-    fn forget_unsent(&self, items: &[Item]);
+    fn forget_unsent(&self, items: &[RequestItem]);
 
     /// Takes an acknowledgement of its wait that no poll has taken.
-    fn note_queued(&self, queued: &Queued);
+    fn note_queued(&self, queued: &WaitAcknowledgement);
 }
 
-type Ended = Vec<(Sequel, Vec<Item>, Vec<Outcome>)>;
+type EndedCalls = Vec<(CallSequel, Vec<RequestItem>, Vec<ItemOutcome>)>;
 
 /// Runs sequels as a waker. So a chain of calls that are answered at once takes no more stack than
 /// one of them.
 struct Sequels {
     coordinator: Arc<Coordinator>,
-    ended: Mutex<Ended>,
+    ended: Mutex<EndedCalls>,
 }
 
 impl Wake for Sequels {
@@ -107,7 +110,7 @@ impl Coordinator {
 
     fn carry_out(
         &self,
-        mut delivery: MutexGuard<'_, Delivery>,
+        mut delivery: MutexGuard<'_, CallDelivery>,
         is_flush: bool,
         moment: Moment<'_>,
     ) {
@@ -145,7 +148,7 @@ impl Coordinator {
         }
     }
 
-    fn apply(&self, effects: Effects) {
+    fn apply(&self, effects: CallEffects) {
         let telemetry = &self.telemetry;
         telemetry.retried(effects.after_losses, effects.after_refusals);
         for error in &effects.undelivered {
@@ -153,8 +156,8 @@ impl Coordinator {
         }
         for (address, frame) in effects.frames {
             match address {
-                Address::ThisNode => self.host.serve(frame.bytes()),
-                Address::Transport(place, leader) => self.host.send(place, leader, frame),
+                FrameAddress::ThisNode => self.host.serve(frame.bytes()),
+                FrameAddress::Transport(place, leader) => self.host.send(place, leader, frame),
             }
         }
         let mut wakers = effects.wakers;
@@ -214,7 +217,7 @@ impl Coordinator {
         });
     }
 
-    pub(in crate::node) fn receive(&self, answer: &Answer) {
+    pub(in crate::node) fn receive(&self, answer: &LinkAnswer) {
         self.change(|calls, moment| calls.handle_answer(answer, moment));
     }
 
@@ -243,13 +246,13 @@ impl Coordinator {
     #[inline]
     pub(super) fn begin_call(
         &self,
-        order: Order,
-        sequel: impl FnOnce(&Arc<Self>, Vec<Item>, Vec<Outcome>) + Send + 'static,
+        order: CallArguments,
+        sequel: impl FnOnce(&Arc<Self>, Vec<RequestItem>, Vec<ItemOutcome>) + Send + 'static,
     ) -> CallId {
         self.begin(order, Awaiter::Sequel(Box::new(sequel)), false)
     }
 
-    fn begin(&self, order: Order, awaiter: Awaiter, is_new_work: bool) -> CallId {
+    fn begin(&self, order: CallArguments, awaiter: Awaiter, is_new_work: bool) -> CallId {
         let number = self.next_number();
         self.change(|calls, moment| calls.begin(number, order, awaiter, is_new_work, moment))
     }
@@ -260,7 +263,7 @@ impl Coordinator {
     }
 
     /// The outcomes that a call would have if it gave up now. `None` if it is over.
-    pub(super) fn outcomes_so_far(&self, call: CallId) -> Option<Vec<Outcome>> {
+    pub(super) fn outcomes_so_far(&self, call: CallId) -> Option<Vec<ItemOutcome>> {
         self.delivery.lock().calls.outcomes_so_far(call)
     }
 
@@ -276,13 +279,13 @@ impl Coordinator {
         let sent = self.change(|calls, moment| calls.refuse_waits(moment.now));
         self.wake_sleepers();
         for (op, items) in sent {
-            let Op::Lock(ask) = op else { continue };
+            let RequestOp::Lock(ask) = op else { continue };
             let op = match (ask.options, items[0].is_lease()) {
-                (Some(_), _) => Op::Lease(LeaseOp::Withdraw),
-                (None, true) => Op::Abort,
-                (None, false) => Op::Rollback(items[0].step..items[0].step + 1),
+                (Some(_), _) => RequestOp::Lease(LeaseOp::Withdraw),
+                (None, true) => RequestOp::Abort,
+                (None, false) => RequestOp::Rollback(items[0].step..items[0].step + 1),
             };
-            let order = Order {
+            let order = CallArguments {
                 op,
                 earlier: None,
                 items,
@@ -309,21 +312,21 @@ impl Coordinator {
         self.delivery.lock().calls.node_at(position)
     }
 
-    /// A call that begins at its first poll. [`Order`] describes the arguments. Items that it owns
-    /// are not copied, and [come back](Call::with_items).
+    /// A call that begins at its first poll. [`CallArguments`] describes the arguments. Items that
+    /// it owns are not copied, and [come back](CallFuture::with_items).
     pub(super) fn call<'c>(
         &'c self,
-        op: Op,
+        op: RequestOp,
         earlier: Option<Arc<Earlier>>,
-        items: impl Into<Cow<'c, [Item]>>,
+        items: impl Into<Cow<'c, [RequestItem]>>,
         timeout: Duration,
-    ) -> Call<'c> {
+    ) -> CallFuture<'c> {
         let items = items.into();
-        Call {
+        CallFuture {
             coordinator: self,
             count: items.len(),
             items,
-            stage: Stage::New(op, earlier, timeout),
+            stage: CallStage::New(op, earlier, timeout),
             asker: None,
             may_be_new_work: false,
             timer: self.timer(),
@@ -332,42 +335,42 @@ impl Coordinator {
     }
 
     /// Makes a call for one item, within the call timeout.
-    pub(super) async fn ask_one(&self, op: Op, item: &Item) -> Outcome {
+    pub(super) async fn ask_one(&self, op: RequestOp, item: &RequestItem) -> ItemOutcome {
         let call = self.call(op, None, std::slice::from_ref(item), self.call_timeout());
         let outcome = call.await.pop();
-        outcome.unwrap_or_else(|| Outcome::failed(AcquireError::Unanswered))
+        outcome.unwrap_or_else(|| ItemOutcome::failed(AcquireError::Unanswered))
     }
 }
 
-enum Stage {
-    New(Op, Option<Arc<Earlier>>, Duration),
+enum CallStage {
+    New(RequestOp, Option<Arc<Earlier>>, Duration),
     Begun(CallId),
     Ended { has_sent: bool },
 }
 
 /// Resolves to the outcome of each item. Dropping it cancels the call.
-pub(super) struct Call<'c> {
+pub(super) struct CallFuture<'c> {
     coordinator: &'c Coordinator,
     /// Those that it owns are with the calls while it is under way.
-    items: Cow<'c, [Item]>,
+    items: Cow<'c, [RequestItem]>,
     count: usize,
-    stage: Stage,
+    stage: CallStage,
     asker: Option<&'c dyn Asker>,
     may_be_new_work: bool,
-    timer: Timer<'c>,
+    timer: CoordinatorTimer<'c>,
     /// The last acknowledgement of its wait, until the caller takes it.
-    queued: Option<Box<Queued>>,
+    queued: Option<Box<WaitAcknowledgement>>,
 }
 
-impl Future for Call<'_> {
-    type Output = Vec<Outcome>;
+impl Future for CallFuture<'_> {
+    type Output = Vec<ItemOutcome>;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<Outcome>> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<ItemOutcome>> {
         self.get_mut().poll_outcomes(context)
     }
 }
 
-impl<'c> Call<'c> {
+impl<'c> CallFuture<'c> {
     /// Names the holder of a request for locks. New work may be held back or refused. If that ends
     /// before anything was sent, the holder forgets its steps, which then need no rollback.
     pub(super) fn set_asker(&mut self, holder: &'c dyn Asker, may_be_new_work: bool) {
@@ -379,10 +382,10 @@ impl<'c> Call<'c> {
         self.asker.filter(|_| self.may_be_new_work)
     }
 
-    fn poll_outcomes(&mut self, context: &Context<'_>) -> Poll<Vec<Outcome>> {
-        let id = match mem::replace(&mut self.stage, Stage::Ended { has_sent: true }) {
-            Stage::New(op, earlier, timeout) => {
-                let order = Order {
+    fn poll_outcomes(&mut self, context: &Context<'_>) -> Poll<Vec<ItemOutcome>> {
+        let id = match mem::replace(&mut self.stage, CallStage::Ended { has_sent: true }) {
+            CallStage::New(op, earlier, timeout) => {
+                let order = CallArguments {
                     op,
                     earlier,
                     items: match &mut self.items {
@@ -397,13 +400,13 @@ impl<'c> Call<'c> {
                     (self.newcomer()).is_some_and(|holder| !holder.has_lock_on(&node));
                 (self.coordinator).begin(order, Awaiter::Future(None), is_new_work)
             }
-            Stage::Begun(id) => id,
-            ended @ Stage::Ended { .. } => {
+            CallStage::Begun(id) => id,
+            ended @ CallStage::Ended { .. } => {
                 self.stage = ended;
                 return Poll::Pending;
             }
         };
-        self.stage = Stage::Begun(id);
+        self.stage = CallStage::Begun(id);
         let mut awaiter = Awaiter::Future(Some(context.waker().clone()));
         let mut delivery = self.coordinator.delivery.lock();
         let call = (delivery.calls.get_mut(id)).expect("a call stays until its future takes it");
@@ -417,14 +420,14 @@ impl<'c> Call<'c> {
         }
         let call = delivery.calls.take_ended(id);
         drop(delivery);
-        self.stage = Stage::Ended {
+        self.stage = CallStage::Ended {
             has_sent: call.has_sent,
         };
         self.take_back(call.items);
         Poll::Ready(call.outcomes)
     }
 
-    fn take_back(&mut self, mut items: Vec<Item>) {
+    fn take_back(&mut self, mut items: Vec<RequestItem>) {
         if let Cow::Owned(own) = &mut self.items {
             items.truncate(self.count);
             *own = items;
@@ -432,9 +435,9 @@ impl<'c> Call<'c> {
     }
 
     /// Resolves to its items too.
-    pub(super) async fn with_items(&mut self) -> (Vec<Item>, Vec<Outcome>) {
+    pub(super) async fn with_items(&mut self) -> (Vec<RequestItem>, Vec<ItemOutcome>) {
         let outcomes = (&mut *self).await;
-        if let Stage::Ended { has_sent: false } = self.stage {
+        if let CallStage::Ended { has_sent: false } = self.stage {
             // Its drop needs them.
             return (self.items.to_vec(), outcomes);
         }
@@ -446,7 +449,7 @@ impl<'c> Call<'c> {
         &mut self,
         limit: Timestamp,
         context: &Context<'_>,
-    ) -> Poll<Option<Vec<Outcome>>> {
+    ) -> Poll<Option<Vec<ItemOutcome>>> {
         if let Poll::Ready(outcomes) = self.poll_outcomes(context) {
             return Poll::Ready(Some(outcomes));
         }
@@ -454,13 +457,13 @@ impl<'c> Call<'c> {
             return Poll::Pending;
         }
         if self.coordinator.is_closed() {
-            let closed = Outcome::failed(AcquireError::Closed);
+            let closed = ItemOutcome::failed(AcquireError::Closed);
             return Poll::Ready(Some(vec![closed; self.count]));
         }
         Poll::Ready(None)
     }
 
-    pub(super) fn take_queued(&mut self) -> Option<Queued> {
+    pub(super) fn take_queued(&mut self) -> Option<WaitAcknowledgement> {
         self.queued.take().map(|queued| *queued)
     }
 
@@ -470,20 +473,20 @@ impl<'c> Call<'c> {
     }
 
     /// The outcomes that the call would have if it gave up now.
-    pub(super) fn outcomes_so_far(&self) -> Vec<Outcome> {
+    pub(super) fn outcomes_so_far(&self) -> Vec<ItemOutcome> {
         let outcomes = match self.stage {
-            Stage::Begun(id) => self.coordinator.outcomes_so_far(id),
+            CallStage::Begun(id) => self.coordinator.outcomes_so_far(id),
             _ => None,
         };
-        outcomes.unwrap_or_else(|| vec![Outcome::failed(AcquireError::Unanswered); self.count])
+        outcomes.unwrap_or_else(|| vec![ItemOutcome::failed(AcquireError::Unanswered); self.count])
     }
 }
 
-impl Drop for Call<'_> {
+impl Drop for CallFuture<'_> {
     fn drop(&mut self) {
         let has_sent = match self.stage {
-            Stage::New(..) => false,
-            Stage::Begun(id) => {
+            CallStage::New(..) => false,
+            CallStage::Begun(id) => {
                 let call = (self.coordinator).change(|calls, moment| calls.take(id, moment.now));
                 call.is_none_or(|call| {
                     self.queued = call.queued.or(self.queued.take());
@@ -491,7 +494,7 @@ impl Drop for Call<'_> {
                     call.has_sent
                 })
             }
-            Stage::Ended { has_sent } => has_sent,
+            CallStage::Ended { has_sent } => has_sent,
         };
         if !has_sent && let Some(holder) = self.newcomer() {
             holder.forget_unsent(&self.items);

@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Coordinator;
-use super::calls::{CallId, Order, Outcome};
+use super::calls::{CallArguments, CallId, ItemOutcome};
 use crate::engine::seam::coordination::Place;
-use crate::node::wire::{Earlier, Item, Op};
+use crate::node::wire::{Earlier, RequestItem, RequestOp};
 use crate::routing::Span;
 use crate::sync::Arc;
 
@@ -22,12 +22,12 @@ use crate::sync::Arc;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
 /// An end with ranges, while it may be overdue.
-struct Search {
+struct OverdueEnd {
     call: CallId,
-    op: Op,
+    op: RequestOp,
     earlier: Option<Arc<Earlier>>,
     /// Each with its index in the call.
-    ranges: Vec<(usize, Item)>,
+    ranges: Vec<(usize, RequestItem)>,
     /// The suspects that have got the end, by that index and their first positions.
     asked: BTreeSet<(usize, Vec<u8>)>,
     pause: Duration,
@@ -60,8 +60,8 @@ impl Coordinator {
     #[inline]
     pub(super) fn begin_end(
         &self,
-        order: Order,
-        sequel: impl FnOnce(&Arc<Self>, Vec<Item>, Vec<Outcome>) + Send + 'static,
+        order: CallArguments,
+        sequel: impl FnOnce(&Arc<Self>, Vec<RequestItem>, Vec<ItemOutcome>) + Send + 'static,
     ) {
         let mut ranges = vec![];
         for (index, item) in order.items.iter().enumerate() {
@@ -72,7 +72,7 @@ impl Coordinator {
         let arguments = (!ranges.is_empty()).then(|| (order.op.clone(), order.earlier.clone()));
         let call = self.begin_call(order, sequel);
         if let Some((op, earlier)) = arguments {
-            self.look_again(Search {
+            self.look_again(OverdueEnd {
                 call,
                 op,
                 earlier,
@@ -84,12 +84,12 @@ impl Coordinator {
     }
 
     #[inline(never)]
-    fn look_again(&self, search: Search) {
+    fn look_again(&self, search: OverdueEnd) {
         let due = self.now().saturating_add(search.pause);
         self.set_timer(due, |this| this.ask_suspects(search));
     }
 
-    fn ask_suspects(&self, mut search: Search) {
+    fn ask_suspects(&self, mut search: OverdueEnd) {
         let Some(outcomes) = self.outcomes_so_far(search.call) else {
             return;
         };
@@ -111,7 +111,7 @@ impl Coordinator {
             }
         }
         if !items.is_empty() {
-            let order = Order {
+            let order = CallArguments {
                 op: search.op.clone(),
                 earlier: search.earlier.clone(),
                 items,

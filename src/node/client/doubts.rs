@@ -6,7 +6,7 @@
 
 use super::Coordinator;
 use crate::engine::seam::coordination::{KeyFailure, KeyResult};
-use crate::node::wire::Item;
+use crate::node::wire::RequestItem;
 use crate::node::wire::leases::RELEASE_MEMORY;
 use crate::queue::LockName;
 use crate::sync::Arc;
@@ -56,7 +56,7 @@ pub(super) struct Releases {
 
 impl Releases {
     /// Gives each item that is a retry the id of its first call.
-    pub(super) fn begin(coordinator: &Arc<Coordinator>, items: &mut [Item]) -> Self {
+    pub(super) fn begin(coordinator: &Arc<Coordinator>, items: &mut [RequestItem]) -> Self {
         let now = coordinator.now();
         let mut doubts = coordinator.doubts.lock();
         let mut unanswered = vec![];

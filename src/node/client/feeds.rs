@@ -20,11 +20,11 @@ use std::collections::hash_map::Entry;
 use std::time::Duration;
 
 use super::Coordinator;
-use super::calls::{CallId, Order, Outcome};
+use super::calls::{CallArguments, CallId, ItemOutcome};
 use super::upkeep::LONGEST_PAUSE;
 use crate::engine::seam::coordination::{Detail, Place, Target};
 use crate::node::wire::leases::LeaseOp;
-use crate::node::wire::{Found, Op};
+use crate::node::wire::{OpResult, RequestOp};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::table::BY_TOKEN;
@@ -36,9 +36,9 @@ const SHORTEST_LIFE: Duration = Duration::from_millis(100);
 
 /// By their numbers.
 #[derive(Default)]
-pub(super) struct Feeds(foldhash::HashMap<u64, Feed>);
+pub(super) struct FeedSubscriptions(foldhash::HashMap<u64, FeedSubscription>);
 
-struct Feed {
+struct FeedSubscription {
     /// The numbers of their ids.
     members: BTreeSet<u64>,
     opened: Timestamp,
@@ -57,7 +57,7 @@ pub(super) struct Listening {
     turn: u64,
 }
 
-impl Feeds {
+impl FeedSubscriptions {
     /// Adds a member. Returns the first request of a new feed.
     pub(super) fn join(
         &mut self,
@@ -67,7 +67,7 @@ impl Feeds {
     ) -> Option<Listening> {
         let entry = self.0.entry(feed);
         let is_new = matches!(entry, Entry::Vacant(_));
-        let known = entry.or_insert_with(|| Feed {
+        let known = entry.or_insert_with(|| FeedSubscription {
             members: BTreeSet::new(),
             opened: now,
             turn: 0,
@@ -92,12 +92,12 @@ impl Feeds {
     }
 
     /// The feed of a request, unless a later one has followed that.
-    fn of(&mut self, listening: &Listening) -> Option<&mut Feed> {
+    fn of(&mut self, listening: &Listening) -> Option<&mut FeedSubscription> {
         let feed = self.0.get_mut(&listening.feed);
         feed.filter(|feed| feed.turn == listening.turn)
     }
 
-    fn remove(&mut self, feed: u64) -> Option<Feed> {
+    fn remove(&mut self, feed: u64) -> Option<FeedSubscription> {
         let removed = self.0.remove(&feed);
         shrink(&mut self.0);
         removed
@@ -119,8 +119,8 @@ impl Coordinator {
             place: listening.place.clone(),
             detail: Detail::None,
         };
-        let order = Order {
-            op: Op::Lease(LeaseOp::AwaitNews { feed, seen }),
+        let order = CallArguments {
+            op: RequestOp::Lease(LeaseOp::AwaitNews { feed, seen }),
             earlier: None,
             items: vec![self.item_of(target, Token::NONE, BY_TOKEN)],
             timeout: Duration::MAX,
@@ -138,9 +138,9 @@ impl Coordinator {
         }
     }
 
-    fn take_news(self: &Arc<Self>, mut listening: Listening, outcomes: &[Outcome]) {
+    fn take_news(self: &Arc<Self>, mut listening: Listening, outcomes: &[ItemOutcome]) {
         match outcomes.first().map(|outcome| &outcome.result) {
-            Some(Ok(Found::News(news))) => {
+            Some(Ok(OpResult::News(news))) => {
                 listening.seen = news.seen;
                 self.listen(listening);
                 self.take_hints(&news.hints);

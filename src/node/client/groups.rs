@@ -37,21 +37,21 @@ mod round;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(super) use self::roster::Roster;
-pub(super) use self::round::{Round, Tally};
-use super::calls::Outcome;
-use super::chores::{Alarm, Member, bring_forward};
-use super::holder::{Holder, State};
+pub(super) use self::roster::GroupRoster;
+pub(super) use self::round::{HeartbeatRound, RoundTally};
+use super::calls::ItemOutcome;
+use super::chores::{Alarm, GroupPlace, bring_forward};
+use super::holder::{CoordinatedHolder, HolderState};
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{Detail, Place, Target};
-use crate::node::wire::Item;
+use crate::node::wire::RequestItem;
 use crate::queue::{SessionCore, Signal};
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
 use crate::table::BY_TOKEN;
 use crate::types::{HolderId, Key, OwnerId, Timestamp, Token};
 
-pub(super) type Groups = BTreeMap<GroupName, Arc<Group>>;
+pub(super) type LeaseGroups = BTreeMap<GroupName, Arc<LeaseGroup>>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum GroupName {
@@ -62,34 +62,39 @@ pub(super) enum GroupName {
 }
 
 /// See the head of this file.
-pub(super) struct Group {
+pub(super) struct LeaseGroup {
     /// That of its parts.
     pub(super) id: HolderId,
     ttl: Duration,
     pub(super) session: Option<Arc<SessionCore>>,
-    pub(super) roster: Mutex<Roster>,
+    pub(super) roster: Mutex<GroupRoster>,
     pub(super) alarm: Alarm,
 }
 
-impl Group {
+impl LeaseGroup {
     pub(super) fn new(id: HolderId, ttl: Duration, session: Option<Arc<SessionCore>>) -> Self {
         Self {
             id,
             ttl,
             session,
-            roster: Mutex::new(Roster::new()),
+            roster: Mutex::new(GroupRoster::new()),
             alarm: Alarm::default(),
         }
     }
 
     /// The item of a call for its part. Its step is the number of the departures that are `seen`.
-    pub(super) fn item_at(&self, coordinator: &Coordinator, place: Place, seen: u64) -> Item {
+    pub(super) fn item_at(
+        &self,
+        coordinator: &Coordinator,
+        place: Place,
+        seen: u64,
+    ) -> RequestItem {
         let target = Target {
             key: Key::from_raw(0),
             place,
             detail: Detail::None,
         };
-        Item {
+        RequestItem {
             id: self.id,
             ttl: self.ttl,
             step: seen,
@@ -160,14 +165,14 @@ impl Group {
             holder.review();
         }
         if is_due {
-            let (_, round) = Round::new(self, is_renewal.then_some(self.ttl), None);
+            let (_, round) = HeartbeatRound::new(self, is_renewal.then_some(self.ttl), None);
             round.begin(coordinator);
         }
     }
 
     /// Names the members that have got loose since the last heartbeat.
     pub(super) fn keep_newcomers(self: &Arc<Self>, coordinator: &Arc<Coordinator>) {
-        let (_, round) = Round::new(self, Some(self.ttl), None);
+        let (_, round) = HeartbeatRound::new(self, Some(self.ttl), None);
         round.name_loose(coordinator);
     }
 }
@@ -176,12 +181,12 @@ impl Coordinator {
     /// Makes the lease a loose member of the automatic group of its TTL, unless it has ended.
     pub(super) fn join_automatic_group(
         self: &Arc<Self>,
-        holder: &Arc<Holder>,
-    ) -> Option<Arc<Group>> {
+        holder: &Arc<CoordinatedHolder>,
+    ) -> Option<Arc<LeaseGroup>> {
         let ttl = holder.ttl;
         let period = self.period_of(ttl);
         let next = bring_forward(self.now().saturating_plus(period), period);
-        let new = || Arc::new(Group::new(self.new_id(OwnerId::default()), ttl, None));
+        let new = || Arc::new(LeaseGroup::new(self.new_id(OwnerId::default()), ttl, None));
         let mut groups = self.groups.lock();
         if self.is_closed() {
             return None;
@@ -197,7 +202,7 @@ impl Coordinator {
     }
 
     /// Ends an automatic group without members. Its parts expire, and its strays with them.
-    fn forget_if_empty(&self, group: &Group) -> bool {
+    fn forget_if_empty(&self, group: &LeaseGroup) -> bool {
         let name = GroupName::Automatic(group.ttl);
         let mut groups = self.groups.lock();
         let is_empty = group.roster.lock().len == 0;
@@ -210,7 +215,7 @@ impl Coordinator {
     /// Takes the items of leases that may be in an automatic part, and have no guard that counts on
     /// that (invariant 2).
     #[cold]
-    pub(super) fn add_strays(&self, items: &[Item]) {
+    pub(super) fn add_strays(&self, items: &[RequestItem]) {
         for item in items
             .iter()
             .filter(|own| own.names_hold && !own.is_by_token)
@@ -222,16 +227,16 @@ impl Coordinator {
     }
 }
 
-impl State {
+impl HolderState {
     #[inline]
     pub(super) fn is_in_cohort(&self) -> bool {
-        self.chores.member().is_some_and(Member::is_in_cohort)
+        self.chores.member().is_some_and(GroupPlace::is_in_cohort)
     }
 
     /// Brings the deadline up to that of its cohort, if it is in one.
     #[inline]
     pub(super) fn read_cohort(&mut self) {
-        if let Some(until) = self.chores.member().and_then(Member::until)
+        if let Some(until) = self.chores.member().and_then(GroupPlace::until)
             && let Some(lock) = self.locks.only()
         {
             lock.until = lock.until.max(until);
@@ -240,14 +245,14 @@ impl State {
     }
 }
 
-impl Holder {
+impl CoordinatedHolder {
     /// Whether the timer of a group watches its deadline.
     pub(super) fn is_in_cohort(&self) -> bool {
         self.state.lock().is_in_cohort()
     }
 
     #[inline]
-    pub(super) fn group(&self) -> Option<Arc<Group>> {
+    pub(super) fn group(&self) -> Option<Arc<LeaseGroup>> {
         self.state.lock().chores.member()?;
         let name = match self.session() {
             Some(session) => GroupName::Session(session.id),
@@ -281,10 +286,10 @@ impl Holder {
     /// Runs before the holder takes the outcomes of a call. Another caller may have shortened the
     /// lease, and the next heartbeat has yet to say so.
     #[inline]
-    pub(super) fn compare_with_cohort(&self, outcomes: &[Outcome]) {
+    pub(super) fn compare_with_cohort(&self, outcomes: &[ItemOutcome]) {
         let mut state = self.state.lock();
         state.read_cohort();
-        let until = state.chores.member().and_then(Member::until);
+        let until = state.chores.member().and_then(GroupPlace::until);
         drop(state);
         if let (Some(until), [outcome]) = (until, outcomes)
             && outcome.result.is_ok()
@@ -300,7 +305,7 @@ impl Holder {
         self.group().map(|group| self.leave(&group)).is_some()
     }
 
-    fn leave(&self, group: &Group) {
+    fn leave(&self, group: &LeaseGroup) {
         let removed = group.roster.lock().remove(self);
         if let Some(this) = removed {
             this.review();

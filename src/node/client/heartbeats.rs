@@ -4,7 +4,7 @@
 //! But a later answer still prolongs the locks, and on a slow node it is the only kind. So the call
 //! goes on for the rest of the TTL.
 //!
-//! | a [`Check`] meets | then |
+//! | a [`HolderCheck`] meets | then |
 //! |---|---|
 //! | the end of the call timeout | the answers so far count, and the caller has its result |
 //! | all answers | they count, and the caller has its result unless it had one |
@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use super::Coordinator;
 pub(super) use super::caller::Caller;
-use super::calls::{Order, Outcome};
-use super::holder::Holder;
+use super::calls::{CallArguments, ItemOutcome};
+use super::holder::CoordinatedHolder;
 use crate::engine::seam::coordination::{Confirmation, Confirmed};
 use crate::error::{AcquireError, TransactionError};
-use crate::node::wire::{Item, Op};
+use crate::node::wire::{RequestItem, RequestOp};
 use crate::sync::{Arc, Mutex};
 use crate::types::Timestamp;
 
@@ -29,8 +29,8 @@ const LONGEST_LISTENING: Duration = Duration::from_secs(60);
 type Then = Box<dyn FnOnce(Result<Confirmed, TransactionError>) + Send>;
 
 /// A check or a renewal of all locks of one holder.
-struct Check {
-    holder: Arc<Holder>,
+struct HolderCheck {
+    holder: Arc<CoordinatedHolder>,
     ttl: Option<Duration>,
     /// Its caller waits until then.
     end: Timestamp,
@@ -38,15 +38,15 @@ struct Check {
     then: Mutex<Option<Then>>,
 }
 
-impl Check {
+impl HolderCheck {
     fn begin(self: Arc<Self>, start: Timestamp) {
         let holder = Arc::clone(&self.holder);
-        let op = Op::Confirm(self.ttl);
+        let op = RequestOp::Confirm(self.ttl);
         let items = match holder.begin_call(&op) {
             Ok(items) => items,
             Err(error) => return self.tell(Err(error)),
         };
-        let order = Order {
+        let order = CallArguments {
             op,
             earlier: holder.earlier(),
             items,
@@ -57,15 +57,20 @@ impl Check {
         holder.coordinator.begin_heartbeat(
             order,
             move |_, items, outcomes| {
-                let op = Op::Confirm(this.ttl);
+                let op = RequestOp::Confirm(this.ttl);
                 this.tell(this.holder.end_call(&op, items, outcomes));
             },
             move |_, items, outcomes| self.conclude(start, &items, &outcomes),
         );
     }
 
-    fn conclude(self: Arc<Self>, start: Timestamp, items: &[Item], outcomes: &[Outcome]) {
-        let op = Op::Confirm(self.ttl);
+    fn conclude(
+        self: Arc<Self>,
+        start: Timestamp,
+        items: &[RequestItem],
+        outcomes: &[ItemOutcome],
+    ) {
+        let op = RequestOp::Confirm(self.ttl);
         if let Some(result) = self.holder.conclude(&op, items, outcomes, self.end) {
             return self.tell(result);
         }
@@ -82,7 +87,7 @@ impl Check {
     }
 }
 
-impl Holder {
+impl CoordinatedHolder {
     /// Checks all locks in the background, and with a TTL renews them. It calls `then` by the end
     /// of the timeout, unless the node is dropped before.
     pub(super) fn confirm_then(
@@ -92,7 +97,7 @@ impl Holder {
         then: impl FnOnce(Result<Confirmed, TransactionError>) + Send + 'static,
     ) {
         let now = self.coordinator.now();
-        let check = Arc::new(Check {
+        let check = Arc::new(HolderCheck {
             holder: Arc::clone(self),
             ttl,
             end: now.saturating_add(call_timeout),
@@ -104,7 +109,7 @@ impl Holder {
     /// Like [`confirm`](Self::confirm), but in the background, where a late answer still counts.
     pub(crate) fn spawn_confirm(self: &Arc<Self>, ttl: Option<Duration>) -> Confirmation {
         let (answer, mut caller) = Caller::new();
-        let call_timeout = self.coordinator.timeout_for(&Op::Confirm(ttl));
+        let call_timeout = self.coordinator.timeout_for(&RequestOp::Confirm(ttl));
         self.confirm_then(ttl, call_timeout, move |result| caller.tell(result));
         answer
     }
@@ -112,7 +117,7 @@ impl Holder {
 
 impl Coordinator {
     /// How long the caller of that operation waits. A heartbeat has to leave time for the next one.
-    pub(super) fn timeout_for(&self, op: &Op) -> Duration {
+    pub(super) fn timeout_for(&self, op: &RequestOp) -> Duration {
         let third = op.renewal().map_or(Duration::MAX, |ttl| ttl / 3);
         self.call_timeout().min(third)
     }
@@ -121,9 +126,9 @@ impl Coordinator {
     /// the outcomes at that time. Another thread may run the sequel meanwhile.
     pub(super) fn begin_heartbeat(
         self: &Arc<Self>,
-        mut order: Order,
-        overdue: impl FnOnce(&Arc<Self>, &[Item], &[Outcome]) + Send + 'static,
-        sequel: impl FnOnce(&Arc<Self>, Vec<Item>, Vec<Outcome>) + Send + 'static,
+        mut order: CallArguments,
+        overdue: impl FnOnce(&Arc<Self>, &[RequestItem], &[ItemOutcome]) + Send + 'static,
+        sequel: impl FnOnce(&Arc<Self>, Vec<RequestItem>, Vec<ItemOutcome>) + Send + 'static,
     ) {
         let Some(ttl) = order.op.renewal() else {
             self.begin_call(order, sequel);
@@ -136,7 +141,10 @@ impl Coordinator {
         let timer = self.set_timer(due, move |this| {
             let outcomes = match begun.get() {
                 Some(&call) => this.outcomes_so_far(call),
-                None => Some(vec![Outcome::failed(AcquireError::Unanswered); items.len()]),
+                None => Some(vec![
+                    ItemOutcome::failed(AcquireError::Unanswered);
+                    items.len()
+                ]),
             };
             if let Some(outcomes) = outcomes {
                 this.telemetry.undelivered(&AcquireError::Unanswered);

@@ -1,12 +1,12 @@
 //! One holder, and the calls for all its locks.
 //!
-//! A client may hold millions of leases, and each is a holder. So its [`State`] has only what each
-//! held lease needs. The rest is in two boxes:
+//! A client may hold millions of leases, and each is a holder. So its [`HolderState`] has only what
+//! each held lease needs. The rest is in two boxes:
 //!
 //! | part | made | dropped |
 //! |---|---|---|
-//! | [`Requests`] | when a transaction asks, or a lease has to wait | when a lease is granted |
-//! | [`Rare`] | at the first loss, rollback, re-entry or change of a mode | with the holder |
+//! | [`LockRequests`] | when a transaction asks, or a lease has to wait | when a lease is granted |
+//! | [`RareHolderState`] | at a loss, rollback, re-entry or change of a mode | with the holder |
 
 use std::mem;
 use std::ops::Range;
@@ -15,21 +15,21 @@ use std::task::Waker;
 use std::time::Duration;
 
 use super::caller::Caller;
-use super::calls::Order;
-use super::calls::Outcome;
+use super::calls::CallArguments;
+use super::calls::ItemOutcome;
 use super::chores::Chores;
 use super::delivery::Asker;
-use super::locks::{Grant, Head, Locks};
-use super::turns::Requests;
-use super::watching::Watching;
+use super::locks::{GrantedStep, HolderLocks, ItemHead};
+use super::turns::LockRequests;
+use super::watching::WatchState;
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{Answer, Calling, Confirmed, Ending};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{AskOptions, LeaseOp};
-use crate::node::wire::waits::Queued;
-use crate::node::wire::{Earlier, Found, Item, MOST_ITEMS, Op};
+use crate::node::wire::waits::WaitAcknowledgement;
+use crate::node::wire::{Earlier, MOST_ITEMS, OpResult, RequestItem, RequestOp};
 use crate::queue::SessionCore;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex, MutexGuard};
@@ -39,17 +39,17 @@ use crate::types::{FencingToken, HolderId, Interval, Key, Loss, OwnerId, Timesta
 const LONGEST_ENDING: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
-pub(crate) enum Kind {
+pub(crate) enum GuardKind {
     Transaction,
     /// One lease, or those of an `acquire_all`.
     Lease {
         kind: HolderKind,
-        terms: Terms,
+        terms: OptionFlags,
         session: Option<Arc<SessionCore>>,
     },
 }
 
-impl Kind {
+impl GuardKind {
     /// What its items say of it.
     pub(super) fn on_shard(&self) -> HolderKind {
         match *self {
@@ -61,14 +61,14 @@ impl Kind {
 
 /// What the options of a lease mean to its coordinator after the request.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Terms {
+pub(crate) struct OptionFlags {
     /// It has an option or a session.
     has_any: bool,
     has_lock_delay: bool,
     has_max_hold: bool,
 }
 
-impl Terms {
+impl OptionFlags {
     pub(super) fn of(options: Option<&AskOptions>) -> Self {
         options.map_or_else(Self::default, |options| Self {
             has_any: true,
@@ -80,31 +80,31 @@ impl Terms {
 
 /// Where `leases.rs` has put the holder of a single lease, once that was granted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Listing {
+pub(super) enum LeaseListing {
     None,
     ByNumber,
     ByKeyToo,
 }
 
 /// A transaction, a lease or a set of leases.
-pub(crate) struct Holder {
-    me: Weak<Holder>,
+pub(crate) struct CoordinatedHolder {
+    me: Weak<CoordinatedHolder>,
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) owner: OwnerId,
     pub(super) ttl: Duration,
-    pub(super) kind: Kind,
+    pub(super) kind: GuardKind,
     /// A restart keeps it.
     pub(super) begun: Timestamp,
-    pub(super) state: Mutex<State>,
+    pub(super) state: Mutex<HolderState>,
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(super) struct State {
+pub(super) struct HolderState {
     /// A restart takes a new one.
     pub(super) id: HolderId,
     /// Steps begin at 1, and go on after a restart.
     pub(super) next_step: u64,
-    pub(super) locks: Locks,
+    pub(super) locks: HolderLocks,
     pub(super) loss: Option<Loss>,
     pub(super) is_prepared: bool,
     has_ended: bool,
@@ -115,7 +115,7 @@ pub(super) struct State {
     /// When the next heartbeat is due, if the coordinator sends them.
     pub(super) renew_at: Timestamp,
     pub(super) chores: Chores,
-    pub(super) listing: Listing,
+    pub(super) listing: LeaseListing,
     /// The thread that has got its guard was panicking already.
     pub(super) is_unwinding: bool,
     /// The end of its lease with all holds, by the last reply. It comes earlier if another hold
@@ -123,19 +123,19 @@ pub(super) struct State {
     pub(super) whole: Option<Timestamp>,
     /// How a lock has ended that is found over before its deadline.
     pub(super) early_loss: Loss,
-    pub(super) requests: Option<Box<Requests>>,
-    pub(super) rare: Option<Box<Rare>>,
-    pub(super) watch: Option<Box<Watching>>,
+    pub(super) requests: Option<Box<LockRequests>>,
+    pub(super) rare: Option<Box<RareHolderState>>,
+    pub(super) watch: Option<Box<WatchState>>,
 }
 
-/// The part of a [`State`] that most holders never need.
+/// The part of a [`HolderState`] that most holders never need.
 #[derive(Default)]
-pub(super) struct Rare {
+pub(super) struct RareHolderState {
     /// The first step that is lost. It is 0 if the holder is aborted.
     failure: Option<(u64, TransactionError)>,
     /// Its rollbacks and aborts that have no answer yet.
     earlier: Option<Arc<Earlier>>,
-    attempt: Option<Arc<Attempt>>,
+    attempt: Option<Arc<TransactionAttempt>>,
     /// That of a renewal, if it was above the holder's own.
     longest_ttl: Duration,
     /// The number of the first holder of the lease that it has asked to enter.
@@ -150,12 +150,12 @@ pub(super) struct Rare {
 
 /// One id of a transaction, which its rollbacks and its abort share. Later requests bring that
 /// abort along until all these are over: a rollback may be for a node that the abort misses.
-struct Attempt {
-    holder: Weak<Holder>,
+struct TransactionAttempt {
+    holder: Weak<CoordinatedHolder>,
     number: u64,
 }
 
-impl Attempt {
+impl TransactionAttempt {
     fn change_earlier(&self, change: impl FnOnce(&mut Earlier)) {
         if let Some(holder) = self.holder.upgrade() {
             holder.state.lock().change_earlier(change);
@@ -163,13 +163,13 @@ impl Attempt {
     }
 }
 
-impl Drop for Attempt {
+impl Drop for TransactionAttempt {
     fn drop(&mut self) {
         self.change_earlier(|earlier| earlier.aborts.retain(|&own| own != self.number));
     }
 }
 
-impl State {
+impl HolderState {
     pub(super) fn check(&self) -> Result<(), TransactionError> {
         if self.has_ended {
             return Err(TransactionError::Ended);
@@ -178,11 +178,11 @@ impl State {
         failure.map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    pub(super) fn requests(&mut self) -> &mut Requests {
+    pub(super) fn requests(&mut self) -> &mut LockRequests {
         self.requests.get_or_insert_default()
     }
 
-    pub(super) fn rare(&mut self) -> &mut Rare {
+    pub(super) fn rare(&mut self) -> &mut RareHolderState {
         self.rare.get_or_insert_default()
     }
 
@@ -196,7 +196,7 @@ impl State {
 
     /// Whether it is a single lease whose caller has got it.
     pub(super) fn is_listed(&self) -> bool {
-        self.listing != Listing::None
+        self.listing != LeaseListing::None
     }
 
     /// Takes the waker of the request under way.
@@ -236,7 +236,7 @@ impl State {
     }
 
     /// Gives up the steps from `first` on. Returns their items.
-    fn take_from(&mut self, first: u64, head: Head) -> Vec<Item> {
+    fn take_from(&mut self, first: u64, head: ItemHead) -> Vec<RequestItem> {
         let items = self.locks.take_from(first, head);
         if self.locks.is_empty() {
             self.until = NEVER;
@@ -284,12 +284,12 @@ impl Coordinator {
         self: &Arc<Self>,
         owner: OwnerId,
         ttl: Duration,
-        kind: Kind,
-    ) -> Arc<Holder> {
-        let state = Mutex::new(State {
+        kind: GuardKind,
+    ) -> Arc<CoordinatedHolder> {
+        let state = Mutex::new(HolderState {
             id: self.new_id(owner),
             next_step: 1,
-            locks: Locks::default(),
+            locks: HolderLocks::default(),
             loss: None,
             is_prepared: false,
             has_ended: false,
@@ -297,7 +297,7 @@ impl Coordinator {
             until: NEVER,
             renew_at: NEVER,
             chores: Chores::default(),
-            listing: Listing::None,
+            listing: LeaseListing::None,
             is_unwinding: false,
             whole: None,
             early_loss: Loss::Revoked,
@@ -305,7 +305,7 @@ impl Coordinator {
             rare: None,
             watch: None,
         });
-        Arc::new_cyclic(|me| Holder {
+        Arc::new_cyclic(|me| CoordinatedHolder {
             me: Weak::clone(me),
             coordinator: Arc::clone(self),
             owner,
@@ -320,9 +320,9 @@ impl Coordinator {
     /// `answered` if each shard has the call.
     pub(super) fn give_up(
         self: &Arc<Self>,
-        op: Op,
+        op: RequestOp,
         earlier: Option<Arc<Earlier>>,
-        items: Vec<Item>,
+        items: Vec<RequestItem>,
         ttl: Duration,
         answered: impl FnOnce() + Send + 'static,
     ) -> Ending {
@@ -336,17 +336,17 @@ impl Coordinator {
     /// The same, with a sequel for the result. That is dropped if the node is dropped first.
     pub(super) fn give_up_then(
         self: &Arc<Self>,
-        op: Op,
+        op: RequestOp,
         earlier: Option<Arc<Earlier>>,
-        items: Vec<Item>,
+        items: Vec<RequestItem>,
         ttl: Duration,
         then: impl FnOnce(&Arc<Self>, Result<(), TransactionError>) + Send + 'static,
     ) {
         debug_assert!(!op.waits(), "an end waits in no queue");
         let start = self.now();
-        let is_release = matches!(op, Op::Commit | Op::UnawaitedCommit);
-        let frees = is_release || matches!(op, Op::Abort);
-        let order = Order {
+        let is_release = matches!(op, RequestOp::Commit | RequestOp::UnawaitedCommit);
+        let frees = is_release || matches!(op, RequestOp::Abort);
+        let order = CallArguments {
             op,
             earlier,
             items,
@@ -368,7 +368,7 @@ impl Coordinator {
     fn explain_end(
         &self,
         error: TransactionError,
-        first: &Item,
+        first: &RequestItem,
         start: Timestamp,
         is_release: bool,
     ) -> TransactionError {
@@ -409,7 +409,7 @@ pub(super) fn slack(ttl: Duration) -> Duration {
 }
 
 /// The error of a call for a lock that is held.
-pub(super) fn error_of(item: &Item, error: &AcquireError) -> TransactionError {
+pub(super) fn error_of(item: &RequestItem, error: &AcquireError) -> TransactionError {
     match *error {
         AcquireError::Lapsed { token } => TransactionError::Lost {
             key: item.target.key,
@@ -422,7 +422,7 @@ pub(super) fn error_of(item: &Item, error: &AcquireError) -> TransactionError {
 }
 
 /// The most significant error of a call.
-fn worst(items: &[Item], outcomes: &[Outcome]) -> Result<(), TransactionError> {
+fn worst(items: &[RequestItem], outcomes: &[ItemOutcome]) -> Result<(), TransactionError> {
     debug_assert_eq!(items.len(), outcomes.len(), "each item has an outcome");
     let errors = outcomes.iter().map(|outcome| outcome.result.as_ref().err());
     let failed = items
@@ -439,7 +439,7 @@ fn worst(items: &[Item], outcomes: &[Outcome]) -> Result<(), TransactionError> {
     worst.map_or(Ok(()), |(item, error)| Err(error_of(item, error)))
 }
 
-impl Holder {
+impl CoordinatedHolder {
     pub(super) fn share(&self) -> Arc<Self> {
         self.me.upgrade().expect("a holder lives in its Arc")
     }
@@ -453,7 +453,7 @@ impl Holder {
     }
 
     pub(super) fn is_transaction(&self) -> bool {
-        matches!(self.kind, Kind::Transaction)
+        matches!(self.kind, GuardKind::Transaction)
     }
 
     /// Whether it is neither a transaction nor a set.
@@ -462,8 +462,8 @@ impl Holder {
     }
 
     #[inline]
-    pub(super) fn head(&self, state: &State) -> Head {
-        Head {
+    pub(super) fn head(&self, state: &HolderState) -> ItemHead {
+        ItemHead {
             id: state.id,
             ttl: self.ttl,
             kind: self.kind.on_shard(),
@@ -471,23 +471,23 @@ impl Holder {
     }
 
     /// The items of the locks that shards have granted.
-    pub(super) fn items(&self) -> Vec<Item> {
+    pub(super) fn items(&self) -> Vec<RequestItem> {
         let state = self.state.lock();
         state.locks.items(self.head(&state))
     }
 
     /// One of those for each node, and each whose node is not known.
-    pub(super) fn one_for_each_node(&self) -> Vec<Item> {
+    pub(super) fn one_for_each_node(&self) -> Vec<RequestItem> {
         let state = self.state.lock();
         state.locks.one_for_each_node(self.head(&state))
     }
 
-    fn take_from(&self, state: &mut State, first: u64) -> Vec<Item> {
+    fn take_from(&self, state: &mut HolderState, first: u64) -> Vec<RequestItem> {
         state.take_from(first, self.head(state))
     }
 
     /// No lock of it was given more time.
-    fn longest_ttl(&self, state: &State) -> Duration {
+    fn longest_ttl(&self, state: &HolderState) -> Duration {
         (state.rare.as_ref()).map_or(self.ttl, |rare| rare.longest_ttl.max(self.ttl))
     }
 
@@ -580,18 +580,19 @@ impl Holder {
         let error = state
             .locks
             .first()
-            .map_or(TransactionError::Ended, Grant::lost);
+            .map_or(TransactionError::Ended, GrantedStep::lost);
         let wakers = self.fail(&mut state, 0, error, loss);
         drop(state);
         self.abandon_group();
         wake_all(wakers);
     }
 
-    /// Like [`State::fail`], for a loss that the holder has not asked for. The wakers report it.
+    /// Like [`HolderState::fail`], for a loss that the holder has not asked for. The wakers report
+    /// it.
     #[inline]
     pub(super) fn fail(
         &self,
-        state: &mut State,
+        state: &mut HolderState,
         step: u64,
         error: TransactionError,
         loss: Loss,
@@ -604,11 +605,16 @@ impl Holder {
 
     /// The report of the first loss of a guard that has locks.
     #[inline]
-    fn loss_report(&self, state: &State, error: TransactionError, loss: Loss) -> Option<Waker> {
+    fn loss_report(
+        &self,
+        state: &HolderState,
+        error: TransactionError,
+        loss: Loss,
+    ) -> Option<Waker> {
         let telemetry = &self.coordinator.telemetry;
         telemetry.loss_report(self.owner, (error, loss), || {
             let is_closed = matches!(&self.kind,
-                Kind::Lease { session: Some(session), .. } if session.was_closed());
+                GuardKind::Lease { session: Some(session), .. } if session.was_closed());
             // A holder by token has taken no step: it only watches the lease of another guard.
             let is_guard = state.next_step > 1 && !state.is_detached;
             let first = state.locks.first()?;
@@ -621,7 +627,7 @@ impl Holder {
         &self,
         ttl: Option<Duration>,
     ) -> Result<Confirmed, TransactionError> {
-        let op = Op::Confirm(ttl);
+        let op = RequestOp::Confirm(ttl);
         self.ask_all(self.coordinator.timeout_for(&op), op).await
     }
 
@@ -638,11 +644,11 @@ impl Holder {
     /// Renews the other locks of a transaction that has lost one. A rollback may undo that loss.
     #[cold]
     fn renew_the_rest(self: &Arc<Self>) {
-        let op = Op::Confirm(Some(self.ttl));
+        let op = RequestOp::Confirm(Some(self.ttl));
         let state = self.state.lock();
         let items = state.locks.items(self.head(&state));
         drop(state);
-        let order = Order {
+        let order = CallArguments {
             timeout: self.coordinator.timeout_for(&op),
             op: op.clone(),
             earlier: self.earlier(),
@@ -661,7 +667,7 @@ impl Holder {
         self.check()?;
         // Also if an error follows: some shards may be prepared.
         self.state.lock().is_prepared = true;
-        self.ask_until_safe(self.coordinator.call_timeout(), &Op::Prepare)
+        self.ask_until_safe(self.coordinator.call_timeout(), &RequestOp::Prepare)
             .await
             .map(drop)
     }
@@ -670,9 +676,9 @@ impl Holder {
     ///
     /// The future is boxed, so that its many callers share its code and stay small.
     #[inline(never)]
-    pub(super) fn ask_all(&self, call_timeout: Duration, op: Op) -> Calling<'_, Confirmed> {
+    pub(super) fn ask_all(&self, call_timeout: Duration, op: RequestOp) -> Calling<'_, Confirmed> {
         debug_assert!(
-            matches!(op, Op::Confirm(_) | Op::Prepare),
+            matches!(op, RequestOp::Confirm(_) | RequestOp::Prepare),
             "the call keeps the locks"
         );
         Box::pin(async move { self.ask_until_safe(call_timeout, &op).await })
@@ -681,7 +687,7 @@ impl Holder {
     async fn ask_until_safe(
         &self,
         call_timeout: Duration,
-        op: &Op,
+        op: &RequestOp,
     ) -> Result<Confirmed, TransactionError> {
         let coordinator = &self.coordinator;
         let mut start = coordinator.now();
@@ -705,9 +711,9 @@ impl Holder {
     /// over, and there is time until the `end` to ask again.
     pub(super) fn conclude(
         &self,
-        op: &Op,
-        items: &[Item],
-        outcomes: &[Outcome],
+        op: &RequestOp,
+        items: &[RequestItem],
+        outcomes: &[ItemOutcome],
         end: Timestamp,
     ) -> Option<Result<Confirmed, TransactionError>> {
         let confirmed = match self.end_call(op, items, outcomes) {
@@ -723,10 +729,10 @@ impl Holder {
     }
 
     /// The items of a call for all locks.
-    pub(super) fn begin_call(&self, op: &Op) -> Result<Vec<Item>, TransactionError> {
+    pub(super) fn begin_call(&self, op: &RequestOp) -> Result<Vec<RequestItem>, TransactionError> {
         self.check()?;
         let mut state = self.state.lock();
-        if let Op::Confirm(Some(ttl)) = *op
+        if let RequestOp::Confirm(Some(ttl)) = *op
             && ttl > self.longest_ttl(&state)
         {
             state.rare().longest_ttl = ttl;
@@ -737,9 +743,9 @@ impl Holder {
     /// Takes the outcomes of that call. Those of steps that were given up meanwhile don't count.
     pub(super) fn end_call(
         &self,
-        op: &Op,
-        items: &[Item],
-        outcomes: &[Outcome],
+        op: &RequestOp,
+        items: &[RequestItem],
+        outcomes: &[ItemOutcome],
     ) -> Result<Confirmed, TransactionError> {
         debug_assert_eq!(items.len(), outcomes.len(), "each item has an outcome");
         self.compare_with_cohort(outcomes);
@@ -793,7 +799,7 @@ impl Holder {
         state.until = until;
         let mut wakers = vec![];
         if let Some((step, error, loss)) = failure {
-            let error = state.locks.grant(step).map_or(error, Grant::lost);
+            let error = state.locks.grant(step).map_or(error, GrantedStep::lost);
             let loss = match (loss, expired) {
                 (Loss::Expired, Some(until)) => state.expiry(until, self.slack()),
                 _ => loss,
@@ -801,8 +807,8 @@ impl Holder {
             wakers = self.fail(&mut state, step, error, loss);
         }
         if let [
-            outcome @ Outcome {
-                result: Ok(Found::Leases(_)),
+            outcome @ ItemOutcome {
+                result: Ok(OpResult::Leases(_)),
                 ..
             },
         ] = outcomes
@@ -813,7 +819,7 @@ impl Holder {
         }
         let ttl = op
             .renewal()
-            .or(matches!(op, Op::Prepare).then_some(self.ttl));
+            .or(matches!(op, RequestOp::Prepare).then_some(self.ttl));
         let first = outcomes
             .iter()
             .filter(|own| own.result.is_ok())
@@ -840,7 +846,7 @@ impl Holder {
         })
     }
 
-    pub(super) fn give_up(&self, op: Op, items: Vec<Item>) -> Ending {
+    pub(super) fn give_up(&self, op: RequestOp, items: Vec<RequestItem>) -> Ending {
         let state = self.state.lock();
         let ttl = self.longest_ttl(&state);
         let earlier = state.earlier();
@@ -851,9 +857,9 @@ impl Holder {
     /// Sends the rollback of these steps. Each later request brings it along, until it is durable.
     pub(super) fn send_rollback(
         &self,
-        mut state: MutexGuard<'_, State>,
+        mut state: MutexGuard<'_, HolderState>,
         steps: Range<u64>,
-        items: Vec<Item>,
+        items: Vec<RequestItem>,
     ) -> Ending {
         if items.is_empty() {
             return Answer::ready(Ok(()));
@@ -862,16 +868,16 @@ impl Holder {
         let ttl = self.longest_ttl(&state);
         let attempt = self.attempt(&mut state);
         drop(state);
-        let op = Op::Rollback(steps.clone());
+        let op = RequestOp::Rollback(steps.clone());
         let answered =
             move || attempt.change_earlier(|earlier| earlier.rollbacks.retain(|own| *own != steps));
         self.coordinator.give_up(op, None, items, ttl, answered)
     }
 
-    fn attempt(&self, state: &mut State) -> Arc<Attempt> {
+    fn attempt(&self, state: &mut HolderState) -> Arc<TransactionAttempt> {
         let number = state.id.number();
         let new = || {
-            Arc::new(Attempt {
+            Arc::new(TransactionAttempt {
                 holder: Weak::clone(&self.me),
                 number,
             })
@@ -890,7 +896,7 @@ impl Holder {
         self.roll_back_with(first, |item| item.token = Token::NONE);
     }
 
-    fn roll_back_with(&self, first: u64, change: fn(&mut Item)) -> Ending {
+    fn roll_back_with(&self, first: u64, change: fn(&mut RequestItem)) -> Ending {
         let mut state = self.state.lock();
         let mut items = self.take_from(&mut state, first);
         items.iter_mut().for_each(change);
@@ -933,7 +939,7 @@ impl Holder {
         let coordinator = &self.coordinator;
         let outcomes = coordinator
             .call(
-                Op::Confirm(None),
+                RequestOp::Confirm(None),
                 self.earlier(),
                 &items,
                 coordinator.call_timeout(),
@@ -979,7 +985,7 @@ impl Holder {
         &self,
         error: TransactionError,
         loss: Loss,
-    ) -> (Vec<Item>, Result<(), TransactionError>) {
+    ) -> (Vec<RequestItem>, Result<(), TransactionError>) {
         let mut state = self.state.lock();
         state.read_cohort();
         let before = state.check();
@@ -1017,10 +1023,10 @@ impl Holder {
         self.terms().has_max_hold
     }
 
-    fn terms(&self) -> Terms {
+    fn terms(&self) -> OptionFlags {
         match self.kind {
-            Kind::Lease { terms, .. } => terms,
-            Kind::Transaction => Terms::default(),
+            GuardKind::Lease { terms, .. } => terms,
+            GuardKind::Transaction => OptionFlags::default(),
         }
     }
 
@@ -1030,22 +1036,22 @@ impl Holder {
 
     /// Releases all locks. The answer says whether each was in force until then.
     pub(crate) fn end(&self) -> Result<Ending, TransactionError> {
-        self.end_by(Op::Commit)
+        self.end_by(RequestOp::Commit)
     }
 
     /// Like [`end`](Self::end), with that kind of commit.
-    pub(super) fn end_by(&self, commit: Op) -> Result<Ending, TransactionError> {
+    pub(super) fn end_by(&self, commit: RequestOp) -> Result<Ending, TransactionError> {
         let running = self.check();
         let (items, before) = self.take_all(TransactionError::Ended, Loss::Released);
         if let [item] = &items[..]
             && self.terms().has_any
             && item.token == Token::NONE
         {
-            return Ok(self.give_up(Op::Lease(LeaseOp::Withdraw), items));
+            return Ok(self.give_up(RequestOp::Lease(LeaseOp::Withdraw), items));
         }
         if let Err(error) = running.and(before) {
             if !items.is_empty() && !self.has_lock_delay() {
-                self.give_up(Op::Abort, items);
+                self.give_up(RequestOp::Abort, items);
             }
             return Err(error);
         }
@@ -1063,14 +1069,14 @@ impl Holder {
         }
         let (items, _) = self.take_all(TransactionError::Ended, Loss::Released);
         if !items.is_empty() {
-            self.give_up(Op::Abort, items);
+            self.give_up(RequestOp::Abort, items);
         }
     }
 
     /// Releases all locks, and fails later calls. False if it was aborted or had ended before.
     pub(crate) fn abort(&self) -> bool {
         let (items, before) = self.take_all(TransactionError::Aborted { by: None }, Loss::Revoked);
-        self.give_up(Op::Abort, items);
+        self.give_up(RequestOp::Abort, items);
         matches!(before, Ok(()) | Err(TransactionError::Lost { .. }))
     }
 
@@ -1094,7 +1100,7 @@ impl Holder {
         drop(state);
         let answered = move || drop(attempt);
         self.coordinator
-            .give_up(Op::Abort, earlier, items, ttl, answered);
+            .give_up(RequestOp::Abort, earlier, items, ttl, answered);
     }
 
     /// Leaves the locks in place, for calls by token.
@@ -1108,7 +1114,7 @@ impl Holder {
     }
 }
 
-impl Asker for Holder {
+impl Asker for CoordinatedHolder {
     fn has_lock_on(&self, node: &dyn Fn() -> Option<u64>) -> bool {
         if self.len() == 0 {
             return false;
@@ -1119,13 +1125,13 @@ impl Asker for Holder {
         locks.any(|lock| lock.seen().map(|seen| seen.node) == node)
     }
 
-    fn forget_unsent(&self, items: &[Item]) {
+    fn forget_unsent(&self, items: &[RequestItem]) {
         if let Some(first) = items.iter().map(|item| item.step).min() {
             self.take_from(&mut self.state.lock(), first);
         }
     }
 
-    fn note_queued(&self, queued: &Queued) {
+    fn note_queued(&self, queued: &WaitAcknowledgement) {
         let coordinator = &self.coordinator;
         coordinator
             .stamps
@@ -1138,9 +1144,9 @@ impl Asker for Holder {
     }
 }
 
-impl std::fmt::Debug for Holder {
+impl std::fmt::Debug for CoordinatedHolder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Holder")
+        f.debug_struct("CoordinatedHolder")
             .field("owner", &self.owner)
             .finish_non_exhaustive()
     }

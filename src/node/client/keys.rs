@@ -9,17 +9,17 @@ use std::mem;
 use std::time::Duration;
 
 use super::Coordinator;
-use super::calls::Order;
-use super::calls::Outcome;
-use super::holder::Holder as GuardHolder;
+use super::calls::CallArguments;
+use super::calls::ItemOutcome;
+use super::holder::CoordinatedHolder;
 use crate::engine::seam::coordination::{
     Answer, KeyFailure, KeyOp, KeyReply, KeyResult, SeenHolder, Slot, Target,
 };
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
-use crate::node::wire::leases::{LeaseOp, LeaseState, Refusal, size_of_lease};
-use crate::node::wire::{Digest, Found, Item, MOST_BYTES, Op};
+use crate::node::wire::leases::{LeaseOp, LeaseRefusal, LeaseState, size_of_lease};
+use crate::node::wire::{Digest, MOST_BYTES, OpResult, RequestItem, RequestOp};
 use crate::snapshot::Holder;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::table::{BY_TOKEN, FIRST_HOLD};
@@ -48,12 +48,12 @@ impl Drop for Results {
 type AfterChecks = Box<dyn FnOnce(bool) + Send + Sync>;
 
 /// The checks of some guards. Its drop tells whether all have had an answer.
-struct Checks {
+struct GuardChecks {
     is_answered: AtomicBool,
     then: Option<AfterChecks>,
 }
 
-impl Drop for Checks {
+impl Drop for GuardChecks {
     fn drop(&mut self) {
         if let Some(then) = self.then.take() {
             then(self.is_answered.load(Ordering::Relaxed));
@@ -63,8 +63,8 @@ impl Drop for Checks {
 
 impl Coordinator {
     /// The item of a call that names a lease by its token, or only a key.
-    pub(super) fn item_of(&self, target: Target, token: Token, hold: u64) -> Item {
-        Item {
+    pub(super) fn item_of(&self, target: Target, token: Token, hold: u64) -> RequestItem {
+        RequestItem {
             id: self.new_id(OwnerId::default()),
             ttl: self.call_timeout().saturating_mul(2).max(SHORTEST_MEMORY),
             kind: HolderKind::Call,
@@ -80,7 +80,7 @@ impl Coordinator {
     }
 
     /// The items of a call for each of these keys and tokens.
-    pub(super) fn items_of(&self, op: &KeyOp, leases: Vec<(Target, Token)>) -> Vec<Item> {
+    pub(super) fn items_of(&self, op: &KeyOp, leases: Vec<(Target, Token)>) -> Vec<RequestItem> {
         let hold = match op {
             KeyOp::ValidateOwn | KeyOp::ReleaseOwn | KeyOp::AmendOwn(_) => FIRST_HOLD,
             _ => BY_TOKEN,
@@ -92,7 +92,11 @@ impl Coordinator {
     }
 
     /// Makes the call for each item.
-    pub(super) fn on_keys(self: &Arc<Self>, op: KeyOp, items: Vec<Item>) -> Answer<Vec<KeyResult>> {
+    pub(super) fn on_keys(
+        self: &Arc<Self>,
+        op: KeyOp,
+        items: Vec<RequestItem>,
+    ) -> Answer<Vec<KeyResult>> {
         let (answer, caller) = Answer::with_slot();
         let results = Arc::new(Results {
             op,
@@ -111,28 +115,33 @@ impl Coordinator {
     }
 
     /// Begins one call for the items from that index on.
-    fn ask_for_keys(self: &Arc<Self>, results: Arc<Results>, first: usize, items: Vec<Item>) {
+    fn ask_for_keys(
+        self: &Arc<Self>,
+        results: Arc<Results>,
+        first: usize,
+        items: Vec<RequestItem>,
+    ) {
         let op = match results.op {
-            KeyOp::Validate | KeyOp::ValidateOwn => Op::Confirm(None),
-            KeyOp::Renew(ttl) => Op::Confirm(Some(ttl)),
-            KeyOp::ReleaseOwn => Op::Commit,
-            KeyOp::Holder => Op::Lease(LeaseOp::Holder),
-            KeyOp::Holders => Op::Lease(LeaseOp::Holders),
-            KeyOp::Release => Op::Lease(LeaseOp::Release(self.guarded_holds(&items[0]))),
-            KeyOp::SetTtl(ttl) => Op::Lease(LeaseOp::SetTtl(nanos(ttl))),
-            KeyOp::Transfer(owner) => Op::Lease(LeaseOp::Transfer(owner)),
+            KeyOp::Validate | KeyOp::ValidateOwn => RequestOp::Confirm(None),
+            KeyOp::Renew(ttl) => RequestOp::Confirm(Some(ttl)),
+            KeyOp::ReleaseOwn => RequestOp::Commit,
+            KeyOp::Holder => RequestOp::Lease(LeaseOp::Holder),
+            KeyOp::Holders => RequestOp::Lease(LeaseOp::Holders),
+            KeyOp::Release => RequestOp::Lease(LeaseOp::Release(self.guarded_holds(&items[0]))),
+            KeyOp::SetTtl(ttl) => RequestOp::Lease(LeaseOp::SetTtl(nanos(ttl))),
+            KeyOp::Transfer(owner) => RequestOp::Lease(LeaseOp::Transfer(owner)),
             KeyOp::Amend(ref amendment) | KeyOp::AmendOwn(ref amendment) => {
-                Op::Lease(LeaseOp::Amend(amendment.clone()))
+                RequestOp::Lease(LeaseOp::Amend(amendment.clone()))
             }
-            KeyOp::SetLimit(limit) => Op::Lease(LeaseOp::SetLimit(limit)),
-            KeyOp::Revoke => Op::Lease(LeaseOp::Revoke),
-            KeyOp::LiftDelay => Op::Lease(LeaseOp::LiftDelay),
+            KeyOp::SetLimit(limit) => RequestOp::Lease(LeaseOp::SetLimit(limit)),
+            KeyOp::Revoke => RequestOp::Lease(LeaseOp::Revoke),
+            KeyOp::LiftDelay => RequestOp::Lease(LeaseOp::LiftDelay),
         };
         let frees = matches!(
             results.op,
             KeyOp::Release | KeyOp::ReleaseOwn | KeyOp::Revoke
         );
-        let order = Order {
+        let order = CallArguments {
             op,
             earlier: None,
             items,
@@ -151,7 +160,7 @@ impl Coordinator {
         self: &Arc<Self>,
         results: &Arc<Results>,
         at: usize,
-        item: Item,
+        item: RequestItem,
         mut result: KeyResult,
     ) {
         let mut next_page = None;
@@ -169,12 +178,12 @@ impl Coordinator {
         results.each.lock()[at] = result;
         if let Some(last) = next_page {
             let token = last.to_token();
-            self.ask_for_keys(Arc::clone(results), at, vec![Item { token, ..item }]);
+            self.ask_for_keys(Arc::clone(results), at, vec![RequestItem { token, ..item }]);
         }
     }
 
     /// The digest of the lease's further holds whose guards are on this node.
-    fn guarded_holds(&self, item: &Item) -> Digest {
+    fn guarded_holds(&self, item: &RequestItem) -> Digest {
         let key = item.target.key;
         let guards = self.guards_of(key, Some(item.token));
         let holds = guards.iter().filter_map(|own| own.guarded_reentry());
@@ -188,16 +197,16 @@ impl Coordinator {
         (token, owner, value): SeenHolder,
     ) -> KeyResult {
         let item = &self.item_of(target, token, BY_TOKEN);
-        let op = Op::Lease(LeaseOp::AwaitChange(owner, value));
+        let op = RequestOp::Lease(LeaseOp::AwaitChange(owner, value));
         self.reply(item, &self.ask_one(op, item).await)
     }
 
-    fn reply(&self, item: &Item, outcome: &Outcome) -> KeyResult {
+    fn reply(&self, item: &RequestItem, outcome: &ItemOutcome) -> KeyResult {
         let describe = |lease: &LeaseState| self.describe(item.target.key, lease, outcome.sent);
         let leases = match &outcome.result {
-            Ok(Found::Leases(leases)) => leases.iter().map(describe).collect(),
-            Ok(Found::Refused(Refusal::InSession)) => return Err(KeyFailure::InSession),
-            Ok(Found::Refused(Refusal::NoMemory)) => return Err(KeyFailure::NoMemory),
+            Ok(OpResult::Leases(leases)) => leases.iter().map(describe).collect(),
+            Ok(OpResult::Refused(LeaseRefusal::InSession)) => return Err(KeyFailure::InSession),
+            Ok(OpResult::Refused(LeaseRefusal::NoMemory)) => return Err(KeyFailure::NoMemory),
             Ok(_) => vec![],
             Err(error) => {
                 return Err(match **error {
@@ -229,7 +238,7 @@ impl Coordinator {
     }
 
     /// The holders of this node's leases on the key that have that token, or any.
-    pub(super) fn guards_of(&self, key: Key, token: Option<Token>) -> Vec<Arc<GuardHolder>> {
+    pub(super) fn guards_of(&self, key: Key, token: Option<Token>) -> Vec<Arc<CoordinatedHolder>> {
         let mut guards = self.leases_on(key);
         guards.retain(|own| {
             let known = own.token(key).map(FencingToken::to_token);
@@ -239,7 +248,7 @@ impl Coordinator {
     }
 
     /// Lets the guards of this node see what a call has done to their leases.
-    fn tell_guards(&self, results: &Arc<Results>, item: &Item, result: &KeyResult) {
+    fn tell_guards(&self, results: &Arc<Results>, item: &RequestItem, result: &KeyResult) {
         let key = item.target.key;
         let kept = Arc::clone(results);
         let done = move || drop(kept);
@@ -306,8 +315,8 @@ impl Coordinator {
 
     /// Checks these leases. One that is over before its deadline has ended in that way. Their node
     /// has to answer soon: the caller has its result, and must not wait long for this.
-    fn confirm_as(&self, guards: Vec<Arc<GuardHolder>>, loss: Loss, then: AfterChecks) {
-        let checks = Arc::new(Checks {
+    fn confirm_as(&self, guards: Vec<Arc<CoordinatedHolder>>, loss: Loss, then: AfterChecks) {
+        let checks = Arc::new(GuardChecks {
             is_answered: AtomicBool::new(true),
             then: Some(then),
         });

@@ -7,7 +7,7 @@
 //!
 //! Only calls by key and re-entries look for the holders of a key. So a holder enters that index
 //! at the next such search, and a lease that ends before never does. The search takes the lock of
-//! each new holder inside that of [`Leases`].
+//! each new holder inside that of [`CoordinatedLeases`].
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -20,10 +20,10 @@ use std::{mem, ptr, slice};
 use scopeguard::{ScopeGuard, guard};
 
 use super::caller::Caller;
-use super::calls::{Order, Outcome};
-use super::holder::{Holder, Kind, Listing, State, Terms};
-use super::locking::{Targets, Tokens};
-use super::upkeep::Watch;
+use super::calls::{CallArguments, ItemOutcome};
+use super::holder::{CoordinatedHolder, GuardKind, HolderState, LeaseListing, OptionFlags};
+use super::locking::{GrantedTokens, Targets};
+use super::upkeep::RequestWatch;
 use super::{Coordinator, NEVER};
 use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::{Ending, FIRST_GUARD, LeaseRequest, Patience, Target};
@@ -31,7 +31,7 @@ use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{AskOptions, LeaseOp};
-use crate::node::wire::{Found, Item, Op};
+use crate::node::wire::{OpResult, RequestItem, RequestOp};
 use crate::queue::Acquired;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, MutexGuard};
@@ -42,21 +42,21 @@ use crate::types::{Key, Loss, Mode, OwnerId, Tick, Token};
 const ATTEMPTS: usize = 3;
 
 #[derive(Default)]
-pub(super) struct Leases {
+pub(super) struct CoordinatedLeases {
     /// The holders with guards that are not in the index, by the numbers of their ids.
-    recent: foldhash::HashMap<u64, Arc<Holder>>,
+    recent: foldhash::HashMap<u64, Arc<CoordinatedHolder>>,
     /// All other holders with guards.
-    indexed: foldhash::HashMap<u64, Arc<Holder>>,
+    indexed: foldhash::HashMap<u64, Arc<CoordinatedHolder>>,
     /// One that is detached stays while it is renewed here.
-    index: BTreeMap<(Key, OwnerId, u64), Weak<Holder>>,
+    index: BTreeMap<(Key, OwnerId, u64), Weak<CoordinatedHolder>>,
     /// A reentrant request was made. Until then, no lease has two holders here.
     has_reentries: bool,
 }
 
-impl Leases {
-    fn add_to_index(&mut self, holder: &Arc<Holder>) {
+impl CoordinatedLeases {
+    fn add_to_index(&mut self, holder: &Arc<CoordinatedHolder>) {
         let mut state = holder.state.lock();
-        state.listing = Listing::ByKeyToo;
+        state.listing = LeaseListing::ByKeyToo;
         let entry = state.entry_in_index();
         (self.index).extend(entry.map(|entry| (entry, Arc::downgrade(holder))));
     }
@@ -66,7 +66,7 @@ impl Leases {
         &mut self,
         key: Key,
         owners: RangeInclusive<OwnerId>,
-    ) -> impl DoubleEndedIterator<Item = Arc<Holder>> {
+    ) -> impl DoubleEndedIterator<Item = Arc<CoordinatedHolder>> {
         for (number, holder) in mem::take(&mut self.recent) {
             self.add_to_index(&holder);
             self.indexed.insert(number, holder);
@@ -76,7 +76,7 @@ impl Leases {
     }
 
     /// Takes out the holder of a guard that is gone.
-    fn take(&mut self, number: u64) -> Option<Arc<Holder>> {
+    fn take(&mut self, number: u64) -> Option<Arc<CoordinatedHolder>> {
         [&mut self.recent, &mut self.indexed]
             .into_iter()
             .find_map(|guards| {
@@ -94,13 +94,13 @@ impl Coordinator {
         targets: &[Target],
         request: &LeaseRequest,
         kind: HolderKind,
-    ) -> Result<(Arc<Holder>, Tokens), AcquireError> {
+    ) -> Result<(Arc<CoordinatedHolder>, GrantedTokens), AcquireError> {
         for _ in 0..ATTEMPTS {
             let session = request.session.as_ref().map(|core| self.open_session(core));
             let options = AskOptions::of(&request.conditions, session);
-            let kind = Kind::Lease {
+            let kind = GuardKind::Lease {
                 kind,
-                terms: Terms::of(options.as_deref()),
+                terms: OptionFlags::of(options.as_deref()),
                 session: request.session.clone(),
             };
             let holder = guard(self.holder(request.owner, request.ttl, kind), |holder| {
@@ -149,7 +149,7 @@ impl Coordinator {
             (self.acquire_all(slice::from_ref(target), request, HolderKind::Lease)).await?;
         let mut state = holder.state.lock();
         let acquired = holder.acquired(&state).ok_or(AcquireError::SessionOver)?;
-        state.listing = Listing::ByNumber;
+        state.listing = LeaseListing::ByNumber;
         state.is_unwinding = std::thread::panicking();
         if request.conditions.enters.is_some() {
             state.rare().enters = request.conditions.enters;
@@ -167,14 +167,14 @@ impl Coordinator {
     }
 
     /// The newest holder of that owner on the key.
-    fn lease_to_enter(&self, key: Key, owner: OwnerId) -> Option<Arc<Holder>> {
+    fn lease_to_enter(&self, key: Key, owner: OwnerId) -> Option<Arc<CoordinatedHolder>> {
         let mut leases = self.leases.lock();
         leases.has_reentries = true;
         leases.find(key, owner..=owner).next_back()
     }
 
     /// The holder of the guard with that number.
-    pub(super) fn guard(&self, number: u64) -> Option<Arc<Holder>> {
+    pub(super) fn guard(&self, number: u64) -> Option<Arc<CoordinatedHolder>> {
         let number = number
             .checked_sub(FIRST_GUARD)?
             .wrapping_add(self.first_id());
@@ -184,13 +184,13 @@ impl Coordinator {
     }
 
     /// The holders of this node's leases on the key.
-    pub(super) fn leases_on(&self, key: Key) -> Vec<Arc<Holder>> {
+    pub(super) fn leases_on(&self, key: Key) -> Vec<Arc<CoordinatedHolder>> {
         let mut leases = self.leases.lock();
         leases.find(key, OwnerId(0)..=OwnerId(u64::MAX)).collect()
     }
 
     /// Those of one owner, the oldest first. None while no two holders can share a lease.
-    pub(super) fn leases_of(&self, key: Key, owner: OwnerId) -> Vec<Arc<Holder>> {
+    pub(super) fn leases_of(&self, key: Key, owner: OwnerId) -> Vec<Arc<CoordinatedHolder>> {
         let mut leases = self.leases.lock();
         if !leases.has_reentries {
             return vec![];
@@ -199,11 +199,11 @@ impl Coordinator {
     }
 }
 
-impl Drop for Holder {
+impl Drop for CoordinatedHolder {
     #[inline]
     fn drop(&mut self) {
         let state = self.state.lock();
-        if state.listing == Listing::ByKeyToo
+        if state.listing == LeaseListing::ByKeyToo
             && let Some(entry) = state.entry_in_index()
         {
             self.coordinator.leases.lock().index.remove(&entry);
@@ -211,7 +211,7 @@ impl Drop for Holder {
     }
 }
 
-impl State {
+impl HolderState {
     fn names_hold(&self) -> bool {
         self.locks.iter().any(|lock| lock.names_hold)
     }
@@ -239,10 +239,10 @@ impl State {
 
     /// Takes what a reply says about the lease as a whole.
     #[cold]
-    pub(super) fn note_whole(&mut self, outcome: &Outcome, drift: Drift) {
+    pub(super) fn note_whole(&mut self, outcome: &ItemOutcome, drift: Drift) {
         let lease = match &outcome.result {
-            Ok(Found::Leases(leases)) => leases.first(),
-            Ok(Found::Hold(hold)) => Some(&hold.lease),
+            Ok(OpResult::Leases(leases)) => leases.first(),
+            Ok(OpResult::Hold(hold)) => Some(&hold.lease),
             _ => None,
         };
         let Some(lease) = lease else { return };
@@ -253,7 +253,7 @@ impl State {
     }
 }
 
-impl Holder {
+impl CoordinatedHolder {
     /// The mode of a lease, until it has ended: that of its guards on this node.
     ///
     /// A reply may name a stronger one, which an upgrade that was given up or a hold on another
@@ -303,14 +303,14 @@ impl Holder {
     }
 
     /// The item of its one lease, which names the hold from now on.
-    fn item_of_hold(&self, state: &mut State) -> Option<Item> {
+    fn item_of_hold(&self, state: &mut HolderState) -> Option<RequestItem> {
         state.name_hold(None);
         let head = self.head(state);
         Some(state.locks.only()?.item(head))
     }
 
     /// Begins a change of the lease's mode. Returns its order and its item.
-    fn begin_change(&self) -> Result<(u64, Item), TransactionError> {
+    fn begin_change(&self) -> Result<(u64, RequestItem), TransactionError> {
         self.check()?;
         let mut state = self.state.lock();
         let item = self
@@ -324,12 +324,12 @@ impl Holder {
     /// Weakens its hold in the background. That also gives up each earlier upgrade.
     fn weaken(&self, mode: Mode) -> Result<Ending, TransactionError> {
         let (order, item) = self.begin_change()?;
-        let op = Op::Lease(LeaseOp::Weaken { order });
-        Ok(self.give_up(op, vec![Item { mode, ..item }]))
+        let op = RequestOp::Lease(LeaseOp::Weaken { order });
+        Ok(self.give_up(op, vec![RequestItem { mode, ..item }]))
     }
 
     /// The parts of its guard. With its deadline in the past, no fast path takes that.
-    fn acquired(&self, state: &State) -> Option<Acquired> {
+    fn acquired(&self, state: &HolderState) -> Option<Acquired> {
         let grant = state.locks.last()?;
         let number = state.id.number() - self.coordinator.first_id();
         Some(Acquired {
@@ -340,7 +340,7 @@ impl Holder {
     }
 
     /// The holders of the other holds of its lease on this node.
-    fn others(&self, state: MutexGuard<'_, State>) -> Vec<Arc<Self>> {
+    fn others(&self, state: MutexGuard<'_, HolderState>) -> Vec<Arc<Self>> {
         let Some(lease) = state.names_hold().then(|| state.locks.last()).flatten() else {
             return vec![];
         };
@@ -351,7 +351,7 @@ impl Holder {
     }
 
     /// No guard of the lease counts any longer on what this one has added to it.
-    fn withdraw_from_others(&self, mut state: MutexGuard<'_, State>) {
+    fn withdraw_from_others(&self, mut state: MutexGuard<'_, HolderState>) {
         state.whole = None;
         for other in self.others(state) {
             other.state.lock().whole = None;
@@ -367,7 +367,7 @@ impl Holder {
         drop(leases);
         drop(listed);
         if self.guarded_reentry().is_some() {
-            self.give_up(Op::Lease(LeaseOp::Detach), self.items());
+            self.give_up(RequestOp::Lease(LeaseOp::Detach), self.items());
         }
         for other in self.others(self.state.lock()) {
             let mut state = other.state.lock();
@@ -380,7 +380,7 @@ impl Holder {
     /// Leaves its leases, perhaps in a panic. The answer says whether they were in force.
     pub(super) fn release(
         &self,
-        commit: Op,
+        commit: RequestOp,
         is_panicking: bool,
     ) -> Result<Ending, TransactionError> {
         let state = self.state.lock();
@@ -392,7 +392,7 @@ impl Holder {
         if is_unclean {
             let item = self.item_of_hold(&mut self.state.lock());
             self.lose(Loss::Released);
-            self.give_up(Op::Lease(LeaseOp::Fail), item.into_iter().collect());
+            self.give_up(RequestOp::Lease(LeaseOp::Fail), item.into_iter().collect());
         }
         self.end_by(commit)
     }
@@ -409,8 +409,8 @@ impl Holder {
         let (order, mut item) = self.begin_change()?;
         item.mode = Mode::Shared;
         let coordinator = &self.coordinator;
-        let op = Op::Lease(LeaseOp::Weaken { order });
-        let call = Order {
+        let op = RequestOp::Lease(LeaseOp::Weaken { order });
+        let call = CallArguments {
             op: op.clone(),
             earlier: None,
             items: vec![item],
@@ -443,15 +443,15 @@ impl Holder {
         let own = self.state.lock().locks.last().map(|grant| grant.mode);
         let own = own.unwrap_or_default();
         let unfinished = guard((), |()| _ = self.weaken(own));
-        let items = [Item { mode, ..item }];
-        let op = Op::Lease(LeaseOp::Upgrade {
+        let items = [RequestItem { mode, ..item }];
+        let op = RequestOp::Lease(LeaseOp::Upgrade {
             order,
             ttl: nanos(ttl),
             waits: patience != Patience::None,
         });
         let end = (coordinator.end_of_wait(patience, coordinator.now())).unwrap_or(NEVER);
         let mut call = coordinator.call(op.clone(), None, &items, coordinator.call_timeout());
-        let mut watch = Watch::new(&self, false, NEVER);
+        let mut watch = RequestWatch::new(&self, false, NEVER);
         let outcomes = poll_fn(|context| match call.poll_until(end, context) {
             Poll::Pending => watch.poll(context).map(|error| Err(error.into())),
             Poll::Ready(outcomes) => Poll::Ready(outcomes.ok_or(AcquireError::TimedOut)),
@@ -459,7 +459,7 @@ impl Holder {
         .await?;
         drop((call, watch));
         let lease = match &outcomes[0].result {
-            Ok(Found::Leases(leases)) => leases.first().ok_or(AcquireError::Unanswered)?,
+            Ok(OpResult::Leases(leases)) => leases.first().ok_or(AcquireError::Unanswered)?,
             Ok(_) => return Err(AcquireError::Unanswered),
             Err(error) => {
                 if let AcquireError::Lapsed { .. } = **error {
@@ -498,7 +498,7 @@ impl Holder {
             }
         }
         if new != old {
-            self.give_up(Op::Lease(LeaseOp::Adopt), items);
+            self.give_up(RequestOp::Lease(LeaseOp::Adopt), items);
         }
     }
 }

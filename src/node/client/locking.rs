@@ -19,16 +19,16 @@ use scopeguard::{ScopeGuard, guard};
 use smallvec::SmallVec;
 
 use super::NEVER;
-use super::calls::Outcome;
-use super::delivery::Call;
-use super::holder::{Holder, State};
+use super::calls::ItemOutcome;
+use super::delivery::CallFuture;
+use super::holder::{CoordinatedHolder, HolderState};
 use super::turns::{LEFT_TURN_MEMORY, LeftTurn};
-use super::upkeep::Watch;
+use super::upkeep::RequestWatch;
 use crate::engine::seam::coordination::{Bounds, Detail, Patience, Place, Target, check_count};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::AskOptions;
-use crate::node::wire::{Ask, Found, Item, Op, Seen};
+use crate::node::wire::{LastAnswer, LockAsk, OpResult, RequestItem, RequestOp};
 use crate::routing::Span;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, MutexGuard};
@@ -43,7 +43,7 @@ const FRESH_PART: u32 = 25;
 
 /// The locks that a request has yet to ask for. The next one is the last.
 pub(super) type Targets = SmallVec<(Target, Mode), 1>;
-pub(super) type Tokens = SmallVec<FencingToken, 1>;
+pub(super) type GrantedTokens = SmallVec<FencingToken, 1>;
 
 impl Target {
     fn is_range(&self) -> bool {
@@ -78,7 +78,7 @@ impl Target {
     }
 }
 
-impl State {
+impl HolderState {
     /// Whether a lock that is held answers the request. In a space, its token has to be above those
     /// of the holder's other locks there. A range that is locked again lasts for a further TTL, so
     /// it has to be `fresh`.
@@ -102,7 +102,7 @@ impl State {
     }
 }
 
-impl Holder {
+impl CoordinatedHolder {
     /// Locks the targets, and returns their tokens in the same order. After an error or a drop, the
     /// holder has the locks that it had before.
     pub(super) async fn lock(
@@ -110,7 +110,7 @@ impl Holder {
         wanted: &mut Targets,
         patience: Patience,
         options: Option<&Arc<AskOptions>>,
-    ) -> Result<Tokens, AcquireError> {
+    ) -> Result<GrantedTokens, AcquireError> {
         self.check()?;
         let keys: SmallVec<Key, 1> = wanted.iter().map(|(target, _)| target.key).collect();
         let given_up = keys.first().filter(|_| patience != Patience::None);
@@ -132,7 +132,7 @@ impl Holder {
             let renews = keys.len() > 1 || is_range || self.len() > 0;
             // Nothing but its own answer ends the wait of a lease without a session.
             let may_fail = renews || self.is_transaction() || self.session().is_some();
-            let mut watch = may_fail.then(|| Watch::new(self, renews, NEVER));
+            let mut watch = may_fail.then(|| RequestWatch::new(self, renews, NEVER));
             let mut locking = pin!(request.lock_in_order());
             poll_fn(
                 |context| match (locking.as_mut().poll(context), &mut watch) {
@@ -156,7 +156,7 @@ impl Holder {
             state.requests = None;
         }
         ScopeGuard::into_inner(unfinished);
-        let mut tokens = Tokens::with_capacity(keys.len());
+        let mut tokens = GrantedTokens::with_capacity(keys.len());
         for &key in &keys {
             if let Some(grant) = state.locks.grant_of(key) {
                 tokens.push(grant.token);
@@ -215,7 +215,7 @@ impl Holder {
 
     /// Keeps the turn of a lease for its owner's next request, if `max_wait` has ended its wait.
     #[cold]
-    fn leave_turn(&self, item: &Item, error: &AcquireError) {
+    fn leave_turn(&self, item: &RequestItem, error: &AcquireError) {
         let joined = self.state.lock().requests().waited.last_joined;
         if let (AcquireError::TimedOut, Some(joined), false) =
             (error, joined, self.is_transaction())
@@ -235,7 +235,7 @@ impl Holder {
 
     /// The call that has to follow a request, if a lock may have little time left. An earlier lock
     /// is only checked: another caller may have renewed it by its token.
-    fn refresh(&self, start: Timestamp, first: u64, keys: usize) -> Option<Op> {
+    fn refresh(&self, start: Timestamp, first: u64, keys: usize) -> Option<RequestOp> {
         let now = self.coordinator.now();
         let ttl = nanos(self.ttl);
         let state = self.state.lock();
@@ -245,7 +245,7 @@ impl Holder {
         // As on the shard's clock: the allowance for clocks is no reason for a further request.
         let left = (state.until.nanos_since(now)).saturating_add(self.coordinator.drift.of(ttl));
         let renews = was_slow && left < ttl / 2 || has_gathered;
-        (renews || state.until <= now).then(|| Op::Confirm(renews.then_some(self.ttl)))
+        (renews || state.until <= now).then(|| RequestOp::Confirm(renews.then_some(self.ttl)))
     }
 
     /// Notes if the refusal of that key shows that the holder has lost other locks.
@@ -278,14 +278,14 @@ impl Holder {
 
 /// A request under way.
 struct Locking<'h> {
-    holder: &'h Holder,
+    holder: &'h CoordinatedHolder,
     /// Keys, or the pieces of one range.
     wanted: &'h mut Targets,
     options: Option<&'h Arc<AskOptions>>,
     /// The first step, if it is for a range.
     range: Option<u64>,
     /// The item of its placeholders, if it is a range that waits across shards.
-    placeholders: Option<Box<Item>>,
+    placeholders: Option<Box<RequestItem>>,
     /// When it began, until it has taken its first steps.
     start: Option<Timestamp>,
     /// It may wait until then.
@@ -293,7 +293,7 @@ struct Locking<'h> {
 }
 
 impl<'h> Locking<'h> {
-    fn ask<'c>(&self, items: Cow<'c, [Item]>, waits: bool) -> Call<'c>
+    fn ask<'c>(&self, items: Cow<'c, [RequestItem]>, waits: bool) -> CallFuture<'c>
     where
         'h: 'c,
     {
@@ -309,7 +309,7 @@ impl<'h> Locking<'h> {
             turn.inherits = Some(left.holder);
         }
         let has_place = self.placeholders.is_some() || turn.is_some_and(|own| own.joined.is_some());
-        let op = Op::Lock(Ask {
+        let op = RequestOp::Lock(LockAsk {
             waits,
             age: state.age(),
             options: self.options.cloned(),
@@ -355,7 +355,7 @@ impl<'h> Locking<'h> {
     }
 
     /// The state of the holder, if that may take further steps.
-    fn state_for_steps(&mut self) -> Result<MutexGuard<'h, State>, AcquireError> {
+    fn state_for_steps(&mut self) -> Result<MutexGuard<'h, HolderState>, AcquireError> {
         let holder = self.holder;
         let now = (self.start.take()).unwrap_or_else(|| holder.coordinator.now());
         let mut state = holder.state.lock();
@@ -370,7 +370,7 @@ impl<'h> Locking<'h> {
 
     /// Takes out the next target, and gives it a step.
     #[inline]
-    fn next_item(&mut self, state: &mut State) -> Option<Item> {
+    fn next_item(&mut self, state: &mut HolderState) -> Option<RequestItem> {
         let (target, mode) = self.wanted.pop()?;
         // A range may be divided in another way this time. Its earlier step stays named.
         let token = match self.range {
@@ -378,7 +378,7 @@ impl<'h> Locking<'h> {
             Some(_) => Token::NONE,
         };
         state.next_step += 1;
-        Some(Item {
+        Some(RequestItem {
             id: state.id,
             kind: self.holder.kind.on_shard(),
             ttl: self.holder.ttl,
@@ -394,7 +394,7 @@ impl<'h> Locking<'h> {
     }
 
     /// Notes a step for the next target (invariant 1).
-    fn begin_first(&mut self) -> Result<Item, AcquireError> {
+    fn begin_first(&mut self) -> Result<RequestItem, AcquireError> {
         let mut state = self.state_for_steps()?;
         let item = self.next_item(&mut state).ok_or(AcquireError::Unanswered)?;
         state.locks.ask(slice::from_ref(&item));
@@ -402,7 +402,7 @@ impl<'h> Locking<'h> {
     }
 
     /// The same, for so many targets.
-    fn begin_next(&mut self, count: usize) -> Result<Vec<Item>, AcquireError> {
+    fn begin_next(&mut self, count: usize) -> Result<Vec<RequestItem>, AcquireError> {
         let mut state = self.state_for_steps()?;
         let mut items = Vec::with_capacity(count.min(self.wanted.len()));
         while items.len() < count
@@ -415,7 +415,7 @@ impl<'h> Locking<'h> {
     }
 
     /// Puts the pieces of an item in front of the targets. Returns their number.
-    fn divide(&mut self, item: &Item, borders: &[Box<[u8]>]) -> Result<usize, AcquireError> {
+    fn divide(&mut self, item: &RequestItem, borders: &[Box<[u8]>]) -> Result<usize, AcquireError> {
         let pieces = item.target.divide(borders)?;
         let mut state = self.holder.state.lock();
         // Only the first shard could grant a late copy of that request.
@@ -431,7 +431,7 @@ impl<'h> Locking<'h> {
 
     /// Locks the first key or piece, and waits for it if it may. If that lies in several shards, it
     /// divides it instead, and returns its item.
-    async fn lock_first(&mut self) -> Result<Option<Box<Item>>, AcquireError> {
+    async fn lock_first(&mut self) -> Result<Option<Box<RequestItem>>, AcquireError> {
         let holder = self.holder;
         let items = [self.begin_first()?];
         let item = &items[0];
@@ -451,7 +451,7 @@ impl<'h> Locking<'h> {
             (Box::pin(wait).await).inspect_err(|error| holder.leave_turn(item, error))?
         };
         match &outcomes[0].result {
-            Ok(Found::Borders(borders)) => {
+            Ok(OpResult::Borders(borders)) => {
                 self.divide(item, borders)?;
                 Ok(Some(Box::new(item.clone())))
             }
@@ -474,12 +474,12 @@ impl<'h> Locking<'h> {
                 return Ok(true);
             };
             for (item, outcome) in items.iter().zip(&outcomes) {
-                if let Ok(Found::Lock(_, token)) = outcome.result
+                if let Ok(OpResult::Lock(_, token)) = outcome.result
                     && item.token != Token::NONE
                 {
                     let locks = &mut holder.state.lock().locks;
                     locks.note_token(item.target.key, token);
-                    let seen = outcome.node.map(|node| Seen { node, token });
+                    let seen = outcome.node.map(|node| LastAnswer { node, token });
                     locks.note_upgrade(item.target.key, seen);
                 }
             }
@@ -505,13 +505,13 @@ impl<'h> Locking<'h> {
     /// Replaces each item that lies in several shards by its pieces, and tries all those at once.
     async fn try_pieces(
         &mut self,
-        items: Vec<Item>,
-        outcomes: Vec<Outcome>,
-    ) -> Result<(Vec<Item>, Vec<Outcome>), AcquireError> {
+        items: Vec<RequestItem>,
+        outcomes: Vec<ItemOutcome>,
+    ) -> Result<(Vec<RequestItem>, Vec<ItemOutcome>), AcquireError> {
         let mut all = vec![];
         let mut pieces = vec![];
         for (item, outcome) in items.into_iter().zip(outcomes) {
-            if let Ok(Found::Borders(borders)) = &outcome.result {
+            if let Ok(OpResult::Borders(borders)) = &outcome.result {
                 let count = self.divide(&item, borders)?;
                 pieces.append(&mut self.begin_next(count)?);
             } else {
@@ -525,7 +525,7 @@ impl<'h> Locking<'h> {
     }
 
     /// Takes these grants, unless the holder has ended meanwhile.
-    fn hold(&self, items: &[Item], outcomes: &[Outcome]) -> Result<(), AcquireError> {
+    fn hold(&self, items: &[RequestItem], outcomes: &[ItemOutcome]) -> Result<(), AcquireError> {
         let drift = self.holder.coordinator.drift;
         let session_deadline = self.holder.session_deadline();
         let mut state = self.holder.state.lock();
@@ -541,15 +541,15 @@ impl<'h> Locking<'h> {
             let item = &items[at];
             let outcome = &outcomes[at];
             let (key, token) = match &outcome.result {
-                Ok(Found::Lock(key, token)) => (key.as_deref(), *token),
-                Ok(Found::Hold(hold)) => (None, hold.lease.token),
+                Ok(OpResult::Lock(key, token)) => (key.as_deref(), *token),
+                Ok(OpResult::Hold(hold)) => (None, hold.lease.token),
                 _ => return Err(AcquireError::Unanswered),
             };
             // A session may be near its end.
             let ttl = nanos(item.ttl).min(session_deadline.nanos_since(outcome.sent));
             is_short |= state.chores.note(outcome, ttl, drift);
             if item.token != Token::NONE {
-                let seen = outcome.node.map(|node| Seen { node, token });
+                let seen = outcome.node.map(|node| LastAnswer { node, token });
                 state.locks.note_upgrade(item.target.key, seen);
             }
             state.until = state.until.min(outcome.until);
@@ -568,7 +568,7 @@ impl<'h> Locking<'h> {
         }
         let mut granted = None;
         if let [outcome] = outcomes
-            && let Ok(Found::Hold(hold)) = &outcome.result
+            && let Ok(OpResult::Hold(hold)) = &outcome.result
         {
             granted = Some(outcome);
             state.name_hold(Some(hold.number));
@@ -590,8 +590,9 @@ impl<'h> Locking<'h> {
 }
 
 /// The number of first items that are granted, and that a rollback of all others would spare.
-fn count_settled(items: &[Item], outcomes: &[Outcome]) -> usize {
-    let is_granted = |outcome: &&Outcome| !matches!(outcome.result, Err(_) | Ok(Found::Borders(_)));
+fn count_settled(items: &[RequestItem], outcomes: &[ItemOutcome]) -> usize {
+    let is_granted =
+        |outcome: &&ItemOutcome| !matches!(outcome.result, Err(_) | Ok(OpResult::Borders(_)));
     let mut count = outcomes.iter().take_while(is_granted).count();
     while let Some(first) = items[count..].iter().map(|item| item.step).min()
         && let Some(later) = items[..count].iter().position(|item| item.step > first)

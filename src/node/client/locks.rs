@@ -10,29 +10,29 @@ use std::{mem, slice};
 use smallvec::SmallVec;
 
 use self::lock::Presence;
-pub(super) use self::lock::{Head, Lock};
+pub(super) use self::lock::{ItemHead, StepLock};
 use crate::error::TransactionError;
-use crate::node::wire::{Item, Seen};
+use crate::node::wire::{LastAnswer, RequestItem};
 use crate::types::{FencingToken, Key, Mode, Token};
 
 /// Among so many locks, a scan finds a key faster than an index would.
 const MOST_SCANNED: usize = 16;
 
-/// The [`Lock::grant`]s of one key, in their order.
-type Grants = SmallVec<u64, 2>;
+/// The [`StepLock::grant`]s of one key, in their order.
+type KeyGrants = SmallVec<u64, 2>;
 
 /// See the head of this file.
 #[derive(Default)]
-pub(super) enum Locks {
+pub(super) enum HolderLocks {
     #[default]
     None,
-    One(Lock),
-    Many(Box<Many>),
+    One(StepLock),
+    Many(Box<ManyLocks>),
 }
 
 #[derive(Default)]
-pub(super) struct Many {
-    all: Vec<Lock>,
+pub(super) struct ManyLocks {
+    all: Vec<StepLock>,
     /// So many of them are no longer asked for.
     held: usize,
     /// The number of keys that are held.
@@ -40,12 +40,12 @@ pub(super) struct Many {
     /// So many were unlocked since they were last dropped.
     unlocked: usize,
     /// Set once more than [`MOST_SCANNED`] were held.
-    index: Option<foldhash::HashMap<Key, Grants>>,
+    index: Option<foldhash::HashMap<Key, KeyGrants>>,
 }
 
 /// A request that was granted.
 #[derive(Clone, Copy)]
-pub(super) struct Grant {
+pub(super) struct GrantedStep {
     pub(super) key: Key,
     pub(super) step: u64,
     pub(super) mode: Mode,
@@ -53,7 +53,7 @@ pub(super) struct Grant {
     pub(super) token: FencingToken,
 }
 
-impl Grant {
+impl GrantedStep {
     pub(super) fn lost(self) -> TransactionError {
         TransactionError::Lost {
             key: self.key,
@@ -62,7 +62,7 @@ impl Grant {
     }
 }
 
-impl Lock {
+impl StepLock {
     /// Whether it is part of a grant.
     fn counts(&self) -> bool {
         matches!(self.presence, Presence::OnShard | Presence::Empty)
@@ -74,10 +74,10 @@ impl Lock {
     }
 }
 
-impl Locks {
+impl HolderLocks {
     /// The lock of a lease that only its token names.
-    pub(super) fn by_token(item: &Item) -> Self {
-        let mut lock = Lock::asked(item);
+    pub(super) fn by_token(item: &RequestItem) -> Self {
+        let mut lock = StepLock::asked(item);
         lock.grant = 0;
         lock.token = item.token;
         lock.newest = item.token;
@@ -88,7 +88,7 @@ impl Locks {
 
     /// All of them, also those that are asked for or unlocked.
     #[inline]
-    pub(super) fn all(&self) -> &[Lock] {
+    pub(super) fn all(&self) -> &[StepLock] {
         match self {
             Self::None => &[],
             Self::One(lock) => slice::from_ref(lock),
@@ -97,7 +97,7 @@ impl Locks {
     }
 
     #[inline]
-    fn all_mut(&mut self) -> &mut [Lock] {
+    fn all_mut(&mut self) -> &mut [StepLock] {
         match self {
             Self::None => &mut [],
             Self::One(lock) => slice::from_mut(lock),
@@ -107,7 +107,7 @@ impl Locks {
 
     /// Those that are no longer asked for.
     #[inline]
-    fn held(&self) -> &[Lock] {
+    fn held(&self) -> &[StepLock] {
         match self {
             Self::One(lock) if lock.presence != Presence::Asked => slice::from_ref(lock),
             Self::None | Self::One(_) => &[],
@@ -116,7 +116,7 @@ impl Locks {
     }
 
     #[inline]
-    fn index(&self) -> Option<&foldhash::HashMap<Key, Grants>> {
+    fn index(&self) -> Option<&foldhash::HashMap<Key, KeyGrants>> {
         match self {
             Self::Many(many) => many.index.as_ref(),
             _ => None,
@@ -138,17 +138,17 @@ impl Locks {
     }
 
     /// Makes room for so many further locks. Returns the list, unless a single lock needs none.
-    pub(super) fn reserve(&mut self, count: usize) -> Option<&mut Many> {
+    pub(super) fn reserve(&mut self, count: usize) -> Option<&mut ManyLocks> {
         if matches!(self, Self::One(lock) if lock.presence == Presence::Unlocked) {
             *self = Self::None;
         }
         if !matches!(self, Self::Many(_)) && self.all().len() + count > 1 {
-            let mut many = Box::new(Many {
+            let mut many = Box::new(ManyLocks {
                 // A few single keys often follow.
                 all: Vec::with_capacity((count + (count / 4).min(4)).max(MOST_SCANNED / 2)),
                 held: self.held().len(),
                 keys: self.len(),
-                ..Many::default()
+                ..ManyLocks::default()
             });
             if let Self::One(lock) = mem::take(self) {
                 many.all.push(lock);
@@ -181,7 +181,7 @@ impl Locks {
         }
     }
 
-    fn grants_of(&self, key: Key) -> Grants {
+    fn grants_of(&self, key: Key) -> KeyGrants {
         if let Some(index) = self.index() {
             return index.get(&key).cloned().unwrap_or_default();
         }
@@ -191,12 +191,12 @@ impl Locks {
 
     /// The grant whose last piece has that index.
     #[inline]
-    fn grant_up_to(&self, last: usize) -> Option<Grant> {
+    fn grant_up_to(&self, last: usize) -> Option<GrantedStep> {
         let held = &self.held()[..=last];
         let step = held[last].grant;
         let pieces = held.iter().rev().take_while(|lock| lock.grant == step);
         let lowest = (pieces.filter(|lock| lock.counts())).min_by_key(|lock| lock.newest)?;
-        Some(Grant {
+        Some(GrantedStep {
             key: lowest.key(),
             step,
             mode: lowest.mode,
@@ -204,47 +204,47 @@ impl Locks {
         })
     }
 
-    pub(super) fn grant(&self, step: u64) -> Option<Grant> {
+    pub(super) fn grant(&self, step: u64) -> Option<GrantedStep> {
         self.grant_up_to(self.pieces(step).next_back()?)
     }
 
     /// The last grant of a key.
     #[inline]
-    pub(super) fn grant_of(&self, key: Key) -> Option<Grant> {
+    pub(super) fn grant_of(&self, key: Key) -> Option<GrantedStep> {
         self.grant_up_to(self.last_of(key)?)
     }
 
     /// The last piece of each grant.
-    fn last_pieces(&self) -> impl Iterator<Item = &Lock> {
+    fn last_pieces(&self) -> impl Iterator<Item = &StepLock> {
         let grants = self.held().chunk_by(|one, next| one.grant == next.grant);
         grants.filter_map(<[_]>::last).filter(|lock| lock.counts())
     }
 
-    pub(super) fn first(&self) -> Option<Grant> {
+    pub(super) fn first(&self) -> Option<GrantedStep> {
         self.grant(self.last_pieces().next()?.grant)
     }
 
-    pub(super) fn last(&self) -> Option<Grant> {
-        self.grant_up_to(self.held().iter().rposition(Lock::counts)?)
+    pub(super) fn last(&self) -> Option<GrantedStep> {
+        self.grant_up_to(self.held().iter().rposition(StepLock::counts)?)
     }
 
     /// The last grant of each key, in the order in which the keys were first locked.
-    pub(super) fn by_key(&self) -> impl Iterator<Item = Grant> {
+    pub(super) fn by_key(&self) -> impl Iterator<Item = GrantedStep> {
         let firsts = self.last_pieces().filter(|lock| lock.is_first);
         firsts.filter_map(|lock| self.grant_of(lock.key()))
     }
 
     /// The locks that shards have granted.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Lock> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &StepLock> {
         (self.held().iter()).filter(|lock| lock.presence == Presence::OnShard)
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Lock> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut StepLock> {
         (self.all_mut().iter_mut()).filter(|lock| lock.presence == Presence::OnShard)
     }
 
     /// The lock of a single lease that has one step.
-    pub(super) fn only(&mut self) -> Option<&mut Lock> {
+    pub(super) fn only(&mut self) -> Option<&mut StepLock> {
         match self.all_mut() {
             [lock] if lock.counts() => Some(lock),
             _ => None,
@@ -252,29 +252,29 @@ impl Locks {
     }
 
     /// The items of the locks that shards have granted.
-    pub(super) fn items(&self, head: Head) -> Vec<Item> {
+    pub(super) fn items(&self, head: ItemHead) -> Vec<RequestItem> {
         items_of(self.held(), head)
     }
 
     /// One of those for each node, and each whose node is not known.
-    pub(super) fn one_for_each_node(&self, head: Head) -> Vec<Item> {
+    pub(super) fn one_for_each_node(&self, head: ItemHead) -> Vec<RequestItem> {
         let mut nodes = foldhash::HashSet::default();
-        let is_first = |lock: &&Lock| lock.seen().is_none_or(|seen| nodes.insert(seen.node));
+        let is_first = |lock: &&StepLock| lock.seen().is_none_or(|seen| nodes.insert(seen.node));
         let firsts = self.iter().filter(is_first);
         firsts.map(|lock| lock.item(head)).collect()
     }
 
     /// Notes requests before they are sent.
     #[inline]
-    pub(super) fn ask(&mut self, items: &[Item]) {
+    pub(super) fn ask(&mut self, items: &[RequestItem]) {
         if let Some(many) = self.reserve(items.len()) {
-            many.all.extend(items.iter().map(Lock::asked));
+            many.all.extend(items.iter().map(StepLock::asked));
         } else if let [item] = items {
-            *self = Self::One(Lock::asked(item));
+            *self = Self::One(StepLock::asked(item));
         }
     }
 
-    pub(super) fn asked_mut(&mut self, step: u64) -> Option<&mut Lock> {
+    pub(super) fn asked_mut(&mut self, step: u64) -> Option<&mut StepLock> {
         let held = self.held().len();
         let asked = &mut self.all_mut()[held..];
         let at = asked.binary_search_by_key(&step, |lock| lock.step).ok()?;
@@ -283,7 +283,7 @@ impl Locks {
 
     /// Makes the request at that step a piece of that grant. Those before it were divided.
     #[inline]
-    pub(super) fn hold(&mut self, step: u64, grant: u64) -> Option<&mut Lock> {
+    pub(super) fn hold(&mut self, step: u64, grant: u64) -> Option<&mut StepLock> {
         let first = self.held().len();
         let divided = (self.all()[first..].iter()).position(|lock| lock.step >= step)?;
         let at = first + divided;
@@ -328,7 +328,7 @@ impl Locks {
 
     #[cold]
     fn build_index(&mut self) {
-        let mut index = foldhash::HashMap::<Key, Grants>::default();
+        let mut index = foldhash::HashMap::<Key, KeyGrants>::default();
         index.reserve(self.all().len());
         for lock in self.last_pieces() {
             index.entry(lock.key()).or_default().push(lock.grant);
@@ -339,7 +339,7 @@ impl Locks {
     }
 
     /// Notes that a request which has named the token of a key has got this answer.
-    pub(super) fn note_upgrade(&mut self, key: Key, seen: Option<Seen>) {
+    pub(super) fn note_upgrade(&mut self, key: Key, seen: Option<LastAnswer>) {
         for grant in self.grants_of(key) {
             for at in self.pieces(grant) {
                 self.all_mut()[at].set_seen(seen);
@@ -363,13 +363,13 @@ impl Locks {
     }
 
     /// The items of one key.
-    pub(super) fn items_of(&self, key: Key, head: Head) -> Vec<Item> {
+    pub(super) fn items_of(&self, key: Key, head: ItemHead) -> Vec<RequestItem> {
         let of_grant = |grant| items_of(&self.all()[self.pieces(grant)], head);
         self.grants_of(key).into_iter().flat_map(of_grant).collect()
     }
 
     /// Gives up a key. Returns the first step of each of its grants, with its items.
-    pub(super) fn take_key(&mut self, key: Key, head: Head) -> Vec<(u64, Vec<Item>)> {
+    pub(super) fn take_key(&mut self, key: Key, head: ItemHead) -> Vec<(u64, Vec<RequestItem>)> {
         let mut taken = vec![];
         let mut unlocked = 0;
         for grant in self.grants_of(key) {
@@ -401,7 +401,7 @@ impl Locks {
 
     /// Gives up the steps from `first` on. Returns their items. A single lock that was held stays
     /// among [`all`](Self::all), since calls by key still need the place of an ended lease.
-    pub(super) fn take_from(&mut self, first: u64, head: Head) -> Vec<Item> {
+    pub(super) fn take_from(&mut self, first: u64, head: ItemHead) -> Vec<RequestItem> {
         let kept = self.all().partition_point(|lock| lock.step < first);
         let items = items_of(&self.all()[kept..], head);
         match self {
@@ -422,7 +422,7 @@ impl Locks {
     }
 
     /// Forgets a grant that was given up. The key's last grant before `first` inherits its tokens.
-    fn unlist(&mut self, pieces: &[Lock], first: u64) {
+    fn unlist(&mut self, pieces: &[StepLock], first: u64) {
         let (Some(piece), Self::Many(many)) = (pieces.iter().find(|own| own.counts()), &mut *self)
         else {
             return;
@@ -454,7 +454,7 @@ impl Locks {
 }
 
 /// The items of those locks that a shard has, or may grant yet.
-fn items_of(locks: &[Lock], head: Head) -> Vec<Item> {
+fn items_of(locks: &[StepLock], head: ItemHead) -> Vec<RequestItem> {
     let mut items = Vec::with_capacity(locks.len());
     for lock in locks.iter().filter(|lock| lock.is_sent()) {
         items.push(lock.item(head));

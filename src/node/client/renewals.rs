@@ -13,24 +13,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::batches::Batch;
-use super::chores::{Alarm, Slot, TermChecks, bring_forward};
-use super::holder::{Holder, State};
+use super::batches::NodeBatch;
+use super::chores::{Alarm, ScheduleSlot, TermChecks, bring_forward};
+use super::holder::{CoordinatedHolder, HolderState};
 use super::upkeep::{LONGEST_PAUSE, SHORTEST_PAUSE};
 use super::{Coordinator, NEVER};
 use crate::engine::ticks::nanos;
 use crate::error::TransactionError;
-use crate::node::wire::Op;
+use crate::node::wire::RequestOp;
 use crate::sync::{Arc, Mutex};
 use crate::types::{Nanos, Timestamp};
 
 #[derive(Default)]
-pub(super) struct Schedule {
-    holders: Mutex<BTreeMap<Slot, Arc<Holder>>>,
+pub(super) struct RenewalSchedule {
+    holders: Mutex<BTreeMap<ScheduleSlot, Arc<CoordinatedHolder>>>,
     alarm: Alarm,
 }
 
-impl Schedule {
+impl RenewalSchedule {
     /// Drops the holders. The node was dropped.
     pub(super) fn close(&self) {
         let holders = std::mem::take(&mut *self.holders.lock());
@@ -52,9 +52,9 @@ impl TermChecks {
     }
 }
 
-impl Holder {
+impl CoordinatedHolder {
     /// When the row of the table is due that is not the last one.
-    fn renewal_due(&self, state: &State, now: Timestamp) -> Timestamp {
+    fn renewal_due(&self, state: &HolderState, now: Timestamp) -> Timestamp {
         let period = self.coordinator.period_of(self.ttl);
         let end = state.chores.renewed_until();
         let early = |due| bring_forward(due, period);
@@ -88,7 +88,7 @@ impl Holder {
         }
     }
 
-    fn check_due(state: &State, now: Timestamp) -> Timestamp {
+    fn check_due(state: &HolderState, now: Timestamp) -> Timestamp {
         match state.chores.plan() {
             Some(plan) if state.check().is_ok() && !state.is_in_cohort() => {
                 plan.terms.check_due(state.until, now)
@@ -206,7 +206,7 @@ impl Coordinator {
         for holder in due.into_values() {
             let state = holder.state.lock();
             let is_renewal = holder.renewal_due(&state, now) <= now;
-            let needs_check = Holder::check_due(&state, now) < NEVER;
+            let needs_check = CoordinatedHolder::check_due(&state, now) < NEVER;
             let left = state.chores.renewed_until().saturating_duration_since(now);
             drop(state);
             if !is_renewal {
@@ -233,8 +233,8 @@ impl Coordinator {
     }
 
     /// Checks the locks of many holders, in one call for each node.
-    fn check_each(self: &Arc<Self>, holders: Vec<Arc<Holder>>) {
-        let op = Op::Confirm(None);
+    fn check_each(self: &Arc<Self>, holders: Vec<Arc<CoordinatedHolder>>) {
+        let op = RequestOp::Confirm(None);
         let mut entries = vec![];
         for holder in holders {
             if holder.earlier().is_some() {
@@ -243,11 +243,11 @@ impl Coordinator {
                 entries.push((holder, items));
             }
         }
-        for batch in Batch::for_each_node(self, entries) {
+        for batch in NodeBatch::for_each_node(self, entries) {
             batch.send(self, op.clone(), |_, answers| {
                 for (holder, items, outcomes) in answers.each() {
                     // The holder notes the result.
-                    let _ = holder.end_call(&Op::Confirm(None), items, outcomes);
+                    let _ = holder.end_call(&RequestOp::Confirm(None), items, outcomes);
                     holder.schedule();
                 }
             });

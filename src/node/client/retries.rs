@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use scopeguard::guard;
 
-use super::holder::Holder;
-use super::turns::{Parked, Parking, Wanted};
+use super::holder::CoordinatedHolder;
+use super::turns::{Parked, Parking, WantedLocks};
 use crate::engine::seam::coordination::{Asking, Detail, Patience};
 use crate::error::AcquireError;
 use crate::sync::Arc;
@@ -34,7 +34,10 @@ use crate::types::{FencingToken, Timestamp};
 /// The longest time between two waits of a loop.
 const GRACE: Duration = Duration::from_millis(5);
 
-fn is_same((one, patience): &(Wanted, Patience), (other, its): &(Wanted, Patience)) -> bool {
+fn is_same(
+    (one, patience): &(WantedLocks, Patience),
+    (other, its): &(WantedLocks, Patience),
+) -> bool {
     patience == its
         && one.len() == other.len()
         && one
@@ -55,14 +58,14 @@ fn is_same((one, patience): &(Wanted, Patience), (other, its): &(Wanted, Patienc
 }
 
 /// A request that is parked if it is dropped before its answer.
-struct Retry<'h> {
-    holder: &'h Holder,
+struct ParkOnDrop<'h> {
+    holder: &'h CoordinatedHolder,
     parking: &'h Arc<Parking>,
-    wanted: &'h (Wanted, Patience),
+    wanted: &'h (WantedLocks, Patience),
     request: Option<Asking<Vec<FencingToken>>>,
 }
 
-impl Future for Retry<'_> {
+impl Future for ParkOnDrop<'_> {
     type Output = Result<Vec<FencingToken>, AcquireError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -75,7 +78,7 @@ impl Future for Retry<'_> {
     }
 }
 
-impl Drop for Retry<'_> {
+impl Drop for ParkOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(request) = self.request.take()
             && !std::thread::panicking()
@@ -85,10 +88,14 @@ impl Drop for Retry<'_> {
     }
 }
 
-impl Holder {
+impl CoordinatedHolder {
     /// A request of the holder's guard.
     #[inline]
-    pub(super) fn request(&self, wanted: Wanted, patience: Patience) -> Asking<Vec<FencingToken>> {
+    pub(super) fn request(
+        &self,
+        wanted: WantedLocks,
+        patience: Patience,
+    ) -> Asking<Vec<FencingToken>> {
         match self.parking() {
             Some(parking) if patience != Patience::None => {
                 return Box::pin(self.share().request_slow(parking, (wanted, patience)));
@@ -103,7 +110,7 @@ impl Holder {
         self.state.lock().requests.as_ref()?.parking.clone()
     }
 
-    fn new_request(&self, wanted: Wanted, patience: Patience) -> Asking<Vec<FencingToken>> {
+    fn new_request(&self, wanted: WantedLocks, patience: Patience) -> Asking<Vec<FencingToken>> {
         let holder = self.share();
         Box::pin(async move {
             let tokens = holder.lock(&mut wanted.into(), patience, None).await?;
@@ -114,7 +121,7 @@ impl Holder {
     async fn request_slow(
         self: Arc<Self>,
         parking: Arc<Parking>,
-        wanted: (Wanted, Patience),
+        wanted: (WantedLocks, Patience),
     ) -> Result<Vec<FencingToken>, AcquireError> {
         let parked = (parking.request.lock()).take_if(|own| is_same(&own.wanted, &wanted));
         if let Some(parked) = parked {
@@ -150,9 +157,9 @@ impl Holder {
         &'h self,
         parking: &'h Arc<Parking>,
         request: Asking<Vec<FencingToken>>,
-        wanted: &'h (Wanted, Patience),
-    ) -> Retry<'h> {
-        Retry {
+        wanted: &'h (WantedLocks, Patience),
+    ) -> ParkOnDrop<'h> {
+        ParkOnDrop {
             holder: self,
             parking,
             wanted,
@@ -164,7 +171,7 @@ impl Holder {
         &self,
         parking: &Arc<Parking>,
         request: Asking<Vec<FencingToken>>,
-        wanted: (Wanted, Patience),
+        wanted: (WantedLocks, Patience),
     ) {
         let number = self.coordinator.next_number();
         let end = self.coordinator.now().saturating_add(GRACE);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Coordinator;
 use super::doubts::Releases;
-use super::holder::{Holder, Kind};
+use super::holder::{CoordinatedHolder, GuardKind};
 use crate::engine::seam::Op;
 use crate::engine::seam::coordination::{
     Asking, Boxed, Calling, Confirmation, Confirmed, Coordination, Ending, KeyCall, KeyOp,
@@ -29,7 +29,7 @@ impl Coordination for Arc<Coordinator> {
     }
 
     fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn RemoteTransaction> {
-        self.holder(owner, ttl, Kind::Transaction)
+        self.holder(owner, ttl, GuardKind::Transaction)
     }
 
     fn acquire(&self, target: Target, mut request: LeaseRequest) -> Asking<Acquired> {
@@ -109,7 +109,7 @@ impl Coordination for Arc<Coordinator> {
     }
 }
 
-impl Holder {
+impl CoordinatedHolder {
     /// Waits for a change that has begun, for as long as a caller does.
     fn await_change(
         &self,
@@ -126,7 +126,7 @@ impl Holder {
     }
 }
 
-impl RemoteGuard for Holder {
+impl RemoteGuard for CoordinatedHolder {
     fn known(&self) -> Known {
         Known {
             deadline: self.deadline(),
@@ -135,19 +135,19 @@ impl RemoteGuard for Holder {
     }
 
     fn mode(&self) -> Option<Mode> {
-        Holder::mode(self)
+        CoordinatedHolder::mode(self)
     }
 
     fn live_until(&self) -> Option<Timestamp> {
-        Holder::live_until(self)
+        CoordinatedHolder::live_until(self)
     }
 
     fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed> {
         match op {
             Op::Renew(ttl) => Box::pin(self.spawn_confirm(self.within_max_hold(ttl))),
-            Op::Release => self.await_change(self.release(wire::Op::Commit, false)),
+            Op::Release => self.await_change(self.release(wire::RequestOp::Commit, false)),
             Op::Drop { unclean } => {
-                self.await_change(self.release(wire::Op::UnawaitedCommit, unclean))
+                self.await_change(self.release(wire::RequestOp::UnawaitedCommit, unclean))
             }
             Op::Downgrade => self.await_change(self.downgrade()),
             Op::Detach => {
@@ -171,15 +171,15 @@ impl RemoteGuard for Holder {
     }
 
     fn signal(&self) -> Arc<Signal> {
-        Holder::signal(self)
+        CoordinatedHolder::signal(self)
     }
 
     fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, patience: Patience) -> Asking<Acquired> {
-        Box::pin(Holder::upgrade(self, mode, ttl, patience))
+        Box::pin(CoordinatedHolder::upgrade(self, mode, ttl, patience))
     }
 }
 
-impl RemoteTransaction for Holder {
+impl RemoteTransaction for CoordinatedHolder {
     fn id(&self) -> HolderId {
         self.state.lock().id
     }
@@ -189,19 +189,19 @@ impl RemoteTransaction for Holder {
     }
 
     fn len(&self) -> usize {
-        Holder::len(self.unparked())
+        CoordinatedHolder::len(self.unparked())
     }
 
     fn token(&self, key: Key) -> Option<FencingToken> {
-        Holder::token(self.unparked(), key)
+        CoordinatedHolder::token(self.unparked(), key)
     }
 
     fn tokens(&self) -> Vec<(Key, FencingToken)> {
-        Holder::tokens(self.unparked())
+        CoordinatedHolder::tokens(self.unparked())
     }
 
     fn token_at(&self, space: Key, position: &Interval) -> Option<FencingToken> {
-        Holder::token_at(self.unparked(), space, position)
+        CoordinatedHolder::token_at(self.unparked(), space, position)
     }
 
     fn deadline(&self) -> Option<Timestamp> {
@@ -209,11 +209,11 @@ impl RemoteTransaction for Holder {
     }
 
     fn set_age(&self, age: u64) {
-        Holder::set_age(self, age);
+        CoordinatedHolder::set_age(self, age);
     }
 
     fn auto_renew(&self, max_hold: Duration) {
-        Holder::auto_renew(self, max_hold);
+        CoordinatedHolder::auto_renew(self, max_hold);
     }
 
     fn lock(&self, wanted: Vec<(Target, Mode)>, patience: Patience) -> Asking<Vec<FencingToken>> {
@@ -221,42 +221,42 @@ impl RemoteTransaction for Holder {
     }
 
     fn unlock(&self, key: Key) -> Calling<'_, bool> {
-        Box::pin(Holder::unlock(self.unparked(), key))
+        Box::pin(CoordinatedHolder::unlock(self.unparked(), key))
     }
 
     fn next_step(&self) -> u64 {
-        Holder::next_step(self.unparked())
+        CoordinatedHolder::next_step(self.unparked())
     }
 
     fn roll_back(&self, first: u64) -> Ending {
-        Holder::roll_back(self.unparked(), first)
+        CoordinatedHolder::roll_back(self.unparked(), first)
     }
 
     fn keep_alive(&self) -> Calling<'_, Option<Timestamp>> {
-        Box::pin(async move { Holder::keep_alive(&self.share()).await })
+        Box::pin(async move { CoordinatedHolder::keep_alive(&self.share()).await })
     }
 
     fn prepare(&self) -> Calling<'_, ()> {
-        Box::pin(Holder::prepare(self.unparked()))
+        Box::pin(CoordinatedHolder::prepare(self.unparked()))
     }
 
     fn commit(&self) -> Calling<'_, ()> {
-        Box::pin(Holder::commit(self.unparked()))
+        Box::pin(CoordinatedHolder::commit(self.unparked()))
     }
 
     fn abandon(&self) {
-        Holder::abandon(self.unparked());
+        CoordinatedHolder::abandon(self.unparked());
     }
 
     fn abort(&self) -> bool {
-        Holder::abort(self.unparked())
+        CoordinatedHolder::abort(self.unparked())
     }
 
     fn restart(&self) {
-        Holder::restart(self.unparked());
+        CoordinatedHolder::restart(self.unparked());
     }
 
     fn detach(&self) -> HolderId {
-        Holder::detach(self.unparked())
+        CoordinatedHolder::detach(self.unparked())
     }
 }

@@ -13,18 +13,18 @@
 
 use std::collections::BTreeSet;
 
-use super::calls::Order;
-use super::calls::Outcome;
-use super::groups::{Group, GroupName, Roster, Round, Tally};
-use super::holder::{Holder, Kind, slack};
+use super::calls::CallArguments;
+use super::calls::ItemOutcome;
+use super::groups::{GroupName, GroupRoster, HeartbeatRound, LeaseGroup, RoundTally};
+use super::holder::{CoordinatedHolder, GuardKind, slack};
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
     Answer, Confirmation, Confirmed, Place, SessionOp, Target,
 };
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::wire::leases::{InSession, LeaseOp};
-use crate::node::wire::{Found, Item, Op};
+use crate::node::wire::leases::{LeaseOp, RequestSession};
+use crate::node::wire::{OpResult, RequestItem, RequestOp};
 use crate::queue::{SessionCore, Signal, add_watch};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
@@ -39,14 +39,14 @@ const ENDED: Confirmed = Confirmed {
 struct Reached {
     /// That of their cohort.
     incarnation: Option<u64>,
-    leases: Vec<Item>,
+    leases: Vec<RequestItem>,
 }
 
-impl Holder {
+impl CoordinatedHolder {
     pub(super) fn session(&self) -> Option<&Arc<SessionCore>> {
         match &self.kind {
-            Kind::Lease { session, .. } => session.as_ref(),
-            Kind::Transaction => None,
+            GuardKind::Lease { session, .. } => session.as_ref(),
+            GuardKind::Transaction => None,
         }
     }
 
@@ -62,7 +62,11 @@ impl Holder {
 
     /// A session ends, *then* takes its members. A holder joins, *then* checks the session.
     #[inline]
-    pub(super) fn join_session(self: &Arc<Self>, targets: &[Target], asked: Option<InSession>) {
+    pub(super) fn join_session(
+        self: &Arc<Self>,
+        targets: &[Target],
+        asked: Option<RequestSession>,
+    ) {
         if let (Some(session), [target], Some(asked)) = (self.session(), targets, asked)
             && let Some(group) = self.coordinator.group_of(session)
         {
@@ -73,7 +77,7 @@ impl Holder {
 
     /// Takes the grant of a lease, if it is in a session.
     #[inline]
-    pub(super) fn enter_session(&self, outcome: &Outcome) {
+    pub(super) fn enter_session(&self, outcome: &ItemOutcome) {
         if let Some(group) = self.session().and_then(|_| self.group()) {
             let ttl = nanos(self.ttl).min(self.session_deadline().nanos_since(outcome.sent));
             group.admit(&self.share(), outcome, ttl, true);
@@ -104,7 +108,7 @@ impl Holder {
         group.take_by_name(self, ttl, &items, outcome).map(drop)
     }
 
-    fn end_with_session(&self) -> Vec<Item> {
+    fn end_with_session(&self) -> Vec<RequestItem> {
         self.take_all(TransactionError::Ended, Loss::SessionOver).0
     }
 }
@@ -156,17 +160,17 @@ impl Coordinator {
         )
     }
 
-    fn group_of(&self, session: &SessionCore) -> Option<Arc<Group>> {
+    fn group_of(&self, session: &SessionCore) -> Option<Arc<LeaseGroup>> {
         let name = GroupName::Session(session.id);
         self.groups.lock().get(&name).cloned()
     }
 
-    fn open_group(self: &Arc<Self>, session: &Arc<SessionCore>) -> Arc<Group> {
+    fn open_group(self: &Arc<Self>, session: &Arc<SessionCore>) -> Arc<LeaseGroup> {
         if let Some(group) = self.group_of(session) {
             return group;
         }
         let id = self.id_of_session(session);
-        let new = Arc::new(Group::new(id, session.ttl, Some(Arc::clone(session))));
+        let new = Arc::new(LeaseGroup::new(id, session.ttl, Some(Arc::clone(session))));
         let name = GroupName::Session(session.id);
         let group = Arc::clone(self.groups.lock().entry(name).or_insert(new));
         group.tend_by(self, self.safe_end(session));
@@ -174,10 +178,10 @@ impl Coordinator {
     }
 
     /// What a request says about its session.
-    pub(super) fn open_session(self: &Arc<Self>, session: &Arc<SessionCore>) -> InSession {
+    pub(super) fn open_session(self: &Arc<Self>, session: &Arc<SessionCore>) -> RequestSession {
         let group = self.open_group(session);
         let promised = group.roster.lock().promised;
-        InSession {
+        RequestSession {
             number: group.id.number(),
             lasts: Nanos::ZERO,
             until: self.start_of(promised.max(session.deadline())),
@@ -244,7 +248,7 @@ impl Coordinator {
             }
             SessionOp::KeepAlive(_) | SessionOp::Check => (None, Tick::ZERO),
         };
-        let (answer, round) = Round::new(&self.open_group(session), ttl, Some(deadline));
+        let (answer, round) = HeartbeatRound::new(&self.open_group(session), ttl, Some(deadline));
         round.begin(self);
         answer
     }
@@ -293,14 +297,14 @@ impl Coordinator {
         // A waiter that is woken would withdraw by itself, in any order.
         let _postponed = postpone();
         group.alarm.clear(self);
-        let roster = std::mem::replace(&mut *group.roster.lock(), Roster::new());
+        let roster = std::mem::replace(&mut *group.roster.lock(), GroupRoster::new());
         let (mut items, reached, requests) = self.take_members(&group, roster);
         let is_closed = session.was_closed();
         let has_failed = has_failed && self.now() < self.start_of(session.deadline());
         if !is_closed && !has_failed {
             items.clear();
         }
-        let (answer, tally) = Tally::new();
+        let (answer, tally) = RoundTally::new();
         let tally = Arc::new(tally);
         let overdue = Arc::clone(&tally);
         let timer = self.set_timer(self.now().saturating_add(self.call_timeout()), move |_| {
@@ -318,8 +322,8 @@ impl Coordinator {
         let ttl = session.ttl;
         let withdrawn = end.clone();
         let unclean = !is_closed;
-        let order = Order {
-            op: Op::Lease(LeaseOp::EndSession { unclean }),
+        let order = CallArguments {
+            op: RequestOp::Lease(LeaseOp::EndSession { unclean }),
             earlier: None,
             items,
             timeout: self.persistence(ttl),
@@ -330,14 +334,14 @@ impl Coordinator {
             let mut missed = vec![];
             for (mut own, outcome) in reached.into_iter().zip(outcomes) {
                 match outcome.result {
-                    Ok(Found::Part(part)) if own.incarnation == Some(part.incarnation) => {}
+                    Ok(OpResult::Part(part)) if own.incarnation == Some(part.incarnation) => {}
                     Ok(_) if unclean => {}
                     Ok(_) => missed.append(&mut own.leases),
                     Err(_) => answered = Err(TransactionError::Unanswered),
                 }
             }
             this.give_up_then(
-                Op::Abort,
+                RequestOp::Abort,
                 None,
                 missed,
                 ttl,
@@ -351,14 +355,24 @@ impl Coordinator {
         // After the leases have ended, or a waiter behind one of these could join them. The last
         // one first, so that none of them is granted because another one has left.
         for request in requests.into_iter().rev() {
-            self.give_up_then(Op::Abort, None, vec![request], ttl, withdrawn.clone());
+            self.give_up_then(
+                RequestOp::Abort,
+                None,
+                vec![request],
+                ttl,
+                withdrawn.clone(),
+            );
         }
         answer
     }
 
     /// Ends the members. Returns the items for the end of the session, the leases that each stands
     /// for, and the requests under way, which are given up by name.
-    fn take_members(&self, group: &Group, roster: Roster) -> (Vec<Item>, Vec<Reached>, Vec<Item>) {
+    fn take_members(
+        &self,
+        group: &LeaseGroup,
+        roster: GroupRoster,
+    ) -> (Vec<RequestItem>, Vec<Reached>, Vec<RequestItem>) {
         let mut all = (vec![], vec![]);
         let mut add = |place, incarnation, leases| {
             all.0.push(group.item_at(self, place, u64::MAX));

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::UNIX_EPOCH;
 
 use crate::engine::ticks::nanos;
-use crate::node::wire::waits::Stamp;
+use crate::node::wire::waits::ClusterTime;
 use crate::types::Timestamp;
 
 /// The least distance between two readings, in nanoseconds.
@@ -29,7 +29,7 @@ impl Stamps {
     /// Not for a simulation, which has to replay.
     pub(crate) fn set_to_time_of_day(&self, now: Timestamp) {
         let time = nanos(UNIX_EPOCH.elapsed().unwrap_or_default());
-        self.observe(Stamp(time.0), now);
+        self.observe(ClusterTime(time.0), now);
     }
 
     /// A reading of the node's clock that is later than all earlier ones of this method.
@@ -38,11 +38,11 @@ impl Stamps {
         Timestamp::from_nanos(self.last.fetch_add(STEP, Relaxed))
     }
 
-    pub(crate) fn at(&self, time: Timestamp) -> Stamp {
-        Stamp(time.as_nanos().saturating_add(self.offset.load(Relaxed)))
+    pub(crate) fn at(&self, time: Timestamp) -> ClusterTime {
+        ClusterTime(time.as_nanos().saturating_add(self.offset.load(Relaxed)))
     }
 
-    pub(crate) fn observe(&self, stamp: Stamp, now: Timestamp) {
+    pub(crate) fn observe(&self, stamp: ClusterTime, now: Timestamp) {
         if stamp.0.saturating_sub(self.at(now).0) > TOLERANCE {
             self.offset.fetch_max(stamp.0 - now.as_nanos(), Relaxed);
         }

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use slab::Slab;
 
-use super::deadlines::{Deadlines, Ticket, shrink_slab};
+use super::deadlines::{DeadlineTicket, Deadlines, shrink_slab};
 use super::{Coordinator, NEVER};
 use crate::sync::Arc;
 use crate::sync::wake::{catch_panic, postpone, wake_all};
 use crate::types::Timestamp;
 
 #[derive(Default)]
-pub(super) struct Timers {
+pub(super) struct CoordinatorTimers {
     /// Each with the number of its ticket.
     sleepers: Slab<(u64, Sleeper)>,
     deadlines: Deadlines,
@@ -24,25 +24,25 @@ pub(super) struct Timers {
     alarm: Option<Timestamp>,
 }
 
-type Sequel = Box<dyn FnOnce(&Arc<Coordinator>) + Send>;
+type TimerSequel = Box<dyn FnOnce(&Arc<Coordinator>) + Send>;
 
 enum Sleeper {
     Future(Waker),
-    Sequel(Sequel),
+    Sequel(TimerSequel),
 }
 
 /// Names a timer. Dropping it has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TimerId(Ticket);
+pub(super) struct TimerId(DeadlineTicket);
 
-impl Timers {
-    fn get_mut(&mut self, ticket: Ticket) -> Option<&mut Sleeper> {
+impl CoordinatorTimers {
+    fn get_mut(&mut self, ticket: DeadlineTicket) -> Option<&mut Sleeper> {
         let (number, sleeper) = self.sleepers.get_mut(ticket.slot)?;
         (*number == ticket.number).then_some(sleeper)
     }
 
     /// The caller drops the result outside of the lock.
-    fn remove(&mut self, ticket: Ticket) -> Option<Sleeper> {
+    fn remove(&mut self, ticket: DeadlineTicket) -> Option<Sleeper> {
         self.get_mut(ticket)?;
         let (_, sleeper) = self.sleepers.remove(ticket.slot);
         shrink_slab(&mut self.sleepers);
@@ -61,12 +61,12 @@ impl Timers {
 }
 
 /// Wakes one future at a time that may change.
-pub(super) struct Timer<'c> {
+pub(super) struct CoordinatorTimer<'c> {
     coordinator: &'c Coordinator,
     set: Option<(Timestamp, TimerId)>,
 }
 
-impl Timer<'_> {
+impl CoordinatorTimer<'_> {
     /// Ready once that time has come, or the node was dropped.
     pub(super) fn poll(&mut self, at: Timestamp, context: &Context<'_>) -> Poll<()> {
         let coordinator = self.coordinator;
@@ -100,15 +100,15 @@ impl Timer<'_> {
     }
 }
 
-impl Drop for Timer<'_> {
+impl Drop for CoordinatorTimer<'_> {
     fn drop(&mut self) {
         self.clear();
     }
 }
 
 impl Coordinator {
-    pub(super) fn timer(&self) -> Timer<'_> {
-        Timer {
+    pub(super) fn timer(&self) -> CoordinatorTimer<'_> {
+        CoordinatorTimer {
             coordinator: self,
             set: None,
         }
@@ -189,13 +189,13 @@ impl Coordinator {
         timers.count += 1;
         let number = timers.count;
         let slot = timers.sleepers.insert((number, sleeper));
-        timers.deadlines.add(at, Ticket { number, slot });
+        timers.deadlines.add(at, DeadlineTicket { number, slot });
         let alarm = timers.next_alarm();
         drop(timers);
         if let Some(alarm) = alarm {
             self.host.set_alarm(alarm);
         }
-        TimerId(Ticket { number, slot })
+        TimerId(DeadlineTicket { number, slot })
     }
 
     /// Wakes the futures and runs the sequels that are due. The alarm for that time has gone off.

@@ -12,17 +12,17 @@ use std::task::Waker;
 use std::time::Duration;
 
 use crate::engine::seam::coordination::{Asking, Bounds, Patience, Target};
-use crate::node::wire::Item;
-use crate::node::wire::waits::{Stamp, Turn};
+use crate::node::wire::RequestItem;
+use crate::node::wire::waits::{ClusterTime, WaitTurn};
 use crate::queue::Standing;
 use crate::sync::{Arc, Mutex};
 use crate::types::{FencingToken, Key, Mode, OwnerId};
 
-pub(super) type Wanted = Vec<(Target, Mode)>;
+pub(super) type WantedLocks = Vec<(Target, Mode)>;
 
 /// What a holder keeps for its requests for locks.
 #[derive(Default)]
-pub(super) struct Requests {
+pub(super) struct LockRequests {
     /// That of the request under way.
     pub(super) waker: Option<Waker>,
     pub(super) waited: Waited,
@@ -47,7 +47,7 @@ pub(super) struct Waited {
     pub(super) given_up: Option<Key>,
     /// It has ever been in a queue.
     pub(super) has_queued: bool,
-    pub(super) last_joined: Option<Stamp>,
+    pub(super) last_joined: Option<ClusterTime>,
 }
 
 #[derive(Clone, Copy)]
@@ -56,13 +56,18 @@ struct KeptTurn {
     /// A restart ends the turn.
     restarts: u64,
     since: u64,
-    joined: Option<Stamp>,
+    joined: Option<ClusterTime>,
 }
 
 impl Waited {
     /// The turn for a request that may wait: the last one, if that was for the same key.
     #[inline]
-    pub(super) fn turn_for(&mut self, item: &Item, restarts: u64, standing: Standing) -> Turn {
+    pub(super) fn turn_for(
+        &mut self,
+        item: &RequestItem,
+        restarts: u64,
+        standing: Standing,
+    ) -> WaitTurn {
         let key = item.target.key;
         self.turn
             .take_if(|kept| kept.key != key || kept.restarts != restarts);
@@ -72,7 +77,7 @@ impl Waited {
             since: item.step,
             joined: None,
         });
-        Turn {
+        WaitTurn {
             since,
             joined,
             inherits: None,
@@ -83,11 +88,11 @@ impl Waited {
 
     /// Whether the last request was given up, and was for one of these. It may not have had the
     /// time to find a queue.
-    pub(super) fn has_given_up_among(&self, wanted: &Wanted) -> bool {
+    pub(super) fn has_given_up_among(&self, wanted: &WantedLocks) -> bool {
         (wanted.iter()).any(|(target, _)| Some(target.key) == self.given_up)
     }
 
-    pub(super) fn note_joined(&mut self, joined: Stamp) {
+    pub(super) fn note_joined(&mut self, joined: ClusterTime) {
         self.has_queued = true;
         self.last_joined = Some(joined);
         if let Some(turn) = &mut self.turn {
@@ -110,7 +115,7 @@ pub(super) const LEFT_TURN_MEMORY: Duration = Duration::from_secs(2);
 pub(super) struct LeftTurn {
     pub(super) key: Key,
     pub(super) owner: OwnerId,
-    pub(super) joined: Stamp,
+    pub(super) joined: ClusterTime,
     /// The number of the id under which its node knows it.
     pub(super) holder: u64,
 }
@@ -125,7 +130,7 @@ impl LeftTurns {
         let first = LeftTurn {
             key,
             owner,
-            joined: Stamp(0),
+            joined: ClusterTime(0),
             holder: 0,
         };
         let found = *self.0.range(first..).next()?;
@@ -141,7 +146,7 @@ pub(super) struct Parking {
 
 pub(super) struct Parked {
     pub(super) request: Asking<Vec<FencingToken>>,
-    pub(super) wanted: (Wanted, Patience),
+    pub(super) wanted: (WantedLocks, Patience),
     /// Tells it from an earlier stay, whose timer may still go off.
     pub(super) number: u64,
 }

@@ -3,8 +3,8 @@
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use super::holder::Holder;
-use super::timers::Timer;
+use super::holder::CoordinatedHolder;
+use super::timers::CoordinatorTimer;
 use crate::error::TransactionError;
 use crate::sync::Arc;
 use crate::types::Timestamp;
@@ -14,17 +14,21 @@ pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Watches the locks of a holder during its request, and may keep them alive.
-pub(super) struct Watch<'h> {
-    holder: &'h Arc<Holder>,
+pub(super) struct RequestWatch<'h> {
+    holder: &'h Arc<CoordinatedHolder>,
     renews: bool,
     /// For the next heartbeat, which most requests don't wait for.
-    timer: Timer<'h>,
+    timer: CoordinatorTimer<'h>,
     /// After its first poll, the task is woken by then in any case.
     woken_by: Timestamp,
 }
 
-impl<'h> Watch<'h> {
-    pub(super) fn new(holder: &'h Arc<Holder>, renews: bool, woken_by: Timestamp) -> Self {
+impl<'h> RequestWatch<'h> {
+    pub(super) fn new(
+        holder: &'h Arc<CoordinatedHolder>,
+        renews: bool,
+        woken_by: Timestamp,
+    ) -> Self {
         Self {
             holder,
             renews,
@@ -55,7 +59,7 @@ impl<'h> Watch<'h> {
     }
 }
 
-impl Drop for Watch<'_> {
+impl Drop for RequestWatch<'_> {
     fn drop(&mut self) {
         let waker = self.holder.state.lock().take_waker();
         drop(waker);

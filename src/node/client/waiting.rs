@@ -4,22 +4,22 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
-use super::calls::Outcome;
-use super::deadlock::{Detection, News};
-use super::delivery::{Asker, Call};
-use super::holder::{Holder, State};
+use super::calls::ItemOutcome;
+use super::deadlock::{Detection, DetectionNews};
+use super::delivery::{Asker, CallFuture};
+use super::holder::{CoordinatedHolder, HolderState};
 use super::turns::Waited;
 use crate::error::AcquireError;
-use crate::node::wire::Item;
-use crate::node::wire::waits::Turn;
+use crate::node::wire::RequestItem;
+use crate::node::wire::waits::WaitTurn;
 use crate::queue::Standing;
 use crate::sync::Mutex;
 use crate::types::Timestamp;
 
-impl Holder {
+impl CoordinatedHolder {
     /// The turn for a request that may wait.
     #[inline]
-    pub(super) fn turn_for(&self, state: &mut State, item: &Item) -> Turn {
+    pub(super) fn turn_for(&self, state: &mut HolderState, item: &RequestItem) -> WaitTurn {
         let restarts = state.requests.as_ref().map_or(0, |own| own.restarts);
         let standing = Standing {
             begun: self.coordinator.stamps.at(self.begun).0,
@@ -47,12 +47,12 @@ impl Holder {
     /// Waits for the outcome of a request until the `end`. `placeholders` is the item of those.
     pub(super) async fn wait(
         &self,
-        call: &mut Call<'_>,
-        item: &Item,
-        placeholders: Option<&Item>,
+        call: &mut CallFuture<'_>,
+        item: &RequestItem,
+        placeholders: Option<&RequestItem>,
         end: Timestamp,
-    ) -> Result<Vec<Outcome>, AcquireError> {
-        let news = Mutex::new(News::default());
+    ) -> Result<Vec<ItemOutcome>, AcquireError> {
+        let news = Mutex::new(DetectionNews::default());
         // No cycle begins at a holder that is in the way of nothing.
         let is_in_way = self.len() > 0 || placeholders.is_some();
         let mut detection = pin!(Detection::new(self, item, placeholders, &news).run());

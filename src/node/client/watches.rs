@@ -25,7 +25,7 @@
 //!
 //! A lease in a cohort has no timer and makes no check: its group has it reviewed (`groups.rs`).
 //!
-//! The lock of [`Watches`] comes before that of a holder's state.
+//! The lock of [`HolderWatches`] comes before that of a holder's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{replace, take};
@@ -34,19 +34,19 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::batches::Batch;
-use super::calls::Outcome;
-use super::feeds::Feeds;
-use super::holder::{Holder, Kind, State, Terms};
-use super::locks::Locks;
+use super::batches::NodeBatch;
+use super::calls::ItemOutcome;
+use super::feeds::FeedSubscriptions;
+use super::holder::{CoordinatedHolder, GuardKind, HolderState, OptionFlags};
+use super::locks::HolderLocks;
 use super::upkeep::LONGEST_PAUSE;
-use super::watching::{Leases, Stir, Subject, Watching, Wounds};
+use super::watching::{LeaseWatch, Stir, WatchState, WatchSubject, WoundWatch};
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{Confirmed, Place, Target};
 use crate::error::{AcquireError, TransactionError};
-use crate::node::wire::leases::{Event, Hint, LeaseOp};
-use crate::node::wire::waits::Question;
-use crate::node::wire::{Found, Item, Op};
+use crate::node::wire::leases::{FeedHint, HintEvent, LeaseOp};
+use crate::node::wire::waits::SearchQuestion;
+use crate::node::wire::{OpResult, RequestItem, RequestOp};
 use crate::queue::{LockName, Signal, add_watch};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
@@ -63,14 +63,14 @@ const MOST_PEACEFUL: usize = 1024;
 
 /// The watches of a coordinator. It knows each holder by the number of its id.
 #[derive(Default)]
-pub(super) struct Watches {
-    holders: foldhash::HashMap<u64, Arc<Holder>>,
-    by_token: BTreeMap<LockName, Arc<Holder>>,
+pub(super) struct HolderWatches {
+    holders: foldhash::HashMap<u64, Arc<CoordinatedHolder>>,
+    by_token: BTreeMap<LockName, Arc<CoordinatedHolder>>,
     /// The next review of each holder that needs one.
     reviews: BTreeSet<(Timestamp, u64)>,
     /// The times of the timers that are set.
     timers: BTreeSet<Timestamp>,
-    pub(super) feeds: Feeds,
+    pub(super) feeds: FeedSubscriptions,
     /// The origins of nodes without wound-wait.
     peaceful: BTreeSet<u64>,
 }
@@ -83,8 +83,8 @@ enum Errand {
     WatchWounds,
 }
 
-impl Watches {
-    fn holder(&self, number: u64) -> Option<Arc<Holder>> {
+impl HolderWatches {
+    fn holder(&self, number: u64) -> Option<Arc<CoordinatedHolder>> {
         self.holders.get(&number).cloned()
     }
 
@@ -96,7 +96,7 @@ impl Watches {
     }
 
     /// Returns the feeds that have lost their last member.
-    fn remove(&mut self, holder: &Holder, state: &mut State) -> SmallVec<u64, 1> {
+    fn remove(&mut self, holder: &CoordinatedHolder, state: &mut HolderState) -> SmallVec<u64, 1> {
         let Some(mut watching) = state.watch.take() else {
             return SmallVec::new();
         };
@@ -112,23 +112,23 @@ impl Watches {
     }
 
     /// Takes a holder off that list, unless a later one has replaced it.
-    fn forget_token(&mut self, lease: LockName, holder: &Holder) {
+    fn forget_token(&mut self, lease: LockName, holder: &CoordinatedHolder) {
         if (self.by_token.get(&lease)).is_some_and(|own| std::ptr::eq(&raw const **own, holder)) {
             self.by_token.remove(&lease);
         }
     }
 }
 
-impl State {
+impl HolderState {
     /// The lease of a holder that has only its token.
     fn lease_by_token(&self) -> Option<LockName> {
         let lock = self.locks.iter().next()?;
         lock.is_by_token.then_some((lock.key(), lock.token))
     }
 
-    fn watched_leases(&mut self) -> Option<&mut Leases> {
+    fn watched_leases(&mut self) -> Option<&mut LeaseWatch> {
         match &mut self.watch.as_mut()?.subject {
-            Subject::Leases(leases) => Some(leases),
+            WatchSubject::Leases(leases) => Some(leases),
             _ => None,
         }
     }
@@ -139,12 +139,14 @@ impl State {
         };
         let is_needed = match (&watching.subject, self.check()) {
             _ if watching.wait.is_some() => true,
-            (Subject::Leases(leases), checked) => match leases.lingers_until {
+            (WatchSubject::Leases(leases), checked) => match leases.lingers_until {
                 Some(end) => now < end || leases.has_signal(),
                 None => checked.is_ok() && (!self.is_detached || leases.has_signal()),
             },
             // A transaction may roll a loss back.
-            (Subject::Wounds(_), Ok(()) | Err(TransactionError::Lost { .. })) => !self.is_detached,
+            (WatchSubject::Wounds(_), Ok(()) | Err(TransactionError::Lost { .. })) => {
+                !self.is_detached
+            }
             _ => false,
         };
         is_needed && watching.number == self.id.number()
@@ -153,19 +155,23 @@ impl State {
 
 impl Coordinator {
     /// A holder for a lease whose guard is not here. It only checks and watches that.
-    pub(super) fn holder_by_token(self: &Arc<Self>, target: Target, token: Token) -> Arc<Holder> {
+    pub(super) fn holder_by_token(
+        self: &Arc<Self>,
+        target: Target,
+        token: Token,
+    ) -> Arc<CoordinatedHolder> {
         let item = self.item_of(target, token, BY_TOKEN);
-        let kind = Kind::Lease {
+        let kind = GuardKind::Lease {
             kind: item.kind,
-            terms: Terms::default(),
+            terms: OptionFlags::default(),
             session: None,
         };
         let holder = self.holder(item.id.owner(), item.ttl, kind);
-        holder.state.lock().locks = Locks::by_token(&item);
+        holder.state.lock().locks = HolderLocks::by_token(&item);
         holder
     }
 
-    pub(super) fn watcher_of(&self, lease: LockName) -> Option<Arc<Holder>> {
+    pub(super) fn watcher_of(&self, lease: LockName) -> Option<Arc<CoordinatedHolder>> {
         self.watches.lock().by_token.get(&lease).cloned()
     }
 
@@ -186,7 +192,7 @@ impl Coordinator {
     }
 
     /// Takes the hints of a feed.
-    pub(super) fn take_hints(self: &Arc<Self>, hints: &[Hint]) {
+    pub(super) fn take_hints(self: &Arc<Self>, hints: &[FeedHint]) {
         let mut holders = vec![];
         let mut wakers = vec![];
         let watches = self.watches.lock();
@@ -196,19 +202,19 @@ impl Coordinator {
             };
             let mut state = holder.state.lock();
             match (hint.event, state.watched_leases()) {
-                (Event::Ended(loss), Some(leases)) => {
+                (HintEvent::Ended(loss), Some(leases)) => {
                     leases.cause = loss;
                     // A check may find that end first.
                     state.early_loss = loss;
                 }
-                (Event::NewDeadline, Some(leases)) => leases.is_outdated = true,
+                (HintEvent::NewDeadline, Some(leases)) => leases.is_outdated = true,
                 _ => {}
             }
             match (&mut state.watch, hint.event) {
-                (Some(watching), Event::NewBlockers) => {
+                (Some(watching), HintEvent::NewBlockers) => {
                     wakers.extend(watching.stir(Stir::NewBlockers));
                 }
-                (None, _) | (_, Event::NewDeadline) => {}
+                (None, _) | (_, HintEvent::NewDeadline) => {}
                 (Some(watching), _) => watching.place_again(Timestamp::ZERO),
             }
             drop(state);
@@ -238,7 +244,7 @@ impl Coordinator {
     }
 
     /// See the head of this file.
-    fn review(self: &Arc<Self>, holders: &[Arc<Holder>]) {
+    fn review(self: &Arc<Self>, holders: &[Arc<CoordinatedHolder>]) {
         let now = self.now();
         let mut rounds: Vec<(Errand, Vec<_>)> = vec![];
         for holder in holders {
@@ -262,13 +268,17 @@ impl Coordinator {
         }
     }
 
-    fn begin_round(self: &Arc<Self>, errand: Errand, entries: Vec<(Arc<Holder>, Vec<Item>)>) {
+    fn begin_round(
+        self: &Arc<Self>,
+        errand: Errand,
+        entries: Vec<(Arc<CoordinatedHolder>, Vec<RequestItem>)>,
+    ) {
         let op = match errand {
-            Errand::Check => Op::Confirm(None),
-            Errand::WatchLeases(cause) => Op::Lease(LeaseOp::Watch(cause)),
-            Errand::WatchWounds => self.search(Question::Watch),
+            Errand::Check => RequestOp::Confirm(None),
+            Errand::WatchLeases(cause) => RequestOp::Lease(LeaseOp::Watch(cause)),
+            Errand::WatchWounds => self.search(SearchQuestion::Watch),
         };
-        for batch in Batch::for_each_node(self, entries) {
+        for batch in NodeBatch::for_each_node(self, entries) {
             batch.send(self, op.clone(), move |this, answers| {
                 let mut holders = vec![];
                 for (holder, items, outcomes) in answers.each() {
@@ -321,7 +331,7 @@ impl Coordinator {
     }
 }
 
-impl Holder {
+impl CoordinatedHolder {
     /// The deadline of the locks. That of a lease may come from another hold on this node, which
     /// can't be left unnoticed.
     fn safe_until(&self) -> Option<Timestamp> {
@@ -403,7 +413,7 @@ impl Holder {
     }
 
     /// Changes its watch, which begins if it has none. The caller has to review it.
-    fn change_watch<R>(&self, change: impl FnOnce(&mut Watching, Option<Loss>) -> R) -> R {
+    fn change_watch<R>(&self, change: impl FnOnce(&mut WatchState, Option<Loss>) -> R) -> R {
         let coordinator = &self.coordinator;
         let mut watches = coordinator.watches.lock();
         let mut state = self.state.lock();
@@ -419,12 +429,12 @@ impl Holder {
         }
         let loss = state.loss;
         let watching = state.watch.get_or_insert_with(|| {
-            Box::new(Watching {
+            Box::new(WatchState {
                 number,
                 feeds: SmallVec::new(),
                 review_at: NEVER,
                 place_at: NEVER,
-                subject: Subject::Nothing,
+                subject: WatchSubject::Nothing,
                 wait: None,
             })
         });
@@ -483,10 +493,10 @@ impl Holder {
         let is_by_token = self.state.lock().lease_by_token().is_some();
         let lingers_until = is_by_token.then(|| self.coordinator.now().saturating_add(LINGER));
         self.change_watch(|watching, loss| {
-            if !matches!(watching.subject, Subject::Leases(_)) {
+            if !matches!(watching.subject, WatchSubject::Leases(_)) {
                 // By token, a check comes first: the node can't tell why a lease was over before.
                 watching.place_at = if is_by_token { NEVER } else { Timestamp::ZERO };
-                watching.subject = Subject::Leases(Leases {
+                watching.subject = WatchSubject::Leases(LeaseWatch {
                     signals: vec![],
                     cause: Loss::Revoked,
                     checked: Timestamp::ZERO,
@@ -497,7 +507,7 @@ impl Holder {
                     lingers_until,
                 });
             }
-            if let Subject::Leases(leases) = &mut watching.subject {
+            if let WatchSubject::Leases(leases) = &mut watching.subject {
                 leases.lingers_until = lingers_until;
                 match loss {
                     Some(loss) => drop(signal.set(loss)),
@@ -514,7 +524,7 @@ impl Holder {
     }
 
     /// The check of its leases, if one is due.
-    fn begin_check(&self, now: Timestamp) -> Option<(Errand, Vec<Item>)> {
+    fn begin_check(&self, now: Timestamp) -> Option<(Errand, Vec<RequestItem>)> {
         self.state.lock().watched_leases()?;
         if self.is_in_cohort() {
             return None;
@@ -538,9 +548,11 @@ impl Holder {
         Some((Errand::Check, state.locks.items(self.head(&state))))
     }
 
-    fn end_check(&self, items: &[Item], outcomes: &[Outcome]) {
+    fn end_check(&self, items: &[RequestItem], outcomes: &[ItemOutcome]) {
         // The holder notes a loss.
-        let is_answered = self.end_call(&Op::Confirm(None), items, outcomes).is_ok();
+        let is_answered = self
+            .end_call(&RequestOp::Confirm(None), items, outcomes)
+            .is_ok();
         let Some(until) = self.watched_until() else {
             return self.lose(Loss::Unwatched);
         };
@@ -596,38 +608,39 @@ impl Holder {
     }
 
     /// The call that places its watches, if that is due.
-    fn begin_placing(&self, now: Timestamp) -> Option<(Errand, Vec<Item>)> {
+    fn begin_placing(&self, now: Timestamp) -> Option<(Errand, Vec<RequestItem>)> {
         let mut state = self.state.lock();
         state.check().ok()?;
         let watching = state.watch.as_mut().filter(|own| own.place_at <= now)?;
         watching.place_at = NEVER;
         let (errand, first) = match &mut watching.subject {
-            Subject::Nothing => return None,
-            Subject::Leases(leases) => {
+            WatchSubject::Nothing => return None,
+            WatchSubject::Leases(leases) => {
                 let cause = replace(&mut leases.cause, Loss::Revoked);
                 (Errand::WatchLeases(cause), 0)
             }
-            Subject::Wounds(wounds) => (Errand::WatchWounds, wounds.next_step),
+            WatchSubject::Wounds(wounds) => (Errand::WatchWounds, wounds.next_step),
         };
         let mut items = state.locks.items(self.head(&state));
         items.retain(|item| item.step >= first);
-        if let Some(Subject::Wounds(wounds)) = state.watch.as_mut().map(|own| &mut own.subject) {
+        if let Some(WatchSubject::Wounds(wounds)) = state.watch.as_mut().map(|own| &mut own.subject)
+        {
             wounds.next_step = items.last()?.step + 1;
         }
         Some((errand, items))
     }
 
     /// Takes the outcomes of a call that has placed watches. The caller has to review it.
-    pub(super) fn end_placing(&self, items: &[Item], outcomes: &[Outcome]) {
+    pub(super) fn end_placing(&self, items: &[RequestItem], outcomes: &[ItemOutcome]) {
         let coordinator = &self.coordinator;
         let mut feeds = vec![];
         for (item, outcome) in items.iter().zip(outcomes) {
             match outcome.result.as_ref().map_err(|error| &**error) {
-                Ok(&Found::Feed(feed)) => {
+                Ok(&OpResult::Feed(feed)) => {
                     self.state.lock().early_loss = Loss::Revoked;
                     feeds.push((feed, item.target.place.clone()));
                 }
-                Ok(Found::Graph(graph)) => {
+                Ok(OpResult::Graph(graph)) => {
                     for (feed, shard) in &graph.feeds {
                         feeds.push((*feed, Place::of(shard.clone()).first()));
                     }
@@ -639,7 +652,7 @@ impl Holder {
                         peaceful.insert(node);
                     }
                 }
-                Ok(&Found::Loss(loss)) => self.report(item, loss),
+                Ok(&OpResult::Loss(loss)) => self.report(item, loss),
                 Err(&AcquireError::Aborted { by }) => {
                     self.note_abort(item, TransactionError::Aborted { by });
                 }
@@ -679,7 +692,7 @@ impl Holder {
 
     /// Reports a loss that a shard has named. That says `Revoked` of any lease that it has not seen
     /// end.
-    fn report(&self, item: &Item, loss: Loss) {
+    fn report(&self, item: &RequestItem, loss: Loss) {
         let until = self.deadline().unwrap_or(NEVER);
         let now = self.coordinator.now();
         let mut state = self.state.lock();
@@ -700,7 +713,7 @@ impl Holder {
 
     /// Watches for a wound on the nodes that have granted these locks to a transaction with an age.
     #[cold]
-    pub(super) fn watch_for_wounds(&self, items: &[Item], outcomes: &[Outcome]) {
+    pub(super) fn watch_for_wounds(&self, items: &[RequestItem], outcomes: &[ItemOutcome]) {
         let coordinator = &self.coordinator;
         let watches = coordinator.watches.lock();
         let is_peaceful =
@@ -714,10 +727,10 @@ impl Holder {
         let later = coordinator.now().saturating_add(LONGEST_PAUSE);
         let mut firsts = vec![];
         self.change_watch(|watching, _| {
-            if let Subject::Nothing = watching.subject {
-                watching.subject = Subject::Wounds(Wounds::default());
+            if let WatchSubject::Nothing = watching.subject {
+                watching.subject = WatchSubject::Wounds(WoundWatch::default());
             }
-            let Subject::Wounds(wounds) = &mut watching.subject else {
+            let WatchSubject::Wounds(wounds) = &mut watching.subject else {
                 return;
             };
             for (item, node) in exposed {
@@ -738,7 +751,7 @@ impl Holder {
     }
 
     /// Notes that the node of that item has aborted it. A `prepare` finds that out by itself.
-    fn note_abort(&self, item: &Item, error: TransactionError) {
+    fn note_abort(&self, item: &RequestItem, error: TransactionError) {
         let mut state = self.state.lock();
         if state.id == item.id && !state.is_prepared {
             let wakers = self.fail(&mut state, 0, error, Loss::Revoked);
@@ -753,12 +766,12 @@ impl Holder {
         let mut state = self.state.lock();
         if let Err(TransactionError::Aborted { by: Some(_) }) = state.check()
             && let Some(watching) = &mut state.watch
-            && let Subject::Wounds(_) = replace(&mut watching.subject, Subject::Nothing)
+            && let WatchSubject::Wounds(_) = replace(&mut watching.subject, WatchSubject::Nothing)
         {
             watching.place_at = NEVER;
             let items = state.locks.items(self.head(&state));
             drop(state);
-            self.give_up(Op::Abort, items);
+            self.give_up(RequestOp::Abort, items);
         }
     }
 

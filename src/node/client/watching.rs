@@ -15,26 +15,26 @@ use crate::types::{Loss, Timestamp};
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 
 /// The part of a holder's state that it has only while it is watched.
-pub(super) struct Watching {
+pub(super) struct WatchState {
     /// That of its id. A restart begins another watch.
     pub(super) number: u64,
     pub(super) feeds: SmallVec<u64, 1>,
     pub(super) review_at: Timestamp,
     /// When it has to place its watches next.
     pub(super) place_at: Timestamp,
-    pub(super) subject: Subject,
+    pub(super) subject: WatchSubject,
     pub(super) wait: Option<Box<LongWait>>,
 }
 
-pub(super) enum Subject {
+pub(super) enum WatchSubject {
     /// Only its wait.
     Nothing,
-    Leases(Leases),
-    Wounds(Wounds),
+    Leases(LeaseWatch),
+    Wounds(WoundWatch),
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(super) struct Leases {
+pub(super) struct LeaseWatch {
     pub(super) signals: Vec<Weak<Signal>>,
     /// How a lease has ended that its node calls over: by the last hint.
     pub(super) cause: Loss,
@@ -52,7 +52,7 @@ pub(super) struct Leases {
 }
 
 #[derive(Default)]
-pub(super) struct Wounds {
+pub(super) struct WoundWatch {
     /// One lock stands for all on its node, until a shard moves. So only the first lock on each of
     /// these nodes is watched at once, and the others after a pause.
     pub(super) nodes: Vec<u64>,
@@ -74,10 +74,10 @@ pub(super) enum Stir {
     Forgotten,
 }
 
-impl Watching {
+impl WatchState {
     /// Sets its signals, and adds their wakers.
     pub(super) fn set_signals(&mut self, loss: Loss, wakers: &mut Vec<Waker>) {
-        if let Subject::Leases(leases) = &mut self.subject {
+        if let WatchSubject::Leases(leases) = &mut self.subject {
             for signal in leases.signals.drain(..) {
                 Signal::set_if_watched(&signal, loss, wakers);
             }
@@ -93,15 +93,15 @@ impl Watching {
     /// Has all its watches placed again, by that time.
     pub(super) fn place_again(&mut self, at: Timestamp) {
         match &mut self.subject {
-            Subject::Nothing => return,
-            Subject::Leases(_) => {}
-            Subject::Wounds(wounds) => wounds.next_step = 0,
+            WatchSubject::Nothing => return,
+            WatchSubject::Leases(_) => {}
+            WatchSubject::Wounds(wounds) => wounds.next_step = 0,
         }
         self.place_at = self.place_at.min(at);
     }
 }
 
-impl Leases {
+impl LeaseWatch {
     pub(super) fn has_signal(&self) -> bool {
         self.signals.iter().any(|signal| signal.strong_count() > 0)
     }

@@ -5,15 +5,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::journal::stream_ends::StreamEnds;
-use super::map::Settings;
+use super::map::ClusterSettings;
 use super::map::record::{are_in_order, bounds};
 #[cfg(feature = "network")]
 use super::member::direct::Direct;
-use super::member::shared::Shared;
+use super::member::shared::SharedMember;
 #[cfg(feature = "network")]
 use super::member::shared::default_call_timeout;
 use super::member::term;
-use super::member::worker::{Joining, Worker};
+use super::member::worker::{PendingJoin, Worker};
 use super::pending::channel;
 use super::recovery::Recovery;
 use super::threads::spawn;
@@ -363,11 +363,11 @@ impl ClusterBuilder {
         let (node, spans) = build(self.node, self.shards, self.first_epoch)?;
         let recovery = Recovery {
             store: self.store,
-            settings: Settings {
+            settings: ClusterSettings {
                 cluster_id: term::draw_session().get(),
                 fingerprint: node.fingerprint(),
                 term: self.term,
-                ..Settings::default()
+                ..ClusterSettings::default()
             },
             has_journal: self.has_journal,
             spans,
@@ -433,7 +433,7 @@ impl ClusterBuilder {
             .map(|(network, bound)| network.serve(&node, bound, default_call_timeout(self.term)))
             .transpose()?;
         // A new epoch has about half of its range left, or more.
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedMember {
             token_reserve: self.token_reserve.unwrap_or(node.token_reserve()),
             probe: MemberProbe::new(node.locks.engine().telemetry()),
             node,
@@ -459,7 +459,7 @@ impl ClusterBuilder {
         #[cfg(feature = "network")]
         shared.start_heartbeats();
         let (reply, pending) = channel();
-        let joining = Joining {
+        let joining = PendingJoin {
             cluster: Cluster(Arc::new(Handle {
                 shared: Arc::clone(&shared),
                 node: shared.node.managed(),

@@ -7,22 +7,22 @@
 
 use std::time::Duration;
 
-use super::map::log::{Charter, Log};
-use super::pending::Reply;
+use super::map::log::{Charter, MapLog};
+use super::pending::PendingReply;
 use super::{ClusterError, Store};
 
 /// How long the store may be unavailable after the first call has failed.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The body of the thread.
-pub(super) fn run(store: &dyn Store, charter: Charter, reply: &Reply<()>) {
+pub(super) fn run(store: &dyn Store, charter: Charter, reply: &PendingReply<()>) {
     reply.poll_store(TIMEOUT, || advance(store, charter));
 }
 
 /// Returns whether the log has this charter. An append whose answer was lost shows in the next
 /// read.
 fn advance(store: &dyn Store, charter: Charter) -> Result<bool, ClusterError> {
-    let mut log = Log::default();
+    let mut log = MapLog::default();
     log.follow(&store.read(0)?)?;
     log.check_no_barrier()?;
     if log.charter == Some(charter) {

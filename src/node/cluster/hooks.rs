@@ -16,7 +16,7 @@ use std::{fmt, mem};
 
 use parking_lot::Mutex;
 
-use super::pending::{Reply, channel};
+use super::pending::{PendingReply, channel};
 use super::{ClusterError, Pending};
 use crate::node::Span;
 use crate::types::Epoch;
@@ -54,12 +54,12 @@ use crate::types::Epoch;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Default)]
-pub struct Hooks(Arc<Mutex<Queue>>);
+pub struct Hooks(Arc<Mutex<HookQueue>>);
 
 #[derive(Default)]
-struct Queue {
+struct HookQueue {
     hooks: VecDeque<Hook>,
-    receivers: VecDeque<Reply<Hook>>,
+    receivers: VecDeque<PendingReply<Hook>>,
     has_member: bool,
     ended: Option<ClusterError>,
 }
@@ -77,7 +77,7 @@ pub struct Hook {
     pub(super) span: Span,
     pub(super) epoch: Epoch,
     /// Dangling if the member no longer waits.
-    pub(super) answer: Weak<OnceLock<Answer>>,
+    pub(super) answer: Weak<OnceLock<HookAnswer>>,
     pub(super) member: Weak<dyn WakeMember>,
 }
 
@@ -109,7 +109,7 @@ pub enum HookKind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum HookAnswer {
     Completed,
     Failed,
     Dropped,
@@ -202,7 +202,7 @@ impl Hook {
 
     /// Lets the member continue with the shard.
     pub fn complete(self) {
-        self.answer(Answer::Completed);
+        self.answer(HookAnswer::Completed);
     }
 
     /// Says that the step has failed.
@@ -213,7 +213,7 @@ impl Hook {
     /// A shard that was to be served stays unserved. The member asks again after a pause, which
     /// doubles from 50 ms to 6.4 s. To give the shard to another member, drop this one.
     pub fn fail(self) {
-        self.answer(Answer::Failed);
+        self.answer(HookAnswer::Failed);
     }
 
     fn is_awaited(&self) -> bool {
@@ -221,7 +221,7 @@ impl Hook {
     }
 
     /// Only the first answer counts.
-    fn answer(&self, answer: Answer) {
+    fn answer(&self, answer: HookAnswer) {
         if self
             .answer
             .upgrade()
@@ -235,6 +235,6 @@ impl Hook {
 
 impl Drop for Hook {
     fn drop(&mut self) {
-        self.answer(Answer::Dropped);
+        self.answer(HookAnswer::Dropped);
     }
 }

@@ -51,26 +51,26 @@ pub(super) mod spread;
 
 use std::time::Duration;
 
-use self::record::{Phase, Record, bounds};
-use self::records::Records;
+use self::record::{MapRecord, ShardPhase, bounds};
+use self::records::MapRecords;
 use super::{ClusterError, SessionId};
 use crate::node::cluster_id;
 use crate::types::{Epoch, SlabMap};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Map {
-    pub(crate) settings: Settings,
+    pub(crate) settings: ClusterSettings,
     /// The members have changed, and the shards have yet to be spread evenly.
     pub(crate) is_uneven: bool,
     /// A holder may rely on another term than a member's own (`member/term_change.rs`).
     pub(crate) has_mixed_terms: bool,
     pub(crate) members: SlabMap<SessionId, Membership>,
-    pub(crate) shards: Records,
+    pub(crate) shards: MapRecords,
 }
 
 /// Set by the first member. Only the term changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Settings {
+pub(crate) struct ClusterSettings {
     /// The first member's session. It distinguishes this cluster from one that was created anew
     /// under the same name. Each recovery adds 1.
     pub(crate) cluster_id: u64,
@@ -90,7 +90,7 @@ pub(crate) struct Membership {
     pub(crate) term: Duration,
     /// Its session may be ended at any time (`member/journaled.rs`).
     pub(crate) is_fenced: bool,
-    pub(crate) standing: Standing,
+    pub(crate) standing: MemberFitness,
     /// The members that it does not hear.
     pub(crate) accused: Vec<SessionId>,
     /// The members whose accusations of it it has read.
@@ -99,7 +99,7 @@ pub(crate) struct Membership {
 
 /// See `accusations.rs`. A member without a listener is always fit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum MemberFitness {
     #[default]
     Fit,
     /// It is not known that callers reach it, so it takes no shard.
@@ -108,7 +108,7 @@ pub(crate) enum Standing {
     Evicted,
 }
 
-impl Settings {
+impl ClusterSettings {
     /// Fails unless a member with those settings fits this cluster.
     pub(crate) fn admits(&self, member: &Self) -> Result<(), ClusterError> {
         let has_journal = self.has_journal;
@@ -136,7 +136,7 @@ impl Settings {
 
 impl Membership {
     fn takes_shards(&self) -> bool {
-        !self.is_leaving && !self.only_routes && self.standing == Standing::Fit
+        !self.is_leaving && !self.only_routes && self.standing == MemberFitness::Fit
     }
 }
 
@@ -158,7 +158,7 @@ impl Map {
 
     pub(crate) fn is_fit(&self, session: SessionId) -> bool {
         let member = self.members.get(&session);
-        member.is_some_and(|member| member.standing == Standing::Fit)
+        member.is_some_and(|member| member.standing == MemberFitness::Fit)
     }
 
     /// The members that do not only route.
@@ -183,7 +183,7 @@ impl Map {
     }
 
     /// The active member to which the shard is pinned.
-    pub(crate) fn home(&self, record: &Record) -> Option<SessionId> {
+    pub(crate) fn home(&self, record: &MapRecord) -> Option<SessionId> {
         self.member_at(record.pin.as_deref()?)
     }
 
@@ -194,27 +194,28 @@ impl Map {
             || (self.shards.unsettled()).any(|record| record.stream() == stream)
     }
 
-    pub(crate) fn is_orphan(&self, record: &Record) -> bool {
+    pub(crate) fn is_orphan(&self, record: &MapRecord) -> bool {
         !self.members.contains_key(&record.owner)
     }
 
-    pub(crate) fn is_served(&self, record: &Record) -> bool {
-        record.phase == Phase::Served && !self.is_orphan(record)
+    pub(crate) fn is_served(&self, record: &MapRecord) -> bool {
+        record.phase == ShardPhase::Served && !self.is_orphan(record)
     }
 
     /// Whether its owner serves it, and is not about to freeze it.
-    pub(crate) fn is_open(&self, record: &Record) -> bool {
-        matches!(record.phase, Phase::Served | Phase::Offered(_)) && !self.is_orphan(record)
+    pub(crate) fn is_open(&self, record: &MapRecord) -> bool {
+        matches!(record.phase, ShardPhase::Served | ShardPhase::Offered(_))
+            && !self.is_orphan(record)
     }
 
     /// Whether the shard can never be served again: its owner is gone, and there is no epoch for
     /// the next one.
-    pub(crate) fn is_exhausted(&self, record: &Record, max_epoch: Epoch) -> bool {
+    pub(crate) fn is_exhausted(&self, record: &MapRecord, max_epoch: Epoch) -> bool {
         record.epoch >= max_epoch && self.is_orphan(record)
     }
 
     /// The shards whose owner is gone.
-    pub(crate) fn orphans(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn orphans(&self) -> impl Iterator<Item = &MapRecord> {
         let mut count = 0;
         for (owner, shards) in self.shards.owners() {
             if !self.members.contains_key(&owner) {
@@ -257,7 +258,7 @@ impl Map {
     /// Whether this can be a later state of `earlier`: it covers all its slots or keys, each at a
     /// higher epoch or unchanged.
     pub(crate) fn follows(&self, earlier: &Self) -> bool {
-        let settings = Settings {
+        let settings = ClusterSettings {
             term: earlier.settings.term,
             ..self.settings
         };

@@ -13,7 +13,7 @@ use super::{ClusterError, StoreError};
 use crate::engine::block_on::block_on;
 use crate::sync::wake::wake_all;
 
-/// The pause between two steps of [`Reply::poll_store`].
+/// The pause between two steps of [`PendingReply::poll_store`].
 const POLL: Duration = Duration::from_millis(50);
 
 /// The answer to a call of a [`Cluster`](super::Cluster). Await it on any runtime, or
@@ -25,25 +25,25 @@ const POLL: Duration = Duration::from_millis(50);
 /// dropped. Only a [founding](super::Cluster::found), a [`join`](super::ClusterBuilder::join) or a
 /// [recovery](super::ClusterBuilder::recover) is given up.
 #[must_use = "the call has not finished: await this, or call `wait`"]
-pub struct Pending<T>(Arc<Mutex<Slot<T>>>);
+pub struct Pending<T>(Arc<Mutex<PendingSlot<T>>>);
 
 /// The sending side. If it is dropped unused, the answer is [`ClusterError::Stopped`].
-pub(super) struct Reply<T>(Arc<Mutex<Slot<T>>>);
+pub(super) struct PendingReply<T>(Arc<Mutex<PendingSlot<T>>>);
 
-enum Slot<T> {
+enum PendingSlot<T> {
     Waiting(Option<Waker>),
     Answered(Result<T, ClusterError>),
     Taken,
 }
 
-pub(super) fn channel<T>() -> (Reply<T>, Pending<T>) {
-    let slot = Arc::new(Mutex::new(Slot::Waiting(None)));
-    (Reply(Arc::clone(&slot)), Pending(slot))
+pub(super) fn channel<T>() -> (PendingReply<T>, Pending<T>) {
+    let slot = Arc::new(Mutex::new(PendingSlot::Waiting(None)));
+    (PendingReply(Arc::clone(&slot)), Pending(slot))
 }
 
 impl<T> Pending<T> {
     pub(super) fn ready(answer: Result<T, ClusterError>) -> Self {
-        Self(Arc::new(Mutex::new(Slot::Answered(answer))))
+        Self(Arc::new(Mutex::new(PendingSlot::Answered(answer))))
     }
 
     /// Blocks the thread until the answer is there.
@@ -73,11 +73,11 @@ impl<T> Future for Pending<T> {
         // Wakers are the user's code, so they are cloned and dropped outside the lock.
         let waker = context.waker().clone();
         let mut slot = self.0.lock();
-        match mem::replace(&mut *slot, Slot::Taken) {
-            Slot::Answered(answer) => Poll::Ready(answer),
-            Slot::Taken => Poll::Ready(Err(ClusterError::Stopped)),
-            Slot::Waiting(former) => {
-                *slot = Slot::Waiting(Some(waker));
+        match mem::replace(&mut *slot, PendingSlot::Taken) {
+            PendingSlot::Answered(answer) => Poll::Ready(answer),
+            PendingSlot::Taken => Poll::Ready(Err(ClusterError::Stopped)),
+            PendingSlot::Waiting(former) => {
+                *slot = PendingSlot::Waiting(Some(waker));
                 drop(slot);
                 drop(former);
                 Poll::Pending
@@ -92,13 +92,13 @@ impl<T> fmt::Debug for Pending<T> {
     }
 }
 
-impl<T> Reply<T> {
+impl<T> PendingReply<T> {
     /// Only the first answer counts.
     pub(super) fn send(&self, answer: Result<T, ClusterError>) {
         let mut slot = self.0.lock();
-        if let Slot::Waiting(waker) = &mut *slot {
+        if let PendingSlot::Waiting(waker) = &mut *slot {
             let waker = waker.take();
-            *slot = Slot::Answered(answer);
+            *slot = PendingSlot::Answered(answer);
             drop(slot);
             wake_all(waker.into_iter().collect());
         }
@@ -110,7 +110,7 @@ impl<T> Reply<T> {
     }
 }
 
-impl Reply<()> {
+impl PendingReply<()> {
     /// Repeats the step until it returns `true`, and answers. It gives up when the store refuses,
     /// has failed for `timeout`, or the caller has gone.
     pub(super) fn poll_store(
@@ -136,7 +136,7 @@ impl Reply<()> {
     }
 }
 
-impl<T> Drop for Reply<T> {
+impl<T> Drop for PendingReply<T> {
     fn drop(&mut self) {
         self.send(Err(ClusterError::Stopped));
     }
@@ -145,7 +145,7 @@ impl<T> Drop for Reply<T> {
 /// Drops the waker here, so that the member's thread never runs it under a lock of its own.
 impl<T> Drop for Pending<T> {
     fn drop(&mut self) {
-        let slot = mem::replace(&mut *self.0.lock(), Slot::Taken);
+        let slot = mem::replace(&mut *self.0.lock(), PendingSlot::Taken);
         drop(slot);
     }
 }

@@ -16,10 +16,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::map::log::{Barrier, Log};
-use super::map::record::{NO_OWNER, Phase, Record};
-use super::map::{Map, Settings};
-use super::pending::Reply;
+use super::map::log::{Barrier, MapLog};
+use super::map::record::{MapRecord, NO_OWNER, ShardPhase};
+use super::map::{ClusterSettings, Map};
+use super::pending::PendingReply;
 use super::{ClusterError, Store};
 use crate::node::Span;
 use crate::types::Epoch;
@@ -27,7 +27,7 @@ use crate::types::Epoch;
 pub(super) struct Recovery {
     pub(super) store: Arc<dyn Store>,
     /// The cluster id is this call's own number. The cluster gets it if the store is empty.
-    pub(super) settings: Settings,
+    pub(super) settings: ClusterSettings,
     /// The user's choice, if there is one. It replaces that of the settings.
     pub(super) has_journal: Option<bool>,
     /// For a store that is empty.
@@ -42,7 +42,7 @@ pub(super) struct Recovery {
 }
 
 #[derive(Default)]
-struct Progress {
+struct RecoveryProgress {
     /// The id of the new cluster, once the store was read.
     cluster_id: Option<u64>,
     /// When step 2 ended, and the length of step 3.
@@ -51,18 +51,18 @@ struct Progress {
 
 impl Recovery {
     /// The body of the thread.
-    pub(super) fn run(&self, reply: &Reply<()>) {
-        let mut progress = Progress::default();
+    pub(super) fn run(&self, reply: &PendingReply<()>) {
+        let mut progress = RecoveryProgress::default();
         reply.poll_store(self.timeout, || self.advance(&mut progress));
     }
 
     /// Returns whether the log has the new cluster.
-    fn advance(&self, progress: &mut Progress) -> Result<bool, ClusterError> {
+    fn advance(&self, progress: &mut RecoveryProgress) -> Result<bool, ClusterError> {
         if (progress.drained).is_some_and(|(drained, wait)| drained.elapsed() < wait) {
             return Ok(false);
         }
         let changes = self.store.read(0)?;
-        let found = Log::of_lost(&changes)?;
+        let found = MapLog::of_lost(&changes)?;
         let barriers: Vec<_> = Barrier::all_in(&changes).collect();
         if barriers.is_empty() && progress.cluster_id == Some(found.map.settings.cluster_id) {
             return Ok(true);
@@ -87,17 +87,17 @@ impl Recovery {
             let wait = self.wait.saturating_add(term);
             progress.drained = changes.sessions.is_empty().then(|| (Instant::now(), wait));
         } else {
-            Log::found(&*self.store, changes.last, &next)?;
+            MapLog::found(&*self.store, changes.last, &next)?;
             return Ok(true);
         }
         Ok(false)
     }
 
     /// The cluster of step 4, with the shards and pins that the store has.
-    fn next_map(&self, found: &Log, highest_epoch: Epoch) -> Result<Map, ClusterError> {
+    fn next_map(&self, found: &MapLog, highest_epoch: Epoch) -> Result<Map, ClusterError> {
         let epoch = (highest_epoch.saturating_add(self.skipped_epochs)).saturating_add(1);
         let mut next = Map::default();
-        let settings = Settings {
+        let settings = ClusterSettings {
             has_journal: found.has_journal(self.has_journal),
             ..self.settings
         };
@@ -127,12 +127,12 @@ impl Recovery {
     }
 }
 
-fn vacant(span: &Span, epoch: Epoch, pin: Option<Arc<str>>) -> Record {
-    Record {
+fn vacant(span: &Span, epoch: Epoch, pin: Option<Arc<str>>) -> MapRecord {
+    MapRecord {
         span: span.clone(),
         owner: NO_OWNER,
         epoch,
-        phase: Phase::Vacant,
+        phase: ShardPhase::Vacant,
         pin,
     }
 }

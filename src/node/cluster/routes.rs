@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::SessionId;
 use super::map::Map;
-use super::map::record::{Phase, Record};
+use super::map::record::{MapRecord, ShardPhase};
 use crate::node::Span;
 use crate::node::inspect::{Assignment, Enrolled, MemberState, Roster, ShardStatus};
 use crate::types::SharedSort;
@@ -26,12 +26,12 @@ pub struct Routes {
     version: u64,
     viewer: Option<Viewer>,
     /// The last one first. The map has no address of a member whose session has ended.
-    gone: Arc<[Gone]>,
+    gone: Arc<[FormerMember]>,
 }
 
 /// A member that an earlier map has had.
 #[derive(Clone, Debug)]
-struct Gone {
+struct FormerMember {
     session: SessionId,
     address: String,
     since: Instant,
@@ -83,7 +83,7 @@ impl Routes {
             .members
             .iter()
             .filter(|(session, _)| !map.members.contains_key(session));
-        let newly_gone = newly_gone.map(|(&session, member)| Gone {
+        let newly_gone = newly_gone.map(|(&session, member)| FormerMember {
             session,
             address: member.address.clone(),
             since: Instant::now(),
@@ -112,8 +112,9 @@ impl Routes {
             },
             gone_for: None,
         });
-        let is_remembered =
-            |own: &&Gone| own.since.elapsed() < GONE_MEMORY || map.needs_stream(own.session);
+        let is_remembered = |own: &&FormerMember| {
+            own.since.elapsed() < GONE_MEMORY || map.needs_stream(own.session)
+        };
         let gone = self.gone.iter().filter(is_remembered).map(|own| Enrolled {
             session: own.session.get(),
             address: own.address.clone(),
@@ -128,23 +129,24 @@ impl Routes {
         }
     }
 
-    fn assignment(&self, record: &Record) -> Assignment {
+    fn assignment(&self, record: &MapRecord) -> Assignment {
         Assignment {
             span: record.span.clone(),
             owner: record.owner.get(),
             epoch: record.epoch.0,
             status: match record.phase {
-                Phase::Vacant => ShardStatus::Vacant,
+                ShardPhase::Vacant => ShardStatus::Vacant,
                 _ if self.map.is_orphan(record) => ShardStatus::Orphaned,
-                Phase::Served => ShardStatus::Served,
-                Phase::Opening => ShardStatus::Opening,
-                Phase::Recovering(_) => ShardStatus::Recovering,
-                Phase::Changing | Phase::Offered(_) | Phase::Departing(_) | Phase::Arriving(_) => {
-                    ShardStatus::Moving
-                }
+                ShardPhase::Served => ShardStatus::Served,
+                ShardPhase::Opening => ShardStatus::Opening,
+                ShardPhase::Recovering(_) => ShardStatus::Recovering,
+                ShardPhase::Changing
+                | ShardPhase::Offered(_)
+                | ShardPhase::Departing(_)
+                | ShardPhase::Arriving(_) => ShardStatus::Moving,
             },
             source: match record.phase {
-                Phase::Recovering(source) => Some(source.get()),
+                ShardPhase::Recovering(source) => Some(source.get()),
                 _ => None,
             },
         }
@@ -219,13 +221,13 @@ impl Routes {
         Some(address)
     }
 
-    pub(super) fn route(&self, record: &Record) -> Route {
+    pub(super) fn route(&self, record: &MapRecord) -> Route {
         let owner = self.address_of_owner(record.owner);
         Route {
             span: record.span.clone(),
             epoch: record.epoch.0,
             address: owner.map(str::to_owned),
-            is_settled: owner.is_some() && record.phase == Phase::Served,
+            is_settled: owner.is_some() && record.phase == ShardPhase::Served,
             pinned_to: record.pin.as_deref().map(str::to_owned),
         }
     }

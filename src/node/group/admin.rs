@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::GroupError;
-use super::requests::{Answer, PREAMBLE, Request, SHORT_TIMEOUT, receive};
-use super::service::Shared;
+use super::requests::{AdminAnswer, AdminRequest, PREAMBLE, SHORT_TIMEOUT, receive};
+use super::service::GroupService;
 use crate::node::network::{Network, NetworkError, Pending, Threads, check_addresses};
 use crate::raft::wire::send;
 use crate::raft::{BUSY, CHANGE_TIMEOUT, Change, Role, Status};
@@ -42,7 +42,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// ```
 #[derive(Clone)]
 pub struct Admin {
-    client: Client,
+    client: AdminClient,
     threads: Arc<Threads>,
 }
 
@@ -64,15 +64,15 @@ impl Admin {
             return Err(GroupError::BadOption { reason });
         }
         Ok(Self {
-            client: Client::new(network, addresses.iter().map(ToString::to_string)),
+            client: AdminClient::new(network, addresses.iter().map(ToString::to_string)),
             threads: network.start_thread()?,
         })
     }
 
-    pub(super) fn of(shared: &Shared) -> Self {
+    pub(super) fn of(shared: &GroupService) -> Self {
         let members = shared.addresses().into_iter().map(|(_, address)| address);
         Self {
-            client: Client::new(&shared.network, members.chain(shared.peers.clone())),
+            client: AdminClient::new(&shared.network, members.chain(shared.peers.clone())),
             threads: Arc::clone(shared.listener.threads()),
         }
     }
@@ -107,7 +107,7 @@ impl Admin {
 
     /// Makes the member at that address the leader, or with `None` the fittest other one.
     pub fn hand_over(&self, to: Option<&str>) -> Pending<(), GroupError> {
-        self.run(check(to).map(Request::HandOver))
+        self.run(check(to).map(AdminRequest::HandOver))
     }
 
     fn change(&self, remove: Option<&str>, add: Option<&str>) -> Pending<(), GroupError> {
@@ -117,10 +117,10 @@ impl Admin {
                 add: check(add)?,
             })
         };
-        self.run(change().map(Request::Change))
+        self.run(change().map(AdminRequest::Change))
     }
 
-    fn run(&self, request: Result<Request, GroupError>) -> Pending<(), GroupError> {
+    fn run(&self, request: Result<AdminRequest, GroupError>) -> Pending<(), GroupError> {
         let client = self.client.clone();
         self.threads
             .run(async move { client.ask_leader(&request?).await })
@@ -140,14 +140,14 @@ impl fmt::Debug for Admin {
 }
 
 #[derive(Clone)]
-pub(super) struct Client {
+pub(super) struct AdminClient {
     network: Network,
     addresses: Vec<String>,
     /// The members that the last leader has named. The given ones may all have been replaced.
     members: Arc<Mutex<Vec<String>>>,
 }
 
-impl Client {
+impl AdminClient {
     pub(super) fn new(network: &Network, addresses: impl IntoIterator<Item = String>) -> Self {
         let mut addresses: Vec<_> = addresses.into_iter().collect();
         addresses.sort_unstable();
@@ -159,14 +159,14 @@ impl Client {
         }
     }
 
-    async fn ask(&self, address: &str, request: &Request) -> io::Result<Answer> {
+    async fn ask(&self, address: &str, request: &AdminRequest) -> io::Result<AdminAnswer> {
         let asked = async {
             let mut stream = self.network.visit(address, &PREAMBLE).await?;
             send(&mut stream, request).await?;
             receive(&mut stream).await
         };
         let limit = match request {
-            Request::Status => SHORT_TIMEOUT.max(self.network.timeout_to_connect() / 2),
+            AdminRequest::Status => SHORT_TIMEOUT.max(self.network.timeout_to_connect() / 2),
             _ => CHANGE_TIMEOUT + 10 * SHORT_TIMEOUT,
         };
         let answer = timeout(limit, asked).await?;
@@ -177,9 +177,9 @@ impl Client {
         &self,
         address: String,
     ) -> Result<(String, Status), NetworkError> {
-        match self.ask(&address, &Request::Status).await {
-            Ok(Answer::Status(status)) => Ok((address, *status)),
-            Ok(Answer::Changed(_)) => Err(NetworkError::Protocol { address }),
+        match self.ask(&address, &AdminRequest::Status).await {
+            Ok(AdminAnswer::Status(status)) => Ok((address, *status)),
+            Ok(AdminAnswer::Changed(_)) => Err(NetworkError::Protocol { address }),
             Err(cause) if cause.kind() == io::ErrorKind::InvalidData => {
                 Err(NetworkError::Refused {
                     address,
@@ -231,21 +231,21 @@ impl Client {
         best
     }
 
-    pub(super) async fn ask_leader(&self, request: &Request) -> Result<(), GroupError> {
+    pub(super) async fn ask_leader(&self, request: &AdminRequest) -> Result<(), GroupError> {
         let start = Instant::now();
         loop {
             let error = match self.find_leader().await {
                 Ok((address, status)) if status.role == Role::Leader => {
                     match self.ask(&address, request).await {
                         // Members that have lost their disks ask for changes too.
-                        Ok(Answer::Changed(Err(reason))) if reason == BUSY => {
+                        Ok(AdminAnswer::Changed(Err(reason))) if reason == BUSY => {
                             GroupError::NotChanged { reason }
                         }
-                        Ok(Answer::Changed(changed)) => {
+                        Ok(AdminAnswer::Changed(changed)) => {
                             return changed.map_err(|reason| GroupError::NotChanged { reason });
                         }
                         // It has yet to serve, or has just handed over.
-                        Ok(Answer::Status(_)) => GroupError::NoLeader { cause: None },
+                        Ok(AdminAnswer::Status(_)) => GroupError::NoLeader { cause: None },
                         Err(error) => {
                             let reason = format!(
                                 "the change may be unfinished: look at the status, and repeat it: \

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use super::error::GroupError;
-use super::start::{self, Settings};
+use super::start::{self, CheckedOptions};
 use super::{Group, Handle, recovery};
 use crate::node::network::{Network, Pending, check_addresses};
 use crate::node::{Node, NodeBuilder};
@@ -152,7 +152,11 @@ impl GroupBuilder {
         begin().unwrap_or_else(Pending::failed)
     }
 
-    fn check(self, network: &Network, address: String) -> Result<(Node, Settings), GroupError> {
+    fn check(
+        self,
+        network: &Network,
+        address: String,
+    ) -> Result<(Node, CheckedOptions), GroupError> {
         let bad = |reason| Err(GroupError::BadOption { reason });
         if !Timeouts::RANGE.contains(&self.timeouts.election) {
             return bad("choose an `election_timeout` from 100 ms to 10 minutes");
@@ -166,7 +170,7 @@ impl GroupBuilder {
         peers.sort_unstable();
         peers.dedup();
         let node = self.node.label_or(&address).coordinating_by_default();
-        let settings = Settings {
+        let settings = CheckedOptions {
             network: network.clone(),
             directory: std::path::absolute(self.directory)?,
             address,

@@ -1,7 +1,7 @@
 //! The batches of a group's log: format 1 of its directory.
 //!
-//! A batch is an [`Entry`] in postcard, and then the bytes that it carries, if any. The log has a
-//! checksum for each. A later format may add variants at the end.
+//! A batch is a [`BatchHead`] in postcard, and then the bytes that it carries, if any. The log has
+//! a checksum for each. A later format may add variants at the end.
 
 use std::io;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::raft::wire::encode;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Entry {
+pub(super) enum BatchHead {
     /// With a proposal of the replica.
     Proposal,
     /// Begins a rewrite. The leader makes a snapshot of the replica after it has applied this.
@@ -23,7 +23,7 @@ pub(super) enum Entry {
     Skip { nonce: u64, above: u64, epochs: u64 },
 }
 
-impl Entry {
+impl BatchHead {
     pub(super) fn write(self, bytes: &[u8]) -> Bytes {
         [&encode(&self), bytes].concat().into()
     }

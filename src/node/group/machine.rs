@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
-use super::entry::Entry;
+use super::entry::BatchHead;
 use crate::node::{LogError, LogReplica, Node, Proposal};
 use crate::raft::log::{Position, index_after};
 use crate::raft::{self, Rewrite};
@@ -55,7 +55,7 @@ pub(super) struct Sizes {
 }
 
 /// The state of one pass through a log. Each call may block.
-pub(super) struct Replay {
+pub(super) struct LogReplay {
     replica: LogReplica,
     restore: Option<Restore>,
     /// The offset of the next piece, during a rewrite.
@@ -68,10 +68,10 @@ struct Restore {
     base: u64,
     snapshot: Vec<u8>,
     /// The entries after the base, without the pieces.
-    later: Vec<Option<(Entry, Bytes)>>,
+    later: Vec<Option<(BatchHead, Bytes)>>,
 }
 
-impl Replay {
+impl LogReplay {
     /// Begins after that base.
     pub(super) fn new(replica: LogReplica, base: Option<Position>) -> Self {
         Self {
@@ -87,10 +87,10 @@ impl Replay {
     }
 
     /// Whether the entry may take time in the number of the locks.
-    fn is_slow(&self, entry: Option<Entry>) -> bool {
+    fn is_slow(&self, entry: Option<BatchHead>) -> bool {
         match entry {
-            Some(Entry::Piece { is_last, .. }) => is_last && self.restore.is_some(),
-            Some(Entry::Proposal) => self.replica.is_candidate(),
+            Some(BatchHead::Piece { is_last, .. }) => is_last && self.restore.is_some(),
+            Some(BatchHead::Proposal) => self.replica.is_candidate(),
             _ => false,
         }
     }
@@ -98,11 +98,11 @@ impl Replay {
     pub(super) fn apply(
         &mut self,
         at: Position,
-        mut entry: Option<(Entry, Bytes)>,
+        mut entry: Option<(BatchHead, Bytes)>,
     ) -> Result<Rewrite, LogError> {
         self.sizes.growth += ENTRY_COST + entry.as_ref().map_or(0, |(_, bytes)| bytes.len());
-        let of_rewrite =
-            entry.take_if(|(entry, _)| matches!(entry, Entry::Rewrite | Entry::Piece { .. }));
+        let of_rewrite = entry
+            .take_if(|(entry, _)| matches!(entry, BatchHead::Rewrite | BatchHead::Piece { .. }));
         let rewrite = of_rewrite.map_or_default(|(entry, bytes)| self.follow(entry, &bytes));
         match &mut self.restore {
             Some(restore) => restore.later.push(entry),
@@ -119,8 +119,8 @@ impl Replay {
     }
 
     /// One leader at a time proposes the entries of a rewrite, in their order. Each may come twice.
-    fn follow(&mut self, entry: Entry, bytes: &[u8]) -> Rewrite {
-        let Entry::Piece { offset, is_last } = entry else {
+    fn follow(&mut self, entry: BatchHead, bytes: &[u8]) -> Rewrite {
+        let BatchHead::Piece { offset, is_last } = entry else {
             self.offset = Some(0);
             return Rewrite {
                 begins: true,
@@ -148,11 +148,15 @@ impl Replay {
         }
     }
 
-    fn apply_to_replica(&self, index: u64, entry: Option<(Entry, Bytes)>) -> Result<(), LogError> {
+    fn apply_to_replica(
+        &self,
+        index: u64,
+        entry: Option<(BatchHead, Bytes)>,
+    ) -> Result<(), LogError> {
         match entry {
-            Some((Entry::Proposal, bytes)) => self.replica.apply(index, &bytes),
+            Some((BatchHead::Proposal, bytes)) => self.replica.apply(index, &bytes),
             Some((
-                Entry::Skip {
+                BatchHead::Skip {
                     nonce,
                     above,
                     epochs,
@@ -166,21 +170,21 @@ impl Replay {
 
 /// A wake-up that is kept until it is awaited.
 #[derive(Default)]
-struct Signal(Notify);
+struct KeptWakeUp(Notify);
 
-impl Wake for Signal {
+impl Wake for KeptWakeUp {
     fn wake(self: Arc<Self>) {
         self.0.notify_one();
     }
 }
 
-pub(super) struct Machine {
+pub(super) struct ReplicaMachine {
     /// For a call that is short, on a thread that may block.
     pub(super) replica: LogReplica,
     turn: Arc<tokio::sync::Mutex<()>>,
-    has_proposal: Arc<Signal>,
+    has_proposal: Arc<KeptWakeUp>,
     /// Only Raft's calls lock it, one at a time.
-    replay: Arc<Mutex<Replay>>,
+    replay: Arc<Mutex<LogReplay>>,
     /// A copy of those of `replay`. `None` during a restore.
     sizes: Mutex<Option<Sizes>>,
     /// The active callers of the journal before the last entry was applied.
@@ -189,10 +193,10 @@ pub(super) struct Machine {
     runtime: Handle,
 }
 
-impl Machine {
+impl ReplicaMachine {
     pub(super) fn new(replica: LogReplica, base: Option<Position>) -> Self {
         Self {
-            replay: Arc::new(Mutex::new(Replay::new(replica.clone(), base))),
+            replay: Arc::new(Mutex::new(LogReplay::new(replica.clone(), base))),
             replica,
             turn: Arc::default(),
             has_proposal: Arc::default(),
@@ -251,7 +255,7 @@ impl Machine {
     }
 
     async fn apply_entry(&self, at: Position, batch: Bytes) -> io::Result<Rewrite> {
-        let entry = Entry::read(&batch)?;
+        let entry = BatchHead::read(&batch)?;
         let kind = entry.as_ref().map(|(entry, _)| *entry);
         let callers = self.replica.journal().active_callers();
         self.callers.store(callers, Ordering::Relaxed);
@@ -266,14 +270,14 @@ impl Machine {
     }
 }
 
-impl raft::Machine for Machine {
+impl raft::Machine for ReplicaMachine {
     fn apply(&self, at: Position, batch: Bytes) -> BoxFuture<'_, io::Result<Rewrite>> {
         Box::pin(self.apply_entry(at, batch))
     }
 
     /// The replica keeps its old state until the restore replaces it. It can't lead meanwhile.
     fn install(&self, base: Option<Position>) {
-        *self.replay.lock() = Replay::new(self.replica.clone(), base);
+        *self.replay.lock() = LogReplay::new(self.replica.clone(), base);
         *self.sizes.lock() = None;
     }
 

@@ -11,12 +11,12 @@ use futures_util::future::join_all;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::admin::Client;
+use super::admin::AdminClient;
 use super::directory::{self, note_founded};
-use super::entry::Entry;
+use super::entry::BatchHead;
 use super::error::GroupError;
-use super::machine::{Replay, replica_of};
-use super::start::Settings;
+use super::machine::{LogReplay, replica_of};
+use super::start::CheckedOptions;
 use crate::node::Node;
 use crate::node::network::NetworkError;
 use crate::raft::log::{Content, Database, Directory};
@@ -30,7 +30,7 @@ const DRIFT_PART: u32 = 50;
 
 pub(super) async fn run(
     node: Node,
-    settings: Settings,
+    settings: CheckedOptions,
     longest_ttl: Duration,
     tokens_above: Option<u64>,
 ) -> Result<(), GroupError> {
@@ -52,8 +52,8 @@ pub(super) async fn run(
     Ok(installed.await.map_err(io::Error::from)??)
 }
 
-async fn check_stopped(settings: &Settings) -> Result<(), GroupError> {
-    let client = Client::new(&settings.network, []);
+async fn check_stopped(settings: &CheckedOptions) -> Result<(), GroupError> {
+    let client = AdminClient::new(&settings.network, []);
     let answers = settings
         .peers
         .iter()
@@ -76,7 +76,7 @@ fn skip(
     node: &Node,
     directory: &Directory,
     tokens_above: Option<u64>,
-) -> Result<Entry, GroupError> {
+) -> Result<BatchHead, GroupError> {
     let given = tokens_above.map(|token| node.handler().routes.epoch_of(Token(token)).0);
     let above = last_epoch(node, directory)?.max(given);
     let above = above.ok_or(GroupError::UnknownTokens)?;
@@ -85,7 +85,7 @@ fn skip(
         let reason = "the tokens are too near their end for a recovery: check `tokens_above`";
         return Err(GroupError::BadOption { reason });
     }
-    Ok(Entry::Skip {
+    Ok(BatchHead::Skip {
         nonce: random(),
         above,
         epochs,
@@ -102,9 +102,9 @@ fn last_epoch(node: &Node, directory: &Directory) -> Result<Option<u64>, GroupEr
     let mut failure = None;
     let found = Database::open(directory, |state, stored| {
         let base = state.base.as_ref().map(|base| base.position);
-        let replay = replay.get_or_insert_with(|| Replay::new(replica.clone(), base));
+        let replay = replay.get_or_insert_with(|| LogReplay::new(replica.clone(), base));
         let entry = match &stored.content {
-            Content::Batch(batch) => Entry::read(batch)?,
+            Content::Batch(batch) => BatchHead::read(batch)?,
             Content::Blank | Content::Members(_) => None,
         };
         failure = failure

@@ -10,14 +10,14 @@ use crate::node::Node;
 use crate::node::telemetry::GroupProbe;
 use crate::raft::{Member, Observer, POLL_INTERVAL, Task};
 
-pub(super) struct Reporter {
+pub(super) struct GroupReporter {
     label: Box<str>,
     probe: GroupProbe,
     /// The last failure of a call to another member that was logged.
     pub(super) of_peer: Mutex<Option<String>>,
 }
 
-impl Reporter {
+impl GroupReporter {
     pub(super) fn of(node: &Node) -> Self {
         Self {
             label: node.label().into(),
@@ -38,7 +38,7 @@ impl Reporter {
     }
 }
 
-impl Observer for Reporter {
+impl Observer for GroupReporter {
     fn count(&self, task: Task) {
         self.probe.failed(task);
     }

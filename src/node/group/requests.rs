@@ -1,7 +1,7 @@
 //! The protocol of an operator's calls, and the member's side of it.
 //!
-//! A connection has the [`PREAMBLE`], the handshake of the network, one [`Request`], and its
-//! [`Answer`]. The frames are those of `raft/wire.rs`.
+//! A connection has the [`PREAMBLE`], the handshake of the network, one [`AdminRequest`], and its
+//! [`AdminAnswer`]. The frames are those of `raft/wire.rs`.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::service::Shared;
+use super::service::GroupService;
 use crate::raft::wire::{self, send};
 use crate::raft::{self, Change, Status};
 
@@ -25,7 +25,7 @@ pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 const LARGEST_FRAME: u32 = 64 << 10;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Request {
+pub(super) enum AdminRequest {
     Status,
     Change(Change),
     HandOver(Option<String>),
@@ -37,7 +37,7 @@ pub(super) enum Request {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(super) enum AdminAnswer {
     /// Also the answer of a member that does not lead, to any request.
     Status(Box<Status>),
     Changed(Result<(), String>),
@@ -56,7 +56,7 @@ pub(super) async fn receive<T: DeserializeOwned>(
 
 /// Serves a connection of a member or an operator.
 pub(super) async fn accept(
-    shared: Arc<Shared>,
+    shared: Arc<GroupService>,
     first: u8,
     socket: TcpStream,
     admission: Box<dyn Send>,
@@ -69,7 +69,11 @@ pub(super) async fn accept(
     }
 }
 
-async fn serve(shared: &Shared, mut socket: TcpStream, admission: Box<dyn Send>) -> io::Result<()> {
+async fn serve(
+    shared: &GroupService,
+    mut socket: TcpStream,
+    admission: Box<dyn Send>,
+) -> io::Result<()> {
     let greeted = async {
         let mut preamble = [0; 2];
         socket.read_exact(&mut preamble).await?;
@@ -85,35 +89,37 @@ async fn serve(shared: &Shared, mut socket: TcpStream, admission: Box<dyn Send>)
     send(&mut stream, &answer(shared, request).await).await
 }
 
-async fn answer(shared: &Shared, request: Request) -> Answer {
-    let status = || Answer::Status(Box::new(shared.status()));
+async fn answer(shared: &GroupService, request: AdminRequest) -> AdminAnswer {
+    let status = || AdminAnswer::Status(Box::new(shared.status()));
     match request {
-        Request::Status => status(),
+        AdminRequest::Status => status(),
         _ if shared.serving.borrow().is_none() => status(),
-        Request::HandOver(to) => Answer::Changed(raft::transfer(shared, to).await),
-        Request::Succeed { node, address } => {
+        AdminRequest::HandOver(to) => AdminAnswer::Changed(raft::transfer(shared, to).await),
+        AdminRequest::Succeed { node, address } => {
             // A new member must not add itself: the operator may be replacing another one by it.
             let members = raft::members_at(shared, &address).await;
             if members.iter().all(|member| *member == node) {
-                return Answer::Changed(Err(format!("{address} is no other member's address")));
+                return AdminAnswer::Changed(Err(format!(
+                    "{address} is no other member's address"
+                )));
             }
             let change = Change {
                 remove: Some(address.clone()),
                 add: Some(address),
             };
-            Answer::Changed(raft::change(Arc::clone(&shared.member), change).await)
+            AdminAnswer::Changed(raft::change(Arc::clone(&shared.member), change).await)
         }
-        Request::Change(change) => {
+        AdminRequest::Change(change) => {
             // Without a hand-over, the others would wait for an election.
             if removes_leader(shared, &change).await && raft::transfer(shared, None).await.is_ok() {
                 return status();
             }
-            Answer::Changed(raft::change(Arc::clone(&shared.member), change).await)
+            AdminAnswer::Changed(raft::change(Arc::clone(&shared.member), change).await)
         }
     }
 }
 
-async fn removes_leader(shared: &Shared, change: &Change) -> bool {
+async fn removes_leader(shared: &GroupService, change: &Change) -> bool {
     match &change.remove {
         Some(old) if change.add != change.remove => {
             raft::members_at(shared, old).await.contains(&shared.node)

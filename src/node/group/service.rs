@@ -14,10 +14,10 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::directory::allows_founding;
-use super::entry::Entry;
+use super::entry::BatchHead;
 use super::error::{GroupError, NOT_FOUNDED};
-use super::machine::{Machine, SLACK, Sizes};
-use super::reporter::Reporter;
+use super::machine::{ReplicaMachine, SLACK, Sizes};
+use super::reporter::GroupReporter;
 use crate::node::network::{Listener, Network};
 use crate::node::{LogError, LogReplica, Node};
 use crate::raft::log::Capacity;
@@ -33,14 +33,14 @@ const LOW_SLACK: usize = 256 << 10;
 /// After a snapshot that the disk has no room for.
 const REWRITE_PAUSE: Duration = Duration::from_secs(2);
 
-pub(super) struct Shared {
+pub(super) struct GroupService {
     pub(super) member: Arc<Member>,
-    pub(super) machine: Arc<Machine>,
+    pub(super) machine: Arc<ReplicaMachine>,
     pub(super) locks: Node,
     pub(super) listener: Listener,
     pub(super) network: Network,
     pub(super) directory: PathBuf,
-    pub(super) reporter: Arc<Reporter>,
+    pub(super) reporter: Arc<GroupReporter>,
     /// They stop the member with a hand-over, and without one.
     pub(super) leave: CancellationToken,
     pub(super) crash: CancellationToken,
@@ -48,7 +48,7 @@ pub(super) struct Shared {
     pub(super) outcome: watch::Sender<Option<Result<(), GroupError>>>,
 }
 
-impl Deref for Shared {
+impl Deref for GroupService {
     type Target = Member;
 
     fn deref(&self) -> &Member {
@@ -56,7 +56,7 @@ impl Deref for Shared {
     }
 }
 
-impl Shared {
+impl GroupService {
     pub(super) async fn end(&self) -> Result<(), GroupError> {
         let mut outcome = self.outcome.subscribe();
         let outcome = outcome.wait_for(Option::is_some).await;
@@ -127,7 +127,7 @@ impl Shared {
     async fn lead(&self, term: u64) -> io::Result<bool> {
         if self.owes_skip() {
             tracing::warn!("the tokens jump ahead, since a member's directory may be a copy");
-            let skip = Entry::Skip {
+            let skip = BatchHead::Skip {
                 nonce: random(),
                 above: 0,
                 epochs: self.locks.max_epoch().div_ceil(SKIPPED_PART),
@@ -174,7 +174,7 @@ impl Shared {
     /// The snapshot is made after `Rewrite` was applied. So it covers all entries up to the new
     /// base, which is the entry before that one. A restore skips the later entries that it has too.
     async fn rewrite(&self, term: u64) -> io::Result<()> {
-        self.propose(term, Entry::Rewrite.write(&[])).await?;
+        self.propose(term, BatchHead::Rewrite.write(&[])).await?;
         let snapshot = self.machine.call(LogReplica::snapshot).await?;
         let snapshot = snapshot.map_err(io::Error::other)?;
         // The pieces are copied from SQLite's log one by one, so they need their room only once.
@@ -183,7 +183,7 @@ impl Shared {
             return Ok(());
         }
         for (bytes, offset) in snapshot.chunks(PIECE_SIZE).zip((0..).step_by(PIECE_SIZE)) {
-            let piece = Entry::Piece {
+            let piece = BatchHead::Piece {
                 offset: offset as u64,
                 is_last: offset + bytes.len() == snapshot.len(),
             };
@@ -195,11 +195,15 @@ impl Shared {
 
 /// It has no timeout, since the replica applies its claim only with all its locks. Callers have
 /// timeouts of their own.
-async fn propose_all(member: Arc<Member>, machine: Arc<Machine>, term: u64) -> io::Result<!> {
+async fn propose_all(
+    member: Arc<Member>,
+    machine: Arc<ReplicaMachine>,
+    term: u64,
+) -> io::Result<!> {
     loop {
         let proposal = machine.next_proposal().await?;
         let start = Instant::now();
-        let batch = Entry::Proposal.write(proposal.bytes());
+        let batch = BatchHead::Proposal.write(proposal.bytes());
         member.propose_awaited(term, batch).await?;
         let callers = machine.callers.load(Ordering::Relaxed);
         let journal = machine.replica.journal();
@@ -209,7 +213,7 @@ async fn propose_all(member: Arc<Member>, machine: Arc<Machine>, term: u64) -> i
     }
 }
 
-impl Service for Shared {
+impl Service for GroupService {
     fn may_found(&self) -> bool {
         allows_founding(&self.directory)
     }

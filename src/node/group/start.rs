@@ -10,13 +10,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::admin::Client;
+use super::admin::AdminClient;
 use super::directory::{self, allows_founding, note_founded};
 use super::error::{GroupError, NOT_FOUNDED};
-use super::machine::{Machine, replica_of};
-use super::reporter::Reporter;
-use super::requests::{self, Request};
-use super::service::Shared;
+use super::machine::{ReplicaMachine, replica_of};
+use super::reporter::GroupReporter;
+use super::requests::{self, AdminRequest};
+use super::service::GroupService;
 use crate::manager::remote::never_wait_on_this_thread;
 use crate::node::network::{CALL_TIMEOUT, Listener, Network, deliver_clean_ups};
 use crate::node::{LogReplica, Node};
@@ -51,7 +51,7 @@ const ADMISSION_INTERVAL: Duration = Duration::from_millis(500);
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The options of a member, after their checks.
-pub(super) struct Settings {
+pub(super) struct CheckedOptions {
     pub(super) network: Network,
     pub(super) directory: PathBuf,
     pub(super) address: String,
@@ -63,7 +63,7 @@ pub(super) struct Settings {
     pub(super) crash: CancellationToken,
 }
 
-impl Settings {
+impl CheckedOptions {
     /// Long enough for a few elections.
     pub(super) fn call_timeout(&self) -> Duration {
         CALL_TIMEOUT.max(5 * self.timeouts.election)
@@ -74,8 +74,8 @@ impl Settings {
 pub(super) async fn join(
     node: Node,
     listener: Listener,
-    settings: Settings,
-) -> Result<Arc<Shared>, GroupError> {
+    settings: CheckedOptions,
+) -> Result<Arc<GroupService>, GroupError> {
     let join_timeout = settings.join_timeout;
     let (shared, running) = open(node, listener, settings).await?;
     let member = Arc::downgrade(&shared);
@@ -102,10 +102,10 @@ pub(super) async fn join(
 async fn open(
     node: Node,
     listener: Listener,
-    settings: Settings,
-) -> Result<(Arc<Shared>, Running), GroupError> {
+    settings: CheckedOptions,
+) -> Result<(Arc<GroupService>, Running), GroupError> {
     let replica = replica_of(&node).map_err(GroupError::Log)?;
-    let reporter = Arc::new(Reporter::of(&node));
+    let reporter = Arc::new(GroupReporter::of(&node));
     let (path, observer) = (settings.directory.clone(), Arc::clone(&reporter));
     let is_alone = settings.peers.len() == 1;
     let stored = spawn_blocking(move || {
@@ -129,7 +129,7 @@ async fn open(
         advice: &ADVICE,
     };
     let started = stored.start(options, |store| {
-        Machine::new(replica, store.log.state().base.map(|base| base.position))
+        ReplicaMachine::new(replica, store.log.state().base.map(|base| base.position))
     });
     let (member, machine, running) = started.await.map_err(|error| match error {
         OpenError::OtherGroup(name) => GroupError::OtherGroup { name },
@@ -142,7 +142,7 @@ async fn open(
     member
         .raft_runtime
         .spawn(async { never_wait_on_this_thread() });
-    let shared = Shared {
+    let shared = GroupService {
         member: Arc::new(member),
         machine,
         locks: node,
@@ -157,7 +157,7 @@ async fn open(
     Ok((Arc::new(shared), running))
 }
 
-async fn wait_until_ready(shared: &Shared, limit: Duration) -> Result<(), GroupError> {
+async fn wait_until_ready(shared: &GroupService, limit: Duration) -> Result<(), GroupError> {
     let start = Instant::now();
     while let Err(error) = shared.check_part() {
         let is_final = match error {
@@ -180,7 +180,7 @@ async fn wait_until_ready(shared: &Shared, limit: Duration) -> Result<(), GroupE
     Ok(())
 }
 
-async fn run(shared: Arc<Shared>, running: Running) {
+async fn run(shared: Arc<GroupService>, running: Running) {
     let leave = async {
         shared.leave.cancelled().await;
         shared.locks.withdraw_waits();
@@ -214,7 +214,7 @@ async fn run(shared: Arc<Shared>, running: Running) {
 }
 
 /// Tells the listener, and so the clients, of the members.
-async fn follow_members(shared: &Shared) -> ! {
+async fn follow_members(shared: &GroupService) -> ! {
     let mut announced = vec![];
     let mut is_noted = false;
     loop {
@@ -240,11 +240,11 @@ async fn follow_members(shared: &Shared) -> ! {
 
 /// Has the leader replace the member of this address by this one, until this one votes. So a member
 /// that has lost its disk comes back by itself, under a new ID.
-async fn seek_vote(shared: &Shared) {
+async fn seek_vote(shared: &GroupService) {
     let address = shared.listener.address().to_owned();
     let others = shared.peers.iter().filter(|peer| **peer != address);
-    let client = Client::new(&shared.network, others.cloned());
-    let request = Request::Succeed {
+    let client = AdminClient::new(&shared.network, others.cloned());
+    let request = AdminRequest::Succeed {
         node: shared.node,
         address: address.clone(),
     };

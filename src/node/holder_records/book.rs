@@ -14,13 +14,13 @@ use foldhash::SharedSeed;
 use foldhash::fast::{RandomState, SeedableRandomState};
 use smallvec::SmallVec;
 
-use super::ended::Ended;
-use super::record::{Lock, Record, Waiting};
+use super::ended::EndIndex;
+use super::record::{HolderRecord, RecordLock, RecordWait};
 use super::record_map::RecordMap;
 use crate::engine::Engine;
 use crate::error::TransactionError;
-use crate::node::ended_transactions::{End, Ending, Ends, Fingerprints};
-use crate::node::journal::{Log, NotedEnd};
+use crate::node::ended_transactions::{Fingerprints, ShardEnds, TransactionEnd, TransactionEnding};
+use crate::node::journal::{JournalCore, NotedEnd};
 use crate::queue::{Acquired, LockName, Phase, Releasing};
 use crate::routing::{KnownGate, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
@@ -32,34 +32,34 @@ const RECENT: usize = 64;
 
 /// A shard, from its opening or its last split or merge to the next one.
 #[derive(Debug)]
-pub(in crate::node) struct Shard {
+pub(in crate::node) struct RecordShard {
     pub(in crate::node) span: Span,
-    pub(super) journal: Option<Arc<Log>>,
+    pub(super) journal: Option<Arc<JournalCore>>,
     /// Set when it no longer serves its records under this span.
     is_gone: AtomicBool,
-    book: Mutex<Book>,
+    book: Mutex<ShardBook>,
 }
 
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
-pub(super) enum State {
+pub(super) enum BookState {
     #[default]
     Arriving,
     Serving,
     Exported,
-    Replaced(Vec<Arc<Shard>>),
+    Replaced(Vec<Arc<RecordShard>>),
     Left,
 }
 
 /// See the head of this file.
 #[derive(Debug, Default)]
-pub(super) struct Book {
-    pub(super) state: State,
+pub(super) struct ShardBook {
+    pub(super) state: BookState,
     pub(super) gate: KnownGate,
     pub(super) records: RecordMap,
     /// Each with the spans that its session knows: those of the shards that it has asked in.
     pub(super) sessions: HashMap<HolderId, SmallVec<Span, 1>, RandomState>,
-    pub(super) ends: Ends,
+    pub(super) ends: ShardEnds,
     /// The requests that wait.
     pub(super) waiting: BTreeSet<(Key, HolderId)>,
     /// The holders of further holds in leases (`reentries.rs`). Some may have ended.
@@ -67,11 +67,11 @@ pub(super) struct Book {
     /// The holders of sets that have asked for each key (`lease_groups.rs`). Some may have ended.
     pub(super) sets: BTreeSet<(Key, HolderId)>,
     /// `None` without a journal.
-    pub(super) notes: Option<Box<Notes>>,
+    pub(super) notes: Option<Box<BookNotes>>,
 }
 
 /// What tells the position of a new lock.
-pub(super) enum Place<'s> {
+pub(super) enum LockPosition<'s> {
     /// Its name, if it needs one to be routed.
     Key(Option<Arc<[u8]>>),
     InSpace(&'s Span),
@@ -79,8 +79,8 @@ pub(super) enum Place<'s> {
 
 /// The changes that the journal has yet to read (`cut.rs`).
 #[derive(Debug)]
-pub(super) struct Notes {
-    journal: Arc<Log>,
+pub(super) struct BookNotes {
+    journal: Arc<JournalCore>,
     span: Span,
     /// The journal knows that there are some.
     pub(super) is_queued: bool,
@@ -93,15 +93,15 @@ pub(super) struct Notes {
     /// The last few of those notes, which are not in the map. Most cuts find no others.
     pub(super) recent: Vec<(Key, HolderId)>,
     /// The leases that the image may have, and that their holders have released.
-    pub(super) released: Vec<Release>,
-    /// Those whose record [is changed](Record::is_changed), and some that have ended.
+    pub(super) released: Vec<ReleaseNote>,
+    /// Those whose record [is changed](HolderRecord::is_changed), and some that have ended.
     pub(super) changed: Vec<HolderId>,
     pub(super) ends: Vec<NotedEnd>,
 }
 
 /// The note of a release that has ended its lease.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Release {
+pub(super) struct ReleaseNote {
     pub(super) id: HolderId,
     pub(super) lock: LockName,
     /// The image has the lease in a form that an end can free.
@@ -110,7 +110,7 @@ pub(super) struct Release {
     pub(super) precedes_end: bool,
 }
 
-impl Notes {
+impl BookNotes {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn add(&mut self, id: HolderId, key: Key) {
         self.push(id, key);
@@ -152,7 +152,7 @@ impl Notes {
 
     /// Notes an end, in place of its holder's last releases if it stands for them.
     #[inline]
-    fn add_end(&mut self, until: Timestamp, end: &Arc<End>) {
+    fn add_end(&mut self, until: Timestamp, end: &Arc<TransactionEnd>) {
         let mut first = self.released.len();
         let mut stands_for_all = true;
         for note in self
@@ -206,9 +206,9 @@ fn hasher_of_notes(engine: &Engine) -> SeedableRandomState {
     SeedableRandomState::with_seed(seed, SharedSeed::global_fixed())
 }
 
-impl Shard {
-    pub(super) fn new(engine: &Engine, span: Span, journal: Option<Arc<Log>>) -> Arc<Self> {
-        let notes = journal.clone().map(|journal| Notes {
+impl RecordShard {
+    pub(super) fn new(engine: &Engine, span: Span, journal: Option<Arc<JournalCore>>) -> Arc<Self> {
+        let notes = journal.clone().map(|journal| BookNotes {
             journal,
             span: span.clone(),
             is_queued: false,
@@ -220,9 +220,9 @@ impl Shard {
             changed: vec![],
             ends: vec![],
         });
-        let book = Book {
+        let book = ShardBook {
             notes: notes.map(Box::new),
-            ..Book::default()
+            ..ShardBook::default()
         };
         Arc::new(Self {
             span,
@@ -233,20 +233,20 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn lock(&self) -> MutexGuard<'_, Book> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ShardBook> {
         self.book.lock()
     }
 
     /// Runs `f` on its book, or on each of those that have replaced it.
     #[inline]
-    pub(super) fn visit(self: &Arc<Self>, mut f: impl FnMut(&Arc<Self>, &mut Book)) {
+    pub(super) fn visit(self: &Arc<Self>, mut f: impl FnMut(&Arc<Self>, &mut ShardBook)) {
         self.visit_dyn(&mut f);
     }
 
     #[inline(never)]
-    fn visit_dyn(self: &Arc<Self>, f: &mut dyn FnMut(&Arc<Self>, &mut Book)) {
+    fn visit_dyn(self: &Arc<Self>, f: &mut dyn FnMut(&Arc<Self>, &mut ShardBook)) {
         let mut book = self.lock();
-        let State::Replaced(successors) = &book.state else {
+        let BookState::Replaced(successors) = &book.state else {
             return f(self, &mut book);
         };
         let successors = successors.clone();
@@ -255,7 +255,7 @@ impl Shard {
     }
 
     #[cold]
-    fn visit_successors(mut left: Vec<Arc<Self>>, f: &mut dyn FnMut(&Arc<Self>, &mut Book)) {
+    fn visit_successors(mut left: Vec<Arc<Self>>, f: &mut dyn FnMut(&Arc<Self>, &mut ShardBook)) {
         let mut seen = HashSet::<_, RandomState>::default();
         while let Some(shard) = left.pop() {
             if !seen.insert(Arc::as_ptr(&shard)) {
@@ -263,7 +263,7 @@ impl Shard {
             }
             let mut book = shard.lock();
             match &book.state {
-                State::Replaced(successors) => left.extend(successors.iter().cloned()),
+                BookState::Replaced(successors) => left.extend(successors.iter().cloned()),
                 _ => f(&shard, &mut book),
             }
         }
@@ -287,36 +287,36 @@ impl Shard {
     #[cold]
     fn has_left_slow(self: &Arc<Self>) -> bool {
         let mut has_left = false;
-        self.visit(|_, book| has_left |= matches!(book.state, State::Left));
+        self.visit(|_, book| has_left |= matches!(book.state, BookState::Left));
         has_left
     }
 
     /// Equal for the shards of one journal, and for those without one.
     #[inline]
-    pub(super) fn journal_id(&self) -> Option<*const Log> {
+    pub(super) fn journal_id(&self) -> Option<*const JournalCore> {
         self.journal.as_ref().map(Arc::as_ptr)
     }
 
     /// Its journal, if it has one, and its span.
-    pub(in crate::node) fn logged(&self) -> Option<(&Arc<Log>, &Span)> {
+    pub(in crate::node) fn logged(&self) -> Option<(&Arc<JournalCore>, &Span)> {
         Some((self.journal.as_ref()?, &self.span))
     }
 }
 
-impl Book {
+impl ShardBook {
     #[inline]
     pub(super) fn is_serving(&self) -> bool {
-        matches!(self.state, State::Serving)
+        matches!(self.state, BookState::Serving)
     }
 
     /// The record of a transaction. Unlike the lookups of `records`, this is not inlined.
     #[inline(never)]
-    pub(super) fn record(&self, id: HolderId) -> Option<&Record> {
+    pub(super) fn record(&self, id: HolderId) -> Option<&HolderRecord> {
         self.records.get(&id)
     }
 
     #[inline(never)]
-    pub(super) fn record_mut(&mut self, id: HolderId) -> Option<&mut Record> {
+    pub(super) fn record_mut(&mut self, id: HolderId) -> Option<&mut HolderRecord> {
         self.records.get_mut(&id)
     }
 
@@ -365,7 +365,7 @@ impl Book {
         key: Key,
         granted: &Acquired,
         step: (u64, Mode),
-        place: Place<'_>,
+        place: LockPosition<'_>,
     ) {
         if granted.handle.queued_code().is_some() && granted.handle.hold() != FIRST_HOLD {
             return self.add_reentry(id, (key, granted.token), granted.handle.hold());
@@ -381,10 +381,10 @@ impl Book {
                 lock.deadline = granted.deadline;
             }
             None => {
-                let mut lock = Lock::new(key, granted, SmallVec::new());
+                let mut lock = RecordLock::new(key, granted, SmallVec::new());
                 match place {
-                    Place::Key(name) => lock.name = name,
-                    Place::InSpace(extent) => lock.rare().extent = Some(extent.clone()),
+                    LockPosition::Key(name) => lock.name = name,
+                    LockPosition::InSpace(extent) => lock.rare().extent = Some(extent.clone()),
                 }
                 record.insert(lock);
             }
@@ -415,7 +415,7 @@ impl Book {
     }
 
     /// Lets a record take the answer that its request has got from another thread. A wound is
-    /// taken by [`Call`](super::call::Call).
+    /// taken by [`HolderCall`](super::call::HolderCall).
     #[inline]
     pub(super) fn catch_up(&mut self, id: HolderId) {
         if !self.waiting.is_empty() {
@@ -425,14 +425,14 @@ impl Book {
 
     #[inline(never)]
     fn catch_up_slow(&mut self, id: HolderId) {
-        let waiting = self.record(id).and_then(Record::waiting).cloned();
+        let waiting = self.record(id).and_then(HolderRecord::waiting).cloned();
         if let Some(waiting) = waiting.filter(|waiting| waiting.waiter.is_answered()) {
             self.stop_waiting(id, &waiting);
         }
     }
 
     /// The waiter has left its queue, with or without a grant.
-    pub(super) fn stop_waiting(&mut self, id: HolderId, waiting: &Waiting) {
+    pub(super) fn stop_waiting(&mut self, id: HolderId, waiting: &RecordWait) {
         let waiter = &waiting.waiter;
         let Some(record) = self.records.get_mut(&id) else {
             return;
@@ -448,9 +448,9 @@ impl Book {
         match waiter.untaken() {
             Some(granted) => {
                 let place = if waiter.request.is_in_space() {
-                    Place::InSpace(&waiting.span)
+                    LockPosition::InSpace(&waiting.span)
                 } else {
-                    Place::Key(waiting.name.clone())
+                    LockPosition::Key(waiting.name.clone())
                 };
                 self.enter(id, waiter.key(), &granted, waiting.step, place);
                 self.note_told(id, waiter.key(), waiting.told.as_ref());
@@ -470,7 +470,7 @@ impl Book {
         &mut self,
         engine: &Engine,
         id: HolderId,
-        lock: &Lock,
+        lock: &RecordLock,
         now: Timestamp,
     ) -> Result<(), TransactionError> {
         release(engine, self.notes.as_deref_mut(), id, lock, now)
@@ -494,7 +494,7 @@ impl Book {
 
     /// Lists an end for which the index has counted this book.
     #[inline]
-    pub(super) fn add_end(&mut self, until: Timestamp, end: &Arc<End>) {
+    pub(super) fn add_end(&mut self, until: Timestamp, end: &Arc<TransactionEnd>) {
         debug_assert!(self.is_serving(), "an export would miss this end");
         self.ends.push(until, Arc::clone(end));
         if let Some(notes) = &mut self.notes {
@@ -505,12 +505,12 @@ impl Book {
     /// Makes an end without locks, and lists it in the index and in this book.
     pub(super) fn list_end(
         &mut self,
-        ended: &Ended,
+        ended: &EndIndex,
         until: Timestamp,
         id: HolderId,
-        ending: Ending,
+        ending: TransactionEnding,
     ) {
-        let end = Arc::new(End::new(id, ending, Fingerprints::new()));
+        let end = Arc::new(TransactionEnd::new(id, ending, Fingerprints::new()));
         self.add_end(until, &ended.list(&end, 1));
     }
 
@@ -525,7 +525,7 @@ impl Book {
     }
 
     /// Drops the ends whose time is up, and returns when the next ones are.
-    pub(super) fn sweep(&mut self, ended: &Ended, now: Timestamp) -> Option<Timestamp> {
+    pub(super) fn sweep(&mut self, ended: &EndIndex, now: Timestamp) -> Option<Timestamp> {
         for (_, end) in self.ends.take_due(now).iter() {
             ended.unlist(end);
         }
@@ -542,13 +542,13 @@ impl Book {
     }
 
     /// Adds the part of an old book that is in the span of this new one.
-    pub(super) fn absorb(&mut self, engine: &Engine, ended: &Ended, old: &Self, span: &Span) {
+    pub(super) fn absorb(&mut self, engine: &Engine, ended: &EndIndex, old: &Self, span: &Span) {
         debug_assert!(
-            matches!(self.state, State::Arriving),
+            matches!(self.state, BookState::Arriving),
             "no call has seen the new book"
         );
         for (id, record) in old.records.iter().collect::<BTreeMap<_, _>>() {
-            let mut part = Record::new(record.core.clone());
+            let mut part = HolderRecord::new(record.core.clone());
             part.absorb(engine, record, span);
             part.drop_released_pieces(engine, ended, id, span);
             // Each part refuses the late requests of steps that were rolled back.
@@ -617,13 +617,13 @@ impl Book {
     }
 }
 
-/// See [`Book::release`].
+/// See [`ShardBook::release`].
 #[inline(never)]
 fn release(
     engine: &Engine,
-    notes: Option<&mut Notes>,
+    notes: Option<&mut BookNotes>,
     id: HolderId,
-    lock: &Lock,
+    lock: &RecordLock,
     now: Timestamp,
 ) -> Result<(), TransactionError> {
     let Some(notes) = notes else {
@@ -653,7 +653,7 @@ fn release(
             engine.note_side_effect(lock.key);
         }
     } else if has_ended {
-        notes.released.push(Release {
+        notes.released.push(ReleaseNote {
             id,
             lock: lock.id(),
             is_plain: was_plain && lock.is_shipped_alone && lock.earlier().is_empty(),
@@ -667,7 +667,11 @@ fn release(
 }
 
 /// Ends the lease of a lock, without a note in the book.
-fn release_lease(engine: &Engine, lock: &Lock, now: Timestamp) -> Result<(), TransactionError> {
+fn release_lease(
+    engine: &Engine,
+    lock: &RecordLock,
+    now: Timestamp,
+) -> Result<(), TransactionError> {
     if release_in_table(engine, lock, now) {
         return Ok(());
     }
@@ -676,13 +680,13 @@ fn release_lease(engine: &Engine, lock: &Lock, now: Timestamp) -> Result<(), Tra
 
 /// False if the lease is not where its handle has seen it. Then nothing has happened.
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn release_in_table(engine: &Engine, lock: &Lock, now: Timestamp) -> bool {
+fn release_in_table(engine: &Engine, lock: &RecordLock, now: Timestamp) -> bool {
     lock.handle.queued_code().is_none()
         && engine.release_recorded(now, lock.handle, lock.deadline, lock.token)
 }
 
 #[inline(never)]
-fn release_slow(engine: &Engine, lock: &Lock) -> Result<(), TransactionError> {
+fn release_slow(engine: &Engine, lock: &RecordLock) -> Result<(), TransactionError> {
     let transactions = engine.transactions().in_part();
     if lock.extent().is_some() && transactions.is_exported(lock.id()) {
         return Err(crate::transaction::handler::moved(lock.key, lock.token));

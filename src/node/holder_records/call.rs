@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::book::{Book, Shard, State};
+use super::book::{BookState, RecordShard, ShardBook};
 use super::ended::EndsOfHolder;
 use super::queueing::Queueing;
-use super::record::{Core, Lock, Record};
-use super::{Holder, Holders, Stripe};
+use super::record::{HolderRecord, RecordCore, RecordLock};
+use super::{ActiveHolder, HolderRecords, HolderStripe};
 use crate::engine::Engine;
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::ended_transactions::{End, Ending, Ends, Fingerprints};
+use crate::node::ended_transactions::{Fingerprints, ShardEnds, TransactionEnd, TransactionEnding};
 use crate::node::released_locks::{Released, Rest};
 use crate::node::stored_record::HolderKind;
 use crate::queue::{LockName, Phase, TransactionCore};
@@ -35,19 +35,19 @@ pub(super) enum NewCore<'c> {
 
 /// The transaction that a call is for.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Address<'a> {
+pub(in crate::node) struct Addressee<'a> {
     pub(in crate::node) engine: &'a Engine,
-    pub(in crate::node) holders: &'a Holders,
+    pub(in crate::node) holders: &'a HolderRecords,
     pub(in crate::node) id: HolderId,
     pub(in crate::node) ttl: Duration,
 }
 
 /// See the head of this file.
-pub(super) struct Call<'c> {
+pub(super) struct HolderCall<'c> {
     pub(super) engine: &'c Engine,
-    pub(super) holders: &'c Holders,
+    pub(super) holders: &'c HolderRecords,
     pub(super) id: HolderId,
-    pub(super) holder: &'c mut Holder,
+    pub(super) holder: &'c mut ActiveHolder,
     /// A reading of the clock.
     pub(super) now: Timestamp,
     /// The ends of the transaction that the node knows.
@@ -67,7 +67,7 @@ pub(super) struct Call<'c> {
     ranges: Option<ShardedLockReadGuard<'c, ()>>,
 }
 
-impl Holder {
+impl ActiveHolder {
     #[inline]
     pub(super) fn new(generation: u64, core: Arc<TransactionCore>) -> Self {
         Self {
@@ -101,7 +101,7 @@ pub(super) fn kept_for_time(engine: &Engine, kept_for: Duration, now: Timestamp)
     time.after(time.tick_of(now) + 1, kept_for)
 }
 
-impl Holders {
+impl HolderRecords {
     /// Runs a call for a transaction. It begins with that TTL if the node does not know it.
     #[inline]
     pub(super) fn call<R>(
@@ -109,7 +109,7 @@ impl Holders {
         engine: &Engine,
         id: HolderId,
         ttl: Duration,
-        mut f: impl FnMut(&mut Call<'_>) -> R,
+        mut f: impl FnMut(&mut HolderCall<'_>) -> R,
     ) -> R {
         let mut result = None;
         self.call_with(engine, id, NewCore::WithTtl(ttl), None, &mut |call| {
@@ -126,23 +126,23 @@ impl Holders {
         id: HolderId,
         new: NewCore<'_>,
         kept_for: Option<Duration>,
-        f: &mut dyn FnMut(&mut Call<'_>),
+        f: &mut dyn FnMut(&mut HolderCall<'_>),
     ) {
         let _postponed = postpone();
         let now = engine.time.now();
-        let Stripe { active, resting } = &mut *self.stripe(id);
+        let HolderStripe { active, resting } = &mut *self.stripe(id);
         let mut entry = match active.entry(id) {
             Entry::Occupied(known) => known,
             Entry::Vacant(vacant) => {
-                let holder = match (Stripe::wake(resting, engine, self, id), new) {
+                let holder = match (HolderStripe::wake(resting, engine, self, id), new) {
                     (Some(holder), _) => holder,
                     (None, NewCore::None) => return,
                     (None, NewCore::WithTtl(ttl)) => {
                         let core = engine.transactions().core_for_records(id, ttl, now);
-                        Holder::new(self.generation(), core)
+                        ActiveHolder::new(self.generation(), core)
                     }
                     (None, NewCore::OfGuard(core)) => {
-                        Holder::new(self.generation(), Arc::clone(core))
+                        ActiveHolder::new(self.generation(), Arc::clone(core))
                     }
                 };
                 vacant.insert_entry(holder)
@@ -150,7 +150,7 @@ impl Holders {
         };
         // A block, since `drop` would copy the call.
         let (is_needed, kept_until, at_rest) = {
-            let mut call = Call::new(engine, self, id, entry.get_mut());
+            let mut call = HolderCall::new(engine, self, id, entry.get_mut());
             if call.holder.has_ranges {
                 call.use_ranges();
             }
@@ -172,13 +172,13 @@ impl Holders {
     }
 }
 
-impl<'c> Call<'c> {
+impl<'c> HolderCall<'c> {
     #[inline]
     pub(super) fn new(
         engine: &'c Engine,
-        holders: &'c Holders,
+        holders: &'c HolderRecords,
         id: HolderId,
-        holder: &'c mut Holder,
+        holder: &'c mut ActiveHolder,
     ) -> Self {
         debug_assert_eq!(holder.core.owner, id.owner(), "an id names its owner");
         Self {
@@ -198,8 +198,8 @@ impl<'c> Call<'c> {
         }
     }
 
-    /// Keeps out [`Holders::hold_ranges`] for the rest of this call, and during all later ones of
-    /// the transaction. The caller holds no book.
+    /// Keeps out [`HolderRecords::hold_ranges`] for the rest of this call, and during all later
+    /// ones of the transaction. The caller holds no book.
     #[inline(never)]
     pub(super) fn use_ranges(&mut self) {
         self.holder.has_ranges = true;
@@ -296,13 +296,15 @@ impl<'c> Call<'c> {
     }
 
     pub(super) fn is_aborted_by_coordinator(&self) -> bool {
-        (self.ends.iter()).any(|end| end.ending == Ending::Aborted(None))
+        (self.ends.iter()).any(|end| end.ending == TransactionEnding::Aborted(None))
     }
 
     pub(super) fn wounder(&self) -> Option<OwnerId> {
         let wounders = self.ends.iter().filter_map(|end| match end.ending {
-            Ending::Aborted(by) => by,
-            Ending::Committed | Ending::CommittedInPart(_) | Ending::Lost(_) => None,
+            TransactionEnding::Aborted(by) => by,
+            TransactionEnding::Committed
+            | TransactionEnding::CommittedInPart(_)
+            | TransactionEnding::Lost(_) => None,
         });
         wounders.min()
     }
@@ -341,28 +343,31 @@ impl<'c> Call<'c> {
     #[inline(never)]
     pub(super) fn record_in<'b>(
         &mut self,
-        shard: &Arc<Shard>,
-        book: &'b mut Book,
-    ) -> &'b mut Record {
+        shard: &Arc<RecordShard>,
+        book: &'b mut ShardBook,
+    ) -> &'b mut HolderRecord {
         debug_assert!(
-            !matches!(book.state, State::Replaced(_)),
+            !matches!(book.state, BookState::Replaced(_)),
             "no call reads a book that was replaced"
         );
         book.records.get_or_insert_with(self.id, || {
             self.holder.shards.push(Arc::clone(shard));
-            Record::new(Core::Active(Arc::clone(&self.holder.core)))
+            HolderRecord::new(RecordCore::Active(Arc::clone(&self.holder.core)))
         })
     }
 
     /// Runs `f` on each book with a record of the transaction. A book whose record it removes is
     /// taken off the holder's list.
     #[inline]
-    pub(super) fn each_record(&mut self, mut f: impl FnMut(&mut Self, &Arc<Shard>, &mut Book)) {
+    pub(super) fn each_record(
+        &mut self,
+        mut f: impl FnMut(&mut Self, &Arc<RecordShard>, &mut ShardBook),
+    ) {
         self.each_record_dyn(&mut f);
     }
 
     #[inline(never)]
-    fn each_record_dyn(&mut self, f: &mut dyn FnMut(&mut Self, &Arc<Shard>, &mut Book)) {
+    fn each_record_dyn(&mut self, f: &mut dyn FnMut(&mut Self, &Arc<RecordShard>, &mut ShardBook)) {
         self.refresh_if_stale();
         let mut shards = std::mem::take(&mut self.holder.shards);
         shards.retain(|listed| {
@@ -413,12 +418,14 @@ impl<'c> Call<'c> {
         self.each_record(|call, _, book| {
             let record = &book.records[&call.id];
             let mut state = call.holder.core.state.lock();
-            state.locks.extend(record.locks().iter().map(Lock::id));
+            state
+                .locks
+                .extend(record.locks().iter().map(RecordLock::id));
         });
     }
 
     /// Notes that the call can't change or confirm this lock of a book.
-    pub(super) fn note_moved(&mut self, shard: &Shard, lock: &Lock) {
+    pub(super) fn note_moved(&mut self, shard: &RecordShard, lock: &RecordLock) {
         let span = lock
             .span(self.engine)
             .and_then(|own| own.within(&shard.span));
@@ -430,9 +437,9 @@ impl<'c> Call<'c> {
     #[inline(never)]
     pub(super) fn release(
         &mut self,
-        shard: &Shard,
-        book: &mut Book,
-        lock: &Lock,
+        shard: &RecordShard,
+        book: &mut ShardBook,
+        lock: &RecordLock,
     ) -> Result<(), TransactionError> {
         debug_assert!(
             book.record(self.id)
@@ -466,8 +473,8 @@ impl<'c> Call<'c> {
     /// force. After `Moved` it stays, as a moved lock.
     pub(super) fn give_up(
         &mut self,
-        shard: &Shard,
-        book: &mut Book,
+        shard: &RecordShard,
+        book: &mut ShardBook,
         key: Key,
     ) -> Result<(), TransactionError> {
         let Some(lock) = book
@@ -495,7 +502,7 @@ impl<'c> Call<'c> {
 
     /// Gives a lock the mode of its steps that were not rolled back, or releases it. A permit that
     /// was made exclusive stays so, unless its request has failed (`verdicts.rs`).
-    pub(super) fn settle(&mut self, shard: &Shard, book: &mut Book, key: Key) {
+    pub(super) fn settle(&mut self, shard: &RecordShard, book: &mut ShardBook, key: Key) {
         let Some(lock) = book.record(self.id).and_then(|record| record.get(key)) else {
             return;
         };
@@ -535,11 +542,14 @@ impl<'c> Call<'c> {
     /// Fails the request that waits in this book, if its step `is_refused`. A grant that has come
     /// first enters the record.
     #[inline(never)]
-    pub(super) fn refuse_waiting(&self, book: &mut Book, is_refused: &dyn Fn(u64) -> bool) {
+    pub(super) fn refuse_waiting(&self, book: &mut ShardBook, is_refused: &dyn Fn(u64) -> bool) {
         if book.waiting.is_empty() {
             return;
         }
-        let waiting = book.record(self.id).and_then(Record::waiting).cloned();
+        let waiting = book
+            .record(self.id)
+            .and_then(HolderRecord::waiting)
+            .cloned();
         if let Some(waiting) = waiting.filter(|waiting| is_refused(waiting.step.0)) {
             let aborted = AcquireError::Aborted { by: None };
             self.engine.waits().leave(&waiting.waiter, Some(aborted));
@@ -548,14 +558,19 @@ impl<'c> Call<'c> {
     }
 
     /// Releases the locks of a serving book, and drops its record.
-    pub(super) fn end_record(&mut self, shard: &Shard, book: &mut Book) {
+    pub(super) fn end_record(&mut self, shard: &RecordShard, book: &mut ShardBook) {
         self.end_record_except(shard, book, &[]);
     }
 
     /// The same, but the `kept` locks stay in the record and count as moved, like any that has an
     /// exported piece. They are sorted.
     #[inline(never)]
-    pub(super) fn end_record_except(&mut self, shard: &Shard, book: &mut Book, kept: &[LockName]) {
+    pub(super) fn end_record_except(
+        &mut self,
+        shard: &RecordShard,
+        book: &mut ShardBook,
+        kept: &[LockName],
+    ) {
         debug_assert!(book.is_serving(), "only a serving book ends a record");
         self.refuse_waiting(book, &|_| true);
         let Some(record) = book.records.remove(&self.id) else {
@@ -571,7 +586,7 @@ impl<'c> Call<'c> {
                 self.note_moved(shard, lock);
                 let rest = book
                     .records
-                    .get_or_insert_with(self.id, || Record::new(record.core.clone()));
+                    .get_or_insert_with(self.id, || HolderRecord::new(record.core.clone()));
                 rest.role.join(&record.role);
                 rest.insert(lock.clone());
             }
@@ -581,7 +596,7 @@ impl<'c> Call<'c> {
     /// The time until which an end is remembered.
     #[inline(never)]
     pub(super) fn generation_of_end(&self) -> Timestamp {
-        let until = Ends::generation(self.now, self.holder.core.ttl);
+        let until = ShardEnds::generation(self.now, self.holder.core.ttl);
         self.holders.sweep_after(self.engine, until);
         until
     }
@@ -591,12 +606,16 @@ impl<'c> Call<'c> {
     pub(super) fn abort_records(
         &mut self,
         by: Option<OwnerId>,
-        further: &[Arc<Shard>],
-    ) -> Vec<Arc<Shard>> {
+        further: &[Arc<RecordShard>],
+    ) -> Vec<Arc<RecordShard>> {
         self.record_in_all(further);
         let until = self.generation_of_end();
         let mut shards = vec![];
-        let new = Arc::new(End::new(self.id, Ending::Aborted(by), Fingerprints::new()));
+        let new = Arc::new(TransactionEnd::new(
+            self.id,
+            TransactionEnding::Aborted(by),
+            Fingerprints::new(),
+        ));
         self.each_record(|call, shard, book| {
             if !book.is_serving() {
                 // Its locks end on their next node: by their coordinator, or at their deadlines.
@@ -621,7 +640,7 @@ impl<'c> Call<'c> {
     }
 
     /// Makes sure that it has a record in each of these shards.
-    pub(super) fn record_in_all(&mut self, shards: &[Arc<Shard>]) {
+    pub(super) fn record_in_all(&mut self, shards: &[Arc<RecordShard>]) {
         for shard in shards {
             shard.visit(|shard, book| {
                 if book.is_serving() {
@@ -677,7 +696,7 @@ impl<'c> Call<'c> {
         }
         self.each_record(|call, _, book| {
             let record = book.records.remove(&call.id);
-            for lock in record.iter().flat_map(Record::locks) {
+            for lock in record.iter().flat_map(HolderRecord::locks) {
                 book.note(call.id, lock.key);
             }
         });
@@ -691,6 +710,6 @@ impl<'c> Call<'c> {
 }
 
 /// Whether a lock in a space has pieces outside of the shard.
-pub(super) fn is_divided(shard: &Shard, extent: &Span) -> bool {
+pub(super) fn is_divided(shard: &RecordShard, extent: &Span) -> bool {
     !extent.is_empty() && !shard.span.contains(extent)
 }

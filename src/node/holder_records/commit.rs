@@ -5,25 +5,25 @@
 
 use smallvec::SmallVec;
 
-use super::book::{Book, Shard};
-use super::call::Call;
-use super::record::{Lock, Record};
+use super::book::{RecordShard, ShardBook};
+use super::call::HolderCall;
+use super::record::{HolderRecord, RecordLock};
 use crate::checkpoint::Bounds;
 use crate::error::TransactionError;
-use crate::node::ended_transactions::{End, fingerprint};
+use crate::node::ended_transactions::{TransactionEnd, fingerprint};
 use crate::node::released_locks::Released;
 use crate::queue::LockName;
 use crate::sync::Arc;
 use crate::types::{HolderId, Tick};
 
-pub(super) type Names = SmallVec<LockName, 16>;
-pub(super) type Drafts = SmallVec<Draft, 1>;
+pub(super) type LockNames = SmallVec<LockName, 16>;
+pub(super) type EndDrafts = SmallVec<EndDraft, 1>;
 
 /// The locks that a call has found in the records that are served.
 #[derive(Default)]
 pub(super) struct Validation {
     /// Under each token that they have had.
-    pub(super) locks: Names,
+    pub(super) locks: LockNames,
     /// A loss comes before other errors.
     pub(super) error: Option<TransactionError>,
 }
@@ -36,7 +36,7 @@ impl Validation {
     }
 
     #[inline]
-    fn add(&mut self, record: &Record) {
+    fn add(&mut self, record: &HolderRecord) {
         for lock in record.locks() {
             for &token in lock.earlier() {
                 self.locks.push((lock.key, token));
@@ -48,8 +48,8 @@ impl Validation {
 
 /// The end of some records, before it is listed.
 #[derive(Default)]
-pub(super) struct Draft {
-    pub(super) shards: SmallVec<Arc<Shard>, 12>,
+pub(super) struct EndDraft {
+    pub(super) shards: SmallVec<Arc<RecordShard>, 12>,
     released: SmallVec<u64, 12>,
     /// The notes of those released locks that may have a rest.
     notes: Released,
@@ -59,9 +59,9 @@ pub(super) struct Draft {
     unchecked: Vec<LockName>,
 }
 
-impl Draft {
+impl EndDraft {
     /// Adds a lock that is in force.
-    fn add(&mut self, lock: &Lock, rest: &[Bounds]) {
+    fn add(&mut self, lock: &RecordLock, rest: &[Bounds]) {
         for name in lock.names().map(fingerprint) {
             self.released.push(name);
             if lock.extent().is_some() {
@@ -71,39 +71,39 @@ impl Draft {
     }
 
     /// Whether a record of that shard, with so many locks, can share this end.
-    fn has_room(&self, shard: &Shard, locks: usize) -> bool {
+    fn has_room(&self, shard: &RecordShard, locks: usize) -> bool {
         self.shards[0].journal_id() == shard.journal_id()
-            && self.released.len() + locks <= End::FEW_LOCKS
+            && self.released.len() + locks <= TransactionEnd::FEW_LOCKS
     }
 }
 
 /// The locks of a transaction in that book that are not among the `known` ones.
 #[cold]
-fn locks_besides(book: &Book, id: HolderId, known: &[LockName]) -> Vec<LockName> {
+fn locks_besides(book: &ShardBook, id: HolderId, known: &[LockName]) -> Vec<LockName> {
     let mut known = known.to_vec();
     known.sort_unstable();
-    let locks = book.record(id).into_iter().flat_map(Record::locks);
-    let names = locks.map(Lock::id);
+    let locks = book.record(id).into_iter().flat_map(HolderRecord::locks);
+    let names = locks.map(RecordLock::id);
     names
         .filter(|lock| known.binary_search(lock).is_err())
         .collect()
 }
 
-impl Call<'_> {
+impl HolderCall<'_> {
     /// Checks the locks of a record in a serving book, and adds them to the end that it shares.
     pub(super) fn validate_for_commit(
         &self,
-        shard: &Arc<Shard>,
-        record: &Record,
+        shard: &Arc<RecordShard>,
+        record: &HolderRecord,
         validation: &mut Validation,
-        drafts: &mut Drafts,
+        drafts: &mut EndDrafts,
     ) {
-        let first = drafts.len().saturating_sub(End::FEW_LOCKS);
-        let has_room = |draft: &Draft| draft.has_room(shard, record.locks().len());
+        let first = drafts.len().saturating_sub(TransactionEnd::FEW_LOCKS);
+        let has_room = |draft: &EndDraft| draft.has_room(shard, record.locks().len());
         let at = if let Some(at) = drafts[first..].iter().rposition(has_room) {
             first + at
         } else {
-            drafts.push(Draft::default());
+            drafts.push(EndDraft::default());
             drafts.len() - 1
         };
         let draft = &mut drafts[at];
@@ -160,7 +160,7 @@ impl Call<'_> {
     /// holder has no other records.
     pub(super) fn end_committed(
         &mut self,
-        drafts: &mut Drafts,
+        drafts: &mut EndDrafts,
         validated: &[LockName],
         mut is_whole: bool,
     ) {
@@ -170,7 +170,12 @@ impl Call<'_> {
         for draft in drafts.iter_mut() {
             draft.unchecked.sort_unstable();
             let released = SmallVec::from(&draft.released[..]);
-            let new = Arc::new(End::of_commit(self.id, draft.lost, &draft.notes, released));
+            let new = Arc::new(TransactionEnd::of_commit(
+                self.id,
+                draft.lost,
+                &draft.notes,
+                released,
+            ));
             // Counted in advance, and once more for as long as this call lists it.
             let mut counted = draft.shards.len() as u32;
             let end = ended.list(&new, counted + 1);
@@ -184,7 +189,11 @@ impl Call<'_> {
                 listed.visit(|shard, book| {
                     if !book.is_serving() {
                         // It was exported since the validation.
-                        for lock in book.record(self.id).into_iter().flat_map(Record::locks) {
+                        for lock in book
+                            .record(self.id)
+                            .into_iter()
+                            .flat_map(HolderRecord::locks)
+                        {
                             self.note_moved(shard, lock);
                         }
                         is_whole = false;
@@ -224,7 +233,7 @@ impl Call<'_> {
 
     /// Takes the locks of a record out of the holder's core.
     #[inline]
-    fn unpublish(&self, book: &Book) {
+    fn unpublish(&self, book: &ShardBook) {
         if self.holder.is_published
             && let Some(record) = book.record(self.id)
         {
@@ -236,7 +245,7 @@ impl Call<'_> {
     }
 
     /// Takes the books without a record off the holder's list.
-    fn unlist_ended(&mut self, drafts: &[Draft]) {
+    fn unlist_ended(&mut self, drafts: &[EndDraft]) {
         if let [draft] = drafts
             && let [only] = &draft.shards[..]
             && only.has_ended(self.id)
@@ -248,7 +257,7 @@ impl Call<'_> {
     }
 }
 
-impl Shard {
+impl RecordShard {
     /// Whether it serves, and has no record of that holder.
     pub(in crate::node) fn has_ended(&self, id: HolderId) -> bool {
         let book = self.lock();

@@ -20,24 +20,26 @@ use std::sync::PoisonError;
 
 use smallvec::SmallVec;
 
-use super::Holders;
-use super::book::Book;
-use super::record::{Lock, Record};
+use super::HolderRecords;
+use super::book::ShardBook;
+use super::record::{HolderRecord, RecordLock};
 use crate::engine::Engine;
 use crate::node::ended_transactions::fingerprint;
-use crate::node::journal::{Header, Holder, HolderChange, Home, Likely, Listing, ShardCut};
+use crate::node::journal::{
+    HolderChange, HolderHeader, Home, Likely, LockSteps, RecordName, ShardCut,
+};
 use crate::node::released_locks::Released;
 use crate::queue::{LockName, Phase};
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Tick};
 
 /// A transaction whose record has changed, with a key if that is the change.
-type Changed = Vec<(HolderId, Option<Key>)>;
+type ChangedRecord = Vec<(HolderId, Option<Key>)>;
 
-impl Book {
+impl ShardBook {
     pub(super) fn cut(&mut self, engine: &Engine, cut: &mut ShardCut<'_>) {
         cut.is_new = self.notes.as_ref().is_some_and(|notes| notes.has_foreign);
-        let mut changed = Changed::new();
+        let mut changed = ChangedRecord::new();
         self.ship_leases(engine, cut, &mut changed);
         let has_keys = self
             .notes
@@ -72,7 +74,12 @@ impl Book {
 
     /// Makes the image's records of these transactions agree with the book.
     #[inline(never)]
-    fn write_changes(&mut self, engine: &Engine, cut: &mut ShardCut<'_>, mut changed: Changed) {
+    fn write_changes(
+        &mut self,
+        engine: &Engine,
+        cut: &mut ShardCut<'_>,
+        mut changed: ChangedRecord,
+    ) {
         cut.file_guards();
         let mut ends = vec![];
         if let Some(notes) = self.notes.as_ref().filter(|_| !cut.is_unfinished) {
@@ -101,7 +108,7 @@ impl Book {
                 self.write_change(engine, cut, id, keys, has_end);
             }
         }
-        cut.claim(|Holder { id, is_session }| {
+        cut.claim(|RecordName { id, is_session }| {
             if is_session {
                 self.sessions.contains_key(&id)
             } else {
@@ -127,7 +134,7 @@ impl Book {
         &mut self,
         engine: &Engine,
         cut: &mut ShardCut<'_>,
-        changed: &mut Changed,
+        changed: &mut ChangedRecord,
     ) -> bool {
         // The cut has read these without the book. A call may have changed them since.
         for key in cut.keys() {
@@ -171,7 +178,7 @@ impl Book {
             let own = (key, HolderId::new(owner, 0))..=(key, HolderId::new(owner, u64::MAX));
             // Several of them may have entered one lease.
             let found = self.waiting.range(own).filter(|&&(_, id)| {
-                let waiting = self.record(id).and_then(Record::waiting);
+                let waiting = self.record(id).and_then(HolderRecord::waiting);
                 let granted = waiting.and_then(|waiting| waiting.waiter.untaken());
                 granted.is_some_and(|granted| granted.token == token)
             });
@@ -190,7 +197,7 @@ impl Book {
         cut: &mut ShardCut<'_>,
         key: Key,
         ids: &[HolderId],
-        changed: &mut Changed,
+        changed: &mut ChangedRecord,
     ) -> bool {
         if key.space_of_lock().is_some() {
             for &id in ids {
@@ -252,7 +259,7 @@ impl Book {
         };
         let time = &engine.time;
         let mut change = record.core.read(|state| {
-            let header = Header::Caller {
+            let header = HolderHeader::Caller {
                 role: record.role.clone(),
                 age: state.age,
                 // Its end follows, if a wound has taken it.
@@ -264,7 +271,12 @@ impl Book {
                 undone: cut.new_rollbacks(id, state.undone.to_vec()),
             };
             let kept_until = time.start_of(state.kept_until);
-            HolderChange::new(Holder::of_caller(id), record.core.ttl(), kept_until, header)
+            HolderChange::new(
+                RecordName::of_caller(id),
+                record.core.ttl(),
+                kept_until,
+                header,
+            )
         });
         if !cut.is_unfinished {
             record.is_changed = false;
@@ -289,7 +301,7 @@ impl Book {
                 }
                 let kept_steps = cut.known_steps(id, lock.id(), &lock.steps);
                 let kept_tokens = cut.known_tokens(id, key, lock.earlier());
-                let listing = Listing {
+                let listing = LockSteps {
                     kept_steps,
                     steps: lock.steps[kept_steps..].into(),
                     kept_tokens,
@@ -347,7 +359,7 @@ impl Book {
     }
 }
 
-impl Lock {
+impl RecordLock {
     #[inline]
     fn likely(&self) -> Likely<'_> {
         Likely {
@@ -371,7 +383,7 @@ impl Lock {
 }
 
 #[inline]
-fn is_lost(engine: &Engine, lock: &Lock) -> bool {
+fn is_lost(engine: &Engine, lock: &RecordLock) -> bool {
     let is_in_table = lock.handle.queued_code().is_none()
         && engine.is_unchanged(lock.handle, lock.key, lock.token, Tick::ZERO);
     !is_in_table
@@ -387,17 +399,17 @@ fn has_range_as(
     cut: &ShardCut<'_>,
     id: HolderId,
     key: Key,
-    lock: Option<&Lock>,
+    lock: Option<&RecordLock>,
 ) -> bool {
     let mut listed = cut.listed(id, key).map(|(own, _)| own);
-    match lock.map(Lock::id) {
+    match lock.map(RecordLock::id) {
         Some(lock) => cut.has_range(lock) || listed.any(|own| own == lock),
         // One that a guard has resumed stays in its space, also during a hand-over.
         None => !listed.any(|own: LockName| cut.has_range(own) && !engine.spaces().is_present(own)),
     }
 }
 
-impl Holders {
+impl HolderRecords {
     /// Adds the changes of a shard's records to a cut.
     pub(in crate::node) fn cut(&self, engine: &Engine, cut: &mut ShardCut<'_>) {
         if let Some(shard) = self.directory().get(cut.span) {

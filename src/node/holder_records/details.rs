@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use super::record::{Granted, Lock};
+use super::record::{GrantTime, RecordLock};
 use crate::engine::Engine;
 use crate::engine::ticks::nanos;
-use crate::node::stored_record::Details;
+use crate::node::stored_record::LockDetails;
 use crate::types::{HolderId, Nanos, Timestamp};
 
-impl Granted {
+impl GrantTime {
     /// The time of day, to a tick. `ttl` is that of the lock's holder.
     pub(super) fn date(self, engine: &Engine, ttl: Duration) -> Option<Nanos> {
         let time = &engine.time;
@@ -26,14 +26,14 @@ impl Granted {
     }
 }
 
-impl Lock {
+impl RecordLock {
     /// Dates a lease whose first deadline may be that of its session, or its maximum hold.
     pub(super) fn date_by(&mut self, engine: &Engine, time: impl FnOnce() -> Option<Timestamp>) {
-        if matches!(self.granted, Granted::Until(_))
+        if matches!(self.granted, GrantTime::Until(_))
             && (self.handle.queued_code().is_some() || self.handle.is_in_session())
             && let Some(time) = time()
         {
-            self.granted = Granted::At(engine.date_of(time));
+            self.granted = GrantTime::At(engine.date_of(time));
         }
     }
 
@@ -43,8 +43,8 @@ impl Lock {
         engine: &Engine,
         id: HolderId,
         ttl: Duration,
-    ) -> Option<Box<Details>> {
-        let details = Details {
+    ) -> Option<Box<LockDetails>> {
+        let details = LockDetails {
             name: self.told_name().cloned(),
             granted_at: self.granted.date(engine, ttl),
             client: engine.node_state().names.lock().client_of(id).cloned(),
@@ -53,9 +53,9 @@ impl Lock {
     }
 
     /// Takes the details with which it has arrived.
-    pub(super) fn take_details(&mut self, engine: &Engine, details: &Details) {
+    pub(super) fn take_details(&mut self, engine: &Engine, details: &LockDetails) {
         self.note_told(details.name.as_ref());
-        self.granted = details.granted_at.map_or(Granted::Unknown, Granted::At);
+        self.granted = details.granted_at.map_or(GrantTime::Unknown, GrantTime::At);
         if let Some(client) = &details.client {
             engine.node_state().names.lock().note_client(client);
         }

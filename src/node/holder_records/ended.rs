@@ -1,6 +1,7 @@
-//! The index of the transactions that have ended. It has each [`End`] that a shard of this node
-//! lists, and the *shardless* ends: those that are in no shard here, and hold whichever node leads.
-//! These are those that the coordinator has asked for, and the wounds in shards without a journal.
+//! The index of the transactions that have ended. It has each [`TransactionEnd`] that a shard of
+//! this node lists, and the *shardless* ends: those that are in no shard here, and hold whichever
+//! node leads. These are those that the coordinator has asked for, and the wounds in shards without
+//! a journal.
 //!
 //! An end is kept for a TTL.
 
@@ -13,26 +14,26 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::{STRIPES, stripe_of};
-use crate::node::ended_transactions::{End, Ending, Ends};
+use crate::node::ended_transactions::{ShardEnds, TransactionEnd, TransactionEnding};
 use crate::sync::shrink::shrinks;
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Timestamp};
 
 /// Most holders have one end on a node, or none.
-pub(super) type EndsOfHolder = SmallVec<Arc<End>, 2>;
+pub(super) type EndsOfHolder = SmallVec<Arc<TransactionEnd>, 2>;
 
-type Stripe = HashTable<Arc<End>>;
+type EndStripe = HashTable<Arc<TransactionEnd>>;
 
 /// See the head of this file. The lock of the shardless ends comes before that of a stripe.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct EndIndex {
     /// An id has one end for each journal, and may have further ones.
-    stripes: Box<[CachePadded<Mutex<Stripe>>]>,
+    stripes: Box<[CachePadded<Mutex<EndStripe>>]>,
     hasher: RandomState,
-    shardless: Mutex<Ends>,
+    shardless: Mutex<ShardEnds>,
 }
 
-impl Ended {
+impl EndIndex {
     pub(super) fn new() -> Self {
         Self {
             stripes: (0..STRIPES).map(|_| CachePadded::default()).collect(),
@@ -55,7 +56,7 @@ impl Ended {
 
     /// Counts so many more lists that have the end. Returns the one for these lists: an equal one
     /// may be here already.
-    pub(super) fn list(&self, end: &Arc<End>, lists: u32) -> Arc<End> {
+    pub(super) fn list(&self, end: &Arc<TransactionEnd>, lists: u32) -> Arc<TransactionEnd> {
         debug_assert!(lists > 0, "only a list takes an end out of the index");
         let mut stripe = self.stripes[stripe_of(end.id)].lock();
         let hash = self.hasher.hash_one(end.id);
@@ -66,7 +67,7 @@ impl Ended {
     }
 
     /// Counts one list less.
-    pub(super) fn unlist(&self, end: &Arc<End>) {
+    pub(super) fn unlist(&self, end: &Arc<TransactionEnd>) {
         let mut stripe = self.stripes[stripe_of(end.id)].lock();
         let listings = end.listings.fetch_sub(1, Relaxed);
         debug_assert!(listings > 0, "it was listed");
@@ -83,14 +84,16 @@ impl Ended {
     }
 
     /// Remembers an end outside of the shards, until that time.
-    pub(super) fn add_shardless(&self, end: &End, until: Timestamp) {
+    pub(super) fn add_shardless(&self, end: &TransactionEnd, until: Timestamp) {
         let ending = match end.ending {
-            Ending::Committed | Ending::CommittedInPart(_) | Ending::Lost(_) => Ending::Committed,
-            Ending::Aborted(by) => Ending::Aborted(by),
+            TransactionEnding::Committed
+            | TransactionEnding::CommittedInPart(_)
+            | TransactionEnding::Lost(_) => TransactionEnding::Committed,
+            TransactionEnding::Aborted(by) => TransactionEnding::Aborted(by),
         };
-        let end = Arc::new(End {
+        let end = Arc::new(TransactionEnd {
             is_shardless: true,
-            ..End::new(end.id, ending, end.released.clone())
+            ..TransactionEnd::new(end.id, ending, end.released.clone())
         });
         self.shardless.lock().push(until, self.list(&end, 1));
     }

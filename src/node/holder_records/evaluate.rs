@@ -7,9 +7,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::book::{Book, Shard};
-use super::call::Call;
-use super::record::Lock;
+use super::book::{RecordShard, ShardBook};
+use super::call::HolderCall;
+use super::record::RecordLock;
 use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::queue::LockName;
@@ -34,7 +34,7 @@ impl Checker<'_> {
     /// Whether its lease has further holds. The journal would prolong all of them, so a renewal has
     /// to name its own (`server/leases.rs`).
     #[inline]
-    pub(super) fn was_entered(&self, lock: &Lock) -> bool {
+    pub(super) fn was_entered(&self, lock: &RecordLock) -> bool {
         let engine = self.engine;
         !lock.is_in_place(engine, self.now)
             && engine
@@ -44,7 +44,7 @@ impl Checker<'_> {
 
     /// The tick until which a lock lasts.
     #[inline]
-    pub(super) fn check(&self, lock: &Lock) -> Until {
+    pub(super) fn check(&self, lock: &RecordLock) -> Until {
         let engine = self.engine;
         if lock.is_in_place(engine, self.now) && engine.time.vouches_for_all(self.now) {
             return Ok(lock.deadline);
@@ -55,7 +55,7 @@ impl Checker<'_> {
     /// Checks one lock of a serving book by its token, and renews it if there is a TTL. Returns the
     /// tick until which it is safe.
     #[inline(never)]
-    pub(super) fn confirm_lock(&self, lock: &Lock, ttl: Option<Duration>) -> Until {
+    pub(super) fn confirm_lock(&self, lock: &RecordLock, ttl: Option<Duration>) -> Until {
         let transactions = self.engine.transactions().in_part();
         let transactions = transactions.durable_if(self.is_durable);
         let confirmed = if let Some(ttl) = ttl {
@@ -75,7 +75,7 @@ impl Checker<'_> {
 
     /// Renews a lock by its handle, if its lease is in the table.
     #[inline]
-    fn renew_fast(&self, lock: &mut Lock, wanted: &impl Wanted) -> Option<Tick> {
+    fn renew_fast(&self, lock: &mut RecordLock, wanted: &impl Wanted) -> Option<Tick> {
         let engine = self.engine;
         if lock.handle.queued_code().is_some() || engine.observers.is_on() {
             return None;
@@ -88,7 +88,7 @@ impl Checker<'_> {
         Some(lock.deadline)
     }
 
-    fn renew_slow(&self, lock: &Lock, ttl: Duration) -> Until {
+    fn renew_slow(&self, lock: &RecordLock, ttl: Duration) -> Until {
         // A journal gets the heartbeat from the record.
         let _recording = self.engine.record(lock.key);
         self.confirm_lock(lock, Some(ttl))
@@ -99,11 +99,11 @@ impl Checker<'_> {
     /// piece elsewhere.
     pub(super) fn confirm(
         &self,
-        shard: &Shard,
-        book: &mut Book,
+        shard: &RecordShard,
+        book: &mut ShardBook,
         id: HolderId,
         ttl: Option<Duration>,
-        moved: &mut dyn FnMut(&Lock),
+        moved: &mut dyn FnMut(&RecordLock),
     ) -> Until {
         if ttl.is_some() {
             book.note_changed(id);
@@ -112,7 +112,7 @@ impl Checker<'_> {
         let Some(record) = book.records.get_mut(&id) else {
             return Ok(Tick::ENDLESS);
         };
-        let Some(any) = record.locks().first().map(Lock::id) else {
+        let Some(any) = record.locks().first().map(RecordLock::id) else {
             return Ok(Tick::ENDLESS);
         };
         let time = &self.engine.time;
@@ -162,7 +162,7 @@ impl Checker<'_> {
     }
 }
 
-impl<'c> Call<'c> {
+impl<'c> HolderCall<'c> {
     #[inline]
     pub(super) fn checker(&self) -> Checker<'c> {
         Checker {
@@ -176,13 +176,13 @@ impl<'c> Call<'c> {
     #[inline]
     pub(super) fn confirm_record(
         &mut self,
-        shard: &Shard,
-        book: &mut Book,
+        shard: &RecordShard,
+        book: &mut ShardBook,
         ttl: Option<Duration>,
     ) -> Until {
         let checker = self.checker();
         let id = self.id;
-        let moved = &mut |lock: &Lock| self.note_moved(shard, lock);
+        let moved = &mut |lock: &RecordLock| self.note_moved(shard, lock);
         let confirmed = checker.confirm(shard, book, id, ttl, moved);
         if confirmed.is_ok() || book.waiting.is_empty() {
             return confirmed;
@@ -194,14 +194,14 @@ impl<'c> Call<'c> {
 
     /// Prolongs the locks of a shard that does not serve, if it may thaw.
     #[cold]
-    pub(super) fn renew_copies(&self, book: &Book, ttl: Duration) {
+    pub(super) fn renew_copies(&self, book: &ShardBook, ttl: Duration) {
         debug_assert!(!book.is_serving(), "the locks have moved");
         for lock in book.records[&self.id].locks() {
             self.renew_copy(lock, ttl);
         }
     }
 
-    pub(super) fn renew_copy(&self, lock: &Lock, ttl: Duration) {
+    pub(super) fn renew_copy(&self, lock: &RecordLock, ttl: Duration) {
         // Only its next node can confirm it.
         let _ = self.engine.transactions().renew(lock.id(), ttl, self.now);
     }
@@ -217,7 +217,7 @@ impl<'c> Call<'c> {
     pub(super) fn roll_back_records(
         &mut self,
         steps: &Range<u64>,
-        then: &mut dyn FnMut(&Self, &Arc<Shard>, &mut Book),
+        then: &mut dyn FnMut(&Self, &Arc<RecordShard>, &mut ShardBook),
     ) {
         let time = &self.engine.time;
         let core = &self.holder.core;

@@ -1,15 +1,15 @@
 //! The leases that belong to a coordinator's set. The engine takes them for single ones. So this
 //! file refuses what a manager refuses for them: a renewal by token, and a hold from outside.
 
-use super::book::Book;
-use super::call::Call;
+use super::book::ShardBook;
+use super::call::HolderCall;
 use crate::engine::Engine;
 use crate::error::{AcquireError, Cycle};
 use crate::node::stored_record::HolderKind;
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, OwnerId};
 
-impl Book {
+impl ShardBook {
     /// Notes a request or a lock, if its holder is a set.
     #[inline]
     pub(super) fn note_kind(&mut self, id: HolderId, key: Key, kind: HolderKind) {
@@ -34,14 +34,14 @@ impl Book {
     }
 }
 
-impl Call<'_> {
+impl HolderCall<'_> {
     /// Makes a reentrant request a plain one if it may enter none of its owner's leases.
     ///
     /// Fails if it would then wait for one of them.
     #[cold]
     pub(super) fn keep_out_of_groups(
         &mut self,
-        book: &Book,
+        book: &ShardBook,
         (key, mode): (Key, Mode),
         may_wait: bool,
     ) -> Result<(), AcquireError> {

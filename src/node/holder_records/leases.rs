@@ -16,16 +16,16 @@
 
 use std::time::Duration;
 
-use super::book::{Book, State};
-use super::call::{Address, Call};
-use super::verdicts::Piece;
+use super::book::{BookState, ShardBook};
+use super::call::{Addressee, HolderCall};
+use super::verdicts::ShardPiece;
 use crate::engine::ticks::nanos;
 use crate::engine::{Engine, Seen};
 use crate::error::{AcquireError, LimitError};
-use crate::node::ended_transactions::{End, Ending};
-use crate::node::stored_record::{Facts, Receipt};
+use crate::node::ended_transactions::{TransactionEnd, TransactionEnding};
+use crate::node::stored_record::{CallReceipt, Facts};
 use crate::node::wire::Digest;
-use crate::node::wire::leases::{LeaseOp, RELEASE_MEMORY, Refusal};
+use crate::node::wire::leases::{LeaseOp, LeaseRefusal, RELEASE_MEMORY};
 use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
@@ -34,20 +34,20 @@ use crate::types::{Attributes, HolderId, Key, Mode, Nanos, OwnerId, Tick, Token}
 
 /// Why a call has no result.
 #[derive(Debug)]
-pub(in crate::node) enum Failure {
+pub(in crate::node) enum LeaseCallFailure {
     Over,
     /// The shard does not serve now.
     Later,
-    Refused(Refusal),
+    Refused(LeaseRefusal),
     Denied(AcquireError),
 }
 
-impl From<RenewalFailure> for Failure {
+impl From<RenewalFailure> for LeaseCallFailure {
     fn from(failure: RenewalFailure) -> Self {
         match failure {
             RenewalFailure::Ended(_) => Self::Over,
-            RenewalFailure::InSession => Self::Refused(Refusal::InSession),
-            RenewalFailure::NoMemory => Self::Refused(Refusal::NoMemory),
+            RenewalFailure::InSession => Self::Refused(LeaseRefusal::InSession),
+            RenewalFailure::NoMemory => Self::Refused(LeaseRefusal::NoMemory),
         }
     }
 }
@@ -79,7 +79,7 @@ impl From<&Seen> for Sighting {
 
 /// The result of a call that changes a lease.
 #[derive(Debug)]
-pub(in crate::node) enum Change {
+pub(in crate::node) enum LeaseChange {
     Made,
     Lease(Sighting),
     /// A lock-delay that had so long to go.
@@ -87,23 +87,31 @@ pub(in crate::node) enum Change {
 }
 
 /// Finds a lease that is in force. The guard of its first hold has lost one that was transferred.
-pub(in crate::node) fn sight(engine: &Engine, name: &Name) -> Result<Sighting, Failure> {
+pub(in crate::node) fn sight(engine: &Engine, name: &Name) -> Result<Sighting, LeaseCallFailure> {
     let leases = engine.leases();
     let own = match name.hold {
         BY_TOKEN => Tick::ENDLESS,
-        FIRST_HOLD => leases.owned_until(name).ok_or(Failure::Over)?,
-        _ => engine.queues().hold_deadline(name).ok_or(Failure::Over)?,
+        FIRST_HOLD => leases.owned_until(name).ok_or(LeaseCallFailure::Over)?,
+        _ => engine
+            .queues()
+            .hold_deadline(name)
+            .ok_or(LeaseCallFailure::Over)?,
     };
     let seen = leases.validate(name, engine.time.now());
-    let mut lease = Sighting::from(&seen.map_err(|_| Failure::Over)?);
+    let mut lease = Sighting::from(&seen.map_err(|_| LeaseCallFailure::Over)?);
     lease.own_deadline = lease.deadline.min(own);
     Ok(lease)
 }
 
 /// Fails for a lease that only its set may renew.
-fn check_unbound(engine: &Engine, book: &Book, key: Key, lease: &Sighting) -> Result<(), Failure> {
+fn check_unbound(
+    engine: &Engine,
+    book: &ShardBook,
+    key: Key,
+    lease: &Sighting,
+) -> Result<(), LeaseCallFailure> {
     if book.is_in_set(engine, lease.owner, (key, lease.token)) {
-        return Err(Failure::Refused(Refusal::InSession));
+        return Err(LeaseCallFailure::Refused(LeaseRefusal::InSession));
     }
     Ok(())
 }
@@ -114,7 +122,12 @@ fn deadline_after(engine: &Engine, ttl: Nanos) -> Tick {
     time.resumed(time.now(), ttl).unwrap_or(time.last_tick())
 }
 
-fn renew(engine: &Engine, book: &Book, name: &Name, ttl: Duration) -> Result<(), Failure> {
+fn renew(
+    engine: &Engine,
+    book: &ShardBook,
+    name: &Name,
+    ttl: Duration,
+) -> Result<(), LeaseCallFailure> {
     let lease = sight(engine, name)?;
     if name.hold == BY_TOKEN {
         check_unbound(engine, book, name.key, &lease)?;
@@ -130,7 +143,7 @@ fn renew(engine: &Engine, book: &Book, name: &Name, ttl: Duration) -> Result<(),
     }
 }
 
-impl Book {
+impl ShardBook {
     #[inline]
     pub(super) fn facts(&self, id: HolderId) -> Option<&Facts> {
         self.record(id)?.role.facts()
@@ -148,7 +161,7 @@ impl Book {
     }
 }
 
-impl Piece<'_> {
+impl ShardPiece<'_> {
     /// The name of its holder's further hold in the lease, if it has got one.
     pub(in crate::node) fn reentry(&self, engine: &Engine) -> Option<Name> {
         self.with_book(|book| Ok(book.reentry(engine, self.item.id)))
@@ -173,18 +186,18 @@ impl Piece<'_> {
     /// Runs `f` with the book of its key. The shard may have split or merged during a wait.
     pub(super) fn with_book<T>(
         &self,
-        f: impl FnOnce(&Book) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        f: impl FnOnce(&ShardBook) -> Result<T, LeaseCallFailure>,
+    ) -> Result<T, LeaseCallFailure> {
         let _postponed = postpone();
         let position = self.item.target.place.start();
         let mut shard = Arc::clone(&self.shard);
         loop {
             let book = shard.lock();
-            let State::Replaced(parts) = &book.state else {
+            let BookState::Replaced(parts) = &book.state else {
                 return f(&book);
             };
             let part = parts.iter().find(|part| part.span.has(position));
-            let part = Arc::clone(part.ok_or(Failure::Later)?);
+            let part = Arc::clone(part.ok_or(LeaseCallFailure::Later)?);
             drop(book);
             shard = part;
         }
@@ -197,11 +210,11 @@ impl Piece<'_> {
     /// Runs `f` while the shard serves. No export and no cut comes in between.
     pub(in crate::node) fn while_served<T>(
         &self,
-        f: impl FnOnce() -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        f: impl FnOnce() -> Result<T, LeaseCallFailure>,
+    ) -> Result<T, LeaseCallFailure> {
         self.with_book(|book| {
             if !book.is_serving() {
-                return Err(Failure::Later);
+                return Err(LeaseCallFailure::Later);
             }
             f()
         })
@@ -212,16 +225,18 @@ impl Piece<'_> {
         &self,
         engine: &Engine,
         ttl: Option<Duration>,
-    ) -> Result<Sighting, Failure> {
+    ) -> Result<Sighting, LeaseCallFailure> {
         let name = self.name(engine);
         self.with_book(|book| {
             let renewed = match ttl {
                 // Also the copy of an exported one, for the case of a thaw.
-                Some(ttl) if !matches!(book.state, State::Left) => renew(engine, book, &name, ttl),
+                Some(ttl) if !matches!(book.state, BookState::Left) => {
+                    renew(engine, book, &name, ttl)
+                }
                 _ => Ok(()),
             };
             if !book.is_serving() {
-                return Err(Failure::Later);
+                return Err(LeaseCallFailure::Later);
             }
             renewed?;
             sight(engine, &name)
@@ -229,21 +244,21 @@ impl Piece<'_> {
     }
 }
 
-impl Address<'_> {
+impl Addressee<'_> {
     /// Runs `f` as a call of the holder, with the book of the piece.
     pub(super) fn in_book<T>(
         self,
-        piece: &Piece<'_>,
-        mut f: impl FnMut(&mut Call<'_>, &mut Book) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        piece: &ShardPiece<'_>,
+        mut f: impl FnMut(&mut HolderCall<'_>, &mut ShardBook) -> Result<T, LeaseCallFailure>,
+    ) -> Result<T, LeaseCallFailure> {
         self.evaluate(|call| {
             let mut book = piece.shard.lock();
             if !book.is_serving() {
-                return Err(Failure::Later);
+                return Err(LeaseCallFailure::Later);
             }
             // A late copy. The guard is gone, and so is its record.
             if has_lasting_end(&call.ends) {
-                return Err(Failure::Over);
+                return Err(LeaseCallFailure::Over);
             }
             let record = call.record_in(&piece.shard, &mut book);
             record.role.add_kind(piece.item.kind);
@@ -257,7 +272,7 @@ impl Address<'_> {
 
     /// Whether the holder's record has the hold of the piece as its lock, or has ended with it. A
     /// commit then releases it, and leaves less behind.
-    pub(in crate::node) fn lists(self, piece: &Piece<'_>) -> bool {
+    pub(in crate::node) fn lists(self, piece: &ShardPiece<'_>) -> bool {
         let lock = (piece.item.target.key, piece.item.token);
         if piece.item.step != FIRST_HOLD {
             return false;
@@ -272,20 +287,20 @@ impl Address<'_> {
     /// Leaves the hold of a guard. After an `unclean` end, its lock-delay begins.
     pub(in crate::node) fn leave_hold(
         self,
-        piece: &Piece<'_>,
+        piece: &ShardPiece<'_>,
         unclean: bool,
-    ) -> Result<Change, Failure> {
+    ) -> Result<LeaseChange, LeaseCallFailure> {
         let name = piece.name(self.engine);
         self.in_book(piece, |call, book| {
             let facts = book.facts(call.id).copied().unwrap_or_default();
             if facts.is_released {
-                return Ok(Change::Made);
+                return Ok(LeaseChange::Made);
             }
             call.pass(book, u64::MAX);
             sight(call.engine, &name)?;
             let leases = call.engine.leases();
             let left = leases.release_remote(&name, unclean);
-            left.map_err(|_| Failure::Over)?;
+            left.map_err(|_| LeaseCallFailure::Over)?;
             book.add_facts(
                 call.id,
                 &Facts {
@@ -298,16 +313,16 @@ impl Address<'_> {
                 // The lease may have ended with this hold.
                 let _ = call.release_by_token(book, &by_token, Digest::default());
             }
-            Ok(Change::Made)
+            Ok(LeaseChange::Made)
         })
     }
 
     /// Carries out a call that changes a lease, and waits for nothing.
     pub(in crate::node) fn change_lease(
         self,
-        piece: &Piece<'_>,
+        piece: &ShardPiece<'_>,
         op: &LeaseOp,
-    ) -> Result<Change, Failure> {
+    ) -> Result<LeaseChange, LeaseCallFailure> {
         let engine = self.engine;
         let name = piece.name(engine);
         match *op {
@@ -319,14 +334,14 @@ impl Address<'_> {
                 if call.pass(book, order) && !matches!(piece.item.mode, Mode::Permit { .. }) {
                     engine.leases().weaken(&name, piece.item.mode)?;
                 }
-                sight(engine, &name).map(Change::Lease)
+                sight(engine, &name).map(LeaseChange::Lease)
             }),
             LeaseOp::Adopt => self.in_book(piece, |call, book| {
                 let lease = sight(engine, &name)?;
                 call.adopt_token(book, &name);
                 // Only now can a search tell the coordinator of the new token.
                 engine.waits().break_cycles_of(lease.owner);
-                Ok(Change::Lease(lease))
+                Ok(LeaseChange::Lease(lease))
             }),
             LeaseOp::Detach => self.in_book(piece, |call, book| {
                 engine.queues().unguard_hold(&name);
@@ -334,7 +349,7 @@ impl Address<'_> {
                     // A retry finds the hold gone.
                     let _ = engine.leases().release_remote(&name, false);
                 }
-                Ok(Change::Made)
+                Ok(LeaseChange::Made)
             }),
             _ => self.in_book(piece, |call, book| call.change_once(book, &name, op)),
         }
@@ -343,16 +358,16 @@ impl Address<'_> {
     /// Begins the upgrade of a guard's hold.
     pub(in crate::node) fn upgrade_hold(
         self,
-        piece: &Piece<'_>,
+        piece: &ShardPiece<'_>,
         (order, ttl): (u64, Nanos),
         may_wait: bool,
-    ) -> Result<Option<Entered>, Failure> {
+    ) -> Result<Option<Entered>, LeaseCallFailure> {
         let engine = self.engine;
         let name = piece.name(engine);
         let mode = piece.item.mode;
         self.in_book(piece, |call, book| {
             if book.has_passed(call.id, order) {
-                return Err(Failure::Denied(AcquireError::TimedOut));
+                return Err(LeaseCallFailure::Denied(AcquireError::TimedOut));
             }
             call.pass(book, order.saturating_sub(1));
             let lease = sight(engine, &name)?;
@@ -394,20 +409,20 @@ impl Address<'_> {
             if let Ok(Entered::Waiting(waiter)) = &entered {
                 call.holder.upgrade = Some(Arc::clone(waiter));
             }
-            entered.map(Some).map_err(Failure::Denied)
+            entered.map(Some).map_err(LeaseCallFailure::Denied)
         })
     }
 }
 
 /// Whether their holder has ended. A commit that has left with its shard does not count: a failover
 /// may have undone it, together with the adoption of the token that its retry names.
-fn has_lasting_end(ends: &[Arc<End>]) -> bool {
-    (ends.iter()).any(|end| !end.is_shardless || end.ending != Ending::Committed)
+fn has_lasting_end(ends: &[Arc<TransactionEnd>]) -> bool {
+    (ends.iter()).any(|end| !end.is_shardless || end.ending != TransactionEnding::Committed)
 }
 
-impl Call<'_> {
+impl HolderCall<'_> {
     /// Gives up the guard's changes of its mode up to that one. False if it had before.
-    fn pass(&mut self, book: &mut Book, order: u64) -> bool {
+    fn pass(&mut self, book: &mut ShardBook, order: u64) -> bool {
         let is_new = !book.has_passed(self.id, order);
         let passed = Facts {
             last_change: Some(order),
@@ -422,7 +437,7 @@ impl Call<'_> {
     }
 
     /// Makes the new token of an upgrade the only one of the guard, also in its record.
-    fn adopt_token(&mut self, book: &mut Book, name: &Name) {
+    fn adopt_token(&mut self, book: &mut ShardBook, name: &Name) {
         let engine = self.engine;
         engine.queues().adopt_token(name);
         let record = book.record_mut(self.id);
@@ -439,11 +454,11 @@ impl Call<'_> {
     }
 
     /// Ends a holder whose request has no answer. A grant that it has got leaves no trace.
-    fn withdraw(&mut self, piece: &Piece<'_>) -> Result<Change, Failure> {
+    fn withdraw(&mut self, piece: &ShardPiece<'_>) -> Result<LeaseChange, LeaseCallFailure> {
         let key = piece.item.target.key;
         let mut book = piece.shard.lock();
         if !book.is_serving() {
-            return Err(Failure::Later);
+            return Err(LeaseCallFailure::Later);
         }
         book.catch_up(self.id);
         self.refuse_waiting(&mut book, &|_| true);
@@ -455,23 +470,23 @@ impl Call<'_> {
         drop(book);
         self.abort_records(None, std::slice::from_ref(&piece.shard));
         if !piece.shard.has_ended(self.id) {
-            return Err(Failure::Later);
+            return Err(LeaseCallFailure::Later);
         }
-        Ok(Change::Made)
+        Ok(LeaseChange::Made)
     }
 
     fn release_by_token(
         &mut self,
-        book: &mut Book,
+        book: &mut ShardBook,
         name: &Name,
         known: Digest,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), LeaseCallFailure> {
         let engine = self.engine;
         sight(engine, name)?;
         let is_uncounted = self.holders.uncounted.has((name.key, name.token));
         if !is_uncounted && !book.defer_release(engine, name, known) {
             let released = engine.leases().release_remote(name, false);
-            released.map_err(|_| Failure::Over)?;
+            released.map_err(|_| LeaseCallFailure::Over)?;
         }
         if sight(engine, name).is_ok() {
             let until = engine
@@ -486,10 +501,10 @@ impl Call<'_> {
     /// Makes a call by key or token, unless it has a receipt.
     fn change_once(
         &mut self,
-        book: &mut Book,
+        book: &mut ShardBook,
         name: &Name,
         op: &LeaseOp,
-    ) -> Result<Change, Failure> {
+    ) -> Result<LeaseChange, LeaseCallFailure> {
         let known = book.record(self.id).and_then(|own| own.role.receipt());
         let receipt = if let Some(receipt) = known {
             receipt
@@ -502,15 +517,15 @@ impl Call<'_> {
         };
         let time = receipt.left;
         match op {
-            _ if receipt.token == Token::NONE => Err(Failure::Over),
+            _ if receipt.token == Token::NONE => Err(LeaseCallFailure::Over),
             LeaseOp::SetTtl(_) | LeaseOp::Amend(_) => {
                 let by_token = self.engine.name(name.key, name.token);
-                sight(self.engine, &by_token).map(Change::Lease)
+                sight(self.engine, &by_token).map(LeaseChange::Lease)
             }
-            LeaseOp::LiftDelay => Ok(Change::Lifted(time)),
+            LeaseOp::LiftDelay => Ok(LeaseChange::Lifted(time)),
             LeaseOp::Revoke => {
                 let deadline = self.engine.time.tick_of(self.now.saturating_plus(time));
-                Ok(Change::Lease(Sighting {
+                Ok(LeaseChange::Lease(Sighting {
                     token: receipt.token,
                     owner: receipt.owner,
                     mode: receipt.mode,
@@ -519,25 +534,32 @@ impl Call<'_> {
                     attributes: receipt.attributes,
                 }))
             }
-            _ => Ok(Change::Made),
+            _ => Ok(LeaseChange::Made),
         }
     }
 
     /// The receipt has no token if the key has nothing to revoke or lift. A late copy must not find
     /// a later lease.
-    fn change(&mut self, book: &mut Book, name: &Name, op: &LeaseOp) -> Result<Receipt, Failure> {
+    fn change(
+        &mut self,
+        book: &mut ShardBook,
+        name: &Name,
+        op: &LeaseOp,
+    ) -> Result<CallReceipt, LeaseCallFailure> {
         let engine = self.engine;
-        let mut receipt = Receipt {
+        let mut receipt = CallReceipt {
             token: name.token,
-            ..Receipt::default()
+            ..CallReceipt::default()
         };
         match *op {
             LeaseOp::Amend(ref amendment) => _ = engine.queues().amend(name, amendment)?,
             LeaseOp::SetLimit(limit) => match engine.queues().set_limit(name.key, limit) {
                 Ok(()) => {}
                 Err(LimitError::InUse) => receipt.token = Token::NONE,
-                Err(LimitError::OutOfMemory) => return Err(Failure::Refused(Refusal::NoMemory)),
-                Err(_) => return Err(Failure::Later),
+                Err(LimitError::OutOfMemory) => {
+                    return Err(LeaseCallFailure::Refused(LeaseRefusal::NoMemory));
+                }
+                Err(_) => return Err(LeaseCallFailure::Later),
             },
             LeaseOp::Release(known) => self.release_by_token(book, name, known)?,
             LeaseOp::Transfer(owner) => engine.requests().transfer(name, owner)?,
@@ -552,15 +574,17 @@ impl Call<'_> {
             },
             LeaseOp::Revoke => {
                 let revoked = engine.leases().revoke(name.key, self.now);
-                receipt = revoked.first().map_or(Receipt::default(), |first| Receipt {
-                    token: first.contents.token,
-                    owner: first.contents.owner,
-                    mode: first.mode,
-                    left: engine.time.nanos_until(first.contents.deadline, self.now),
-                    attributes: first.attributes.clone(),
-                });
+                receipt = revoked
+                    .first()
+                    .map_or(CallReceipt::default(), |first| CallReceipt {
+                        token: first.contents.token,
+                        owner: first.contents.owner,
+                        mode: first.mode,
+                        left: engine.time.nanos_until(first.contents.deadline, self.now),
+                        attributes: first.attributes.clone(),
+                    });
             }
-            _ => return Err(Failure::Over),
+            _ => return Err(LeaseCallFailure::Over),
         }
         Ok(receipt)
     }

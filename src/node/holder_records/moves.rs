@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::book::{Book, Shard, State};
-use super::call::{Call, NewCore};
-use super::record::{Lock, Record};
-use super::{Arrival, Departure, Holders, Leaving};
+use super::book::{BookState, RecordShard, ShardBook};
+use super::call::{HolderCall, NewCore};
+use super::record::{HolderRecord, RecordLock};
+use super::{ExportReason, HolderRecords, Leaving, OpeningShard};
 use crate::engine::Engine;
 use crate::engine::ticks::nanos;
-use crate::node::ended_transactions::{End, Ending};
+use crate::node::ended_transactions::{TransactionEnd, TransactionEnding};
 use crate::node::export_content::SavedRecord;
 use crate::node::released_locks::Released;
 use crate::queue::{LockName, Phase, Steps, TransactionCore};
@@ -28,7 +28,7 @@ struct Imported {
     undone: Vec<Range<u64>>,
 }
 
-impl Lock {
+impl RecordLock {
     /// One of the locks of that record.
     pub(super) fn imported(
         engine: &Engine,
@@ -51,7 +51,7 @@ impl Lock {
     }
 }
 
-impl Holders {
+impl HolderRecords {
     /// Builds the book of a shard from its bytes.
     #[expect(
         clippy::redundant_closure_for_method_calls,
@@ -60,10 +60,10 @@ impl Holders {
     pub(in crate::node) fn open_shard(
         &self,
         engine: &Engine,
-        arrival: Arrival<'_>,
+        arrival: OpeningShard<'_>,
         open_gate: &dyn Fn(),
     ) {
-        let shard = Shard::new(engine, arrival.span.clone(), arrival.journal.cloned());
+        let shard = RecordShard::new(engine, arrival.span.clone(), arrival.journal.cloned());
         let transactions = engine.transactions();
         let now = engine.time.now();
         let mut book = shard.lock();
@@ -76,7 +76,7 @@ impl Holders {
                 now.saturating_plus(left.since_origin()),
                 self.ended.list(end, 1),
             );
-            if matches!(end.ending, Ending::Aborted(_)) {
+            if matches!(end.ending, TransactionEnding::Aborted(_)) {
                 aborted.push(end.id);
             }
         }
@@ -134,13 +134,13 @@ impl Holders {
     }
 
     /// Lets calls find a book that has arrived. Returns the time at which its first end is due.
-    fn begin_serving(&self, shard: &Arc<Shard>) -> Option<Timestamp> {
+    fn begin_serving(&self, shard: &Arc<RecordShard>) -> Option<Timestamp> {
         let mut book = shard.lock();
         debug_assert!(
-            matches!(book.state, State::Arriving),
+            matches!(book.state, BookState::Arriving),
             "no directory has the book yet"
         );
-        book.state = State::Serving;
+        book.state = BookState::Serving;
         let first_due = book.ends.first_due();
         drop(book);
         self.change_directory(|directory| directory.insert(shard.span.clone(), Arc::clone(shard)));
@@ -152,7 +152,7 @@ impl Holders {
         &self,
         engine: &Engine,
         id: HolderId,
-        mut f: impl FnMut(&mut Call<'_>),
+        mut f: impl FnMut(&mut HolderCall<'_>),
     ) {
         self.call_with(engine, id, NewCore::None, Some(Duration::ZERO), &mut f);
     }
@@ -161,7 +161,7 @@ impl Holders {
     fn import(
         &self,
         engine: &Engine,
-        shard: &Arc<Shard>,
+        shard: &Arc<RecordShard>,
         saved: &SavedRecord,
         homes: &SlabMap<LockName, Span>,
     ) -> Imported {
@@ -171,14 +171,18 @@ impl Holders {
         let released = || saved.released.iter().map(|(lock, _)| *lock).collect();
         let end = match saved.phase {
             Phase::Active | Phase::Prepared => None,
-            Phase::Aborted(by) => Some(End::new(id, Ending::Aborted(by), released())),
+            Phase::Aborted(by) => Some(TransactionEnd::new(
+                id,
+                TransactionEnding::Aborted(by),
+                released(),
+            )),
             Phase::Ended => {
                 let lost = locks
                     .iter()
                     .map(|(lock, _)| *lock)
                     .find(|lock| !is_live(engine, *lock));
                 let notes = Released::from_slice(&saved.released);
-                Some(End::of_commit(id, lost, &notes, released()))
+                Some(TransactionEnd::of_commit(id, lost, &notes, released()))
             }
         };
         if let Some(end) = end.map(Arc::new) {
@@ -208,7 +212,7 @@ impl Holders {
             }
             let mut book = shard.lock();
             debug_assert!(
-                matches!(book.state, State::Arriving),
+                matches!(book.state, BookState::Arriving),
                 "records arrive before their book serves"
             );
             if let Some(entry) = facts.entry {
@@ -226,7 +230,7 @@ impl Holders {
                 call.holder.has_ranges |= !rest.is_empty();
             }
             for (name, steps) in &locks {
-                let lock = Lock::imported(engine, saved, *name, steps, homes);
+                let lock = RecordLock::imported(engine, saved, *name, steps, homes);
                 // No cut reads this shard yet.
                 call.holder.has_ranges |= lock.extent().is_some();
                 call.add_lock(shard, &mut book, lock);
@@ -242,19 +246,19 @@ impl Holders {
             if let [span] = spans
                 && let Some(same) = directory.get(span)
             {
-                return debug_assert!(!matches!(same.lock().state, State::Replaced(_)));
+                return debug_assert!(!matches!(same.lock().state, BookState::Replaced(_)));
             }
             let old = directory.remove(whole);
             let journal = old.first().and_then(|(_, shard)| shard.journal.clone());
             let new = spans
                 .iter()
-                .map(|&span| Shard::new(engine, span.clone(), journal.clone()));
+                .map(|&span| RecordShard::new(engine, span.clone(), journal.clone()));
             let new: Vec<_> = new.collect();
             let mut books: Vec<_> = new.iter().map(|shard| shard.lock()).collect();
             for (_, shard) in &old {
                 let mut book = shard.lock();
                 debug_assert!(
-                    matches!(book.state, State::Serving | State::Exported),
+                    matches!(book.state, BookState::Serving | BookState::Exported),
                     "the directory has only open and frozen shards"
                 );
 
@@ -267,14 +271,14 @@ impl Holders {
                 for (_, end) in book.ends.iter() {
                     self.ended.unlist(end);
                 }
-                *book = Book {
-                    state: State::Replaced(new.clone()),
-                    ..Book::default()
+                *book = ShardBook {
+                    state: BookState::Replaced(new.clone()),
+                    ..ShardBook::default()
                 };
                 shard.set_gone();
             }
             for (book, shard) in books.iter_mut().zip(&new) {
-                book.state = State::Serving;
+                book.state = BookState::Serving;
                 directory.insert(shard.span.clone(), Arc::clone(shard));
             }
         });
@@ -286,7 +290,7 @@ impl Holders {
         &self,
         engine: &Engine,
         span: &Span,
-        departure: Departure,
+        departure: ExportReason,
         seal: &dyn Fn(),
     ) -> Leaving {
         let Some(shard) = self.directory().get(span).cloned() else {
@@ -318,10 +322,10 @@ impl Holders {
         leaving
     }
 
-    fn save_book(engine: &Engine, shard: &Shard, departure: Departure) -> Leaving {
+    fn save_book(engine: &Engine, shard: &RecordShard, departure: ExportReason) -> Leaving {
         let now = engine.time.now();
         let mut book = shard.lock();
-        book.state = State::Exported;
+        book.state = BookState::Exported;
         let mut ids: Vec<_> = book.records.iter().map(|(id, _)| id).collect();
         let mut saved = SlabMap::new();
         ids.order();
@@ -339,7 +343,7 @@ impl Holders {
             }
         }
         // No caller reads the export of a deposed leader.
-        if departure == Departure::Planned {
+        if departure == ExportReason::Planned {
             for (until, end) in book.ends.iter() {
                 let left = until.saturating_duration_since(now);
                 if !left.is_zero() {
@@ -362,7 +366,7 @@ impl Holders {
         self.hold_ranges(&mut || {
             open_gate();
             if let Some(shard) = self.directory().get(span) {
-                shard.lock().state = State::Serving;
+                shard.lock().state = BookState::Serving;
             }
         });
     }
@@ -373,15 +377,15 @@ impl Holders {
             let mut book = shard.lock();
             let old = std::mem::take(&mut *book);
             debug_assert!(
-                matches!(old.state, State::Serving | State::Exported),
+                matches!(old.state, BookState::Serving | BookState::Exported),
                 "the directory has only open and frozen shards"
             );
-            book.state = State::Left;
+            book.state = BookState::Left;
             shard.set_gone();
             for (until, end) in old.ends.iter() {
                 let stays = match end.ending {
                     // With a journal, a failover may undo a wound.
-                    Ending::Aborted(Some(_)) => shard.journal.is_none(),
+                    TransactionEnding::Aborted(Some(_)) => shard.journal.is_none(),
                     _ => end.listings.load(Relaxed) == 1,
                 };
                 // In this order, so that a call finds the one or the other.
@@ -417,7 +421,7 @@ impl Holders {
             call.holder.is_published = true;
             for (name, mode) in locks {
                 // A lock without a step would count as that of a guard on another node.
-                let lock = Lock::adopted(engine, *name, SmallVec::inline([(0, *mode)]));
+                let lock = RecordLock::adopted(engine, *name, SmallVec::inline([(0, *mode)]));
                 if lock.extent().is_some() {
                     call.use_ranges();
                 }
@@ -473,7 +477,7 @@ fn is_live(engine: &Engine, lock: LockName) -> bool {
     engine.transactions().deadline(key, token).is_some() || engine.spaces().is_present(lock)
 }
 
-fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> SavedRecord {
+fn save(engine: &Engine, id: HolderId, record: &HolderRecord, now: Timestamp) -> SavedRecord {
     let mut locks: Vec<_> = record.locks().iter().collect();
     locks.order_by_key(|lock| lock.key);
     let time = &engine.time;
@@ -519,7 +523,7 @@ fn save(engine: &Engine, id: HolderId, record: &Record, now: Timestamp) -> Saved
     }
 }
 
-impl Call<'_> {
+impl HolderCall<'_> {
     /// Adds what the coordinator has told another node.
     fn join(&mut self, saved: &SavedRecord) {
         let time = &self.engine.time;
@@ -535,7 +539,7 @@ impl Call<'_> {
     }
 
     /// Adds a lock that was granted elsewhere, and publishes it.
-    fn add_lock(&mut self, shard: &Arc<Shard>, book: &mut Book, lock: Lock) {
+    fn add_lock(&mut self, shard: &Arc<RecordShard>, book: &mut ShardBook, lock: RecordLock) {
         debug_assert!(
             lock.extent().is_none() || self.holder.has_ranges,
             "later calls have to keep out the cuts of spaces"
@@ -567,7 +571,7 @@ impl Call<'_> {
     ///
     /// The transaction may have locks in thousands of shards. So this handles only those that have
     /// arrived, or that the record rolls back.
-    fn settle_import(&mut self, shard: &Arc<Shard>, imported: Imported) {
+    fn settle_import(&mut self, shard: &Arc<RecordShard>, imported: Imported) {
         let Imported { mut locks, undone } = imported;
         self.spread_abort();
         for steps in &undone {

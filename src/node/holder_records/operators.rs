@@ -3,27 +3,27 @@
 
 use std::time::Duration;
 
-use super::book::{Book, Shard};
-use super::record::{Granted, Lock};
-use super::{Holders, STRIPES};
+use super::book::{RecordShard, ShardBook};
+use super::record::{GrantTime, RecordLock};
+use super::{HolderRecords, STRIPES};
 use crate::engine::Engine;
-use crate::node::ended_transactions::{Ending, Ends};
-use crate::node::label::Client;
+use crate::node::ended_transactions::{ShardEnds, TransactionEnding};
+use crate::node::label::ClientRun;
 use crate::queue::{LockName, Phase, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::types::{HolderId, Nanos, OwnerId};
 
 /// A lock as its record has it. It may be lost.
-pub(in crate::node) struct Recorded {
+pub(in crate::node) struct RecordedLock {
     pub(in crate::node) id: HolderId,
     pub(in crate::node) is_prepared: bool,
     pub(in crate::node) name: Option<Arc<[u8]>>,
     ttl: Duration,
-    granted: Granted,
+    granted: GrantTime,
 }
 
-impl Recorded {
+impl RecordedLock {
     /// For how long it has been held, if that is known. The engine may know the age of its lease
     /// on this node.
     pub(in crate::node) fn age(&self, engine: &Engine, here: Option<Duration>) -> Option<Duration> {
@@ -31,13 +31,13 @@ impl Recorded {
         let date = self.granted.date(engine, self.ttl);
         let own = date.map(|date| now.saturating_sub(date).to_duration());
         match self.granted {
-            Granted::At(_) => own.max(here),
-            Granted::Until(_) | Granted::Unknown => here.or(own),
+            GrantTime::At(_) => own.max(here),
+            GrantTime::Until(_) | GrantTime::Unknown => here.or(own),
         }
     }
 }
 
-/// What a holder had when it was [evicted](Holders::evict).
+/// What a holder had when it was [evicted](HolderRecords::evict).
 #[derive(Default)]
 pub(in crate::node) struct Evicted {
     pub(in crate::node) locks: u64,
@@ -67,9 +67,9 @@ pub(in crate::node) enum Busy {
 type VisitHolder<'v> = &'v mut dyn FnMut(HolderId, &dyn Fn() -> Holding);
 
 /// Takes a lock, its owner, and a function that reads the rest. It must take no lock.
-type Visit<'v> = &'v mut dyn FnMut(LockName, OwnerId, &dyn Fn() -> Recorded);
+type VisitLock<'v> = &'v mut dyn FnMut(LockName, OwnerId, &dyn Fn() -> RecordedLock);
 
-impl Shard {
+impl RecordShard {
     pub(in crate::node) fn is_serving(&self) -> bool {
         self.lock().is_serving()
     }
@@ -102,7 +102,7 @@ impl Shard {
     }
 
     /// The holders of a client that have a lock, a hold or a wait. `None` unless it serves.
-    pub(in crate::node) fn holders_of(&self, client: &Client) -> Option<Vec<Busy>> {
+    pub(in crate::node) fn holders_of(&self, client: &ClientRun) -> Option<Vec<Busy>> {
         let book = Some(self.lock()).filter(|book| book.is_serving())?;
         let mut holders = vec![];
         for (id, record) in book.records.iter().filter(|own| client.has_made(own.0)) {
@@ -120,12 +120,12 @@ impl Shard {
     }
 }
 
-impl Holders {
+impl HolderRecords {
     /// The number of parts for [`each_lock`](Self::each_lock). A holder stays in its part.
     pub(in crate::node) const PARTS: usize = STRIPES;
 
     /// Visits the locks of the holders in one part. It holds a book for one record at a time.
-    pub(in crate::node) fn each_lock(&self, part: usize, visit: Visit<'_>) {
+    pub(in crate::node) fn each_lock(&self, part: usize, visit: VisitLock<'_>) {
         let mut records = vec![];
         let stripe = self.stripes[part].lock();
         for &id in stripe.active.keys().chain(stripe.resting.keys()) {
@@ -138,7 +138,7 @@ impl Holders {
                     return;
                 };
                 for lock in record.locks() {
-                    visit(lock.id(), id.owner(), &|| Recorded {
+                    visit(lock.id(), id.owner(), &|| RecordedLock {
                         id,
                         is_prepared: record.core.read(|state| state.phase == Phase::Prepared),
                         ttl: record.core.ttl(),
@@ -180,7 +180,7 @@ impl Holders {
         id: HolderId,
         memory: Duration,
         spares_prepared: bool,
-        shards: &[Arc<Shard>],
+        shards: &[Arc<RecordShard>],
     ) -> Evicted {
         self.call(engine, id, engine.time.nearest_ttl(memory), |call| {
             let mut evicted = Evicted::default();
@@ -208,12 +208,12 @@ impl Holders {
             evicted.was_prepared = call.is_prepared && evicted.locks > 0;
             let ended = call.abort_records(None, shards);
             if call.holder.core.ttl < memory {
-                let until = Ends::generation(call.now, memory);
+                let until = ShardEnds::generation(call.now, memory);
                 self.sweep_after(engine, until);
                 for listed in ended {
                     listed.visit(|_, book| {
                         if book.is_serving() {
-                            book.list_end(&self.ended, until, id, Ending::Aborted(None));
+                            book.list_end(&self.ended, until, id, TransactionEnding::Aborted(None));
                         }
                     });
                 }
@@ -223,7 +223,7 @@ impl Holders {
     }
 }
 
-fn is_in_force(engine: &Engine, lock: &Lock) -> bool {
+fn is_in_force(engine: &Engine, lock: &RecordLock) -> bool {
     if engine.spaces().of(lock.key).is_some() {
         let transactions = engine.transactions().in_part();
         return transactions.find(lock.key, lock.token).is_some();
@@ -233,13 +233,13 @@ fn is_in_force(engine: &Engine, lock: &Lock) -> bool {
 }
 
 /// Whether the holder has entered the lease of another one, and that hold is in force.
-fn has_further_hold(engine: &Engine, book: &Book, id: HolderId) -> bool {
+fn has_further_hold(engine: &Engine, book: &ShardBook, id: HolderId) -> bool {
     let hold = book.reentry(engine, id);
     hold.is_some_and(|hold| engine.queues().hold_deadline(&hold).is_some())
 }
 
 /// Whether the lock was in force. One in a space is left to the abort: it has no lock-delay.
-fn revoke(engine: &Engine, lock: &Lock) -> bool {
+fn revoke(engine: &Engine, lock: &RecordLock) -> bool {
     is_in_force(engine, lock)
         && (engine.spaces().of(lock.key).is_some()
             || (engine.leases()).revoke_one(&engine.name(lock.key, lock.token)))

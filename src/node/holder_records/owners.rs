@@ -14,10 +14,10 @@
 
 use std::ops::RangeInclusive;
 
-use super::Holders;
-use super::book::{Book, State};
-use super::call::Call;
-use super::record::Record;
+use super::HolderRecords;
+use super::book::{BookState, ShardBook};
+use super::call::HolderCall;
+use super::record::HolderRecord;
 use crate::engine::Engine;
 use crate::queue::TransactionCore;
 use crate::sync::Ordering;
@@ -45,7 +45,7 @@ fn list_own(engine: &Engine, core: &TransactionCore, key: Key, leases: &[Attribu
     core.state.lock().remote.get_or_insert_default().own_leases = own;
 }
 
-impl Book {
+impl ShardBook {
     /// The key's live leases with that owner number. Takes time in the number of the shard's
     /// records, unless the `likely` holder has the only one.
     fn attribute(
@@ -79,7 +79,7 @@ impl Book {
             let found = engine.leases().find(&name, engine.time.now());
             found.map(|seen| seen.contents.token)
         };
-        let has_first_hold = |record: &Record| {
+        let has_first_hold = |record: &HolderRecord| {
             let lock = record.get(lease.key);
             lock.is_some_and(|own| {
                 own.token == lease.token || present(own.token) == Some(lease.token)
@@ -115,11 +115,11 @@ impl Book {
     }
 }
 
-impl Call<'_> {
+impl HolderCall<'_> {
     /// Tells a reentrant request which leases it may enter. Its coordinator may have named the
     /// `first` holder of one.
     #[cold]
-    pub(super) fn list_own_leases(&self, book: &mut Book, key: Key, first: Option<u64>) {
+    pub(super) fn list_own_leases(&self, book: &mut ShardBook, key: Key, first: Option<u64>) {
         let (core, owner) = (&self.holder.core, self.id.owner());
         if let Some(queueing) = &self.queueing {
             queueing.publish(&mut core.state.lock());
@@ -131,14 +131,14 @@ impl Call<'_> {
 
     /// Lets the reentrant waiters of its owner enter the lease that this holder has got.
     #[inline]
-    pub(super) fn admit_siblings(&self, book: &mut Book, key: Key) {
+    pub(super) fn admit_siblings(&self, book: &mut ShardBook, key: Key) {
         if !book.waiting.is_empty() && self.holders.has_reentries.load(Ordering::SeqCst) {
             self.admit_siblings_slow(book, key);
         }
     }
 
     #[cold]
-    fn admit_siblings_slow(&self, book: &mut Book, key: Key) {
+    fn admit_siblings_slow(&self, book: &mut ShardBook, key: Key) {
         let (engine, owner) = (self.engine, self.id.owner());
         let waiting = book.waiting.range(of_owner(key, owner));
         let cores = waiting.filter_map(|&(_, id)| {
@@ -157,7 +157,7 @@ impl Call<'_> {
     }
 }
 
-impl Holders {
+impl HolderRecords {
     /// See [`Records::with_owner`](crate::engine::seam::Records::with_owner).
     pub(super) fn while_no_coordinator_asks(
         &self,
@@ -172,7 +172,7 @@ impl Holders {
                 return enter(false);
             };
             let mut book = shard.lock();
-            if matches!(book.state, State::Replaced(_)) {
+            if matches!(book.state, BookState::Replaced(_)) {
                 continue;
             }
             // First, since such a waiter may be granted the key at any time.

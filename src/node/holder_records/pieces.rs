@@ -3,10 +3,10 @@
 //! To the engine both look alike: the piece's shard is served, and the piece is not there. The
 //! difference is in the notes of `node/released_locks.rs`, which records and ends have.
 
-use super::book::Shard;
-use super::call::{Call, is_divided};
-use super::ended::Ended;
-use super::record::{Lock, Record};
+use super::book::RecordShard;
+use super::call::{HolderCall, is_divided};
+use super::ended::EndIndex;
+use super::record::{HolderRecord, RecordLock};
 use crate::checkpoint::Bounds;
 use crate::engine::Engine;
 use crate::node::ended_transactions::fingerprint;
@@ -15,11 +15,11 @@ use crate::queue::LockName;
 use crate::routing::Span;
 use crate::types::HolderId;
 
-impl Call<'_> {
+impl HolderCall<'_> {
     /// The pieces that a release of the lock on this node would not cover. Read it before the lock
     /// is checked: one that is over by now has no rest.
     #[inline(never)]
-    pub(super) fn rest_of(&self, shard: &Shard, lock: &Lock) -> Rest {
+    pub(super) fn rest_of(&self, shard: &RecordShard, lock: &RecordLock) -> Rest {
         if lock.extent().is_some()
             && let Some(rest) = self.remainders.rest_of(fingerprint(lock.id()))
         {
@@ -121,13 +121,13 @@ impl Call<'_> {
     }
 }
 
-impl Record {
+impl HolderRecord {
     /// For the record of a new shard: drops each range whose piece in that span was released before
     /// a merge. It would count as lost once its other pieces have left.
     pub(super) fn drop_released_pieces(
         &mut self,
         engine: &Engine,
-        ended: &Ended,
+        ended: &EndIndex,
         id: HolderId,
         span: &Span,
     ) {

@@ -12,7 +12,7 @@ use crate::engine::Engine;
 use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::fingerprint;
 use crate::node::released_locks::Released;
-use crate::node::stored_record::Role;
+use crate::node::stored_record::RecordRole;
 use crate::queue::{Acquired, LockName, Published, Steps, TransactionCore, Undone, Waiter};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -24,14 +24,14 @@ const FEW: usize = 16;
 
 /// A lock that was granted, and that the transaction has not given up. It may be lost.
 #[derive(Clone, Debug)]
-pub(super) struct Lock {
+pub(super) struct RecordLock {
     pub(super) key: Key,
     pub(super) token: Token,
     /// Where the lease was last seen.
     pub(super) handle: Handle,
     /// It lasts until that tick, unless its cell has changed.
     pub(super) deadline: Tick,
-    pub(super) granted: Granted,
+    pub(super) granted: GrantTime,
     /// The identities of the requests that it has answered, in the order of their steps. A lock of
     /// a guard has none.
     pub(super) steps: Steps,
@@ -51,7 +51,7 @@ pub(super) struct Lock {
 
 /// When a lock was granted, for operators.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Granted {
+pub(super) enum GrantTime {
     Unknown,
     /// On this node, with that deadline. So the grant needs no reading of the clock.
     Until(Tick),
@@ -69,7 +69,7 @@ pub(super) struct RareLock {
     pub(super) home: Option<Span>,
 }
 
-impl Lock {
+impl RecordLock {
     #[inline]
     pub(super) fn new(key: Key, granted: &Acquired, steps: Steps) -> Self {
         Self {
@@ -77,7 +77,7 @@ impl Lock {
             token: granted.token,
             handle: granted.handle,
             deadline: granted.deadline,
-            granted: Granted::Until(granted.deadline),
+            granted: GrantTime::Until(granted.deadline),
             steps,
             name: None,
             is_name_told: false,
@@ -99,7 +99,7 @@ impl Lock {
         };
         let mut lock = Self::new(key, &granted, steps);
         lock.is_shipped = true;
-        lock.granted = Granted::Unknown;
+        lock.granted = GrantTime::Unknown;
         if engine.spaces().of(key).is_some() {
             lock.rare().extent = engine.span_of(name);
         } else {
@@ -209,12 +209,12 @@ impl Lock {
 
 /// A request that waits. It is not exported or shipped.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct RecordWait {
     pub(super) waiter: Arc<Waiter>,
     pub(super) step: (u64, Mode),
     /// The smallest span that has the lock.
     pub(super) span: Span,
-    /// As in a [`Lock`].
+    /// As in a [`RecordLock`].
     pub(super) name: Option<Arc<[u8]>>,
     /// The name that only operators need.
     pub(super) told: Option<Arc<[u8]>>,
@@ -222,7 +222,7 @@ pub(super) struct Waiting {
 
 /// The state of a record's holder (`resting.rs`).
 #[derive(Clone, Debug)]
-pub(super) enum Core {
+pub(super) enum RecordCore {
     /// All records of the holder share it.
     Active(Arc<TransactionCore>),
     AtRest {
@@ -232,7 +232,7 @@ pub(super) enum Core {
     },
 }
 
-impl Core {
+impl RecordCore {
     #[inline]
     pub(super) fn at_rest(ttl: Duration, kept_until: Tick) -> Self {
         let ttl = NonZeroU64::new(nanos(ttl).0).unwrap_or(NonZeroU64::MIN);
@@ -270,26 +270,26 @@ impl Core {
 
 /// See the head of `holder_records.rs`.
 #[derive(Debug)]
-pub(super) struct Record {
-    pub(super) core: Core,
-    pub(super) role: Role,
-    locks: Locks,
+pub(super) struct HolderRecord {
+    pub(super) core: RecordCore,
+    pub(super) role: RecordRole,
+    locks: RecordLocks,
     /// The journal has yet to get a heartbeat that has made all locks last until this tick, or 0.
     pub(super) prolonged: Tick,
     /// The journal has yet to get that, or a change of the core.
     pub(super) is_changed: bool,
-    rare: Option<Box<Rare>>,
+    rare: Option<Box<RareRecordState>>,
 }
 
 /// Most records have one lock, which takes no allocation.
 #[derive(Debug)]
-enum Locks {
-    One(Lock),
-    Many(Vec<Lock>),
+enum RecordLocks {
+    One(RecordLock),
+    Many(Vec<RecordLock>),
 }
 
-impl Locks {
-    fn take(&mut self) -> Vec<Lock> {
+impl RecordLocks {
+    fn take(&mut self) -> Vec<RecordLock> {
         match std::mem::replace(self, Self::Many(vec![])) {
             Self::Many(all) => all,
             Self::One(only) => {
@@ -300,7 +300,7 @@ impl Locks {
         }
     }
 
-    fn swap_remove(&mut self, at: usize) -> Lock {
+    fn swap_remove(&mut self, at: usize) -> RecordLock {
         let mut all = self.take();
         let lock = all.swap_remove(at);
         if !all.is_empty() {
@@ -310,7 +310,7 @@ impl Locks {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn push(&mut self, lock: Lock) {
+    fn push(&mut self, lock: RecordLock) {
         match self {
             Self::Many(all) if all.is_empty() => *self = Self::One(lock),
             Self::Many(all) => all.push(lock),
@@ -323,11 +323,11 @@ impl Locks {
     }
 }
 
-impl std::ops::Deref for Locks {
-    type Target = [Lock];
+impl std::ops::Deref for RecordLocks {
+    type Target = [RecordLock];
 
     #[inline]
-    fn deref(&self) -> &[Lock] {
+    fn deref(&self) -> &[RecordLock] {
         match self {
             Self::One(only) => std::slice::from_ref(only),
             Self::Many(all) => all,
@@ -335,9 +335,9 @@ impl std::ops::Deref for Locks {
     }
 }
 
-impl std::ops::DerefMut for Locks {
+impl std::ops::DerefMut for RecordLocks {
     #[inline]
-    fn deref_mut(&mut self) -> &mut [Lock] {
+    fn deref_mut(&mut self) -> &mut [RecordLock] {
         match self {
             Self::One(only) => std::slice::from_mut(only),
             Self::Many(all) => all,
@@ -346,35 +346,35 @@ impl std::ops::DerefMut for Locks {
 }
 
 #[derive(Debug, Default)]
-struct Rare {
-    index: Option<Index>,
+struct RareRecordState {
+    index: Option<RecordLockIndex>,
     /// The locks that it has given up while they were in force.
     released: Released,
-    waiting: Option<Arc<Waiting>>,
+    waiting: Option<Arc<RecordWait>>,
 }
 
 #[derive(Debug, Default)]
-struct Index {
+struct RecordLockIndex {
     by_key: HashMap<Key, usize, RandomState>,
     /// Some of the keys may have been given up.
     by_step: BTreeSet<(u64, Key)>,
 }
 
-impl Index {
-    fn add(&mut self, at: usize, lock: &Lock) {
+impl RecordLockIndex {
+    fn add(&mut self, at: usize, lock: &RecordLock) {
         self.by_key.insert(lock.key, at);
         let steps = lock.steps.iter();
         self.by_step.extend(steps.map(|step| (step.0, lock.key)));
     }
 }
 
-impl Record {
+impl HolderRecord {
     #[inline]
-    pub(super) fn new(core: Core) -> Self {
+    pub(super) fn new(core: RecordCore) -> Self {
         Self {
             core,
-            role: Role::Transaction,
-            locks: Locks::Many(vec![]),
+            role: RecordRole::Transaction,
+            locks: RecordLocks::Many(vec![]),
             prolonged: Tick::ZERO,
             is_changed: false,
             rare: None,
@@ -382,7 +382,7 @@ impl Record {
     }
 
     #[inline]
-    pub(super) fn locks(&self) -> &[Lock] {
+    pub(super) fn locks(&self) -> &[RecordLock] {
         &self.locks
     }
 
@@ -399,12 +399,12 @@ impl Record {
 
     /// For changes of anything but keys and steps.
     #[inline]
-    pub(super) fn locks_mut(&mut self) -> &mut [Lock] {
+    pub(super) fn locks_mut(&mut self) -> &mut [RecordLock] {
         &mut self.locks
     }
 
     #[inline]
-    fn index(&mut self) -> Option<&mut Index> {
+    fn index(&mut self) -> Option<&mut RecordLockIndex> {
         self.rare.as_mut()?.index.as_mut()
     }
 
@@ -423,25 +423,25 @@ impl Record {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn get(&self, key: Key) -> Option<&Lock> {
+    pub(super) fn get(&self, key: Key) -> Option<&RecordLock> {
         Some(&self.locks[self.position(key)?])
     }
 
     #[inline]
-    pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Lock> {
+    pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut RecordLock> {
         let at = self.position(key)?;
         Some(&mut self.locks[at])
     }
 
     /// Adds a lock on a key that has none.
     #[inline(never)]
-    pub(super) fn insert(&mut self, lock: Lock) -> &mut Lock {
+    pub(super) fn insert(&mut self, lock: RecordLock) -> &mut RecordLock {
         self.insert_fast(lock)
     }
 
     /// The inlined form of [`insert`](Self::insert).
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn insert_fast(&mut self, lock: Lock) -> &mut Lock {
+    pub(super) fn insert_fast(&mut self, lock: RecordLock) -> &mut RecordLock {
         debug_assert!(self.get(lock.key).is_none(), "one lock for each key");
         let at = self.locks.len();
 
@@ -458,7 +458,7 @@ impl Record {
         match index {
             Some(index) => index.add(at, &self.locks[at]),
             None if at >= FEW => {
-                let index = index.insert(Index::default());
+                let index = index.insert(RecordLockIndex::default());
                 for (at, lock) in self.locks.iter().enumerate() {
                     index.add(at, lock);
                 }
@@ -467,7 +467,7 @@ impl Record {
         }
     }
 
-    pub(super) fn remove(&mut self, key: Key) -> Option<Lock> {
+    pub(super) fn remove(&mut self, key: Key) -> Option<RecordLock> {
         let at = self.position(key)?;
         let lock = self.locks.swap_remove(at);
         debug_assert_eq!(lock.key, key, "the index follows each move of a lock");
@@ -568,7 +568,7 @@ impl Record {
     }
 
     /// Notes the release of a lock, under each token that it has had.
-    pub(super) fn add_released(&mut self, lock: &Lock, rest: &[Bounds]) {
+    pub(super) fn add_released(&mut self, lock: &RecordLock, rest: &[Bounds]) {
         for name in lock.names() {
             self.add_note(fingerprint(name), rest);
         }
@@ -576,7 +576,7 @@ impl Record {
 
     /// Its lock with that token, or the upgrade of it. An export has the earlier tokens among the
     /// released ones.
-    pub(super) fn find(&self, named: LockName) -> Option<&Lock> {
+    pub(super) fn find(&self, named: LockName) -> Option<&RecordLock> {
         let (key, token) = named;
         self.get(key).filter(|lock| {
             lock.names().any(|own| own == named) || lock.token > token && self.has_released(named)
@@ -584,11 +584,11 @@ impl Record {
     }
 
     #[inline]
-    pub(super) fn waiting(&self) -> Option<&Arc<Waiting>> {
+    pub(super) fn waiting(&self) -> Option<&Arc<RecordWait>> {
         self.rare.as_ref()?.waiting.as_ref()
     }
 
-    pub(super) fn set_waiting(&mut self, waiting: Option<Arc<Waiting>>) {
+    pub(super) fn set_waiting(&mut self, waiting: Option<Arc<RecordWait>>) {
         if waiting.is_some() || self.rare.is_some() {
             self.rare.get_or_insert_default().waiting = waiting;
         }

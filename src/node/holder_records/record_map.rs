@@ -2,7 +2,7 @@
 
 use std::ops::Index;
 
-use super::record::Record;
+use super::record::HolderRecord;
 use crate::sync::shrink::shrink;
 use crate::types::HolderId;
 
@@ -21,20 +21,20 @@ fn tag_of(id: &HolderId) -> u64 {
 #[derive(Debug, Default)]
 pub(super) struct RecordMap {
     /// A record that goes leaves a hole, so that no other one has to move.
-    few: Vec<Option<(HolderId, Record)>>,
+    few: Vec<Option<(HolderId, HolderRecord)>>,
     /// A byte for each of these: the tag of its id, or 0 for a hole.
     tags: u64,
     /// Boxed, since a third of a map is empty.
-    others: foldhash::HashMap<HolderId, Box<Record>>,
+    others: foldhash::HashMap<HolderId, Box<HolderRecord>>,
 }
 
 impl RecordMap {
-    pub(super) fn iter(&self) -> impl Iterator<Item = (HolderId, &Record)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (HolderId, &HolderRecord)> {
         let few = self.few.iter().flatten().map(|(id, record)| (*id, record));
         few.chain(self.others.iter().map(|(id, record)| (*id, &**record)))
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (HolderId, &mut Record)> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (HolderId, &mut HolderRecord)> {
         let few = self
             .few
             .iter_mut()
@@ -48,7 +48,7 @@ impl RecordMap {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn get(&self, id: &HolderId) -> Option<&Record> {
+    pub(super) fn get(&self, id: &HolderId) -> Option<&HolderRecord> {
         match self.position(id) {
             Some(at) => Some(&self.few[at].as_ref()?.1),
             None => Some(self.others.get(id)?),
@@ -56,7 +56,7 @@ impl RecordMap {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn get_mut(&mut self, id: &HolderId) -> Option<&mut Record> {
+    pub(super) fn get_mut(&mut self, id: &HolderId) -> Option<&mut HolderRecord> {
         match self.position(id) {
             Some(at) => Some(&mut self.few[at].as_mut()?.1),
             None if self.others.is_empty() => None,
@@ -74,8 +74,8 @@ impl RecordMap {
     pub(super) fn insert_with(
         &mut self,
         id: HolderId,
-        new: impl FnOnce() -> Record,
-    ) -> &mut Record {
+        new: impl FnOnce() -> HolderRecord,
+    ) -> &mut HolderRecord {
         debug_assert!(!self.contains_key(&id), "one record for each holder");
         let at = (!self.tags & HIGH_BITS).trailing_zeros() as usize / 8;
         if at == self.few.len() && !self.add_holes() {
@@ -104,8 +104,8 @@ impl RecordMap {
     pub(super) fn get_or_insert_with(
         &mut self,
         id: HolderId,
-        new: impl FnOnce() -> Record,
-    ) -> &mut Record {
+        new: impl FnOnce() -> HolderRecord,
+    ) -> &mut HolderRecord {
         match self.position(&id) {
             Some(at) => &mut self.few[at].get_or_insert_with(|| (id, new())).1,
             None if self.others.contains_key(&id) => {
@@ -132,13 +132,13 @@ impl RecordMap {
 
     /// The place of a record, which the caller empties.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn untag(&mut self, at: usize) -> &mut Option<(HolderId, Record)> {
+    fn untag(&mut self, at: usize) -> &mut Option<(HolderId, HolderRecord)> {
         debug_assert!(self.few[at].is_some(), "a place with a tag has a record");
         self.tags &= !(0xff << (8 * at));
         &mut self.few[at]
     }
 
-    pub(super) fn remove(&mut self, id: &HolderId) -> Option<Record> {
+    pub(super) fn remove(&mut self, id: &HolderId) -> Option<HolderRecord> {
         match self.position(id) {
             Some(at) => Some(self.untag(at).take()?.1),
             None => Some(*self.others.remove(id)?),
@@ -147,7 +147,7 @@ impl RecordMap {
 
     /// Runs `f` on a record, and drops it in its place.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn remove_after(&mut self, id: &HolderId, f: impl FnOnce(&Record)) {
+    pub(super) fn remove_after(&mut self, id: &HolderId, f: impl FnOnce(&HolderRecord)) {
         let at = self.position(id);
         let own = at.and_then(|at| Some(&self.few[at].as_ref()?.1));
         if let Some(record) = own.or_else(|| Some(self.others.get(id)?)) {
@@ -173,10 +173,10 @@ impl RecordMap {
 }
 
 impl Index<&HolderId> for RecordMap {
-    type Output = Record;
+    type Output = HolderRecord;
 
     #[inline(never)]
-    fn index(&self, id: &HolderId) -> &Record {
+    fn index(&self, id: &HolderId) -> &HolderRecord {
         self.get(id).unwrap_or_else(|| &self.others[id])
     }
 }

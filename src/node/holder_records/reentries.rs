@@ -21,11 +21,11 @@
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
-use super::Holders;
-use super::book::{Book, Shard};
-use super::call::Call;
+use super::HolderRecords;
+use super::book::{RecordShard, ShardBook};
+use super::call::HolderCall;
 use crate::engine::Engine;
-use crate::node::stored_record::{Entry, Facts};
+use crate::node::stored_record::{Facts, FurtherHold};
 use crate::node::wire::Digest;
 use crate::queue::LockName;
 use crate::sync::{Mutex, Ordering};
@@ -49,12 +49,12 @@ impl Uncounted {
     }
 }
 
-impl Book {
+impl ShardBook {
     /// Notes that the holder's request has got that further hold.
     #[cold]
     pub(super) fn add_reentry(&mut self, id: HolderId, lease: LockName, hold: u64) {
         let entered = Facts {
-            entry: Some(Entry { lease, hold }),
+            entry: Some(FurtherHold { lease, hold }),
             ..Facts::default()
         };
         self.add_facts(id, &entered);
@@ -65,7 +65,7 @@ impl Book {
     /// The name of the holder's further hold, if it has got one.
     #[inline]
     pub(super) fn reentry(&self, engine: &Engine, id: HolderId) -> Option<Name> {
-        let Entry { lease, hold } = self.facts(id)?.entry?;
+        let FurtherHold { lease, hold } = self.facts(id)?.entry?;
         Some(Name {
             hold,
             ..engine.name(lease.0, lease.1)
@@ -114,7 +114,7 @@ impl Book {
         let mut newest: Option<(Token, HolderId)> = None;
         for &(_, id) in self.reentries.range(of_key) {
             if let Some(facts) = self.facts(id).filter(|_| id.owner() == lease.owner)
-                && let Some(Entry {
+                && let Some(FurtherHold {
                     lease: (_, token),
                     hold,
                 }) = facts.entry
@@ -154,7 +154,7 @@ fn is_of_lease(engine: &Engine, entered: Token, name: &Name, has_changed: bool) 
     }
 }
 
-impl Holders {
+impl HolderRecords {
     /// Defers a release by token that this node has got from no coordinator, or ignores it.
     #[inline]
     pub(super) fn defer_release(&self, engine: &Engine, lock: LockName) -> bool {
@@ -187,10 +187,10 @@ impl Holders {
     }
 }
 
-impl Call<'_> {
+impl HolderCall<'_> {
     /// Takes back the further hold of a holder that is aborted, since no guard has got it.
     #[inline(never)]
-    pub(super) fn cancel_reentry(&mut self, shard: &Shard, book: &mut Book) {
+    pub(super) fn cancel_reentry(&mut self, shard: &RecordShard, book: &mut ShardBook) {
         book.catch_up(self.id);
         if let Some(name) = book.reentry(self.engine, self.id)
             && self

@@ -7,31 +7,31 @@ use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Address, Asked, Piece, Queueing, Target};
+use super::{Addressee, LockArguments, LockExtent, Queueing, ShardPiece};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{self, Bounds, Detail, Place};
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
-use crate::node::wire::{Item, Op, Request, RequestId};
+use crate::node::wire::{LinkRequest, LinkRequestId, RequestItem, RequestOp};
 use crate::routing::Span;
 use crate::transaction::InSpace;
 use crate::transaction::handler::moved;
 use crate::types::{FencingToken, HolderId, Interval, Key, Mode, ToKey};
 
 /// A lock as its coordinator names it.
-pub(crate) type Held = (Key, FencingToken);
+pub(crate) type RemoteLock = (Key, FencingToken);
 
 /// A transaction whose coordinator is the test.
 #[derive(Clone, Copy)]
-pub(crate) struct Remote<'a> {
-    address: Address<'a>,
+pub(crate) struct ModelledTransaction<'a> {
+    address: Addressee<'a>,
     step: u64,
 }
 
-impl<'a> Remote<'a> {
+impl<'a> ModelledTransaction<'a> {
     pub(crate) fn new(engine: &'a Engine, id: HolderId, ttl: Duration) -> Self {
         let holders = &engine.node_state().holders;
-        let address = Address {
+        let address = Addressee {
             engine,
             holders,
             id,
@@ -40,8 +40,8 @@ impl<'a> Remote<'a> {
         Self { address, step: 1 }
     }
 
-    fn asked(self, key: Key, target: Target, mode: Mode) -> Asked {
-        Asked {
+    fn asked(self, key: Key, target: LockExtent, mode: Mode) -> LockArguments {
+        LockArguments {
             key,
             target,
             mode,
@@ -53,21 +53,21 @@ impl<'a> Remote<'a> {
         }
     }
 
-    fn try_ask(self, asked: &Asked) -> Result<Held, AcquireError> {
+    fn try_ask(self, asked: &LockArguments) -> Result<RemoteLock, AcquireError> {
         let token = self.address.try_ask(asked, &Queueing::default())?;
         Ok((asked.key, token))
     }
 
-    pub(crate) fn try_lock(self, key: u64, mode: Mode) -> Result<Held, AcquireError> {
+    pub(crate) fn try_lock(self, key: u64, mode: Mode) -> Result<RemoteLock, AcquireError> {
         let key = key.to_key(&self.address.engine.seed);
-        self.try_ask(&self.asked(key, Target::Nameless, mode))
+        self.try_ask(&self.asked(key, LockExtent::Nameless, mode))
     }
 
     pub(crate) fn try_lock_range(
         self,
         range: Range<u64>,
         mode: Mode,
-    ) -> Result<Held, AcquireError> {
+    ) -> Result<RemoteLock, AcquireError> {
         let engine = self.address.engine;
         let bounds = Bounds {
             space: "index".to_key(&engine.seed),
@@ -76,20 +76,20 @@ impl<'a> Remote<'a> {
             is_position: false,
         };
         let (key, place) = InSpace::of(engine, &bounds);
-        self.try_ask(&self.asked(key, Target::InSpace(place), mode))
+        self.try_ask(&self.asked(key, LockExtent::InSpace(place), mode))
     }
 
     #[cfg(not(tenure_shuttle))]
-    pub(crate) fn prepare(self, locks: &[(&Span, Held)]) -> Result<(), TransactionError> {
-        self.call(&Op::Prepare, locks)
+    pub(crate) fn prepare(self, locks: &[(&Span, RemoteLock)]) -> Result<(), TransactionError> {
+        self.call(&RequestOp::Prepare, locks)
     }
 
-    pub(crate) fn abort(self, locks: &[(&Span, Held)]) -> Result<(), TransactionError> {
-        self.call(&Op::Abort, locks)
+    pub(crate) fn abort(self, locks: &[(&Span, RemoteLock)]) -> Result<(), TransactionError> {
+        self.call(&RequestOp::Abort, locks)
     }
 
-    fn item(self, span: &Span, (key, token): Held) -> Item {
-        Item {
+    fn item(self, span: &Span, (key, token): RemoteLock) -> RequestItem {
+        RequestItem {
             id: self.address.id,
             kind: HolderKind::Transaction,
             ttl: self.address.ttl,
@@ -110,13 +110,13 @@ impl<'a> Remote<'a> {
 
     /// Makes a call for the part of each lock that is in its span, which has to be in one shard.
     /// `Moved` says that the coordinator would ask again.
-    fn call(self, op: &Op, locks: &[(&Span, Held)]) -> Result<(), TransactionError> {
+    fn call(self, op: &RequestOp, locks: &[(&Span, RemoteLock)]) -> Result<(), TransactionError> {
         let items: Vec<_> = locks
             .iter()
             .map(|&(span, lock)| self.item(span, lock))
             .collect();
-        let request = Request {
-            id: RequestId::default(),
+        let request = LinkRequest {
+            id: LinkRequestId::default(),
             expected: None,
             op,
             earlier: None,
@@ -127,7 +127,7 @@ impl<'a> Remote<'a> {
         let mut routed = Ok(());
         for (index, item) in items.iter().enumerate() {
             match self.address.holders.shard_at(item.target.place.start()) {
-                Some(shard) => pieces.push(Piece { item, index, shard }),
+                Some(shard) => pieces.push(ShardPiece { item, index, shard }),
                 None => routed = Err(moved(item.target.key, item.token)),
             }
         }

@@ -16,11 +16,11 @@ use smallvec::SmallVec;
 
 use self::across::FurtherBooks;
 pub(in crate::node) use self::waiting_lock::WaitingLock;
-use super::book::{Book, Place, Shard, State};
-use super::call::{Address, Call};
+use super::book::{BookState, LockPosition, RecordShard, ShardBook};
+use super::call::{Addressee, HolderCall};
 use super::queueing::Queueing;
-use super::record::{Core, Lock, Record, Waiting};
-use super::verdicts::Piece;
+use super::record::{HolderRecord, RecordCore, RecordLock, RecordWait};
+use super::verdicts::ShardPiece;
 use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::{Facts, HolderKind};
@@ -43,7 +43,7 @@ const MOST_SKIPPED: u64 = 1 << 20;
 
 /// The part of a request besides its key.
 #[derive(Debug)]
-pub(in crate::node) enum Target {
+pub(in crate::node) enum LockExtent {
     Nameless,
     /// The name of the key, on a node that keeps it.
     Named(Arc<[u8]>),
@@ -54,10 +54,10 @@ pub(in crate::node) enum Target {
 
 /// The arguments of a request.
 #[derive(Debug)]
-pub(in crate::node) struct Asked {
+pub(in crate::node) struct LockArguments {
     pub(in crate::node) kind: HolderKind,
     pub(in crate::node) key: Key,
-    pub(in crate::node) target: Target,
+    pub(in crate::node) target: LockExtent,
     pub(in crate::node) mode: Mode,
     pub(in crate::node) step: u64,
     pub(in crate::node) age: Option<u64>,
@@ -67,28 +67,28 @@ pub(in crate::node) struct Asked {
 
 /// A request that has the turn of its transaction, and waits.
 #[derive(Debug)]
-struct Pending {
-    waiting: Arc<Waiting>,
+struct PendingLock {
+    waiting: Arc<RecordWait>,
     /// Those whose records have noted the waiter.
-    shards: SmallVec<Arc<Shard>, 1>,
+    shards: SmallVec<Arc<RecordShard>, 1>,
 }
 
 /// The result of an attempt.
 #[derive(Debug)]
-enum Progress {
+enum LockProgress {
     Granted(FencingToken),
-    Waits(Pending),
+    Waits(PendingLock),
     /// Another request has the turn.
     Behind,
     /// Its grant was over before its task has seen it. Nothing was done under it.
     Again,
 }
 
-type Attempt = Result<Progress, AcquireError>;
+type LockAttempt = Result<LockProgress, AcquireError>;
 
-impl Pending {
+impl PendingLock {
     /// One that no record has noted yet.
-    fn new(waiting: Arc<Waiting>) -> Self {
+    fn new(waiting: Arc<RecordWait>) -> Self {
         let shards = SmallVec::new();
         Self { waiting, shards }
     }
@@ -98,7 +98,7 @@ impl Pending {
     }
 }
 
-impl Asked {
+impl LockArguments {
     /// Whether its holder counts on it only after a heartbeat or `prepare`. The journal may get it
     /// then.
     #[inline]
@@ -109,15 +109,15 @@ impl Asked {
     #[inline]
     fn name(&self) -> Option<&[u8]> {
         match &self.target {
-            Target::Named(name) => Some(name),
-            Target::Nameless | Target::Told(_) | Target::InSpace(_) => None,
+            LockExtent::Named(name) => Some(name),
+            LockExtent::Nameless | LockExtent::Told(_) | LockExtent::InSpace(_) => None,
         }
     }
 
     #[inline]
     fn told(&self) -> Option<&Arc<[u8]>> {
         match &self.target {
-            Target::Told(name) => Some(name),
+            LockExtent::Told(name) => Some(name),
             _ => None,
         }
     }
@@ -128,7 +128,7 @@ impl Asked {
         let routes = engine.shards().routes()?;
         match &self.target {
             _ if !routes.needs_name(self.key) => None,
-            Target::Named(name) => Some(Arc::clone(name)),
+            LockExtent::Named(name) => Some(Arc::clone(name)),
             _ => routes.name_of(self.key),
         }
     }
@@ -138,7 +138,7 @@ impl Asked {
     pub(super) fn grant(
         &self,
         engine: &Engine,
-        shard: &Shard,
+        shard: &RecordShard,
         gate: &mut KnownGate,
         plain: &PlainRequest,
         now: Timestamp,
@@ -156,10 +156,10 @@ impl Asked {
 
     /// Makes that grant a lock of a record whose holder has not published its locks.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn add_to(&self, record: &mut Record, engine: &Engine, granted: &Acquired) {
-        let lock = record.insert_fast(Lock {
+    pub(super) fn add_to(&self, record: &mut HolderRecord, engine: &Engine, granted: &Acquired) {
+        let lock = record.insert_fast(RecordLock {
             name: self.routing_name(engine),
-            ..Lock::new(
+            ..RecordLock::new(
                 self.key,
                 granted,
                 SmallVec::inline([(self.step, self.mode)]),
@@ -191,7 +191,7 @@ impl Asked {
     fn grant_plain(
         &self,
         engine: &Engine,
-        shard: &Shard,
+        shard: &RecordShard,
         plain: &PlainRequest,
     ) -> Option<Acquired> {
         let _recording = shard.journal.as_ref().map(|_| engine.record(self.key));
@@ -218,15 +218,15 @@ impl Asked {
     }
 }
 
-impl Address<'_> {
+impl Addressee<'_> {
     /// Asks for a lock, and never waits.
     pub(in crate::node) fn try_ask(
         self,
-        asked: &Asked,
+        asked: &LockArguments,
         queueing: &Queueing,
     ) -> Result<FencingToken, AcquireError> {
         match self.ask(asked, None, queueing)? {
-            Progress::Granted(token) => Ok(token),
+            LockProgress::Granted(token) => Ok(token),
             // Another request of the transaction is under way.
             _ => Err(AcquireError::TimedOut),
         }
@@ -234,7 +234,7 @@ impl Address<'_> {
 
     /// Asks for a lock. Only a request with a `waker` may wait. If it is not its turn, that is
     /// woken when it may be.
-    fn ask(self, asked: &Asked, waker: Option<&Waker>, queueing: &Queueing) -> Attempt {
+    fn ask(self, asked: &LockArguments, waker: Option<&Waker>, queueing: &Queueing) -> LockAttempt {
         let engine = self.engine;
         // Before the holder is made, which would keep that TTL.
         if let Err(bad) = engine.time.deadline_of(engine.time.now(), self.ttl) {
@@ -248,7 +248,7 @@ impl Address<'_> {
             call.ask(asked, waker.is_some())
         });
         match (attempt, waker) {
-            (Ok(Progress::Behind), Some(waker)) => Ok(self.await_turn(waker.clone())),
+            (Ok(LockProgress::Behind), Some(waker)) => Ok(self.await_turn(waker.clone())),
             (attempt, _) => attempt,
         }
     }
@@ -258,9 +258,9 @@ impl Address<'_> {
     #[inline]
     pub(in crate::node) fn ask_free(
         self,
-        pieces: &[Piece<'_>],
-        asked: impl Fn(&Piece<'_>) -> Option<Asked>,
-        mut granted: impl FnMut(&Piece<'_>, Token, Tick),
+        pieces: &[ShardPiece<'_>],
+        asked: impl Fn(&ShardPiece<'_>) -> Option<LockArguments>,
+        mut granted: impl FnMut(&ShardPiece<'_>, Token, Tick),
     ) {
         let time = &self.engine.time;
         if time.nearest_ttl(self.ttl) != self.ttl {
@@ -297,7 +297,7 @@ impl Address<'_> {
     }
 
     #[cold]
-    fn await_turn(self, waker: Waker) -> Progress {
+    fn await_turn(self, waker: Waker) -> LockProgress {
         // A waker that is not needed is dropped outside of the call.
         let mut waker = Some(waker);
         self.holders.call(self.engine, self.id, self.ttl, |call| {
@@ -308,14 +308,14 @@ impl Address<'_> {
             }
         });
         if waker.is_some() {
-            Progress::Again
+            LockProgress::Again
         } else {
-            Progress::Behind
+            LockProgress::Behind
         }
     }
 
     /// Takes the answer of a request that has waited, or gives it up if it `is_cancelled`.
-    fn finish(self, pending: &Pending, is_cancelled: bool) -> Attempt {
+    fn finish(self, pending: &PendingLock, is_cancelled: bool) -> LockAttempt {
         self.holders.call(self.engine, self.id, self.ttl, |call| {
             wake_all(call.holder.turn.take().unwrap_or_default());
             call.finish_request(pending, is_cancelled)
@@ -323,7 +323,7 @@ impl Address<'_> {
     }
 }
 
-impl Call<'_> {
+impl HolderCall<'_> {
     /// Fails unless the transaction may be granted a lock at that step.
     #[inline(never)]
     pub(super) fn check_request(&self, step: u64) -> Result<(), AcquireError> {
@@ -336,7 +336,7 @@ impl Call<'_> {
 
     /// Takes the options of a request. False if it is not its turn.
     #[inline]
-    fn admit(&mut self, asked: &Asked) -> Result<bool, AcquireError> {
+    fn admit(&mut self, asked: &LockArguments) -> Result<bool, AcquireError> {
         self.check_request(asked.step)?;
         if self.holder.turn.is_some() {
             return Ok(false);
@@ -352,19 +352,19 @@ impl Call<'_> {
     }
 
     #[inline]
-    fn ask(&mut self, asked: &Asked, may_wait: bool) -> Attempt {
+    fn ask(&mut self, asked: &LockArguments, may_wait: bool) -> LockAttempt {
         if !self.admit(asked)? {
-            return Ok(Progress::Behind);
+            return Ok(LockProgress::Behind);
         }
-        if matches!(asked.target, Target::InSpace(_)) {
+        if matches!(asked.target, LockExtent::InSpace(_)) {
             self.use_ranges();
         }
         loop {
             let shard = self.shard_for(asked)?;
             let mut book = shard.lock();
             match book.state {
-                State::Serving => {}
-                State::Replaced(_) => continue,
+                BookState::Serving => {}
+                BookState::Replaced(_) => continue,
                 _ => return Err(self.refusal(asked)),
             }
             if let Some(extent) = self.extent_beyond(&shard, asked) {
@@ -383,7 +383,7 @@ impl Call<'_> {
                     continue;
                 }
                 None => match self.ask_queue(&shard, &mut book, further, asked, may_wait) {
-                    Ok(Progress::Granted(token)) => token.to_token(),
+                    Ok(LockProgress::Granted(token)) => token.to_token(),
                     other => {
                         drop(book);
                         return other.map_err(|error| self.explain_refusal(error, asked.step));
@@ -410,8 +410,8 @@ impl Call<'_> {
     }
 
     #[inline]
-    fn with_position<R>(&self, asked: &Asked, f: impl FnOnce(&[u8]) -> R) -> Option<R> {
-        if let Target::InSpace(place) = &asked.target {
+    fn with_position<R>(&self, asked: &LockArguments, f: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        if let LockExtent::InSpace(place) = &asked.target {
             let spaces = self.engine.spaces();
             return Some(f(&spaces.position_of(&place.space, &place.interval)));
         }
@@ -419,15 +419,15 @@ impl Call<'_> {
     }
 
     #[inline]
-    fn shard_for(&self, asked: &Asked) -> Result<Arc<Shard>, AcquireError> {
+    fn shard_for(&self, asked: &LockArguments) -> Result<Arc<RecordShard>, AcquireError> {
         let shard = self.with_position(asked, |position| self.holders.shard_at(position));
         shard.flatten().ok_or_else(|| self.refusal(asked))
     }
 
     #[cold]
-    fn refusal(&self, asked: &Asked) -> AcquireError {
+    fn refusal(&self, asked: &LockArguments) -> AcquireError {
         let shards = self.engine.shards();
-        let refusal = if let Target::InSpace(place) = &asked.target {
+        let refusal = if let LockExtent::InSpace(place) = &asked.target {
             place.check(self.engine, asked.mode).err()
         } else {
             let given = asked.name().map_or(Given::Pinned, Given::Bytes);
@@ -442,9 +442,9 @@ impl Call<'_> {
     /// Grants a new lock on a key, if the table can by itself.
     fn ask_table(
         &mut self,
-        shard: &Arc<Shard>,
-        book: &mut Book,
-        asked: &Asked,
+        shard: &Arc<RecordShard>,
+        book: &mut ShardBook,
+        asked: &LockArguments,
     ) -> Option<Acquired> {
         debug_assert!(book.is_serving(), "only a serving book grants");
         let engine = self.engine;
@@ -456,7 +456,7 @@ impl Call<'_> {
         let core = &self.holder.core;
         let record = book.records.get_or_insert_with(self.id, || {
             self.holder.shards.push(Arc::clone(shard));
-            Record::new(Core::Active(Arc::clone(core)))
+            HolderRecord::new(RecordCore::Active(Arc::clone(core)))
         });
         record.role.add_kind(asked.kind);
         let is_special = self.is_prepared
@@ -467,7 +467,7 @@ impl Call<'_> {
         }
         let granted = asked.grant(engine, shard, &mut book.gate, &plain, self.now)?;
         if self.holder.is_published {
-            let place = Place::Key(asked.routing_name(engine));
+            let place = LockPosition::Key(asked.routing_name(engine));
             book.enter(self.id, key, &granted, (asked.step, mode), place);
             book.note_told(self.id, key, asked.told());
         } else {
@@ -486,7 +486,11 @@ impl Call<'_> {
 
     /// The first half of [`ask`](Self::ask), for a caller that knows the shard. Returns the token,
     /// and the tick until which it is safe. A retry by `ask` says why there is none.
-    fn ask_if_free(&mut self, shard: &Arc<Shard>, asked: &Asked) -> Option<(Token, Tick)> {
+    fn ask_if_free(
+        &mut self,
+        shard: &Arc<RecordShard>,
+        asked: &LockArguments,
+    ) -> Option<(Token, Tick)> {
         if !self.admit(asked).ok()? {
             return None;
         }
@@ -506,11 +510,11 @@ impl Call<'_> {
 
     /// The key of the lock. A range gets another one if the transaction has other bounds under the
     /// same hash, or has a range there that has left in part.
-    fn key_for(&self, asked: &Asked) -> Result<Key, AcquireError> {
+    fn key_for(&self, asked: &LockArguments) -> Result<Key, AcquireError> {
         let spaces = self.engine.spaces();
         let core = &self.holder.core;
         let mut key = asked.key;
-        let Target::InSpace(place) = &asked.target else {
+        let LockExtent::InSpace(place) = &asked.target else {
             let is_in_space = core.token_of(key).is_some() && spaces.of(key).is_some();
             if is_in_space {
                 return Err(AcquireError::NotInSpace);
@@ -529,8 +533,8 @@ impl Call<'_> {
     /// Prepares the key's queue for the options of a lease, if the request has any.
     fn prepare_options(
         &mut self,
-        shard: &Shard,
-        book: &mut Book,
+        shard: &RecordShard,
+        book: &mut ShardBook,
         (key, mode): (Key, Mode),
         may_wait: bool,
     ) -> Result<(), AcquireError> {
@@ -548,7 +552,7 @@ impl Call<'_> {
 
     /// Lets the key's next token reach `at_least`, if that is near. Otherwise the request fails.
     #[cold]
-    fn raise_counter(&self, shard: &Shard, key: Key, at_least: Token) {
+    fn raise_counter(&self, shard: &RecordShard, key: Key, at_least: Token) {
         let map = self.engine.node().routes.map();
         let counter = (map.find(shard.span.start())).and_then(|own| own.gate.counter_of(at_least));
         drop(map);
@@ -558,7 +562,7 @@ impl Call<'_> {
     }
 
     /// Does what needs the coordinator of a new lease, which only its record names.
-    fn after_recording(&mut self, book: &mut Book, key: Key) {
+    fn after_recording(&mut self, book: &mut ShardBook, key: Key) {
         self.admit_siblings(book, key);
         let options = self.queueing.as_ref().and_then(|own| own.options.as_ref());
         if options.is_some_and(|own| own.conditions.replaces) {
@@ -569,12 +573,12 @@ impl Call<'_> {
     /// A retry, an upgrade, a range, or a key that is in use.
     fn ask_queue(
         &mut self,
-        shard: &Arc<Shard>,
-        book: &mut Book,
+        shard: &Arc<RecordShard>,
+        book: &mut ShardBook,
         further: &mut FurtherBooks<'_>,
-        asked: &Asked,
+        asked: &LockArguments,
         may_wait: bool,
-    ) -> Attempt {
+    ) -> LockAttempt {
         let engine = self.engine;
         let step = (asked.step, asked.mode);
         // A late copy would undo what its guard has done since.
@@ -583,7 +587,7 @@ impl Call<'_> {
         }
         // The server checks that the hold of a retry is still there.
         if let Some(name) = book.reentry(engine, self.id) {
-            return Ok(Progress::Granted(FencingToken::granted(name.token)));
+            return Ok(LockProgress::Granted(FencingToken::granted(name.token)));
         }
         // A range that a split has divided is found by the key of its bounds.
         let is_retry = book.records[&self.id].has_step(asked.key, step);
@@ -614,14 +618,14 @@ impl Call<'_> {
                 .unwrap_or_default();
             // A range gets a token above those of the transaction's other locks there.
             let is_newest =
-                !matches!(asked.target, Target::InSpace(_)) || record.has_step(key, step);
+                !matches!(asked.target, LockExtent::InSpace(_)) || record.has_step(key, step);
             // A record of release 0.2.0 may have the step of an upgrade that was still waiting.
             if is_newest && held.covers(asked.mode) {
                 let record = book.record_mut(self.id);
                 if record.is_some_and(|record| record.add_step(key, step)) {
                     book.note(self.id, key);
                 }
-                return Ok(Progress::Granted(FencingToken::granted(token)));
+                return Ok(LockProgress::Granted(FencingToken::granted(token)));
             }
             request.upgrade = Some(token);
             request.hold = FIRST_HOLD;
@@ -637,40 +641,45 @@ impl Call<'_> {
         match entered {
             Entered::Granted(granted) => {
                 let place = match asked.target {
-                    Target::InSpace(_) => Place::InSpace(&span),
-                    _ => Place::Key(asked.routing_name(engine)),
+                    LockExtent::InSpace(_) => LockPosition::InSpace(&span),
+                    _ => LockPosition::Key(asked.routing_name(engine)),
                 };
                 book.enter(self.id, key, &granted, step, place);
                 book.note_told(self.id, key, asked.told());
                 for (shard, book) in &mut further.books {
                     self.record_in(shard, book);
-                    book.enter(self.id, key, &granted, step, Place::InSpace(&span));
+                    book.enter(self.id, key, &granted, step, LockPosition::InSpace(&span));
                 }
                 self.after_recording(book, key);
-                Ok(Progress::Granted(FencingToken::granted(granted.token)))
+                Ok(LockProgress::Granted(FencingToken::granted(granted.token)))
             }
             Entered::Waiting(waiter) => {
-                let waiting = Arc::new(Waiting {
+                let waiting = Arc::new(RecordWait {
                     waiter,
                     step,
                     span,
                     name: asked.routing_name(engine),
                     told: asked.told().cloned(),
                 });
-                let mut pending = Pending::new(waiting);
+                let mut pending = PendingLock::new(waiting);
                 self.wait_in(shard, book, &mut pending);
                 for (shard, book) in &mut further.books {
                     self.wait_in(shard, book, &mut pending);
                 }
                 self.holder.turn = Some(vec![]);
-                Ok(Progress::Waits(pending))
+                Ok(LockProgress::Waits(pending))
             }
         }
     }
 
     /// Notes the waiter in the record of that shard.
     #[inline(never)]
-    fn wait_in(&mut self, shard: &Arc<Shard>, book: &mut Book, pending: &mut Pending) {
+    fn wait_in(
+        &mut self,
+        shard: &Arc<RecordShard>,
+        book: &mut ShardBook,
+        pending: &mut PendingLock,
+    ) {
         debug_assert!(book.is_serving(), "a request waits only in a serving book");
         self.record_in(shard, book)
             .set_waiting(Some(Arc::clone(&pending.waiting)));
@@ -688,9 +697,9 @@ impl Call<'_> {
     }
 
     /// The smallest span that has the lock.
-    fn span_of(&self, asked: &Asked) -> Option<Span> {
+    fn span_of(&self, asked: &LockArguments) -> Option<Span> {
         match &asked.target {
-            Target::InSpace(place) => self
+            LockExtent::InSpace(place) => self
                 .engine
                 .spaces()
                 .extent_of(&place.space, &place.interval),
@@ -702,7 +711,7 @@ impl Call<'_> {
     fn enter(
         &self,
         mut request: Request,
-        asked: &Asked,
+        asked: &LockArguments,
         may_wait: bool,
     ) -> Result<Entered, AcquireError> {
         debug_assert!(!self.is_prepared, "a prepared transaction takes no lock");
@@ -714,7 +723,7 @@ impl Call<'_> {
         let core = &self.holder.core;
         let key = request.plain.key;
         let place = match &asked.target {
-            Target::InSpace(place) => Some(&**place),
+            LockExtent::InSpace(place) => Some(&**place),
             _ => None,
         };
         debug_assert!(
@@ -800,7 +809,7 @@ impl Call<'_> {
 
     /// Applies wait-die or wound-wait to the waiters of a new lock, which may wound this one.
     #[inline(never)]
-    fn answer(&mut self, key: Key, token: Token, step: u64) -> Attempt {
+    fn answer(&mut self, key: Key, token: Token, step: u64) -> LockAttempt {
         if self.holder.is_published {
             let core = &self.holder.core;
             if let Some(rank) = core.rank() {
@@ -811,10 +820,10 @@ impl Call<'_> {
             self.take_any_abort();
             self.check_request(step)?;
         }
-        Ok(Progress::Granted(FencingToken::granted(token)))
+        Ok(LockProgress::Granted(FencingToken::granted(token)))
     }
 
-    fn finish_request(&mut self, pending: &Pending, is_cancelled: bool) -> Attempt {
+    fn finish_request(&mut self, pending: &PendingLock, is_cancelled: bool) -> LockAttempt {
         let waiting = &pending.waiting;
         let waiter = pending.waiter();
         if is_cancelled && !self.engine.is_closed() {
@@ -860,7 +869,7 @@ impl Call<'_> {
         }
         let error = match (answer, refusal) {
             (Some(Ok(Some(token))), _) => return self.answer(key, token, waiting.step.0),
-            (Some(Ok(None)), _) => return Ok(Progress::Again),
+            (Some(Ok(None)), _) => return Ok(LockProgress::Again),
             (Some(Err(error)), _) if !matches!(error, TransactionError::Moved { .. }) => {
                 error.into()
             }

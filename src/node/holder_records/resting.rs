@@ -7,7 +7,7 @@
 //! | unknown | it arrives with its shard, as a lease without facts | at rest |
 //! | at rest | its lease is checked or renewed | at rest |
 //! | at rest | its lease is released in force | unknown, and its end is listed |
-//! | at rest | any [`Call`]; a sweep finds it due, and without a lease | active |
+//! | at rest | any [`HolderCall`]; a sweep finds it due, and without a lease | active |
 //! | active | a call ends, and a record can say all that its core does | at rest |
 //!
 //! The first four are what a call would do. They leave each error, and each retry, to a call.
@@ -19,31 +19,31 @@ use std::collections::hash_map::Entry;
 
 use smallvec::SmallVec;
 
-use super::book::{Book, Shard};
-use super::call::{Address, Call, kept_after_call, kept_for_time};
+use super::book::{RecordShard, ShardBook};
+use super::call::{Addressee, HolderCall, kept_after_call, kept_for_time};
 use super::evaluate::Checker;
-use super::record::{Core, Lock, Record};
-use super::request::Asked;
-use super::{Holder, Holders, Stripe};
+use super::record::{HolderRecord, RecordCore, RecordLock};
+use super::request::LockArguments;
+use super::{ActiveHolder, HolderRecords, HolderStripe};
 use crate::engine::Engine;
-use crate::node::ended_transactions::{End, Ends, fingerprint};
+use crate::node::ended_transactions::{ShardEnds, TransactionEnd, fingerprint};
 use crate::node::export_content::SavedRecord;
-use crate::node::stored_record::{HolderKind, Role};
-use crate::node::wire::Op;
+use crate::node::stored_record::{HolderKind, RecordRole};
+use crate::node::wire::RequestOp;
 use crate::queue::{LockName, Phase, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::types::{HolderId, SlabMap, Tick, Token};
 
-impl Address<'_> {
+impl Addressee<'_> {
     /// Asks the table for the lease of a holder that the node does not know. `granted` gets its
     /// token, and the tick until which that is safe. False if the request needs a call instead.
     #[inline]
     pub(super) fn ask_at_rest(
         self,
-        shard: &Arc<Shard>,
-        asked: &Asked,
+        shard: &Arc<RecordShard>,
+        asked: &LockArguments,
         granted: impl FnOnce(Token, Tick),
     ) -> bool {
         let Self {
@@ -74,7 +74,7 @@ impl Address<'_> {
             return true;
         };
         let kept_until = kept_after_call(engine, ttl, now);
-        let new = || Record::new(Core::at_rest(ttl, kept_until));
+        let new = || HolderRecord::new(RecordCore::at_rest(ttl, kept_until));
         let record = book.records.insert_with(id, new);
         record.role.add_kind(asked.kind);
         asked.add_to(record, engine, &lease);
@@ -98,16 +98,19 @@ impl Address<'_> {
     #[inline]
     pub(super) fn use_at_rest(
         self,
-        op: &Op,
-        names: impl FnOnce(&Arc<Shard>, &Lock) -> bool,
-    ) -> Option<(Arc<Shard>, Tick)> {
+        op: &RequestOp,
+        names: impl FnOnce(&Arc<RecordShard>, &RecordLock) -> bool,
+    ) -> Option<(Arc<RecordShard>, Tick)> {
         let Self {
             engine,
             holders,
             id,
             ..
         } = self;
-        if !matches!(op, Op::Commit | Op::UnawaitedCommit | Op::Confirm(_)) {
+        if !matches!(
+            op,
+            RequestOp::Commit | RequestOp::UnawaitedCommit | RequestOp::Confirm(_)
+        ) {
             return None;
         }
         let _postponed = postpone();
@@ -135,12 +138,12 @@ impl Address<'_> {
             is_durable: shard.journal.is_some(),
         };
         let name = lock.id();
-        let Op::Confirm(ttl) = *op else {
+        let RequestOp::Confirm(ttl) = *op else {
             checker.within_term(name, checker.check(lock).ok()?).ok()?;
-            let until = Ends::generation(now, own_ttl);
+            let until = ShardEnds::generation(now, own_ttl);
             let end = holders
                 .ended
-                .list(&Arc::new(End::of_one(id, fingerprint(name))), 1);
+                .list(&Arc::new(TransactionEnd::of_one(id, fingerprint(name))), 1);
             book.release_committed(engine, id, now);
             book.add_end(until, &end);
             drop(book);
@@ -153,22 +156,22 @@ impl Address<'_> {
         let until = checker
             .confirm(shard, &mut book, id, ttl, &mut |_| {})
             .ok()?;
-        if let Core::AtRest { kept_until, .. } = &mut book.records.get_mut(&id)?.core {
+        if let RecordCore::AtRest { kept_until, .. } = &mut book.records.get_mut(&id)?.core {
             *kept_until = kept_after_call(engine, own_ttl, now).max(*kept_until);
         }
         Some((Arc::clone(shard), until))
     }
 }
 
-impl Stripe {
+impl HolderStripe {
     /// Gives a holder at rest a core. `None` if it is not at rest, or its shard has left.
     #[inline]
     pub(super) fn wake(
         resting: &mut super::Resting,
         engine: &Engine,
-        holders: &Holders,
+        holders: &HolderRecords,
         id: HolderId,
-    ) -> Option<Holder> {
+    ) -> Option<ActiveHolder> {
         if resting.is_empty() {
             return None;
         }
@@ -187,19 +190,19 @@ impl Stripe {
     }
 
     /// The shards that have the records of a holder, or that have been replaced by those.
-    pub(super) fn shards_of(&self, id: HolderId) -> SmallVec<Arc<Shard>, 4> {
+    pub(super) fn shards_of(&self, id: HolderId) -> SmallVec<Arc<RecordShard>, 4> {
         let active = self.active.get(&id).into_iter().flat_map(|own| &own.shards);
         active.chain(self.resting.get(&id)).cloned().collect()
     }
 }
 
-impl Holders {
+impl HolderRecords {
     /// Adds the record of a lease to a book that arrives, and returns the tick until which it is
     /// kept. `None` if that needs a call.
     pub(super) fn import_at_rest(
         &self,
         engine: &Engine,
-        shard: &Arc<Shard>,
+        shard: &Arc<RecordShard>,
         saved: &SavedRecord,
         homes: &SlabMap<LockName, Span>,
     ) -> Option<Tick> {
@@ -207,7 +210,7 @@ impl Holders {
         let [(name, steps)] = &saved.locks[..] else {
             return None;
         };
-        let is_plain = saved.role == Role::Lease(None)
+        let is_plain = saved.role == RecordRole::Lease(None)
             && saved.phase == Phase::Active
             && saved.age.is_none()
             && saved.renewed_for.is_zero()
@@ -229,10 +232,10 @@ impl Holders {
         }
         let kept_until = kept_for_time(engine, saved.kept_for, engine.time.now());
         let mut book = shard.lock();
-        let new = || Record::new(Core::at_rest(saved.ttl, kept_until));
+        let new = || HolderRecord::new(RecordCore::at_rest(saved.ttl, kept_until));
         let record = book.records.insert_with(id, new);
         record.role.join(&saved.role);
-        record.insert(Lock::imported(engine, saved, *name, steps, homes));
+        record.insert(RecordLock::imported(engine, saved, *name, steps, homes));
         vacant.insert(Arc::clone(shard));
         Some(kept_until)
     }
@@ -242,7 +245,12 @@ impl Holders {
     }
 
     #[inline(never)]
-    fn wake_in(&self, engine: &Engine, id: HolderId, listed: &Arc<Shard>) -> Option<Holder> {
+    fn wake_in(
+        &self,
+        engine: &Engine,
+        id: HolderId,
+        listed: &Arc<RecordShard>,
+    ) -> Option<ActiveHolder> {
         let generation = self.generation();
         let mut holder = None;
         // After a split, both halves may have a record without a lease.
@@ -251,15 +259,15 @@ impl Holders {
                 return;
             };
             let ttl = record.core.ttl();
-            let holder: &mut Holder = holder.get_or_insert_with(|| {
+            let holder: &mut ActiveHolder = holder.get_or_insert_with(|| {
                 let core = (engine.transactions()).core_for_records(id, ttl, engine.time.now());
-                Holder::new(generation, core)
+                ActiveHolder::new(generation, core)
             });
-            if let Core::AtRest { kept_until, .. } = record.core {
+            if let RecordCore::AtRest { kept_until, .. } = record.core {
                 let mut state = holder.core.state.lock();
                 state.kept_until = state.kept_until.max(kept_until);
             }
-            record.core = Core::Active(Arc::clone(&holder.core));
+            record.core = RecordCore::Active(Arc::clone(&holder.core));
             holder.kind = record.role.kind();
             holder.shards.push(Arc::clone(shard));
         });
@@ -270,18 +278,18 @@ impl Holders {
     pub(super) fn activate(&self, engine: &Engine, id: HolderId) -> Option<Arc<TransactionCore>> {
         let _postponed = postpone();
         let stripe = &mut *self.stripe(id);
-        if let Some(holder) = Stripe::wake(&mut stripe.resting, engine, self, id) {
+        if let Some(holder) = HolderStripe::wake(&mut stripe.resting, engine, self, id) {
             stripe.active.insert(id, holder);
         }
         Some(Arc::clone(&stripe.active.get(&id)?.core))
     }
 }
 
-impl Call<'_> {
+impl HolderCall<'_> {
     /// Lets the holder's record stand for its core, if it can. Returns the shard of that record.
     /// The caller then drops the holder.
     #[inline]
-    pub(super) fn lay_to_rest(&self) -> Option<Arc<Shard>> {
+    pub(super) fn lay_to_rest(&self) -> Option<Arc<RecordShard>> {
         let holder = &*self.holder;
         let (HolderKind::Lease | HolderKind::Call, [shard]) = (holder.kind, &holder.shards[..])
         else {
@@ -301,13 +309,13 @@ impl Call<'_> {
             && state.renew_until == Tick::ZERO
             && record.waiting().is_none();
         is_plain.then(|| {
-            record.core = Core::at_rest(holder.core.ttl, state.kept_until);
+            record.core = RecordCore::at_rest(holder.core.ttl, state.kept_until);
             Arc::clone(shard)
         })
     }
 }
 
-impl Book {
+impl ShardBook {
     /// Keeps each record at rest for as long as its lease lasts, and adds the others whose time is
     /// up to `due`. Returns the tick of the next check.
     pub(super) fn check_resting(
@@ -318,8 +326,8 @@ impl Book {
     ) -> Tick {
         let mut next = Tick::ENDLESS;
         for (id, record) in self.records.iter_mut() {
-            let lease = record.locks().first().map(Lock::id);
-            let Core::AtRest { kept_until, .. } = &mut record.core else {
+            let lease = record.locks().first().map(RecordLock::id);
+            let RecordCore::AtRest { kept_until, .. } = &mut record.core else {
                 continue;
             };
             if let Some((key, token)) = lease.filter(|_| *kept_until <= tick) {

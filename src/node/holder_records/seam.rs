@@ -1,6 +1,6 @@
 //! The calls of the engine. [`Records`] describes them.
 
-use super::Holders;
+use super::HolderRecords;
 use crate::engine::Engine;
 use crate::engine::seam::Records;
 use crate::queue::{LockName, TransactionCore};
@@ -9,7 +9,7 @@ use crate::sync::Arc;
 use crate::table::Wide;
 use crate::types::{HolderId, Key, Mode, OwnerId};
 
-impl Records<Wide> for Holders {
+impl Records<Wide> for HolderRecords {
     fn follow_abort(&self, engine: &Engine, core: &TransactionCore) {
         let id = core.id_in(&core.state.lock());
         // Each call begins by taking an abort.

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::book::{Book, Shard};
-use super::call::{Address, Call, is_divided};
-use super::commit::{Drafts, Validation};
-use super::record::{Lock, Record};
+use super::book::{RecordShard, ShardBook};
+use super::call::{Addressee, HolderCall, is_divided};
+use super::commit::{EndDrafts, Validation};
+use super::record::{HolderRecord, RecordLock};
 
 use crate::error::TransactionError;
-use crate::node::ended_transactions::{Ending, fingerprint};
+use crate::node::ended_transactions::{TransactionEnding, fingerprint};
 use crate::node::released_locks::Released;
 use crate::node::stored_record::HolderKind;
-use crate::node::wire::{Digest, Earlier, Item, Op, Request, Summary};
+use crate::node::wire::{Digest, Earlier, LinkRequest, LockSummary, RequestItem, RequestOp};
 use crate::queue::{LockName, TransactionCore};
 use crate::sync::Arc;
 use crate::transaction::handler::{lost, moved};
@@ -24,17 +24,17 @@ use crate::types::{HolderId, Key, Mode, SharedSort, Tick, Token};
 /// takes many requests, and would otherwise take time in the square of its locks.
 const RENEWALS_PER_NAME: usize = 32;
 
-pub(in crate::node) type Shards = SmallVec<Arc<Shard>, 8>;
+pub(in crate::node) type RecordShards = SmallVec<Arc<RecordShard>, 8>;
 
 /// The part of an item that is in one shard.
-pub(in crate::node) struct Piece<'r> {
-    pub(in crate::node) item: &'r Item,
+pub(in crate::node) struct ShardPiece<'r> {
+    pub(in crate::node) item: &'r RequestItem,
     /// The index of the item in its request.
     pub(in crate::node) index: usize,
-    pub(in crate::node) shard: Arc<Shard>,
+    pub(in crate::node) shard: Arc<RecordShard>,
 }
 
-impl Piece<'_> {
+impl ShardPiece<'_> {
     fn lock(&self) -> LockName {
         (self.item.target.key, self.item.token.max(Token(1)))
     }
@@ -48,14 +48,14 @@ impl Piece<'_> {
 
 /// The present token of a lock that is held, and the tick until which it is safe. `None` for one
 /// that has ended as the call has asked.
-type Finding = Result<Option<(Token, Tick)>, TransactionError>;
+type LockFinding = Result<Option<(Token, Tick)>, TransactionError>;
 
 /// The records that a call has compared with a summary.
 struct Comparison<'s> {
-    summary: &'s Summary,
+    summary: &'s LockSummary,
     digest: Digest,
     /// Those with a lock that counts.
-    shards: &'s mut Shards,
+    shards: &'s mut RecordShards,
 }
 
 impl Comparison<'_> {
@@ -66,15 +66,15 @@ impl Comparison<'_> {
 
 /// What the ends of a holder say about its locks.
 #[derive(Default)]
-struct Commits {
+struct CommitEvidence {
     released: Released,
     lost: Option<LockName>,
 }
 
-impl Address<'_> {
+impl Addressee<'_> {
     /// Only a request for a lock reports a bad TTL.
     #[inline]
-    pub(super) fn evaluate<R>(self, f: impl FnMut(&mut Call<'_>) -> R) -> R {
+    pub(super) fn evaluate<R>(self, f: impl FnMut(&mut HolderCall<'_>) -> R) -> R {
         let ttl = self.engine.time.nearest_ttl(self.ttl);
         self.holders.call(self.engine, self.id, ttl, f)
     }
@@ -102,9 +102,9 @@ impl Address<'_> {
     /// safe.
     pub(in crate::node) fn by_summary(
         self,
-        op: &Op,
-        summary: &Summary,
-        shards: &mut Shards,
+        op: &RequestOp,
+        summary: &LockSummary,
+        shards: &mut RecordShards,
     ) -> Option<Tick> {
         if let Some((shard, until)) = self.use_at_rest(op, |_, lock| is_summed_up(lock, summary)) {
             shards.push(shard);
@@ -116,8 +116,10 @@ impl Address<'_> {
             shards,
         };
         self.evaluate(|call| match op {
-            Op::Abort => call.abort_all(found).then_some(Tick::ZERO),
-            Op::Commit | Op::UnawaitedCommit => call.commit_all(found).then_some(Tick::ZERO),
+            RequestOp::Abort => call.abort_all(found).then_some(Tick::ZERO),
+            RequestOp::Commit | RequestOp::UnawaitedCommit => {
+                call.commit_all(found).then_some(Tick::ZERO)
+            }
             _ => {
                 let ttl = call.begin_confirmation(op).ok()?;
                 call.confirm_all(ttl, found)
@@ -128,9 +130,9 @@ impl Address<'_> {
     /// Carries out an operation for these pieces of the holder's locks, and judges each.
     pub(in crate::node) fn by_name(
         self,
-        request: &Request<'_>,
-        pieces: &[Piece<'_>],
-    ) -> Vec<Finding> {
+        request: &LinkRequest<'_>,
+        pieces: &[ShardPiece<'_>],
+    ) -> Vec<LockFinding> {
         let op = request.op;
         if let [piece] = pieces
             && let Some((_, until)) = self.use_at_rest(op, |shard, lock| {
@@ -139,16 +141,16 @@ impl Address<'_> {
                     && !lacks_step(lock, piece.item)
             })
         {
-            let is_held = matches!(op, Op::Confirm(_));
+            let is_held = matches!(op, RequestOp::Confirm(_));
             return vec![Ok(is_held.then_some((piece.item.token, until)))];
         }
-        let mut shards: Shards = pieces.iter().map(|own| Arc::clone(&own.shard)).collect();
+        let mut shards: RecordShards = pieces.iter().map(|own| Arc::clone(&own.shard)).collect();
         shards.order_by(|one, other| one.span.start().cmp(other.span.start()));
         shards.dedup_by_key(|shard| Arc::as_ptr(shard));
         self.evaluate(|call| match op {
-            Op::Commit | Op::UnawaitedCommit => call.commit_named(&shards, pieces),
-            Op::Rollback(steps) => call.roll_back_named(steps, &shards, pieces),
-            Op::Abort => {
+            RequestOp::Commit | RequestOp::UnawaitedCommit => call.commit_named(&shards, pieces),
+            RequestOp::Rollback(steps) => call.roll_back_named(steps, &shards, pieces),
+            RequestOp::Abort => {
                 call.abort_records(None, &shards);
                 pieces.iter().map(|piece| call.check_ended(piece)).collect()
             }
@@ -192,10 +194,10 @@ impl Address<'_> {
 }
 
 /// Calls by summary.
-impl Call<'_> {
+impl HolderCall<'_> {
     /// Adds the locks of a record to the digest.
     #[inline]
-    fn compare(&self, shard: &Arc<Shard>, record: &Record, found: &mut Comparison<'_>) {
+    fn compare(&self, shard: &Arc<RecordShard>, record: &HolderRecord, found: &mut Comparison<'_>) {
         let before = found.digest;
         for lock in record.locks() {
             if lock.rare.is_none()
@@ -215,7 +217,7 @@ impl Call<'_> {
 
     /// Adds a range, or a lock that has answered several requests.
     #[inline(never)]
-    fn compare_steps(&self, shard: &Shard, lock: &Lock, found: &mut Comparison<'_>) {
+    fn compare_steps(&self, shard: &RecordShard, lock: &RecordLock, found: &mut Comparison<'_>) {
         let known = lock
             .steps
             .partition_point(|step| step.0 <= found.summary.last_step);
@@ -232,7 +234,7 @@ impl Call<'_> {
 
     /// Adds the borders at which the shard cuts a range. Returns whether the lock's steps count in
     /// this shard. No summary has a range with a piece on another node.
-    fn compare_borders(&self, shard: &Shard, lock: &Lock, digest: &mut Digest) -> bool {
+    fn compare_borders(&self, shard: &RecordShard, lock: &RecordLock, digest: &mut Digest) -> bool {
         let Some(extent) = lock.extent().filter(|extent| is_divided(shard, extent)) else {
             return true;
         };
@@ -251,9 +253,9 @@ impl Call<'_> {
     }
 
     /// Begins a check, a heartbeat or a `prepare`. Returns the TTL that its locks get.
-    fn begin_confirmation(&mut self, op: &Op) -> Result<Option<Duration>, TransactionError> {
+    fn begin_confirmation(&mut self, op: &RequestOp) -> Result<Option<Duration>, TransactionError> {
         self.check_not_aborted()?;
-        if let Op::Confirm(ttl) = op {
+        if let RequestOp::Confirm(ttl) = op {
             return Ok(*ttl);
         }
         self.set_prepared()?;
@@ -289,7 +291,7 @@ impl Call<'_> {
             return false;
         }
         let mut validation = Validation::default();
-        let mut drafts = Drafts::new();
+        let mut drafts = EndDrafts::new();
         let mut is_whole = true;
         self.each_record(|call, shard, book| {
             call.refuse_waiting(book, &|_| true);
@@ -319,8 +321,12 @@ impl Call<'_> {
 }
 
 /// Calls by name.
-impl Call<'_> {
-    fn confirm_named(&mut self, request: &Request<'_>, pieces: &[Piece<'_>]) -> Vec<Finding> {
+impl HolderCall<'_> {
+    fn confirm_named(
+        &mut self,
+        request: &LinkRequest<'_>,
+        pieces: &[ShardPiece<'_>],
+    ) -> Vec<LockFinding> {
         let op = request.op;
         let ttl = self.begin_confirmation(op);
         let renewed = match ttl {
@@ -339,7 +345,7 @@ impl Call<'_> {
                 book.catch_up(self.id);
                 finding = ttl.and_then(|ttl| self.confirm_piece(piece, &book, ttl));
             }
-            if matches!(op, Op::Prepare) {
+            if matches!(op, RequestOp::Prepare) {
                 book.note_changed(self.id);
             }
             drop(book);
@@ -352,20 +358,21 @@ impl Call<'_> {
     /// Returns their shards. It leaves out a record of which the pieces are a small part.
     fn renew_records(
         &mut self,
-        pieces: &[Piece<'_>],
+        pieces: &[ShardPiece<'_>],
         ttl: Duration,
-    ) -> foldhash::HashSet<*const Shard> {
+    ) -> foldhash::HashSet<*const RecordShard> {
         let mut counts = foldhash::HashMap::<_, usize>::default();
         for piece in pieces {
             *counts.entry(Arc::as_ptr(&piece.shard)).or_default() += 1;
         }
         let mut renewed = foldhash::HashSet::default();
-        for Piece { shard, .. } in pieces {
+        for ShardPiece { shard, .. } in pieces {
             let Some(count) = counts.remove(&Arc::as_ptr(shard)) else {
                 continue;
             };
             let mut book = shard.lock();
-            let is_small = |record: &Record| record.locks().len() <= RENEWALS_PER_NAME * count;
+            let is_small =
+                |record: &HolderRecord| record.locks().len() <= RENEWALS_PER_NAME * count;
             if book.is_serving()
                 && book.record(self.id).is_some_and(is_small)
                 && self.confirm_record(shard, &mut book, Some(ttl)).is_ok()
@@ -376,7 +383,12 @@ impl Call<'_> {
         renewed
     }
 
-    fn confirm_piece(&self, piece: &Piece<'_>, book: &Book, ttl: Option<Duration>) -> Finding {
+    fn confirm_piece(
+        &self,
+        piece: &ShardPiece<'_>,
+        book: &ShardBook,
+        ttl: Option<Duration>,
+    ) -> LockFinding {
         let lock = book
             .record(self.id)
             .and_then(|record| record.find(piece.lock()));
@@ -394,7 +406,7 @@ impl Call<'_> {
         }
     }
 
-    fn check_ended(&self, piece: &Piece<'_>) -> Finding {
+    fn check_ended(&self, piece: &ShardPiece<'_>) -> LockFinding {
         if piece.shard.has_ended(self.id) {
             Ok(None)
         } else {
@@ -403,7 +415,11 @@ impl Call<'_> {
     }
 
     /// Commits the records in these shards. Their ends then judge the pieces, as for a retry.
-    fn commit_named(&mut self, shards: &[Arc<Shard>], pieces: &[Piece<'_>]) -> Vec<Finding> {
+    fn commit_named(
+        &mut self,
+        shards: &[Arc<RecordShard>],
+        pieces: &[ShardPiece<'_>],
+    ) -> Vec<LockFinding> {
         // First, since an end has no steps.
         let mut findings: Vec<_> = pieces.iter().map(|piece| self.check_step(piece)).collect();
         let committed = self.commit_in(shards);
@@ -435,7 +451,7 @@ impl Call<'_> {
         findings
     }
 
-    fn check_step(&self, piece: &Piece<'_>) -> Finding {
+    fn check_step(&self, piece: &ShardPiece<'_>) -> LockFinding {
         let mut book = piece.shard.lock();
         book.catch_up(self.id);
         match book
@@ -447,19 +463,19 @@ impl Call<'_> {
         }
     }
 
-    fn commit_in(&mut self, shards: &[Arc<Shard>]) -> Result<(), TransactionError> {
+    fn commit_in(&mut self, shards: &[Arc<RecordShard>]) -> Result<(), TransactionError> {
         self.check_not_aborted()?;
         self.set_prepared()?;
         if self.holder.has_ranges
             || self
                 .ends
                 .iter()
-                .any(|end| matches!(end.ending, Ending::CommittedInPart(_)))
+                .any(|end| matches!(end.ending, TransactionEnding::CommittedInPart(_)))
         {
             self.find_remainders();
         }
         let mut validation = Validation::default();
-        let mut drafts = Drafts::new();
+        let mut drafts = EndDrafts::new();
         for shard in shards {
             let mut book = shard.lock();
             if book.is_serving() {
@@ -484,8 +500,12 @@ impl Call<'_> {
 
     /// Reads the holder's ends in one shard, or in all. The former takes time in the number of all
     /// ends of the shard.
-    fn commits(&self, shard: Option<&Shard>, named: &foldhash::HashSet<u64>) -> Commits {
-        let book = shard.map(Shard::lock);
+    fn commits(
+        &self,
+        shard: Option<&RecordShard>,
+        named: &foldhash::HashSet<u64>,
+    ) -> CommitEvidence {
+        let book = shard.map(RecordShard::lock);
         let in_shard = book
             .iter()
             .flat_map(|book| book.ends.iter())
@@ -494,7 +514,7 @@ impl Call<'_> {
             .ends
             .iter()
             .filter(|end| shard.is_none() && !end.is_shardless);
-        let mut commits = Commits::default();
+        let mut commits = CommitEvidence::default();
         for end in in_shard.chain(in_all).filter(|end| end.id == self.id) {
             for &lock in end.released.iter().filter(|lock| named.contains(lock)) {
                 commits.released.add(lock, end.rest_of(lock));
@@ -505,7 +525,7 @@ impl Call<'_> {
     }
 
     /// Fails unless a commit has released the piece while it was in force.
-    fn check_released(&self, piece: &Piece<'_>, commits: &Commits) -> Finding {
+    fn check_released(&self, piece: &ShardPiece<'_>, commits: &CommitEvidence) -> LockFinding {
         if piece.item.token == Token::NONE {
             return Ok(None);
         }
@@ -525,7 +545,7 @@ impl Call<'_> {
     }
 
     /// Makes a lock a permit again, whose upgrade is rolled back before its caller has got it.
-    fn return_permit(&self, piece: &Piece<'_>) {
+    fn return_permit(&self, piece: &ShardPiece<'_>) {
         let key = piece.item.target.key;
         let mut book = piece.shard.lock();
         let record = book.record(self.id).filter(|_| book.is_serving());
@@ -544,9 +564,9 @@ impl Call<'_> {
     fn roll_back_named(
         &mut self,
         steps: &Range<u64>,
-        shards: &[Arc<Shard>],
-        pieces: &[Piece<'_>],
-    ) -> Vec<Finding> {
+        shards: &[Arc<RecordShard>],
+        pieces: &[ShardPiece<'_>],
+    ) -> Vec<LockFinding> {
         self.record_in_all(shards);
         self.roll_back_records(steps, &mut |_, _, _| {});
         for piece in pieces.iter().filter(|own| own.item.token == Token::NONE) {
@@ -567,14 +587,18 @@ impl Call<'_> {
         if self.is_aborted_by_coordinator() {
             self.abort_records(None, &[]);
         } else if self.has_committed() {
-            let is_idle =
-                |shard: &&Arc<Shard>| shard.lock().record(self.id).is_some_and(Record::is_idle);
-            let idle: Shards = shards.iter().filter(is_idle).cloned().collect();
+            let is_idle = |shard: &&Arc<RecordShard>| {
+                shard
+                    .lock()
+                    .record(self.id)
+                    .is_some_and(HolderRecord::is_idle)
+            };
+            let idle: RecordShards = shards.iter().filter(is_idle).cloned().collect();
             running = self.commit_in(&idle);
         } else {
             running = self.check_not_aborted();
         }
-        let judge = |piece: &Piece<'_>| {
+        let judge = |piece: &ShardPiece<'_>| {
             if unsettled.contains(&Arc::as_ptr(&piece.shard)) {
                 return Err(piece.unsettled());
             }
@@ -585,7 +609,7 @@ impl Call<'_> {
 }
 
 /// Whether the summary has just that lock.
-fn is_summed_up(lock: &Lock, summary: &Summary) -> bool {
+fn is_summed_up(lock: &RecordLock, summary: &LockSummary) -> bool {
     let mut digest = Digest::default();
     for &(step, _) in lock.steps.iter().filter(|own| own.0 <= summary.last_step) {
         digest.add(lock.id(), step);
@@ -598,7 +622,7 @@ fn is_summed_up(lock: &Lock, summary: &Summary) -> bool {
 /// In format 1, a request may get the token of an earlier step whose rollback is still on its way.
 /// If a failover loses that request, the token is in force, and yet the rollback ends or weakens
 /// its lock (I1).
-fn lacks_step(lock: &Lock, item: &Item) -> bool {
+fn lacks_step(lock: &RecordLock, item: &RequestItem) -> bool {
     item.needs_step
         && lock
             .steps

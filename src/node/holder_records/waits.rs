@@ -2,8 +2,8 @@
 
 use std::task::{Context, Poll};
 
-use super::call::Address;
-use super::{Holders, Shard};
+use super::call::Addressee;
+use super::{HolderRecords, RecordShard};
 use crate::engine::Engine;
 use crate::error::AcquireError;
 use crate::queue::{Age, Entered, LockName, Order, Request, Waiter, Work};
@@ -11,7 +11,7 @@ use crate::sync::Arc;
 use crate::transaction::{InSpace, enter_request};
 use crate::types::{HolderId, Key, Mode};
 
-impl Holders {
+impl HolderRecords {
     /// Whether a holder that waits here has just so many keys on this node, and no range.
     pub(in crate::node) fn has_keys(&self, id: HolderId, count: usize) -> bool {
         let stripe = self.stripe(id);
@@ -38,11 +38,11 @@ impl Holders {
     }
 }
 
-impl Address<'_> {
+impl Addressee<'_> {
     /// Adds a waiter that is never granted. The caller has to take it out.
     pub(in crate::node) fn add_placeholder(
         self,
-        shard: &Arc<Shard>,
+        shard: &Arc<RecordShard>,
         key: Key,
         place: &InSpace,
         (step, mode): (u64, Mode),

@@ -20,10 +20,11 @@ use std::time::Duration;
 
 use super::merged::Merged;
 use super::messages::{
-    Body, Ending, Hint, Located, Question, Reply, Request, RequestId, SPAN_BYTES, Slice, Task,
+    EndProgress, InspectionBody, InspectionId, InspectionQuestion, InspectionReply,
+    InspectionRequest, InspectionTask, NodeHint, NodeLocation, SPAN_BYTES, Slice,
 };
 use super::probes::Probes;
-use super::spans::Spans;
+use super::spans::SpanSet;
 use super::{format, serve};
 use crate::engine::seam::coordination::Place;
 use crate::node::Node;
@@ -48,7 +49,7 @@ const PROBE: u64 = 0;
 #[derive(Clone)]
 pub(super) struct Scope {
     pub(super) node: Node,
-    pub(super) spans: Spans,
+    pub(super) spans: SpanSet,
     pub(super) timeout: Duration,
     /// The shards that the caller knows.
     pub(super) shards: Vec<Span>,
@@ -60,7 +61,7 @@ pub(super) struct Scope {
 struct Subquery {
     node: u64,
     leader: Option<u64>,
-    spans: Spans,
+    spans: SpanSet,
     slice: Slice,
     /// That of the request for this slice.
     number: u64,
@@ -73,10 +74,10 @@ struct Subquery {
 
 struct Broadcast<'s> {
     scope: &'s Scope,
-    question: Question,
+    question: InspectionQuestion,
     number: u64,
     requests: u64,
-    gaps: Spans,
+    gaps: SpanSet,
     subqueries: Vec<Subquery>,
     probes: Probes,
     rounds: u32,
@@ -88,7 +89,7 @@ struct Broadcast<'s> {
 
 impl Scope {
     /// Returns the findings, and the spans that have not answered.
-    pub(super) async fn broadcast(&self, question: Question) -> (Merged, Spans) {
+    pub(super) async fn broadcast(&self, question: InspectionQuestion) -> (Merged, SpanSet) {
         let engine = self.node.engine();
         let Some(coordinator) = engine.any_coordinator() else {
             return (Merged::default(), self.spans.clone());
@@ -133,7 +134,7 @@ impl Scope {
             .flat_map(|own| own.spans.into_vec());
         (
             broadcast.merged,
-            broadcast.gaps.with(&Spans::of(unfinished)),
+            broadcast.gaps.with(&SpanSet::of(unfinished)),
         )
     }
 
@@ -144,7 +145,7 @@ impl Scope {
     }
 
     /// Hands a request to the transport. False if there is none.
-    fn send(&self, request: &Request, leader: Option<u64>) -> bool {
+    fn send(&self, request: &InspectionRequest, leader: Option<u64>) -> bool {
         let Some(transport) = self.node.engine().transport() else {
             return false;
         };
@@ -154,14 +155,14 @@ impl Scope {
         true
     }
 
-    fn serve_here(&self, request: &Request) {
+    fn serve_here(&self, request: &InspectionRequest) {
         let inspections = &self.node.engine().node_state().inspections;
         inspections.deliver(serve::reply(&self.node, request));
     }
 }
 
 impl<'s> Broadcast<'s> {
-    fn new(scope: &'s Scope, question: Question, number: u64, now: Timestamp) -> Self {
+    fn new(scope: &'s Scope, question: InspectionQuestion, number: u64, now: Timestamp) -> Self {
         Self {
             scope,
             question,
@@ -177,19 +178,24 @@ impl<'s> Broadcast<'s> {
         }
     }
 
-    fn request(&self, number: u64, position: Vec<u8>, task: Option<Task>) -> Request {
-        let id = RequestId {
+    fn request(
+        &self,
+        number: u64,
+        position: Vec<u8>,
+        task: Option<InspectionTask>,
+    ) -> InspectionRequest {
+        let id = InspectionId {
             origin: self.scope.node.engine().origin,
             broadcast: self.number,
             number,
         };
-        Request { id, position, task }
+        InspectionRequest { id, position, task }
     }
 
     /// Starts from what this node knows.
     fn begin(&mut self, now: Timestamp) {
         self.probes
-            .add_hints(self.scope.shards.iter().map(|shard| Hint {
+            .add_hints(self.scope.shards.iter().map(|shard| NodeHint {
                 position: shard.start().to_vec(),
                 leader: None,
             }));
@@ -215,7 +221,7 @@ impl<'s> Broadcast<'s> {
                 self.rounds += 1;
                 self.next_round = now.saturating_add(self.scope.pause(SILENCE, self.rounds));
             }
-            for Hint { position, leader } in probes {
+            for NodeHint { position, leader } in probes {
                 self.scope
                     .send(&self.request(PROBE, position, None), leader);
             }
@@ -236,10 +242,10 @@ impl<'s> Broadcast<'s> {
     fn send_subquery(&mut self, at: usize, now: Timestamp) {
         let subquery = &self.subqueries[at];
         let mut question = self.question.clone();
-        if let Question::List(listing) = &mut question {
+        if let InspectionQuestion::List(listing) = &mut question {
             listing.last = self.merged.last;
         }
-        let task = Task {
+        let task = InspectionTask {
             node: subquery.node,
             spans: subquery.spans.clone(),
             slice: subquery.slice,
@@ -267,12 +273,12 @@ impl<'s> Broadcast<'s> {
         subquery.doublings += 1;
     }
 
-    fn take(&mut self, reply: Reply, now: Timestamp) {
+    fn take(&mut self, reply: InspectionReply, now: Timestamp) {
         let mut subqueries = self.subqueries.iter();
         let at = subqueries.position(|subquery| subquery.number == reply.id.number);
         let own = at.filter(|&at| self.subqueries[at].node == reply.node);
         match (reply.body, own) {
-            (Body::Located(located), _) => {
+            (InspectionBody::Located(located), _) => {
                 if let Some(at) = own {
                     self.give_up(at);
                 } else if let Some(at) = at.filter(|&at| self.subqueries[at].copies <= QUICK_COPIES)
@@ -283,7 +289,7 @@ impl<'s> Broadcast<'s> {
                 self.take_claims(reply.id.number, reply.node, &located.serves);
                 self.take_location(reply.node, &located, now);
             }
-            (Body::Found(findings, next), Some(at)) => {
+            (InspectionBody::Found(findings, next), Some(at)) => {
                 self.merged.add(&self.question, findings);
                 let subquery = self.subqueries.swap_remove(at);
                 if let Some(slice) = next {
@@ -291,13 +297,13 @@ impl<'s> Broadcast<'s> {
                         .slice = slice;
                 }
             }
-            (Body::Ending(ending), Some(at)) => self.take_ending(at, &ending, now),
+            (InspectionBody::Ending(ending), Some(at)) => self.take_ending(at, &ending, now),
             // A retry, or the answer for a subquery that was given up.
             (_, None) => {}
         }
     }
 
-    fn take_ending(&mut self, at: usize, ending: &Ending, now: Timestamp) {
+    fn take_ending(&mut self, at: usize, ending: &EndProgress, now: Timestamp) {
         let subquery = &mut self.subqueries[at];
         self.merged
             .counts
@@ -315,7 +321,7 @@ impl<'s> Broadcast<'s> {
     }
 
     /// Gives up the subqueries of other nodes for spans that this one serves, if they are in doubt.
-    fn take_claims(&mut self, request: u64, node: u64, serves: &Spans) {
+    fn take_claims(&mut self, request: u64, node: u64, serves: &SpanSet) {
         for at in (0..self.subqueries.len()).rev() {
             let subquery = &self.subqueries[at];
             let is_in_doubt = subquery.number == request || subquery.copies > 1;
@@ -332,7 +338,7 @@ impl<'s> Broadcast<'s> {
     }
 
     /// Gives the node the gaps that it serves.
-    fn take_location(&mut self, node: u64, located: &Located, now: Timestamp) {
+    fn take_location(&mut self, node: u64, located: &NodeLocation, now: Timestamp) {
         self.probes.learn(located);
         if let Some(roster) = &located.roster {
             self.merged.rosters.add(node, roster);
@@ -353,7 +359,7 @@ impl<'s> Broadcast<'s> {
         &mut self,
         node: u64,
         leader: Option<u64>,
-        spans: Spans,
+        spans: SpanSet,
         due: Timestamp,
     ) -> &mut Subquery {
         self.requests += 1;

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use super::found::Ended;
-use super::messages::{Tally, Whom};
+use super::messages::{ClientTally, Whom};
 use crate::node::label::cut_label;
 
 /// Names one run of a node that coordinates. A restart has the same label, and another id.
@@ -66,7 +66,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub(super) fn new(tally: Tally) -> Self {
+    pub(super) fn new(tally: ClientTally) -> Self {
         Self {
             label: tally.label,
             process: ProcessId(tally.origin),
@@ -134,7 +134,7 @@ impl EndedClient {
 }
 
 /// Which process a name stands for.
-pub(super) enum Choice {
+pub(super) enum ClientChoice {
     Process(ProcessId),
     /// None has a lock or a wait.
     Idle,
@@ -143,17 +143,17 @@ pub(super) enum Choice {
 
 impl ClientName {
     /// `found` has the processes with that name.
-    pub(super) fn choose(&self, found: &[Client]) -> Choice {
+    pub(super) fn choose(&self, found: &[Client]) -> ClientChoice {
         if let Whom::Origin(origin) = self.0 {
-            return Choice::Process(ProcessId(origin));
+            return ClientChoice::Process(ProcessId(origin));
         }
         let busy = found.iter().filter(|own| own.locks > 0 || own.waits > 0);
         // The last of several to call may be the restart of one that has nothing left.
         let is_succeeded = |own: &Client| found.iter().any(|other| other.silence() < own.silence());
         match busy.collect::<Vec<_>>()[..] {
-            [] => Choice::Idle,
-            [only] if found.len() == 1 || is_succeeded(only) => Choice::Process(only.process),
-            _ => Choice::Ambiguous,
+            [] => ClientChoice::Idle,
+            [only] if found.len() == 1 || is_succeeded(only) => ClientChoice::Process(only.process),
+            _ => ClientChoice::Ambiguous,
         }
     }
 }

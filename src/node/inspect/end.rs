@@ -9,14 +9,14 @@
 
 use std::time::Duration;
 
-use super::messages::{Counts, Ending, IfPrepared, SPAN_BYTES, Subject};
-use super::spans::Spans;
-use super::state::{End, Group};
+use super::messages::{EndCounts, EndProgress, EndSubject, IfPrepared, SPAN_BYTES};
+use super::spans::SpanSet;
+use super::state::{JournalShards, OperatorEnd};
 use crate::engine::Engine;
 use crate::engine::seam::Op;
 use crate::node::Node;
-use crate::node::holder_records::{Busy, Shard};
-use crate::node::label::Client;
+use crate::node::holder_records::{Busy, RecordShard};
+use crate::node::label::ClientRun;
 use crate::queue::{Phase, SessionCore};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
@@ -30,24 +30,24 @@ const MOST_HOLDERS: usize = 1 << 13;
 /// Ends the subject in these shards, and begins the flushes of their journals.
 pub(super) fn carry_out(
     node: &Node,
-    subject: Subject,
+    subject: EndSubject,
     if_prepared: IfPrepared,
-    spans: &Spans,
-    mut shards: Vec<Arc<Shard>>,
-) -> End {
+    spans: &SpanSet,
+    mut shards: Vec<Arc<RecordShard>>,
+) -> OperatorEnd {
     let engine = node.engine();
-    let mut counts = Counts::default();
+    let mut counts = EndCounts::default();
     let spares_prepared = if_prepared == IfPrepared::Spare;
     match subject {
-        Subject::Holder(id) => {
+        EndSubject::Holder(id) => {
             end_transaction(node, id, spares_prepared, &shards, &mut counts);
             if spares_prepared && counts.was_prepared {
-                let groups = vec![Group {
+                let groups = vec![JournalShards {
                     shards,
                     flush: None,
                 }];
                 let spans = spans.clone();
-                return End {
+                return OperatorEnd {
                     counts,
                     spans,
                     groups,
@@ -59,11 +59,11 @@ pub(super) fn carry_out(
             // Afterwards: a shard that still serves was not exported without the ends.
             shards.retain(|shard| has_session_ended && shard.has_ended(id));
         }
-        Subject::Client(origin) => {
-            let client = Client::new(origin, None);
+        EndSubject::Client(origin) => {
+            let client = ClientRun::new(origin, None);
             end_client(node, &client, spares_prepared, &mut shards, &mut counts);
         }
-        Subject::Nothing => {}
+        EndSubject::Nothing => {}
     }
 
     let mut by_journal = SlabMap::<_, Vec<_>>::new();
@@ -71,13 +71,13 @@ pub(super) fn carry_out(
         let serial = shard.logged().map(|(log, _)| log.serial);
         by_journal.entry(serial).or_default().push(shard);
     }
-    let with_flush = |shards: Vec<Arc<Shard>>| {
+    let with_flush = |shards: Vec<Arc<RecordShard>>| {
         let journal = engine.journals().zip(shards[0].logged());
         let spans = shards.iter().map(|shard| &shard.span);
         let flush = journal.map(|(journals, (log, _))| journals.flush_shards(log, spans, true));
-        Group { shards, flush }
+        JournalShards { shards, flush }
     };
-    End {
+    OperatorEnd {
         counts,
         spans: spans.clone(),
         groups: by_journal.into_values().map(with_flush).collect(),
@@ -85,10 +85,10 @@ pub(super) fn carry_out(
 }
 
 /// Says which spans have the end for good.
-pub(super) fn progress(end: &End) -> Ending {
+pub(super) fn progress(end: &OperatorEnd) -> EndProgress {
     let mut confirmed = vec![];
     let mut is_pending = false;
-    for Group { shards, flush } in &end.groups {
+    for JournalShards { shards, flush } in &end.groups {
         match flush.as_ref().map(|flush| flush.now()) {
             None => confirmed.extend(shards),
             Some(None) => is_pending = true,
@@ -97,8 +97,8 @@ pub(super) fn progress(end: &End) -> Ending {
             Some(Some(Err(_))) => {}
         }
     }
-    let confirmed = Spans::of(confirmed.into_iter().map(|shard| shard.span.clone()));
-    Ending {
+    let confirmed = SpanSet::of(confirmed.into_iter().map(|shard| shard.span.clone()));
+    EndProgress {
         counts: end.counts,
         confirmed: confirmed.within(&end.spans).fitting(&[], 2 * SPAN_BYTES),
         is_pending,
@@ -108,10 +108,10 @@ pub(super) fn progress(end: &End) -> Ending {
 /// Ends holders of a client. Only the shards that have all of these ends stay in the list.
 fn end_client(
     node: &Node,
-    client: &Client,
+    client: &ClientRun,
     spares_prepared: bool,
-    shards: &mut Vec<Arc<Shard>>,
-    counts: &mut Counts,
+    shards: &mut Vec<Arc<RecordShard>>,
+    counts: &mut EndCounts,
 ) {
     let engine = node.engine();
     let mut holders = vec![];
@@ -161,7 +161,7 @@ fn end_client(
     });
 }
 
-fn count_session(engine: &Engine, core: &SessionCore, counts: &mut Counts) {
+fn count_session(engine: &Engine, core: &SessionCore, counts: &mut EndCounts) {
     let _postponed = postpone();
     let book = core.book.lock();
     let mut leases = book.all_leases();
@@ -182,7 +182,12 @@ fn count_session(engine: &Engine, core: &SessionCore, counts: &mut Counts) {
 }
 
 /// Ends the node's part of a session with that id. False if the node can't open one.
-fn end_session(engine: &Engine, id: HolderId, shards: &[Arc<Shard>], counts: &mut Counts) -> bool {
+fn end_session(
+    engine: &Engine,
+    id: HolderId,
+    shards: &[Arc<RecordShard>],
+    counts: &mut EndCounts,
+) -> bool {
     let sessions = engine.sessions();
     let tick = engine.time.current_tick();
     let Ok(core) = sessions.part_of(id, engine.time.nearest_ttl(MEMORY), tick) else {
@@ -212,8 +217,8 @@ fn end_transaction(
     node: &Node,
     id: HolderId,
     spares_prepared: bool,
-    shards: &[Arc<Shard>],
-    counts: &mut Counts,
+    shards: &[Arc<RecordShard>],
+    counts: &mut EndCounts,
 ) {
     let engine = node.engine();
     let transactions = engine.transactions();
@@ -240,7 +245,7 @@ fn end_transaction(
 }
 
 /// Ends the session with that id, if its guard is on this node and has no coordinator.
-fn end_guarded_session(engine: &Engine, id: HolderId, counts: &mut Counts) {
+fn end_guarded_session(engine: &Engine, id: HolderId, counts: &mut EndCounts) {
     if let Some(core) = engine.sessions().with_future_id(id)
         && engine.sessions().future_id(&core) == id
         && !core.is_over(engine.time.current_tick())

@@ -9,23 +9,26 @@
 //! - a request: 0, position, option of a task
 //! - or a reply: 1, its node, body
 
-use super::found::{Deadlock, HotKey, KeyName, LONGEST_NAME, Lock, MemberState, Row, ShardStatus};
+use super::found::{
+    Deadlock, HotKey, KeyName, LONGEST_NAME, Lock, MemberState, RowId, ShardStatus,
+};
 use super::messages::{
-    Body, Census, Counts, Ending, Findings, Hint, IfPrepared, Item, Listing, Located,
-    MOST_BLOCKERS, MOST_CLIENTS, MOST_HINTS, MOST_WAITS, OwnShard, Question, Reply, Report,
-    Request, RequestId, Rows, Slice, Subject, Tally, Task, Whom,
+    Census, ClientTally, EndCounts, EndProgress, EndSubject, Findings, IfPrepared, InspectionBody,
+    InspectionId, InspectionQuestion, InspectionReply, InspectionRequest, InspectionTask,
+    ListQuestion, ListedLock, MOST_BLOCKERS, MOST_CLIENTS, MOST_HINTS, MOST_WAITS, NodeHint,
+    NodeLocation, OwnShard, ReportedNode, RowFilter, Slice, Whom,
 };
 use super::query::{MOST_ROWS, Query};
 use super::roster::{Assignment, Enrolled, Roster};
-use super::spans::Spans;
-use crate::node::bytes::{Frame, Reader, Writer};
+use super::spans::SpanSet;
+use crate::node::bytes::{ByteReader, ByteWriter, FrameKind};
 use crate::node::label::label_of;
 use crate::node::wire::frame::read_frame;
 use crate::routing::{Routing, ShardError};
 use crate::snapshot::SpaceRange;
 use crate::types::{FencingToken, OwnerId, Value};
 
-const FRAME: Frame = Frame::of_protocol(*b"tenureIN");
+const FRAME: FrameKind = FrameKind::of_protocol(*b"tenureIN");
 
 /// The index of each is its code.
 const MEMBER_STATES: [MemberState; 7] = [
@@ -49,9 +52,9 @@ const SHARD_STATUSES: [ShardStatus; 7] = [
 ];
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Message {
-    Request(Request),
-    Reply(Reply),
+pub(super) enum InspectionMessage {
+    Request(InspectionRequest),
+    Reply(InspectionReply),
 }
 
 /// Whether the bytes claim to be a message of an inspection.
@@ -59,14 +62,14 @@ pub(in crate::node) fn is_message(bytes: &[u8]) -> bool {
     bytes.starts_with(&FRAME.magic)
 }
 
-fn begin(fingerprint: u128, id: RequestId, is_reply: bool) -> Writer {
-    let mut out = Writer::new(FRAME, FRAME.known, 256);
+fn begin(fingerprint: u128, id: InspectionId, is_reply: bool) -> ByteWriter {
+    let mut out = ByteWriter::new(FRAME, FRAME.known, 256);
     out.put(fingerprint.to_le_bytes());
     out.numbers([id.origin, id.broadcast, id.number, is_reply.into()]);
     out
 }
 
-pub(super) fn write_request(fingerprint: u128, request: &Request) -> Vec<u8> {
+pub(super) fn write_request(fingerprint: u128, request: &InspectionRequest) -> Vec<u8> {
     let mut out = begin(fingerprint, request.id, false);
     out.whole_string(&request.position);
     out.option(request.task.as_ref(), |out, task| {
@@ -78,27 +81,27 @@ pub(super) fn write_request(fingerprint: u128, request: &Request) -> Vec<u8> {
     out.finish()
 }
 
-pub(super) fn write_reply(fingerprint: u128, reply: &Reply) -> Vec<u8> {
+pub(super) fn write_reply(fingerprint: u128, reply: &InspectionReply) -> Vec<u8> {
     let mut out = begin(fingerprint, reply.id, true);
     out.number(reply.node);
     match &reply.body {
-        Body::Located(located) => {
+        InspectionBody::Located(located) => {
             out.put([0]);
             write_spans(&mut out, &located.serves);
-            out.option(located.leader, Writer::number);
+            out.option(located.leader, ByteWriter::number);
             out.list(&located.hints, |out, hint| {
                 out.whole_string(&hint.position);
-                out.option(hint.leader, Writer::number);
+                out.option(hint.leader, ByteWriter::number);
             });
             out.put([located.knows_all.into()]);
             out.option(located.roster.as_ref(), write_roster);
         }
-        Body::Found(findings, next) => {
+        InspectionBody::Found(findings, next) => {
             out.put([1]);
             write_findings(&mut out, findings);
             out.option(*next, write_slice);
         }
-        Body::Ending(ending) => {
+        InspectionBody::Ending(ending) => {
             out.put([2]);
             let counts = ending.counts;
             out.numbers([counts.locks, counts.waits, counts.was_prepared.into()]);
@@ -114,21 +117,21 @@ pub(super) fn read(
     fingerprint: u128,
     routing: Routing,
     bytes: &[u8],
-) -> Result<Message, ShardError> {
+) -> Result<InspectionMessage, ShardError> {
     read_frame(FRAME, fingerprint, bytes, |reader| {
-        let id = RequestId {
+        let id = InspectionId {
             origin: reader.number()?,
             broadcast: reader.number()?,
             number: reader.number()?,
         };
         Some(if reader.is_set()? {
-            Message::Reply(Reply {
+            InspectionMessage::Reply(InspectionReply {
                 id,
                 node: reader.number()?,
                 body: read_body(reader, routing)?,
             })
         } else {
-            Message::Request(Request {
+            InspectionMessage::Request(InspectionRequest {
                 id,
                 position: read_position(reader, routing)?,
                 task: reader.option(|reader| read_task(reader, routing))?,
@@ -137,8 +140,8 @@ pub(super) fn read(
     })
 }
 
-fn read_task(reader: &mut Reader<'_>, routing: Routing) -> Option<Task> {
-    Some(Task {
+fn read_task(reader: &mut ByteReader<'_>, routing: Routing) -> Option<InspectionTask> {
+    Some(InspectionTask {
         node: reader.number()?,
         spans: read_spans(reader, routing)?,
         slice: read_slice(reader)?,
@@ -146,23 +149,23 @@ fn read_task(reader: &mut Reader<'_>, routing: Routing) -> Option<Task> {
     })
 }
 
-fn read_body(reader: &mut Reader<'_>, routing: Routing) -> Option<Body> {
+fn read_body(reader: &mut ByteReader<'_>, routing: Routing) -> Option<InspectionBody> {
     Some(match reader.take()? {
-        [0] => Body::Located(Located {
+        [0] => InspectionBody::Located(NodeLocation {
             serves: read_spans(reader, routing)?,
-            leader: reader.option(Reader::number)?,
+            leader: reader.option(ByteReader::number)?,
             hints: reader.at_most(MOST_HINTS, |reader| {
-                Some(Hint {
+                Some(NodeHint {
                     position: read_position(reader, routing)?,
-                    leader: reader.option(Reader::number)?,
+                    leader: reader.option(ByteReader::number)?,
                 })
             })?,
             knows_all: reader.is_set()?,
             roster: reader.option(|reader| read_roster(reader, routing))?,
         }),
-        [1] => Body::Found(read_findings(reader, routing)?, reader.option(read_slice)?),
-        [2] => Body::Ending(Ending {
-            counts: Counts {
+        [1] => InspectionBody::Found(read_findings(reader, routing)?, reader.option(read_slice)?),
+        [2] => InspectionBody::Ending(EndProgress {
+            counts: EndCounts {
                 locks: reader.number()?,
                 waits: reader.number()?,
                 was_prepared: reader.is_set()?,
@@ -175,33 +178,33 @@ fn read_body(reader: &mut Reader<'_>, routing: Routing) -> Option<Body> {
     })
 }
 
-fn write_roster(out: &mut Writer, roster: &Roster) {
+fn write_roster(out: &mut ByteWriter, roster: &Roster) {
     out.number(roster.version);
-    out.option(roster.sender, Writer::number);
+    out.option(roster.sender, ByteWriter::number);
     out.list(&roster.members, |out, member| {
         out.number(member.session);
         out.whole_string(member.address.as_bytes());
         out.put([member.state as u8]);
-        out.option(member.gone_for, Writer::time);
+        out.option(member.gone_for, ByteWriter::time);
     });
     out.list(&roster.shards, |out, shard| {
         out.any_span(&shard.span);
         out.numbers([shard.owner, shard.epoch]);
         out.put([shard.status as u8]);
-        out.option(shard.source, Writer::number);
+        out.option(shard.source, ByteWriter::number);
     });
 }
 
-fn read_roster(reader: &mut Reader<'_>, routing: Routing) -> Option<Roster> {
+fn read_roster(reader: &mut ByteReader<'_>, routing: Routing) -> Option<Roster> {
     Some(Roster {
         version: reader.number()?,
-        sender: reader.option(Reader::number)?,
+        sender: reader.option(ByteReader::number)?,
         members: reader.list(|reader| {
             Some(Enrolled {
                 session: reader.number()?,
                 address: str::from_utf8(reader.whole_string()?).ok()?.to_owned(),
                 state: read_choice(reader, &MEMBER_STATES)?,
-                gone_for: reader.option(Reader::time)?,
+                gone_for: reader.option(ByteReader::time)?,
             })
         })?,
         shards: reader.list(|reader| {
@@ -210,111 +213,111 @@ fn read_roster(reader: &mut Reader<'_>, routing: Routing) -> Option<Roster> {
                 owner: reader.number()?,
                 epoch: reader.number()?,
                 status: read_choice(reader, &SHARD_STATUSES)?,
-                source: reader.option(Reader::number)?,
+                source: reader.option(ByteReader::number)?,
             })
         })?,
     })
 }
 
-fn read_choice<T: Copy>(reader: &mut Reader<'_>, all: &[T]) -> Option<T> {
+fn read_choice<T: Copy>(reader: &mut ByteReader<'_>, all: &[T]) -> Option<T> {
     let [code] = reader.take()?;
     all.get(usize::from(code)).copied()
 }
 
-fn read_position(reader: &mut Reader<'_>, routing: Routing) -> Option<Vec<u8>> {
+fn read_position(reader: &mut ByteReader<'_>, routing: Routing) -> Option<Vec<u8>> {
     let position = reader.whole_string()?;
     let has_form = routing == Routing::Ranges || position.len() == size_of::<u32>();
     (has_form && routing.whole().has(position)).then(|| position.to_vec())
 }
 
-fn write_spans(out: &mut Writer, spans: &Spans) {
-    out.list(spans.as_slice(), Writer::any_span);
+fn write_spans(out: &mut ByteWriter, spans: &SpanSet) {
+    out.list(spans.as_slice(), ByteWriter::any_span);
 }
 
-fn read_spans(reader: &mut Reader<'_>, routing: Routing) -> Option<Spans> {
-    Some(Spans::of(reader.list(|reader| reader.any_span(routing))?))
+fn read_spans(reader: &mut ByteReader<'_>, routing: Routing) -> Option<SpanSet> {
+    Some(SpanSet::of(reader.list(|reader| reader.any_span(routing))?))
 }
 
-fn write_slice(out: &mut Writer, slice: Slice) {
+fn write_slice(out: &mut ByteWriter, slice: Slice) {
     out.number(slice.part);
     out.put([slice.bits]);
 }
 
-fn read_slice(reader: &mut Reader<'_>) -> Option<Slice> {
+fn read_slice(reader: &mut ByteReader<'_>) -> Option<Slice> {
     let part = reader.number()?;
     let [bits] = reader.take()?;
     (u32::from(bits) < u32::BITS).then_some(Slice { part, bits })
 }
 
-fn write_row(out: &mut Writer, row: Row) {
+fn write_row(out: &mut ByteWriter, row: RowId) {
     out.key(row.key);
     out.numbers([row.waits.into(), row.number]);
 }
 
-fn read_row(reader: &mut Reader<'_>) -> Option<Row> {
-    Some(Row {
+fn read_row(reader: &mut ByteReader<'_>) -> Option<RowId> {
+    Some(RowId {
         key: reader.key()?,
         waits: reader.is_set()?,
         number: reader.number()?,
     })
 }
 
-fn read_limit(reader: &mut Reader<'_>) -> Option<usize> {
+fn read_limit(reader: &mut ByteReader<'_>) -> Option<usize> {
     reader.count(MOST_ROWS).filter(|&limit| limit > 0)
 }
 
-fn read_name(reader: &mut Reader<'_>) -> Option<Vec<u8>> {
+fn read_name(reader: &mut ByteReader<'_>) -> Option<Vec<u8>> {
     let name = reader.whole_string()?;
     (name.len() <= LONGEST_NAME).then(|| name.to_vec())
 }
 
-fn write_label(out: &mut Writer, label: &str) {
+fn write_label(out: &mut ByteWriter, label: &str) {
     out.whole_string(label.as_bytes());
 }
 
-fn read_label(reader: &mut Reader<'_>) -> Option<String> {
+fn read_label(reader: &mut ByteReader<'_>) -> Option<String> {
     label_of(reader.whole_string()?).map(str::to_owned)
 }
 
-fn write_question(out: &mut Writer, question: &Question) {
+fn write_question(out: &mut ByteWriter, question: &InspectionQuestion) {
     match question {
-        Question::List(Listing { query, rows, last }) => {
+        InspectionQuestion::List(ListQuestion { query, rows, last }) => {
             out.put([0]);
             out.whole_string(&query.prefix);
             out.owner(query.owner);
-            out.option(query.holder, Writer::id);
+            out.option(query.holder, ByteWriter::id);
             out.option(query.after, write_row);
             out.number(query.limit as u64);
             match rows {
-                Rows::All => out.put([0]),
-                Rows::Waiters => out.put([1]),
-                Rows::Only(rows) => {
+                RowFilter::All => out.put([0]),
+                RowFilter::Waiters => out.put([1]),
+                RowFilter::Only(rows) => {
                     out.put([2]);
                     out.list(rows, |out, row| write_row(out, *row));
                 }
-                Rows::Prepared => out.put([3]),
+                RowFilter::Prepared => out.put([3]),
             }
             out.option(*last, write_row);
         }
-        Question::Hot(limit) => out.numbers([1, *limit as u64]),
-        Question::Deadlocks => out.put([2]),
-        Question::Names(keys) => {
+        InspectionQuestion::Hot(limit) => out.numbers([1, *limit as u64]),
+        InspectionQuestion::Deadlocks => out.put([2]),
+        InspectionQuestion::Names(keys) => {
             out.put([3]);
             out.list(keys, |out, key| out.key(*key));
         }
-        Question::End(subject, if_prepared) => {
+        InspectionQuestion::End(subject, if_prepared) => {
             out.put([4]);
             match *subject {
-                Subject::Holder(id) => {
+                EndSubject::Holder(id) => {
                     out.put([0]);
                     out.id(id);
                 }
-                Subject::Client(origin) => out.numbers([1, origin]),
-                Subject::Nothing => out.put([2]),
+                EndSubject::Client(origin) => out.numbers([1, origin]),
+                EndSubject::Nothing => out.put([2]),
             }
             out.put([*if_prepared as u8]);
         }
-        Question::Clients(whom, after) => {
+        InspectionQuestion::Clients(whom, after) => {
             out.put([5]);
             match whom {
                 Whom::Active => out.put([0]),
@@ -324,75 +327,75 @@ fn write_question(out: &mut Writer, question: &Question) {
                 }
                 Whom::Origin(origin) => out.numbers([2, *origin]),
             }
-            out.option(*after, Writer::number);
+            out.option(*after, ByteWriter::number);
         }
-        Question::Shards => out.put([6]),
+        InspectionQuestion::Shards => out.put([6]),
     }
 }
 
-fn read_question(reader: &mut Reader<'_>) -> Option<Question> {
+fn read_question(reader: &mut ByteReader<'_>) -> Option<InspectionQuestion> {
     Some(match reader.take()? {
-        [0] => Question::List(Listing {
+        [0] => InspectionQuestion::List(ListQuestion {
             query: Query {
                 prefix: read_name(reader)?,
                 owner: reader.owner()?,
-                holder: reader.option(Reader::id)?,
+                holder: reader.option(ByteReader::id)?,
                 after: reader.option(read_row)?,
                 limit: read_limit(reader)?,
             },
             rows: match reader.take()? {
-                [0] => Rows::All,
-                [1] => Rows::Waiters,
+                [0] => RowFilter::All,
+                [1] => RowFilter::Waiters,
                 [2] => {
                     let rows = reader.at_most(MOST_ROWS, read_row)?;
-                    rows.is_sorted().then_some(Rows::Only(rows))?
+                    rows.is_sorted().then_some(RowFilter::Only(rows))?
                 }
-                [3] => Rows::Prepared,
+                [3] => RowFilter::Prepared,
                 _ => return None,
             },
             last: reader.option(read_row)?,
         }),
-        [1] => Question::Hot(read_limit(reader)?),
-        [2] => Question::Deadlocks,
-        [3] => Question::Names(reader.at_most(MOST_ROWS, Reader::key)?),
-        [4] => Question::End(
+        [1] => InspectionQuestion::Hot(read_limit(reader)?),
+        [2] => InspectionQuestion::Deadlocks,
+        [3] => InspectionQuestion::Names(reader.at_most(MOST_ROWS, ByteReader::key)?),
+        [4] => InspectionQuestion::End(
             match reader.take()? {
-                [0] => Subject::Holder(reader.id()?),
-                [1] => Subject::Client(reader.number()?),
-                [2] => Subject::Nothing,
+                [0] => EndSubject::Holder(reader.id()?),
+                [1] => EndSubject::Client(reader.number()?),
+                [2] => EndSubject::Nothing,
                 _ => return None,
             },
             read_choice(reader, &[IfPrepared::Spare, IfPrepared::End])?,
         ),
-        [5] => Question::Clients(
+        [5] => InspectionQuestion::Clients(
             match reader.take()? {
                 [0] => Whom::Active,
                 [1] => Whom::Label(read_label(reader)?),
                 [2] => Whom::Origin(reader.number()?),
                 _ => return None,
             },
-            reader.option(Reader::number)?,
+            reader.option(ByteReader::number)?,
         ),
-        [6] => Question::Shards,
+        [6] => InspectionQuestion::Shards,
         _ => return None,
     })
 }
 
-fn write_key(out: &mut Writer, key: &KeyName) {
+fn write_key(out: &mut ByteWriter, key: &KeyName) {
     out.key(key.key);
-    out.option(key.name.as_deref(), Writer::whole_string);
+    out.option(key.name.as_deref(), ByteWriter::whole_string);
     out.put([key.is_cut.into()]);
     out.option(key.range.as_ref(), |out, range| {
         out.key(range.space);
         out.whole_string(&range.start);
-        out.option(range.end.as_deref(), Writer::whole_string);
+        out.option(range.end.as_deref(), ByteWriter::whole_string);
         out.option(range.numbers.as_ref(), |out, numbers| {
             out.numbers([*numbers.start(), *numbers.end()]);
         });
     });
 }
 
-fn read_key(reader: &mut Reader<'_>) -> Option<KeyName> {
+fn read_key(reader: &mut ByteReader<'_>) -> Option<KeyName> {
     Some(KeyName {
         key: reader.key()?,
         name: reader.option(read_name)?,
@@ -408,18 +411,18 @@ fn read_key(reader: &mut Reader<'_>) -> Option<KeyName> {
     })
 }
 
-fn write_item(out: &mut Writer, item: &Item) {
+fn write_item(out: &mut ByteWriter, item: &ListedLock) {
     let lock = &item.lock;
     write_key(out, &lock.key);
     out.number(lock.number);
-    out.option(lock.remaining, Writer::time);
+    out.option(lock.remaining, ByteWriter::time);
     out.mode(lock.mode, 0);
     out.number(lock.permits.into());
-    out.option(lock.limit.map(u64::from), Writer::number);
+    out.option(lock.limit.map(u64::from), ByteWriter::number);
     out.value(lock.value.as_ref());
     out.number(lock.owner.0);
-    out.option(lock.age, Writer::time);
-    out.option(lock.holder, Writer::id);
+    out.option(lock.age, ByteWriter::time);
+    out.option(lock.holder, ByteWriter::id);
     out.put([lock.in_session.into(), lock.is_prepared.into()]);
     out.option(lock.client.as_deref(), write_label);
     write_label(out, &lock.node);
@@ -427,12 +430,12 @@ fn write_item(out: &mut Writer, item: &Item) {
     out.put([item.has_more_blockers.into()]);
 }
 
-fn read_item(reader: &mut Reader<'_>) -> Option<Item> {
+fn read_item(reader: &mut ByteReader<'_>) -> Option<ListedLock> {
     let key = read_key(reader)?;
     let number = reader.number()?;
-    let remaining = reader.option(Reader::time)?;
+    let remaining = reader.option(ByteReader::time)?;
     let token = (remaining.is_some() && number > 0).then(|| FencingToken::new(number));
-    Some(Item {
+    Some(ListedLock {
         lock: Lock {
             key,
             number,
@@ -440,11 +443,11 @@ fn read_item(reader: &mut Reader<'_>) -> Option<Item> {
             token: token.transpose().ok()?,
             mode: reader.mode()?,
             permits: reader.number()?.try_into().ok()?,
-            limit: reader.option(Reader::permits)?,
+            limit: reader.option(ByteReader::permits)?,
             value: reader.value()?,
             owner: OwnerId(reader.number()?),
-            age: reader.option(Reader::time)?,
-            holder: reader.option(Reader::id)?,
+            age: reader.option(ByteReader::time)?,
+            holder: reader.option(ByteReader::id)?,
             in_session: reader.is_set()?,
             is_prepared: reader.is_set()?,
             client: reader.option(read_label)?,
@@ -455,7 +458,7 @@ fn read_item(reader: &mut Reader<'_>) -> Option<Item> {
     })
 }
 
-fn write_findings(out: &mut Writer, findings: &Findings) {
+fn write_findings(out: &mut ByteWriter, findings: &Findings) {
     out.list(&findings.items, write_item);
     out.option(findings.last, write_row);
     out.list(&findings.hot, |out, hot| {
@@ -484,8 +487,8 @@ fn write_findings(out: &mut Writer, findings: &Findings) {
     out.list(&findings.clients, |out, tally| {
         out.numbers([tally.origin, tally.locks, tally.prepared, tally.waits]);
         write_label(out, &tally.label);
-        out.option(tally.oldest, Writer::time);
-        out.option(tally.silent_for, Writer::time);
+        out.option(tally.oldest, ByteWriter::time);
+        out.option(tally.silent_for, ByteWriter::time);
     });
     out.put([findings.has_more_clients.into()]);
     out.option(findings.report.as_ref(), |out, report| {
@@ -498,7 +501,7 @@ fn write_findings(out: &mut Writer, findings: &Findings) {
     });
 }
 
-fn read_findings(reader: &mut Reader<'_>, routing: Routing) -> Option<Findings> {
+fn read_findings(reader: &mut ByteReader<'_>, routing: Routing) -> Option<Findings> {
     Some(Findings {
         items: reader.at_most(MOST_ROWS, read_item)?,
         last: reader.option(read_row)?,
@@ -532,19 +535,19 @@ fn read_findings(reader: &mut Reader<'_>, routing: Routing) -> Option<Findings> 
             others: reader.number()?,
         },
         clients: reader.at_most(MOST_CLIENTS, |reader| {
-            Some(Tally {
+            Some(ClientTally {
                 origin: reader.number()?,
                 locks: reader.number()?,
                 prepared: reader.number()?,
                 waits: reader.number()?,
                 label: read_label(reader)?,
-                oldest: reader.option(Reader::time)?,
-                silent_for: reader.option(Reader::time)?,
+                oldest: reader.option(ByteReader::time)?,
+                silent_for: reader.option(ByteReader::time)?,
             })
         })?,
         has_more_clients: reader.is_set()?,
         report: reader.option(|reader| {
-            Some(Report {
+            Some(ReportedNode {
                 origin: reader.number()?,
                 leases: reader.number()?,
                 label: read_label(reader)?,
@@ -569,7 +572,7 @@ pub(super) fn size_of_key(key: &KeyName) -> usize {
 }
 
 /// No less than the size of the item in a message.
-pub(super) fn size_of_item(item: &Item) -> usize {
+pub(super) fn size_of_item(item: &ListedLock) -> usize {
     let lock = &item.lock;
     let labels = lock.node.len() + lock.client.as_ref().map_or(0, String::len);
     size_of_key(&lock.key)

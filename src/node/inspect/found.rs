@@ -136,7 +136,7 @@ pub struct Lock {
     pub client: Option<String>,
     /// The label of the node that serves it.
     pub node: String,
-    /// As in its [`Row`].
+    /// As in its [`RowId`].
     pub(super) number: u64,
 }
 
@@ -147,8 +147,8 @@ impl Lock {
         self.token.is_some()
     }
 
-    pub(super) fn row(&self) -> Row {
-        Row {
+    pub(super) fn row(&self) -> RowId {
+        RowId {
             key: self.key.key,
             waits: self.remaining.is_none(),
             number: self.number,
@@ -345,7 +345,7 @@ impl Ended {
 /// Names a lock in a list, and gives lists their order. A lock that is held keeps it through moves
 /// and failovers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Row {
+pub(super) struct RowId {
     pub(super) key: Key,
     pub(super) waits: bool,
     /// The value of its token, the number of a waiter, or 0 for a blocked key.
@@ -357,11 +357,11 @@ pub(super) struct Row {
 /// It prints as 49 letters and digits, and parses from those. No node keeps anything for it, so it
 /// never expires, and any node of the cluster can go on from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Cursor(pub(super) Row);
+pub struct Cursor(pub(super) RowId);
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Row { key, waits, number } = self.0;
+        let RowId { key, waits, number } = self.0;
         let kind = if waits { 'w' } else { 'h' };
         write!(f, "{:032x}{kind}{number:016x}", key.as_raw())
     }
@@ -378,7 +378,7 @@ impl FromStr for Cursor {
             .split_once(['h', 'w'])
             .filter(|(key, number)| is_number(key, 32) && is_number(number, 16))
             .ok_or(ParseCursorError)?;
-        Ok(Self(Row {
+        Ok(Self(RowId {
             key: Key::from_raw(u128::from_str_radix(key, 16).map_err(|_| ParseCursorError)?),
             waits: text.contains('w'),
             number: u64::from_str_radix(number, 16).map_err(|_| ParseCursorError)?,

@@ -4,8 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
 
-use super::found::{Deadlock, HotKey, Lock, Row};
-use super::messages::{Census, Counts, Findings, Item, Question, Report, Tally};
+use super::found::{Deadlock, HotKey, Lock, RowId};
+use super::messages::{
+    Census, ClientTally, EndCounts, Findings, InspectionQuestion, ListedLock, ReportedNode,
+};
 use super::roster::Rosters;
 use crate::types::{Key, SharedSort, SlabMap};
 
@@ -15,9 +17,9 @@ const MOST_DEADLOCKS: usize = 64;
 /// See the head of this file.
 #[derive(Default)]
 pub(super) struct Merged {
-    pub(super) items: BTreeMap<Row, Item>,
+    pub(super) items: BTreeMap<RowId, ListedLock>,
     /// Rows behind this one were left out.
-    pub(super) last: Option<Row>,
+    pub(super) last: Option<RowId>,
     pub(super) census: Census,
     /// The hottest first.
     pub(super) hot: Vec<HotKey>,
@@ -25,13 +27,13 @@ pub(super) struct Merged {
     pub(super) deadlocks: Vec<Deadlock>,
     pub(super) names: SlabMap<Key, Vec<u8>>,
     /// By the numbers of their requests.
-    pub(super) counts: SlabMap<u64, Counts>,
+    pub(super) counts: SlabMap<u64, EndCounts>,
     /// By their origins.
-    pub(super) clients: BTreeMap<u64, Tally>,
+    pub(super) clients: BTreeMap<u64, ClientTally>,
     /// Clients behind this one were left out.
     pub(super) last_client: Option<u64>,
     /// A node may have several.
-    pub(super) reports: Vec<Report>,
+    pub(super) reports: Vec<ReportedNode>,
     pub(super) rosters: Rosters,
 }
 
@@ -41,10 +43,10 @@ pub(super) fn sort_by_heat(keys: &mut [HotKey]) {
 }
 
 impl Merged {
-    pub(super) fn add(&mut self, question: &Question, findings: Findings) {
+    pub(super) fn add(&mut self, question: &InspectionQuestion, findings: Findings) {
         match question {
-            Question::List(listing) => self.add_items(findings, listing.query.limit),
-            Question::Hot(limit) => {
+            InspectionQuestion::List(listing) => self.add_items(findings, listing.query.limit),
+            InspectionQuestion::Hot(limit) => {
                 self.hot.extend(findings.hot);
                 sort_by_heat(&mut self.hot);
                 // A range may have waiters on several nodes.
@@ -52,7 +54,7 @@ impl Merged {
                 self.hot.retain(|hot| seen.insert(hot.key.key));
                 self.hot.truncate(*limit);
             }
-            Question::Deadlocks => {
+            InspectionQuestion::Deadlocks => {
                 for deadlock in findings.deadlocks {
                     if self
                         .deadlocks
@@ -66,10 +68,10 @@ impl Merged {
                     .order_by_key(|own| (own.age, Reverse(own.identity)));
                 self.deadlocks.truncate(MOST_DEADLOCKS);
             }
-            Question::Names(_) => self.names.extend(findings.names),
-            Question::Clients(..) => self.add_clients(findings),
-            Question::Shards => self.reports.extend(findings.report),
-            Question::End(..) => {}
+            InspectionQuestion::Names(_) => self.names.extend(findings.names),
+            InspectionQuestion::Clients(..) => self.add_clients(findings),
+            InspectionQuestion::Shards => self.reports.extend(findings.report),
+            InspectionQuestion::End(..) => {}
         }
     }
 
@@ -108,7 +110,7 @@ impl Merged {
     }
 }
 
-impl Tally {
+impl ClientTally {
     /// Adds what the same client has on another node.
     fn add(&mut self, other: &Self) {
         self.locks = self.locks.saturating_add(other.locks);

@@ -1,15 +1,15 @@
 //! The requests of an inspection, and their replies. `format.rs` has their bytes.
 //!
-//! A request without a [`Task`] only asks its receiver what it serves, which is cheap. A task is
-//! for one node and some of its spans. Any other node says what it serves instead, and so does that
-//! one if it has lost one of these spans.
+//! A request without an [`InspectionTask`] only asks its receiver what it serves, which is cheap. A
+//! task is for one node and some of its spans. Any other node says what it serves instead, and so
+//! does that one if it has lost one of these spans.
 
 use std::time::Duration;
 
-use super::found::{Deadlock, HotKey, Lock, Row};
+use super::found::{Deadlock, HotKey, Lock, RowId};
 use super::query::Query;
 use super::roster::Roster;
-use super::spans::Spans;
+use super::spans::SpanSet;
 use crate::routing::Span;
 use crate::types::{HolderId, Key};
 
@@ -28,27 +28,27 @@ pub(super) const MOST_WAITS: usize = 64;
 
 /// Names a request. A retry has the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RequestId {
+pub(super) struct InspectionId {
     pub(super) origin: u64,
     pub(super) broadcast: u64,
     pub(super) number: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Request {
-    pub(super) id: RequestId,
+pub(super) struct InspectionRequest {
+    pub(super) id: InspectionId,
     /// The position to which it was sent.
     pub(super) position: Vec<u8>,
-    pub(super) task: Option<Task>,
+    pub(super) task: Option<InspectionTask>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Task {
+pub(super) struct InspectionTask {
     /// The origin of the node that it is for.
     pub(super) node: u64,
-    pub(super) spans: Spans,
+    pub(super) spans: SpanSet,
     pub(super) slice: Slice,
-    pub(super) question: Question,
+    pub(super) question: InspectionQuestion,
 }
 
 /// How far the scan of a node has come (`scan.rs`). It begins at the default.
@@ -60,8 +60,8 @@ pub(super) struct Slice {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Question {
-    List(Listing),
+pub(super) enum InspectionQuestion {
+    List(ListQuestion),
     /// So many of the keys with the most waiters.
     Hot(usize),
     Deadlocks,
@@ -71,7 +71,7 @@ pub(super) enum Question {
     Clients(Whom, Option<u64>),
     /// The node, and its shards from the one whose index is the part of the slice.
     Shards,
-    End(Subject, IfPrepared),
+    End(EndSubject, IfPrepared),
 }
 
 /// Chooses among clients.
@@ -85,7 +85,7 @@ pub(super) enum Whom {
 
 /// What is to be ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Subject {
+pub(super) enum EndSubject {
     Holder(HolderId),
     /// The holders of the client with that origin.
     Client(u64),
@@ -94,47 +94,47 @@ pub(super) enum Subject {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Listing {
+pub(super) struct ListQuestion {
     pub(super) query: Query,
-    pub(super) rows: Rows,
+    pub(super) rows: RowFilter,
     /// The page ends here at the latest, by what other replies have brought.
-    pub(super) last: Option<Row>,
+    pub(super) last: Option<RowId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Rows {
+pub(super) enum RowFilter {
     All,
     /// Each with its blockers.
     Waiters,
     /// The locks of prepared transactions.
     Prepared,
     /// Sorted.
-    Only(Vec<Row>),
+    Only(Vec<RowId>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Reply {
-    pub(super) id: RequestId,
+pub(super) struct InspectionReply {
+    pub(super) id: InspectionId,
     /// The origin of the node that replies.
     pub(super) node: u64,
-    pub(super) body: Body,
+    pub(super) body: InspectionBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Body {
-    Located(Located),
+pub(super) enum InspectionBody {
+    Located(NodeLocation),
     /// For all spans of the task. It goes on at that slice, if there is one.
     Found(Findings, Option<Slice>),
-    Ending(Ending),
+    Ending(EndProgress),
 }
 
 /// What a node serves, and knows about others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Located {
-    pub(super) serves: Spans,
+pub(super) struct NodeLocation {
+    pub(super) serves: SpanSet,
     /// The name under which it leads logs.
     pub(super) leader: Option<u64>,
-    pub(super) hints: Vec<Hint>,
+    pub(super) hints: Vec<NodeHint>,
     /// The hints are from a map of all shards.
     pub(super) knows_all: bool,
     /// Set by a member of a cluster.
@@ -143,39 +143,39 @@ pub(super) struct Located {
 
 /// A position at which some node may be found.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Hint {
+pub(super) struct NodeHint {
     pub(super) position: Vec<u8>,
     pub(super) leader: Option<u64>,
 }
 
 /// A lock in a reply. Only a waiter has blockers, and only if they were asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Item {
+pub(super) struct ListedLock {
     pub(super) lock: Lock,
-    pub(super) blockers: Vec<Row>,
+    pub(super) blockers: Vec<RowId>,
     pub(super) has_more_blockers: bool,
 }
 
 /// Each question fills one of the lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Findings {
-    pub(super) items: Vec<Item>,
+    pub(super) items: Vec<ListedLock>,
     /// Rows behind this one were left out.
-    pub(super) last: Option<Row>,
+    pub(super) last: Option<RowId>,
     pub(super) hot: Vec<HotKey>,
     pub(super) deadlocks: Vec<Deadlock>,
     pub(super) names: Vec<(Key, Vec<u8>)>,
     pub(super) census: Census,
     /// In the order of their origins.
-    pub(super) clients: Vec<Tally>,
+    pub(super) clients: Vec<ClientTally>,
     /// Clients behind the last of these were left out.
     pub(super) has_more_clients: bool,
-    pub(super) report: Option<Report>,
+    pub(super) report: Option<ReportedNode>,
 }
 
 /// What a client has on one node, or on all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tally {
+pub(super) struct ClientTally {
     pub(super) origin: u64,
     pub(super) label: String,
     pub(super) locks: u64,
@@ -188,7 +188,7 @@ pub(super) struct Tally {
 
 /// What a node says of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Report {
+pub(super) struct ReportedNode {
     pub(super) origin: u64,
     pub(super) label: String,
     pub(super) leases: u64,
@@ -235,15 +235,15 @@ impl Census {
 
 /// How far a node has come with an end. A retry of its request gets the same counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Ending {
-    pub(super) counts: Counts,
-    pub(super) confirmed: Spans,
+pub(super) struct EndProgress {
+    pub(super) counts: EndCounts,
+    pub(super) confirmed: SpanSet,
     /// Some spans wait for their journals. Otherwise the rest has failed.
     pub(super) is_pending: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Counts {
+pub(super) struct EndCounts {
     pub(super) locks: u64,
     pub(super) waits: u64,
     pub(super) was_prepared: bool,

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::found::{MemberState, ShardStatus};
 use super::merged::Merged;
-use super::messages::Report;
+use super::messages::ReportedNode;
 use super::roster::Rosters;
-use super::spans::Spans;
+use super::spans::SpanSet;
 use crate::routing::Span;
 use crate::types::SharedSort;
 
@@ -68,7 +68,7 @@ pub struct Shard {
 
 /// Names a row of the members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Identity {
+enum MemberIdentity {
     Session(u64),
     /// The origin of a node that is no member.
     Node(u64),
@@ -76,11 +76,11 @@ enum Identity {
 
 struct Assembly<'r> {
     rosters: &'r Rosters,
-    members: BTreeMap<Identity, Member>,
+    members: BTreeMap<MemberIdentity, Member>,
     shards: BTreeMap<Span, Shard>,
 }
 
-pub(super) fn assemble(found: &Merged, unanswered: Spans) -> Overview {
+pub(super) fn assemble(found: &Merged, unanswered: SpanSet) -> Overview {
     let rosters = &found.rosters;
     let members = rosters.members().map(|own| {
         let member = Member {
@@ -88,7 +88,7 @@ pub(super) fn assemble(found: &Merged, unanswered: Spans) -> Overview {
             gone_for: own.gone_for,
             ..Member::new(own.state)
         };
-        (Identity::Session(own.session), member)
+        (MemberIdentity::Session(own.session), member)
     });
     let mut assembly = Assembly {
         rosters,
@@ -135,9 +135,9 @@ impl Member {
 }
 
 impl Assembly<'_> {
-    fn add_report(&mut self, report: &Report) {
+    fn add_report(&mut self, report: &ReportedNode) {
         let session = self.rosters.senders.get(&report.origin).copied();
-        let identity = session.map_or(Identity::Node(report.origin), Identity::Session);
+        let identity = session.map_or(MemberIdentity::Node(report.origin), MemberIdentity::Session);
         let new = || Member::new(MemberState::Serving);
         let member = self.members.entry(identity).or_insert_with(new);
         member.label = Some(report.label.clone());
@@ -164,7 +164,7 @@ impl Assembly<'_> {
         }
     }
 
-    fn add_silent(&mut self, unanswered: &Spans) {
+    fn add_silent(&mut self, unanswered: &SpanSet) {
         let rosters = self.rosters;
         let address_of = |session| rosters.address_of(session).map(str::to_owned);
         let mut mapped = vec![];
@@ -173,7 +173,10 @@ impl Assembly<'_> {
                 ShardStatus::Served => ShardStatus::Silent,
                 other => other,
             };
-            if let Some(member) = self.members.get_mut(&Identity::Session(assigned.owner)) {
+            if let Some(member) = self
+                .members
+                .get_mut(&MemberIdentity::Session(assigned.owner))
+            {
                 let has_answered = rosters.senders.values().any(|own| *own == assigned.owner);
                 member.shards += 1;
                 if member.state != MemberState::Gone
@@ -192,7 +195,7 @@ impl Assembly<'_> {
             self.shards.insert(assigned.span.clone(), shard);
             mapped.push(assigned.span.clone());
         }
-        for span in unanswered.without(&Spans::of(mapped)).into_vec() {
+        for span in unanswered.without(&SpanSet::of(mapped)).into_vec() {
             let shard = Shard {
                 span: span.clone(),
                 owner: None,

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use super::messages::{Hint, Located, MOST_HINTS};
-use super::spans::Spans;
+use super::messages::{MOST_HINTS, NodeHint, NodeLocation};
+use super::spans::SpanSet;
 use crate::routing::Span;
 use crate::types::SharedSort;
 
@@ -22,27 +22,27 @@ const MOST_KEPT: usize = 1 << 14;
 /// See the head of this file.
 #[derive(Default)]
 pub(super) struct Probes {
-    hints: Vec<Hint>,
-    known: BTreeSet<Hint>,
+    hints: Vec<NodeHint>,
+    known: BTreeSet<NodeHint>,
     /// The number of hints that were tried once.
     tried_hints: usize,
     tried_starts: BTreeSet<Vec<u8>>,
     /// The spans of the nodes that have answered.
-    located: Spans,
+    located: SpanSet,
     knows_all: bool,
     rounds: usize,
     guesses: u32,
 }
 
-fn at(position: Vec<u8>) -> Hint {
-    Hint {
+fn at(position: Vec<u8>) -> NodeHint {
+    NodeHint {
         position,
         leader: None,
     }
 }
 
 impl Probes {
-    pub(super) fn add_hints(&mut self, hints: impl IntoIterator<Item = Hint>) {
+    pub(super) fn add_hints(&mut self, hints: impl IntoIterator<Item = NodeHint>) {
         for hint in hints {
             if self.hints.len() < MOST_KEPT && self.known.insert(hint.clone()) {
                 self.hints.push(hint);
@@ -50,19 +50,19 @@ impl Probes {
         }
     }
 
-    pub(super) fn learn(&mut self, located: &Located) {
+    pub(super) fn learn(&mut self, located: &NodeLocation) {
         self.located = self.located.with(&located.serves);
         self.knows_all |= located.knows_all;
         self.add_hints(located.hints.iter().cloned());
     }
 
     /// Whether the hint may lead to a node that has not answered, or to the next one of a gap.
-    fn is_useful(&self, hint: &Hint, gaps: &Spans) -> bool {
+    fn is_useful(&self, hint: &NodeHint, gaps: &SpanSet) -> bool {
         gaps.has(&hint.position) || !self.located.has(&hint.position)
     }
 
     /// Positions that are worth a first try.
-    pub(super) fn news(&mut self, gaps: &Spans) -> Vec<Hint> {
+    pub(super) fn news(&mut self, gaps: &SpanSet) -> Vec<NodeHint> {
         let new = self.hints[self.tried_hints..].iter().take(MOST_HINTS);
         let count = new.len();
         let mut probes: Vec<_> = new
@@ -79,7 +79,7 @@ impl Probes {
     }
 
     /// The positions to try after a silence.
-    pub(super) fn round(&mut self, gaps: &Spans) -> Vec<Hint> {
+    pub(super) fn round(&mut self, gaps: &SpanSet) -> Vec<NodeHint> {
         let hints = self.hints.iter().filter(|hint| self.is_useful(hint, gaps));
         let hints: Vec<_> = hints.collect();
         let mut probes: Vec<_> = share(&hints, self.rounds, MOST_HINTS)

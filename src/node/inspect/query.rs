@@ -1,6 +1,6 @@
 //! The choice of the locks in a list.
 
-use super::found::{Cursor, LONGEST_NAME, Row};
+use super::found::{Cursor, LONGEST_NAME, RowId};
 use crate::types::{HolderId, OwnerId};
 
 /// The most items of a page.
@@ -19,7 +19,7 @@ pub struct Query {
     pub(super) prefix: Vec<u8>,
     pub(super) owner: Option<OwnerId>,
     pub(super) holder: Option<HolderId>,
-    pub(super) after: Option<Row>,
+    pub(super) after: Option<RowId>,
     pub(super) limit: usize,
 }
 

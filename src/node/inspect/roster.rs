@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::found::{MemberState, ShardStatus, SilentMember};
-use super::spans::Spans;
+use super::spans::SpanSet;
 use crate::routing::Span;
 use crate::types::SharedSort;
 
@@ -126,12 +126,12 @@ impl Rosters {
     }
 
     /// The shards that overlap these spans, in their order.
-    pub(super) fn shards_in(&self, spans: &Spans) -> impl Iterator<Item = &Assignment> {
+    pub(super) fn shards_in(&self, spans: &SpanSet) -> impl Iterator<Item = &Assignment> {
         (self.shards.values()).filter(|shard| spans.overlaps(&shard.span))
     }
 
     /// The owners of these spans, in the order of their addresses.
-    pub(super) fn owners_of(&self, silent: &Spans) -> Vec<SilentMember> {
+    pub(super) fn owners_of(&self, silent: &SpanSet) -> Vec<SilentMember> {
         let mut by_address = BTreeMap::<_, Vec<_>>::new();
         for shard in self.shards_in(silent) {
             if let Some(address) = self.address_of(shard.owner) {
@@ -141,7 +141,7 @@ impl Rosters {
         }
         let members = by_address.into_iter().map(|(address, spans)| SilentMember {
             address: address.to_owned(),
-            spans: Spans::of(spans).within(silent).into_vec(),
+            spans: SpanSet::of(spans).within(silent).into_vec(),
         });
         members.collect()
     }

@@ -19,16 +19,17 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use super::format::{size_of_item, size_of_key};
-use super::found::{HotKey, KeyName, LONGEST_NAME, Lock, Row};
+use super::found::{HotKey, KeyName, LONGEST_NAME, Lock, RowId};
 use super::merged::sort_by_heat;
 use super::messages::{
-    Census, Findings, ITEM_BYTES, Item, Listing, MOST_BLOCKERS, Rows, Slice, Task,
+    Census, Findings, ITEM_BYTES, InspectionTask, ListQuestion, ListedLock, MOST_BLOCKERS,
+    RowFilter, Slice,
 };
 use super::query::Query;
-use super::spans::Spans;
+use super::spans::SpanSet;
 use crate::engine::{Placement, Rival};
 use crate::node::Node;
-use crate::node::holder_records::{Holders, Recorded};
+use crate::node::holder_records::{HolderRecords, RecordedLock};
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
@@ -40,8 +41,8 @@ const SLICE: usize = 1 << 15;
 const MOST_GROWTH: u32 = 8;
 
 /// Where a row was found.
-enum Source {
-    Record(Recorded),
+enum RowSource {
+    Record(RecordedLock),
     Guard(Arc<TransactionCore>),
     Engine,
     Blocked,
@@ -50,21 +51,21 @@ enum Source {
 
 /// The first rows that may be on the page.
 struct Candidates<'l> {
-    listing: &'l Listing,
-    rows: Vec<(Row, Source)>,
+    listing: &'l ListQuestion,
+    rows: Vec<(RowId, RowSource)>,
     /// Rows behind this one were left out.
-    last: Option<Row>,
+    last: Option<RowId>,
     seen: usize,
 }
 
 impl Candidates<'_> {
-    fn offer(&mut self, row: Row, owner: Option<OwnerId>, source: impl FnOnce() -> Source) {
+    fn offer(&mut self, row: RowId, owner: Option<OwnerId>, source: impl FnOnce() -> RowSource) {
         self.seen += 1;
-        let Listing { query, rows, last } = self.listing;
+        let ListQuestion { query, rows, last } = self.listing;
         if query.after.is_some_and(|after| row <= after)
             || self.last.or(*last).is_some_and(|last| row > last)
             || !query.admits(owner)
-            || matches!(rows, Rows::Only(rows) if rows.binary_search(&row).is_err())
+            || matches!(rows, RowFilter::Only(rows) if rows.binary_search(&row).is_err())
         {
             return;
         }
@@ -79,16 +80,16 @@ impl Candidates<'_> {
     }
 }
 
-fn held(key: Key, token: Token) -> Row {
-    Row {
+fn held(key: Key, token: Token) -> RowId {
+    RowId {
         key,
         waits: false,
         number: token.0,
     }
 }
 
-fn waiting(waiter: &Waiter) -> Row {
-    Row {
+fn waiting(waiter: &Waiter) -> RowId {
+    RowId {
         key: waiter.key(),
         waits: true,
         number: waiter.number(),
@@ -98,8 +99,8 @@ fn waiting(waiter: &Waiter) -> Row {
 /// Reads one slice. Returns the next one, if there is any. `None` if the scan has to begin anew.
 pub(super) fn list(
     node: &Node,
-    task: &Task,
-    listing: &Listing,
+    task: &InspectionTask,
+    listing: &ListQuestion,
 ) -> Option<(Findings, Option<Slice>)> {
     let engine = node.engine();
     let mut slice = task.slice;
@@ -110,11 +111,11 @@ pub(super) fn list(
     if engine.scan().class_bits() > bits + MOST_GROWTH {
         return None;
     }
-    let stripes = Holders::PARTS as u64;
+    let stripes = HolderRecords::PARTS as u64;
     let classes = stripes + 1;
     let spaces = classes + (1 << bits);
     let queues = spaces + 1;
-    if listing.rows == Rows::Waiters {
+    if listing.rows == RowFilter::Waiters {
         slice.part = slice.part.max(queues);
     }
     let mut found = Candidates {
@@ -123,13 +124,15 @@ pub(super) fn list(
         last: None,
         seen: 0,
     };
-    let mut counter = Counter::new(node, &task.spans, &listing.query);
+    let mut counter = CensusTaker::new(node, &task.spans, &listing.query);
     while slice.part <= queues && found.seen < SLICE {
         if slice.part < stripes {
             let mut locks = vec![];
             node.holders
                 .each_lock(slice.part as usize, &mut |(key, token), owner, recorded| {
-                    found.offer(held(key, token), Some(owner), || Source::Record(recorded()));
+                    found.offer(held(key, token), Some(owner), || {
+                        RowSource::Record(recorded())
+                    });
                     if counter.wants(key, Some(owner)) {
                         locks.push(((key, token), recorded().name.is_some()));
                     }
@@ -141,7 +144,7 @@ pub(super) fn list(
         } else if slice.part < classes {
             for core in engine.transactions.guarded() {
                 for (key, token) in core.locks() {
-                    let source = || Source::Guard(Arc::clone(&core));
+                    let source = || RowSource::Guard(Arc::clone(&core));
                     found.offer(held(key, token), Some(core.owner), source);
                 }
             }
@@ -150,23 +153,23 @@ pub(super) fn list(
             let (leases, blocked) = engine.scan().leases_and_blocked(class, bits);
             for lease in leases.into_iter().map(|seen| seen.contents) {
                 found.offer(held(lease.key, lease.token), Some(lease.owner), || {
-                    Source::Engine
+                    RowSource::Engine
                 });
                 counter.count_lease((lease.key, lease.token), lease.owner);
             }
             for key in blocked {
-                found.offer(held(key, Token::NONE), None, || Source::Blocked);
+                found.offer(held(key, Token::NONE), None, || RowSource::Blocked);
                 counter.count_blocked(key);
             }
         } else if slice.part == spaces {
             engine.spaces().each_lock(&mut |(key, token), owner| {
-                found.offer(held(key, token), Some(owner), || Source::Engine);
+                found.offer(held(key, token), Some(owner), || RowSource::Engine);
             });
         } else {
             for waiter in engine.waits().all() {
                 let owner = waiter.request.plain.owner;
                 counter.count_waiter(&waiter, owner);
-                found.offer(waiting(&waiter), Some(owner), || Source::Queue(waiter));
+                found.offer(waiting(&waiter), Some(owner), || RowSource::Queue(waiter));
             }
         }
         found.seen += 1;
@@ -179,15 +182,15 @@ pub(super) fn list(
 }
 
 /// Takes the [`Census`] of a slice.
-struct Counter<'c> {
+struct CensusTaker<'c> {
     /// It has no prefix.
     describer: Describer<'c>,
     query: &'c Query,
     census: Census,
 }
 
-impl<'c> Counter<'c> {
-    fn new(node: &'c Node, spans: &'c Spans, query: &'c Query) -> Self {
+impl<'c> CensusTaker<'c> {
+    fn new(node: &'c Node, spans: &'c SpanSet, query: &'c Query) -> Self {
         Self {
             describer: Describer::new(node, spans, &[]),
             query,
@@ -244,11 +247,11 @@ impl<'c> Counter<'c> {
 }
 
 /// Describes as many candidates as meet the conditions, and fit into the page and the reply.
-fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Findings {
-    let Listing { query, rows, .. } = found.listing;
+fn describe_first(node: &Node, spans: &SpanSet, mut found: Candidates<'_>) -> Findings {
+    let ListQuestion { query, rows, .. } = found.listing;
     let describer = Describer::new(node, spans, &query.prefix);
     // Of two candidates for a row, the record or the guard knows more.
-    (found.rows).sort_unstable_by_key(|(row, source)| (*row, matches!(source, Source::Engine)));
+    (found.rows).sort_unstable_by_key(|(row, source)| (*row, matches!(source, RowSource::Engine)));
     found.rows.dedup_by_key(|own| own.0);
     let mut findings = Findings {
         last: found.last,
@@ -257,15 +260,15 @@ fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Find
     let mut bytes = 0;
     for (row, source) in &found.rows {
         let lock = match source {
-            Source::Record(recorded) => describer.holder(*row, Some(recorded), None),
-            Source::Guard(core) => describer.holder(*row, None, Some(core)),
-            Source::Engine => describer.holder(*row, None, None),
-            Source::Blocked => describer.blocked(*row),
-            Source::Queue(waiter) => describer.waiter(waiter),
+            RowSource::Record(recorded) => describer.holder(*row, Some(recorded), None),
+            RowSource::Guard(core) => describer.holder(*row, None, Some(core)),
+            RowSource::Engine => describer.holder(*row, None, None),
+            RowSource::Blocked => describer.blocked(*row),
+            RowSource::Queue(waiter) => describer.waiter(waiter),
         };
         let is_wanted = |lock: &Lock| {
             query.holder.is_none_or(|id| lock.holder == Some(id))
-                && (*rows != Rows::Prepared || lock.is_prepared)
+                && (*rows != RowFilter::Prepared || lock.is_prepared)
         };
         let Some(lock) = lock.filter(is_wanted) else {
             continue;
@@ -275,7 +278,7 @@ fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Find
             break;
         }
         let mut blockers = vec![];
-        if let (Source::Queue(waiter), Rows::Waiters) = (source, rows) {
+        if let (RowSource::Queue(waiter), RowFilter::Waiters) = (source, rows) {
             let key = waiter.key();
             if !waiter.request.is_in_space() && node.engine().scan().blocked_for(key).is_some() {
                 blockers.push(held(key, Token::NONE));
@@ -291,7 +294,7 @@ fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Find
         }
         let has_more_blockers = blockers.len() > MOST_BLOCKERS;
         blockers.truncate(MOST_BLOCKERS);
-        let item = Item {
+        let item = ListedLock {
             lock,
             blockers,
             has_more_blockers,
@@ -303,7 +306,7 @@ fn describe_first(node: &Node, spans: &Spans, mut found: Candidates<'_>) -> Find
 }
 
 /// The keys in these spans that have the most waiters.
-pub(super) fn hot_keys(node: &Node, spans: &Spans, limit: usize) -> Vec<HotKey> {
+pub(super) fn hot_keys(node: &Node, spans: &SpanSet, limit: usize) -> Vec<HotKey> {
     let engine = node.engine();
     let mut by_key = SlabMap::<Key, Vec<Arc<Waiter>>>::new();
     for waiter in engine.waits().all() {
@@ -358,7 +361,7 @@ pub(super) fn name_of(node: &Node, key: Key, told: Option<&[u8]>) -> Option<Vec<
 /// Describes the locks that are in these spans, and whose names have the prefix.
 struct Describer<'d> {
     node: &'d Node,
-    spans: &'d Spans,
+    spans: &'d SpanSet,
     prefix: &'d [u8],
     /// By owner. One may have many sessions, so these are not searched for each lease.
     arrived: RefCell<foldhash::HashMap<OwnerId, Arrived>>,
@@ -368,7 +371,7 @@ struct Describer<'d> {
 type Arrived = foldhash::HashMap<LockName, Arc<SessionCore>>;
 
 impl<'d> Describer<'d> {
-    fn new(node: &'d Node, spans: &'d Spans, prefix: &'d [u8]) -> Self {
+    fn new(node: &'d Node, spans: &'d SpanSet, prefix: &'d [u8]) -> Self {
         Self {
             node,
             spans,
@@ -424,8 +427,8 @@ impl<'d> Describer<'d> {
     /// `None` also if the lock is over.
     fn holder(
         &self,
-        row: Row,
-        recorded: Option<&Recorded>,
+        row: RowId,
+        recorded: Option<&RecordedLock>,
         guard: Option<&Arc<TransactionCore>>,
     ) -> Option<Lock> {
         let engine = self.node.engine();
@@ -463,7 +466,7 @@ impl<'d> Describer<'d> {
     }
 
     /// `None` also if the key is free again.
-    fn blocked(&self, row: Row) -> Option<Lock> {
+    fn blocked(&self, row: RowId) -> Option<Lock> {
         let key = self.key(row.key, None, None)?;
         Some(Lock {
             remaining: Some(self.node.engine().scan().blocked_for(row.key)?),
@@ -498,7 +501,7 @@ impl<'d> Describer<'d> {
         (!waiter.is_answered()).then(|| self.with_holder(lock, core, session))
     }
 
-    fn lock(&self, key: KeyName, row: Row, owner: OwnerId, mode: Mode) -> Lock {
+    fn lock(&self, key: KeyName, row: RowId, owner: OwnerId, mode: Mode) -> Lock {
         Lock {
             key,
             mode,

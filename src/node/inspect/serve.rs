@@ -2,13 +2,14 @@
 
 use super::found::{Deadlock, KeyName, LONGEST_NAME};
 use super::messages::{
-    Body, Findings, Hint, ITEM_BYTES, Located, MOST_HINTS, MOST_WAITS, OwnShard, Question, Reply,
-    Report, Request, SPAN_BYTES, Slice, Task,
+    Findings, ITEM_BYTES, InspectionBody, InspectionQuestion, InspectionReply, InspectionRequest,
+    InspectionTask, MOST_HINTS, MOST_WAITS, NodeHint, NodeLocation, OwnShard, ReportedNode,
+    SPAN_BYTES, Slice,
 };
-use super::spans::Spans;
+use super::spans::SpanSet;
 use super::{end, scan, tally};
 use crate::node::Node;
-use crate::node::holder_records::Shard;
+use crate::node::holder_records::RecordShard;
 use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
 use crate::types::{Key, SlabMap};
@@ -16,22 +17,26 @@ use crate::types::{Key, SlabMap};
 /// A node gets so many hints, in case some of its shards have moved.
 const HINTS_PER_NODE: usize = 3;
 
-pub(super) fn reply(node: &Node, request: &Request) -> Reply {
+pub(super) fn reply(node: &Node, request: &InspectionRequest) -> InspectionReply {
     let origin = node.engine().origin;
     let task = request.task.as_ref().filter(|task| task.node == origin);
     let body = task.and_then(|task| carry_out(node, request, task));
-    Reply {
+    InspectionReply {
         id: request.id,
         node: origin,
-        body: body.unwrap_or_else(|| Body::Located(locate(node, &request.position))),
+        body: body.unwrap_or_else(|| InspectionBody::Located(locate(node, &request.position))),
     }
 }
 
 /// `None` unless the node serves all spans of the task throughout.
-fn carry_out(node: &Node, request: &Request, task: &Task) -> Option<Body> {
+fn carry_out(
+    node: &Node,
+    request: &InspectionRequest,
+    task: &InspectionTask,
+) -> Option<InspectionBody> {
     let inspections = &node.engine().node_state().inspections;
     if let Some(known) = inspections.end_of(request.id) {
-        return Some(Body::Ending(end::progress(&known)));
+        return Some(InspectionBody::Ending(end::progress(&known)));
     }
     let mut shards = served(node);
     shards.retain(|shard| task.spans.overlaps(&shard.span));
@@ -41,13 +46,15 @@ fn carry_out(node: &Node, request: &Request, task: &Task) -> Option<Body> {
     let mut findings = Findings::default();
     let mut next = None;
     match &task.question {
-        Question::List(listing) => (findings, next) = scan::list(node, task, listing)?,
-        Question::Hot(limit) => findings.hot = scan::hot_keys(node, &task.spans, *limit),
-        Question::Deadlocks => findings.deadlocks = deadlocks(node),
-        Question::Names(keys) => findings.names = names(node, keys),
-        Question::Clients(whom, after) => findings = tally::count(node, &shards, whom, *after),
-        Question::Shards => (findings.report, next) = report(node, task),
-        &Question::End(subject, if_prepared) => {
+        InspectionQuestion::List(listing) => (findings, next) = scan::list(node, task, listing)?,
+        InspectionQuestion::Hot(limit) => findings.hot = scan::hot_keys(node, &task.spans, *limit),
+        InspectionQuestion::Deadlocks => findings.deadlocks = deadlocks(node),
+        InspectionQuestion::Names(keys) => findings.names = names(node, keys),
+        InspectionQuestion::Clients(whom, after) => {
+            findings = tally::count(node, &shards, whom, *after)
+        }
+        InspectionQuestion::Shards => (findings.report, next) = report(node, task),
+        &InspectionQuestion::End(subject, if_prepared) => {
             let ended = Arc::new(end::carry_out(
                 node,
                 subject,
@@ -56,15 +63,15 @@ fn carry_out(node: &Node, request: &Request, task: &Task) -> Option<Body> {
                 shards,
             ));
             inspections.keep_end(request.id, &ended);
-            return Some(Body::Ending(end::progress(&ended)));
+            return Some(InspectionBody::Ending(end::progress(&ended)));
         }
     }
     let has_stayed = shards.iter().all(|shard| shard.is_serving());
-    has_stayed.then_some(Body::Found(findings, next))
+    has_stayed.then_some(InspectionBody::Found(findings, next))
 }
 
 /// The shards for which the node answers now.
-fn served(node: &Node) -> Vec<Arc<Shard>> {
+fn served(node: &Node) -> Vec<Arc<RecordShard>> {
     let engine = node.engine();
     let mut shards = node.holders.shards_in(&node.routing.whole());
     shards.retain(|shard| shard.is_serving());
@@ -78,12 +85,12 @@ fn served(node: &Node) -> Vec<Arc<Shard>> {
     shards
 }
 
-fn spans_of(shards: &[Arc<Shard>]) -> Spans {
-    Spans::of(shards.iter().map(|shard| shard.span.clone()))
+fn spans_of(shards: &[Arc<RecordShard>]) -> SpanSet {
+    SpanSet::of(shards.iter().map(|shard| shard.span.clone()))
 }
 
 /// Says what the node serves, from that position on.
-pub(super) fn locate(node: &Node, position: &[u8]) -> Located {
+pub(super) fn locate(node: &Node, position: &[u8]) -> NodeLocation {
     let engine = node.engine();
     let shards = served(node);
     let logged = shards.iter().find(|shard| shard.logged().is_some());
@@ -98,7 +105,7 @@ pub(super) fn locate(node: &Node, position: &[u8]) -> Located {
         }
         for (name, spans) in by_node {
             let some = spans.iter().step_by(spans.len().div_ceil(HINTS_PER_NODE));
-            hints.extend(some.map(|span| Hint {
+            hints.extend(some.map(|span| NodeHint {
                 position: span.start().to_vec(),
                 leader: names_leaders.then_some(name),
             }));
@@ -121,7 +128,7 @@ pub(super) fn locate(node: &Node, position: &[u8]) -> Located {
     if let Some(roster) = &mut roster {
         roster.fit(position);
     }
-    Located {
+    NodeLocation {
         roster,
         serves: serves.fitting(position, SPAN_BYTES),
         leader: logged.and_then(|shard| node.logs.leader_at(shard.span.start())),
@@ -131,7 +138,7 @@ pub(super) fn locate(node: &Node, position: &[u8]) -> Located {
 }
 
 /// Describes the node and a slice of its shards. Returns the next slice, if there is one.
-fn report(node: &Node, task: &Task) -> (Option<Report>, Option<Slice>) {
+fn report(node: &Node, task: &InspectionTask) -> (Option<ReportedNode>, Option<Slice>) {
     let all = node.shards().into_iter();
     let asked = all.filter(|shard| task.spans.overlaps(&shard.span));
     let rest = asked.skip(task.slice.part as usize).map(|shard| OwnShard {
@@ -148,7 +155,7 @@ fn report(node: &Node, task: &Task) -> (Option<Report>, Option<Slice>) {
         part: task.slice.part + shards.len() as u64,
         ..task.slice
     });
-    let report = Report {
+    let report = ReportedNode {
         origin: node.engine().origin,
         label: node.label().to_owned(),
         leases: node.len() as u64,

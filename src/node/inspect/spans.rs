@@ -4,9 +4,9 @@ use crate::routing::Span;
 
 /// See the head of this file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Spans(Vec<Span>);
+pub(super) struct SpanSet(Vec<Span>);
 
-impl Spans {
+impl SpanSet {
     /// The positions of these spans, which are of one kind and may come in any order.
     pub(super) fn of(spans: impl IntoIterator<Item = Span>) -> Self {
         let mut given: Vec<Span> = spans.into_iter().filter(|span| !span.is_empty()).collect();

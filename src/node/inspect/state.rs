@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
-use super::messages::{Counts, Reply, RequestId};
+use super::messages::{EndCounts, InspectionId, InspectionReply};
 use super::roster::Roster;
-use super::spans::Spans;
+use super::spans::SpanSet;
 use crate::engine::seam::Commit;
-use crate::node::holder_records::Shard;
+use crate::node::holder_records::RecordShard;
 use crate::routing::Span;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
@@ -28,36 +28,38 @@ type RosterSource = Arc<dyn Fn() -> Option<Roster> + Send + Sync>;
 #[derive(Default)]
 pub(in crate::node) struct Inspections {
     /// By the numbers of their broadcasts.
-    inboxes: Mutex<SlabMap<u64, Inbox>>,
-    ends: Mutex<VecDeque<(RequestId, Arc<End>)>>,
+    inboxes: Mutex<SlabMap<u64, InspectionInbox>>,
+    ends: Mutex<VecDeque<(InspectionId, Arc<OperatorEnd>)>>,
     pub(super) atlas: Mutex<Option<Atlas>>,
     pub(super) roster: Mutex<Option<RosterSource>>,
 }
 
 #[derive(Default)]
-struct Inbox {
-    replies: Vec<Reply>,
+struct InspectionInbox {
+    replies: Vec<InspectionReply>,
     waker: Option<Waker>,
 }
 
 /// An end that this node has carried out.
-pub(super) struct End {
-    pub(super) counts: Counts,
+pub(super) struct OperatorEnd {
+    pub(super) counts: EndCounts,
     /// The spans that were asked for.
-    pub(super) spans: Spans,
+    pub(super) spans: SpanSet,
     /// The shards that have it, by their journals.
-    pub(super) groups: Vec<Group>,
+    pub(super) groups: Vec<JournalShards>,
 }
 
 /// The shards of one journal, or those without any.
-pub(super) struct Group {
-    pub(super) shards: Vec<Arc<Shard>>,
+pub(super) struct JournalShards {
+    pub(super) shards: Vec<Arc<RecordShard>>,
     pub(super) flush: Option<Arc<Commit>>,
 }
 
 impl Inspections {
     pub(super) fn open_inbox(&self, broadcast: u64) {
-        self.inboxes.lock().insert(broadcast, Inbox::default());
+        self.inboxes
+            .lock()
+            .insert(broadcast, InspectionInbox::default());
     }
 
     pub(super) fn close_inbox(&self, broadcast: u64) {
@@ -66,7 +68,7 @@ impl Inspections {
     }
 
     /// Passes a reply to its broadcast, unless that is over.
-    pub(super) fn deliver(&self, reply: Reply) {
+    pub(super) fn deliver(&self, reply: InspectionReply) {
         let mut waker = None;
         if let Some(inbox) = self.inboxes.lock().get_mut(&reply.id.broadcast)
             && inbox.replies.len() < MOST_REPLIES
@@ -91,18 +93,18 @@ impl Inspections {
         }
     }
 
-    pub(super) fn take_replies(&self, broadcast: u64) -> Vec<Reply> {
+    pub(super) fn take_replies(&self, broadcast: u64) -> Vec<InspectionReply> {
         let mut inboxes = self.inboxes.lock();
         let inbox = inboxes.get_mut(&broadcast);
         inbox.map_or(vec![], |inbox| std::mem::take(&mut inbox.replies))
     }
 
-    pub(super) fn end_of(&self, id: RequestId) -> Option<Arc<End>> {
+    pub(super) fn end_of(&self, id: InspectionId) -> Option<Arc<OperatorEnd>> {
         let ends = self.ends.lock();
         Some(Arc::clone(&ends.iter().find(|own| own.0 == id)?.1))
     }
 
-    pub(super) fn keep_end(&self, id: RequestId, end: &Arc<End>) {
+    pub(super) fn keep_end(&self, id: InspectionId, end: &Arc<OperatorEnd>) {
         let mut ends = self.ends.lock();
         ends.push_back((id, Arc::clone(end)));
         let oldest = (ends.len() > MOST_ENDS).then(|| ends.pop_front());

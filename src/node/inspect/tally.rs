@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::messages::{Findings, MOST_CLIENTS, Tally, Whom};
+use super::messages::{ClientTally, Findings, MOST_CLIENTS, Whom};
 use crate::node::Node;
-use crate::node::holder_records::Shard;
-use crate::node::label::Client;
+use crate::node::holder_records::RecordShard;
+use crate::node::label::ClientRun;
 use crate::node::names::Acquaintance;
 use crate::sync::Arc;
 use crate::types::SharedSort;
@@ -16,7 +16,7 @@ const ACTIVE: Duration = Duration::from_hours(1);
 /// The first clients with origins above `after`.
 pub(super) fn count(
     node: &Node,
-    shards: &[Arc<Shard>],
+    shards: &[Arc<RecordShard>],
     whom: &Whom,
     after: Option<u64>,
 ) -> Findings {
@@ -26,7 +26,7 @@ pub(super) fn count(
     if let Whom::Origin(origin) = *whom
         && known.iter().all(|own| own.client.origin != origin)
     {
-        let client = Client::new(origin, None).into();
+        let client = ClientRun::new(origin, None).into();
         known.push(Acquaintance {
             client,
             heard: None,
@@ -34,7 +34,7 @@ pub(super) fn count(
     }
     known.order_by_key(|own| own.client.origin);
     let clients: Vec<_> = known.iter().map(|own| own.client.clone()).collect();
-    let is_wanted = |client: &Client| match whom {
+    let is_wanted = |client: &ClientRun| match whom {
         _ if Some(client.origin) <= after => false,
         Whom::Active => true,
         Whom::Label(label) => client.label() == **label,
@@ -46,7 +46,7 @@ pub(super) fn count(
     let now = engine.date_of(engine.time.now());
     for shard in shards {
         shard.each_holder(engine, &mut |id, holding| {
-            let Some(at) = Client::position(&clients, id) else {
+            let Some(at) = ClientRun::position(&clients, id) else {
                 findings.census.untold += if after.is_none() { holding().locks } else { 0 };
                 return;
             };
@@ -73,14 +73,14 @@ pub(super) fn count(
     findings
 }
 
-fn empty_tally(node: &Node, known: &Acquaintance) -> Tally {
+fn empty_tally(node: &Node, known: &Acquaintance) -> ClientTally {
     let origin = known.client.origin;
     let heard = known.heard.max(node.server.heard_from(origin));
     let now = node.engine().time.precise_now();
-    Tally {
+    ClientTally {
         origin,
         label: known.client.label().into_owned(),
         silent_for: heard.map(|time| now.saturating_duration_since(time)),
-        ..Tally::default()
+        ..ClientTally::default()
     }
 }

@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use super::{JournalHandler, Log};
+use super::{JournalCore, JournalHandler};
 use crate::engine::Engine;
-use crate::node::telemetry::{Backlog, IfOn, Source};
+use crate::node::telemetry::{IfOn, SampleSource, UncommittedChanges};
 use crate::types::Timestamp;
 
 impl JournalHandler<'_> {
     /// For how long the oldest caller has waited for a commit.
-    pub(crate) fn longest_wait(self, log: &Log, now: Timestamp) -> Duration {
+    pub(crate) fn longest_wait(self, log: &JournalCore, now: Timestamp) -> Duration {
         let since = log.oldest_wait(self.engine);
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 }
 
-impl Log {
+impl JournalCore {
     fn oldest_wait(&self, engine: &Engine) -> Option<Timestamp> {
         let since = self.inbox.lock().waits.front()?.since;
         Some(engine.time.start_of(since))
     }
 }
 
-impl Source for Log {
+impl SampleSource for JournalCore {
     fn sample(&self, engine: &Engine, now: Timestamp) -> Option<Duration> {
         // The thread that turns the wheel waits for no long cut or snapshot.
         let Some(state) = self.state.try_lock() else {
@@ -36,7 +36,7 @@ impl Source for Log {
         let has_notes = leads && (is_unread || inbox.has_notes());
         let round = inbox.rounds;
         drop(inbox);
-        let backlog = Backlog {
+        let backlog = UncommittedChanges {
             cut_at,
             oldest_wait: self.oldest_wait(engine),
             round,

@@ -15,13 +15,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::delta::operation::Operation;
-use super::delta::{Changes, Delta, Section, Source, Start, Version};
+use super::delta::operation::DeltaOperation;
+use super::delta::{Delta, DeltaSource, Section, SectionChanges, Start, Version};
 use super::image::{Image, of_key, range_within};
 use super::reading::{Reading, SIZE};
-use super::records::{Output, ShardCut};
-use super::row::{FullRow, Patch, Row};
-use super::{InFlight, JournalHandler, Led, Log, Pins, State};
+use super::records::{DeltaDraft, ShardCut};
+use super::row::{FullRow, KeyRow, Patch};
+use super::{InFlight, JournalCore, JournalHandler, JournalState, Led, NamePins};
 use crate::checkpoint::SavedRange;
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
@@ -86,7 +86,7 @@ impl Selected<'_> {
 
 /// The notes that a round has yet to read.
 #[derive(Debug)]
-pub(super) struct Round {
+pub(super) struct CutRound {
     number: u64,
     /// The lowest last. They are taken from the end.
     keys: Vec<(Key, Vec<Core>)>,
@@ -106,7 +106,7 @@ struct Readings {
     size: usize,
 }
 
-impl Round {
+impl CutRound {
     fn is_read(&self) -> bool {
         self.keys.is_empty()
             && self.spaces.is_empty()
@@ -128,7 +128,7 @@ impl Readings {
 
 impl JournalHandler<'_> {
     /// The next delta, unless it would be empty or one is in flight.
-    pub(crate) fn cut(self, log: &Arc<Log>) -> Option<Delta> {
+    pub(crate) fn cut(self, log: &Arc<JournalCore>) -> Option<Delta> {
         let _postponed = postpone();
         let state = &mut *log.state.lock();
         if state.in_flight.is_some() || state.takeovers > 0 {
@@ -137,9 +137,9 @@ impl JournalHandler<'_> {
         // A call that finds this unset has made its change before any reading.
         log.is_cutting.store(true, Ordering::SeqCst);
         let _done = scopeguard::guard((), |()| log.is_cutting.store(false, Ordering::SeqCst));
-        let mut output = Output {
+        let mut output = DeltaDraft {
             sections: self.begin_epochs(state),
-            ..Output::default()
+            ..DeltaDraft::default()
         };
         let mut may_begin = true;
         while output.sections.is_empty() {
@@ -157,7 +157,7 @@ impl JournalHandler<'_> {
                 break;
             }
         }
-        let Output {
+        let DeltaDraft {
             mut sections,
             operations,
             ..
@@ -176,7 +176,7 @@ impl JournalHandler<'_> {
             keys.extend(changes.rows.iter().map(|(key, _)| *key));
         }
         for operation in &operations.list {
-            if let Operation::Grant { grant, .. } = operation {
+            if let DeltaOperation::Grant { grant, .. } = operation {
                 keys.push(grant.key);
             }
         }
@@ -190,7 +190,7 @@ impl JournalHandler<'_> {
             cut_at: self.engine.time.precise_now(),
         });
         Some(Delta {
-            source: Source {
+            source: DeltaSource {
                 origin: log.origin,
                 cut: state.cuts,
             },
@@ -203,7 +203,7 @@ impl JournalHandler<'_> {
 
     /// The first sections of the shards with a new epoch. They have no content, so that later cuts
     /// find an image to compare with.
-    fn begin_epochs(self, state: &mut State) -> Vec<Section> {
+    fn begin_epochs(self, state: &mut JournalState) -> Vec<Section> {
         let now = self.engine.time.now();
         let mut sections = vec![];
         let mut size = 0;
@@ -231,7 +231,7 @@ impl JournalHandler<'_> {
     }
 
     /// `None` while the round is put off.
-    fn begin_round(self, log: &Log, led: &SpanMap<Led>) -> Option<Round> {
+    fn begin_round(self, log: &JournalCore, led: &SpanMap<Led>) -> Option<CutRound> {
         let time = &self.engine.time;
         // First: a wait that counts on this round has left its notes before.
         let (number, needs_commit) = {
@@ -249,7 +249,7 @@ impl JournalHandler<'_> {
         };
         self.collect();
         let mut inbox = log.inbox.lock();
-        let mut round = Round {
+        let mut round = CutRound {
             number,
             needs_commit,
             keys: inbox.take_keys(),
@@ -277,7 +277,7 @@ impl JournalHandler<'_> {
     }
 
     /// Ends the waits of a round that has nothing left to read. No delta is in flight.
-    pub(super) fn end_round_if_done(self, log: &Log, state: &mut State) {
+    pub(super) fn end_round_if_done(self, log: &JournalCore, state: &mut JournalState) {
         debug_assert!(
             state.in_flight.is_none(),
             "no wait ends before its delta is applied"
@@ -291,7 +291,7 @@ impl JournalHandler<'_> {
     }
 
     /// Reads the next notes of the round, and adds the differences.
-    fn read_next(self, log: &Log, state: &mut State, output: &mut Output) {
+    fn read_next(self, log: &JournalCore, state: &mut JournalState, output: &mut DeltaDraft) {
         let Some(mut round) = state.round.take() else {
             return;
         };
@@ -305,7 +305,13 @@ impl JournalHandler<'_> {
         state.round = Some(round);
     }
 
-    fn read_round(self, log: &Log, state: &mut State, round: &mut Round, output: &mut Output) {
+    fn read_round(
+        self,
+        log: &JournalCore,
+        state: &mut JournalState,
+        round: &mut CutRound,
+        output: &mut DeltaDraft,
+    ) {
         debug_assert!(
             state.in_flight.is_none(),
             "the images have all earlier deltas"
@@ -364,7 +370,13 @@ impl JournalHandler<'_> {
     }
 
     /// Adds the records of a shard to its reading, and takes the differences out of that.
-    fn finish(self, state: &mut State, span: Span, reading: &mut Reading, output: &mut Output) {
+    fn finish(
+        self,
+        state: &mut JournalState,
+        span: Span,
+        reading: &mut Reading,
+        output: &mut DeltaDraft,
+    ) {
         let first_operation = output.operations.list.len();
         let (Some(image), Some(led)) = (state.images.get_mut(&span), state.led.get_mut(&span))
         else {
@@ -425,7 +437,7 @@ impl JournalHandler<'_> {
 
     /// Adds the holders that were noted since the round began, for the locks that the cut has read.
     /// Their notes stay for the next round.
-    fn add_new_holders(self, log: &Log, state: &State, readings: &mut Readings) {
+    fn add_new_holders(self, log: &JournalCore, state: &JournalState, readings: &mut Readings) {
         for (span, reading) in readings.by_rank.values_mut().map(|entry| &mut **entry) {
             let inbox = log.inbox.lock();
             if inbox.keys.is_empty() && inbox.spaces.is_empty() {
@@ -458,7 +470,7 @@ impl JournalHandler<'_> {
         }
     }
 
-    fn read_session(self, state: &State, readings: &mut Readings, core: &Arc<SessionCore>) {
+    fn read_session(self, state: &JournalState, readings: &mut Readings, core: &Arc<SessionCore>) {
         let (holder, core) = self.identify(Core::Session(Arc::clone(core)));
         let Core::Session(session) = &core else {
             return;
@@ -471,7 +483,13 @@ impl JournalHandler<'_> {
         }
     }
 
-    fn read_key(self, state: &mut State, readings: &mut Readings, key: Key, cores: Vec<Core>) {
+    fn read_key(
+        self,
+        state: &mut JournalState,
+        readings: &mut Readings,
+        key: Key,
+        cores: Vec<Core>,
+    ) {
         // Before the leases: a name is dropped only after them.
         let pin = self.engine.shards().pin(key, &key);
         // A key without a name is in no image. A grant that brings the name back leaves a note of
@@ -496,7 +514,7 @@ impl JournalHandler<'_> {
         self,
         reading: &mut Reading,
         image: &Image,
-        pins: &mut Pins,
+        pins: &mut NamePins,
         key: Key,
         mut cores: Vec<Core>,
     ) -> usize {
@@ -504,7 +522,7 @@ impl JournalHandler<'_> {
         // Its lease may begin at any moment, with a note of its own.
         let is_unknown = name.is_none() && self.node.routes.needs_name(key);
         let (row, sessions) = if is_unknown {
-            (Row::Free, vec![])
+            (KeyRow::Free, vec![])
         } else {
             self.read_row(key, name)
         };
@@ -525,7 +543,7 @@ impl JournalHandler<'_> {
     }
 
     /// Keeps the name of a key for as long as its row has a lease.
-    pub(super) fn pin_row(self, pins: &mut Pins, key: Key, row: &Row) {
+    pub(super) fn pin_row(self, pins: &mut NamePins, key: Key, row: &KeyRow) {
         let table = &self.engine.table;
         if !table.needs_name(key) {
             return;
@@ -545,7 +563,11 @@ impl JournalHandler<'_> {
     }
 
     /// All that a key has at one moment, and the sessions of its leases by token.
-    fn read_row(self, key: Key, name: Option<Arc<[u8]>>) -> (Row, Vec<(Token, Arc<SessionCore>)>) {
+    fn read_row(
+        self,
+        key: Key,
+        name: Option<Arc<[u8]>>,
+    ) -> (KeyRow, Vec<(Token, Arc<SessionCore>)>) {
         let engine = self.engine;
         let mut saver = Saver::new(engine, true);
         let mut sessions = vec![];
@@ -560,7 +582,7 @@ impl JournalHandler<'_> {
             saver.add(&part, seen);
         });
         if saver.len() == 0 {
-            return (Row::Free, sessions);
+            return (KeyRow::Free, sessions);
         }
         let now = saver.now;
         let transferred = std::mem::take(&mut saver.transferred);
@@ -585,14 +607,20 @@ impl JournalHandler<'_> {
         }
         row.transferred.sort_unstable();
         row.numberings.sort_by_key(|(token, _)| *token);
-        let mut row = Row::from(row);
+        let mut row = KeyRow::from(row);
         // So far, its times count from `now`.
         row.convert_times(|time| now.saturating_plus(time.since_origin()));
         (row, sessions)
     }
 
     #[inline(never)]
-    fn read_space(self, log: &Log, state: &State, readings: &mut Readings, space: Key) {
+    fn read_space(
+        self,
+        log: &JournalCore,
+        state: &JournalState,
+        readings: &mut Readings,
+        space: Key,
+    ) {
         let noted = self.engine.spaces().read_for_journal(space, || {
             log.inbox.lock().spaces.remove(&space).unwrap_or_default()
         });
@@ -616,8 +644,8 @@ impl JournalHandler<'_> {
 
     /// The changes that make the image agree with the reading.
     #[inline(never)]
-    fn compare(self, span: &Span, image: &Image, mut reading: Reading) -> Changes {
-        let mut changes = Changes::default();
+    fn compare(self, span: &Span, image: &Image, mut reading: Reading) -> SectionChanges {
+        let mut changes = SectionChanges::default();
         reading.sort();
         // The locks that were read, and that a heartbeat in this section prolongs.
         let mut prolonged = BTreeMap::new();

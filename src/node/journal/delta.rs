@@ -12,9 +12,9 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use self::operation::Operations;
-use super::row::{Patch, Row};
+use super::row::{KeyRow, Patch};
 use crate::checkpoint::{Bounds, SavedRange};
-use crate::node::stored_record::{Details, Role};
+use crate::node::stored_record::{LockDetails, RecordRole};
 use crate::queue::{LockName, Phase, Steps};
 use crate::routing::{Routing, Span};
 use crate::types::{Epoch, HolderId, Key, Nanos, SharedSort, Timestamp, Token};
@@ -22,7 +22,7 @@ use crate::types::{Epoch, HolderId, Key, Nanos, SharedSort, Timestamp, Token};
 /// One entry of the log, or a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Delta {
-    pub(crate) source: Source,
+    pub(crate) source: DeltaSource,
     /// Its position in the log: see `sequence.rs`. Zero in the snapshot of a span.
     pub(crate) index: u64,
     pub(crate) sections: Vec<Section>,
@@ -34,7 +34,7 @@ pub(crate) struct Delta {
 
 /// The cut that has made a delta. Zeros in a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Source {
+pub(crate) struct DeltaSource {
     /// Identifies the journal.
     pub(crate) origin: u64,
     /// The count of its cuts.
@@ -52,7 +52,7 @@ impl Delta {
     }
 
     pub(super) fn is_snapshot(&self) -> bool {
-        self.source == Source::default()
+        self.source == DeltaSource::default()
     }
 }
 
@@ -89,15 +89,15 @@ pub(crate) struct Section {
     pub(crate) time: Timestamp,
     pub(crate) start: Start,
     /// `None` in place of empty ones.
-    pub(crate) changes: Option<Box<Changes>>,
+    pub(crate) changes: Option<Box<SectionChanges>>,
     /// Its part of the delta's operations. They are applied after the changes.
     pub(crate) operations: Range<usize>,
 }
 
 /// The new state of keys, ranges and holders, in the form that fits any change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Changes {
-    pub(crate) rows: Vec<(Key, Row)>,
+pub(crate) struct SectionChanges {
+    pub(crate) rows: Vec<(Key, KeyRow)>,
     pub(crate) patches: Vec<Patch>,
     /// `None` for a lock that is over.
     pub(crate) ranges: Vec<(LockName, Option<SavedRange>)>,
@@ -105,7 +105,7 @@ pub(crate) struct Changes {
     pub(crate) holders: Vec<HolderChange>,
 }
 
-impl Changes {
+impl SectionChanges {
     /// `None` if they are empty.
     pub(crate) fn boxed(self) -> Option<Box<Self>> {
         let is_empty = self.rows.is_empty()
@@ -122,7 +122,7 @@ pub(crate) enum Start {
     /// The version before it.
     Previous,
     /// All that the journal has in its span, which has to be exactly this.
-    Bases(Vec<Base>),
+    Bases(Vec<EpochBase>),
     /// Nothing: it is a snapshot.
     Empty,
     /// It has no content, and says that the span has left this log.
@@ -131,7 +131,7 @@ pub(crate) enum Start {
 
 /// A part of an earlier shard that a new epoch continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Base {
+pub(crate) struct EpochBase {
     pub(crate) span: Span,
     pub(crate) version: Version,
     /// The offset from its times to those of the new leader.
@@ -140,12 +140,12 @@ pub(crate) struct Base {
 
 /// Names a record in an image. A session may have the id of another holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Holder {
+pub(crate) struct RecordName {
     pub(crate) id: HolderId,
     pub(crate) is_session: bool,
 }
 
-impl Holder {
+impl RecordName {
     #[inline]
     pub(crate) fn of_caller(id: HolderId) -> Self {
         Self {
@@ -157,10 +157,10 @@ impl Holder {
 
 /// The state of a holder besides its locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Header {
+pub(crate) enum HolderHeader {
     /// A transaction, a set, a lease or a call.
     Caller {
-        role: Role,
+        role: RecordRole,
         age: Option<u64>,
         phase: Phase,
         /// Until when the manager renews its locks.
@@ -184,7 +184,7 @@ pub(crate) enum SessionState {
 
 /// The steps and upgrades by which a holder has got a lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Listing {
+pub(crate) struct LockSteps {
     /// In a change: so many first steps of the lock in the image come before these.
     pub(crate) kept_steps: usize,
     pub(crate) steps: Steps,
@@ -196,10 +196,10 @@ pub(crate) struct Listing {
     /// Its key may not say where it is, and a split has to give its loss to the right half. A delta
     /// has this only for a lock that is lost. An image takes it from the row or range otherwise.
     pub(crate) home: Option<Home>,
-    pub(crate) details: Option<Box<Details>>,
+    pub(crate) details: Option<Box<LockDetails>>,
 }
 
-impl Listing {
+impl LockSteps {
     /// False for the lock of a guard.
     #[inline]
     pub(super) fn has_steps(&self) -> bool {
@@ -231,14 +231,14 @@ impl Home {
 /// The changes of one holder in one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HolderChange {
-    pub(crate) holder: Holder,
+    pub(crate) holder: RecordName,
     pub(crate) ttl: Duration,
     /// Without a lock, it is remembered until then.
     pub(crate) kept_until: Timestamp,
-    pub(crate) header: Header,
+    pub(crate) header: HolderHeader,
     pub(crate) unlisted: Vec<LockName>,
     /// A listed lock that the image lacks is lost.
-    pub(crate) listed: SmallVec<(LockName, Listing), 1>,
+    pub(crate) listed: SmallVec<(LockName, LockSteps), 1>,
     /// See [`SavedRecord::released`](crate::node::export_content::SavedRecord).
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
     /// A heartbeat: all its locks last until then, or longer.
@@ -248,10 +248,10 @@ pub(crate) struct HolderChange {
 impl HolderChange {
     /// One that changes no lock.
     pub(crate) fn new(
-        holder: Holder,
+        holder: RecordName,
         ttl: Duration,
         kept_until: Timestamp,
-        header: Header,
+        header: HolderHeader,
     ) -> Self {
         Self {
             holder,
@@ -320,7 +320,7 @@ pub(super) fn shifted(time: Timestamp, shift: i128) -> Timestamp {
         .min(LAST_TIME)
 }
 
-impl Header {
+impl HolderHeader {
     /// Whether it has steps that were rolled back.
     pub(crate) fn has_undone(&self) -> bool {
         matches!(self, Self::Caller { undone, .. } if !undone.is_empty())

@@ -46,14 +46,14 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 
 use super::{
-    Base, Changes, Delta, FullRow, Header, Holder, HolderChange, Home, Listing, Row, SessionState,
-    Source, Start, Version,
+    Delta, DeltaSource, EpochBase, FullRow, HolderChange, HolderHeader, Home, KeyRow, LockSteps,
+    RecordName, SectionChanges, SessionState, Start, Version,
 };
 use crate::checkpoint::SavedRange;
 use crate::node::ShardError;
-use crate::node::bytes::{Frame, Reader, Writer, flag};
-use crate::node::ended_transactions::{End, Ending};
-use crate::node::label::Client;
+use crate::node::bytes::{ByteReader, ByteWriter, FrameKind, flag};
+use crate::node::ended_transactions::{TransactionEnd, TransactionEnding};
+use crate::node::label::ClientRun;
 use crate::node::released_locks::{Released, Rest};
 use crate::node::stored_record::{LOCAL_SESSION, SESSION};
 use crate::queue::LockName;
@@ -64,7 +64,7 @@ const IS_KEPT: u64 = 1;
 const HAS_LIMIT: u64 = 2;
 
 pub(in crate::node) const FORMAT: u32 = 4;
-const FRAME: Frame = Frame {
+const FRAME: FrameKind = FrameKind {
     magic: *b"tenureJD",
     known: FORMAT,
     compact_from: 2,
@@ -78,19 +78,19 @@ const HAS_DETAILS: u64 = 2;
 
 /// The shared parts that were written, each with its number.
 #[derive(Default)]
-struct Written<'d> {
+struct WrittenParts<'d> {
     /// The last head of each holder.
-    heads: HashMap<Holder, (u64, &'d HolderChange), RandomState>,
+    heads: HashMap<RecordName, (u64, &'d HolderChange), RandomState>,
     head_count: u64,
-    ends: HashMap<*const End, u64, RandomState>,
+    ends: HashMap<*const TransactionEnd, u64, RandomState>,
 }
 
 /// The shared parts that were read. The heads have no locks.
 #[derive(Default)]
-pub(in crate::node) struct Known {
+pub(in crate::node) struct ReadParts {
     heads: Vec<HolderChange>,
-    ends: Vec<Arc<End>>,
-    last_client: Option<Arc<Client>>,
+    ends: Vec<Arc<TransactionEnd>>,
+    last_client: Option<Arc<ClientRun>>,
 }
 
 fn has_same_head(one: &HolderChange, other: &HolderChange) -> bool {
@@ -107,7 +107,7 @@ pub(in crate::node) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
         .filter_map(|section| section.changes.as_ref());
     let rows: usize = changes.map(|changes| changes.rows.len()).sum();
     let items = rows + delta.sections.len() + delta.operations.list.len();
-    let mut out = Writer::new(FRAME, FORMAT, 256 + 80 * items);
+    let mut out = ByteWriter::new(FRAME, FORMAT, 256 + 80 * items);
     out.put(fingerprint.to_le_bytes());
     for number in [delta.source.origin, delta.source.cut, delta.index] {
         out.put(number.to_le_bytes());
@@ -130,10 +130,10 @@ pub(in crate::node) fn open(
     fingerprint: u128,
     bytes: &[u8],
     framing: Framing,
-) -> Result<(u32, Reader<'_>), ShardError> {
+) -> Result<(u32, ByteReader<'_>), ShardError> {
     let opened = match framing {
-        Framing::Bare => Reader::new(bytes, FRAME),
-        Framing::Enclosed => Reader::enclosed(bytes, FRAME),
+        Framing::Bare => ByteReader::new(bytes, FRAME),
+        Framing::Enclosed => ByteReader::enclosed(bytes, FRAME),
     };
     let (format, mut reader) = opened.map_err(|error| match error {
         ShardError::NotAnExport if has_damaged_magic(fingerprint, bytes) => ShardError::Damaged,
@@ -152,8 +152,8 @@ pub(in crate::node) fn open(
 /// `read_sections` reads all that follows the head. Time and memory are linear in the number of
 /// bytes.
 pub(in crate::node) fn read(
-    mut reader: Reader<'_>,
-    read_sections: impl FnOnce(&mut Reader<'_>, &mut Delta) -> Option<()>,
+    mut reader: ByteReader<'_>,
+    read_sections: impl FnOnce(&mut ByteReader<'_>, &mut Delta) -> Option<()>,
 ) -> Result<Delta, ShardError> {
     match reader.delta(read_sections) {
         Some(delta) if reader.len() == 0 => Ok(delta),
@@ -167,10 +167,10 @@ fn has_damaged_magic(fingerprint: u128, bytes: &[u8]) -> bool {
     let rest = bytes.get(FRAME.magic.len()..).unwrap_or_default();
     let content = rest.get(size_of_val(&FORMAT)..).unwrap_or_default();
     content.starts_with(&fingerprint.to_le_bytes())
-        && Reader::new(&[&FRAME.magic, rest].concat(), FRAME).is_ok()
+        && ByteReader::new(&[&FRAME.magic, rest].concat(), FRAME).is_ok()
 }
 
-impl Writer {
+impl ByteWriter {
     fn version(&mut self, version: Version) {
         self.epoch(version.epoch);
         self.number(version.number);
@@ -194,7 +194,7 @@ impl Writer {
 
     /// The lists of a section's rows, locks in spaces, and holders.
     #[inline(never)]
-    fn changes<'d>(&mut self, changes: &'d Changes, written: &mut Written<'d>) {
+    fn changes<'d>(&mut self, changes: &'d SectionChanges, written: &mut WrittenParts<'d>) {
         self.list(&changes.rows, Self::row);
         self.list(&changes.ranges, |out, (lock, range)| {
             out.option(range.as_ref(), Self::range);
@@ -209,7 +209,7 @@ impl Writer {
     }
 
     #[inline]
-    fn end(&mut self, end: &Arc<End>, written: &mut Written<'_>) {
+    fn end(&mut self, end: &Arc<TransactionEnd>, written: &mut WrittenParts<'_>) {
         let next = written.ends.len() as u64 + 1;
         let number = *written.ends.entry(Arc::as_ptr(end)).or_insert(next);
         if number < next {
@@ -219,19 +219,19 @@ impl Writer {
         self.whole_end(end);
     }
 
-    fn whole_end(&mut self, end: &End) {
+    fn whole_end(&mut self, end: &TransactionEnd) {
         self.id(end.id);
         match &end.ending {
-            Ending::Committed => self.put([0]),
-            Ending::Lost(lock) => {
+            TransactionEnding::Committed => self.put([0]),
+            TransactionEnding::Lost(lock) => {
                 self.put([1]);
                 self.lock(**lock);
             }
-            Ending::Aborted(by) => {
+            TransactionEnding::Aborted(by) => {
                 self.put([2]);
                 self.owner(*by);
             }
-            Ending::CommittedInPart(ranges) => {
+            TransactionEnding::CommittedInPart(ranges) => {
                 self.put([3]);
                 self.released(&ranges.to_vec());
             }
@@ -246,19 +246,19 @@ impl Writer {
         });
     }
 
-    fn row(&mut self, (key, row): &(Key, Row)) {
+    fn row(&mut self, (key, row): &(Key, KeyRow)) {
         let row = match row {
-            Row::Free => {
+            KeyRow::Free => {
                 self.put([0]);
                 return self.key(*key);
             }
-            Row::Plain(only) => {
+            KeyRow::Plain(only) => {
                 self.put([1]);
                 self.saved_hold(&only.saved_hold(*key), false);
                 return self.option(row.name(), Self::string);
             }
-            Row::Shared(_) => &row.to_full(*key),
-            Row::Full(row) => &**row,
+            KeyRow::Shared(_) => &row.to_full(*key),
+            KeyRow::Full(row) => &**row,
         };
         self.put([2]);
         self.full_row(*key, row);
@@ -284,7 +284,7 @@ impl Writer {
         });
     }
 
-    fn head<'d>(&mut self, change: &'d HolderChange, written: &mut Written<'d>) {
+    fn head<'d>(&mut self, change: &'d HolderChange, written: &mut WrittenParts<'d>) {
         let known = written.heads.get(&change.holder);
         if let Some((number, _)) = known.filter(|(_, own)| has_same_head(own, change)) {
             return self.number(*number);
@@ -305,8 +305,8 @@ impl Writer {
     fn holder<'d>(
         &mut self,
         change: &'d HolderChange,
-        rows: &[(Key, Row)],
-        written: &mut Written<'d>,
+        rows: &[(Key, KeyRow)],
+        written: &mut WrittenParts<'d>,
     ) {
         self.head(change, written);
         self.list(&change.unlisted, |out, lock| out.lock(*lock));
@@ -329,7 +329,7 @@ impl Writer {
         self.released(&change.released);
     }
 
-    fn listed(&mut self, lock @ (key, token): LockName, rows: &[(Key, Row)]) {
+    fn listed(&mut self, lock @ (key, token): LockName, rows: &[(Key, KeyRow)]) {
         let at = rows.binary_search_by_key(&key, |(own, _)| *own).ok();
         if let Some(at) = at.filter(|&at| rows[at].1.only_token() == Some(token)) {
             return self.number(at as u64 + 1);
@@ -338,9 +338,9 @@ impl Writer {
         self.lock(lock);
     }
 
-    fn header(&mut self, header: &Header) {
+    fn header(&mut self, header: &HolderHeader) {
         match *header {
-            Header::Caller {
+            HolderHeader::Caller {
                 ref role,
                 age,
                 phase,
@@ -356,7 +356,7 @@ impl Writer {
                     out.number(steps.end);
                 });
             }
-            Header::Session { has_id, state } => {
+            HolderHeader::Session { has_id, state } => {
                 self.put([if has_id { SESSION } else { LOCAL_SESSION }]);
                 match state {
                     SessionState::Expired => self.put([0]),
@@ -371,13 +371,13 @@ impl Writer {
     }
 }
 
-impl Reader<'_> {
+impl ByteReader<'_> {
     fn delta(
         &mut self,
         read_sections: impl FnOnce(&mut Self, &mut Delta) -> Option<()>,
     ) -> Option<Delta> {
         let mut delta = Delta {
-            source: Source {
+            source: DeltaSource {
                 origin: self.hash()?,
                 cut: self.hash()?,
             },
@@ -392,8 +392,8 @@ impl Reader<'_> {
         Version::checked(self.epoch()?, self.number()?)
     }
 
-    fn base(&mut self) -> Option<Base> {
-        Some(Base {
+    fn base(&mut self) -> Option<EpochBase> {
+        Some(EpochBase {
             span: self.span()?,
             version: self.version()?,
             shift: i128::from_le_bytes(self.take()?),
@@ -419,9 +419,9 @@ impl Reader<'_> {
     }
 
     #[inline(never)]
-    fn changes(&mut self, known: &mut Known) -> Option<Changes> {
+    fn changes(&mut self, known: &mut ReadParts) -> Option<SectionChanges> {
         let rows = self.list(Self::row)?;
-        Some(Changes {
+        Some(SectionChanges {
             ranges: self.list(Self::range_change)?,
             holders: self.list(|reader| reader.holder(&rows, known))?,
             rows,
@@ -437,7 +437,7 @@ impl Reader<'_> {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(in crate::node) fn end(&mut self, known: &mut Known) -> Option<Arc<End>> {
+    pub(in crate::node) fn end(&mut self, known: &mut ReadParts) -> Option<Arc<TransactionEnd>> {
         if let Some(at) = self.reference()? {
             return known.ends.get(at).cloned();
         }
@@ -446,29 +446,29 @@ impl Reader<'_> {
         Some(end)
     }
 
-    fn whole_end(&mut self) -> Option<Arc<End>> {
+    fn whole_end(&mut self) -> Option<Arc<TransactionEnd>> {
         let id = self.id()?;
         let ending = match self.take()? {
-            [0] => Ending::Committed,
-            [1] => Ending::Lost(Box::new(self.lock()?)),
-            [2] => Ending::Aborted(self.owner()?),
-            [3] => Ending::of_commit(&Released::from_slice(&self.released()?)),
+            [0] => TransactionEnding::Committed,
+            [1] => TransactionEnding::Lost(Box::new(self.lock()?)),
+            [2] => TransactionEnding::Aborted(self.owner()?),
+            [3] => TransactionEnding::of_commit(&Released::from_slice(&self.released()?)),
             _ => return None,
         };
-        Some(Arc::new(End::new(id, ending, self.hashes()?)))
+        Some(Arc::new(TransactionEnd::new(id, ending, self.hashes()?)))
     }
 
     pub(in crate::node) fn released(&mut self) -> Option<Vec<(u64, Rest)>> {
         self.list(|reader| Some((reader.hash()?, reader.pieces()?)))
     }
 
-    pub(in crate::node) fn row(&mut self) -> Option<(Key, Row)> {
+    pub(in crate::node) fn row(&mut self) -> Option<(Key, KeyRow)> {
         match self.take()? {
-            [0] => Some((self.key()?, Row::Free)),
+            [0] => Some((self.key()?, KeyRow::Free)),
             [1] => {
                 let (only, was_transferred) = self.saved_hold()?;
                 let name = self.option(Self::string)?.map(Into::into);
-                (!was_transferred).then(|| (only.key, Row::of_hold(&only, name)))
+                (!was_transferred).then(|| (only.key, KeyRow::of_hold(&only, name)))
             }
             [2] => self.full_row().map(|(key, row)| (key, row.into())),
             _ => None,
@@ -502,7 +502,7 @@ impl Reader<'_> {
         is_valid.then_some((key, row))
     }
 
-    pub(in crate::node) fn head(&mut self, known: &mut Known) -> Option<HolderChange> {
+    pub(in crate::node) fn head(&mut self, known: &mut ReadParts) -> Option<HolderChange> {
         if let Some(at) = self.reference()? {
             return known.heads.get(at).cloned();
         }
@@ -520,12 +520,12 @@ impl Reader<'_> {
         let ttl = self.time()?;
         let kept_until = self.timestamp()?;
         let header = self.header()?;
-        let is_session = matches!(header, Header::Session { .. });
-        let holder = Holder { id, is_session };
+        let is_session = matches!(header, HolderHeader::Session { .. });
+        let holder = RecordName { id, is_session };
         Some(HolderChange::new(holder, ttl, kept_until, header))
     }
 
-    fn holder(&mut self, rows: &[(Key, Row)], known: &mut Known) -> Option<HolderChange> {
+    fn holder(&mut self, rows: &[(Key, KeyRow)], known: &mut ReadParts) -> Option<HolderChange> {
         let mut change = self.head(known)?;
         change.unlisted = self.list(Self::lock)?;
         for _ in 0..self.number()? {
@@ -537,7 +537,7 @@ impl Reader<'_> {
         Some(change)
     }
 
-    pub(in crate::node) fn listed(&mut self, rows: &[(Key, Row)]) -> Option<LockName> {
+    pub(in crate::node) fn listed(&mut self, rows: &[(Key, KeyRow)]) -> Option<LockName> {
         let Some(at) = self.reference()? else {
             return self.lock();
         };
@@ -545,13 +545,13 @@ impl Reader<'_> {
         Some((*key, row.only_token()?))
     }
 
-    fn listing(&mut self, known: &mut Known) -> Option<Listing> {
-        let mut listing = Listing {
+    fn listing(&mut self, known: &mut ReadParts) -> Option<LockSteps> {
+        let mut listing = LockSteps {
             kept_steps: self.number()?.try_into().ok()?,
             steps: self.steps()?,
             kept_tokens: self.number()?.try_into().ok()?,
             earlier: self.list(|reader| reader.number().map(Token))?,
-            ..Listing::default()
+            ..LockSteps::default()
         };
         let flags = self.flags_up_to(HAS_DETAILS)?;
         listing.home = self
@@ -563,9 +563,9 @@ impl Reader<'_> {
         Some(listing)
     }
 
-    fn header(&mut self) -> Option<Header> {
+    fn header(&mut self) -> Option<HolderHeader> {
         match self.take()? {
-            [tag @ (LOCAL_SESSION | SESSION)] => Some(Header::Session {
+            [tag @ (LOCAL_SESSION | SESSION)] => Some(HolderHeader::Session {
                 has_id: tag == SESSION,
                 state: match self.take()? {
                     [0] => SessionState::Expired,
@@ -574,7 +574,7 @@ impl Reader<'_> {
                     _ => return None,
                 },
             }),
-            [tag] => Some(Header::Caller {
+            [tag] => Some(HolderHeader::Caller {
                 role: self.role(tag)?,
                 age: self.option(Self::number)?,
                 phase: self.phase()?,

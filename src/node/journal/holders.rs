@@ -17,27 +17,27 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::JournalHandler;
-use super::delta::{Header, Holder, HolderChange, Listing, SessionState};
-use super::image::{Image, Record};
+use super::delta::{HolderChange, HolderHeader, LockSteps, RecordName, SessionState};
+use super::image::{Image, ImageRecord};
 use super::listed::Listings;
 use super::reading::{Reading, Touched};
 use crate::engine::seam::Core;
 use crate::engine::ticks::nanos;
-use crate::node::stored_record::Role;
+use crate::node::stored_record::RecordRole;
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
 use crate::routing::Span;
 use crate::types::{HolderId, Tick, Timestamp, Token};
 
 /// A holder as it is now, as far as the cut has read its keys.
-struct Present {
+struct CurrentHolder {
     /// Nothing is listed or unlisted yet.
     change: HolderChange,
     locks: BTreeSet<LockName>,
 }
 
-impl Present {
+impl CurrentHolder {
     /// A holder that the node does not know: it keeps the header of its record.
-    fn unknown(holder: Holder, old: &Record) -> Self {
+    fn unknown(holder: RecordName, old: &ImageRecord) -> Self {
         Self {
             change: HolderChange::new(holder, old.ttl, old.kept_until, old.header.clone()),
             locks: BTreeSet::new(),
@@ -47,23 +47,23 @@ impl Present {
 
 impl JournalHandler<'_> {
     /// The name of a holder in images. A session without an id has the one that it would get.
-    pub(super) fn identify(self, core: Core) -> (Holder, Core) {
+    pub(super) fn identify(self, core: Core) -> (RecordName, Core) {
         let (id, is_session) = match &core {
             Core::Transaction(core) => (HolderId::new(core.owner, core.state.lock().number), false),
             Core::Session(core) => (self.engine.sessions().future_id(core), true),
         };
-        (Holder { id, is_session }, core)
+        (RecordName { id, is_session }, core)
     }
 
     #[inline(never)]
-    pub(super) fn identify_all(self, cores: &[Core]) -> Vec<(Holder, Core)> {
+    pub(super) fn identify_all(self, cores: &[Core]) -> Vec<(RecordName, Core)> {
         cores
             .iter()
             .map(|core| self.identify(core.clone()))
             .collect()
     }
 
-    fn find(self, Holder { id, is_session }: Holder) -> Option<Core> {
+    fn find(self, RecordName { id, is_session }: RecordName) -> Option<Core> {
         if is_session {
             self.engine.sessions().find(id).map(Core::Session)
         } else {
@@ -79,7 +79,7 @@ impl JournalHandler<'_> {
     pub(super) fn compare_holder(
         self,
         span: &Span,
-        holder: Holder,
+        holder: RecordName,
         mut touched: Touched,
         image: &Image,
         reading: &Reading,
@@ -103,10 +103,10 @@ impl JournalHandler<'_> {
         let is_known = present.is_some();
         let mut present = match present {
             Some(present) => present,
-            None => Present::unknown(holder, old?),
+            None => CurrentHolder::unknown(holder, old?),
         };
         let change = &mut present.change;
-        let has_id = matches!(change.header, Header::Session { has_id: true, .. });
+        let has_id = matches!(change.header, HolderHeader::Session { has_id: true, .. });
         let no_locks = Listings::default();
         let listed = old.map_or(&no_locks, |old| &old.locks);
         let mut read = vec![];
@@ -139,7 +139,7 @@ impl JournalHandler<'_> {
             }
             for lock in own {
                 if !listed.contains(lock) {
-                    change.listed.push((lock, Listing::default()));
+                    change.listed.push((lock, LockSteps::default()));
                 }
                 read.push(lock);
             }
@@ -159,9 +159,11 @@ impl JournalHandler<'_> {
             change.kept_until = change.kept_until.max(soon);
         }
         change.prolonged = match change.header {
-            Header::Session { state, .. } => heartbeat_of_session(state, old),
-            Header::Caller { .. } if count == read.len() => heartbeat_of(&read, image, reading),
-            Header::Caller { .. } => None,
+            HolderHeader::Session { state, .. } => heartbeat_of_session(state, old),
+            HolderHeader::Caller { .. } if count == read.len() => {
+                heartbeat_of(&read, image, reading)
+            }
+            HolderHeader::Caller { .. } => None,
         };
         let is_same = old.is_some_and(|old| old.header == change.header)
             && change.listed.is_empty()
@@ -171,7 +173,7 @@ impl JournalHandler<'_> {
     }
 
     /// Whether another transaction of the same owner lists the lock.
-    fn has_passed_on(self, Holder { id, .. }: Holder, lock: LockName) -> bool {
+    fn has_passed_on(self, RecordName { id, .. }: RecordName, lock: LockName) -> bool {
         let other = self.engine.transactions().publisher(id.owner(), lock);
         other.is_some_and(|other| {
             let state = other.state.lock();
@@ -182,17 +184,17 @@ impl JournalHandler<'_> {
     /// `None` if it has another id by now, after a restart.
     fn read_transaction(
         self,
-        holder: Holder,
+        holder: RecordName,
         core: &TransactionCore,
         touched: &Touched,
-    ) -> Option<Present> {
+    ) -> Option<CurrentHolder> {
         let time = &self.engine.time;
         let state = core.state.lock();
         if state.number != holder.id.number() {
             return None;
         }
-        let header = Header::Caller {
-            role: Role::Transaction,
+        let header = HolderHeader::Caller {
+            role: RecordRole::Transaction,
             age: state.age,
             phase: state.phase,
             renewed_until: time.start_of(state.renew_until),
@@ -207,7 +209,7 @@ impl JournalHandler<'_> {
                 }
             }
         }
-        Some(Present {
+        Some(CurrentHolder {
             change: HolderChange::new(holder, core.ttl, Timestamp::ZERO, header),
             locks,
         })
@@ -215,11 +217,11 @@ impl JournalHandler<'_> {
 
     fn read_session_state(
         self,
-        holder: Holder,
+        holder: RecordName,
         core: &Arc<SessionCore>,
         touched: &Touched,
         span: &Span,
-    ) -> Present {
+    ) -> CurrentHolder {
         let mut book = core.book.lock();
         // Before the deadline is read: see `notes.rs`.
         if !touched.leases.is_empty() {
@@ -252,8 +254,8 @@ impl JournalHandler<'_> {
         } else {
             Timestamp::ZERO
         };
-        let header = Header::Session { has_id, state };
-        Present {
+        let header = HolderHeader::Session { has_id, state };
+        CurrentHolder {
             change: HolderChange::new(holder, core.ttl, kept_until, header),
             locks,
         }
@@ -261,12 +263,12 @@ impl JournalHandler<'_> {
 }
 
 /// The deadline of a session, if the image has an earlier one.
-fn heartbeat_of_session(state: SessionState, old: Option<&Record>) -> Option<Timestamp> {
+fn heartbeat_of_session(state: SessionState, old: Option<&ImageRecord>) -> Option<Timestamp> {
     let SessionState::Live(deadline) = state else {
         return None;
     };
     match old.map(|old| &old.header) {
-        Some(&Header::Session { state: known, .. }) if known >= state => None,
+        Some(&HolderHeader::Session { state: known, .. }) if known >= state => None,
         _ => Some(deadline),
     }
 }

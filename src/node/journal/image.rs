@@ -12,18 +12,18 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
-use self::grants::{Grants, Lookup};
+use self::grants::{GrantLookup, ImageGrants};
 use self::heartbeats::Heartbeats;
-use super::delta::operation::{Frees, Head, Operation, Operations};
+use super::delta::operation::{DeltaOperation, Frees, OperationHead, Operations};
 use super::delta::{
-    Changes, Delta, Header, Holder, HolderChange, Home, LAST_TIME, Listing, Section, SessionState,
-    Start, Version, shifted,
+    Delta, HolderChange, HolderHeader, Home, LAST_TIME, LockSteps, RecordName, Section,
+    SectionChanges, SessionState, Start, Version, shifted,
 };
-use super::listed::{Listed, Listings};
-use super::row::Row;
+use super::listed::{ListedPairs, Listings};
+use super::row::KeyRow;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::ticks::nanos;
-use crate::node::ended_transactions::Ends;
+use crate::node::ended_transactions::ShardEnds;
 use crate::node::released_locks::{Released, Rest};
 use crate::queue::LockName;
 use crate::routing::{Router, Routing, Span};
@@ -36,9 +36,9 @@ const PURGE_PAUSE: Nanos = Nanos(20_000);
 /// An image with more locks and holders is not searched for its next deadline.
 const MOST_SEARCHED: usize = 4096;
 
-type Rows = HashMap<Key, Row, RandomState>;
+type ImageRows = HashMap<Key, KeyRow, RandomState>;
 /// Boxed, since a third of a map is empty.
-type Records = HashMap<Holder, Box<Record>, RandomState>;
+type ImageRecords = HashMap<RecordName, Box<ImageRecord>, RandomState>;
 
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
@@ -52,16 +52,16 @@ pub(super) struct Image {
     /// heartbeat reaches it.
     pub(super) paused_at: Option<Timestamp>,
     /// None of them is free.
-    rows: Rows,
+    rows: ImageRows,
     pub(super) ranges: BTreeMap<LockName, SavedRange>,
-    records: Records,
+    records: ImageRecords,
     /// The leases that are in neither `rows` nor `records` (`grants.rs`).
-    grants: Grants,
-    ends: Ends,
+    grants: ImageGrants,
+    ends: ShardEnds,
     /// The ends that have come in their short form, until they are filed.
-    commits: Ends<(HolderId, u64)>,
+    commits: ShardEnds<(HolderId, u64)>,
     /// The locks that the records list.
-    listed: Listed,
+    listed: ListedPairs,
     heartbeats: Heartbeats,
     /// When the records are next checked for those to forget, if there are any.
     purge_at: Option<Timestamp>,
@@ -69,21 +69,21 @@ pub(super) struct Image {
 
 /// A holder; see [`HolderChange`].
 #[derive(Clone, Debug)]
-pub(super) struct Record {
+pub(super) struct ImageRecord {
     pub(super) ttl: Duration,
     pub(super) kept_until: Timestamp,
-    pub(super) header: Header,
+    pub(super) header: HolderHeader,
     pub(super) locks: Listings,
     released: Option<Box<Released>>,
 }
 
-impl Record {
+impl ImageRecord {
     #[inline]
     fn empty() -> Self {
         Self {
             ttl: Duration::ZERO,
             kept_until: Timestamp::ZERO,
-            header: Header::Session {
+            header: HolderHeader::Session {
                 has_id: false,
                 state: SessionState::Expired,
             },
@@ -93,7 +93,7 @@ impl Record {
     }
 
     #[inline]
-    fn take_head(&mut self, head: &Head) {
+    fn take_head(&mut self, head: &OperationHead) {
         self.ttl = head.ttl.to_duration();
         self.kept_until = head.kept_until;
         self.header.update(head.header());
@@ -131,7 +131,7 @@ impl Record {
     /// Makes all its locks last until then, or longer.
     fn prolong(
         &self,
-        rows: &mut Rows,
+        rows: &mut ImageRows,
         ranges: &mut BTreeMap<LockName, SavedRange>,
         until: Timestamp,
     ) {
@@ -157,9 +157,9 @@ impl Record {
 
 /// The record of a holder. It is made if there is none, and needs a head then.
 #[inline]
-fn record_of(records: &mut Records, id: HolderId) -> &mut Record {
-    let record = records.entry(Holder::of_caller(id));
-    record.or_insert_with(|| Box::new(Record::empty()))
+fn record_of(records: &mut ImageRecords, id: HolderId) -> &mut ImageRecord {
+    let record = records.entry(RecordName::of_caller(id));
+    record.or_insert_with(|| Box::new(ImageRecord::empty()))
 }
 
 /// The holds of one key.
@@ -244,26 +244,29 @@ impl Image {
     }
 
     /// Its deadlines may lack a heartbeat (`heartbeats.rs`).
-    pub(super) fn row(&self, key: Key) -> &Row {
-        debug_assert!(!self.grants.has(Lookup::Key(key)), "the key is filed");
-        self.rows.get(&key).unwrap_or(&Row::Free)
+    pub(super) fn row(&self, key: Key) -> &KeyRow {
+        debug_assert!(!self.grants.has(GrantLookup::Key(key)), "the key is filed");
+        self.rows.get(&key).unwrap_or(&KeyRow::Free)
     }
 
-    pub(super) fn record(&self, holder: Holder) -> Option<&Record> {
+    pub(super) fn record(&self, holder: RecordName) -> Option<&ImageRecord> {
         debug_assert!(
-            holder.is_session || !self.grants.has(Lookup::Holder(holder.id)),
+            holder.is_session || !self.grants.has(GrantLookup::Holder(holder.id)),
             "the holder is filed"
         );
         Some(self.records.get(&holder)?)
     }
 
     pub(super) fn has_row(&self, key: Key) -> bool {
-        self.rows.contains_key(&key) || self.grants.has(Lookup::Key(key))
+        self.rows.contains_key(&key) || self.grants.has(GrantLookup::Key(key))
     }
 
     /// The deadline of a lease, or of a lock in a space.
     pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Timestamp> {
-        let of_lease = match self.grants.find(Lookup::Key(key), |own| own.token == token) {
+        let of_lease = match self
+            .grants
+            .find(GrantLookup::Key(key), |own| own.token == token)
+        {
             Some(grant) => Some(grant.deadline),
             None => {
                 (self.rows.get(&key)).and_then(|row| self.with_heartbeats(key, row).deadline(token))
@@ -295,7 +298,7 @@ impl Image {
             note(range.remaining.after_origin());
         }
         for record in self.records.values() {
-            if let Header::Session {
+            if let HolderHeader::Session {
                 state: SessionState::Live(deadline),
                 ..
             } = record.header
@@ -324,7 +327,7 @@ impl Image {
 
     /// The latest deadline among the locks of a record, if the image has any of them.
     #[inline(never)]
-    pub(super) fn last_deadline_of(&self, record: &Record) -> Option<Timestamp> {
+    pub(super) fn last_deadline_of(&self, record: &ImageRecord) -> Option<Timestamp> {
         let mut last = None;
         for &lock in record.locks.keys() {
             last = last.max(self.deadline(lock));
@@ -333,7 +336,7 @@ impl Image {
     }
 
     /// The holders that list a lock of that key.
-    pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = Holder> {
+    pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = RecordName> {
         self.listed.holders_of(key)
     }
 
@@ -366,7 +369,7 @@ impl Image {
         freed
     }
 
-    fn set_row(&mut self, key: Key, row: Row) {
+    fn set_row(&mut self, key: Key, row: KeyRow) {
         self.settle_before_row(key, &row);
         if row.is_free() {
             self.rows.remove(&key);
@@ -376,7 +379,7 @@ impl Image {
     }
 
     #[inline(never)]
-    fn apply_changes(&mut self, changes: Changes, routing: Routing) {
+    fn apply_changes(&mut self, changes: SectionChanges, routing: Routing) {
         for (key, row) in changes.rows {
             self.file_key(key);
             self.set_row(key, row);
@@ -403,7 +406,7 @@ impl Image {
     /// The smallest span that has or had a listed lock, if that is known.
     pub(super) fn home_of(
         (key, _): LockName,
-        listing: &Listing,
+        listing: &LockSteps,
         routes: Router<'_>,
     ) -> Option<Span> {
         if let Some(home) = &listing.home {
@@ -426,7 +429,7 @@ impl Image {
         let record = self
             .records
             .entry(holder)
-            .or_insert_with(|| Box::new(Record::empty()));
+            .or_insert_with(|| Box::new(ImageRecord::empty()));
         record.ttl = change.ttl;
         record.kept_until = change.kept_until;
         record.header.update(change.header);
@@ -451,7 +454,7 @@ impl Image {
             if let Some(range) = self.ranges.get(&lock) {
                 listing.home = Some(Home::span(extent_of(range, routing)));
             } else if routing == Routing::Ranges && listing.home.is_none() && !holder.is_session {
-                let name = self.rows.get(&lock.0).and_then(Row::shared_name);
+                let name = self.rows.get(&lock.0).and_then(KeyRow::shared_name);
                 listing.home = name.cloned().map(Home::Name);
             }
             let kept = std::mem::take(&mut listing.kept_steps);
@@ -542,7 +545,7 @@ impl Image {
         let first = records.values().map(|record| record.next_check(now)).min();
         self.purge_at = first.map(|first| first.max(earliest));
         if records.is_empty() {
-            self.listed = Listed::default();
+            self.listed = ListedPairs::default();
         } else {
             shrink(&mut records);
             self.records = records;
@@ -584,7 +587,8 @@ impl Image {
                 });
             let has_past = record.released.is_some() || record.header.has_past();
             // A session may have asked in each part, and sends its heartbeats there.
-            let is_named_session = matches!(record.header, Header::Session { has_id: true, .. });
+            let is_named_session =
+                matches!(record.header, HolderHeader::Session { has_id: true, .. });
             if !had_locks || !record.locks.is_empty() || has_past || is_named_session {
                 part.add_record(holder, record);
             }
@@ -592,7 +596,7 @@ impl Image {
         part
     }
 
-    fn add_record(&mut self, holder: Holder, other: Box<Record>) {
+    fn add_record(&mut self, holder: RecordName, other: Box<ImageRecord>) {
         self.purge_by(other.kept_until);
         for (lock, listing) in other.locks.iter() {
             self.listed.list(lock.0, holder, listing);
@@ -656,12 +660,12 @@ impl Image {
 
     /// Adds the whole image to a snapshot, at that reading of this node's clock.
     pub(super) fn add_to(&self, snapshot: &mut Delta, span: Span, now: Timestamp) {
-        let mut changes = Changes {
+        let mut changes = SectionChanges {
             rows: self
                 .rows()
                 .map(|(key, row)| (key, row.into_owned()))
                 .collect(),
-            ..Changes::default()
+            ..SectionChanges::default()
         };
         for (&lock, range) in &self.ranges {
             changes.ranges.push((lock, Some(range.clone())));
@@ -675,7 +679,7 @@ impl Image {
         let first = operations.len();
         for (until, end) in self.all_ends().iter() {
             let end = Arc::clone(end);
-            operations.push(Operation::End {
+            operations.push(DeltaOperation::End {
                 frees: Frees::Named,
                 until,
                 end,
@@ -689,7 +693,7 @@ impl Image {
     }
 
     /// The change that makes this record in an image without it.
-    fn snapshot_of_holder(&self, holder: Holder, record: &Record) -> HolderChange {
+    fn snapshot_of_holder(&self, holder: RecordName, record: &ImageRecord) -> HolderChange {
         let mut change =
             HolderChange::new(holder, record.ttl, record.kept_until, record.header.clone());
         for (&lock, listing) in record.locks.iter() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, btree_map};
 
 use foldhash::fast::RandomState;
 
-use super::delta::{Holder, Listing};
+use super::delta::{LockSteps, RecordName};
 use crate::queue::LockName;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Token};
@@ -12,20 +12,20 @@ use crate::types::{HolderId, Key, Token};
 /// A sorted map. Most have one item, which takes no allocation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Listings {
-    only: Option<(LockName, Listing)>,
+    only: Option<(LockName, LockSteps)>,
     /// `None` while there is an `only` one. An empty map is larger, and slower to drop.
     #[expect(clippy::box_collection, reason = "most records have none")]
-    all: Option<Box<BTreeMap<LockName, Listing>>>,
+    all: Option<Box<BTreeMap<LockName, LockSteps>>>,
 }
 
 /// Items of [`Listings`], in their order.
-pub(super) enum Iter<'l> {
-    Only(Option<&'l (LockName, Listing)>),
-    All(btree_map::Range<'l, LockName, Listing>),
+pub(super) enum ListingsIter<'l> {
+    Only(Option<&'l (LockName, LockSteps)>),
+    All(btree_map::Range<'l, LockName, LockSteps>),
 }
 
-impl<'l> Iterator for Iter<'l> {
-    type Item = (&'l LockName, &'l Listing);
+impl<'l> Iterator for ListingsIter<'l> {
+    type Item = (&'l LockName, &'l LockSteps);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -47,22 +47,22 @@ impl Listings {
 
     /// Its items from that lock on.
     #[inline]
-    fn starting_at(&self, first: LockName) -> Iter<'_> {
+    fn starting_at(&self, first: LockName) -> ListingsIter<'_> {
         match &self.all {
-            Some(all) => Iter::All(all.range(first..)),
-            None => Iter::Only(self.only.as_ref().filter(|only| only.0 >= first)),
+            Some(all) => ListingsIter::All(all.range(first..)),
+            None => ListingsIter::Only(self.only.as_ref().filter(|only| only.0 >= first)),
         }
     }
 
     #[inline]
-    pub(super) fn iter(&self) -> Iter<'_> {
+    pub(super) fn iter(&self) -> ListingsIter<'_> {
         debug_assert!(
             self.only.is_none() || self.all.is_none(),
             "one field has all entries"
         );
         match &self.all {
-            Some(all) => Iter::All(all.range(..)),
-            None => Iter::Only(self.only.as_ref()),
+            Some(all) => ListingsIter::All(all.range(..)),
+            None => ListingsIter::Only(self.only.as_ref()),
         }
     }
 
@@ -72,12 +72,12 @@ impl Listings {
     }
 
     #[inline]
-    pub(super) fn of_key(&self, key: Key) -> impl Iterator<Item = (&LockName, &Listing)> {
+    pub(super) fn of_key(&self, key: Key) -> impl Iterator<Item = (&LockName, &LockSteps)> {
         self.starting_at((key, Token::NONE))
             .take_while(move |(lock, _)| lock.0 == key)
     }
 
-    pub(super) fn get(&self, lock: LockName) -> Option<&Listing> {
+    pub(super) fn get(&self, lock: LockName) -> Option<&LockSteps> {
         match &self.only {
             Some((own, listing)) => (*own == lock).then_some(listing),
             None => self.all.as_ref()?.get(&lock),
@@ -89,7 +89,7 @@ impl Listings {
     }
 
     #[inline]
-    pub(super) fn insert(&mut self, lock: LockName, listing: Listing) {
+    pub(super) fn insert(&mut self, lock: LockName, listing: LockSteps) {
         debug_assert_eq!(listing.kept_steps, 0, "an image has all steps of a lock");
         if self.all.is_none() && self.only.as_ref().is_none_or(|only| only.0 == lock) {
             self.only = Some((lock, listing));
@@ -110,7 +110,7 @@ impl Listings {
     }
 
     #[inline]
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(LockName, &Listing) -> bool) {
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(LockName, &LockSteps) -> bool) {
         self.only.take_if(|(lock, listing)| !keep(*lock, listing));
         if let Some(all) = &mut self.all {
             // Mostly none stays, and this is quicker than a removal of each.
@@ -125,13 +125,13 @@ impl Listings {
 /// It lacks the locks that have steps and were not upgraded: no cut or wait looks for their
 /// holders.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Listed {
+pub(super) struct ListedPairs {
     /// Most keys have only this one.
-    first: HashMap<Key, Holder, RandomState>,
-    others: BTreeSet<(Key, Holder)>,
+    first: HashMap<Key, RecordName, RandomState>,
+    others: BTreeSet<(Key, RecordName)>,
 }
 
-impl Listed {
+impl ListedPairs {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.first.is_empty() && self.others.is_empty()
@@ -139,13 +139,13 @@ impl Listed {
 
     /// Adds the pair, if the lock needs one.
     #[inline]
-    pub(super) fn list(&mut self, key: Key, holder: Holder, listing: &Listing) {
+    pub(super) fn list(&mut self, key: Key, holder: RecordName, listing: &LockSteps) {
         if listing.steps.is_empty() || !listing.earlier.is_empty() {
             self.insert(key, holder);
         }
     }
 
-    fn insert(&mut self, key: Key, holder: Holder) {
+    fn insert(&mut self, key: Key, holder: RecordName) {
         if !self.others.contains(&(key, holder))
             && *self.first.entry(key).or_insert(holder) != holder
         {
@@ -154,7 +154,7 @@ impl Listed {
     }
 
     #[inline]
-    pub(super) fn remove(&mut self, key: Key, holder: Holder) {
+    pub(super) fn remove(&mut self, key: Key, holder: RecordName) {
         if !self.is_empty()
             && !self.others.remove(&(key, holder))
             && self.first.get(&key) == Some(&holder)
@@ -164,8 +164,8 @@ impl Listed {
         }
     }
 
-    pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = Holder> {
-        let lowest = Holder::of_caller(HolderId::new(0, 0));
+    pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = RecordName> {
+        let lowest = RecordName::of_caller(HolderId::new(0, 0));
         let later = self.others.range((key, lowest)..);
         let others = later.map_while(move |&(own, holder)| (own == key).then_some(holder));
         self.first.get(&key).copied().into_iter().chain(others)

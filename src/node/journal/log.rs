@@ -14,12 +14,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, atomic};
 use std::time::Duration;
 
-use super::delta::operation::{Operation, Operations};
-use super::delta::{Base, Delta, Section, Start, Version};
+use super::delta::operation::{DeltaOperation, Operations};
+use super::delta::{Delta, EpochBase, Section, Start, Version};
 use super::image::{Image, has_key, range_within};
-use super::notes::Inbox;
-use super::sequence::{Edges, Sequence};
-use super::{JournalHandler, Led, Log, Pins, State};
+use super::notes::JournalInbox;
+use super::sequence::{EntryEdges, Sequence};
+use super::{JournalCore, JournalHandler, JournalState, Led, NamePins};
 use crate::node::telemetry::BacklogProbe;
 use crate::routing::{Record, Router, ShardError, Span, SpanMap};
 use crate::sync::wake::postpone;
@@ -47,20 +47,20 @@ struct Context<'d> {
 
 /// Of a section with several parts, the greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Outcome {
+enum SectionOutcome {
     Ignored,
     Applied,
     Gap,
 }
 
-impl Log {
+impl JournalCore {
     pub(crate) fn new(timeout: Duration) -> Arc<Self> {
         static COUNT: atomic::AtomicU64 = atomic::AtomicU64::new(0);
         Arc::new(Self {
             origin: RandomState::new().hash_one(0_u8).max(1),
             serial: COUNT.fetch_add(1, atomic::Ordering::Relaxed),
-            state: Mutex::new(State::default()),
-            inbox: Mutex::new(Inbox::new(timeout)),
+            state: Mutex::new(JournalState::default()),
+            inbox: Mutex::new(JournalInbox::new(timeout)),
             is_cutting: AtomicBool::new(false),
             probe: BacklogProbe::default(),
         })
@@ -113,7 +113,7 @@ impl Log {
     }
 
     /// Keeps the journal from leading until it has applied that entry, or a new one.
-    pub(crate) fn fail_to_read(&self, edges: Edges, error: ShardError) {
+    pub(crate) fn fail_to_read(&self, edges: EntryEdges, error: ShardError) {
         self.state.lock().sequence.fail_to_read(edges, error);
     }
 
@@ -152,13 +152,13 @@ impl Log {
     }
 }
 
-impl State {
+impl JournalState {
     /// The parts of the images in the span. `shift` turns their times into those of this node.
-    pub(super) fn bases(&self, span: &Span) -> Vec<Base> {
+    pub(super) fn bases(&self, span: &Span) -> Vec<EpochBase> {
         let mut bases = vec![];
         for (own, image) in self.images.overlapping(span) {
             if let Some(span) = own.within(span) {
-                bases.push(Base {
+                bases.push(EpochBase {
                     span,
                     version: image.version,
                     shift: image.offset,
@@ -256,15 +256,15 @@ impl State {
 
     /// See the table in the head of this file.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn apply(&mut self, section: &mut Section, context: &Context<'_>) -> Outcome {
+    fn apply(&mut self, section: &mut Section, context: &Context<'_>) -> SectionOutcome {
         if matches!(section.start, Start::Previous) && self.apply_to_whole(section, context) {
-            return Outcome::Applied;
+            return SectionOutcome::Applied;
         }
         self.apply_slow(section, context)
     }
 
     #[inline(never)]
-    fn apply_slow(&mut self, section: &mut Section, context: &Context<'_>) -> Outcome {
+    fn apply_slow(&mut self, section: &mut Section, context: &Context<'_>) -> SectionOutcome {
         match std::mem::replace(&mut section.start, Start::Previous) {
             Start::Previous => self.apply_to_parts(section, context),
             Start::Bases(bases) => self.apply_first(section, &bases, context),
@@ -274,7 +274,7 @@ impl State {
                 for span in section.span.without_all(&known) {
                     self.forget(&span, section.version.epoch);
                 }
-                Outcome::Ignored
+                SectionOutcome::Ignored
             }
         }
     }
@@ -309,7 +309,7 @@ impl State {
         false
     }
 
-    fn apply_to_parts(&mut self, section: &Section, context: &Context<'_>) -> Outcome {
+    fn apply_to_parts(&mut self, section: &Section, context: &Context<'_>) -> SectionOutcome {
         let Context {
             operations,
             offset,
@@ -322,23 +322,28 @@ impl State {
         if parts.iter().any(|part| part.version < previous)
             || parts.is_empty() && !self.has_left(span, version.epoch)
         {
-            return Outcome::Gap;
+            return SectionOutcome::Gap;
         }
         // The rest of the shard has left this log since the cut, or has been taken over.
-        let mut outcome = Outcome::Ignored;
+        let mut outcome = SectionOutcome::Ignored;
         for part in parts.iter().filter(|part| part.version == previous) {
             for (own, mut image) in self.take(&part.span, routes) {
                 image.offset = offset;
                 image.apply(&mut section.clone(), operations, routes.routing);
                 image.file_all();
                 self.put(own.clone(), image.within(&own, routes));
-                outcome = Outcome::Applied;
+                outcome = SectionOutcome::Applied;
             }
         }
         outcome
     }
 
-    fn apply_first(&mut self, section: &Section, bases: &[Base], context: &Context<'_>) -> Outcome {
+    fn apply_first(
+        &mut self,
+        section: &Section,
+        bases: &[EpochBase],
+        context: &Context<'_>,
+    ) -> SectionOutcome {
         // A part may have left this log since the cut.
         let left = self
             .forgotten
@@ -349,12 +354,12 @@ impl State {
                         .iter()
                         .any(|base| base.span.overlaps(span) && base.version.epoch <= *last)
             });
-        let mut outcome = Outcome::Ignored;
+        let mut outcome = SectionOutcome::Ignored;
         for span in section.span.without_all(left.map(|(span, _)| span)) {
             let mut own_bases = vec![];
             for base in bases {
                 if let Some(span) = base.span.within(&span) {
-                    own_bases.push(Base { span, ..*base });
+                    own_bases.push(EpochBase { span, ..*base });
                 }
             }
             let part = Section {
@@ -369,9 +374,9 @@ impl State {
     fn begin_epoch(
         &mut self,
         mut section: Section,
-        bases: &[Base],
+        bases: &[EpochBase],
         context: &Context<'_>,
-    ) -> Outcome {
+    ) -> SectionOutcome {
         let Context {
             operations,
             offset,
@@ -382,14 +387,14 @@ impl State {
             .iter()
             .any(|part| part.version.epoch >= section.version.epoch)
         {
-            return Outcome::Ignored;
+            return SectionOutcome::Ignored;
         }
         // The spans may be cut differently: a replica may have got a part by a snapshot of its own.
         if !are_covered(&parts, bases, Version::le) {
-            return Outcome::Ignored;
+            return SectionOutcome::Ignored;
         }
         if !are_covered(bases, &parts, Version::eq) {
-            return Outcome::Gap;
+            return SectionOutcome::Gap;
         }
         let mut joined: Option<Image> = None;
         for base in bases {
@@ -412,10 +417,10 @@ impl State {
         image.offset = offset;
         image.apply(&mut section, operations, routes.routing);
         self.put(section.span, image);
-        Outcome::Applied
+        SectionOutcome::Applied
     }
 
-    fn apply_snapshot(&mut self, section: &mut Section, context: &Context<'_>) -> Outcome {
+    fn apply_snapshot(&mut self, section: &mut Section, context: &Context<'_>) -> SectionOutcome {
         let Context {
             operations,
             offset,
@@ -424,7 +429,7 @@ impl State {
         let span = section.span.clone();
         let outdated = self.older_than(&span, section.version);
         if outdated.is_empty() {
-            return Outcome::Ignored;
+            return SectionOutcome::Ignored;
         }
         let mut image = Image::default();
         image.offset = offset;
@@ -439,7 +444,7 @@ impl State {
             let within = image.within(&part, routes);
             self.put(part, within);
         }
-        Outcome::Applied
+        SectionOutcome::Applied
     }
 
     fn stop_leading_all(&mut self) -> Vec<Span> {
@@ -473,7 +478,7 @@ impl State {
 
     /// The shards that the journal leads in a span, and that have not got the outcome of a section
     /// that they expect. Only the section that is `awaited` may change them.
-    fn deposed_by(&self, span: &Span, outcome: Outcome, is_awaited: bool) -> Vec<Span> {
+    fn deposed_by(&self, span: &Span, outcome: SectionOutcome, is_awaited: bool) -> Vec<Span> {
         debug_assert!(
             !is_awaited || self.in_flight.is_some(),
             "the awaited delta is in flight"
@@ -485,9 +490,9 @@ impl State {
                 && let Some(part) = own.within(span)
                 && !delta.interrupted.overlaps(&part)
             {
-                Outcome::Applied
+                SectionOutcome::Applied
             } else {
-                Outcome::Ignored
+                SectionOutcome::Ignored
             };
             if outcome != expected {
                 deposed.push(own.clone());
@@ -498,7 +503,11 @@ impl State {
 }
 
 /// Whether each of `ours` is covered by those of `theirs` whose versions fit its own.
-fn are_covered(ours: &[Base], theirs: &[Base], fits: fn(&Version, &Version) -> bool) -> bool {
+fn are_covered(
+    ours: &[EpochBase],
+    theirs: &[EpochBase],
+    fits: fn(&Version, &Version) -> bool,
+) -> bool {
     ours.iter().all(|own| {
         let fitting = theirs
             .iter()
@@ -523,7 +532,7 @@ impl JournalHandler<'_> {
     /// earlier.
     pub(crate) fn apply(
         self,
-        log: &Arc<Log>,
+        log: &Arc<JournalCore>,
         mut delta: Delta,
         age: Nanos,
     ) -> Result<(), ShardError> {
@@ -560,11 +569,11 @@ impl JournalHandler<'_> {
             let outcome = state.apply(section, &context);
             let span = &section.span;
             let version = section.version;
-            if outcome == Outcome::Gap {
+            if outcome == SectionOutcome::Gap {
                 state.note_gap(span, version);
                 result = result.and(Err(gap_at(span, version)));
             }
-            if !is_follower && (!is_undisturbed || outcome != Outcome::Applied) {
+            if !is_follower && (!is_undisturbed || outcome != SectionOutcome::Applied) {
                 deposed.extend(state.deposed_by(span, outcome, is_awaited));
             }
             if !state.is_purging {
@@ -625,7 +634,7 @@ impl JournalHandler<'_> {
     fn has_only_own_locks(self, section: &Section, operations: &Operations) -> bool {
         let span = &section.span;
         for operation in operations.of(section) {
-            if let Operation::Grant { grant, .. } = operation
+            if let DeltaOperation::Grant { grant, .. } = operation
                 && !self.is_routed_to(span, grant.key, operations.routing_name(grant))
             {
                 return false;
@@ -654,7 +663,7 @@ impl JournalHandler<'_> {
     }
 
     /// Sets the alarm that forgets holders, if an image in that span or in any has some.
-    fn purge_later(self, log: &Arc<Log>, state: &mut State, span: Option<&Span>) {
+    fn purge_later(self, log: &Arc<JournalCore>, state: &mut JournalState, span: Option<&Span>) {
         if state.is_purging {
             return;
         }
@@ -674,7 +683,7 @@ impl JournalHandler<'_> {
         }
     }
 
-    fn set_purge_alarm(self, log: &Arc<Log>) {
+    fn set_purge_alarm(self, log: &Arc<JournalCore>) {
         let time = &self.engine.time;
         let log = Arc::downgrade(log);
         let tick = time.after(time.tick_of(time.now()) + 1, PURGE_INTERVAL);
@@ -700,7 +709,7 @@ impl JournalHandler<'_> {
 
     /// All images. Fails after a gap or a damaged entry, which a replica that installs them would
     /// not know of.
-    pub(crate) fn snapshot(self, log: &Log) -> Result<Delta, ShardError> {
+    pub(crate) fn snapshot(self, log: &JournalCore) -> Result<Delta, ShardError> {
         let state = log.state.lock();
         let now = self.engine.time.now();
         state.sequence.check_gap()?;
@@ -728,7 +737,7 @@ impl JournalHandler<'_> {
     }
 
     /// The images within a span. Another log will lead them, so it fails where a takeover would.
-    pub(crate) fn snapshot_of(self, log: &Log, span: &Span) -> Result<Delta, ShardError> {
+    pub(crate) fn snapshot_of(self, log: &JournalCore, span: &Span) -> Result<Delta, ShardError> {
         self.node.routes.routing.check(span)?;
         let mut state = log.state.lock();
         let now = self.engine.time.now();
@@ -752,7 +761,7 @@ impl JournalHandler<'_> {
     }
 
     /// Drops the images within a span, and closes the shards that the journal leads there.
-    pub(crate) fn forget(self, log: &Arc<Log>, span: &Span) -> Result<(), ShardError> {
+    pub(crate) fn forget(self, log: &Arc<JournalCore>, span: &Span) -> Result<(), ShardError> {
         self.node.routes.routing.check(span)?;
         let _postponed = postpone();
         let mut state = log.state.lock();
@@ -767,7 +776,7 @@ impl JournalHandler<'_> {
     }
 
     /// Replaces the journal's content by a snapshot, and closes the shards that it leads.
-    pub(crate) fn install(self, log: &Arc<Log>, snapshot: Delta) -> Result<(), ShardError> {
+    pub(crate) fn install(self, log: &Arc<JournalCore>, snapshot: Delta) -> Result<(), ShardError> {
         let is_whole = snapshot
             .sections
             .iter()
@@ -798,14 +807,14 @@ impl JournalHandler<'_> {
     }
 
     /// Closes all shards that the journal leads.
-    pub(crate) fn resign(self, log: &Arc<Log>) -> Result<(), ShardError> {
+    pub(crate) fn resign(self, log: &Arc<JournalCore>) -> Result<(), ShardError> {
         let _postponed = postpone();
         let led = log.state.lock().stop_leading_all();
         self.node.close_led(log, &led)
     }
 
     /// Called when these shards have replaced those in `whole`.
-    pub(crate) fn reshaped(self, log: &Log, whole: &Span, spans: &[&Span], epoch: Epoch) {
+    pub(crate) fn reshaped(self, log: &JournalCore, whole: &Span, spans: &[&Span], epoch: Epoch) {
         let mut state = log.state.lock();
         // Under the lock, so that a cut finds the records by the spans that it leads.
         self.node.reshape_records(whole, spans);
@@ -827,7 +836,7 @@ impl JournalHandler<'_> {
             pins.extend(led.pins);
         }
         for &span in spans {
-            let mut own = Pins::default();
+            let mut own = NamePins::default();
             for (key, name) in
                 pins.extract_if(.., |(key, _)| has_key(span, *key, None, self.node.routes))
             {

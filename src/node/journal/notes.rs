@@ -24,9 +24,9 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
-use super::pace::Pace;
-use super::waits::Wait;
-use super::{JournalHandler, Log, State};
+use super::pace::CutPace;
+use super::waits::JournalWait;
+use super::{JournalCore, JournalHandler, JournalState};
 use crate::engine::Engine;
 use crate::engine::seam::{Core, RangeChange, RangeNoted};
 use crate::engine::thread_state::ThreadState;
@@ -45,7 +45,7 @@ const FEW_KEYS: usize = 4096;
 
 /// The notes for the next round of cuts, and the callers that wait.
 #[derive(Debug, Default)]
-pub(super) struct Inbox {
+pub(super) struct JournalInbox {
     pub(super) keys: HashMap<Key, Vec<Core>, RandomState>,
     /// The number of keys after they were last pruned.
     pruned: usize,
@@ -65,7 +65,7 @@ pub(super) struct Inbox {
     /// A flush that may need such proof counts on the next round.
     pub(super) needs_commit: bool,
     /// The oldest first.
-    pub(super) waits: VecDeque<Wait>,
+    pub(super) waits: VecDeque<JournalWait>,
     pub(super) timeout: Duration,
     /// The tick at which its last delta was applied.
     pub(super) committed_at: Tick,
@@ -73,7 +73,7 @@ pub(super) struct Inbox {
     pub(super) is_stalled: bool,
     /// The tick of the alarm for the oldest wait.
     pub(super) alarm: Option<Tick>,
-    pub(super) pace: Pace,
+    pub(super) pace: CutPace,
     /// The tasks that wait for a delta, by a number of their own.
     cutters: BTreeMap<u64, Waker>,
     next_cutter: u64,
@@ -120,7 +120,7 @@ impl Core {
     }
 }
 
-impl Inbox {
+impl JournalInbox {
     pub(super) fn new(timeout: Duration) -> Self {
         Self {
             timeout,
@@ -221,7 +221,7 @@ impl Inbox {
     }
 }
 
-impl Log {
+impl JournalCore {
     /// Notes that the records of a shard have changes. The caller has postponed wakers.
     pub(crate) fn note_records(self: &Arc<Self>, span: &Span) {
         let mut inbox = self.inbox.lock();
@@ -300,7 +300,7 @@ impl JournalHandler<'_> {
         if let Some(space) = self.engine.spaces().of(key) {
             return self.engine.spaces().note_holder(&space, lock, core);
         }
-        if let Some(log) = self.node.routes.record_of(key, Log::of).flatten() {
+        if let Some(log) = self.node.routes.record_of(key, JournalCore::of).flatten() {
             let mut inbox = log.inbox.lock();
             core.add_to(inbox.keys.entry(key).or_default(), key);
             drop(inbox);
@@ -356,7 +356,7 @@ impl JournalHandler<'_> {
                 let mut by_log = BTreeMap::new();
                 for key in keys {
                     // A key without a name is in no image: the journal keeps those.
-                    if let Some(log) = routes.record_of(key, Log::of).flatten() {
+                    if let Some(log) = routes.record_of(key, JournalCore::of).flatten() {
                         let (_, own) = by_log.entry(log.serial).or_insert((log, vec![]));
                         own.push(key);
                     }
@@ -377,7 +377,7 @@ impl JournalHandler<'_> {
 
     /// Drops the notes of keys that are free, and that no delta has had. So a stalled log does not
     /// fill the inbox.
-    pub(super) fn prune(self, log: &Log, thread: &ThreadState) {
+    pub(super) fn prune(self, log: &JournalCore, thread: &ThreadState) {
         if !log.inbox.lock().needs_pruning() {
             return;
         }
@@ -397,7 +397,7 @@ impl JournalHandler<'_> {
     }
 
     /// Whether the delta in flight or an image has the key. The keys of that delta are sorted.
-    fn is_shipped(self, state: &State, key: Key) -> bool {
+    fn is_shipped(self, state: &JournalState, key: Key) -> bool {
         if let Some(delta) = &state.in_flight
             && delta.keys.binary_search(&key).is_ok()
         {
@@ -429,12 +429,12 @@ pub(crate) fn note_range(routes: Router<'_>, thread: &mut ThreadState, note: &Ra
 }
 
 /// The journals of the shards that overlap these spans, each once.
-fn logs_in(routes: Router<'_>, spans: &[Span]) -> Vec<Arc<Log>> {
+fn logs_in(routes: Router<'_>, spans: &[Span]) -> Vec<Arc<JournalCore>> {
     let map = routes.map();
     let mut logs = vec![];
     for span in spans {
         for record in map.overlapping(span) {
-            if let Some(log) = Log::of(record) {
+            if let Some(log) = JournalCore::of(record) {
                 logs.push(log);
             }
         }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::{JournalHandler, Log};
+use super::{JournalCore, JournalHandler};
 use crate::engine::Engine;
 use crate::sync::wake::{postpone, wake_all};
 use crate::types::Tick;
@@ -42,7 +42,7 @@ const LONGEST_GATHERING: Duration = Duration::from_millis(2);
 const SHORT_COMMIT: Duration = Duration::from_micros(50);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Next {
+enum NextCut {
     #[default]
     Open,
     PutOff(Tick),
@@ -51,8 +51,8 @@ enum Next {
 
 /// Part of the inbox, and under its lock.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
-    next: Next,
+pub(super) struct CutPace {
+    next: NextCut,
     /// One alarm at a time serves all rounds that are put off.
     has_alarm: bool,
     /// The times of the last two commits. The shorter one counts, since the other may be a stall.
@@ -65,18 +65,18 @@ pub(super) struct Pace {
     gatherer: Option<(usize, Waker)>,
 }
 
-impl Pace {
+impl CutPace {
     pub(super) fn is_put_off(&self) -> bool {
-        matches!(self.next, Next::PutOff(_))
+        matches!(self.next, NextCut::PutOff(_))
     }
 
     /// Whether a round may begin at that tick. It does not rely on a punctual alarm.
     pub(super) fn may_begin(&self, now: impl FnOnce() -> Tick) -> bool {
-        !matches!(self.next, Next::PutOff(until) if now() < until)
+        !matches!(self.next, NextCut::PutOff(until) if now() < until)
     }
 
     pub(super) fn begin_round(&mut self) {
-        self.next = Next::Open;
+        self.next = NextCut::Open;
         self.earlier_callers = std::mem::take(&mut self.callers);
     }
 
@@ -87,14 +87,14 @@ impl Pace {
     /// Makes the next round due. The caller wakes the result, and the cutters.
     #[inline]
     pub(super) fn add_caller(&mut self) -> Option<Waker> {
-        self.next = Next::Due;
+        self.next = NextCut::Due;
         self.callers += 1;
         let gatherer = self.gatherer.take_if(|(count, _)| *count <= self.callers);
         gatherer.map(|(_, waker)| waker)
     }
 }
 
-impl Log {
+impl JournalCore {
     /// The callers of the delta in flight, and those that wait for the next one.
     pub(crate) fn active_callers(&self) -> usize {
         let pace = &self.inbox.lock().pace;
@@ -129,17 +129,17 @@ impl Log {
 
 impl JournalHandler<'_> {
     /// Puts off the next round, if that is open.
-    pub(super) fn put_off(self, log: &Arc<Log>) {
+    pub(super) fn put_off(self, log: &Arc<JournalCore>) {
         let time = &self.engine.time;
         let mut inbox = log.inbox.lock();
         let pace = &mut inbox.pace;
         let commit = pace.commits[0].min(pace.commits[1]);
-        if pace.next != Next::Open || commit.is_zero() || time.tick() > LONGEST_DELAY {
+        if pace.next != NextCut::Open || commit.is_zero() || time.tick() > LONGEST_DELAY {
             return;
         }
         let delay = commit.saturating_mul(COMMITS_PER_DELAY).min(LONGEST_DELAY);
         let until = time.after(time.tick_of(time.now()), delay);
-        pace.next = Next::PutOff(until);
+        pace.next = NextCut::PutOff(until);
         let has_alarm = std::mem::replace(&mut pace.has_alarm, true);
         drop(inbox);
         if !has_alarm {
@@ -148,7 +148,7 @@ impl JournalHandler<'_> {
     }
 }
 
-fn set_alarm(engine: &Engine, log: &Arc<Log>, tick: Tick) {
+fn set_alarm(engine: &Engine, log: &Arc<JournalCore>, tick: Tick) {
     let log = Arc::downgrade(log);
     engine.expiry().alarm(tick, move |engine| {
         let Some(log) = log.upgrade() else {
@@ -157,18 +157,18 @@ fn set_alarm(engine: &Engine, log: &Arc<Log>, tick: Tick) {
         let _postponed = postpone();
         let mut inbox = log.inbox.lock();
         match inbox.pace.next {
-            Next::PutOff(until) if until > tick => {
+            NextCut::PutOff(until) if until > tick => {
                 drop(inbox);
                 set_alarm(engine, &log, until);
             }
-            Next::PutOff(_) => {
+            NextCut::PutOff(_) => {
                 inbox.pace.has_alarm = false;
-                inbox.pace.next = Next::Due;
+                inbox.pace.next = NextCut::Due;
                 let cutters = inbox.take_cutters();
                 drop(inbox);
                 wake_all(cutters);
             }
-            Next::Open | Next::Due => inbox.pace.has_alarm = false,
+            NextCut::Open | NextCut::Due => inbox.pace.has_alarm = false,
         }
     });
 }

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::delta::{Holder, HolderChange};
+use super::delta::{HolderChange, RecordName};
 use super::image::Image;
-use super::row::Row;
+use super::row::KeyRow;
 use crate::checkpoint::SavedRange;
 use crate::engine::seam::Core;
 use crate::queue::LockName;
@@ -19,13 +19,13 @@ pub(super) const SIZE: usize = if MODELLED { 1 } else { 400 << 10 };
 pub(super) struct Reading {
     /// Sorted up to `sorted`, since a round reads its keys in order. The records add others, and
     /// the last row of a key counts.
-    pub(super) rows: Vec<(Key, Row)>,
+    pub(super) rows: Vec<(Key, KeyRow)>,
     pub(super) sorted: usize,
     pub(super) ranges: BTreeMap<LockName, Option<SavedRange>>,
     /// Those of the ranges that are over, and that an end in this section frees.
     pub(super) freed_ranges: BTreeSet<LockName>,
     /// The sessions and the guards that have or had one of these locks.
-    pub(super) holders: BTreeMap<Holder, Touched>,
+    pub(super) holders: BTreeMap<RecordName, Touched>,
     /// The keys that the records have read, and whose other holders are not among these yet.
     pub(super) unwatched: Vec<Key>,
     /// Those of the records.
@@ -55,7 +55,7 @@ impl Reading {
     }
 
     #[inline]
-    pub(super) fn row(&self, key: Key) -> Option<&Row> {
+    pub(super) fn row(&self, key: Key) -> Option<&KeyRow> {
         let at = self.rows[..self.sorted].binary_search_by_key(&key, |(own, _)| *own);
         Some(&self.rows[at.ok()?].1)
     }
@@ -94,7 +94,12 @@ impl Reading {
 
     /// Notes the key for the holders that the image lists for it, and for these `cores`. Returns
     /// the number of those for which it is new.
-    pub(super) fn touch(&mut self, key: Key, image: &Image, cores: Vec<(Holder, Core)>) -> usize {
+    pub(super) fn touch(
+        &mut self,
+        key: Key,
+        image: &Image,
+        cores: Vec<(RecordName, Core)>,
+    ) -> usize {
         let known = image.holders_of(key).map(|holder| (holder, None));
         let named = cores.into_iter().map(|(holder, core)| (holder, Some(core)));
         let mut count = 0;

@@ -5,16 +5,16 @@ mod operations;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::delta::operation::{Operation, Operations};
-use super::delta::{Header, Holder, HolderChange, Section};
-use super::image::{Image, Record, of_key};
+use super::delta::operation::{DeltaOperation, Operations};
+use super::delta::{HolderChange, HolderHeader, RecordName, Section};
+use super::image::{Image, ImageRecord, of_key};
 use super::reading::{Reading, SIZE};
-use super::row::Row;
-use super::{JournalHandler, Pins};
+use super::row::KeyRow;
+use super::{JournalHandler, NamePins};
 use crate::checkpoint::Bounds;
-use crate::node::ended_transactions::End;
-use crate::node::label::Client;
-use crate::node::stored_record::Details;
+use crate::node::ended_transactions::TransactionEnd;
+use crate::node::label::ClientRun;
+use crate::node::stored_record::LockDetails;
 use crate::queue::LockName;
 use crate::routing::Span;
 use crate::table::Handle;
@@ -25,7 +25,7 @@ const CHANGE_SIZE: usize = 150;
 
 /// The delta that a cut is making.
 #[derive(Default)]
-pub(super) struct Output {
+pub(super) struct DeltaDraft {
     pub(super) sections: Vec<Section>,
     pub(super) operations: Operations,
     /// The index of each holder's last head.
@@ -41,9 +41,9 @@ pub(crate) struct ShardCut<'c> {
     pub(super) journals: JournalHandler<'c>,
     pub(crate) span: &'c Span,
     pub(super) image: &'c mut Image,
-    pub(super) pins: &'c mut Pins,
+    pub(super) pins: &'c mut NamePins,
     pub(super) reading: &'c mut Reading,
-    pub(super) output: &'c mut Output,
+    pub(super) output: &'c mut DeltaDraft,
     /// The operations before this one are those of other shards.
     pub(super) first_operation: usize,
     /// Set by the records if they may have notes of other shards.
@@ -67,7 +67,7 @@ pub(crate) struct Likely<'l> {
 pub(crate) struct NotedEnd {
     /// It is remembered until then.
     pub(crate) until: Timestamp,
-    pub(crate) end: Arc<End>,
+    pub(crate) end: Arc<TransactionEnd>,
     /// It is the only note of some releases. So the image needs it even after that time.
     pub(crate) has_releases: bool,
 }
@@ -90,7 +90,7 @@ impl ShardCut<'_> {
 
     /// Called before the image's record of that holder is read.
     pub(crate) fn file(&mut self, id: HolderId) {
-        self.image.file_holder(Holder::of_caller(id));
+        self.image.file_holder(RecordName::of_caller(id));
     }
 
     /// The same for the guards that the cut has met.
@@ -151,10 +151,10 @@ impl ShardCut<'_> {
         let row = if let Some(likely) = likely
             && let Some((owner, deadline)) = self.alone(key, likely)
         {
-            Row::exclusive(owner, likely.token, deadline, likely.name.cloned())
+            KeyRow::exclusive(owner, likely.token, deadline, likely.name.cloned())
         } else if engine.with_fast(|thread| Some(engine.table.may_have(thread, key))) == Some(false)
         {
-            Row::Free
+            KeyRow::Free
         } else {
             // A record may have a lost lock whose position is forgotten.
             if !self.is_foreign(key, name) {
@@ -196,8 +196,8 @@ impl ShardCut<'_> {
         listed.any(|(lock, _)| self.image.ranges.contains_key(&lock))
     }
 
-    fn record(&self, id: HolderId) -> Option<&Record> {
-        self.image.record(Holder::of_caller(id))
+    fn record(&self, id: HolderId) -> Option<&ImageRecord> {
+        self.image.record(RecordName::of_caller(id))
     }
 
     /// The locks on that key that the image lists for the transaction, each with its tokens from
@@ -232,7 +232,7 @@ impl ShardCut<'_> {
     /// Takes out the rollbacks that the change can leave out.
     pub(crate) fn new_rollbacks(&self, id: HolderId, mut all: Vec<Range<u64>>) -> Vec<Range<u64>> {
         if let Some(record) = self.record(id)
-            && let Header::Caller { undone, .. } = &record.header
+            && let HolderHeader::Caller { undone, .. } = &record.header
         {
             all.retain(|steps| {
                 let found = undone.binary_search_by_key(&steps.start, |known| known.start);
@@ -247,7 +247,7 @@ impl ShardCut<'_> {
         let record = self.record(id)?;
         let header = record.header.clone();
         Some(HolderChange::new(
-            Holder::of_caller(id),
+            RecordName::of_caller(id),
             record.ttl,
             record.kept_until,
             header,
@@ -271,7 +271,7 @@ impl ShardCut<'_> {
     }
 
     /// Leaves these transactions to the records. The cut treats all others as those of guards.
-    pub(crate) fn claim(&mut self, is_recorded: impl Fn(Holder) -> bool) {
+    pub(crate) fn claim(&mut self, is_recorded: impl Fn(RecordName) -> bool) {
         if self.reading.unwatched.is_empty() && self.reading.holders.is_empty() {
             return;
         }
@@ -279,8 +279,8 @@ impl ShardCut<'_> {
         let operations = self.output.operations.list[self.first_operation..].iter();
         let ended: foldhash::HashSet<_> = operations
             .filter_map(|operation| match operation {
-                Operation::End { end, .. } => Some(Holder::of_caller(end.id)),
-                Operation::Commit { id, .. } => Some(Holder::of_caller(*id)),
+                DeltaOperation::End { end, .. } => Some(RecordName::of_caller(end.id)),
+                DeltaOperation::Commit { id, .. } => Some(RecordName::of_caller(*id)),
                 _ => None,
             })
             .collect();
@@ -312,11 +312,11 @@ impl ShardCut<'_> {
 }
 
 /// About the bytes of a client in a delta.
-fn size_of_client(client: &Client) -> usize {
+fn size_of_client(client: &ClientRun) -> usize {
     11 + client.given_label.as_deref().map_or(0, str::len)
 }
 
-fn size_of_details(details: &Details) -> usize {
+fn size_of_details(details: &LockDetails) -> usize {
     let name = details.name.as_deref().map_or(0, <[u8]>::len);
     12 + name + details.client.as_deref().map_or(0, size_of_client)
 }

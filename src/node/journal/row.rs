@@ -14,7 +14,7 @@ use crate::types::{Key, Mode, Nanos, OwnerId, Timestamp, Token};
 /// A key's leases in their shortest form. So equal rows compare equal, and most need no memory
 /// except for their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Row {
+pub(crate) enum KeyRow {
     #[default]
     Free,
     Plain(PlainRow),
@@ -83,7 +83,7 @@ impl PlainLease {
     }
 }
 
-impl From<FullRow> for Row {
+impl From<FullRow> for KeyRow {
     fn from(row: FullRow) -> Self {
         let is_simple = row.transferred.is_empty() && row.numberings.is_empty();
         match (&row.leases[..], row.kept) {
@@ -103,7 +103,7 @@ impl From<FullRow> for Row {
     }
 }
 
-impl Row {
+impl KeyRow {
     /// The row of a key that has nothing but this hold.
     pub(crate) fn of_hold(hold: &Saved, name: Option<Arc<[u8]>>) -> Self {
         if !hold.is_bare() {

@@ -20,18 +20,18 @@ pub(super) struct Sequence {
     refused: Option<(u64, ShardError)>,
     /// The entry that could not be read. It counts as missing until it comes again, or a new index
     /// shows that none is.
-    unread: Option<(Edges, ShardError)>,
+    unread: Option<(EntryEdges, ShardError)>,
 }
 
 /// The first and the last bytes of an entry: they have its source and its checksum. Damage in one
 /// spot leaves one of them intact.
 #[derive(Debug)]
-pub(crate) struct Edges {
+pub(crate) struct EntryEdges {
     head: Vec<u8>,
     tail: Option<[u8; 8]>,
 }
 
-impl Edges {
+impl EntryEdges {
     /// `head` is the number of bytes that identify an entry.
     pub(crate) fn new(bytes: &[u8], head: usize) -> Self {
         Self {
@@ -70,7 +70,7 @@ impl Sequence {
         }
     }
 
-    pub(super) fn fail_to_read(&mut self, edges: Edges, error: ShardError) {
+    pub(super) fn fail_to_read(&mut self, edges: EntryEdges, error: ShardError) {
         self.unread = Some((edges, error));
     }
 

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::delta::{Header, SessionState};
-use super::image::{Image, Record};
+use super::delta::{HolderHeader, SessionState};
+use super::image::{Image, ImageRecord};
 use super::row::{FullRow, convert_times};
-use super::{JournalHandler, Led, Log, Pins, State};
+use super::{JournalCore, JournalHandler, JournalState, Led, NamePins};
 use crate::checkpoint::{Content, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::seam::RangeChange;
@@ -24,7 +24,7 @@ use crate::types::{Epoch, HolderId, Key, Nanos, Timestamp};
 
 /// An export that is being built.
 #[derive(Default)]
-struct Parts {
+struct ExportDraft {
     /// In the times of the image.
     now: Timestamp,
     leases: Vec<Saved>,
@@ -39,7 +39,7 @@ struct Parts {
     over_ranges: Vec<(Key, LockName)>,
 }
 
-impl Log {
+impl JournalCore {
     pub(crate) fn paused(&self) -> Vec<Span> {
         let state = self.state.lock();
         let paused = state
@@ -50,7 +50,7 @@ impl Log {
     }
 }
 
-impl State {
+impl JournalState {
     /// One image of all that the journal has in a span. It has the clock that is furthest ahead, so
     /// that no time falls before its start.
     fn join_images(&mut self, span: &Span, routes: Router<'_>) -> Image {
@@ -69,7 +69,7 @@ impl State {
 impl JournalHandler<'_> {
     /// Stops the time of the images in a span as of `age` nanoseconds ago. It goes on at their
     /// takeover.
-    pub(crate) fn pause(self, log: &Log, span: &Span, age: Nanos) {
+    pub(crate) fn pause(self, log: &JournalCore, span: &Span, age: Nanos) {
         let now = self.engine.time.now();
         log.state.lock().images.change_in(span, |image| {
             let time = image.time_at(now).saturating_minus(age);
@@ -80,7 +80,7 @@ impl JournalHandler<'_> {
     /// Keeps the names of the keys in the images of a span, and returns for how long their leases
     /// last there. The next leader has these, even those that have ended here, so the calls of
     /// their guards have to be routed.
-    pub(crate) fn keep_names(self, log: &Log, span: &Span) -> Vec<(Key, Duration)> {
+    pub(crate) fn keep_names(self, log: &JournalCore, span: &Span) -> Vec<(Key, Duration)> {
         let engine = self.engine;
         let routes = self.node.routes;
         let mut kept = vec![];
@@ -102,7 +102,7 @@ impl JournalHandler<'_> {
     /// Opens a closed span with the locks in its images. Called during a change of shards.
     pub(crate) fn take_over(
         self,
-        log: &Arc<Log>,
+        log: &Arc<JournalCore>,
         span: &Span,
         epoch: Epoch,
     ) -> Result<(), ShardError> {
@@ -134,10 +134,10 @@ impl JournalHandler<'_> {
             let own_now = Timestamp::from_signed(now.signed() - joined.offset);
             (&joined, own_now.unwrap_or(Timestamp::MAX))
         };
-        let mut pins = Pins::default();
-        let mut parts = Parts {
+        let mut pins = NamePins::default();
+        let mut parts = ExportDraft {
             now,
-            ..Parts::default()
+            ..ExportDraft::default()
         };
         for (key, row) in image.rows() {
             let needs_name = routes.needs_name(key);
@@ -187,7 +187,7 @@ impl JournalHandler<'_> {
     }
 }
 
-impl Parts {
+impl ExportDraft {
     /// The nanoseconds until a time, if it has not come yet.
     fn left(&self, time: Timestamp) -> Option<Nanos> {
         let left = time.nanos_since(self.now).min(nanos(LONGEST_TTL));
@@ -315,9 +315,15 @@ impl Parts {
             .is_some_and(|deadline| deadline > self.now)
     }
 
-    fn add_holder(&mut self, id: HolderId, record: &Record, kept_for: Duration, image: &Image) {
+    fn add_holder(
+        &mut self,
+        id: HolderId,
+        record: &ImageRecord,
+        kept_for: Duration,
+        image: &Image,
+    ) {
         match record.header {
-            Header::Caller {
+            HolderHeader::Caller {
                 ref role,
                 age,
                 phase,
@@ -352,8 +358,8 @@ impl Parts {
                     released: record.released(),
                 });
             }
-            Header::Session { has_id: false, .. } => {}
-            Header::Session { state, .. } => {
+            HolderHeader::Session { has_id: false, .. } => {}
+            HolderHeader::Session { state, .. } => {
                 let mut leases = vec![];
                 for &lock in record.locks.keys() {
                     if self.is_live(lock, image) {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::delta::{Section, Start, Version};
-use super::{JournalHandler, Log, State};
+use super::{JournalCore, JournalHandler, JournalState};
 use crate::routing::{ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::types::Timestamp;
@@ -62,7 +62,7 @@ impl TimeUpdates {
     }
 }
 
-impl Log {
+impl JournalCore {
     pub(crate) fn set_least_pause(&self, least_pause: Duration) {
         self.state.lock().time_updates.least_pause = least_pause;
     }
@@ -74,8 +74,8 @@ impl JournalHandler<'_> {
     #[inline]
     pub(super) fn add_time_update(
         self,
-        log: &Arc<Log>,
-        state: &mut State,
+        log: &Arc<JournalCore>,
+        state: &mut JournalState,
         sections: &mut Vec<Section>,
     ) {
         let now = self.engine.time.now();
@@ -92,7 +92,7 @@ impl JournalHandler<'_> {
 
     /// `None` unless the shard is open, and a delta has named its epoch. A frozen one may have had
     /// its last delta.
-    fn version_of_update(self, state: &State, span: &Span) -> Option<Version> {
+    fn version_of_update(self, state: &JournalState, span: &Span) -> Option<Version> {
         let Version { epoch, number } = state.images.get(span)?.version;
         let is_open = self
             .node
@@ -106,7 +106,7 @@ impl JournalHandler<'_> {
 
     /// The update of a shard that needs one. Plans the next search.
     #[cold]
-    fn find_due_update(self, state: &mut State, now: Timestamp) -> Option<Section> {
+    fn find_due_update(self, state: &mut JournalState, now: Timestamp) -> Option<Section> {
         let mut images = vec![];
         let mut last = Timestamp::ZERO;
         for (span, _) in state.led.iter() {
@@ -136,7 +136,7 @@ impl JournalHandler<'_> {
     }
 
     #[cold]
-    fn wake_cutters_at(self, log: &Arc<Log>, time: Timestamp) {
+    fn wake_cutters_at(self, log: &Arc<JournalCore>, time: Timestamp) {
         let log = Arc::downgrade(log);
         let tick = self.engine.time.tick_of(time).saturating_add(1);
         self.engine.expiry().alarm(tick, move |engine| {

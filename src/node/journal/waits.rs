@@ -24,7 +24,7 @@ use smallvec::SmallVec;
 
 use super::delta::shifted;
 use super::image::Image;
-use super::{JournalHandler, Log, State};
+use super::{JournalCore, JournalHandler, JournalState};
 use crate::engine::seam::{Commit, CommitFailure};
 use crate::queue::LockName;
 use crate::routing::{NotServed, Record, ShardMap, ShardState, Span};
@@ -34,9 +34,9 @@ use crate::types::{Epoch, Tick, Timestamp};
 /// A flush that a second caller joins gets room for so many shards.
 const USUAL_SHARDS: usize = 32;
 
-/// The target of a wait. In a [`Wait`], it lies in one shard.
+/// The target of a wait. In a [`JournalWait`], it lies in one shard.
 #[derive(Debug)]
-enum Wanted {
+enum JournalWaitTarget {
     /// A lock with one position. Most are, and a span would take three times as long to look up.
     At(Vec<u8>, LockName),
     /// A lock with these positions, or else all changes there.
@@ -45,20 +45,20 @@ enum Wanted {
 
 /// The part of a wait that one journal answers.
 #[derive(Debug)]
-pub(super) struct Wait {
+pub(super) struct JournalWait {
     round: u64,
     /// The tick at which it began.
     pub(super) since: Tick,
-    wanted: Vec<Wanted>,
+    wanted: Vec<JournalWaitTarget>,
     /// The shards of the flushes that have joined it.
     joined: Vec<Span>,
     /// Its caller may have dropped it.
     commit: Weak<Commit>,
-    kind: Kind,
+    kind: JournalWaitKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum JournalWaitKind {
     Locks,
     Flush,
     /// A flush that others join until its round begins.
@@ -69,9 +69,9 @@ enum Kind {
 
 /// The parts of a wait.
 #[derive(Default)]
-struct ByLog(SmallVec<(Arc<Log>, Vec<Wanted>), 1>);
+struct ByLog(SmallVec<(Arc<JournalCore>, Vec<JournalWaitTarget>), 1>);
 
-type Entered = SmallVec<(Arc<Log>, Duties), 1>;
+type EnteredJournals = SmallVec<(Arc<JournalCore>, Duties), 1>;
 
 /// The work that a new wait leaves until all locks are free.
 struct Duties {
@@ -83,13 +83,13 @@ struct Duties {
 
 impl ByLog {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn of(&mut self, log: &Arc<Log>) -> &mut Vec<Wanted> {
+    fn of(&mut self, log: &Arc<JournalCore>) -> &mut Vec<JournalWaitTarget> {
         let is_first = self.0.first().is_some_and(|(own, _)| Arc::ptr_eq(own, log));
         let at = if is_first { 0 } else { self.index_slow(log) };
         &mut self.0[at].1
     }
 
-    fn index_slow(&mut self, log: &Arc<Log>) -> usize {
+    fn index_slow(&mut self, log: &Arc<JournalCore>) -> usize {
         let found = (self.0).binary_search_by_key(&log.serial, |(own, _)| own.serial);
         found.unwrap_or_else(|at| {
             self.0.insert(at, (Arc::clone(log), vec![]));
@@ -98,7 +98,7 @@ impl ByLog {
     }
 }
 
-impl Wanted {
+impl JournalWaitTarget {
     fn lock(&self) -> Option<LockName> {
         match *self {
             Self::At(_, lock) => Some(lock),
@@ -114,18 +114,18 @@ impl Wanted {
     }
 }
 
-impl Wait {
+impl JournalWait {
     /// The spans whose records its round has to read. The note of a key leads to its records.
     pub(super) fn spans(&self) -> impl Iterator<Item = &Span> {
         let own = self.wanted.iter().filter_map(|wanted| match wanted {
-            Wanted::At(..) => None,
-            Wanted::In(span, _) => Some(span),
+            JournalWaitTarget::At(..) => None,
+            JournalWaitTarget::In(span, _) => Some(span),
         });
         own.chain(&self.joined)
     }
 
     /// The first deadline of its locks in the images.
-    fn outcome(&self, state: &State, now: Timestamp) -> Result<Timestamp, CommitFailure> {
+    fn outcome(&self, state: &JournalState, now: Timestamp) -> Result<Timestamp, CommitFailure> {
         let mut until = Timestamp::MAX;
         for wanted in &self.wanted {
             until = until.min(durable_until(state, wanted, now)?);
@@ -135,7 +135,7 @@ impl Wait {
             .iter()
             .filter(|own| state.led.rank_of(own).is_none())
         {
-            durable_until(state, &Wanted::In(span.clone(), None), now)?;
+            durable_until(state, &JournalWaitTarget::In(span.clone(), None), now)?;
         }
         Ok(until)
     }
@@ -152,7 +152,7 @@ impl Wait {
     }
 }
 
-impl Log {
+impl JournalCore {
     pub(crate) fn set_timeout(&self, timeout: Duration) {
         let mut inbox = self.inbox.lock();
         inbox.timeout = timeout;
@@ -174,7 +174,8 @@ impl Log {
             if closed.is_none() && !wait.joined.iter().any(|own| own.overlaps(span)) {
                 return true;
             }
-            let failure = CommitFailure::NotServed(refusal, closed.and_then(Wanted::lock));
+            let failure =
+                CommitFailure::NotServed(refusal, closed.and_then(JournalWaitTarget::lock));
             if let Some(waker) = wait.answer(Err(failure)) {
                 wakers.push(waker);
             }
@@ -200,12 +201,15 @@ impl JournalHandler<'_> {
     }
 
     /// Finds the position of a lock, or that of the upgrade which has replaced it.
-    fn locate_or_fail(self, lock @ (key, token): LockName) -> Result<Wanted, CommitFailure> {
+    fn locate_or_fail(
+        self,
+        lock @ (key, token): LockName,
+    ) -> Result<JournalWaitTarget, CommitFailure> {
         if let Some(wanted) = self.locate(lock) {
             return Ok(wanted);
         }
         if let Some(span) = self.engine.spaces().span_of_later(lock) {
-            return Ok(Wanted::In(span, Some(lock)));
+            return Ok(JournalWaitTarget::In(span, Some(lock)));
         }
         match self.engine.shards().check_token(token) {
             Err(refusal) if key.space_of_lock().is_some() => {
@@ -227,10 +231,10 @@ impl JournalHandler<'_> {
     }
 
     /// `None` if the lock's position is forgotten.
-    fn locate(self, lock: LockName) -> Option<Wanted> {
+    fn locate(self, lock: LockName) -> Option<JournalWaitTarget> {
         Some(match self.engine.route_of(lock)? {
-            (position, None) => Wanted::At(position, lock),
-            (_, Some(span)) => Wanted::In(span, Some(lock)),
+            (position, None) => JournalWaitTarget::At(position, lock),
+            (_, Some(span)) => JournalWaitTarget::In(span, Some(lock)),
         })
     }
 
@@ -242,7 +246,7 @@ impl JournalHandler<'_> {
     #[inline]
     pub(crate) fn flush_shards<'s>(
         self,
-        log: &Arc<Log>,
+        log: &Arc<JournalCore>,
         spans: impl Iterator<Item = &'s Span>,
         is_awaited: bool,
     ) -> Arc<Commit> {
@@ -250,7 +254,10 @@ impl JournalHandler<'_> {
         let next = inbox.rounds + 1;
         // Its first caller has set the alarm.
         if let Some(last) = inbox.waits.back_mut()
-            && matches!(last.kind, Kind::SharedFlush | Kind::CleanUp)
+            && matches!(
+                last.kind,
+                JournalWaitKind::SharedFlush | JournalWaitKind::CleanUp
+            )
             && last.round == next
             && let Some(commit) = last.commit.upgrade()
         {
@@ -268,22 +275,22 @@ impl JournalHandler<'_> {
             return commit;
         }
         drop(inbox);
-        let wanted = spans.map(|span| Wanted::In(span.clone(), None));
+        let wanted = spans.map(|span| JournalWaitTarget::In(span.clone(), None));
         self.begin_shared_flush(log, wanted.collect(), is_awaited)
     }
 
     fn begin_shared_flush(
         self,
-        log: &Arc<Log>,
-        wanted: Vec<Wanted>,
+        log: &Arc<JournalCore>,
+        wanted: Vec<JournalWaitTarget>,
         is_awaited: bool,
     ) -> Arc<Commit> {
         let _postponed = postpone();
         let kind = if is_awaited {
-            Kind::SharedFlush
+            JournalWaitKind::SharedFlush
         } else {
             self.put_off(log);
-            Kind::CleanUp
+            JournalWaitKind::CleanUp
         };
         let by_log = ByLog(SmallVec::inline([(Arc::clone(log), wanted)]));
         let (commit, logs) = self.enter(by_log, Timestamp::MAX, kind);
@@ -293,7 +300,11 @@ impl JournalHandler<'_> {
 
     /// Waits for all changes in a span.
     pub(crate) fn flush(self, span: Span) -> Arc<Commit> {
-        self.wait(vec![Wanted::In(span, None)], vec![], Timestamp::MAX)
+        self.wait(
+            vec![JournalWaitTarget::In(span, None)],
+            vec![],
+            Timestamp::MAX,
+        )
     }
 
     /// False for a token of a later epoch: this node has been deposed, and does not know it yet.
@@ -307,17 +318,17 @@ impl JournalHandler<'_> {
     fn divide(
         self,
         map: &ShardMap,
-        wanted: Wanted,
+        wanted: JournalWaitTarget,
         is_strict: bool,
         by_log: &mut ByLog,
     ) -> Result<(), CommitFailure> {
         let lock = wanted.lock();
         let span = match wanted {
-            Wanted::At(ref position, _) => {
+            JournalWaitTarget::At(ref position, _) => {
                 if let Some(record) = map.find(position)
                     && is_here(record)
                     && self.knows_epoch(record, lock)
-                    && let Some(log) = Log::of(record)
+                    && let Some(log) = JournalCore::of(record)
                 {
                     by_log.of(&log).push(wanted);
                     return Ok(());
@@ -325,18 +336,18 @@ impl JournalHandler<'_> {
                 self.node.routes.routing.span_at(position)
             }
             // An empty range excludes nothing, and is in no image.
-            Wanted::In(span, _) if span.is_empty() => return Ok(()),
-            Wanted::In(span, _) => span,
+            JournalWaitTarget::In(span, _) if span.is_empty() => return Ok(()),
+            JournalWaitTarget::In(span, _) => span,
         };
         let mut served = vec![];
         for record in map.overlapping(&span) {
             if !is_here(record) {
                 continue;
             }
-            if let Some(log) = Log::of(record)
+            if let Some(log) = JournalCore::of(record)
                 && let Some(part) = span.within(&record.span)
             {
-                by_log.of(&log).push(Wanted::In(part, lock));
+                by_log.of(&log).push(JournalWaitTarget::In(part, lock));
             } else if is_strict {
                 return Err(CommitFailure::NoJournal);
             }
@@ -351,13 +362,18 @@ impl JournalHandler<'_> {
     }
 
     /// The `optional` targets count only as far as they are in shards with a journal.
-    fn wait(self, required: Vec<Wanted>, optional: Vec<Wanted>, until: Timestamp) -> Arc<Commit> {
+    fn wait(
+        self,
+        required: Vec<JournalWaitTarget>,
+        optional: Vec<JournalWaitTarget>,
+        until: Timestamp,
+    ) -> Arc<Commit> {
         let _postponed = postpone();
         let map = self.node.routes.map();
         let mut by_log = ByLog::default();
         let kind = match required[..] {
-            [Wanted::In(_, None)] => Kind::Flush,
-            _ => Kind::Locks,
+            [JournalWaitTarget::In(_, None)] => JournalWaitKind::Flush,
+            _ => JournalWaitKind::Locks,
         };
         for (targets, is_strict) in [(required, true), (optional, false)] {
             for wanted in targets {
@@ -377,7 +393,12 @@ impl JournalHandler<'_> {
     }
 
     /// Puts the parts of a wait into their inboxes.
-    fn enter(self, by_log: ByLog, until: Timestamp, kind: Kind) -> (Arc<Commit>, Entered) {
+    fn enter(
+        self,
+        by_log: ByLog,
+        until: Timestamp,
+        kind: JournalWaitKind,
+    ) -> (Arc<Commit>, EnteredJournals) {
         debug_assert!(
             by_log
                 .0
@@ -386,7 +407,7 @@ impl JournalHandler<'_> {
         );
         let commit = Commit::new(by_log.0.len(), Ok(until));
         let since = self.engine.time.tick_of(self.engine.time.now());
-        let mut logs = Entered::new();
+        let mut logs = EnteredJournals::new();
         for (log, wanted) in by_log.0 {
             let mut inbox = log.inbox.lock();
             if inbox.is_stalled {
@@ -407,8 +428,9 @@ impl JournalHandler<'_> {
                     let remaining = inbox.waits.len();
                     inbox.waits.reserve(remaining);
                 }
-                inbox.needs_commit |= kind != Kind::Locks && inbox.lead_proven_until.is_some();
-                inbox.waits.push_back(Wait {
+                inbox.needs_commit |=
+                    kind != JournalWaitKind::Locks && inbox.lead_proven_until.is_some();
+                inbox.waits.push_back(JournalWait {
                     round,
                     since,
                     wanted,
@@ -423,7 +445,7 @@ impl JournalHandler<'_> {
                     .alarm
                     .is_none_or(|set| set <= since || inbox.waits.len() == 1),
                 cutters: match kind {
-                    Kind::CleanUp => inbox.take_cutters_for_round(),
+                    JournalWaitKind::CleanUp => inbox.take_cutters_for_round(),
                     _ => inbox.add_caller(),
                 },
             };
@@ -433,7 +455,7 @@ impl JournalHandler<'_> {
         (commit, logs)
     }
 
-    fn follow_waits(self, logs: Entered) {
+    fn follow_waits(self, logs: EnteredJournals) {
         let engine = self.engine;
         engine.telemetry().sample_later();
         for (log, duties) in logs {
@@ -448,7 +470,7 @@ impl JournalHandler<'_> {
     }
 
     /// Fails the waits whose time is up, and sets an alarm for the next one.
-    fn watch_waits(self, log: &Arc<Log>) {
+    fn watch_waits(self, log: &Arc<JournalCore>) {
         let _postponed = postpone();
         let time = &self.engine.time;
         let mut wakers = vec![];
@@ -488,7 +510,7 @@ impl JournalHandler<'_> {
 
     /// Starts the timeout anew. A round may have many deltas, and a log that commits them has not
     /// stalled.
-    pub(super) fn note_commit(self, log: &Log, took: Duration) {
+    pub(super) fn note_commit(self, log: &JournalCore, took: Duration) {
         let time = &self.engine.time;
         let mut inbox = log.inbox.lock();
         inbox.pace.note_commit(took);
@@ -497,7 +519,7 @@ impl JournalHandler<'_> {
     }
 
     /// Answers the waits that have counted on that round.
-    pub(super) fn end_waits(self, log: &Log, state: &State, round: u64) {
+    pub(super) fn end_waits(self, log: &JournalCore, state: &JournalState, round: u64) {
         let mut inbox = log.inbox.lock();
         inbox.is_stalled = false;
         debug_assert_eq!(round, inbox.rounds, "one round at a time is under way");
@@ -537,12 +559,12 @@ fn closed(epoch: Epoch, lock: Option<LockName>) -> CommitFailure {
 /// Until when the images have a lock.
 #[inline]
 fn durable_until(
-    state: &State,
-    wanted: &Wanted,
+    state: &JournalState,
+    wanted: &JournalWaitTarget,
     now: Timestamp,
 ) -> Result<Timestamp, CommitFailure> {
     let image = match wanted {
-        Wanted::At(position, _) => {
+        JournalWaitTarget::At(position, _) => {
             let image = state.images.find(position).map(|(_, image)| image);
             if state.led.find(position).is_none() {
                 let epoch = image.map_or(Epoch::NONE, |image| image.version.epoch);
@@ -550,8 +572,8 @@ fn durable_until(
             }
             image
         }
-        Wanted::In(span, None) if state.led.rank_of(span).is_some() => None,
-        Wanted::In(span, _) => match state.images.get(span) {
+        JournalWaitTarget::In(span, None) if state.led.rank_of(span).is_some() => None,
+        JournalWaitTarget::In(span, _) => match state.images.get(span) {
             Some(image) if state.led.rank_of(span).is_some() => Some(image),
             _ => deciding_image(state, span, wanted)?,
         },
@@ -568,9 +590,9 @@ fn durable_until(
 /// Of the images in a span, that in which the lock ends first.
 #[cold]
 fn deciding_image<'s>(
-    state: &'s State,
+    state: &'s JournalState,
     span: &'s Span,
-    wanted: &Wanted,
+    wanted: &JournalWaitTarget,
 ) -> Result<Option<&'s Image>, CommitFailure> {
     let images = state.images.overlapping(span).map(|(_, image)| image);
     if !state.led.covers(span) {

@@ -1,11 +1,12 @@
 use super::*;
 use crate::checkpoint::Saved;
-use crate::node::holder_records::remote::Remote;
+use crate::node::holder_records::remote::ModelledTransaction;
 use crate::node::journal::{
-    Changes, Header, Holder, HolderChange, Listing, Row, Section, Start, Version,
+    HolderChange, HolderHeader, KeyRow, LockSteps, RecordName, Section, SectionChanges, Start,
+    Version,
 };
-use crate::node::label::Client;
-use crate::node::stored_record::{Details, Entry, Facts, Receipt, Role};
+use crate::node::label::ClientRun;
+use crate::node::stored_record::{CallReceipt, Facts, FurtherHold, LockDetails, RecordRole};
 use crate::node::{Export, Routing};
 use crate::queue::{Phase, Steps};
 use crate::types::{Key, OwnerId, Timestamp, Token};
@@ -20,7 +21,7 @@ fn a_log_that_commits_nothing_gathers_notes_only_for_live_locks() {
     let works: [Work; 3] = [
         |node, round| drop(node.try_acquire(round, 1, TTL).unwrap().durable()),
         |node, round| {
-            let remote = Remote::new(node.engine(), HolderId::new(1, round), TTL);
+            let remote = ModelledTransaction::new(node.engine(), HolderId::new(1, round), TTL);
             let range = remote
                 .try_lock_range(round..round + 1, Mode::Shared)
                 .unwrap();
@@ -29,7 +30,7 @@ fn a_log_that_commits_nothing_gathers_notes_only_for_live_locks() {
             remote.abort(&[(&Span::from(0), range)]).unwrap();
         },
         |node, round| {
-            let remote = Remote::new(node.engine(), HolderId::new(round % 2, 0), TTL);
+            let remote = ModelledTransaction::new(node.engine(), HolderId::new(round % 2, 0), TTL);
             // A retry, but for the first two.
             let lock = remote.try_lock(7, Mode::Shared).unwrap();
             remote.prepare(&[(&Span::from(0), lock)]).unwrap();
@@ -40,7 +41,7 @@ fn a_log_that_commits_nothing_gathers_notes_only_for_live_locks() {
         let locks = LockManager::builder().clock(ManualClock::new());
         let node = Node::builder("test", Routing::Hashed { slots: 1 }).locks(locks);
         let node = node.build().unwrap();
-        let journal = Journal::new(&node);
+        let journal = JournalHandle::new(&node);
         journal.lead(0, 1).unwrap();
         let _in_flight = journal.cut().unwrap();
         (0..20_000).for_each(|round| work(&node, round));
@@ -57,7 +58,7 @@ fn a_delta_of_an_earlier_epoch_changes_no_image() {
         let node = Node::builder("test", Routing::Hashed { slots: 1 }).locks(locks);
         node.build().unwrap()
     });
-    let [deposed, next] = nodes.each_ref().map(Journal::new);
+    let [deposed, next] = nodes.each_ref().map(JournalHandle::new);
     deposed.lead(0, 1).unwrap();
     let first = deposed.cut().unwrap();
     deposed.apply(&first).unwrap();
@@ -75,7 +76,7 @@ fn a_delta_of_an_earlier_epoch_changes_no_image() {
 }
 
 /// A snapshot of slot 0, with one record that lists a lease.
-fn snapshot_with(node: &Node, role: &Role, details: &Details) -> Vec<u8> {
+fn snapshot_with(node: &Node, role: &RecordRole, details: &LockDetails) -> Vec<u8> {
     let lease = Saved {
         attributes: None,
         key: node.key("a"),
@@ -86,25 +87,25 @@ fn snapshot_with(node: &Node, role: &Role, details: &Details) -> Vec<u8> {
         remaining: Nanos(30_000_000_000),
         options: None,
     };
-    let header = Header::Caller {
+    let header = HolderHeader::Caller {
         role: role.clone(),
         age: None,
         phase: Phase::Active,
         renewed_until: Timestamp::ZERO,
         undone: vec![],
     };
-    let holder = Holder::of_caller(HolderId::new(1, 7));
+    let holder = RecordName::of_caller(HolderId::new(1, 7));
     let mut record = HolderChange::new(holder, TTL, lease.remaining.after_origin(), header);
-    let listing = Listing {
+    let listing = LockSteps {
         steps: Steps::inline([(1, Mode::Exclusive)]),
         details: Some(Box::new(details.clone())),
-        ..Listing::default()
+        ..LockSteps::default()
     };
     record.listed.push((lease.name(), listing));
-    let changes = Changes {
-        rows: vec![(lease.key, Row::of_hold(&lease, None))],
+    let changes = SectionChanges {
+        rows: vec![(lease.key, KeyRow::of_hold(&lease, None))],
         holders: vec![record],
-        ..Changes::default()
+        ..SectionChanges::default()
     };
     let version = Version {
         epoch: Epoch(1),
@@ -123,7 +124,7 @@ fn snapshot_with(node: &Node, role: &Role, details: &Details) -> Vec<u8> {
 
 #[test]
 fn roles_and_details_survive_a_snapshot_a_takeover_and_a_move() {
-    let receipt = Receipt {
+    let receipt = CallReceipt {
         token: Token(3),
         owner: OwnerId(u64::MAX),
         mode: Mode::Permit { of: 4 },
@@ -135,7 +136,7 @@ fn roles_and_details_survive_a_snapshot_a_takeover_and_a_move() {
     };
     let facts = Facts {
         last_change: Some(0),
-        entry: Some(Entry {
+        entry: Some(FurtherHold {
             lease: (Key::from_raw(8), Token(2)),
             hold: 6,
         }),
@@ -143,29 +144,29 @@ fn roles_and_details_survive_a_snapshot_a_takeover_and_a_move() {
         is_released: false,
         is_uncounted: true,
     };
-    let all = Details {
+    let all = LockDetails {
         name: Some(b"a".as_slice().into()),
         granted_at: Some(Nanos(1 << 60)),
-        client: Some(Client::new(6, Some("worker-3")).into()),
+        client: Some(ClientRun::new(6, Some("worker-3")).into()),
     };
-    let empty_name = Details {
+    let empty_name = LockDetails {
         name: Some([].as_slice().into()),
-        ..Details::default()
+        ..LockDetails::default()
     };
     for (role, details) in [
-        (Role::Transaction, &all),
-        (Role::Set, &empty_name),
-        (Role::Lease(None), &all),
-        (Role::Lease(Some(Box::new(facts))), &empty_name),
-        (Role::Call(None), &empty_name),
-        (Role::Call(Some(Box::new(receipt))), &all),
+        (RecordRole::Transaction, &all),
+        (RecordRole::Set, &empty_name),
+        (RecordRole::Lease(None), &all),
+        (RecordRole::Lease(Some(Box::new(facts))), &empty_name),
+        (RecordRole::Call(None), &empty_name),
+        (RecordRole::Call(Some(Box::new(receipt))), &all),
     ] {
         let [first, second] = [(); 2].map(|()| {
             let locks = LockManager::builder().clock(ManualClock::new());
             let node = Node::builder("test", Routing::Hashed { slots: 1 }).locks(locks);
             node.build().unwrap()
         });
-        let journal = Journal::new(&first);
+        let journal = JournalHandle::new(&first);
         journal
             .install(&snapshot_with(&first, &role, details))
             .unwrap();

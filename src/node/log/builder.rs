@@ -8,7 +8,7 @@ use super::proposal::TIMEOUT;
 use super::replica::Replica;
 use super::setup::Setup;
 use super::shared::Shared;
-use crate::node::{Journal, Node};
+use crate::node::{JournalHandle, Node};
 use crate::routing::{ShardError, ShardState, Span};
 use crate::types::Epoch;
 
@@ -86,7 +86,7 @@ impl LogBuilder {
     ///
     /// # Logs of a bare journal
     ///
-    /// Up to release 0.4.0, a program could fill its log by a `Journal`, without a replica. A
+    /// Up to release 0.4.0, a program could fill its log by a `JournalHandle`, without a replica. A
     /// replica reads those snapshots and entries, and carries on with their locks and tokens:
     ///
     /// 1. Let the old program finish its moves. If it has called `forget` since its last snapshot,
@@ -153,7 +153,7 @@ impl LogBuilder {
                 });
             }
         }
-        let journal = Journal::new(&self.node);
+        let journal = JournalHandle::new(&self.node);
         journal.log().set_chained();
         journal.log().set_timeout(self.base_timeout * TIMEOUT);
         journal

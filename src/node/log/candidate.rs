@@ -20,7 +20,7 @@ use super::error::LogError;
 use super::proposal::{PendingProposal, Proposal, Timer};
 use super::setup::Setup;
 use super::state::State;
-use crate::node::telemetry::{Role, Standing};
+use crate::node::telemetry::{ReplicaStanding, ReportedRole};
 use crate::routing::Span;
 use crate::types::{Epoch, Timestamp};
 
@@ -73,14 +73,14 @@ impl Candidate {
         Self::new(name, Stage::Quiet(now))
     }
 
-    pub(super) fn standing(&self) -> Standing {
+    pub(super) fn standing(&self) -> ReplicaStanding {
         let role = match self.stage {
-            Stage::Elected => Role::Elected,
-            Stage::TimedOut => Role::TimedOut,
-            _ => Role::Standby,
+            Stage::Elected => ReportedRole::Elected,
+            Stage::TimedOut => ReportedRole::TimedOut,
+            _ => ReportedRole::Standby,
         };
         let proposed_at = self.pending.as_ref().and_then(PendingProposal::proposed_at);
-        Standing { role, proposed_at }
+        ReplicaStanding { role, proposed_at }
     }
 
     pub(super) fn stands_by(&self) -> bool {

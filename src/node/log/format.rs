@@ -24,12 +24,12 @@ use super::error::LogError;
 use super::state::{Left, State};
 use super::transit::{Arrival, Departure};
 use crate::node::Node;
-use crate::node::bytes::{Frame, Reader, Writer};
+use crate::node::bytes::{ByteReader, ByteWriter, FrameKind};
 use crate::routing::{Routing, ShardError, Span, SpanMap};
 use crate::types::{Epoch, SlabMap, Timestamp};
 
 const FORMAT: u32 = 101;
-const FRAME: Frame = Frame {
+const FRAME: FrameKind = FrameKind {
     magic: *b"tenureJD",
     known: FORMAT,
     compact_from: FORMAT,
@@ -57,8 +57,8 @@ pub(super) fn checksum_of(bytes: &[u8]) -> u64 {
     bytes.last_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
-fn begin(node: &Node, log: u64, length: usize) -> Writer {
-    let mut out = Writer::new(FRAME, FRAME.known, OVERHEAD + length);
+fn begin(node: &Node, log: u64, length: usize) -> ByteWriter {
+    let mut out = ByteWriter::new(FRAME, FRAME.known, OVERHEAD + length);
     out.put(node.fingerprint.to_le_bytes());
     out.number(log);
     out
@@ -81,7 +81,7 @@ pub(super) fn write_entry(node: &Node, entry: &Entry<'_>) -> Vec<u8> {
             out.put([claim.is_urgent.into()]);
             out.number(claim.nonce);
             out.number(claim.name);
-            out.list(&claim.spans, Writer::span);
+            out.list(&claim.spans, ByteWriter::span);
             out.epoch(claim.above);
         }
         Body::Probe(tip) => {
@@ -105,24 +105,24 @@ pub(super) fn write_entry(node: &Node, entry: &Entry<'_>) -> Vec<u8> {
     bytes
 }
 
-fn write_tip(out: &mut Writer, tip: Tip) {
+fn write_tip(out: &mut ByteWriter, tip: Tip) {
     out.number(tip.count);
     out.number(tip.digest);
 }
 
 #[inline(never)]
-fn write_peer(out: &mut Writer, peer: Peer) {
+fn write_peer(out: &mut ByteWriter, peer: Peer) {
     out.number(peer.id);
     out.number(peer.identity);
 }
 
 #[inline(never)]
-fn write_attempt(out: &mut Writer, attempt: Attempt) {
+fn write_attempt(out: &mut ByteWriter, attempt: Attempt) {
     out.number(attempt.departure);
     out.number(attempt.lead);
 }
 
-fn write_action(out: &mut Writer, action: &Action<'_>) {
+fn write_action(out: &mut ByteWriter, action: &Action<'_>) {
     match action {
         Action::Stay => out.put([0]),
         Action::Delta(bytes) => {
@@ -153,7 +153,7 @@ fn write_action(out: &mut Writer, action: &Action<'_>) {
     }
 }
 
-fn write_message(out: &mut Writer, message: &Message<'_>) {
+fn write_message(out: &mut ByteWriter, message: &Message<'_>) {
     match message {
         Message::Offer { nonce } => {
             out.put([0]);
@@ -178,7 +178,7 @@ fn write_message(out: &mut Writer, message: &Message<'_>) {
             out.put([3]);
             out.number(receipt.recipient);
             write_attempt(out, receipt.attempt);
-            out.option(receipt.missing_from, Writer::number);
+            out.option(receipt.missing_from, ByteWriter::number);
         }
     }
 }
@@ -190,7 +190,7 @@ pub(super) fn write_snapshot(node: &Node, log: u64, state: &State, locks: &[u8])
     write_tip(&mut out, state.tip);
     out.number(state.leads);
     out.number(state.identity);
-    out.option(state.leader, Writer::number);
+    out.option(state.leader, ByteWriter::number);
     out.number(state.silent_leads);
     out.put([state.has_yielded.into()]);
     out.number(state.shards.iter().count() as u64);
@@ -201,7 +201,7 @@ pub(super) fn write_snapshot(node: &Node, log: u64, state: &State, locks: &[u8])
     out.number(state.left.iter().count() as u64);
     for (span, left) in state.left.iter() {
         out.span(span);
-        out.option(left.to, Writer::number);
+        out.option(left.to, ByteWriter::number);
         out.epoch(left.epoch);
     }
     out.number(state.departures.len() as u64);
@@ -216,7 +216,7 @@ pub(super) fn write_snapshot(node: &Node, log: u64, state: &State, locks: &[u8])
     for (from, arrival) in &state.arrivals {
         out.number(*from);
         write_attempt(&mut out, arrival.attempt);
-        out.option(arrival.pieces.as_deref(), Writer::whole_string);
+        out.option(arrival.pieces.as_deref(), ByteWriter::whole_string);
     }
     out.whole_string(locks);
     out.finish()
@@ -242,7 +242,7 @@ pub(super) fn read_snapshot<'b>(node: &Node, bytes: &'b [u8]) -> Result<Snapshot
 
 /// Each method returns `None` if the bytes end, or are not of that form.
 struct Parser<'b> {
-    reader: Reader<'b>,
+    reader: ByteReader<'b>,
     routing: Routing,
     log: u64,
     kind: u8,
@@ -251,7 +251,7 @@ struct Parser<'b> {
 impl<'b> Parser<'b> {
     /// `None` if the bytes are no such frame.
     fn new(node: &Node, bytes: &'b [u8]) -> Result<Option<Self>, ShardError> {
-        let mut reader = match Reader::new(bytes, FRAME) {
+        let mut reader = match ByteReader::new(bytes, FRAME) {
             Ok((_, reader)) => reader,
             Err(ShardError::NotAnExport) => return Ok(None),
             Err(error) => return Err(error),
@@ -399,7 +399,7 @@ impl<'b> Parser<'b> {
             [3] => Message::Receipt(Receipt {
                 recipient: self.number()?,
                 attempt: self.attempt()?,
-                missing_from: self.reader.option(Reader::number)?,
+                missing_from: self.reader.option(ByteReader::number)?,
             }),
             _ => return None,
         })
@@ -407,7 +407,7 @@ impl<'b> Parser<'b> {
 
     fn left(&mut self) -> Option<Left> {
         Some(Left {
-            to: self.reader.option(Reader::number)?,
+            to: self.reader.option(ByteReader::number)?,
             epoch: self.epoch()?,
         })
     }
@@ -426,7 +426,7 @@ impl<'b> Parser<'b> {
             attempt: self.attempt()?,
             pieces: self
                 .reader
-                .option(Reader::whole_string)?
+                .option(ByteReader::whole_string)?
                 .map(<[u8]>::to_vec),
         })
     }
@@ -437,7 +437,7 @@ impl<'b> Parser<'b> {
             tip: self.tip()?,
             leads: self.number()?,
             identity: self.number()?,
-            leader: self.reader.option(Reader::number)?,
+            leader: self.reader.option(ByteReader::number)?,
             silent_leads: self.number()?,
             has_yielded: self.flag()?,
             shards: self.by_span(Self::epoch)?,

@@ -8,7 +8,7 @@ use super::requests::Requests;
 use super::serving::Serving;
 use super::setup::Setup;
 use super::state::State;
-use crate::node::telemetry::{Role, Standing};
+use crate::node::telemetry::{ReplicaStanding, ReportedRole};
 
 /// Further answers to other logs are dropped. Their leaders ask again.
 const MOST_ANSWERS: usize = 1024;
@@ -41,9 +41,9 @@ impl Lead {
         }
     }
 
-    pub(super) fn standing(&self) -> Standing {
-        Standing {
-            role: Role::Leader,
+    pub(super) fn standing(&self) -> ReplicaStanding {
+        ReplicaStanding {
+            role: ReportedRole::Leader,
             proposed_at: self.command.as_ref().and_then(PendingProposal::proposed_at),
         }
     }

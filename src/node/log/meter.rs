@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::format::checksum_of;
 use super::proposal::{Proposal, time_limit};
 use super::setup::Setup;
-use crate::node::pacing::{Copies, LastCommit, Latency};
+use crate::node::pacing::{CopyTimes, LastCommit, Latency};
 use crate::types::Timestamp;
 
 /// So many proposals are remembered. One may commit after its replica has gone on to the next.
@@ -27,7 +27,7 @@ pub(super) struct Meter {
 
 struct Proposed {
     checksum: u64,
-    copies: Copies,
+    copies: CopyTimes,
     stage: Stage,
 }
 
@@ -57,7 +57,7 @@ impl Meter {
             self.proposed.truncate(REMEMBERED - 1);
             self.proposed.push_front(Proposed {
                 checksum,
-                copies: Copies::NONE,
+                copies: CopyTimes::NONE,
                 stage: Stage::UnderWay,
             });
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::node::pacing::{Copies, Throttle, backoff, jitter};
+use crate::node::pacing::{CopyTimes, Throttle, backoff, jitter};
 use crate::sync::Mutex;
 use crate::types::Timestamp;
 
@@ -103,7 +103,7 @@ impl Timer {
 /// A proposal that is handed out until its owner drops it.
 pub(super) struct PendingProposal {
     proposal: Proposal,
-    copies: Copies,
+    copies: CopyTimes,
     /// It is reviewed four times in a base timeout, whether or not that yields a copy.
     reviewed: Timestamp,
     reviews: u32,
@@ -114,7 +114,7 @@ impl PendingProposal {
     pub(super) fn new(proposal: Proposal, timer: &Timer) -> Self {
         Self {
             proposal,
-            copies: Copies::NONE,
+            copies: CopyTimes::NONE,
             reviewed: timer.now,
             reviews: 0,
             has_timed_out: false,
@@ -160,7 +160,7 @@ impl PendingProposal {
 
     #[cold]
     fn is_due(&self, throttle: &SharedThrottle, timer: &mut Timer) -> bool {
-        let Copies { first, last, count } = self.copies;
+        let CopyTimes { first, last, count } = self.copies;
         // The answer of another log takes a commit there, and one here.
         let commits = if self.proposal.log == timer.log { 1 } else { 2 };
         let timeout = timer.timeout * commits;

@@ -14,7 +14,7 @@ use super::proposal::{Proposal, TIMEOUT, Timer};
 use super::requests::{Request, Requests};
 use super::setup::Setup;
 use super::state::State;
-use crate::node::telemetry::{self, Standing};
+use crate::node::telemetry::{self, ReplicaStanding};
 
 /// The replica is inspected once in so many times its base timeout, while it is elected.
 pub(super) const INSPECTION: u32 = 2;
@@ -62,10 +62,10 @@ impl Replica {
         matches!(self.role, Role::Leader(_))
     }
 
-    pub(super) fn standing(&self) -> Standing {
+    pub(super) fn standing(&self) -> ReplicaStanding {
         match &self.role {
-            Role::Follower => Standing {
-                role: telemetry::Role::Follower,
+            Role::Follower => ReplicaStanding {
+                role: telemetry::ReportedRole::Follower,
                 proposed_at: None,
             },
             Role::Candidate(candidate) => candidate.standing(),

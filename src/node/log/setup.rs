@@ -7,13 +7,13 @@ use super::format;
 use super::proposal::Proposal;
 use super::state::State;
 use crate::node::telemetry::Telemetry;
-use crate::node::{Journal, Node};
+use crate::node::{JournalHandle, Node};
 use crate::routing::Span;
 use crate::types::Epoch;
 
 pub(super) struct Setup {
     pub(super) node: Node,
-    pub(super) journal: Journal,
+    pub(super) journal: JournalHandle,
     pub(super) id: u64,
     /// The shards that the log begins with, in their order.
     pub(super) spans: Vec<Span>,

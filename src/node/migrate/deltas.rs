@@ -26,11 +26,11 @@
 //! - In a snapshot, the number of sections may end with a needless byte of 0.
 
 use super::records;
-use crate::node::bytes::Reader;
+use crate::node::bytes::ByteReader;
 use crate::node::journal::format::sections;
 use crate::node::journal::{
-    Changes, Delta, Frees, Grant, Head, Header, Holder, HolderChange, Home, Known, Listing, Log,
-    Operation, Operations, Row, Section,
+    Delta, DeltaOperation, Frees, HolderChange, HolderHeader, Home, JournalCore, KeyRow, LockSteps,
+    OperationHead, Operations, PlainGrant, ReadParts, RecordName, Section, SectionChanges,
 };
 use crate::node::stored_record::HolderKind;
 use crate::types::{FencingToken, Key, Mode, Timestamp, Token};
@@ -38,10 +38,10 @@ use crate::types::{FencingToken, Key, Mode, Timestamp, Token};
 /// Fills in the content of a delta. Like the functions below, it returns `None` if the bytes end,
 /// or are not of that form.
 pub(in crate::node) fn read(
-    reader: &mut Reader<'_>,
+    reader: &mut ByteReader<'_>,
     format: u32,
     delta: &mut Delta,
-    log: &Log,
+    log: &JournalCore,
 ) -> Option<()> {
     if format == 3 {
         sections::read(reader, delta, log)?;
@@ -64,25 +64,25 @@ pub(in crate::node) fn read(
 fn decode_records(section: &mut Section, operations: &mut Operations) {
     let mut changes = section.changes.take().map_or_default(|own| *own);
     for change in &mut changes.holders {
-        if let Header::Caller { role, undone, .. } = &mut change.header {
+        if let HolderHeader::Caller { role, undone, .. } = &mut change.header {
             let steps = change.listed.iter().flat_map(|(_, own)| &own.steps);
             *role = records::decode(undone, steps.map(|step| step.0));
         }
     }
     for operation in &operations.list[section.operations.clone()] {
         let (head, step) = match operation {
-            Operation::Grant { head, grant } => (*head, Some(grant.step)),
-            Operation::Renew { head, .. } => (*head, None),
+            DeltaOperation::Grant { head, grant } => (*head, Some(grant.step)),
+            DeltaOperation::Renew { head, .. } => (*head, None),
             _ => continue,
         };
         let head = &mut operations.heads[head];
         let mut header = head.header();
-        if let Header::Caller { role, undone, .. } = &mut header {
+        if let HolderHeader::Caller { role, undone, .. } = &mut header {
             *role = records::decode(undone, step.into_iter());
             head.kind = head.kind.max(role.kind());
             // A head has no room for these.
             if role.has_decisions() {
-                let holder = Holder::of_caller(head.id);
+                let holder = RecordName::of_caller(head.id);
                 let ttl = head.ttl.to_duration();
                 let change = HolderChange::new(holder, ttl, head.kept_until, header);
                 changes.holders.push(change);
@@ -92,8 +92,8 @@ fn decode_records(section: &mut Section, operations: &mut Operations) {
     section.changes = changes.boxed();
 }
 
-fn read_sections(reader: &mut Reader<'_>, format: u32, delta: &mut Delta) -> Option<()> {
-    let mut known = Known::default();
+fn read_sections(reader: &mut ByteReader<'_>, format: u32, delta: &mut Delta) -> Option<()> {
+    let mut known = ReadParts::default();
     delta.sections = reader.list(|reader| {
         let mut section = Section::new(
             reader.span()?,
@@ -112,10 +112,14 @@ fn read_sections(reader: &mut Reader<'_>, format: u32, delta: &mut Delta) -> Opt
     Some(())
 }
 
-fn changes(reader: &mut Reader<'_>, format: u32, known: &mut Known) -> Option<Changes> {
-    let rows = reader.list(Reader::row)?;
-    Some(Changes {
-        ranges: reader.list(Reader::range_change)?,
+fn changes(
+    reader: &mut ByteReader<'_>,
+    format: u32,
+    known: &mut ReadParts,
+) -> Option<SectionChanges> {
+    let rows = reader.list(ByteReader::row)?;
+    Some(SectionChanges {
+        ranges: reader.list(ByteReader::range_change)?,
         holders: reader.list(|reader| match format {
             1 => holder_of_format_1(reader),
             _ => holder_of_format_2(reader, &rows, known),
@@ -125,38 +129,38 @@ fn changes(reader: &mut Reader<'_>, format: u32, known: &mut Known) -> Option<Ch
     })
 }
 
-fn holder_of_format_1(reader: &mut Reader<'_>) -> Option<HolderChange> {
+fn holder_of_format_1(reader: &mut ByteReader<'_>) -> Option<HolderChange> {
     let mut change = reader.head_to_header()?;
-    change.unlisted = reader.list(Reader::lock)?;
+    change.unlisted = reader.list(ByteReader::lock)?;
     for _ in 0..reader.number()? {
         let lock = reader.lock()?;
-        let listing = Listing {
+        let listing = LockSteps {
             steps: reader.steps()?,
             earlier: earlier_tokens(reader)?,
-            ..Listing::default()
+            ..LockSteps::default()
         };
         change.listed.push((lock, listing));
     }
     change.released = reader.released()?;
-    change.prolonged = reader.option(Reader::timestamp)?;
+    change.prolonged = reader.option(ByteReader::timestamp)?;
     Some(change)
 }
 
 fn holder_of_format_2(
-    reader: &mut Reader<'_>,
-    rows: &[(Key, Row)],
-    known: &mut Known,
+    reader: &mut ByteReader<'_>,
+    rows: &[(Key, KeyRow)],
+    known: &mut ReadParts,
 ) -> Option<HolderChange> {
     let mut change = reader.head(known)?;
-    change.unlisted = reader.list(Reader::lock)?;
+    change.unlisted = reader.list(ByteReader::lock)?;
     for _ in 0..reader.number()? {
         let lock = reader.listed(rows)?;
-        let listing = Listing {
+        let listing = LockSteps {
             kept_steps: reader.number()?.try_into().ok()?,
             steps: reader.steps()?,
             kept_tokens: 0,
             earlier: earlier_tokens(reader)?,
-            home: reader.option(Reader::span)?.map(Home::span),
+            home: reader.option(ByteReader::span)?.map(Home::span),
             details: None,
         };
         change.listed.push((lock, listing));
@@ -165,27 +169,31 @@ fn holder_of_format_2(
     Some(change)
 }
 
-fn earlier_tokens(reader: &mut Reader<'_>) -> Option<Vec<Token>> {
+fn earlier_tokens(reader: &mut ByteReader<'_>) -> Option<Vec<Token>> {
     reader.list(|reader| reader.number().map(Token))
 }
 
 /// Adds the grants and the ends of one section.
-fn operations(reader: &mut Reader<'_>, all: &mut Operations, known: &mut Known) -> Option<()> {
+fn operations(
+    reader: &mut ByteReader<'_>,
+    all: &mut Operations,
+    known: &mut ReadParts,
+) -> Option<()> {
     for _ in 0..reader.number()? {
-        let grant = Grant {
+        let grant = PlainGrant {
             key: reader.key()?,
             token: FencingToken::new(reader.hash()?).ok()?.to_token(),
             deadline: Timestamp::from_nanos(reader.hash()?),
             step: reader.number()?,
-            name: all.names.add(reader.option(Reader::whole_string)?),
+            name: all.names.add(reader.option(ByteReader::whole_string)?),
             is_name_told: false,
             mode: Mode::Exclusive,
         };
         let head = grantee(reader, &mut all.heads)?;
-        all.list.push(Operation::Grant { head, grant });
+        all.list.push(DeltaOperation::Grant { head, grant });
     }
     for _ in 0..reader.number()? {
-        all.list.push(Operation::End {
+        all.list.push(DeltaOperation::End {
             frees: Frees::Named,
             until: reader.timestamp()?,
             end: reader.end(known)?,
@@ -195,16 +203,16 @@ fn operations(reader: &mut Reader<'_>, all: &mut Operations, known: &mut Known) 
 }
 
 /// The index of a grant's transaction among the heads.
-fn grantee(reader: &mut Reader<'_>, heads: &mut Vec<Head>) -> Option<usize> {
+fn grantee(reader: &mut ByteReader<'_>, heads: &mut Vec<OperationHead>) -> Option<usize> {
     if let Some(at) = reader.reference()? {
         return (at < heads.len()).then_some(at);
     }
-    heads.push(Head {
+    heads.push(OperationHead {
         id: reader.id()?,
         kind: HolderKind::Transaction,
         ttl: reader.nanos()?,
         kept_until: reader.timestamp()?,
-        age: reader.option(Reader::number)?,
+        age: reader.option(ByteReader::number)?,
         is_prepared: reader.option(|_| Some(()))?.is_some(),
         renewed_until: Timestamp::ZERO,
         undone: 0..0,

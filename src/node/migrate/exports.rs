@@ -7,35 +7,35 @@
 
 use super::records;
 use crate::checkpoint::SavedRange;
-use crate::node::bytes::Reader;
+use crate::node::bytes::ByteReader;
 use crate::node::export_content::{SavedHolders, SavedRecord};
 use crate::node::stored_record::TRANSACTION;
 
 /// All that follows the names. `None` if the bytes end, or are not of that form.
 pub(in crate::node) fn read_rest(
-    reader: &mut Reader<'_>,
+    reader: &mut ByteReader<'_>,
     format: u32,
 ) -> Option<(Vec<SavedRange>, SavedHolders)> {
     Some(match format {
         1 => (vec![], SavedHolders::default()),
-        2 => (reader.list(Reader::range)?, SavedHolders::default()),
-        _ => (reader.list(Reader::range)?, holders(reader)?),
+        2 => (reader.list(ByteReader::range)?, SavedHolders::default()),
+        _ => (reader.list(ByteReader::range)?, holders(reader)?),
     })
 }
 
-fn holders(reader: &mut Reader<'_>) -> Option<SavedHolders> {
+fn holders(reader: &mut ByteReader<'_>) -> Option<SavedHolders> {
     let holders = SavedHolders {
-        labels: reader.list(Reader::name)?,
+        labels: reader.list(ByteReader::name)?,
         records: reader.list(record)?,
-        sessions: reader.list(Reader::saved_session)?,
-        holds: reader.list(Reader::numbered_lease)?,
+        sessions: reader.list(ByteReader::saved_session)?,
+        holds: reader.list(ByteReader::numbered_lease)?,
         ..SavedHolders::default()
     };
     reader.list(skip_receipt)?;
     Some(holders)
 }
 
-fn record(reader: &mut Reader<'_>) -> Option<SavedRecord> {
+fn record(reader: &mut ByteReader<'_>) -> Option<SavedRecord> {
     let mut saved = reader.saved_record(TRANSACTION, &mut None)?;
     let steps = saved.locks.iter().flat_map(|(_, steps)| steps);
     saved.role = records::decode(&mut saved.undone, steps.map(|step| step.0));
@@ -43,7 +43,7 @@ fn record(reader: &mut Reader<'_>) -> Option<SavedRecord> {
 }
 
 /// Reads: position as a string, the caller's node and the number of its call, remaining time.
-fn skip_receipt(reader: &mut Reader<'_>) -> Option<()> {
+fn skip_receipt(reader: &mut ByteReader<'_>) -> Option<()> {
     reader.string()?;
     reader.number()?;
     reader.number()?;

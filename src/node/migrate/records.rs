@@ -22,7 +22,7 @@
 
 use std::ops::Range;
 
-use crate::node::stored_record::{Entry, Facts, Receipt, Role};
+use crate::node::stored_record::{CallReceipt, Facts, FurtherHold, RecordRole};
 use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, Nanos, OwnerId, Token};
 
 const SETS: Range<u64> = 0x5e7_5e70 << 32..0x5e7_5e71 << 32;
@@ -50,7 +50,10 @@ const RELEASED: u64 = DETACHED + WIDTH;
 const SHIELD: Range<u64> = DETACHED..DETACHED + WIDTH - 1;
 
 /// Returns the role of a record with these rollbacks and steps, and leaves its real rollbacks.
-pub(super) fn decode(undone: &mut Vec<Range<u64>>, mut steps: impl Iterator<Item = u64>) -> Role {
+pub(super) fn decode(
+    undone: &mut Vec<Range<u64>>,
+    mut steps: impl Iterator<Item = u64>,
+) -> RecordRole {
     let mut facts = Facts::default();
     let mut numbers = [0; NUMBERS];
     undone.retain(|steps| {
@@ -71,22 +74,22 @@ pub(super) fn decode(undone: &mut Vec<Range<u64>>, mut steps: impl Iterator<Item
         }
         false
     });
-    let mut role = Role::Transaction;
+    let mut role = RecordRole::Transaction;
     if steps.any(|step| SETS.contains(&step)) {
-        role = Role::Set;
+        role = RecordRole::Set;
     }
     match numbers {
-        [SEAL, token, owner, mode, left, 0, _, _] => role.add_receipt(Receipt {
+        [SEAL, token, owner, mode, left, 0, _, _] => role.add_receipt(CallReceipt {
             token: Token(token),
             owner: OwnerId(owner),
             mode: mode_of(mode),
             left: Nanos(left),
-            ..Receipt::default()
+            ..CallReceipt::default()
         }),
         [SEAL, token, _, _, hold, _, low, high] if FencingToken::new(token).is_ok() => {
             let key = Key::from_raw(u128::from(low) | u128::from(high) << 64);
             let lease = (key, Token(token));
-            facts.entry = Some(Entry { lease, hold });
+            facts.entry = Some(FurtherHold { lease, hold });
         }
         _ => {}
     }

@@ -1,8 +1,8 @@
 use std::fs;
 
 use super::records::decode;
-use crate::node::journal_handle::Journal;
-use crate::node::stored_record::{HolderKind, Receipt, Role};
+use crate::node::journal_handle::JournalHandle;
+use crate::node::stored_record::{CallReceipt, HolderKind, RecordRole};
 use crate::node::{Export, Node, Routing};
 use crate::types::{Attributes, Mode, Nanos, OwnerId, Token};
 use crate::{LockManager, ManualClock};
@@ -48,7 +48,7 @@ fn so_do_those_of_an_old_journal() {
     let locks = LockManager::builder().clock(ManualClock::new());
     let node = Node::builder("bank", Routing::Hashed { slots: 1024 });
     let node = node.locks(locks).build().unwrap();
-    let journal = Journal::new(&node);
+    let journal = JournalHandle::new(&node);
     let deltas = stored("hashed.deltas");
     let mut rest = &deltas[..];
     while let Some((length, after)) = rest.split_first_chunk() {
@@ -76,7 +76,7 @@ fn the_parts_of_a_receipt_are_joined_and_real_rollbacks_stay() {
         part(4, 7),
     ];
     undone.extend([part(6, Mode::Shared.code()), part(8, 500)]);
-    let receipt = Receipt {
+    let receipt = CallReceipt {
         attributes: Attributes::default(),
         token: Token(1 << 48 | 9),
         owner: OwnerId(7),
@@ -85,7 +85,7 @@ fn the_parts_of_a_receipt_are_joined_and_real_rollbacks_stay() {
     };
     assert_eq!(
         decode(&mut undone, [].into_iter()),
-        Role::Call(Some(Box::new(receipt)))
+        RecordRole::Call(Some(Box::new(receipt)))
     );
     assert_eq!((undone.len(), &undone[0]), (1, &(3..5)));
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::node::export_content::SavedHolders;
 use crate::node::handler::NodeHandler;
-use crate::node::holder_records::Arrival;
-use crate::node::journal::Log;
+use crate::node::holder_records::OpeningShard;
+use crate::node::journal::JournalCore;
 use crate::routing::{Gate, Record, ShardError, ShardMap, ShardState, Span};
 use crate::types::{Epoch, Tick};
 
@@ -26,8 +26,8 @@ impl NodeHandler<'_> {
         map.check_closed(span)
     }
 
-    pub(super) fn open_empty(self, span: &Span, epoch: Epoch, journal: Option<&Arc<Log>>) {
-        let arrival = Arrival {
+    pub(super) fn open_empty(self, span: &Span, epoch: Epoch, journal: Option<&Arc<JournalCore>>) {
+        let arrival = OpeningShard {
             span,
             journal,
             sessions: &[],
@@ -84,7 +84,7 @@ impl NodeHandler<'_> {
         whole: &Span,
         spans: &[&Span],
         epoch: Epoch,
-        journal: Option<&Arc<Log>>,
+        journal: Option<&Arc<JournalCore>>,
     ) {
         match journal {
             Some(log) => self.journals().reshaped(log, whole, spans, epoch),
@@ -107,7 +107,7 @@ impl NodeHandler<'_> {
         spans: &[&Span],
         gate: Gate,
         exported_for: Epoch,
-        journal: Option<&Arc<Log>>,
+        journal: Option<&Arc<JournalCore>>,
     ) {
         self.change_gates(whole, |map: &mut ShardMap| {
             let old = map.take(whole);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::node::export_content::Exported;
 use crate::node::handler::NodeHandler;
-use crate::node::journal::{JournalHandler, Log};
+use crate::node::journal::{JournalCore, JournalHandler};
 use crate::routing::{Record, ShardError, ShardState, Span};
 use crate::types::Epoch;
 
@@ -14,7 +14,12 @@ impl<'e> NodeHandler<'e> {
     }
 
     /// Opens a closed span with the locks that the journal has there.
-    pub(crate) fn lead(self, log: &Arc<Log>, span: &Span, epoch: Epoch) -> Result<(), ShardError> {
+    pub(crate) fn lead(
+        self,
+        log: &Arc<JournalCore>,
+        span: &Span,
+        epoch: Epoch,
+    ) -> Result<(), ShardError> {
         self.routes.routing.check(span)?;
         self.change(|_| {
             self.check_opening(span, epoch)?;
@@ -23,7 +28,11 @@ impl<'e> NodeHandler<'e> {
     }
 
     /// Opens a closed span with the export that a takeover has made of the journal's images.
-    pub(crate) fn open_for(self, log: &Arc<Log>, export: &Exported) -> Result<(), ShardError> {
+    pub(crate) fn open_for(
+        self,
+        log: &Arc<JournalCore>,
+        export: &Exported,
+    ) -> Result<(), ShardError> {
         if export.is_empty() {
             self.open_empty(&export.span, export.epochs.next, Some(log));
             return Ok(());
@@ -33,7 +42,7 @@ impl<'e> NodeHandler<'e> {
     }
 
     /// Freezes a shard that the journal leads, unless it is frozen, and marks it as exported.
-    pub(crate) fn hand_over(self, log: &Arc<Log>, span: &Span) -> Result<(), ShardError> {
+    pub(crate) fn hand_over(self, log: &Arc<JournalCore>, span: &Span) -> Result<(), ShardError> {
         self.routes.routing.check(span)?;
         let map = self.routes.map();
         let record = map.get(span, &[ShardState::Open, ShardState::Frozen])?;
@@ -52,7 +61,11 @@ impl<'e> NodeHandler<'e> {
     }
 
     /// Closes the shards of the journal in these spans, as far as it no longer leads them.
-    pub(crate) fn close_led(self, log: &Arc<Log>, spans: &[Span]) -> Result<(), ShardError> {
+    pub(crate) fn close_led(
+        self,
+        log: &Arc<JournalCore>,
+        spans: &[Span],
+    ) -> Result<(), ShardError> {
         if spans.is_empty() {
             return Ok(());
         }
@@ -74,11 +87,14 @@ impl<'e> NodeHandler<'e> {
 
     /// The journal of these shards, which are open or frozen. Fails unless all have the same one,
     /// or none.
-    pub(super) fn common_journal(self, spans: &[&Span]) -> Result<Option<Arc<Log>>, ShardError> {
+    pub(super) fn common_journal(
+        self,
+        spans: &[&Span],
+    ) -> Result<Option<Arc<JournalCore>>, ShardError> {
         let map = self.routes.map();
         let mut common = None;
         for (index, &span) in spans.iter().enumerate() {
-            let journal = map.find(span.start()).and_then(Log::of);
+            let journal = map.find(span.start()).and_then(JournalCore::of);
             if index == 0 {
                 common = journal;
             } else if journal.as_ref().map(Arc::as_ptr) != common.as_ref().map(Arc::as_ptr) {
@@ -89,6 +105,6 @@ impl<'e> NodeHandler<'e> {
     }
 }
 
-fn is_of(record: &Record, log: &Arc<Log>) -> bool {
-    Log::of(record).is_some_and(|own| Arc::ptr_eq(&own, log))
+fn is_of(record: &Record, log: &Arc<JournalCore>) -> bool {
+    JournalCore::of(record).is_some_and(|own| Arc::ptr_eq(&own, log))
 }

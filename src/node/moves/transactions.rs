@@ -105,11 +105,11 @@ impl TransactionHandler<'_> {
 }
 
 /// The locks in the records of one owner, each with the number of its transaction.
-type Recorded = HashMap<LockName, u64, RandomState>;
+type OwnerLocks = HashMap<LockName, u64, RandomState>;
 
 impl Published {
     /// Takes time in the number of its locks or of the recorded ones, whichever is lower.
-    fn yield_to(&mut self, recorded: &Recorded) {
+    fn yield_to(&mut self, recorded: &OwnerLocks) {
         let number = self.number;
         let mut locks = vec![];
         if self.locks.len() < recorded.len() {
@@ -152,11 +152,11 @@ impl TransactionHandler<'_> {
     }
 
     /// The locks in the records of that owner, but for ranges that have a piece here.
-    fn recorded(self, export: &Exported, owner: OwnerId) -> Recorded {
+    fn recorded(self, export: &Exported, owner: OwnerId) -> OwnerLocks {
         let records = &export.holders.records;
         let first = records.partition_point(|saved| saved.id < HolderId::new(owner, 0));
         let own = records[first..].iter();
-        let mut recorded = Recorded::default();
+        let mut recorded = OwnerLocks::default();
         for saved in own.take_while(|saved| saved.id.owner() == owner) {
             for &(lock @ (key, token), _) in &saved.locks {
                 if key.space_of_lock().is_none() || self.find(key, token).is_none() {

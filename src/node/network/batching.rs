@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use tokio::sync::Notify;
 
-use crate::node::transport::Sender;
+use crate::node::transport::CallSender;
 
 /// The task makes so many further frames after the last sign of a second caller. Callers that move
 /// in step show none, until the first of them writes its own frame.
@@ -19,7 +19,7 @@ const ROUNDS: u32 = 64;
 
 /// See the head of this file.
 pub(super) struct Batching {
-    sender: Sender,
+    sender: CallSender,
     /// No answer has come since the last frame.
     awaits_answer: AtomicBool,
     /// How often the task is still to be woken.
@@ -28,7 +28,7 @@ pub(super) struct Batching {
 }
 
 impl Batching {
-    pub(super) fn new(sender: Sender) -> Arc<Self> {
+    pub(super) fn new(sender: CallSender) -> Arc<Self> {
         Arc::new(Self {
             sender,
             awaits_answer: AtomicBool::new(false),

@@ -26,14 +26,14 @@ use std::time::Duration;
 use super::address::{self, MOST_ADDRESSES};
 use super::lineage::Lineage;
 use super::queue::LONGEST_FRAME;
-use crate::node::bytes::{Frame, Reader, Writer};
+use crate::node::bytes::{ByteReader, ByteWriter, FrameKind};
 use crate::node::log::{Founder, Founders};
 use crate::node::wire::frame::open;
 use crate::node::{Node, NodeBuilder, Routing, Span};
 use crate::routing::SpanMap;
 use crate::{HashSeed, KeyHash, LockManager};
 
-const FRAME: Frame = Frame::of_protocol(*b"tenureNW");
+const FRAME: FrameKind = FrameKind::of_protocol(*b"tenureNW");
 
 /// The longest frame before a peer is let in.
 pub(super) const LONGEST_HELLO: usize = 4 << 10;
@@ -126,12 +126,12 @@ impl Welcome {
         }]);
         out.put(self.seed.get().to_le_bytes());
         out.put(self.fingerprint.to_le_bytes());
-        out.option(self.lineage.0, Writer::number);
+        out.option(self.lineage.0, ByteWriter::number);
         out.whole_string(self.address.as_bytes());
         out.finish()
     }
 
-    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    fn read(reader: &mut ByteReader<'_>) -> Option<Self> {
         let origin = reader.number()?;
         let call_timeout = reader.time()?;
         let name = text(reader)?.to_owned();
@@ -155,7 +155,7 @@ impl Welcome {
             epoch_bits,
             seed: HashSeed::new(u128::from_le_bytes(reader.take()?)).with_key_hash(hash),
             fingerprint: u128::from_le_bytes(reader.take()?),
-            lineage: Lineage(reader.option(Reader::number)?),
+            lineage: Lineage(reader.option(ByteReader::number)?),
             address: text(reader)?.into(),
         })
     }
@@ -218,23 +218,23 @@ impl News {
         for (span, founder) in self.founders.iter() {
             out.span(span);
             out.number(founder.log);
-            out.option(founder.identity, Writer::number);
+            out.option(founder.identity, ByteWriter::number);
         }
         out.finish()
     }
 
-    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+    fn read(reader: &mut ByteReader<'_>) -> Option<Self> {
         let is_closing = reader.take()? != [0];
         let mut addresses = reader.list(text)?;
         addresses.retain(|one| address::split(one).is_some());
         addresses.truncate(MOST_ADDRESSES);
-        let claim = |reader: &mut Reader<'_>| {
+        let claim = |reader: &mut ByteReader<'_>| {
             let span = reader.span().filter(|span| !span.is_empty())?;
             Some((span, reader.number()?))
         };
-        let founder = |reader: &mut Reader<'_>| {
+        let founder = |reader: &mut ByteReader<'_>| {
             let (span, log) = claim(reader)?;
-            let identity = reader.option(Reader::number)?;
+            let identity = reader.option(ByteReader::number)?;
             Some((span, Founder { log, identity }))
         };
         Some(Self {
@@ -246,17 +246,17 @@ impl News {
     }
 }
 
-fn begin(kind: u8) -> Writer {
-    let mut out = Writer::new(FRAME, FRAME.known, 128);
+fn begin(kind: u8) -> ByteWriter {
+    let mut out = ByteWriter::new(FRAME, FRAME.known, 128);
     out.put([kind]);
     out
 }
 
-fn text<'b>(reader: &mut Reader<'b>) -> Option<&'b str> {
+fn text<'b>(reader: &mut ByteReader<'b>) -> Option<&'b str> {
     str::from_utf8(reader.whole_string()?).ok()
 }
 
-fn number(reader: &mut Reader<'_>) -> Option<u32> {
+fn number(reader: &mut ByteReader<'_>) -> Option<u32> {
     reader.number()?.try_into().ok()
 }
 
@@ -318,7 +318,7 @@ pub(super) fn read(frame: &[u8]) -> Option<Control> {
 #[cfg_attr(not(fuzzing), expect(unreachable_pub))]
 pub fn fuzz_control(bytes: &[u8]) {
     _ = read(bytes);
-    let mut out = Writer::new(FRAME, FRAME.known, bytes.len());
+    let mut out = ByteWriter::new(FRAME, FRAME.known, bytes.len());
     for &byte in bytes {
         out.put([byte]);
     }

@@ -31,7 +31,7 @@ use super::threads::Threads;
 use crate::engine::Engine;
 use crate::node::log::{Directory, Founders};
 use crate::node::pacing::{backoff, jitter};
-use crate::node::transport::Sender;
+use crate::node::transport::CallSender;
 use crate::node::{Forwarded, Node};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
@@ -50,7 +50,7 @@ pub(super) struct Dialer {
     runtime: Handle,
     origin: u64,
     fingerprint: u128,
-    answers: Sender,
+    answers: CallSender,
     batching: Arc<Batching>,
     logs: Arc<Directory>,
     /// The node, while it listens.
@@ -87,8 +87,8 @@ impl Dialer {
             runtime: threads.handle().clone(),
             origin: node.locks.engine().origin,
             fingerprint: node.fingerprint(),
-            answers: Sender::of(node),
-            batching: Batching::new(Sender::of(node)),
+            answers: CallSender::of(node),
+            batching: Batching::new(CallSender::of(node)),
             logs: Arc::clone(&node.logs),
             own_node: ArcSwapOption::empty(),
             events: Events::of(node),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::queue::Dropped;
 use crate::node::Node;
-pub(super) use crate::node::telemetry::Refused;
+pub(super) use crate::node::telemetry::ConnectionRefusal;
 use crate::node::telemetry::{ConnectionProbe, Unsent};
 
 /// The node's label for its peers, and its probe. The caller of a report holds no lock.

@@ -1,7 +1,7 @@
 //! One connection to a listener, from its handshake to its end.
 //!
-//! The node serves it by a [`transport::Connection`], which is dropped as soon as the peer has
-//! closed its side or has gone. That withdraws the peer's waits.
+//! The node serves it by a [`transport::InboundConnection`], which is dropped as soon as the peer
+//! has closed its side or has gone. That withdraws the peer's waits.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::admission::{Admission, Handshake};
 use super::connection::{Connection, Outlet, in_time};
 use super::control::{self, Control, LONGEST_HELLO, Refusal};
-use super::events::{Events, Refused};
+use super::events::{ConnectionRefusal, Events};
 use super::monitor::Audience;
 use super::queue::{Budget, Dropped};
 use super::security::Security;
@@ -60,7 +60,7 @@ impl Service {
                         .unwrap_or_default();
                 }
                 Some(Err(error)) if error.kind() == io::ErrorKind::TimedOut => {
-                    return self.events.refused(from, Refused::Slow);
+                    return self.events.refused(from, ConnectionRefusal::Slow);
                 }
                 // The greeting meets the same.
                 Some(Ok(None) | Err(_)) | None => {}
@@ -71,8 +71,8 @@ impl Service {
         drop(handshake);
         let refused = match greeted {
             Some(Ok((connection, label))) => self.run(connection, from, &label).await,
-            Some(Err(error)) => reason(&error, Refused::Stranger),
-            None => Some(Refused::Slow),
+            Some(Err(error)) => reason(&error, ConnectionRefusal::Stranger),
+            None => Some(ConnectionRefusal::Slow),
         };
         if let Some(refused) = refused {
             self.events.refused(from, refused);
@@ -101,16 +101,16 @@ impl Service {
         mut connection: Connection,
         from: SocketAddr,
         label: &str,
-    ) -> Option<Refused> {
+    ) -> Option<ConnectionRefusal> {
         let Some(_place) = self.admission.admit() else {
             let refusal = control::refusal(Refusal::Full);
             _ = in_time(connection.send(&refusal)).await;
-            return Some(Refused::Full);
+            return Some(ConnectionRefusal::Full);
         };
         self.events.accepted(from, label);
         scopeguard::defer! { self.events.closed(); }
         let ended = self.exchange(connection).await;
-        reason(&ended.err()?, Refused::Oversized)
+        reason(&ended.err()?, ConnectionRefusal::Oversized)
     }
 
     async fn exchange(&self, mut connection: Connection) -> io::Result<()> {
@@ -122,7 +122,7 @@ impl Service {
         }
         let outlet = Arc::new(connection.open(&self.budget));
         let (answers, events) = (Arc::clone(&outlet), Arc::clone(&self.events));
-        let mut served = transport::Connection::new(&self.node, move |answer| {
+        let mut served = transport::InboundConnection::new(&self.node, move |answer| {
             match answers.send(&answer) {
                 // Its caller has gone.
                 Ok(()) | Err(Dropped::NotConnected) => {}
@@ -164,9 +164,9 @@ async fn send_news(outlet: Arc<Outlet>, news: &mut watch::Receiver<Bytes>) {
 }
 
 /// `None` if the peer has just gone, as a probe of the port does.
-fn reason(error: &io::Error, for_bad_data: Refused) -> Option<Refused> {
+fn reason(error: &io::Error, for_bad_data: ConnectionRefusal) -> Option<ConnectionRefusal> {
     match error.kind() {
-        io::ErrorKind::TimedOut => Some(Refused::Slow),
+        io::ErrorKind::TimedOut => Some(ConnectionRefusal::Slow),
         io::ErrorKind::InvalidData => Some(for_bad_data),
         _ => None,
     }

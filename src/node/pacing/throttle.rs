@@ -21,13 +21,13 @@ const COST: u32 = 20;
 
 /// When the copies of one message were sent.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Copies {
+pub(in crate::node) struct CopyTimes {
     pub(in crate::node) first: Timestamp,
     pub(in crate::node) last: Timestamp,
     pub(in crate::node) count: u32,
 }
 
-impl Copies {
+impl CopyTimes {
     pub(in crate::node) const NONE: Self = Self {
         first: Timestamp::ZERO,
         last: Timestamp::ZERO,
@@ -55,12 +55,12 @@ pub(in crate::node) struct Throttle<const BURST: u32> {
     /// The time of the last answer.
     heard: Option<Timestamp>,
     /// For messages that have just become overdue, so that those to a dead peer can't starve them.
-    young: Lane<BURST>,
-    old: Lane<BURST>,
+    young: ThrottleLane<BURST>,
+    old: ThrottleLane<BURST>,
 }
 
 #[derive(Debug, Default)]
-struct Lane<const BURST: u32> {
+struct ThrottleLane<const BURST: u32> {
     budget: RetryBudget<BURST, COST>,
     last_probe: Option<Timestamp>,
     /// The earliest last copy of the messages that were refused since. That one probes next.
@@ -70,7 +70,7 @@ struct Lane<const BURST: u32> {
 impl<const BURST: u32> Throttle<BURST> {
     /// Notes the first answer to a message.
     #[inline]
-    pub(in crate::node) fn note_answer(&mut self, copies: Copies, now: Timestamp) {
+    pub(in crate::node) fn note_answer(&mut self, copies: CopyTimes, now: Timestamp) {
         self.answered = self.answered.max(Some(copies.first));
         self.presumed = Some(copies.last);
         self.heard = Some(now);
@@ -87,7 +87,7 @@ impl<const BURST: u32> Throttle<BURST> {
     /// `base_timeout`. `timeout` is the measured one.
     pub(in crate::node) fn admits(
         &mut self,
-        copies: Copies,
+        copies: CopyTimes,
         now: Timestamp,
         timeout: Duration,
         base_timeout: Duration,
@@ -111,9 +111,9 @@ impl<const BURST: u32> Throttle<BURST> {
     }
 }
 
-impl<const BURST: u32> Lane<BURST> {
+impl<const BURST: u32> ThrottleLane<BURST> {
     /// Whether this message is the one probe of an interval.
-    fn probes(&mut self, copies: Copies, now: Timestamp, interval: Duration) -> bool {
+    fn probes(&mut self, copies: CopyTimes, now: Timestamp, interval: Duration) -> bool {
         let next = self.next_in_turn.unwrap_or(copies.last).min(copies.last);
         // The message whose turn it is may have been answered or given up.
         let pause = if next == copies.last {

@@ -9,14 +9,14 @@ use smallvec::SmallVec;
 
 use crate::engine::Engine;
 use crate::engine::seam::Commit;
-use crate::node::holder_records::Shard;
-use crate::node::wire::{Reply, Request, Verdict};
+use crate::node::holder_records::RecordShard;
+use crate::node::wire::{LinkReply, LinkRequest, ShardVerdict};
 use crate::sync::Arc;
 use crate::types::SharedSort;
 
 /// A shard with a journal on which a verdict relies.
 pub(super) struct Reliance {
-    pub(super) shard: Arc<Shard>,
+    pub(super) shard: Arc<RecordShard>,
     /// The index of the verdict.
     pub(super) index: u32,
     /// The shard has a further piece of a range. Without it, the verdict holds up to its start.
@@ -24,8 +24,8 @@ pub(super) struct Reliance {
 }
 
 /// See the head of this file.
-pub(super) struct Draft {
-    pub(super) reply: Reply,
+pub(super) struct ReplyDraft {
+    pub(super) reply: LinkReply,
     /// Those of one journal are together.
     pub(super) reliances: SmallVec<Reliance, 6>,
     /// Each with the indexes of its reliances.
@@ -33,11 +33,11 @@ pub(super) struct Draft {
     is_awaited: bool,
 }
 
-impl Draft {
+impl ReplyDraft {
     #[inline]
-    pub(super) fn new(request: &Request<'_>) -> Self {
+    pub(super) fn new(request: &LinkRequest<'_>) -> Self {
         Self {
-            reply: Reply::pending(request.id.name),
+            reply: LinkReply::pending(request.id.name),
             reliances: SmallVec::new(),
             flushes: SmallVec::new(),
             is_awaited: request.op.is_awaited(),
@@ -93,14 +93,14 @@ impl Draft {
 }
 
 /// Takes back what a verdict says about a shard.
-fn withdraw(verdict: &mut Verdict, reliance: &Reliance) {
+fn withdraw(verdict: &mut ShardVerdict, reliance: &Reliance) {
     match verdict {
-        Verdict::Done(done) if reliance.is_further => {
+        ShardVerdict::Done(done) if reliance.is_further => {
             let start = reliance.shard.span.start();
             if done.borders.first().is_none_or(|first| start < &**first) {
                 done.borders = [start.into()].into();
             }
         }
-        _ => *verdict = Verdict::Later,
+        _ => *verdict = ShardVerdict::Later,
     }
 }

@@ -23,13 +23,13 @@ use std::time::Duration;
 
 use scopeguard::guard;
 
-use super::Server;
-use super::serve::{Serving, done};
+use super::NodeServer;
+use super::serve::{ServedRequest, done};
 use crate::engine::Engine;
-use crate::node::holder_records::{Piece, Shard};
-use crate::node::wire::leases::{Event, Hint, News};
-use crate::node::wire::waits::Queued;
-use crate::node::wire::{Found, MOST_ITEMS, Verdict};
+use crate::node::holder_records::{RecordShard, ShardPiece};
+use crate::node::wire::leases::{FeedHint, FeedNews, HintEvent};
+use crate::node::wire::waits::WaitAcknowledgement;
+use crate::node::wire::{MOST_ITEMS, OpResult, ShardVerdict};
 use crate::queue::Signal;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
@@ -45,10 +45,10 @@ const LOOK_PAUSE: Duration = Duration::from_secs(2);
 pub(super) type HoldName = (Key, Token, u64);
 
 #[derive(Default)]
-pub(super) struct Feeds(Mutex<Registry>);
+pub(super) struct Feeds(Mutex<FeedRegistry>);
 
 #[derive(Default)]
-struct Registry {
+struct FeedRegistry {
     /// By the address of the shard and the origin of the coordinator.
     all: BTreeMap<(usize, u64), Arc<Feed>>,
     count: u64,
@@ -57,13 +57,13 @@ struct Registry {
 /// See the head of this file.
 pub(super) struct Feed {
     pub(super) number: u64,
-    shard: Arc<Shard>,
-    state: Mutex<State>,
+    shard: Arc<RecordShard>,
+    state: Mutex<FeedState>,
 }
 
 #[derive(Default)]
-struct State {
-    hints: VecDeque<Hint>,
+struct FeedState {
+    hints: VecDeque<FeedHint>,
     /// The number of the hints before those.
     seen: u64,
     /// The requests that wait. A late copy may wait beside the present one.
@@ -91,8 +91,8 @@ impl Wake for Alert {
             return;
         };
         let event = match &self.lease {
-            Some(lease) => feed.take_loss(lease).map(Event::Ended),
-            None => Some(Event::Aborted),
+            Some(lease) => feed.take_loss(lease).map(HintEvent::Ended),
+            None => Some(HintEvent::Aborted),
         };
         if let Some(event) = event {
             feed.hint(self.holder, event);
@@ -100,7 +100,7 @@ impl Wake for Alert {
     }
 }
 
-impl State {
+impl FeedState {
     fn wakers(&mut self) -> Vec<Waker> {
         let listeners = self.listeners.values_mut();
         listeners.filter_map(Option::take).collect()
@@ -155,9 +155,9 @@ impl Feed {
         self.state.lock().waits.insert(id, (digest, now));
     }
 
-    fn hint(&self, holder: u64, event: Event) {
+    fn hint(&self, holder: u64, event: HintEvent) {
         let mut state = self.state.lock();
-        state.hints.push_back(Hint { holder, event });
+        state.hints.push_back(FeedHint { holder, event });
         let wakers = state.wakers();
         drop(state);
         wake_all(wakers);
@@ -179,7 +179,7 @@ impl Feed {
     }
 
     /// The next hints. `None` once the feed is over.
-    fn poll(&self, listener: u64, context: &Context<'_>) -> Poll<Option<News>> {
+    fn poll(&self, listener: u64, context: &Context<'_>) -> Poll<Option<FeedNews>> {
         let waker = context.waker().clone();
         let mut state = self.state.lock();
         if state.is_over {
@@ -193,7 +193,7 @@ impl Feed {
         }
         let hints: Vec<_> = state.hints.iter().take(MOST_ITEMS).copied().collect();
         let seen = state.seen + hints.len() as u64;
-        Poll::Ready(Some(News { seen, hints }))
+        Poll::Ready(Some(FeedNews { seen, hints }))
     }
 
     fn leave(&self, listener: u64, now: Timestamp) {
@@ -210,7 +210,7 @@ impl Feed {
     }
 }
 
-fn name_of(origin: u64, shard: &Arc<Shard>) -> (usize, u64) {
+fn name_of(origin: u64, shard: &Arc<RecordShard>) -> (usize, u64) {
     (Arc::as_ptr(shard).addr(), origin)
 }
 
@@ -236,7 +236,7 @@ impl Feeds {
     }
 }
 
-impl Server {
+impl NodeServer {
     /// Ends the feeds that are over, and looks at the long waits. Returns whether any feed is left.
     pub(super) fn sweep_feeds(&self, engine: &Engine) -> bool {
         let now = engine.time.now();
@@ -272,26 +272,26 @@ impl Server {
             };
             drop(state);
             if digest.is_some_and(|digest| digest != 0 && digest != before.0) {
-                feed.hint(id.number(), Event::NewBlockers);
+                feed.hint(id.number(), HintEvent::NewBlockers);
             }
         }
     }
 }
 
-impl Serving<'_> {
+impl ServedRequest<'_> {
     /// The feed of the request's coordinator in the shard of that piece.
-    pub(super) fn feed_of(&self, piece: &Piece<'_>) -> Arc<Feed> {
+    pub(super) fn feed_of(&self, piece: &ShardPiece<'_>) -> Arc<Feed> {
         let mut registry = self.server.feeds.0.lock();
-        let Registry { all, count } = &mut *registry;
+        let FeedRegistry { all, count } = &mut *registry;
         let name = name_of(self.request.id.origin, &piece.shard);
         let feed = Arc::clone(all.entry(name).or_insert_with(|| {
             *count += 1;
             Arc::new(Feed {
                 number: (self.engine.origin >> 1) + *count,
                 shard: Arc::clone(&piece.shard),
-                state: Mutex::new(State {
+                state: Mutex::new(FeedState {
                     heard: self.arrived,
-                    ..State::default()
+                    ..FeedState::default()
                 }),
             })
         }));
@@ -302,7 +302,7 @@ impl Serving<'_> {
 
     /// Tells the watched guard of a lease that this request has moved its deadline. The request's
     /// own coordinator knows that.
-    pub(super) fn hint_deadline(&self, piece: &Piece<'_>) {
+    pub(super) fn hint_deadline(&self, piece: &ShardPiece<'_>) {
         let lease = (piece.item.target.key, piece.item.token, FIRST_HOLD);
         let of_shard = name_of(0, &piece.shard)..=name_of(u64::MAX, &piece.shard);
         let registry = self.server.feeds.0.lock();
@@ -314,13 +314,13 @@ impl Serving<'_> {
         for feed in feeds {
             let holder = feed.state.lock().leases.get(&lease).map(|watch| watch.0);
             if let Some(holder) = holder {
-                feed.hint(holder, Event::NewDeadline);
+                feed.hint(holder, HintEvent::NewDeadline);
             }
         }
     }
 
     /// Waits for the hints of a feed after the first `seen`.
-    pub(super) async fn await_news(&mut self, piece: &Piece<'_>, number: u64, seen: u64) {
+    pub(super) async fn await_news(&mut self, piece: &ShardPiece<'_>, number: u64, seen: u64) {
         let (server, engine) = (self.server, self.engine);
         let origin = self.request.id.origin;
         let name = name_of(origin, &piece.shard);
@@ -332,7 +332,7 @@ impl Serving<'_> {
             news = poll_fn(|context| {
                 let news = feed.poll(*listener, context);
                 if news.is_pending() && !std::mem::replace(&mut is_acknowledged, true) {
-                    server.acknowledge(engine, self.request, Queued::default());
+                    server.acknowledge(engine, self.request, WaitAcknowledgement::default());
                 }
                 news
             })
@@ -340,10 +340,10 @@ impl Serving<'_> {
             // The end of a term sets all signals, although the leases may live on another node.
             if self.horizon(piece).is_none() {
                 server.feeds.end(origin, &feed);
-                return self.add(piece, Verdict::Later, false);
+                return self.add(piece, ShardVerdict::Later, false);
             }
         }
-        let found = news.map_or(Found::Nothing, |news| Found::News(Box::new(news)));
+        let found = news.map_or(OpResult::Nothing, |news| OpResult::News(Box::new(news)));
         self.add(piece, done(Ok(found)), false);
     }
 }

@@ -12,8 +12,8 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Wake, Waker};
 
-use super::Server;
-use super::draft::Draft;
+use super::NodeServer;
+use super::draft::ReplyDraft;
 use super::service::SharedLink;
 use crate::engine::Engine;
 use crate::engine::seam::Commit;
@@ -31,20 +31,20 @@ struct FlushId(usize);
 /// See the head of this file.
 #[derive(Default)]
 pub(super) struct Flushes {
-    all: Mutex<foldhash::HashMap<FlushId, Listed>>,
+    all: Mutex<foldhash::HashMap<FlushId, AwaitedFlush>>,
     /// The number of replies of the last flush. A hint.
     usual: AtomicUsize,
 }
 
-struct Listed {
+struct AwaitedFlush {
     _flush: Arc<Commit>,
     /// In the order of their arrival.
-    drafts: Vec<(Arc<SharedLink>, Draft)>,
+    drafts: Vec<(Arc<SharedLink>, ReplyDraft)>,
 }
 
 /// Lets the replies of a flush go on when that has ended.
 struct Resumer {
-    server: Weak<Server>,
+    server: Weak<NodeServer>,
     flush: FlushId,
 }
 
@@ -66,14 +66,14 @@ impl Flushes {
     }
 }
 
-impl Server {
+impl NodeServer {
     /// Gives a reply to its link, once its flushes have ended. The caller lets the link answer.
     #[inline]
     pub(super) fn reply_when_durable(
         self: &Arc<Self>,
         engine: &Engine,
         link: &Arc<SharedLink>,
-        draft: Draft,
+        draft: ReplyDraft,
         now: Timestamp,
     ) {
         if draft.is_ready() {
@@ -86,7 +86,12 @@ impl Server {
     }
 
     /// Lists a reply under its next flush, or gives it to its link if it has none left.
-    fn follow_flushes(self: &Arc<Self>, link: Arc<SharedLink>, mut draft: Draft, now: Timestamp) {
+    fn follow_flushes(
+        self: &Arc<Self>,
+        link: Arc<SharedLink>,
+        mut draft: ReplyDraft,
+        now: Timestamp,
+    ) {
         while let Some(flush) = draft.next_flush() {
             let id = FlushId(Arc::as_ptr(flush).addr());
             match self.flushes.all.lock().entry(id) {
@@ -95,7 +100,7 @@ impl Server {
                     let server = Arc::downgrade(self);
                     let waker = Waker::from(Arc::new(Resumer { server, flush: id }));
                     if flush.poll(&Context::from_waker(&waker)).is_pending() {
-                        let listed = vacant.insert(Listed {
+                        let listed = vacant.insert(AwaitedFlush {
                             _flush: Arc::clone(flush),
                             drafts: Vec::with_capacity(self.flushes.usual.load(Relaxed)),
                         });

@@ -1,22 +1,24 @@
 //! The verdicts on requests for locks.
 
-use super::serve::{Serving, border_in, done};
+use super::serve::{ServedRequest, border_in, done};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Detail, Place};
 use crate::error::AcquireError;
-use crate::node::holder_records::{Asked, Piece, Queueing, Sighting, Target, sight};
+use crate::node::holder_records::{
+    LockArguments, LockExtent, Queueing, ShardPiece, Sighting, sight,
+};
 use crate::node::wire::leases::AskOptions;
-use crate::node::wire::waits::Turn;
-use crate::node::wire::{Ask, Found, Item, Verdict};
+use crate::node::wire::waits::WaitTurn;
+use crate::node::wire::{LockAsk, OpResult, RequestItem, ShardVerdict};
 use crate::queue::LockName;
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::transaction::InSpace;
 use crate::types::{FencingToken, HolderId, Key, Token, Value};
 
-impl Serving<'_> {
+impl ServedRequest<'_> {
     /// Asks for the locks of one holder. False if one has to ask a queue, in which it may wait.
-    pub(super) fn lock(&mut self, pieces: &[Piece<'_>], ask: &Ask) -> bool {
+    pub(super) fn lock(&mut self, pieces: &[ShardPiece<'_>], ask: &LockAsk) -> bool {
         if let Some(options) = &ask.options {
             for piece in pieces {
                 note_outlasting(self.engine, piece.item, options);
@@ -30,7 +32,7 @@ impl Serving<'_> {
         }
         let is_back = matches!(
             ask.turn,
-            Some(Turn {
+            Some(WaitTurn {
                 joined: Some(_),
                 ..
             })
@@ -42,17 +44,17 @@ impl Serving<'_> {
         let address = self.address(pieces[0].item.id, pieces[0].item.ttl);
         address.ask_free(
             pieces,
-            |Piece { item, .. }| {
+            |ShardPiece { item, .. }| {
                 (options(item, ask).is_none() && is_key_at_place(engine, item))
                     .then(|| asked(engine, item, ask))
             },
             |piece, token, until| {
-                let granted = self.safe_until(Found::Lock(None, token), until);
-                self.add(piece, Verdict::Done(granted), piece.item.is_lease());
+                let granted = self.safe_until(OpResult::Lock(None, token), until);
+                self.add(piece, ShardVerdict::Done(granted), piece.item.is_lease());
             },
         );
         for piece in pieces {
-            if let Verdict::Elsewhere = self.draft.reply.verdicts[piece.index] {
+            if let ShardVerdict::Elsewhere = self.draft.reply.verdicts[piece.index] {
                 if ask.waits {
                     return false;
                 }
@@ -64,7 +66,7 @@ impl Serving<'_> {
                     ..Queueing::default()
                 };
                 if let Some(turn) = &ask.turn
-                    && let Target::InSpace(_) = asked.target
+                    && let LockExtent::InSpace(_) = asked.target
                 {
                     queueing.position = self.server.waits.lock().number_of(address.id, turn.since);
                     queueing.piece = self.server.placeholders.order_of(piece.item);
@@ -78,8 +80,8 @@ impl Serving<'_> {
 
     pub(super) fn add_answer(
         &mut self,
-        piece: &Piece<'_>,
-        ask: &Ask,
+        piece: &ShardPiece<'_>,
+        ask: &LockAsk,
         key: Key,
         answer: Result<FencingToken, AcquireError>,
     ) {
@@ -95,7 +97,7 @@ impl Serving<'_> {
             }
             (Err(AcquireError::AcrossShards), Some(border)) => {
                 let range = item.target.place.to_span();
-                done(Ok(Found::Borders(self.server.borders(
+                done(Ok(OpResult::Borders(self.server.borders(
                     &range,
                     border,
                     &mut self.room,
@@ -117,7 +119,7 @@ impl Serving<'_> {
 
     /// Adds the grant of a request that may have entered a lease, or is in a session.
     #[cold]
-    fn grant_hold(&mut self, piece: &Piece<'_>, ask: &Ask, token: Token) {
+    fn grant_hold(&mut self, piece: &ShardPiece<'_>, ask: &LockAsk, token: Token) {
         let item = piece.item;
         let engine = self.engine;
         let reentry = piece.reentry(engine);
@@ -132,22 +134,27 @@ impl Serving<'_> {
         });
     }
 
-    fn granted(&self, item: &Item, (asked, token): LockName, is_durable: bool) -> Verdict {
+    fn granted(
+        &self,
+        item: &RequestItem,
+        (asked, token): LockName,
+        is_durable: bool,
+    ) -> ShardVerdict {
         let key = self.address(item.id, item.ttl).key_of(asked, token);
         // A look at a queue is no change for its journal.
         let _recording = self.engine.record(key);
-        let found = Found::Lock((key != item.target.key).then(|| Box::new(key)), token);
+        let found = OpResult::Lock((key != item.target.key).then(|| Box::new(key)), token);
         let transactions = self.engine.transactions().in_part();
         match transactions.durable_if(is_durable).owned_until(key, token) {
-            Ok(until) => Verdict::Done(self.safe_until(found, until)),
+            Ok(until) => ShardVerdict::Done(self.safe_until(found, until)),
             // The retry finds out why.
-            Err(_) => Verdict::Later,
+            Err(_) => ShardVerdict::Later,
         }
     }
 }
 
 /// Keeps the name of a key that may stay blocked or held when the record with that name is gone.
-fn note_outlasting(engine: &Engine, item: &Item, options: &AskOptions) {
+fn note_outlasting(engine: &Engine, item: &RequestItem, options: &AskOptions) {
     let conditions = &options.conditions;
     let may_block = !(conditions.min_hold.is_zero() && conditions.lock_delay.is_zero());
     if (may_block || conditions.enters.is_some())
@@ -160,14 +167,14 @@ fn note_outlasting(engine: &Engine, item: &Item, options: &AskOptions) {
 }
 
 /// The options of a lease, if the request is its first one and has any.
-pub(super) fn options(item: &Item, ask: &Ask) -> Option<AskOptions> {
+pub(super) fn options(item: &RequestItem, ask: &LockAsk) -> Option<AskOptions> {
     let options = ask.options.as_deref().cloned();
     options.filter(|_| item.token == Token::NONE)
 }
 
 /// Whether the item is a key, which this node routes to the place that the item names.
 #[inline]
-fn is_key_at_place(engine: &Engine, item: &Item) -> bool {
+fn is_key_at_place(engine: &Engine, item: &RequestItem) -> bool {
     let routes = engine.node().routes;
     match (&item.target.place, &item.target.detail) {
         (_, Detail::InSpace(_)) => false,
@@ -181,19 +188,21 @@ fn is_key_at_place(engine: &Engine, item: &Item) -> bool {
 }
 
 #[cfg_attr(not(debug_assertions), inline(always))]
-pub(super) fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
+pub(super) fn asked(engine: &Engine, item: &RequestItem, ask: &LockAsk) -> LockArguments {
     let mut key = item.target.key;
     let target = match &item.target.detail {
-        Detail::Name(name) if engine.shards().wants_name_of(key) => Target::Named(Arc::clone(name)),
-        Detail::Name(name) if engine.keeps_told_names() => Target::Told(Arc::clone(name)),
-        Detail::Name(_) | Detail::None => Target::Nameless,
+        Detail::Name(name) if engine.shards().wants_name_of(key) => {
+            LockExtent::Named(Arc::clone(name))
+        }
+        Detail::Name(name) if engine.keeps_told_names() => LockExtent::Told(Arc::clone(name)),
+        Detail::Name(_) | Detail::None => LockExtent::Nameless,
         Detail::InSpace(bounds) => {
             let place;
             (key, place) = InSpace::of(engine, bounds);
-            Target::InSpace(place)
+            LockExtent::InSpace(place)
         }
     };
-    Asked {
+    LockArguments {
         key,
         target,
         mode: item.mode,
@@ -205,7 +214,7 @@ pub(super) fn asked(engine: &Engine, item: &Item, ask: &Ask) -> Asked {
 }
 
 /// The verdict on a request for a lock that has failed.
-pub(super) fn refused(error: AcquireError) -> Verdict {
+pub(super) fn refused(error: AcquireError) -> ShardVerdict {
     match error {
         AcquireError::NotServed {
             state: ShardState::Unrouted,
@@ -219,7 +228,7 @@ pub(super) fn refused(error: AcquireError) -> Verdict {
         // The shard has split just now.
         | AcquireError::AcrossShards
         // An earlier request of the holder still waits, and its rollback is on its way.
-        | AcquireError::TimedOut => Verdict::Later,
+        | AcquireError::TimedOut => ShardVerdict::Later,
         error => done(Err(error)),
     }
 }

@@ -7,16 +7,18 @@ use std::sync::Weak;
 
 use foldhash::fast::FixedState;
 
-use super::Server;
-use super::serve::{Serving, done};
-use super::waits::Present;
+use super::NodeServer;
+use super::serve::{ServedRequest, done};
+use super::waits::QueuedRequest;
 use crate::engine::Engine;
 use crate::engine::deadlock::{Candidate, Obstacle};
 use crate::engine::seam::coordination::Place;
 use crate::error::Cycle;
-use crate::node::holder_records::Piece;
-use crate::node::wire::waits::{Break, Edge, Graph, Question, Search, Stamp, Wait, WaitAddress};
-use crate::node::wire::{Found, Item};
+use crate::node::holder_records::ShardPiece;
+use crate::node::wire::waits::{
+    Break, ClusterTime, Edge, Graph, GraphWait, SearchQuestion, SearchStep, WaitAddress,
+};
+use crate::node::wire::{OpResult, RequestItem};
 use crate::queue::{TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::types::{HolderId, SharedSort};
@@ -26,24 +28,24 @@ const WAIT_BYTES: usize = 96;
 const EDGE_BYTES: usize = 48;
 
 /// The numbers of the waiters that a reply has.
-type Listed = foldhash::HashSet<u64>;
-type Waiters = VecDeque<Arc<Waiter>>;
+type ListedWaiters = foldhash::HashSet<u64>;
+type WaiterFrontier = VecDeque<Arc<Waiter>>;
 
 fn id_of(core: &TransactionCore) -> HolderId {
     core.id_in(&core.state.lock())
 }
 
-impl Serving<'_> {
+impl ServedRequest<'_> {
     #[cold]
-    pub(super) fn search(&mut self, pieces: &mut [Piece<'_>], search: &Search) {
+    pub(super) fn search(&mut self, pieces: &mut [ShardPiece<'_>], search: &SearchStep) {
         let server = self.server;
         server.stamps.observe(search.sent, self.arrived);
         // The order of ids is not the same in each run.
         pieces.order_by_key(|piece| piece.index);
-        if let Question::Watch = search.question {
+        if let SearchQuestion::Watch = search.question {
             return self.watch_holders(pieces);
         }
-        let mut listed = Listed::default();
+        let mut listed = ListedWaiters::default();
         let mut holders = foldhash::HashSet::default();
         let mut of_items = pieces
             .chunk_by(|one, next| one.index == next.index)
@@ -57,13 +59,13 @@ impl Serving<'_> {
                 ..Graph::default()
             });
             let mut needs_proof = false;
-            if let Question::Announce { address, .. } = &search.question {
+            if let SearchQuestion::Announce { address, .. } = &search.question {
                 self.announce(item, address, &mut graph);
             }
             match &search.question {
-                Question::Announce { most, .. } | Question::Follow { most } => {
+                SearchQuestion::Announce { most, .. } | SearchQuestion::Follow { most } => {
                     let own = self.present(item.id).and_then(|wait| wait.waiter.upgrade());
-                    let mut open: Waiters = own.into_iter().collect();
+                    let mut open: WaiterFrontier = own.into_iter().collect();
                     if holders.insert(item.id) {
                         for (start, waiter) in server.placeholders.of(item.id) {
                             let wait = self.read(&waiter, &Place::Key(start.into()), &mut open);
@@ -79,25 +81,25 @@ impl Serving<'_> {
                         self.follow(all, &here, &mut listed, &mut graph);
                     }
                 }
-                Question::Confirm => {
+                SearchQuestion::Confirm => {
                     graph.waits.extend(self.named(item).map(|(_, wait)| wait));
                     needs_proof = !server.proofs.is_recent(self.engine, &piece.shard);
                 }
-                Question::Break(order) => self.break_wait(item, order),
-                Question::Report(cycle) => self.take_report(item, cycle),
-                Question::Watch => {}
+                SearchQuestion::Break(order) => self.break_wait(item, order),
+                SearchQuestion::Report(cycle) => self.take_report(item, cycle),
+                SearchQuestion::Watch => {}
             }
-            self.add(piece, done(Ok(Found::Graph(graph))), needs_proof);
+            self.add(piece, done(Ok(OpResult::Graph(graph))), needs_proof);
         }
         server.sweep_later(self.engine);
     }
 
-    fn present(&self, id: HolderId) -> Option<Present> {
+    fn present(&self, id: HolderId) -> Option<QueuedRequest> {
         self.server.waits.lock().of(id).cloned()
     }
 
     /// Lets the holder's locks lead to its wait, and *then* looks for their waiters.
-    fn announce(&self, item: &Item, address: &WaitAddress, graph: &mut Graph) {
+    fn announce(&self, item: &RequestItem, address: &WaitAddress, graph: &mut Graph) {
         let Some(core) = self.address(item.id, item.ttl).publish() else {
             return;
         };
@@ -111,7 +113,13 @@ impl Serving<'_> {
     }
 
     /// Adds these waiters and those that they lead to: the first one, and then as many as fit.
-    fn follow(&mut self, mut open: Waiters, here: &Place, listed: &mut Listed, graph: &mut Graph) {
+    fn follow(
+        &mut self,
+        mut open: WaiterFrontier,
+        here: &Place,
+        listed: &mut ListedWaiters,
+        graph: &mut Graph,
+    ) {
         while let Some(waiter) = open.pop_front() {
             // No search could ask for a waiter without a coordinator.
             let is_remote = |core: &Arc<_>| self.present(id_of(core)).is_some();
@@ -125,7 +133,12 @@ impl Serving<'_> {
     }
 
     /// Reads a wait for the reply.
-    fn read(&mut self, waiter: &Arc<Waiter>, here: &Place, next: &mut Waiters) -> Option<Wait> {
+    fn read(
+        &mut self,
+        waiter: &Arc<Waiter>,
+        here: &Place,
+        next: &mut WaiterFrontier,
+    ) -> Option<GraphWait> {
         let wait = self.server.read(self.engine, waiter, here, next)?;
         let edges = wait.edges.iter();
         let edges = edges.map(|edge| EDGE_BYTES + edge.address.place.start().len());
@@ -135,14 +148,18 @@ impl Serving<'_> {
     }
 
     /// The waiter whose number is the step of the item.
-    fn named(&mut self, item: &Item) -> Option<(Arc<Waiter>, Wait)> {
+    fn named(&mut self, item: &RequestItem) -> Option<(Arc<Waiter>, GraphWait)> {
         let waiter = self.engine.waits().waiter(item.target.key, item.step)?;
-        let wait = self.read(&waiter, &item.target.place.first(), &mut Waiters::new())?;
+        let wait = self.read(
+            &waiter,
+            &item.target.place.first(),
+            &mut WaiterFrontier::new(),
+        )?;
         (wait.id == item.id).then_some((waiter, wait))
     }
 
     /// Counts a deadlock, unless another member has chosen that victim too.
-    fn take_report(&self, item: &Item, cycle: &Cycle) {
+    fn take_report(&self, item: &RequestItem, cycle: &Cycle) {
         let wait = self
             .present(item.id)
             .filter(|own| own.address.step == item.step);
@@ -154,7 +171,7 @@ impl Serving<'_> {
         }
     }
 
-    fn break_wait(&mut self, item: &Item, order: &Break) {
+    fn break_wait(&mut self, item: &RequestItem, order: &Break) {
         if let Some((waiter, wait)) = self.named(item)
             && wait.address.step == order.step
             && order.next.is_none_or(|(next, token)| {
@@ -171,15 +188,15 @@ impl Serving<'_> {
     }
 }
 
-impl Server {
+impl NodeServer {
     /// The wait of a waiter that is in its queue. Its blockers that wait here are added to `next`.
     fn read(
         &self,
         engine: &Engine,
         waiter: &Arc<Waiter>,
         here: &Place,
-        next: &mut Waiters,
-    ) -> Option<Wait> {
+        next: &mut WaiterFrontier,
+    ) -> Option<GraphWait> {
         let id = id_of(waiter.request.core()?);
         let own = self.describe(waiter, here)?;
         let Candidate {
@@ -187,7 +204,7 @@ impl Server {
         } = Candidate::of(waiter);
         standing.rule = engine.detector.rule_for(standing.rule);
         standing.is_spared &= !engine.detector.is_on();
-        let mut wait = Wait {
+        let mut wait = GraphWait {
             id,
             address: own.address,
             key: waiter.key(),
@@ -218,7 +235,12 @@ impl Server {
     }
 
     /// Where a blocker waits, if it may.
-    fn address_of(&self, of: &Obstacle, here: &Place, next: &mut Waiters) -> Option<WaitAddress> {
+    fn address_of(
+        &self,
+        of: &Obstacle,
+        here: &Place,
+        next: &mut WaiterFrontier,
+    ) -> Option<WaitAddress> {
         if let Some(waiter) = of.core.waiter()
             && let Some(wait) = self.describe(&waiter, here)
         {
@@ -230,7 +252,7 @@ impl Server {
     }
 
     /// `None` if its coordinator has gone on to a later step, or has yet to be acknowledged.
-    fn describe(&self, waiter: &Arc<Waiter>, here: &Place) -> Option<Present> {
+    fn describe(&self, waiter: &Arc<Waiter>, here: &Place) -> Option<QueuedRequest> {
         let core = waiter.request.core()?;
         let id = id_of(core);
         let weak = Arc::downgrade(waiter);
@@ -240,15 +262,15 @@ impl Server {
             let last = waits.announced(id).map_or(0, |address| address.step);
             return (last <= wait.address.step).then(|| wait.clone());
         }
-        Some(Present {
+        Some(QueuedRequest {
             waiter: weak,
             address: WaitAddress {
                 place: here.clone(),
                 // It has no steps. This tells it from the next wait with its number.
                 step: waiter.since.as_nanos(),
             },
-            joined: Stamp::default(),
-            arrived: Stamp::default(),
+            joined: ClusterTime::default(),
+            arrived: ClusterTime::default(),
         })
     }
 
@@ -259,17 +281,17 @@ impl Server {
     /// count too.
     pub(super) fn digest_of_blockers(&self, engine: &Engine, id: HolderId) -> Option<u64> {
         let own = self.waits.lock().of(id).map(|wait| wait.waiter.clone());
-        let mut open: Waiters = own.and_then(|own| own.upgrade()).into_iter().collect();
+        let mut open: WaiterFrontier = own.and_then(|own| own.upgrade()).into_iter().collect();
         open.extend(self.placeholders.of(id).into_values());
         if open.is_empty() {
             return None;
         }
         // The digest has no places.
         let here = Place::Slot([0; 4]);
-        let mut listed = Listed::default();
+        let mut listed = ListedWaiters::default();
         let mut digest = 0_u64;
         while let Some(waiter) = open.pop_front() {
-            let mut next = Waiters::new();
+            let mut next = WaiterFrontier::new();
             if listed.insert(waiter.number())
                 && let Some(wait) = self.read(engine, &waiter, &here, &mut next)
             {

@@ -5,21 +5,21 @@ use std::future::poll_fn;
 use scopeguard::guard;
 
 use super::grants::refused;
-use super::serve::{Serving, done, lapsed};
+use super::serve::{ServedRequest, done, lapsed};
 use crate::error::AcquireError;
-use crate::node::holder_records::{Change, Failure, Piece, Sighting};
+use crate::node::holder_records::{LeaseCallFailure, LeaseChange, ShardPiece, Sighting};
 use crate::node::stored_record::HolderKind;
-use crate::node::wire::leases::{Hold, LeaseOp, LeaseState, Standing, size_of_lease};
-use crate::node::wire::waits::Queued;
-use crate::node::wire::{Done, Found, MOST_BYTES, Op, Verdict};
+use crate::node::wire::leases::{LeaseOp, LeaseStanding, LeaseState, NamedHold, size_of_lease};
+use crate::node::wire::waits::WaitAcknowledgement;
+use crate::node::wire::{DoneVerdict, MOST_BYTES, OpResult, RequestOp, ShardVerdict};
 use crate::queue::Entered;
 use crate::routing::ShardState;
 use crate::table::{BY_TOKEN, Given, Pin};
 use crate::types::{Attributes, Nanos, Tick};
 
-impl Serving<'_> {
+impl ServedRequest<'_> {
     /// Lets the key be routed as long as the result lives.
-    pub(super) fn pin(&self, piece: &Piece<'_>) -> Option<Pin> {
+    pub(super) fn pin(&self, piece: &ShardPiece<'_>) -> Option<Pin> {
         let target = &piece.item.target;
         let shards = self.engine.shards();
         let needs_name = shards.routes()?.needs_name(target.key);
@@ -28,7 +28,7 @@ impl Serving<'_> {
 
     /// The end of what the node may promise in the shard. `None` if it can't answer for it now. A
     /// verdict that waits for a journal holds beyond the term.
-    pub(super) fn horizon(&self, piece: &Piece<'_>) -> Option<Tick> {
+    pub(super) fn horizon(&self, piece: &ShardPiece<'_>) -> Option<Tick> {
         let engine = self.engine;
         let map = engine.node().routes.map();
         let record = map.find(
@@ -50,26 +50,30 @@ impl Serving<'_> {
     /// Adds the verdict of a call for a key. `judge` gets the [horizon](Self::horizon).
     pub(super) fn judge_lease(
         &mut self,
-        piece: &Piece<'_>,
-        judge: impl FnOnce(&Self, Tick) -> Result<Done, Failure>,
+        piece: &ShardPiece<'_>,
+        judge: impl FnOnce(&Self, Tick) -> Result<DoneVerdict, LeaseCallFailure>,
     ) {
         let _pin = self.pin(piece);
         let target = &piece.item.target;
         let routes = self.engine.node().routes;
         let is_at_place = routes.at(target.key, None, |own| own == target.place.start());
         let judged = match self.horizon(piece) {
-            _ if is_at_place != Some(true) => Err(Failure::Denied(AcquireError::Unroutable)),
+            _ if is_at_place != Some(true) => {
+                Err(LeaseCallFailure::Denied(AcquireError::Unroutable))
+            }
             Some(horizon) => judge(self, horizon),
-            None => Err(Failure::Later),
+            None => Err(LeaseCallFailure::Later),
         };
         let verdict = match judged {
             // The shard may have closed or lost its term meanwhile, and its leases with it.
-            _ if self.horizon(piece).is_none() => Verdict::Later,
-            Ok(done) => Verdict::Done(done),
-            Err(Failure::Over | Failure::Denied(AcquireError::Lapsed { .. })) => lapsed(piece.item),
-            Err(Failure::Later) => Verdict::Later,
-            Err(Failure::Refused(refusal)) => done(Ok(Found::Refused(refusal))),
-            Err(Failure::Denied(error)) => refused(error),
+            _ if self.horizon(piece).is_none() => ShardVerdict::Later,
+            Ok(done) => ShardVerdict::Done(done),
+            Err(LeaseCallFailure::Over | LeaseCallFailure::Denied(AcquireError::Lapsed { .. })) => {
+                lapsed(piece.item)
+            }
+            Err(LeaseCallFailure::Later) => ShardVerdict::Later,
+            Err(LeaseCallFailure::Refused(refusal)) => done(Ok(OpResult::Refused(refusal))),
+            Err(LeaseCallFailure::Denied(error)) => refused(error),
         };
         self.add(piece, verdict, true);
     }
@@ -77,8 +81,8 @@ impl Serving<'_> {
     pub(super) fn state_of(&self, lease: &Sighting, horizon: Tick) -> LeaseState {
         // The items of a request are those of one call.
         let is_shown = match self.request.op {
-            Op::Lease(LeaseOp::Amend(_)) => true,
-            Op::Confirm(Some(_)) => false,
+            RequestOp::Lease(LeaseOp::Amend(_)) => true,
+            RequestOp::Confirm(Some(_)) => false,
             _ => (self.request.items.first()).is_some_and(|item| item.step == BY_TOKEN),
         };
         LeaseState {
@@ -94,8 +98,8 @@ impl Serving<'_> {
         }
     }
 
-    fn found(&self, lease: &Sighting, horizon: Tick) -> Done {
-        let found = Found::Leases([self.state_of(lease, horizon)].into());
+    fn found(&self, lease: &Sighting, horizon: Tick) -> DoneVerdict {
+        let found = OpResult::Leases([self.state_of(lease, horizon)].into());
         self.safe_until(found, lease.own_deadline.min(horizon))
     }
 
@@ -103,34 +107,34 @@ impl Serving<'_> {
         &self,
         number: u64,
         lease: &Sighting,
-        standing: Option<Standing>,
+        standing: Option<LeaseStanding>,
         horizon: Tick,
-    ) -> Done {
-        let hold = Box::new(Hold {
+    ) -> DoneVerdict {
+        let hold = Box::new(NamedHold {
             number,
             lease: self.state_of(lease, horizon),
             standing,
         });
-        self.safe_until(Found::Hold(hold), lease.own_deadline.min(horizon))
+        self.safe_until(OpResult::Hold(hold), lease.own_deadline.min(horizon))
     }
 
-    fn changed(&self, change: &Change, horizon: Tick) -> Done {
-        let made = self.safe_until(Found::Nothing, Tick::ZERO);
+    fn changed(&self, change: &LeaseChange, horizon: Tick) -> DoneVerdict {
+        let made = self.safe_until(OpResult::Nothing, Tick::ZERO);
         match *change {
-            Change::Made => made,
-            Change::Lease(ref lease) => self.found(lease, horizon),
-            Change::Lifted(lasts) => Done { lasts, ..made },
+            LeaseChange::Made => made,
+            LeaseChange::Lease(ref lease) => self.found(lease, horizon),
+            LeaseChange::Lifted(lasts) => DoneVerdict { lasts, ..made },
         }
     }
 
     /// Gives the verdict on a check, a renewal or an end, unless that is for the holder's record.
     /// The record of a lease can't stand for a renewal once that has further holds.
-    pub(super) fn judge_hold(&mut self, piece: &Piece<'_>) -> bool {
+    pub(super) fn judge_hold(&mut self, piece: &ShardPiece<'_>) -> bool {
         let engine = self.engine;
         let item = piece.item;
         let address = self.address(item.id, item.ttl);
         match *self.request.op {
-            Op::Confirm(ttl)
+            RequestOp::Confirm(ttl)
                 if item.names_hold
                     || item.kind == HolderKind::Lease
                         && engine.queues().was_entered(&piece.name(engine)) =>
@@ -143,7 +147,9 @@ impl Serving<'_> {
                     self.hint_deadline(piece);
                 }
             }
-            Op::Commit | Op::UnawaitedCommit | Op::Abort if item.names_hold => {
+            RequestOp::Commit | RequestOp::UnawaitedCommit | RequestOp::Abort
+                if item.names_hold =>
+            {
                 if address.lists(piece) {
                     engine.queues().give_up_part(&piece.name(engine));
                     return false;
@@ -158,12 +164,12 @@ impl Serving<'_> {
     }
 
     /// Carries out a call that does not wait.
-    pub(super) fn call_lease(&mut self, piece: &Piece<'_>, op: &LeaseOp) {
+    pub(super) fn call_lease(&mut self, piece: &ShardPiece<'_>, op: &LeaseOp) {
         let address = self.address(piece.item.id, piece.item.ttl);
         self.judge_lease(piece, |this, horizon| match *op {
             LeaseOp::LeaveGroup => piece.while_served(|| {
                 this.engine.queues().leave_part(&piece.name(this.engine));
-                Ok(this.changed(&Change::Made, horizon))
+                Ok(this.changed(&LeaseChange::Made, horizon))
             }),
             LeaseOp::Holder => this.longest(piece, horizon),
             LeaseOp::Holders => this.holders(piece, horizon),
@@ -179,16 +185,24 @@ impl Serving<'_> {
     }
 
     /// The lease of the key that lasts longest, if it has one.
-    pub(super) fn longest(&self, piece: &Piece<'_>, horizon: Tick) -> Result<Done, Failure> {
+    pub(super) fn longest(
+        &self,
+        piece: &ShardPiece<'_>,
+        horizon: Tick,
+    ) -> Result<DoneVerdict, LeaseCallFailure> {
         let leases = self.engine.leases();
         let key = piece.item.target.key;
         let seen = piece.while_served(|| Ok(leases.live(key, self.engine.time.now())))?;
         let states = seen.iter().map(|own| self.state_of(&own.into(), horizon));
-        Ok(self.safe_until(Found::Leases(states.collect()), Tick::ZERO))
+        Ok(self.safe_until(OpResult::Leases(states.collect()), Tick::ZERO))
     }
 
     /// The leases of the key with a higher token than the item's, as far as they fit.
-    fn holders(&self, piece: &Piece<'_>, horizon: Tick) -> Result<Done, Failure> {
+    fn holders(
+        &self,
+        piece: &ShardPiece<'_>,
+        horizon: Tick,
+    ) -> Result<DoneVerdict, LeaseCallFailure> {
         let leases = self.engine.leases();
         let key = piece.item.target.key;
         let all = piece.while_served(|| Ok(leases.all_live(key, self.engine.time.now())))?;
@@ -204,14 +218,19 @@ impl Serving<'_> {
                 fits
             })
             .map(|own| self.state_of(&own.into(), horizon));
-        Ok(self.safe_until(Found::Leases(states.collect()), Tick::ZERO))
+        Ok(self.safe_until(OpResult::Leases(states.collect()), Tick::ZERO))
     }
 
-    pub(super) async fn wait_for_upgrade(&mut self, piece: &Piece<'_>, order: u64, ttl: Nanos) {
+    pub(super) async fn wait_for_upgrade(
+        &mut self,
+        piece: &ShardPiece<'_>,
+        order: u64,
+        ttl: Nanos,
+    ) {
         let engine = self.engine;
         let _pin = self.pin(piece);
         let address = self.address(piece.item.id, piece.item.ttl);
-        let mut upgraded = Err(Failure::Later);
+        let mut upgraded = Err(LeaseCallFailure::Later);
         if self.horizon(piece).is_some() {
             upgraded = address.upgrade_hold(piece, (order, ttl), true);
         }
@@ -220,9 +239,9 @@ impl Serving<'_> {
                 // An upgrade that was granted meanwhile stays, and its retry finds it.
                 let _leaves = guard((), |()| _ = engine.queues().leave_queue(&waiter, None));
                 self.server
-                    .acknowledge(engine, self.request, Queued::default());
+                    .acknowledge(engine, self.request, WaitAcknowledgement::default());
                 let answer = poll_fn(|context| waiter.poll(context)).await;
-                answer.map(drop).map_err(Failure::Denied)
+                answer.map(drop).map_err(LeaseCallFailure::Denied)
             }
             answered => answered.map(drop),
         };

@@ -13,20 +13,20 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use super::Server;
+use super::NodeServer;
 use super::serve::done;
 use crate::engine::Engine;
 use crate::error::AcquireError;
-use crate::node::wire::{Op, Reply, Request, Verdict};
+use crate::node::wire::{LinkReply, LinkRequest, RequestOp, ShardVerdict};
 use crate::types::Token;
 
-pub(super) struct Limit {
+pub(super) struct PendingLimit {
     most: usize,
     pending: AtomicUsize,
     is_disk_full: AtomicBool,
 }
 
-impl Limit {
+impl PendingLimit {
     pub(super) fn new(most: usize) -> Self {
         Self {
             most,
@@ -54,7 +54,7 @@ impl Limit {
     }
 }
 
-impl Server {
+impl NodeServer {
     #[cfg(feature = "group")]
     pub(in crate::node) fn set_disk_full(&self, is_full: bool) {
         self.limit.is_disk_full.store(is_full, Ordering::Relaxed);
@@ -62,15 +62,20 @@ impl Server {
 
     /// Gives the verdicts of a node that has reached its limit. False if it takes the request.
     #[cold]
-    pub(super) fn refuse(&self, engine: &Engine, request: &Request<'_>, reply: &mut Reply) -> bool {
-        let is_further_lock = matches!(request.op, Op::Lock(_))
+    pub(super) fn refuse(
+        &self,
+        engine: &Engine,
+        request: &LinkRequest<'_>,
+        reply: &mut LinkReply,
+    ) -> bool {
+        let is_further_lock = matches!(request.op, RequestOp::Lock(_))
             && request.items.iter().any(|item| item.token == Token::NONE);
         let verdict = if is_further_lock && self.limit.is_disk_full.load(Ordering::Relaxed) {
             done(Err(AcquireError::DiskFull))
         } else if is_further_lock {
             done(Err(AcquireError::Overloaded))
         } else if self.limit.count() / 2 >= self.limit.most {
-            Verdict::Later
+            ShardVerdict::Later
         } else {
             return false;
         };
@@ -80,7 +85,7 @@ impl Server {
             .resize(request.items.len() + request.summaries.len(), verdict);
         for (item, verdict) in request.items.iter().zip(&mut reply.verdicts) {
             if self.holders.shard_at(item.target.place.start()).is_none() {
-                *verdict = Verdict::Elsewhere;
+                *verdict = ShardVerdict::Elsewhere;
             }
         }
         true

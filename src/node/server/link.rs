@@ -24,10 +24,12 @@ use std::mem;
 use smallvec::SmallVec;
 
 use super::outbox::Outbox;
-use super::task::Task;
-use crate::node::holder_records::Shard;
-use crate::node::wire::link::{Allowance, AnswerHead, Event, FrameHead, Lane, Push, write_answer};
-use crate::node::wire::{Reply, RequestName, Routes, Verdict};
+use super::task::InlineTask;
+use crate::node::holder_records::RecordShard;
+use crate::node::wire::link::{
+    Allowance, AnswerHead, FrameHead, LinkNumber, ParcelEvent, Push, write_answer,
+};
+use crate::node::wire::{AnnouncedRoutes, LinkReply, RequestName, ShardVerdict};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Nanos, SharedSort, Timestamp};
@@ -50,15 +52,15 @@ const NEVER: Timestamp = Timestamp::from_nanos(u64::MAX);
 /// Takes one answer.
 pub(in crate::node) type Respond = Box<dyn FnOnce(Vec<u8>) + Send>;
 /// Takes any number of answers.
-pub(in crate::node) type Stream = Arc<dyn Fn(Vec<u8>) + Send + Sync>;
+pub(in crate::node) type AnswerStream = Arc<dyn Fn(Vec<u8>) + Send + Sync>;
 
 /// The way back for the answers to a frame.
-pub(in crate::node) enum Outlet {
+pub(in crate::node) enum ReturnPath {
     Once(Respond),
-    Stream(Stream),
+    Stream(AnswerStream),
 }
 
-impl Outlet {
+impl ReturnPath {
     pub(in crate::node) fn send(self, answer: Vec<u8>) {
         match self {
             Self::Once(respond) => respond(answer),
@@ -67,20 +69,20 @@ impl Outlet {
     }
 }
 
-pub(super) type Answers = SmallVec<(Outlet, Vec<u8>), 1>;
+pub(super) type OutgoingAnswers = SmallVec<(ReturnPath, Vec<u8>), 1>;
 
 /// A request that waits.
-pub(super) struct Wait {
+pub(super) struct KeptRequest {
     pub(super) slot: u32,
     pub(super) holder: HolderId,
     /// Set if it is in the way of others, and its shard has a journal.
-    pub(super) logged: Option<Arc<Shard>>,
-    pub(super) _task: Task,
+    pub(super) logged: Option<Arc<RecordShard>>,
+    pub(super) _task: InlineTask,
 }
 
 /// The two ends of a link.
 #[derive(Clone, Copy)]
-pub(super) struct Ends {
+pub(super) struct LinkEnds {
     pub(super) fingerprint: u128,
     pub(super) coordinator: u64,
     pub(super) node: u64,
@@ -88,14 +90,14 @@ pub(super) struct Ends {
 }
 
 /// See the head of this file.
-pub(super) struct Link {
-    ends: Ends,
-    stream: Option<Stream>,
+pub(super) struct CoordinatorLink {
+    ends: LinkEnds,
+    stream: Option<AnswerStream>,
     /// The other end of the stream sends no more. It still gets the replies that wait for journals.
     is_closing: bool,
     replies: VecDeque<Respond>,
     outbox: Outbox,
-    routes: Option<(Lane, Box<Routes>)>,
+    routes: Option<(LinkNumber, Box<AnnouncedRoutes>)>,
     /// The next answer has to go by then.
     answer_by: Timestamp,
     untold_frames: usize,
@@ -109,14 +111,14 @@ pub(super) struct Link {
     /// The replies that wait for their journals.
     pub(super) drafts: usize,
     /// Those that are in the way of others, by their serial numbers.
-    waits: BTreeMap<u64, Wait>,
+    waits: BTreeMap<u64, KeptRequest>,
     /// Those that only wait for an event.
-    watches: foldhash::HashMap<u64, Wait>,
+    watches: foldhash::HashMap<u64, KeptRequest>,
     pub(super) is_forgotten: bool,
 }
 
-impl Link {
-    pub(super) fn new(ends: Ends, now: Timestamp) -> Self {
+impl CoordinatorLink {
+    pub(super) fn new(ends: LinkEnds, now: Timestamp) -> Self {
         Self {
             ends,
             stream: None,
@@ -143,10 +145,10 @@ impl Link {
     pub(super) fn begin_frame(
         &mut self,
         head: &FrameHead<'_>,
-        outlet: Option<Outlet>,
+        outlet: Option<ReturnPath>,
         allowance: Allowance,
         now: Timestamp,
-    ) -> Option<Stream> {
+    ) -> Option<AnswerStream> {
         self.serving += 1;
         self.heard = now;
         self.allowance = allowance;
@@ -162,11 +164,11 @@ impl Link {
             }
         }
         match outlet? {
-            Outlet::Once(respond) => {
+            ReturnPath::Once(respond) => {
                 self.replies.push_back(respond);
                 None
             }
-            Outlet::Stream(stream) => {
+            ReturnPath::Stream(stream) => {
                 if !self.has_stream(&stream) {
                     self.outbox.rewind();
                 }
@@ -176,13 +178,17 @@ impl Link {
         }
     }
 
-    fn has_stream(&self, stream: &Stream) -> bool {
+    fn has_stream(&self, stream: &AnswerStream) -> bool {
         (self.stream.as_ref()).is_some_and(|own| Arc::ptr_eq(own, stream))
     }
 
     /// Withdraws the waits, if that is its stream.
     #[cfg(feature = "network")]
-    pub(super) fn close_stream(&mut self, stream: &Stream, now: Timestamp) -> Vec<Wait> {
+    pub(super) fn close_stream(
+        &mut self,
+        stream: &AnswerStream,
+        now: Timestamp,
+    ) -> Vec<KeptRequest> {
         if !self.has_stream(stream) {
             return vec![];
         }
@@ -190,13 +196,13 @@ impl Link {
         self.withdraw_all(now)
     }
 
-    pub(super) fn take_stream(&mut self) -> Option<Stream> {
+    pub(super) fn take_stream(&mut self) -> Option<AnswerStream> {
         self.stream.take()
     }
 
     /// Says that a frame with requests or cancellations has come.
     pub(super) fn note_taken(&mut self, head: &FrameHead<'_>, now: Timestamp) {
-        let taken = Event::Taken(head.lane, head.number);
+        let taken = ParcelEvent::Taken(head.lane, head.number);
         self.outbox.writer(now).event(&taken);
         self.untold_frames += 1;
         let is_full = self.untold_frames >= self.allowance.window() / 2;
@@ -206,7 +212,11 @@ impl Link {
     }
 
     /// Ends what `begin_frame` has begun. An empty frame asks for a sign of life, or for routes.
-    pub(super) fn end_frame(&mut self, is_empty: bool, routes: Option<(Lane, Box<Routes>)>) {
+    pub(super) fn end_frame(
+        &mut self,
+        is_empty: bool,
+        routes: Option<(LinkNumber, Box<AnnouncedRoutes>)>,
+    ) {
         self.serving -= 1;
         if is_empty && (routes.is_some() || self.stream.is_some()) {
             self.answer_by = Timestamp::ZERO;
@@ -226,7 +236,7 @@ impl Link {
 
     /// Adds verdicts, or the acknowledgement of a wait.
     #[inline]
-    pub(super) fn add_reply(&mut self, reply: &Reply, now: Timestamp) {
+    pub(super) fn add_reply(&mut self, reply: &LinkReply, now: Timestamp) {
         self.outbox.writer(now).reply_event(reply);
         let mut delay = Nanos::ZERO;
         if reply.verdicts.is_empty() {
@@ -240,7 +250,7 @@ impl Link {
     }
 
     pub(super) fn add_doubt(&mut self, name: RequestName, now: Timestamp) {
-        self.outbox.writer(now).event(&Event::InDoubt(name));
+        self.outbox.writer(now).event(&ParcelEvent::InDoubt(name));
         self.answer_by = Timestamp::ZERO;
     }
 
@@ -252,7 +262,7 @@ impl Link {
         self.waits.len()
     }
 
-    pub(super) fn add_wait(&mut self, serial: u64, wait: Wait, is_watch: bool) {
+    pub(super) fn add_wait(&mut self, serial: u64, wait: KeptRequest, is_watch: bool) {
         let old = if is_watch {
             self.watches.insert(serial, wait)
         } else {
@@ -262,7 +272,7 @@ impl Link {
     }
 
     /// The caller drops the result outside of the link's lock, as with all waits.
-    pub(super) fn take_wait(&mut self, serial: u64) -> Option<Wait> {
+    pub(super) fn take_wait(&mut self, serial: u64) -> Option<KeptRequest> {
         self.waits.remove(&serial).or_else(|| {
             let watch = self.watches.remove(&serial);
             shrink(&mut self.watches);
@@ -271,13 +281,13 @@ impl Link {
     }
 
     /// Takes out a wait, and turns its request away (invariant 1).
-    pub(super) fn withdraw(&mut self, serial: u64, now: Timestamp) -> Option<Wait> {
+    pub(super) fn withdraw(&mut self, serial: u64, now: Timestamp) -> Option<KeptRequest> {
         let wait = self.take_wait(serial)?;
-        let mut reply = Reply::pending(RequestName {
+        let mut reply = LinkReply::pending(RequestName {
             slot: wait.slot,
             serial,
         });
-        reply.verdicts.push(Verdict::Later);
+        reply.verdicts.push(ShardVerdict::Later);
         self.outbox.writer(now).reply_event(&reply);
         self.answer_within(FRAME_DELAY, now);
         Some(wait)
@@ -285,14 +295,14 @@ impl Link {
 
     /// Does so for all that are in the way of others. The last one comes first, so that none of
     /// them is granted because another one has left.
-    pub(super) fn withdraw_all(&mut self, now: Timestamp) -> Vec<Wait> {
+    pub(super) fn withdraw_all(&mut self, now: Timestamp) -> Vec<KeptRequest> {
         let serials: Vec<_> = self.waits.keys().rev().copied().collect();
         let waits = serials.into_iter();
         waits.filter_map(|own| self.withdraw(own, now)).collect()
     }
 
     /// Ends the link for good, and returns all that wait.
-    pub(super) fn forget(&mut self) -> Vec<Wait> {
+    pub(super) fn forget(&mut self) -> Vec<KeptRequest> {
         self.is_forgotten = true;
         let mut all = Vec::from_iter(mem::take(&mut self.waits));
         all.extend(mem::take(&mut self.watches));
@@ -346,7 +356,10 @@ impl Link {
     }
 
     /// One wait in each log, if a check is due.
-    pub(super) fn waits_to_check(&mut self, now: Timestamp) -> Vec<(RequestName, Arc<Shard>)> {
+    pub(super) fn waits_to_check(
+        &mut self,
+        now: Timestamp,
+    ) -> Vec<(RequestName, Arc<RecordShard>)> {
         if self.next_check() > now {
             return vec![];
         }
@@ -375,8 +388,8 @@ impl Link {
     }
 
     /// Makes the answers that are due, as far as it has outlets for them.
-    pub(super) fn take_answers(&mut self, now: Timestamp) -> Answers {
-        let mut answers = Answers::new();
+    pub(super) fn take_answers(&mut self, now: Timestamp) -> OutgoingAnswers {
+        let mut answers = OutgoingAnswers::new();
         while self.serving == 0 {
             // A clock at its very end reads `NEVER`.
             let is_late = self.answer_by <= now && self.answer_by != NEVER;
@@ -386,14 +399,14 @@ impl Link {
             let outlet = if self.replies.len() > usize::from(keeps_one)
                 && let Some(respond) = self.replies.pop_front()
             {
-                Outlet::Once(respond)
+                ReturnPath::Once(respond)
             } else if self.is_closing
                 && self.drafts == 0
                 && let Some(stream) = self.stream.take()
             {
-                Outlet::Stream(stream)
+                ReturnPath::Stream(stream)
             } else if let Some(stream) = self.stream.as_ref().filter(|_| is_due) {
-                Outlet::Stream(Arc::clone(stream))
+                ReturnPath::Stream(Arc::clone(stream))
             } else {
                 break;
             };

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use crate::node::bytes::Writer;
+use crate::node::bytes::ByteWriter;
 use crate::node::wire::MOST_BYTES;
 use crate::types::Timestamp;
 
@@ -16,7 +16,7 @@ const FULL: usize = 32 << 10;
 #[derive(Default)]
 pub(super) struct Outbox {
     /// The events of the next parcel.
-    open: Option<Writer>,
+    open: Option<ByteWriter>,
     /// Each with the time at which it was closed.
     kept: VecDeque<(Vec<u8>, Timestamp)>,
     /// The number of the first of those.
@@ -30,11 +30,11 @@ pub(super) struct Outbox {
 impl Outbox {
     /// The place for one event.
     #[inline]
-    pub(super) fn writer(&mut self, now: Timestamp) -> &mut Writer {
+    pub(super) fn writer(&mut self, now: Timestamp) -> &mut ByteWriter {
         if self.open.as_ref().is_some_and(|own| own.written() >= FULL) {
             self.close(now);
         }
-        self.open.get_or_insert_with(|| Writer::unframed(128))
+        self.open.get_or_insert_with(|| ByteWriter::unframed(128))
     }
 
     fn close(&mut self, now: Timestamp) {

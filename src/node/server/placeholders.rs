@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use scopeguard::guard;
 
-use super::Server;
-use super::serve::{Serving, border_in, done};
+use super::NodeServer;
+use super::serve::{ServedRequest, border_in, done};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{Bounds, Detail, Place};
 use crate::error::AcquireError;
-use crate::node::holder_records::Piece;
-use crate::node::wire::waits::Queued;
-use crate::node::wire::{Found, Item, Verdict};
+use crate::node::holder_records::ShardPiece;
+use crate::node::wire::waits::WaitAcknowledgement;
+use crate::node::wire::{OpResult, RequestItem, ShardVerdict};
 use crate::queue::{Order, Waiter};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
@@ -80,7 +80,7 @@ impl Placeholders {
     }
 
     /// How a request stands to other waiters, if it is for a piece of that range.
-    pub(super) fn order_of(&self, item: &Item) -> Option<Order> {
+    pub(super) fn order_of(&self, item: &RequestItem) -> Option<Order> {
         let is_first = self.range_of(item.id)?.start() == item.target.place.start();
         Some(if is_first {
             Order::InTurn
@@ -108,16 +108,16 @@ impl Placeholders {
     }
 }
 
-impl Serving<'_> {
+impl ServedRequest<'_> {
     /// Gives each piece of one holder's range its placeholder, for the turn that began at `since`.
     #[cold]
-    pub(super) fn keep_place(&mut self, pieces: &[Piece<'_>], since: u64) {
+    pub(super) fn keep_place(&mut self, pieces: &[ShardPiece<'_>], since: u64) {
         let id = pieces[0].item.id;
         self.keep_turn(id, since);
         for piece in pieces {
             // Only the order depends on it, and its keeper tries again.
             let _ = self.add_placeholder(piece);
-            self.add(piece, done(Ok(Found::Nothing)), false);
+            self.add(piece, done(Ok(OpResult::Nothing)), false);
         }
         self.withdraw_placeholders_of(id);
         self.server.sweep_later(self.engine);
@@ -132,12 +132,12 @@ impl Serving<'_> {
     }
 
     /// Keeps the placeholder of a piece until its shard leaves.
-    pub(super) async fn wait_in_place(&mut self, piece: &Piece<'_>, since: u64) {
+    pub(super) async fn wait_in_place(&mut self, piece: &ShardPiece<'_>, since: u64) {
         let (server, engine) = (self.server, self.engine);
         let item = piece.item;
         if let Some(border) = border_in(item, &piece.shard) {
             let borders = server.borders(&item.target.place.to_span(), border, &mut self.room);
-            return self.add(piece, done(Ok(Found::Borders(borders))), false);
+            return self.add(piece, done(Ok(OpResult::Borders(borders))), false);
         }
         let range = (item.id, item.step);
         self.keep_turn(item.id, since);
@@ -147,13 +147,13 @@ impl Serving<'_> {
         self.withdraw_placeholders_of(item.id);
         server.sweep_later(engine);
         if let Some(waiter) = waiter {
-            server.acknowledge(engine, self.request, Queued::default());
+            server.acknowledge(engine, self.request, WaitAcknowledgement::default());
             poll_fn(|context| waiter.poll_answered(context)).await;
         }
-        self.add(piece, Verdict::Later, false);
+        self.add(piece, ShardVerdict::Later, false);
     }
 
-    fn add_placeholder(&self, piece: &Piece<'_>) -> Option<Arc<Waiter>> {
+    fn add_placeholder(&self, piece: &ShardPiece<'_>) -> Option<Arc<Waiter>> {
         let item = piece.item;
         let Detail::InSpace(whole) = &item.target.detail else {
             return None;
@@ -216,7 +216,7 @@ impl Serving<'_> {
     }
 }
 
-impl Server {
+impl NodeServer {
     fn drop_keeper(&self, engine: &Engine, range: (HolderId, u64)) {
         let mut all = self.placeholders.all.lock();
         let Some(own) = all.get_mut(&range) else {

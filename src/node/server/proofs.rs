@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::engine::Engine;
 use crate::manager::Flush;
-use crate::node::holder_records::Shard;
+use crate::node::holder_records::RecordShard;
 use crate::sync::{Arc, Mutex};
 use crate::types::Timestamp;
 
@@ -41,7 +41,7 @@ impl Proof {
 impl Proofs {
     /// The proof for a shard with a journal. A new one replaces one that has failed, or has ended
     /// and is older than `pause`.
-    fn of(&self, engine: &Engine, shard: &Shard, pause: Duration) -> Option<Arc<Proof>> {
+    fn of(&self, engine: &Engine, shard: &RecordShard, pause: Duration) -> Option<Arc<Proof>> {
         let serial = shard.logged()?.0.serial;
         let now = engine.time.precise_now();
         let last = self.0.lock().get(&serial).cloned();
@@ -62,7 +62,7 @@ impl Proofs {
     }
 
     /// Whether this node may be deposed: a flush has failed, or is overdue.
-    pub(super) fn is_in_doubt(&self, engine: &Engine, shard: &Shard) -> bool {
+    pub(super) fn is_in_doubt(&self, engine: &Engine, shard: &RecordShard) -> bool {
         self.of(engine, shard, PAUSE).is_some_and(|proof| {
             let is_overdue = proof.began.saturating_add(PAUSE / 2) <= engine.time.precise_now();
             match proof.flush.now() {
@@ -73,7 +73,7 @@ impl Proofs {
     }
 
     /// Whether this node has led the shard just now.
-    pub(super) fn is_recent(&self, engine: &Engine, shard: &Shard) -> bool {
+    pub(super) fn is_recent(&self, engine: &Engine, shard: &RecordShard) -> bool {
         let oldest = engine.time.precise_now().saturating_sub(RECENT);
         self.of(engine, shard, RECENT / 4)
             .is_none_or(|proof| proof.proven().is_some_and(|proven| proven >= oldest))

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use super::Server;
+use super::NodeServer;
 use crate::engine::Engine;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
@@ -64,7 +64,7 @@ impl RejoinWindows {
     }
 }
 
-impl Server {
+impl NodeServer {
     /// Opens a rejoin window for the key, unless it has one. Its first waiter has made that `pause`
     /// before it came back. The others were turned away for as long, so they are at most one
     /// doubling further.

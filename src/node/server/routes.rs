@@ -1,17 +1,21 @@
 //! What an answer says about the places of shards.
 
-use super::Server;
+use super::NodeServer;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::node::wire::link::FrameHead;
-use crate::node::wire::{Borders, MOST_BYTES, MOST_ITEMS, Routes};
+use crate::node::wire::{AnnouncedRoutes, Borders, MOST_BYTES, MOST_ITEMS};
 use crate::routing::Span;
 use crate::types::SharedSort;
 
-impl Server {
+impl NodeServer {
     /// All routes if a frame was meant for another node, or has an address that is not here.
     #[inline]
-    pub(super) fn routes_for(&self, engine: &Engine, head: &FrameHead<'_>) -> Option<Box<Routes>> {
+    pub(super) fn routes_for(
+        &self,
+        engine: &Engine,
+        head: &FrameHead<'_>,
+    ) -> Option<Box<AnnouncedRoutes>> {
         let is_expected = head.expected.is_some_and(|own| own.node == engine.origin);
         let Some(position) = head.place.as_ref().map(Place::start) else {
             return (!is_expected).then(|| Box::new(self.all_routes(engine, &[0; 4])));
@@ -24,7 +28,7 @@ impl Server {
             return Some(Box::new(self.all_routes(engine, position)));
         }
         (head.asks_leader && !self.logs.is_empty()).then(|| {
-            Box::new(Routes {
+            Box::new(AnnouncedRoutes {
                 serves: vec![],
                 leaders: self.logs.leaders_in(&self.routing.span_at(position)),
                 wants_names: engine.keeps_told_names() || engine.table.labels_all(),
@@ -38,7 +42,7 @@ impl Server {
         &self,
         engine: &Engine,
         position: &[u8],
-        routes: &mut Option<Box<Routes>>,
+        routes: &mut Option<Box<AnnouncedRoutes>>,
     ) {
         self.logs.note_misrouted_call(position);
         if routes
@@ -50,9 +54,9 @@ impl Server {
     }
 
     #[cold]
-    fn all_routes(&self, engine: &Engine, position: &[u8]) -> Routes {
+    fn all_routes(&self, engine: &Engine, position: &[u8]) -> AnnouncedRoutes {
         let leaders = self.logs.leaders_in(&self.routing.whole());
-        Routes {
+        AnnouncedRoutes {
             serves: self.spans_from(position),
             leaders: fitting(leaders, position, |entry| &entry.0),
             wants_names: engine.keeps_told_names() || engine.table.labels_all(),

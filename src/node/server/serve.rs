@@ -7,35 +7,37 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::Server;
-use super::draft::{Draft, Reliance};
+use super::NodeServer;
+use super::draft::{Reliance, ReplyDraft};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Place;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::holder_records::{Address, Piece, Shard, Shards};
+use crate::node::holder_records::{Addressee, RecordShard, RecordShards, ShardPiece};
 use crate::node::wire::leases::LeaseOp;
-use crate::node::wire::{Borders, Done, Found, Item, MOST_BYTES, Op, Request, Verdict};
+use crate::node::wire::{
+    Borders, DoneVerdict, LinkRequest, MOST_BYTES, OpResult, RequestItem, RequestOp, ShardVerdict,
+};
 use crate::sync::Arc;
 use crate::types::{Epoch, FencingToken, HolderId, Nanos, SharedSort, Tick, Timestamp, Token};
 
 /// With more pieces of ranges, the coordinator asks again for the rest.
 const MOST_PIECES: usize = 1 << 14;
 
-pub(super) type Pieces<'r> = SmallVec<Piece<'r>, 8>;
+pub(super) type ShardPieces<'r> = SmallVec<ShardPiece<'r>, 8>;
 
 /// The verdicts on one request.
-pub(super) struct Serving<'r> {
-    pub(super) server: &'r Arc<Server>,
+pub(super) struct ServedRequest<'r> {
+    pub(super) server: &'r Arc<NodeServer>,
     pub(super) engine: &'r Engine,
-    pub(super) request: &'r Request<'r>,
+    pub(super) request: &'r LinkRequest<'r>,
     pub(super) arrived: Timestamp,
-    pub(super) draft: &'r mut Draft,
+    pub(super) draft: &'r mut ReplyDraft,
     /// The bytes that the reply has left for borders.
     pub(super) room: usize,
 }
 
-pub(super) fn done(result: Result<Found, AcquireError>) -> Verdict {
-    Verdict::Done(Done {
+pub(super) fn done(result: Result<OpResult, AcquireError>) -> ShardVerdict {
+    ShardVerdict::Done(DoneVerdict {
         result: result.map_err(Box::new),
         lasts: Nanos::ZERO,
         is_durable: false,
@@ -44,23 +46,23 @@ pub(super) fn done(result: Result<Found, AcquireError>) -> Verdict {
     })
 }
 
-pub(super) fn lapsed(item: &Item) -> Verdict {
+pub(super) fn lapsed(item: &RequestItem) -> ShardVerdict {
     let token = FencingToken::new(item.token.0).unwrap_or(FencingToken::MIN);
     done(Err(AcquireError::Lapsed { token }))
 }
 
-impl<'r> Serving<'r> {
+impl<'r> ServedRequest<'r> {
     #[inline]
     pub(super) fn new(
-        server: &'r Arc<Server>,
+        server: &'r Arc<NodeServer>,
         engine: &'r Engine,
-        request: &'r Request<'r>,
-        draft: &'r mut Draft,
+        request: &'r LinkRequest<'r>,
+        draft: &'r mut ReplyDraft,
     ) -> Self {
         let count = request.items.len() + request.summaries.len();
         draft.reply.verdicts.reserve_exact(count);
         for _ in 0..count {
-            draft.reply.verdicts.push(Verdict::Elsewhere);
+            draft.reply.verdicts.push(ShardVerdict::Elsewhere);
         }
         Self {
             server,
@@ -76,7 +78,7 @@ impl<'r> Serving<'r> {
     pub(super) fn carry_out(&mut self) -> bool {
         let request = self.request;
         if self.engine.is_closed() {
-            self.draft.reply.verdicts.fill(Verdict::Later);
+            self.draft.reply.verdicts.fill(ShardVerdict::Later);
             self.finish();
             return true;
         }
@@ -93,34 +95,34 @@ impl<'r> Serving<'r> {
             self.finish();
             return true;
         }
-        let mut pieces = Pieces::new();
+        let mut pieces = ShardPieces::new();
         self.find_pieces(&mut pieces);
-        if let Op::Search(search) = request.op {
+        if let RequestOp::Search(search) = request.op {
             self.search(&mut pieces, search);
         }
         for own in pieces.chunk_by(|one, next| one.item.id == next.item.id) {
             match request.op {
-                Op::Lock(ask) => {
+                RequestOp::Lock(ask) => {
                     if !self.lock(own, ask) {
                         return false;
                     }
                 }
-                Op::Lease(op) if op.is_for_group() => self.call_group(own, op),
-                Op::Lease(LeaseOp::KeepLease(heartbeat, number)) => {
+                RequestOp::Lease(op) if op.is_for_group() => self.call_group(own, op),
+                RequestOp::Lease(LeaseOp::KeepLease(heartbeat, number)) => {
                     for piece in own {
                         self.keep_lease(piece, *heartbeat, *number);
                     }
                 }
-                &Op::Lease(LeaseOp::Watch(cause)) => {
+                &RequestOp::Lease(LeaseOp::Watch(cause)) => {
                     for piece in own {
                         self.watch_lease(piece, cause);
                     }
                 }
-                Op::Lease(op) if op.waits() => return false,
-                Op::Lease(op) => own.iter().for_each(|piece| self.call_lease(piece, op)),
-                Op::Search(_) => break,
-                Op::KeepPlace { waits: true, .. } => return false,
-                Op::KeepPlace { since, .. } => self.keep_place(own, *since),
+                RequestOp::Lease(op) if op.waits() => return false,
+                RequestOp::Lease(op) => own.iter().for_each(|piece| self.call_lease(piece, op)),
+                RequestOp::Search(_) => break,
+                RequestOp::KeepPlace { waits: true, .. } => return false,
+                RequestOp::KeepPlace { since, .. } => self.keep_place(own, *since),
                 _ if matches!(own, [piece] if self.judge_hold(piece)) => {}
                 _ => {
                     self.judge_pieces(own);
@@ -130,7 +132,7 @@ impl<'r> Serving<'r> {
                 }
             }
         }
-        if !matches!(request.op, Op::Lock(_)) {
+        if !matches!(request.op, RequestOp::Lock(_)) {
             self.add_borders(&pieces);
         }
         self.finish();
@@ -145,13 +147,13 @@ impl<'r> Serving<'r> {
 
     /// Lists the pieces of each item, up to the first one that is not on this node. Those of one
     /// holder are together. A request for a lock has only its first piece.
-    pub(super) fn find_pieces(&self, pieces: &mut Pieces<'r>) {
+    pub(super) fn find_pieces(&self, pieces: &mut ShardPieces<'r>) {
         let directory = self.server.holders.directory();
-        let has_rests = !matches!(self.request.op, Op::Lock(_));
+        let has_rests = !matches!(self.request.op, RequestOp::Lock(_));
         for (index, item) in self.request.items.iter().enumerate() {
             let mut next = Some(item.target.place.start());
             while let Some((_, shard)) = next.and_then(|position| directory.find(position)) {
-                pieces.push(Piece {
+                pieces.push(ShardPiece {
                     item,
                     index,
                     shard: Arc::clone(shard),
@@ -173,7 +175,7 @@ impl<'r> Serving<'r> {
     }
 
     /// Whether the item has a token of a later epoch, which another leader has granted.
-    fn is_deposed(&self, piece: &Piece<'_>) -> bool {
+    fn is_deposed(&self, piece: &ShardPiece<'_>) -> bool {
         let token = piece.item.token;
         token != Token::NONE
             && self
@@ -182,13 +184,13 @@ impl<'r> Serving<'r> {
     }
 
     /// The epoch of a shard that has a journal.
-    fn logged_epoch(&self, shard: &Shard) -> Option<Epoch> {
+    fn logged_epoch(&self, shard: &RecordShard) -> Option<Epoch> {
         shard.logged()?;
         Some(self.engine.node().routes.map().epoch_of(&shard.span))
     }
 
-    pub(super) fn address(&self, id: HolderId, ttl: Duration) -> Address<'r> {
-        Address {
+    pub(super) fn address(&self, id: HolderId, ttl: Duration) -> Addressee<'r> {
+        Addressee {
             engine: self.engine,
             holders: &self.server.holders,
             id,
@@ -205,8 +207,8 @@ impl<'r> Serving<'r> {
     }
 
     #[inline]
-    pub(super) fn safe_until(&self, found: Found, until: Tick) -> Done {
-        Done {
+    pub(super) fn safe_until(&self, found: OpResult, until: Tick) -> DoneVerdict {
+        DoneVerdict {
             result: Ok(found),
             lasts: self.time_until(until),
             is_durable: false,
@@ -217,12 +219,12 @@ impl<'r> Serving<'r> {
 
     fn judge_summaries(&mut self) {
         for (index, summary) in self.request.summaries.iter().enumerate() {
-            let mut shards = Shards::new();
+            let mut shards = RecordShards::new();
             let address = self.address(summary.id, summary.ttl);
             let Some(until) = address.by_summary(self.request.op, summary, &mut shards) else {
                 continue;
             };
-            let mut done = self.safe_until(Found::Nothing, until);
+            let mut done = self.safe_until(OpResult::Nothing, until);
             done.is_durable = true;
 
             for shard in shards {
@@ -236,12 +238,12 @@ impl<'r> Serving<'r> {
                     done.is_durable = false;
                 }
             }
-            self.draft.reply.verdicts[index] = Verdict::Done(done);
+            self.draft.reply.verdicts[index] = ShardVerdict::Done(done);
         }
     }
 
     /// Gives verdicts on the pieces of one holder.
-    fn judge_pieces(&mut self, pieces: &[Piece<'_>]) {
+    fn judge_pieces(&mut self, pieces: &[ShardPiece<'_>]) {
         let first = pieces[0].item;
         let findings = self
             .address(first.id, first.ttl)
@@ -254,13 +256,13 @@ impl<'r> Serving<'r> {
         for (piece, finding) in pieces.iter().zip(findings) {
             let verdict = match finding {
                 // A `prepare` that has lost a lock promises nothing.
-                Ok(_) if has_own_loss && matches!(self.request.op, Op::Prepare) => {
+                Ok(_) if has_own_loss && matches!(self.request.op, RequestOp::Prepare) => {
                     done(Err(AcquireError::Unanswered))
                 }
                 Ok(Some((token, until))) => {
-                    Verdict::Done(self.safe_until(Found::Lock(None, token), until))
+                    ShardVerdict::Done(self.safe_until(OpResult::Lock(None, token), until))
                 }
-                Ok(None) => done(Ok(Found::Nothing)),
+                Ok(None) => done(Ok(OpResult::Nothing)),
                 Err(TransactionError::Lost { key, .. }) if key == piece.item.target.key => {
                     lapsed(piece.item)
                 }
@@ -271,7 +273,7 @@ impl<'r> Serving<'r> {
                 Err(over @ (TransactionError::Lost { .. } | TransactionError::Aborted { .. })) => {
                     done(Err(over.into()))
                 }
-                Err(_) => Verdict::Later,
+                Err(_) => ShardVerdict::Later,
             };
             self.add(piece, verdict, true);
         }
@@ -279,12 +281,17 @@ impl<'r> Serving<'r> {
 
     /// Adds the verdict on a piece to that of its item. If it `is_final`, it waits for the journal.
     #[inline]
-    pub(super) fn add(&mut self, piece: &Piece<'_>, mut verdict: Verdict, is_final: bool) {
+    pub(super) fn add(
+        &mut self,
+        piece: &ShardPiece<'_>,
+        mut verdict: ShardVerdict,
+        is_final: bool,
+    ) {
         let has_journal = piece.shard.logged().is_some();
-        let is_logged = is_final && has_journal && matches!(verdict, Verdict::Done(_));
+        let is_logged = is_final && has_journal && matches!(verdict, ShardVerdict::Done(_));
         let known = &mut self.draft.reply.verdicts[piece.index];
-        let is_further = !matches!(known, Verdict::Elsewhere);
-        if let Verdict::Done(done) = &mut verdict {
+        let is_further = !matches!(known, ShardVerdict::Elsewhere);
+        if let ShardVerdict::Done(done) = &mut verdict {
             done.is_durable = is_logged;
             done.is_provisional = has_journal && !is_final;
         }
@@ -303,13 +310,13 @@ impl<'r> Serving<'r> {
     }
 
     /// Says where the ranges go on that reach beyond their last pieces.
-    fn add_borders(&mut self, pieces: &[Piece<'_>]) {
+    fn add_borders(&mut self, pieces: &[ShardPiece<'_>]) {
         for last in pieces
             .chunk_by(|one, next| one.index == next.index)
             .filter_map(<[_]>::last)
         {
             if let Some(border) = border_in(last.item, &last.shard)
-                && let Verdict::Done(done) = &mut self.draft.reply.verdicts[last.index]
+                && let ShardVerdict::Done(done) = &mut self.draft.reply.verdicts[last.index]
                 && done.borders.is_empty()
             {
                 done.borders =
@@ -322,7 +329,7 @@ impl<'r> Serving<'r> {
 
 /// The end of the shard, if the item goes on behind it.
 #[inline]
-pub(super) fn border_in<'s>(item: &Item, shard: &'s Shard) -> Option<&'s [u8]> {
+pub(super) fn border_in<'s>(item: &RequestItem, shard: &'s RecordShard) -> Option<&'s [u8]> {
     let Place::Range(range) = &item.target.place else {
         return None;
     };
@@ -331,13 +338,13 @@ pub(super) fn border_in<'s>(item: &Item, shard: &'s Shard) -> Option<&'s [u8]> {
 
 /// Lets a verdict cover the next piece of its range, which begins at that border. False if the two
 /// differ: the coordinator asks again for the rest, so that each error relies on its own shard.
-fn extend(known: &mut Verdict, next: Verdict, border: &[u8]) -> bool {
-    let Verdict::Done(done) = known else {
+fn extend(known: &mut ShardVerdict, next: ShardVerdict, border: &[u8]) -> bool {
+    let ShardVerdict::Done(done) = known else {
         return false;
     };
     match next {
         _ if !done.borders.is_empty() => false,
-        Verdict::Done(next) if done.result.is_err() || next.result.is_ok() => {
+        ShardVerdict::Done(next) if done.result.is_err() || next.result.is_ok() => {
             done.lasts = done.lasts.min(next.lasts);
             done.is_durable &= next.is_durable;
             done.is_provisional |= next.is_provisional;

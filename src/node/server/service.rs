@@ -9,16 +9,16 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use super::Server;
+use super::NodeServer;
 use super::credits::Credits;
-use super::draft::Draft;
-use super::link::{Ends, Link, Outlet, Stream, Wait};
-use super::serve::Serving;
-use super::task::Task;
+use super::draft::ReplyDraft;
+use super::link::{AnswerStream, CoordinatorLink, KeptRequest, LinkEnds, ReturnPath};
+use super::serve::ServedRequest;
+use super::task::InlineTask;
 use crate::engine::Engine;
-use crate::node::wire::link::{Allowance, Frame};
-use crate::node::wire::waits::Queued;
-use crate::node::wire::{Reply, Request, Verdict};
+use crate::node::wire::link::{Allowance, LinkFrame};
+use crate::node::wire::waits::WaitAcknowledgement;
+use crate::node::wire::{LinkReply, LinkRequest, ShardVerdict};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::{catch_panic, postpone, run_unless_postponed};
 use crate::sync::{Arc, Mutex, Ordering};
@@ -29,7 +29,7 @@ const TURN_MEMORY: Duration = Duration::from_secs(5);
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Links {
+pub(super) struct CoordinatorLinks {
     /// By the origins of their coordinators.
     by_origin: foldhash::HashMap<u64, Arc<SharedLink>>,
     credits: Credits,
@@ -38,12 +38,12 @@ pub(super) struct Links {
 }
 
 pub(super) struct SharedLink {
-    ends: Ends,
-    state: Mutex<State>,
+    ends: LinkEnds,
+    state: Mutex<SharedLinkState>,
 }
 
-struct State {
-    link: Link,
+struct SharedLinkState {
+    link: CoordinatorLink,
     /// The earliest one that is set.
     alarm: Option<Timestamp>,
 }
@@ -51,18 +51,18 @@ struct State {
 impl SharedLink {
     /// A change that needs neither an answer nor an alarm yet.
     #[inline]
-    pub(super) fn note<T>(&self, change: impl FnOnce(&mut Link) -> T) -> T {
+    pub(super) fn note<T>(&self, change: impl FnOnce(&mut CoordinatorLink) -> T) -> T {
         change(&mut self.state.lock().link)
     }
 }
 
-impl Server {
+impl NodeServer {
     /// Carries out a frame. Without an outlet, it returns the answer.
     pub(in crate::node) fn receive(
         self: &Arc<Self>,
         engine: &Engine,
-        frame: &Frame<'_>,
-        outlet: Option<Outlet>,
+        frame: &LinkFrame<'_>,
+        outlet: Option<ReturnPath>,
     ) -> Option<Vec<u8>> {
         // So a journal is woken once for all requests.
         let _postponed = postpone();
@@ -99,7 +99,7 @@ impl Server {
     fn link_of(
         &self,
         engine: &Engine,
-        frame: &Frame<'_>,
+        frame: &LinkFrame<'_>,
         now: Timestamp,
     ) -> (Arc<SharedLink>, Allowance) {
         let head = &frame.head;
@@ -113,15 +113,15 @@ impl Server {
         let notes_label = known.is_none() || head.number.is_multiple_of(61);
         let link = known.unwrap_or_else(|| {
             links.incarnations += 1;
-            let ends = Ends {
+            let ends = LinkEnds {
                 fingerprint: self.fingerprint,
                 coordinator: head.origin,
                 node: engine.origin,
                 incarnation: links.incarnations,
             };
-            let mut link = Link::new(ends, now);
+            let mut link = CoordinatorLink::new(ends, now);
             link.is_forgotten = links.is_closed;
-            let state = Mutex::new(State { link, alarm: None });
+            let state = Mutex::new(SharedLinkState { link, alarm: None });
             let link = Arc::new(SharedLink { ends, state });
             if !links.is_closed {
                 links.by_origin.insert(head.origin, Arc::clone(&link));
@@ -142,7 +142,7 @@ impl Server {
         self: &Arc<Self>,
         engine: &Engine,
         link: &Arc<SharedLink>,
-        request: &Request<'_>,
+        request: &LinkRequest<'_>,
         now: Timestamp,
     ) -> bool {
         if request.op.waits() && link.note(|link| link.has_wait(request.id.name)) {
@@ -151,14 +151,14 @@ impl Server {
             }
             return false;
         }
-        let mut draft = Draft::new(request);
+        let mut draft = ReplyDraft::new(request);
         let is_refused = self.limit.is_reached() && self.refuse(engine, request, &mut draft.reply);
-        if !is_refused && !Serving::new(self, engine, request, &mut draft).carry_out() {
+        if !is_refused && !ServedRequest::new(self, engine, request, &mut draft).carry_out() {
             self.begin_wait(engine, link, request, now);
             return false;
         }
         let mut verdicts = draft.reply.verdicts.iter();
-        let is_misrouted = verdicts.any(|verdict| matches!(verdict, Verdict::Elsewhere));
+        let is_misrouted = verdicts.any(|verdict| matches!(verdict, ShardVerdict::Elsewhere));
         self.reply_when_durable(engine, link, draft, now);
         is_misrouted
     }
@@ -168,16 +168,16 @@ impl Server {
         self: &Arc<Self>,
         engine: &Engine,
         link: &Arc<SharedLink>,
-        request: &Request<'_>,
+        request: &LinkRequest<'_>,
         now: Timestamp,
     ) {
         let name = request.id.name;
         let is_watch = request.op.is_watch();
         let position = request.items[0].target.place.start();
         let shard = (!is_watch).then(|| self.holders.shard_at(position));
-        let task = Task::new(self.wait(engine, link, request));
+        let task = InlineTask::new(self.wait(engine, link, request));
         let start = task.waker();
-        let wait = Wait {
+        let wait = KeptRequest {
             slot: name.slot,
             holder: request.items[0].id,
             logged: shard.flatten().filter(|shard| shard.logged().is_some()),
@@ -200,16 +200,16 @@ impl Server {
         self: &Arc<Self>,
         engine: &Engine,
         link: &Arc<SharedLink>,
-        request: &Request<'_>,
+        request: &LinkRequest<'_>,
     ) -> impl Future<Output = ()> + use<> {
         let server = Arc::clone(self);
         let engine = engine.share();
         let link = Arc::clone(link);
-        let Request { id, expected, .. } = *request;
+        let LinkRequest { id, expected, .. } = *request;
         let op = request.op.clone();
         let item = request.items[0].clone();
         async move {
-            let request = Request {
+            let request = LinkRequest {
                 id,
                 expected,
                 op: &op,
@@ -217,8 +217,8 @@ impl Server {
                 items: &[&item],
                 summaries: &[],
             };
-            let mut draft = Draft::new(&request);
-            Serving::new(&server, &engine, &request, &mut draft)
+            let mut draft = ReplyDraft::new(&request);
+            ServedRequest::new(&server, &engine, &request, &mut draft)
                 .wait()
                 .await;
             let now = engine.time.precise_now();
@@ -237,12 +237,12 @@ impl Server {
     pub(super) fn acknowledge(
         self: &Arc<Self>,
         engine: &Engine,
-        request: &Request<'_>,
-        queued: Queued,
+        request: &LinkRequest<'_>,
+        queued: WaitAcknowledgement,
     ) {
         let link = self.links.lock().by_origin.get(&request.id.origin).cloned();
         if let Some(link) = link {
-            let mut reply = Reply::pending(request.id.name);
+            let mut reply = LinkReply::pending(request.id.name);
             reply.queued = Some(Box::new(queued));
             let now = engine.time.precise_now();
             self.change(engine, &link, now, |link| link.add_reply(&reply, now));
@@ -255,7 +255,7 @@ impl Server {
         engine: &Engine,
         link: &Arc<SharedLink>,
         now: Timestamp,
-        change: impl FnOnce(&mut Link) -> T,
+        change: impl FnOnce(&mut CoordinatorLink) -> T,
     ) -> T {
         let mut change = Some(change);
         let mut result = None;
@@ -271,7 +271,7 @@ impl Server {
         engine: &Engine,
         link: &Arc<SharedLink>,
         now: Timestamp,
-        change: &mut dyn FnMut(&mut Link),
+        change: &mut dyn FnMut(&mut CoordinatorLink),
     ) {
         let mut state = link.state.lock();
         let waits = state.link.count_waits();
@@ -331,7 +331,7 @@ impl Server {
     }
 
     /// Drops the waits of a coordinator that may only be cut off, and keeps their turns.
-    fn drop_withdrawn(&self, withdrawn: Vec<Wait>) {
+    fn drop_withdrawn(&self, withdrawn: Vec<KeptRequest>) {
         let mut waits = self.waits.lock();
         for wait in &withdrawn {
             waits.note_withdrawn(wait.holder);
@@ -346,7 +346,7 @@ impl Server {
         self: &Arc<Self>,
         engine: &Engine,
         origin: u64,
-        stream: &Stream,
+        stream: &AnswerStream,
     ) {
         let link = self.links.lock().by_origin.get(&origin).cloned();
         let Some(link) = link else { return };
@@ -370,7 +370,8 @@ impl Server {
         // Origins are random, and a simulation has to replay.
         all.order_by_key(|link| link.ends.incarnation);
         for link in all {
-            let parts: (_, Option<Stream>) = link.note(|link| (link.forget(), link.take_stream()));
+            let parts: (_, Option<AnswerStream>) =
+                link.note(|link| (link.forget(), link.take_stream()));
             drop(parts);
         }
     }

@@ -14,24 +14,24 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::serve::{Serving, done};
+use super::serve::{ServedRequest, done};
 use crate::engine::seam::Op;
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
-use crate::node::holder_records::{Failure, Piece};
-use crate::node::wire::leases::{Heartbeat, InSession, LeaseOp, Part, Standing};
-use crate::node::wire::{Found, Verdict};
+use crate::node::holder_records::{LeaseCallFailure, ShardPiece};
+use crate::node::wire::leases::{GroupPart, LeaseOp, LeaseStanding, PartHeartbeat, RequestSession};
+use crate::node::wire::{OpResult, ShardVerdict};
 use crate::queue::{Departures, SessionCore};
 use crate::sync::Arc;
 use crate::table::Name;
 use crate::types::{HolderId, Key, Nanos, OwnerId, Tick};
 
-impl Serving<'_> {
+impl ServedRequest<'_> {
     /// The node's part of the group, which lasts for that time at least.
     fn part(
         &self,
         id: HolderId,
-        piece: &Piece<'_>,
+        piece: &ShardPiece<'_>,
         lasts: Nanos,
         is_automatic: bool,
     ) -> Result<Arc<SessionCore>, AcquireError> {
@@ -46,7 +46,7 @@ impl Serving<'_> {
     fn part_for_lease(
         &self,
         id: HolderId,
-        piece: &Piece<'_>,
+        piece: &ShardPiece<'_>,
         lasts: Nanos,
         is_automatic: bool,
     ) -> Result<Arc<SessionCore>, AcquireError> {
@@ -67,15 +67,15 @@ impl Serving<'_> {
     /// Prepares the request for a lease in that session.
     pub(super) fn join_session(
         &self,
-        piece: &Piece<'_>,
-        session: &InSession,
+        piece: &ShardPiece<'_>,
+        session: &RequestSession,
     ) -> Result<(), AcquireError> {
         let id = HolderId::new(piece.item.id.owner(), session.number);
         self.part_for_lease(id, piece, session.lasts, false)
             .map(drop)
     }
 
-    fn incarnation(&self, core: &SessionCore, piece: &Piece<'_>) -> u64 {
+    fn incarnation(&self, core: &SessionCore, piece: &ShardPiece<'_>) -> u64 {
         let span = &piece.shard.span;
         let epoch = self.engine.node().routes.map().epoch_of(span);
         let mut hasher = Xxh3::new();
@@ -92,14 +92,14 @@ impl Serving<'_> {
     pub(super) fn standing(
         &self,
         core: &Arc<SessionCore>,
-        piece: &Piece<'_>,
+        piece: &ShardPiece<'_>,
         name: &Name,
         horizon: Tick,
-    ) -> Option<Standing> {
+    ) -> Option<LeaseStanding> {
         let lasts = self.time_until(core.until().min(horizon));
         let departures = core.departures(Departures::count);
         let cap = self.engine.queues().cap_in(name, core)?;
-        Some(Standing {
+        Some(LeaseStanding {
             shard: piece.shard.span.clone(),
             incarnation: self.incarnation(core, piece),
             departures,
@@ -109,9 +109,14 @@ impl Serving<'_> {
     }
 
     /// Lets a lease enter the part of that group, or else renews it by its name.
-    pub(super) fn keep_lease(&mut self, piece: &Piece<'_>, heartbeat: Heartbeat, number: u64) {
+    pub(super) fn keep_lease(
+        &mut self,
+        piece: &ShardPiece<'_>,
+        heartbeat: PartHeartbeat,
+        number: u64,
+    ) {
         let engine = self.engine;
-        let Heartbeat { ttl, is_automatic } = heartbeat;
+        let PartHeartbeat { ttl, is_automatic } = heartbeat;
         let owner = if is_automatic {
             OwnerId::default()
         } else {
@@ -134,24 +139,24 @@ impl Serving<'_> {
             let lease = confirmed?;
             let standing = core.and_then(|core| this.standing(core, piece, &name, horizon));
             if !piece.is_served() {
-                return Err(Failure::Later);
+                return Err(LeaseCallFailure::Later);
             }
             Ok(this.found_hold(name.hold, &lease, standing, horizon))
         });
     }
 
     /// Carries out a call for the pieces of one group.
-    pub(super) fn call_group(&mut self, pieces: &[Piece<'_>], op: &LeaseOp) {
+    pub(super) fn call_group(&mut self, pieces: &[ShardPiece<'_>], op: &LeaseOp) {
         let heartbeat = match *op {
             LeaseOp::KeepGroup(heartbeat) => heartbeat,
-            _ => Heartbeat::default(),
+            _ => PartHeartbeat::default(),
         };
         let first = &pieces[0];
         let lasts = heartbeat.lasts();
         let Ok(core) = self.part(first.item.id, first, lasts, heartbeat.is_automatic) else {
             return pieces
                 .iter()
-                .for_each(|piece| self.add(piece, Verdict::Later, false));
+                .for_each(|piece| self.add(piece, ShardVerdict::Later, false));
         };
         if let LeaseOp::EndSession { unclean } = *op {
             self.end_session(&core, pieces, unclean);
@@ -160,21 +165,21 @@ impl Serving<'_> {
         }
         let until = core.until();
         for piece in pieces {
-            let part = Found::Part(Box::new(self.describe_part(&core, piece)));
+            let part = OpResult::Part(Box::new(self.describe_part(&core, piece)));
             let horizon = self.horizon(piece).filter(|_| piece.is_served());
             let verdict = match (horizon, op) {
-                (None, _) => Verdict::Later,
+                (None, _) => ShardVerdict::Later,
                 (Some(_), LeaseOp::EndSession { .. }) => done(Ok(part)),
                 // An operator has ended it.
                 _ if core.is_closed_for_good() => done(Err(AcquireError::SessionOver)),
-                (Some(horizon), _) => Verdict::Done(self.safe_until(part, until.min(horizon))),
+                (Some(horizon), _) => ShardVerdict::Done(self.safe_until(part, until.min(horizon))),
             };
             self.add(piece, verdict, true);
         }
     }
 
     /// The step of the item is the number of departures that its coordinator knows.
-    fn describe_part(&mut self, core: &SessionCore, piece: &Piece<'_>) -> Part {
+    fn describe_part(&mut self, core: &SessionCore, piece: &ShardPiece<'_>) -> GroupPart {
         let routes = self.engine.node().routes;
         let seen = piece.item.step;
         let (departures, mut departed) = core.departures(|all| (all.count(), all.since(seen)));
@@ -186,14 +191,14 @@ impl Serving<'_> {
         let size = departed.as_ref().map_or(0, Vec::len) * size_of::<Key>();
         let room = self.room.checked_sub(size);
         self.room = room.unwrap_or(self.room);
-        Part {
+        GroupPart {
             incarnation: self.incarnation(core, piece),
             departures,
             departed: room.and(departed),
         }
     }
 
-    fn end_session(&self, core: &Arc<SessionCore>, pieces: &[Piece<'_>], unclean: bool) {
+    fn end_session(&self, core: &Arc<SessionCore>, pieces: &[ShardPiece<'_>], unclean: bool) {
         let sessions = self.engine.sessions();
         // So that the shards refuse its late requests.
         for piece in pieces {
@@ -207,7 +212,7 @@ impl Serving<'_> {
     }
 }
 
-impl Heartbeat {
+impl PartHeartbeat {
     fn lasts(self) -> Nanos {
         self.ttl.map_or(Nanos::ZERO, nanos)
     }

@@ -11,9 +11,9 @@ use scopeguard::ScopeGuard;
 
 use crate::sync::{Arc, Mutex};
 
-struct Shared(Mutex<Stage>);
+struct TaskCell(Mutex<TaskStage>);
 
-enum Stage {
+enum TaskStage {
     Idle(Pin<Box<dyn Future<Output = ()> + Send>>),
     /// A thread has the future, and polls it.
     Polled,
@@ -22,27 +22,27 @@ enum Stage {
     Ended,
 }
 
-impl Shared {
+impl TaskCell {
     fn end(&self) {
-        let stage = mem::replace(&mut *self.0.lock(), Stage::Ended);
+        let stage = mem::replace(&mut *self.0.lock(), TaskStage::Ended);
         drop(stage);
     }
 }
 
-impl Wake for Shared {
+impl Wake for TaskCell {
     fn wake(self: Arc<Self>) {
         let mut stage = self.0.lock();
-        let mut future = match mem::replace(&mut *stage, Stage::Woken) {
-            Stage::Idle(future) => future,
-            Stage::Polled | Stage::Woken => return,
-            Stage::Ended => {
-                *stage = Stage::Ended;
+        let mut future = match mem::replace(&mut *stage, TaskStage::Woken) {
+            TaskStage::Idle(future) => future,
+            TaskStage::Polled | TaskStage::Woken => return,
+            TaskStage::Ended => {
+                *stage = TaskStage::Ended;
                 return;
             }
         };
         let waker = Waker::from(Arc::clone(&self));
-        while let Stage::Woken = *stage {
-            *stage = Stage::Polled;
+        while let TaskStage::Woken = *stage {
+            *stage = TaskStage::Polled;
             drop(stage);
             let on_panic = scopeguard::guard((), |()| self.end());
             let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
@@ -52,8 +52,8 @@ impl Wake for Shared {
             }
             stage = self.0.lock();
         }
-        if let Stage::Polled = *stage {
-            *stage = Stage::Idle(future);
+        if let TaskStage::Polled = *stage {
+            *stage = TaskStage::Idle(future);
         }
         // Before the future of a task that was cancelled meanwhile.
         drop(stage);
@@ -61,12 +61,14 @@ impl Wake for Shared {
 }
 
 /// Dropping it cancels the future.
-pub(super) struct Task(Arc<Shared>);
+pub(super) struct InlineTask(Arc<TaskCell>);
 
-impl Task {
+impl InlineTask {
     /// It begins when it is woken.
     pub(super) fn new(future: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(Arc::new(Shared(Mutex::new(Stage::Idle(Box::pin(future))))))
+        Self(Arc::new(TaskCell(Mutex::new(TaskStage::Idle(Box::pin(
+            future,
+        ))))))
     }
 
     pub(super) fn waker(&self) -> Waker {
@@ -74,7 +76,7 @@ impl Task {
     }
 }
 
-impl Drop for Task {
+impl Drop for InlineTask {
     fn drop(&mut self) {
         self.0.end();
     }

@@ -7,38 +7,38 @@ use std::time::Duration;
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::Server;
+use super::NodeServer;
 use super::grants::{asked, options};
-use super::serve::{Pieces, Serving, done};
-use super::waits::Present;
+use super::serve::{ServedRequest, ShardPieces, done};
+use super::waits::QueuedRequest;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Detail;
 use crate::error::AcquireError;
-use crate::node::holder_records::{Piece, Queueing, WaitingLock};
+use crate::node::holder_records::{Queueing, ShardPiece, WaitingLock};
 use crate::node::wire::leases::LeaseOp;
-use crate::node::wire::waits::{Queued, WaitAddress};
-use crate::node::wire::{Ask, Item, Op, Request, Verdict};
+use crate::node::wire::waits::{WaitAcknowledgement, WaitAddress};
+use crate::node::wire::{LinkRequest, LockAsk, RequestItem, RequestOp, ShardVerdict};
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::types::{Key, Timestamp};
 
-impl Serving<'_> {
+impl ServedRequest<'_> {
     /// Carries out a request that may wait.
     pub(super) async fn wait(mut self) {
-        let mut pieces = Pieces::new();
+        let mut pieces = ShardPieces::new();
         self.find_pieces(&mut pieces);
         match (self.request.op, pieces.first()) {
-            (Op::Lock(ask), Some(piece)) => self.wait_for_lock(piece, ask).await,
-            (&Op::KeepPlace { since, .. }, Some(piece)) => {
+            (RequestOp::Lock(ask), Some(piece)) => self.wait_for_lock(piece, ask).await,
+            (&RequestOp::KeepPlace { since, .. }, Some(piece)) => {
                 Box::pin(self.wait_in_place(piece, since)).await;
             }
-            (&Op::Lease(LeaseOp::Upgrade { order, ttl, .. }), Some(piece)) => {
+            (&RequestOp::Lease(LeaseOp::Upgrade { order, ttl, .. }), Some(piece)) => {
                 Box::pin(self.wait_for_upgrade(piece, order, ttl)).await;
             }
-            (&Op::Lease(LeaseOp::AwaitNews { feed, seen }), Some(piece)) => {
+            (&RequestOp::Lease(LeaseOp::AwaitNews { feed, seen }), Some(piece)) => {
                 Box::pin(self.await_news(piece, feed, seen)).await;
             }
-            (Op::Lease(LeaseOp::AwaitChange(owner, value)), Some(piece)) => {
+            (RequestOp::Lease(LeaseOp::AwaitChange(owner, value)), Some(piece)) => {
                 let seen = (piece.item.token, *owner, value.clone());
                 Box::pin(self.await_change(piece, seen)).await;
             }
@@ -47,7 +47,7 @@ impl Serving<'_> {
         self.finish();
     }
 
-    async fn wait_for_lock(&mut self, piece: &Piece<'_>, ask: &Ask) {
+    async fn wait_for_lock(&mut self, piece: &ShardPiece<'_>, ask: &LockAsk) {
         let item = piece.item;
         let engine = self.engine;
         let server = self.server;
@@ -96,7 +96,7 @@ impl Serving<'_> {
             answer => self.add_answer(piece, ask, key, answer),
         }
         // The shard has left. If it comes back, so do the waiters of its other nodes.
-        if let (Verdict::Later, Some(turn), Some(wait)) =
+        if let (ShardVerdict::Later, Some(turn), Some(wait)) =
             (&self.draft.reply.verdicts[0], ask.turn, wait)
         {
             server.waits.lock().end_turn(item.id, turn.since);
@@ -105,7 +105,7 @@ impl Serving<'_> {
     }
 
     /// Finds the place of a request in its queue.
-    fn queueing(&self, item: &Item, ask: &Ask, key: Key) -> Queueing {
+    fn queueing(&self, item: &RequestItem, ask: &LockAsk, key: Key) -> Queueing {
         let mut queueing = Queueing {
             options: options(item, ask),
             piece: self.server.placeholders.order_of(item),
@@ -129,7 +129,7 @@ impl Serving<'_> {
     }
 
     /// False if the waiter is known.
-    fn note_waiter(&self, item: &Item, ask: &Ask, waiter: &Arc<Waiter>) -> bool {
+    fn note_waiter(&self, item: &RequestItem, ask: &LockAsk, waiter: &Arc<Waiter>) -> bool {
         let stamps = &self.server.stamps;
         let now = self.engine.time.precise_now();
         let weak = Arc::downgrade(waiter);
@@ -140,7 +140,7 @@ impl Serving<'_> {
         let joined = ask.turn.and_then(|turn| turn.joined);
         stamps.observe(joined.unwrap_or_default(), now);
         let arrived = stamps.at(stamps.distinct(now));
-        let wait = Present {
+        let wait = QueuedRequest {
             waiter: weak,
             address: WaitAddress {
                 place: item.target.place.first(),
@@ -158,17 +158,20 @@ impl Serving<'_> {
     }
 }
 
-impl Server {
+impl NodeServer {
     /// That of a request that waits here, and has come again.
-    pub(super) fn acknowledgement_of(&self, request: &Request<'_>) -> Option<Queued> {
+    pub(super) fn acknowledgement_of(
+        &self,
+        request: &LinkRequest<'_>,
+    ) -> Option<WaitAcknowledgement> {
         match request.op {
-            Op::Lock(ask) => self.acknowledgement(request.items[0], ask),
-            _ => Some(Queued::default()),
+            RequestOp::Lock(ask) => self.acknowledgement(request.items[0], ask),
+            _ => Some(WaitAcknowledgement::default()),
         }
     }
 
     /// `None` unless the request is in its queue.
-    fn acknowledgement(&self, item: &Item, ask: &Ask) -> Option<Queued> {
+    fn acknowledgement(&self, item: &RequestItem, ask: &LockAsk) -> Option<WaitAcknowledgement> {
         let locks = ask.turn?.standing.locks;
         let waits = self.waits.lock();
         let wait = waits

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
-use crate::node::wire::waits::{Queued, Stamp, Turn, WaitAddress};
+use crate::node::wire::waits::{ClusterTime, WaitAcknowledgement, WaitAddress, WaitTurn};
 use crate::queue::{FIRST_NUMBER, Waiter};
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Timestamp};
@@ -30,9 +30,9 @@ const LONGEST_OUTAGE: Duration = Duration::from_secs(3_600);
 /// See the head of this file.
 #[derive(Default)]
 pub(super) struct Waits {
-    present: foldhash::HashMap<HolderId, Present>,
+    present: foldhash::HashMap<HolderId, QueuedRequest>,
     /// Those of them whose holders have locks, by their arrival.
-    with_locks: BTreeMap<Stamp, Weak<Waiter>>,
+    with_locks: BTreeMap<ClusterTime, Weak<Waiter>>,
     turns: foldhash::HashMap<HolderId, KnownTurn>,
     /// The numbers that were made of times, while a waiter may have them.
     taken: BTreeSet<u64>,
@@ -41,19 +41,19 @@ pub(super) struct Waits {
 
 /// A request that is in a queue.
 #[derive(Clone)]
-pub(super) struct Present {
+pub(super) struct QueuedRequest {
     pub(super) waiter: Weak<Waiter>,
     pub(super) address: WaitAddress,
-    pub(super) joined: Stamp,
-    pub(super) arrived: Stamp,
+    pub(super) joined: ClusterTime,
+    pub(super) arrived: ClusterTime,
 }
 
-impl Present {
-    pub(super) fn queued(&self) -> Queued {
-        Queued {
+impl QueuedRequest {
+    pub(super) fn queued(&self) -> WaitAcknowledgement {
+        WaitAcknowledgement {
             joined: self.joined,
             arrived: self.arrived,
-            ..Queued::default()
+            ..WaitAcknowledgement::default()
         }
     }
 }
@@ -81,7 +81,12 @@ impl Waits {
     }
 
     /// The number for a request that may wait, unless it is a newcomer.
-    pub(super) fn position(&mut self, id: HolderId, turn: &Turn, now: Timestamp) -> Option<u64> {
+    pub(super) fn position(
+        &mut self,
+        id: HolderId,
+        turn: &WaitTurn,
+        now: Timestamp,
+    ) -> Option<u64> {
         let number = self.number_of(id, turn.since).or_else(|| {
             // Two nodes may have given the same time.
             let first = turn.joined?.0.clamp(1, FIRST_NUMBER / 2);
@@ -92,7 +97,7 @@ impl Waits {
     }
 
     /// Gives a holder the turn that it inherits, if that has left the queue.
-    pub(super) fn pass_on(&mut self, id: HolderId, turn: &Turn) {
+    pub(super) fn pass_on(&mut self, id: HolderId, turn: &WaitTurn) {
         let earlier = (turn.inherits).map(|number| HolderId::new(id.owner(), number));
         if let Some(earlier) = earlier.filter(|earlier| !self.present.contains_key(earlier))
             && let Some(known) = self.turns.remove(&earlier)
@@ -133,7 +138,7 @@ impl Waits {
         turn.is_some_and(|turn| !std::mem::replace(&mut turn.was_victim, true))
     }
 
-    pub(super) fn enter(&mut self, id: HolderId, wait: Present, has_locks: bool) {
+    pub(super) fn enter(&mut self, id: HolderId, wait: QueuedRequest, has_locks: bool) {
         if has_locks {
             self.with_locks.insert(wait.arrived, wait.waiter.clone());
         }
@@ -143,7 +148,12 @@ impl Waits {
     }
 
     /// Takes out the request of that step.
-    pub(super) fn leave(&mut self, id: HolderId, step: u64, now: Timestamp) -> Option<Present> {
+    pub(super) fn leave(
+        &mut self,
+        id: HolderId,
+        step: u64,
+        now: Timestamp,
+    ) -> Option<QueuedRequest> {
         self.of(id).filter(|wait| wait.address.step == step)?;
         let wait = self.present.remove(&id)?;
         self.with_locks.remove(&wait.arrived);
@@ -162,7 +172,7 @@ impl Waits {
         (self.of(id)).is_some_and(|wait| self.with_locks.contains_key(&wait.arrived))
     }
 
-    pub(super) fn of(&self, id: HolderId) -> Option<&Present> {
+    pub(super) fn of(&self, id: HolderId) -> Option<&QueuedRequest> {
         self.present.get(&id)
     }
 

@@ -9,22 +9,22 @@ use std::task::{Context, Poll};
 
 use scopeguard::guard;
 
-use super::serve::{Serving, done};
+use super::serve::{ServedRequest, done};
 use crate::engine::seam::coordination::SeenHolder;
-use crate::node::holder_records::{Failure, Piece};
-use crate::node::wire::waits::{Graph, Queued};
-use crate::node::wire::{Done, Found, Verdict};
+use crate::node::holder_records::{LeaseCallFailure, ShardPiece};
+use crate::node::wire::waits::{Graph, WaitAcknowledgement};
+use crate::node::wire::{DoneVerdict, OpResult, ShardVerdict};
 use crate::table::{BY_TOKEN, FIRST_HOLD};
 use crate::types::{Loss, Tick, Token};
 
-impl Serving<'_> {
+impl ServedRequest<'_> {
     /// Gives the verdict of a watch if it has `news`, or can't have any. False otherwise.
     fn report(
         &mut self,
-        piece: &Piece<'_>,
-        news: impl FnOnce(&Self, Tick) -> Result<Option<Done>, Failure>,
+        piece: &ShardPiece<'_>,
+        news: impl FnOnce(&Self, Tick) -> Result<Option<DoneVerdict>, LeaseCallFailure>,
     ) -> bool {
-        let horizon = self.horizon(piece).ok_or(Failure::Later);
+        let horizon = self.horizon(piece).ok_or(LeaseCallFailure::Later);
         let Some(news) = horizon.and_then(|horizon| news(self, horizon)).transpose() else {
             return false;
         };
@@ -33,20 +33,20 @@ impl Serving<'_> {
     }
 
     /// `loss` is how the lease has ended, if it is over.
-    fn report_loss(&mut self, piece: &Piece<'_>, loss: Loss) -> bool {
+    fn report_loss(&mut self, piece: &ShardPiece<'_>, loss: Loss) -> bool {
         self.report(piece, |this, _| {
             let is_lost = match piece.confirm_hold(this.engine, None) {
-                Err(Failure::Over) => true,
+                Err(LeaseCallFailure::Over) => true,
                 Err(failure) => return Err(failure),
                 // Its strongest hold has lapsed.
                 Ok(_) => piece.item.step == BY_TOKEN && loss == Loss::Expired,
             };
-            Ok(is_lost.then(|| this.safe_until(Found::Loss(loss), Tick::ZERO)))
+            Ok(is_lost.then(|| this.safe_until(OpResult::Loss(loss), Tick::ZERO)))
         })
     }
 
     /// Watches a lease for its end, or for a guard also for its transfer.
-    pub(super) fn watch_lease(&mut self, piece: &Piece<'_>, cause: Loss) {
+    pub(super) fn watch_lease(&mut self, piece: &ShardPiece<'_>, cause: Loss) {
         let _pin = self.pin(piece);
         if self.report_loss(piece, cause) {
             return;
@@ -60,16 +60,16 @@ impl Serving<'_> {
         let feed = self.feed_of(piece);
         let lease = (name.key, name.token, name.hold);
         if feed.watch_lease(piece.item.id, lease, &signal).is_none() {
-            self.add(piece, done(Ok(Found::Feed(feed.number))), false);
+            self.add(piece, done(Ok(OpResult::Feed(feed.number))), false);
         } else if !self.report_loss(piece, Loss::Revoked) {
             // The engine has no room for the signal.
-            self.add(piece, Verdict::Later, false);
+            self.add(piece, ShardVerdict::Later, false);
         }
     }
 
     /// Watches the holders of these pieces for a wound, and their waits for new blockers. The first
     /// piece of a range answers for all that are here.
-    pub(super) fn watch_holders(&mut self, pieces: &[Piece<'_>]) {
+    pub(super) fn watch_holders(&mut self, pieces: &[ShardPiece<'_>]) {
         let (server, engine) = (self.server, self.engine);
         let wounds = engine.detector.wounds();
         let mut aborts = foldhash::HashMap::default();
@@ -99,15 +99,15 @@ impl Serving<'_> {
                     graph.feeds.push((feed, piece.shard.span.clone()));
                 }
             }
-            self.add(first, done(Ok(Found::Graph(graph))), false);
+            self.add(first, done(Ok(OpResult::Graph(graph))), false);
         }
     }
 
-    fn report_change(&mut self, piece: &Piece<'_>, seen: &SeenHolder) -> bool {
+    fn report_change(&mut self, piece: &ShardPiece<'_>, seen: &SeenHolder) -> bool {
         self.report(piece, |this, horizon| {
             let longest = this.longest(piece, horizon)?;
             let lease = match &longest.result {
-                Ok(Found::Leases(leases)) => leases.first(),
+                Ok(OpResult::Leases(leases)) => leases.first(),
                 _ => None,
             };
             let found = lease.map(|own| (own.token, own.owner, own.attributes.value.clone()));
@@ -116,7 +116,7 @@ impl Serving<'_> {
     }
 
     /// Waits until the longest lease of the key is not as it was `seen`.
-    pub(super) async fn await_change(&mut self, piece: &Piece<'_>, seen: SeenHolder) {
+    pub(super) async fn await_change(&mut self, piece: &ShardPiece<'_>, seen: SeenHolder) {
         let engine = self.engine;
         let queues = engine.queues();
         let _pin = self.pin(piece);
@@ -142,13 +142,13 @@ impl Serving<'_> {
             if signal.get().is_some() {
                 // The key has changed just now, or the engine has no room for the signal.
                 if !self.report_change(piece, &seen) {
-                    self.add(piece, Verdict::Later, false);
+                    self.add(piece, ShardVerdict::Later, false);
                 }
                 return;
             }
             if !std::mem::replace(&mut is_acknowledged, true) {
                 self.server
-                    .acknowledge(engine, self.request, Queued::default());
+                    .acknowledge(engine, self.request, WaitAcknowledgement::default());
             }
             poll_fn(|context| signal.poll(context)).await;
         }

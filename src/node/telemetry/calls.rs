@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-use super::{Event, Reporter, Series, Telemetry, amount};
+use super::{Event, NodeReporter, Series, Telemetry, amount};
 use crate::engine::Engine;
 use crate::engine::report::NodeReport;
 use crate::error::{AcquireError, TransactionError};
@@ -11,7 +11,7 @@ use crate::types::{FencingToken, Key, Loss, OwnerId};
 
 /// A lock that its holder has lost.
 struct LostLock {
-    reporter: Arc<Reporter>,
+    reporter: Arc<NodeReporter>,
     cause: Series,
     owner: OwnerId,
     key: Key,

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::{Event, IfOn, Reporter, Series, Telemetry};
+use super::{Event, IfOn, NodeReporter, Series, Telemetry};
 
 /// Strangers must not fill the log. So this time lies between two warnings with one reason.
 const WARNING_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a listener has closed a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Refused {
+pub(in crate::node) enum ConnectionRefusal {
     /// It has failed the check of the security, or speaks another protocol.
     Stranger,
     /// It has sent or read nothing in time, or had to make room for another handshake.
@@ -36,7 +36,7 @@ pub(in crate::node) enum Unsent {
 /// Reports for one listener or one dialer.
 pub(in crate::node) struct ConnectionProbe {
     telemetry: Telemetry,
-    /// The time of the last warning, by the number of its [`Refused`].
+    /// The time of the last warning, by the number of its [`ConnectionRefusal`].
     warnings: IfOn<Mutex<[Option<Instant>; 4]>>,
 }
 
@@ -49,7 +49,7 @@ impl ConnectionProbe {
     }
 
     #[inline]
-    fn report(&self, report: impl FnOnce(&Arc<Reporter>)) {
+    fn report(&self, report: impl FnOnce(&Arc<NodeReporter>)) {
         if let Some(reporter) = self.telemetry.0.get() {
             report(reporter);
         }
@@ -79,13 +79,13 @@ impl ConnectionProbe {
         self.report(|reporter| reporter.add(Series::Inbound, -1));
     }
 
-    pub(in crate::node) fn refused(&self, from: SocketAddr, why: Refused) {
+    pub(in crate::node) fn refused(&self, from: SocketAddr, why: ConnectionRefusal) {
         self.report(|reporter| {
             let series = match why {
-                Refused::Stranger => Series::Stranger,
-                Refused::Slow => Series::SlowPeer,
-                Refused::Oversized => Series::Oversized,
-                Refused::Full => Series::Full,
+                ConnectionRefusal::Stranger => Series::Stranger,
+                ConnectionRefusal::Slow => Series::SlowPeer,
+                ConnectionRefusal::Oversized => Series::Oversized,
+                ConnectionRefusal::Full => Series::Full,
             };
             reporter.count(series);
             if self.may_warn(why) {
@@ -95,7 +95,7 @@ impl ConnectionProbe {
         });
     }
 
-    fn may_warn(&self, why: Refused) -> bool {
+    fn may_warn(&self, why: ConnectionRefusal) -> bool {
         self.warnings.get().is_some_and(|warnings| {
             let last = &mut warnings.lock()[why as usize];
             let is_due = last.is_none_or(|last| last.elapsed() >= WARNING_PAUSE);

@@ -8,7 +8,7 @@ use super::{IfOn, Telemetry};
 use crate::types::Timestamp;
 
 /// The changes of a leading journal that have not committed.
-pub(in crate::node) struct Backlog {
+pub(in crate::node) struct UncommittedChanges {
     /// When the delta in flight was cut.
     pub(in crate::node) cut_at: Option<IfOn<Timestamp>>,
     /// When the oldest wait for a commit began.
@@ -35,7 +35,11 @@ struct Sampled {
 
 impl BacklogProbe {
     /// The age of the backlog, or `None` if it is empty.
-    pub(in crate::node) fn age(&self, backlog: &Backlog, now: Timestamp) -> Option<Duration> {
+    pub(in crate::node) fn age(
+        &self,
+        backlog: &UncommittedChanges,
+        now: Timestamp,
+    ) -> Option<Duration> {
         let mut sampled = self.0.get()?.lock();
         let is_in_flight = |&(round, _): &_| round == backlog.round && backlog.cut_at.is_some();
         sampled.taken = (sampled.taken.filter(is_in_flight)).or(sampled.notes.filter(is_in_flight));

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Event, IfOn, Series, Source, Telemetry};
+use super::{Event, IfOn, SampleSource, Series, Telemetry};
 use crate::engine::Engine;
 use crate::types::Timestamp;
 
 /// The role of a replica, as an operator sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Role {
+pub(in crate::node) enum ReportedRole {
     Follower,
     /// It was elected, and its claim has not committed.
     Elected,
@@ -22,7 +22,7 @@ pub(in crate::node) enum Role {
     Leader,
 }
 
-impl Role {
+impl ReportedRole {
     fn series(self) -> Series {
         match self {
             Self::Follower => Series::Followers,
@@ -35,27 +35,27 @@ impl Role {
 
 /// The state of a replica after a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) struct Standing {
-    pub(in crate::node) role: Role,
+pub(in crate::node) struct ReplicaStanding {
+    pub(in crate::node) role: ReportedRole,
     /// When it first handed out the proposal that has not committed yet.
     pub(in crate::node) proposed_at: Option<Timestamp>,
 }
 
 /// Reports the changes of one replica. It is behind the replica's lock.
-pub(in crate::node) struct LogProbe(IfOn<Observed>);
+pub(in crate::node) struct LogProbe(IfOn<ObservedReplica>);
 
-struct Observed {
+struct ObservedReplica {
     telemetry: Telemetry,
     log: u64,
-    standing: Standing,
-    waiting: Arc<Waiting>,
+    standing: ReplicaStanding,
+    waiting: Arc<CommitWaitStart>,
 }
 
 /// Since when the replica has waited for a commit. No other lock is taken under this one.
 #[derive(Default)]
-struct Waiting(Mutex<Option<Timestamp>>);
+struct CommitWaitStart(Mutex<Option<Timestamp>>);
 
-impl Source for Waiting {
+impl SampleSource for CommitWaitStart {
     fn sample(&self, _: &Engine, now: Timestamp) -> Option<Duration> {
         let since = *self.0.lock();
         since.map(|since| now.saturating_duration_since(since))
@@ -72,11 +72,11 @@ impl LogProbe {
             if let Some(reporter) = telemetry.0.get() {
                 reporter.count(Series::Followers);
             }
-            Observed {
+            ObservedReplica {
                 telemetry: telemetry.clone(),
                 log,
-                standing: Standing {
-                    role: Role::Follower,
+                standing: ReplicaStanding {
+                    role: ReportedRole::Follower,
                     proposed_at: None,
                 },
                 waiting,
@@ -88,7 +88,7 @@ impl LogProbe {
     #[inline]
     pub(in crate::node) fn observe(
         &mut self,
-        standing: impl FnOnce() -> Standing,
+        standing: impl FnOnce() -> ReplicaStanding,
         now: impl FnOnce() -> Timestamp,
     ) {
         let Some(observed) = self.0.get_mut() else {
@@ -102,13 +102,15 @@ impl LogProbe {
         let mut waiting = observed.waiting.0.lock();
         *waiting = match standing.role {
             // The log has committed nothing of this replica since, whatever it proposes now.
-            Role::TimedOut => waiting.or(standing.proposed_at),
-            Role::Elected if before.role == Role::Elected => *waiting,
-            Role::Elected => Some(now()),
-            Role::Follower | Role::Standby | Role::Leader => standing.proposed_at,
+            ReportedRole::TimedOut => waiting.or(standing.proposed_at),
+            ReportedRole::Elected if before.role == ReportedRole::Elected => *waiting,
+            ReportedRole::Elected => Some(now()),
+            ReportedRole::Follower | ReportedRole::Standby | ReportedRole::Leader => {
+                standing.proposed_at
+            }
         };
         drop(waiting);
-        if standing.role != Role::Follower {
+        if standing.role != ReportedRole::Follower {
             observed.telemetry.sample_later();
         }
         if standing.role != before.role {
@@ -127,21 +129,21 @@ impl LogProbe {
     }
 }
 
-impl Observed {
+impl ObservedReplica {
     #[cold]
-    fn report_role(&self, before: Role) {
+    fn report_role(&self, before: ReportedRole) {
         let Some(reporter) = self.telemetry.0.get() else {
             return;
         };
         let (log, role) = (self.log, self.standing.role);
         reporter.shift(Some(before.series()), Some(role.series()));
-        if role == Role::Leader {
+        if role == ReportedRole::Leader {
             reporter.count(Series::Leads);
             reporter.emit(|| Event::LeadBegan { log });
-        } else if before == Role::Leader {
+        } else if before == ReportedRole::Leader {
             let cause = match role {
-                Role::TimedOut => Series::TimedOut,
-                Role::Standby => Series::Displaced,
+                ReportedRole::TimedOut => Series::TimedOut,
+                ReportedRole::Standby => Series::Displaced,
                 _ => Series::Deposed,
             };
             reporter.count(cause);
@@ -156,7 +158,7 @@ impl Observed {
     }
 }
 
-impl Drop for Observed {
+impl Drop for ObservedReplica {
     fn drop(&mut self) {
         if let Some(reporter) = self.telemetry.0.get() {
             reporter.add(self.standing.role.series(), -1);

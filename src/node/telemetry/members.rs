@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{Event, IfOn, Reporter, Series, Telemetry, amount};
+use super::{Event, IfOn, NodeReporter, Series, Telemetry, amount};
 use crate::sync::wake::postpone;
 
 /// The status of a member, as an operator sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) enum MemberStatus {
+pub(in crate::node) enum ReportedStatus {
     Joined,
     Rejoining,
     Left,
@@ -20,7 +20,7 @@ pub(in crate::node) enum MemberStatus {
     Failed(String),
 }
 
-impl MemberStatus {
+impl ReportedStatus {
     fn series(&self) -> Option<Series> {
         match self {
             Self::Joined => Some(Series::Joined),
@@ -52,40 +52,40 @@ pub(in crate::node) enum StoreFailure {
 }
 
 /// Reports the changes of one member. Its lock comes before that of the member's state.
-pub(in crate::node) struct MemberProbe(IfOn<Observed>);
+pub(in crate::node) struct MemberProbe(IfOn<ObservedMember>);
 
-struct Observed {
+struct ObservedMember {
     telemetry: Telemetry,
-    state: Mutex<State>,
+    state: Mutex<ObservedMemberState>,
 }
 
 #[derive(Default)]
-struct State {
-    status: Option<MemberStatus>,
+struct ObservedMemberState {
+    status: Option<ReportedStatus>,
     has_joined: bool,
     counts: MapCounts,
 }
 
 impl MemberProbe {
     pub(in crate::node) fn new(telemetry: &Telemetry) -> Self {
-        Self(IfOn::new(|| Observed {
+        Self(IfOn::new(|| ObservedMember {
             telemetry: telemetry.clone(),
             state: Mutex::default(),
         }))
     }
 
     #[inline]
-    fn reporter(&self) -> Option<&Arc<Reporter>> {
+    fn reporter(&self) -> Option<&Arc<NodeReporter>> {
         self.0.get()?.telemetry.0.get()
     }
 
     /// Changes the state under its lock, unless the member has stopped.
     #[inline]
-    fn change(&self, change: impl FnOnce(&Arc<Reporter>, &mut State)) {
+    fn change(&self, change: impl FnOnce(&Arc<NodeReporter>, &mut ObservedMemberState)) {
         if let (Some(observed), Some(reporter)) = (self.0.get(), self.reporter()) {
             let _postponed = postpone();
             let mut state = observed.state.lock();
-            if !state.status.as_ref().is_some_and(MemberStatus::is_final) {
+            if !state.status.as_ref().is_some_and(ReportedStatus::is_final) {
                 change(reporter, &mut state);
             }
         }
@@ -94,7 +94,7 @@ impl MemberProbe {
     /// Reports how the status has changed. It reads that under its lock, so that two threads don't
     /// report an old status after a new one.
     #[inline]
-    pub(in crate::node) fn observe(&self, status: impl FnOnce() -> MemberStatus) {
+    pub(in crate::node) fn observe(&self, status: impl FnOnce() -> ReportedStatus) {
         self.change(|reporter, state| state.set_status(reporter, status()));
     }
 
@@ -151,24 +151,24 @@ impl MemberProbe {
     }
 }
 
-impl State {
-    fn set_status(&mut self, reporter: &Arc<Reporter>, status: MemberStatus) {
+impl ObservedMemberState {
+    fn set_status(&mut self, reporter: &Arc<NodeReporter>, status: ReportedStatus) {
         if self.status.as_ref() == Some(&status) {
             return;
         }
-        let before = self.status.as_ref().and_then(MemberStatus::series);
+        let before = self.status.as_ref().and_then(ReportedStatus::series);
         reporter.shift(before, status.series());
         match &status {
-            MemberStatus::Joined if self.has_joined => reporter.emit(|| Event::TermResumed {}),
-            MemberStatus::Joined => reporter.emit(|| Event::Joined {}),
-            MemberStatus::Rejoining if self.has_joined => {
+            ReportedStatus::Joined if self.has_joined => reporter.emit(|| Event::TermResumed {}),
+            ReportedStatus::Joined => reporter.emit(|| Event::Joined {}),
+            ReportedStatus::Rejoining if self.has_joined => {
                 reporter.count(Series::Lapses);
                 reporter.emit(|| Event::TermLapsed {});
             }
-            MemberStatus::Rejoining => {}
-            MemberStatus::Left => reporter.emit(|| Event::Stopped { cause: "left" }),
-            MemberStatus::Dropped => reporter.emit(|| Event::Stopped { cause: "dropped" }),
-            MemberStatus::Failed(error) => reporter.emit(|| Event::Failed {
+            ReportedStatus::Rejoining => {}
+            ReportedStatus::Left => reporter.emit(|| Event::Stopped { cause: "left" }),
+            ReportedStatus::Dropped => reporter.emit(|| Event::Stopped { cause: "dropped" }),
+            ReportedStatus::Failed(error) => reporter.emit(|| Event::Failed {
                 error: error.clone(),
             }),
         }
@@ -176,11 +176,11 @@ impl State {
             // Its map gets no further changes.
             self.set_counts(reporter, MapCounts::default());
         }
-        self.has_joined |= status == MemberStatus::Joined;
+        self.has_joined |= status == ReportedStatus::Joined;
         self.status = Some(status);
     }
 
-    fn set_counts(&mut self, reporter: &Arc<Reporter>, counts: MapCounts) {
+    fn set_counts(&mut self, reporter: &Arc<NodeReporter>, counts: MapCounts) {
         let before = mem::replace(&mut self.counts, counts);
         let members = amount(counts.members) - amount(before.members);
         reporter.add(Series::Members, members);
@@ -189,11 +189,11 @@ impl State {
     }
 }
 
-impl Drop for Observed {
+impl Drop for ObservedMember {
     fn drop(&mut self) {
         if let Some(reporter) = self.telemetry.0.get() {
             let state = self.state.get_mut();
-            reporter.shift(state.status.as_ref().and_then(MemberStatus::series), None);
+            reporter.shift(state.status.as_ref().and_then(ReportedStatus::series), None);
             state.set_counts(reporter, MapCounts::default());
         }
     }

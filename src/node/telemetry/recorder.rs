@@ -16,18 +16,18 @@ mod present {
 
     use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Unit};
 
-    use crate::node::telemetry::series::{Kind, METRICS, Metric, Series};
+    use crate::node::telemetry::series::{METRICS, Metric, MetricKind, Series};
     use crate::sync::wake::catch_panic;
 
     /// Its methods run the user's code.
     pub(in crate::node::telemetry) struct Recorder {
         /// By the number of the series. Empty if the recorder has panicked.
-        handles: Vec<Handle>,
+        handles: Vec<SeriesHandle>,
         /// A report changes a share, *then* reads this. `close` sets it, *then* takes the shares.
         is_closed: AtomicBool,
     }
 
-    enum Handle {
+    enum SeriesHandle {
         Counter(Counter),
         /// With this node's share of its value. That of an age is 1 while the age is not zero.
         Gauge(Gauge, AtomicI64),
@@ -50,7 +50,7 @@ mod present {
                         if includes(metric.name) {
                             register(recorder, metric, &node)
                         } else {
-                            metric.series.iter().map(|_| Handle::Absent).collect()
+                            metric.series.iter().map(|_| SeriesHandle::Absent).collect()
                         }
                     };
                     METRICS.iter().flat_map(handles_of).collect()
@@ -64,21 +64,21 @@ mod present {
 
         pub(in crate::node::telemetry) fn add(&self, series: Series, amount: i64) {
             match self.handles.get(series as usize) {
-                Some(Handle::Counter(counter)) => counter.increment(amount.unsigned_abs()),
-                Some(Handle::Gauge(gauge, share)) => {
+                Some(SeriesHandle::Counter(counter)) => counter.increment(amount.unsigned_abs()),
+                Some(SeriesHandle::Gauge(gauge, share)) => {
                     share.fetch_add(amount, Ordering::SeqCst);
                     change(gauge, amount);
                     if self.is_closed.load(Ordering::SeqCst) {
                         change(gauge, -share.swap(0, Ordering::SeqCst));
                     }
                 }
-                Some(Handle::Histogram(_) | Handle::Absent) | None => {}
+                Some(SeriesHandle::Histogram(_) | SeriesHandle::Absent) | None => {}
             }
         }
 
         /// Makes that the node's share of a gauge.
         pub(in crate::node::telemetry) fn set(&self, series: Series, value: i64) {
-            if let Some(Handle::Gauge(gauge, share)) = self.handles.get(series as usize) {
+            if let Some(SeriesHandle::Gauge(gauge, share)) = self.handles.get(series as usize) {
                 change(gauge, value - share.swap(value, Ordering::SeqCst));
                 if self.is_closed.load(Ordering::SeqCst) {
                     change(gauge, -share.swap(0, Ordering::SeqCst));
@@ -89,8 +89,8 @@ mod present {
         /// Adds a time to a histogram, or makes it the value of a gauge.
         pub(in crate::node::telemetry) fn record(&self, series: Series, time: Duration) {
             match self.handles.get(series as usize) {
-                Some(Handle::Histogram(histogram)) => histogram.record(time),
-                Some(Handle::Gauge(gauge, is_set)) => {
+                Some(SeriesHandle::Histogram(histogram)) => histogram.record(time),
+                Some(SeriesHandle::Gauge(gauge, is_set)) => {
                     let was_set = is_set.swap((!time.is_zero()).into(), Ordering::SeqCst) != 0;
                     if was_set || !time.is_zero() {
                         gauge.set(time);
@@ -99,7 +99,7 @@ mod present {
                         self.record(series, Duration::ZERO);
                     }
                 }
-                Some(Handle::Counter(_) | Handle::Absent) | None => {}
+                Some(SeriesHandle::Counter(_) | SeriesHandle::Absent) | None => {}
             }
         }
 
@@ -110,7 +110,7 @@ mod present {
                 let times = [Series::CommitLag, Series::CertificateExpiry];
                 if let Some(time) = times.into_iter().find(|&time| time as usize == number) {
                     self.record(time, Duration::ZERO);
-                } else if let Handle::Gauge(gauge, share) = handle {
+                } else if let SeriesHandle::Gauge(gauge, share) = handle {
                     change(gauge, -share.swap(0, Ordering::SeqCst));
                 }
             }
@@ -127,14 +127,18 @@ mod present {
     }
 
     /// Describes a metric, and registers each of its series.
-    fn register(recorder: &dyn metrics::Recorder, metric: &Metric, node: &Label) -> Vec<Handle> {
+    fn register(
+        recorder: &dyn metrics::Recorder,
+        metric: &Metric,
+        node: &Label,
+    ) -> Vec<SeriesHandle> {
         static METADATA: Metadata<'_> = Metadata::new("tenure", Level::INFO, None);
         let (name, description) = (metric.name.into(), metric.description.into());
         let unit = metric.name.ends_with("_seconds").then_some(Unit::Seconds);
         match metric.kind {
-            Kind::Counter => recorder.describe_counter(name, unit, description),
-            Kind::Gauge => recorder.describe_gauge(name, unit, description),
-            Kind::Histogram => recorder.describe_histogram(name, unit, description),
+            MetricKind::Counter => recorder.describe_counter(name, unit, description),
+            MetricKind::Gauge => recorder.describe_gauge(name, unit, description),
+            MetricKind::Histogram => recorder.describe_histogram(name, unit, description),
         }
         let mut handles = vec![];
         for &further in metric.series {
@@ -142,11 +146,15 @@ mod present {
             labels.extend(further.iter().map(Label::from));
             let key = Key::from_parts(metric.name, labels);
             handles.push(match metric.kind {
-                Kind::Counter => Handle::Counter(recorder.register_counter(&key, &METADATA)),
-                Kind::Gauge => {
-                    Handle::Gauge(recorder.register_gauge(&key, &METADATA), AtomicI64::new(0))
+                MetricKind::Counter => {
+                    SeriesHandle::Counter(recorder.register_counter(&key, &METADATA))
                 }
-                Kind::Histogram => Handle::Histogram(recorder.register_histogram(&key, &METADATA)),
+                MetricKind::Gauge => {
+                    SeriesHandle::Gauge(recorder.register_gauge(&key, &METADATA), AtomicI64::new(0))
+                }
+                MetricKind::Histogram => {
+                    SeriesHandle::Histogram(recorder.register_histogram(&key, &METADATA))
+                }
             });
         }
         handles

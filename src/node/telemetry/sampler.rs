@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Event, Reporter, Series, Telemetry};
+use super::{Event, NodeReporter, Series, Telemetry};
 use crate::engine::Engine;
 use crate::sync::wake::postpone;
 use crate::types::Timestamp;
@@ -22,7 +22,7 @@ const STALL: Duration = Duration::from_secs(3);
 const MOST_COMMITS: usize = 1024;
 
 /// A part of a node that the alarm looks at.
-pub(in crate::node) trait Source: Send + Sync {
+pub(in crate::node) trait SampleSource: Send + Sync {
     /// The age of its oldest change that has not committed. `None` if it needs no further sample
     /// until it calls [`Telemetry::sample_later`]. User code is postponed.
     fn sample(&self, engine: &Engine, now: Timestamp) -> Option<Duration>;
@@ -31,7 +31,7 @@ pub(in crate::node) trait Source: Send + Sync {
 /// No other lock is taken under its mutexes.
 pub(super) struct Sampler {
     engine: Weak<Engine>,
-    sources: Mutex<Vec<Weak<dyn Source>>>,
+    sources: Mutex<Vec<Weak<dyn SampleSource>>>,
     /// A commit happens under a journal's lock. A postponed report for each would allocate.
     commits: Mutex<Vec<Duration>>,
     /// A sample clears it, *then* reads the sources. A source changes, *then* sets it.
@@ -54,7 +54,7 @@ impl Sampler {
 impl Telemetry {
     /// Includes the source in each sample, until it is dropped.
     #[inline]
-    pub(in crate::node) fn add_source<S: Source + 'static>(&self, source: &Arc<S>) {
+    pub(in crate::node) fn add_source<S: SampleSource + 'static>(&self, source: &Arc<S>) {
         if let Some(reporter) = self.0.get() {
             let mut sources = reporter.sampler.sources.lock();
             if sources.len() == sources.capacity() {
@@ -73,7 +73,7 @@ impl Telemetry {
     }
 }
 
-impl Reporter {
+impl NodeReporter {
     #[inline]
     fn sample_later(self: &Arc<Self>) {
         let has_alarm = &self.sampler.has_alarm;

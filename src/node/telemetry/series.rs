@@ -11,7 +11,7 @@
 
 #[cfg(feature = "metrics")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum MetricKind {
     Counter,
     Gauge,
     Histogram,
@@ -20,7 +20,7 @@ pub(super) enum Kind {
 /// A metric. It is in seconds if its name says so, and a count otherwise.
 #[cfg(feature = "metrics")]
 pub(super) struct Metric {
-    pub(super) kind: Kind,
+    pub(super) kind: MetricKind,
     pub(super) name: &'static str,
     pub(super) description: &'static str,
     /// For each of its series, the name and the value of the further label, if it has one.
@@ -61,7 +61,7 @@ macro_rules! metrics {
 
         #[cfg(feature = "metrics")]
         pub(super) const METRICS: &[Metric] = &[$(Metric {
-            kind: Kind::$kind,
+            kind: MetricKind::$kind,
             name: $name,
             description: $description,
             series: &[$(&[$((stringify!($label), $value))?]),+],

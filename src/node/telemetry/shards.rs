@@ -5,7 +5,7 @@ use crate::routing::{ShardMap, ShardState, Span};
 
 /// How a shard has come to a node, or has left it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Move {
+pub(in crate::node) enum ShardMovement {
     Sent,
     Received,
     /// It was to leave, and has stayed.
@@ -53,23 +53,27 @@ impl Telemetry {
     }
 
     #[inline]
-    pub(in crate::node) fn moved(&self, span: &Span, how: Move) {
+    pub(in crate::node) fn moved(&self, span: &Span, how: ShardMovement) {
         let Some(reporter) = self.0.get() else {
             return;
         };
         let series = match how {
-            Move::Sent => Series::Sent,
-            Move::Received => Series::Received,
-            Move::Cancelled => Series::Cancelled,
-            Move::TakenOver => Series::TakenOver,
-            Move::Lost => Series::Lost,
+            ShardMovement::Sent => Series::Sent,
+            ShardMovement::Received => Series::Received,
+            ShardMovement::Cancelled => Series::Cancelled,
+            ShardMovement::TakenOver => Series::TakenOver,
+            ShardMovement::Lost => Series::Lost,
         };
         reporter.count(series);
         reporter.emit(|| {
             let (span, kind) = (span.clone(), series.label());
             match how {
-                Move::TakenOver | Move::Lost => Event::ShardFailedOver { span, kind },
-                Move::Sent | Move::Received | Move::Cancelled => Event::ShardMoved { span, kind },
+                ShardMovement::TakenOver | ShardMovement::Lost => {
+                    Event::ShardFailedOver { span, kind }
+                }
+                ShardMovement::Sent | ShardMovement::Received | ShardMovement::Cancelled => {
+                    Event::ShardMoved { span, kind }
+                }
             }
         });
     }

@@ -18,13 +18,13 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::waits::Queued;
+use super::waits::WaitAcknowledgement;
 use super::{
-    Borders, Digest, Done, Earlier, Item, MOST_ITEMS, Op, Reply, Request, RequestId, RequestName,
-    Summary, Verdict,
+    Borders, Digest, DoneVerdict, Earlier, LinkReply, LinkRequest, LinkRequestId, LockSummary,
+    MOST_ITEMS, RequestItem, RequestName, RequestOp, ShardVerdict,
 };
 use crate::engine::seam::coordination::{Detail, Place, Target};
-use crate::node::bytes::{Reader, Writer};
+use crate::node::bytes::{ByteReader, ByteWriter};
 use crate::routing::Routing;
 use crate::sync::Arc;
 use crate::types::{HolderId, Mode, Nanos, Token};
@@ -58,13 +58,13 @@ impl LastHolder {
         }
     }
 
-    fn write_next(&mut self, out: &mut Writer, id: HolderId, ttl: Duration) {
+    fn write_next(&mut self, out: &mut ByteWriter, id: HolderId, ttl: Duration) {
         out.numbers([id.owner().0, id.number() ^ self.id.number()]);
         out.time(ttl);
         *self = Self { id, ttl };
     }
 
-    fn read_next(&mut self, reader: &mut Reader<'_>) -> Option<()> {
+    fn read_next(&mut self, reader: &mut ByteReader<'_>) -> Option<()> {
         self.id = HolderId::new(reader.number()?, reader.number()? ^ self.id.number());
         self.ttl = reader.time()?;
         Some(())
@@ -73,23 +73,23 @@ impl LastHolder {
 
 /// The requests of a frame that was read.
 #[derive(Default)]
-pub(crate) struct Requests {
+pub(crate) struct FrameRequests {
     heads: Vec<RequestHead>,
-    items: Vec<Item>,
-    summaries: Vec<Summary>,
+    items: Vec<RequestItem>,
+    summaries: Vec<LockSummary>,
 }
 
 struct RequestHead {
     name: RequestName,
     is_for_expected: bool,
-    op: Op,
+    op: RequestOp,
     earlier: Option<Box<Earlier>>,
     /// Its parts of the two lists.
     items: Range<usize>,
     summaries: Range<usize>,
 }
 
-impl Requests {
+impl FrameRequests {
     pub(crate) fn len(&self) -> usize {
         self.heads.len()
     }
@@ -104,12 +104,12 @@ impl Requests {
         &self,
         origin: u64,
         expected: Option<u64>,
-        mut visit: impl FnMut(&Request<'_>),
+        mut visit: impl FnMut(&LinkRequest<'_>),
     ) {
         let items: SmallVec<_, 8> = self.items.iter().collect();
         for head in &self.heads {
-            visit(&Request {
-                id: RequestId {
+            visit(&LinkRequest {
+                id: LinkRequestId {
                     origin,
                     name: head.name,
                 },
@@ -123,7 +123,7 @@ impl Requests {
     }
 }
 
-impl Writer {
+impl ByteWriter {
     #[inline]
     pub(super) fn request_name(&mut self, name: RequestName) {
         self.numbers([name.slot.into(), name.serial]);
@@ -139,10 +139,10 @@ impl Writer {
     }
 
     #[inline]
-    pub(super) fn request(&mut self, request: &Request<'_>, holder: &mut LastHolder) {
+    pub(super) fn request(&mut self, request: &LinkRequest<'_>, holder: &mut LastHolder) {
         let has_summaries = !request.summaries.is_empty();
         let (turn, options) = match request.op {
-            Op::Lock(ask) => (ask.turn.as_ref(), ask.options.as_ref()),
+            RequestOp::Lock(ask) => (ask.turn.as_ref(), ask.options.as_ref()),
             _ => (None, None),
         };
         self.request_name(request.id.name);
@@ -180,7 +180,7 @@ impl Writer {
     }
 
     #[inline]
-    pub(super) fn reply(&mut self, reply: &Reply) {
+    pub(super) fn reply(&mut self, reply: &LinkReply) {
         self.request_name(reply.name);
         let mut lasts = Nanos::ZERO;
         self.list(&reply.verdicts, |out, verdict| {
@@ -189,7 +189,7 @@ impl Writer {
     }
 }
 
-impl Reader<'_> {
+impl ByteReader<'_> {
     #[inline]
     pub(super) fn request_name(&mut self) -> Option<RequestName> {
         Some(RequestName {
@@ -212,12 +212,12 @@ impl Reader<'_> {
     }
 
     /// Those of the coordinator with that origin. They have `MOST_ITEMS` entries in all at most.
-    pub(super) fn requests(&mut self, routing: Routing, origin: u64) -> Option<Requests> {
+    pub(super) fn requests(&mut self, routing: Routing, origin: u64) -> Option<FrameRequests> {
         let count = usize::from(u16::from_le_bytes(self.take()?));
         if count > MOST_ITEMS.min(self.len()) {
             return None;
         }
-        let mut all = Requests::default();
+        let mut all = FrameRequests::default();
         all.heads.reserve_exact(count);
         let mut holder = LastHolder::before_first(origin);
         for left in (0..count).rev() {
@@ -232,7 +232,7 @@ impl Reader<'_> {
         &mut self,
         routing: Routing,
         holder: &mut LastHolder,
-        all: &mut Requests,
+        all: &mut FrameRequests,
         left: usize,
     ) -> Option<()> {
         let name = self.request_name()?;
@@ -246,21 +246,21 @@ impl Reader<'_> {
         let mut op = self.operation(routing)?;
         match &mut op {
             _ if !has_options => {}
-            Op::Lock(ask) => {
+            RequestOp::Lock(ask) => {
                 self.further_options(Arc::make_mut(ask.options.get_or_insert_default()))?;
             }
             _ => return None,
         }
         match &mut op {
             _ if !has_turn => {}
-            Op::Lock(ask) => ask.turn = Some(self.turn()?),
+            RequestOp::Lock(ask) => ask.turn = Some(self.turn()?),
             _ => return None,
         }
         let mut earlier = None;
         if has_earlier {
             earlier = Some(Box::new(Earlier {
                 rollbacks: self.at_most(MOST_ITEMS, |own| Some(own.number()?..own.number()?))?,
-                aborts: self.at_most(MOST_ITEMS, Reader::number)?,
+                aborts: self.at_most(MOST_ITEMS, ByteReader::number)?,
             }));
         }
         let (items, summaries) = (all.items.len(), all.summaries.len());
@@ -272,7 +272,7 @@ impl Reader<'_> {
             all.summaries.reserve(count + left);
             for _ in 0..count {
                 holder.read_next(self)?;
-                all.summaries.push(Summary {
+                all.summaries.push(LockSummary {
                     id: holder.id,
                     ttl: holder.ttl,
                     last_step: self.number()?,
@@ -297,8 +297,12 @@ impl Reader<'_> {
     }
 
     #[inline]
-    pub(super) fn reply(&mut self, routing: Routing, queued: Option<Box<Queued>>) -> Option<Reply> {
-        let mut reply = Reply::pending(self.request_name()?);
+    pub(super) fn reply(
+        &mut self,
+        routing: Routing,
+        queued: Option<Box<WaitAcknowledgement>>,
+    ) -> Option<LinkReply> {
+        let mut reply = LinkReply::pending(self.request_name()?);
         reply.queued = queued;
         let mut lasts = Nanos::ZERO;
         let count = self.count(MOST_ITEMS.min(self.len()))?;
@@ -311,7 +315,7 @@ impl Reader<'_> {
     }
 }
 
-fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut LastHolder) {
+fn write_item(out: &mut ByteWriter, op: &RequestOp, item: &RequestItem, holder: &mut LastHolder) {
     let Target { key, place, .. } = &item.target;
     let detail = op.detail_of(&item.target);
     let has_holder = (item.id, item.ttl) != (holder.id, holder.ttl);
@@ -350,7 +354,11 @@ fn write_item(out: &mut Writer, op: &Op, item: &Item, holder: &mut LastHolder) {
 }
 
 #[inline]
-fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut LastHolder) -> Option<Item> {
+fn read_item(
+    reader: &mut ByteReader<'_>,
+    routing: Routing,
+    holder: &mut LastHolder,
+) -> Option<RequestItem> {
     let [
         has_holder,
         is_range,
@@ -372,7 +380,7 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut LastHolder)
         (_, false, true) => reader.detail()?,
         (_, false, false) => Detail::None,
     };
-    Some(Item {
+    Some(RequestItem {
         id: holder.id,
         ttl: holder.ttl,
         kind: reader.kind()?,
@@ -396,9 +404,9 @@ fn read_item(reader: &mut Reader<'_>, routing: Routing, holder: &mut LastHolder)
 }
 
 /// `lasts` is the time of the verdict before, which is not written again.
-fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Nanos) {
-    let Verdict::Done(done) = verdict else {
-        return out.put([matches!(verdict, Verdict::Later).into()]);
+fn write_verdict(out: &mut ByteWriter, verdict: &ShardVerdict, lasts: &mut Nanos) {
+    let ShardVerdict::Done(done) = verdict else {
+        return out.put([matches!(verdict, ShardVerdict::Later).into()]);
     };
     let has_time = std::mem::replace(lasts, done.lasts) != done.lasts;
     let has_borders = !done.borders.is_empty();
@@ -419,10 +427,14 @@ fn write_verdict(out: &mut Writer, verdict: &Verdict, lasts: &mut Nanos) {
 }
 
 #[inline]
-fn read_verdict(reader: &mut Reader<'_>, routing: Routing, lasts: &mut Nanos) -> Option<Verdict> {
+fn read_verdict(
+    reader: &mut ByteReader<'_>,
+    routing: Routing,
+    lasts: &mut Nanos,
+) -> Option<ShardVerdict> {
     let [is_durable, is_done, has_time, has_borders, is_provisional] = match reader.take()? {
-        [0] => return Some(Verdict::Elsewhere),
-        [1] => return Some(Verdict::Later),
+        [0] => return Some(ShardVerdict::Elsewhere),
+        [1] => return Some(ShardVerdict::Later),
         flags => unpack(flags)?,
     };
     if !is_done {
@@ -437,7 +449,7 @@ fn read_verdict(reader: &mut Reader<'_>, routing: Routing, lasts: &mut Nanos) ->
     } else {
         Borders::default()
     };
-    Some(Verdict::Done(Done {
+    Some(ShardVerdict::Done(DoneVerdict {
         result,
         lasts: *lasts,
         is_durable,

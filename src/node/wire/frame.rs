@@ -4,7 +4,7 @@
 //! A receiver checks that first, and refuses any other than its own. So it misreads nothing.
 
 use crate::node::ShardError;
-use crate::node::bytes::{Frame, Reader};
+use crate::node::bytes::{ByteReader, FrameKind};
 
 /// The version of the protocol. Raise it with any change of a message that a node of the last
 /// release could misread.
@@ -18,7 +18,7 @@ pub(in crate::node) const FOREIGN: ShardError = bad(
     "it is of a cluster with another name, routing, key hash, hash seed or number of epoch bits",
 );
 
-impl Frame {
+impl FrameKind {
     /// That of a message. Its format is the version of the protocol.
     pub(in crate::node) const fn of_protocol(magic: [u8; 8]) -> Self {
         Self {
@@ -29,10 +29,10 @@ impl Frame {
     }
 }
 
-/// Opens a frame [of the protocol](Frame::of_protocol).
+/// Opens a frame [of the protocol](FrameKind::of_protocol).
 #[inline]
-pub(in crate::node) fn open(frame: Frame, bytes: &[u8]) -> Result<Reader<'_>, ShardError> {
-    match Reader::new(bytes, frame) {
+pub(in crate::node) fn open(frame: FrameKind, bytes: &[u8]) -> Result<ByteReader<'_>, ShardError> {
+    match ByteReader::new(bytes, frame) {
         Ok((version, reader)) if version == frame.known => Ok(reader),
         Ok(_) | Err(ShardError::Format { .. }) => Err(ShardError::OtherProtocol),
         Err(ShardError::Damaged) => Err(DAMAGED),
@@ -43,10 +43,10 @@ pub(in crate::node) fn open(frame: Frame, bytes: &[u8]) -> Result<Reader<'_>, Sh
 /// Reads a message of this cluster, whose `content` follows the fingerprint.
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub(in crate::node) fn read_frame<'b, T>(
-    frame: Frame,
+    frame: FrameKind,
     fingerprint: u128,
     bytes: &'b [u8],
-    content: impl FnOnce(&mut Reader<'b>) -> Option<T>,
+    content: impl FnOnce(&mut ByteReader<'b>) -> Option<T>,
 ) -> Result<T, ShardError> {
     let mut reader = open(frame, bytes)?;
     if reader.take().map(u128::from_le_bytes) != Some(fingerprint) {

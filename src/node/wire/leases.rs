@@ -3,7 +3,7 @@
 //! - further options: option of `max_hold`, flag "reentrant", flag "replaces", option of the number
 //!   of the holder that it enters, option of (number of the session, time that it lasts), option of
 //!   the number of permits, value
-//! - call: its code in [`Writer::lease_op`], and its fields in their order
+//! - call: its code in [`ByteWriter::lease_op`], and its fields in their order
 //! - lease: token, owner, mode, time that it lasts, attributes
 //! - hold: number, lease, option of (span of its shard, incarnation, count of departures, time that
 //!   the part lasts, option of the time until the end of its `max_hold`)
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::{Digest, MOST_BYTES, MOST_ITEMS};
 use crate::engine::seam::coordination::Conditions;
-use crate::node::bytes::{Reader, Writer};
+use crate::node::bytes::{ByteReader, ByteWriter};
 use crate::queue::MOST_DEPARTURES;
 use crate::routing::{Routing, Span};
 use crate::sync::Arc;
@@ -48,12 +48,12 @@ const LOSSES: [Loss; 6] = [
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AskOptions {
     pub(crate) conditions: Conditions,
-    pub(crate) session: Option<InSession>,
+    pub(crate) session: Option<RequestSession>,
 }
 
 /// The session of a request. Its owner and its TTL are those of the item.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct InSession {
+pub(crate) struct RequestSession {
     /// That of its id.
     pub(crate) number: u64,
     /// The time for which it lasts, from the arrival of this copy.
@@ -63,14 +63,17 @@ pub(crate) struct InSession {
 }
 
 impl AskOptions {
-    /// Whether the grant is an [`Hold`].
+    /// Whether the grant is a [`NamedHold`].
     pub(crate) fn names_hold(&self) -> bool {
         self.conditions.is_reentrant || self.session.is_some()
     }
 
     /// `None` for a plain lease.
     #[inline]
-    pub(crate) fn of(conditions: &Conditions, session: Option<InSession>) -> Option<Arc<Self>> {
+    pub(crate) fn of(
+        conditions: &Conditions,
+        session: Option<RequestSession>,
+    ) -> Option<Arc<Self>> {
         (session.is_some() || *conditions != Conditions::default()).then(|| {
             Arc::new(Self {
                 conditions: conditions.clone(),
@@ -127,9 +130,9 @@ pub(crate) enum LeaseOp {
     /// another value.
     AwaitChange(OwnerId, Option<Value>),
     /// The item has the id of a group, a span, and as its step the departures that are known.
-    KeepGroup(Heartbeat),
+    KeepGroup(PartHeartbeat),
     /// Lets the lease enter the part of the group with that number, or else renews it.
-    KeepLease(Heartbeat, u64),
+    KeepLease(PartHeartbeat, u64),
     /// Takes the lease out of its automatic part for good.
     LeaveGroup,
     /// Like a heartbeat, it is answered with the part that it has reached.
@@ -155,7 +158,7 @@ impl LeaseOp {
 
 /// The arguments of a call that keeps the part of a group (`client/groups.rs`).
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Heartbeat {
+pub(crate) struct PartHeartbeat {
     /// It only checks without one.
     pub(crate) ttl: Option<Duration>,
     /// Otherwise the group is a session's.
@@ -164,7 +167,7 @@ pub(crate) struct Heartbeat {
 
 /// A node's part of a group in one shard (`server/sessions.rs`).
 #[derive(Clone, Debug)]
-pub(crate) struct Part {
+pub(crate) struct GroupPart {
     pub(crate) incarnation: u64,
     /// So many leases have left the part, although their guards have not asked for that.
     pub(crate) departures: u64,
@@ -175,7 +178,7 @@ pub(crate) struct Part {
 
 /// A lease in the part of its group. The times count from the arrival of the request.
 #[derive(Clone, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct LeaseStanding {
     pub(crate) shard: Span,
     pub(crate) incarnation: u64,
     /// It is not among these.
@@ -200,31 +203,31 @@ pub(crate) struct LeaseState {
 
 /// A grant whose guard has to name its hold.
 #[derive(Clone, Debug)]
-pub(crate) struct Hold {
+pub(crate) struct NamedHold {
     pub(crate) number: u64,
     pub(crate) lease: LeaseState,
     /// Set if it is in the part of a group.
-    pub(crate) standing: Option<Standing>,
+    pub(crate) standing: Option<LeaseStanding>,
 }
 
 /// The next hints of a feed.
 #[derive(Clone, Debug)]
-pub(crate) struct News {
+pub(crate) struct FeedNews {
     /// The number of all its hints up to the last of these.
     pub(crate) seen: u64,
-    pub(crate) hints: Vec<Hint>,
+    pub(crate) hints: Vec<FeedHint>,
 }
 
 /// Says that a holder should ask again. No journal has confirmed it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Hint {
+pub(crate) struct FeedHint {
     /// The number of its id.
     pub(crate) holder: u64,
-    pub(crate) event: Event,
+    pub(crate) event: HintEvent,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Event {
+pub(crate) enum HintEvent {
     Ended(Loss),
     Aborted,
     NewBlockers,
@@ -234,12 +237,12 @@ pub(crate) enum Event {
 
 /// Why a call has changed nothing, although its lease may be in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum LeaseRefusal {
     InSession,
     NoMemory,
 }
 
-impl Writer {
+impl ByteWriter {
     /// Those that the operation lacks.
     pub(in crate::node) fn further_options(&mut self, options: &AskOptions) {
         let conditions = &options.conditions;
@@ -308,7 +311,7 @@ impl Writer {
         self.attributes(&lease.attributes);
     }
 
-    pub(in crate::node) fn granted_hold(&mut self, hold: &Hold) {
+    pub(in crate::node) fn granted_hold(&mut self, hold: &NamedHold) {
         self.number(hold.number);
         self.lease_state(&hold.lease);
         self.option(hold.standing.as_ref(), |out, standing| {
@@ -320,12 +323,12 @@ impl Writer {
         });
     }
 
-    fn heartbeat(&mut self, heartbeat: Heartbeat) {
+    fn heartbeat(&mut self, heartbeat: PartHeartbeat) {
         self.option(heartbeat.ttl, Self::time);
         self.put([heartbeat.is_automatic.into()]);
     }
 
-    pub(in crate::node) fn part(&mut self, part: &Part) {
+    pub(in crate::node) fn part(&mut self, part: &GroupPart) {
         self.put(part.incarnation.to_le_bytes());
         self.number(part.departures);
         self.option(part.departed.as_deref(), |out, keys| {
@@ -333,18 +336,18 @@ impl Writer {
         });
     }
 
-    pub(in crate::node) fn news(&mut self, news: &News) {
+    pub(in crate::node) fn news(&mut self, news: &FeedNews) {
         self.number(news.seen);
         self.list(&news.hints, |out, hint| {
             out.number(hint.holder);
             match hint.event {
-                Event::Ended(loss) => {
+                HintEvent::Ended(loss) => {
                     out.put([0]);
                     out.loss(loss);
                 }
-                Event::Aborted => out.put([1]),
-                Event::NewBlockers => out.put([2]),
-                Event::NewDeadline => out.put([3]),
+                HintEvent::Aborted => out.put([1]),
+                HintEvent::NewBlockers => out.put([2]),
+                HintEvent::NewDeadline => out.put([3]),
             }
         });
     }
@@ -355,14 +358,14 @@ impl Writer {
     }
 }
 
-impl Reader<'_> {
+impl ByteReader<'_> {
     pub(in crate::node) fn further_options(&mut self, options: &mut AskOptions) -> Option<()> {
         options.conditions.max_hold = self.option(Self::time)?;
         options.conditions.is_reentrant = self.is_set()?;
         options.conditions.replaces = self.is_set()?;
         options.conditions.enters = self.option(Self::number)?;
         options.session = self.option(|reader| {
-            Some(InSession {
+            Some(RequestSession {
                 number: reader.number()?,
                 lasts: reader.nanos()?,
                 until: Timestamp::ZERO,
@@ -429,12 +432,12 @@ impl Reader<'_> {
             .map(Into::into)
     }
 
-    pub(in crate::node) fn granted_hold(&mut self, routing: Routing) -> Option<Hold> {
-        Some(Hold {
+    pub(in crate::node) fn granted_hold(&mut self, routing: Routing) -> Option<NamedHold> {
+        Some(NamedHold {
             number: self.number()?,
             lease: self.lease_state()?,
             standing: self.option(|reader| {
-                Some(Standing {
+                Some(LeaseStanding {
                     shard: reader.any_span(routing)?,
                     incarnation: reader.hash()?,
                     departures: reader.number()?,
@@ -445,41 +448,41 @@ impl Reader<'_> {
         })
     }
 
-    fn heartbeat(&mut self) -> Option<Heartbeat> {
-        Some(Heartbeat {
+    fn heartbeat(&mut self) -> Option<PartHeartbeat> {
+        Some(PartHeartbeat {
             ttl: self.option(Self::time)?,
             is_automatic: self.is_set()?,
         })
     }
 
-    pub(in crate::node) fn part(&mut self) -> Option<Part> {
-        Some(Part {
+    pub(in crate::node) fn part(&mut self) -> Option<GroupPart> {
+        Some(GroupPart {
             incarnation: self.hash()?,
             departures: self.number()?,
             departed: self.option(|reader| reader.at_most(MOST_DEPARTURES, Self::key))?,
         })
     }
 
-    pub(in crate::node) fn lease_refusal(&mut self) -> Option<Refusal> {
+    pub(in crate::node) fn lease_refusal(&mut self) -> Option<LeaseRefusal> {
         let [code] = self.take()?;
-        let all = [Refusal::InSession, Refusal::NoMemory];
+        let all = [LeaseRefusal::InSession, LeaseRefusal::NoMemory];
         all.into_iter().find(|&own| own as u8 == code)
     }
 
-    pub(in crate::node) fn news(&mut self) -> Option<News> {
+    pub(in crate::node) fn news(&mut self) -> Option<FeedNews> {
         let seen = self.number()?;
         let hints = self.at_most(MOST_ITEMS, |reader| {
             let holder = reader.number()?;
             let event = match reader.take()? {
-                [0] => Event::Ended(reader.loss()?),
-                [1] => Event::Aborted,
-                [2] => Event::NewBlockers,
-                [3] => Event::NewDeadline,
+                [0] => HintEvent::Ended(reader.loss()?),
+                [1] => HintEvent::Aborted,
+                [2] => HintEvent::NewBlockers,
+                [3] => HintEvent::NewDeadline,
                 _ => return None,
             };
-            Some(Hint { holder, event })
+            Some(FeedHint { holder, event })
         })?;
-        Some(News { seen, hints })
+        Some(FeedNews { seen, hints })
     }
 
     pub(in crate::node) fn loss(&mut self) -> Option<Loss> {

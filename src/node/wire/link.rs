@@ -25,17 +25,17 @@ use std::sync::OnceLock;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::format::{LastHolder, Requests, pack, unpack};
+use super::format::{FrameRequests, LastHolder, pack, unpack};
 use super::frame::{DAMAGED, FOREIGN, MALFORMED, VERSION, read_frame};
-use super::{MOST_ITEMS, Reply, Request, RequestName, Routes};
+use super::{AnnouncedRoutes, LinkReply, LinkRequest, MOST_ITEMS, RequestName};
 use crate::engine::seam::coordination::Place;
-use crate::node::bytes::{self, Reader, Writer};
+use crate::node::bytes::{self, ByteReader, ByteWriter};
 use crate::node::label::label_of;
 use crate::routing::{Routing, ShardError};
 use crate::sync::Mutex;
 use crate::types::{Nanos, Timestamp};
 
-const FRAME: bytes::Frame = bytes::Frame::of_protocol(*b"tenureCO");
+const FRAME: bytes::FrameKind = bytes::FrameKind::of_protocol(*b"tenureCO");
 const ANSWER_MAGIC: [u8; 3] = *b"tnR";
 const MILLISECOND: u64 = 1_000_000;
 
@@ -69,7 +69,7 @@ impl Allowance {
 
 /// The coordinator's number for a link. The node only repeats it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Lane(pub(crate) u32);
+pub(crate) struct LinkNumber(pub(crate) u32);
 
 /// The node for which a frame is meant, and how much has come from there.
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +87,7 @@ pub(crate) struct FrameHead<'f> {
     pub(crate) sent: u32,
     /// The node may keep its acknowledgement for so long, to send it with a reply.
     pub(crate) patience: Nanos,
-    pub(crate) lane: Lane,
+    pub(crate) lane: LinkNumber,
     /// The frames of a coordinator count up across its links.
     pub(crate) number: u64,
     pub(crate) expected: Option<Expected>,
@@ -109,10 +109,10 @@ impl FrameHead<'_> {
 }
 
 /// A frame that was read.
-pub(crate) struct Frame<'f> {
+pub(crate) struct LinkFrame<'f> {
     pub(crate) head: FrameHead<'f>,
     pub(crate) cancelled: Vec<RequestName>,
-    pub(crate) requests: Requests,
+    pub(crate) requests: FrameRequests,
 }
 
 /// How a node can tell its next news.
@@ -139,34 +139,34 @@ pub(crate) struct AnswerHead {
     /// The parcels that were sent, and are not known to have arrived.
     pub(crate) unacknowledged: Range<u64>,
     /// With the lane of the frame that has caused them.
-    pub(crate) routes: Option<(Lane, Box<Routes>)>,
+    pub(crate) routes: Option<(LinkNumber, Box<AnnouncedRoutes>)>,
 }
 
 /// A part of a parcel.
 #[derive(Debug)]
-pub(crate) enum Event {
+pub(crate) enum ParcelEvent {
     /// The node has that frame. Each of its requests will get a reply.
-    Taken(Lane, u64),
+    Taken(LinkNumber, u64),
     /// The request waits on a node that may have been deposed.
     InDoubt(RequestName),
-    Reply(Reply),
+    Reply(LinkReply),
 }
 
 /// An answer that was read.
-pub(crate) struct Answer {
+pub(crate) struct LinkAnswer {
     pub(crate) head: AnswerHead,
     /// Each with the number of its parcel.
-    pub(crate) events: Vec<(u64, Event)>,
+    pub(crate) events: Vec<(u64, ParcelEvent)>,
 }
 
-pub(in crate::node) enum Message<'m> {
-    Frame(Frame<'m>),
-    Answer(Answer),
+pub(in crate::node) enum LinkMessage<'m> {
+    Frame(LinkFrame<'m>),
+    Answer(LinkAnswer),
 }
 
 /// A frame with its requests so far.
 pub(in crate::node) struct FrameWriter {
-    out: Writer,
+    out: ByteWriter,
     holder: LastHolder,
     count: u16,
     /// Where the count will stand.
@@ -229,7 +229,7 @@ impl FrameWriter {
         size: usize,
     ) -> Self {
         let capacity = 96 + head.label.map_or(0, str::len) + size;
-        let mut out = Writer::new(FRAME, FRAME.known, capacity);
+        let mut out = ByteWriter::new(FRAME, FRAME.known, capacity);
         out.put(fingerprint.to_le_bytes());
         out.put(head.origin.to_le_bytes());
         out.put(head.sent.to_le_bytes());
@@ -269,7 +269,7 @@ impl FrameWriter {
     }
 
     #[inline]
-    pub(in crate::node) fn add(&mut self, request: &Request<'_>) {
+    pub(in crate::node) fn add(&mut self, request: &LinkRequest<'_>) {
         self.count += 1;
         self.out.request(request, &mut self.holder);
     }
@@ -280,22 +280,22 @@ impl FrameWriter {
     }
 }
 
-impl Writer {
+impl ByteWriter {
     /// Adds to a parcel.
-    pub(in crate::node) fn event(&mut self, event: &Event) {
+    pub(in crate::node) fn event(&mut self, event: &ParcelEvent) {
         match event {
-            Event::Taken(lane, frame) => self.numbers([0, lane.0.into(), *frame]),
-            Event::InDoubt(name) => {
+            ParcelEvent::Taken(lane, frame) => self.numbers([0, lane.0.into(), *frame]),
+            ParcelEvent::InDoubt(name) => {
                 self.put([1]);
                 self.request_name(*name);
             }
-            Event::Reply(reply) => self.reply_event(reply),
+            ParcelEvent::Reply(reply) => self.reply_event(reply),
         }
     }
 
     /// The same for a reply that stays where it is.
     #[inline]
-    pub(in crate::node) fn reply_event(&mut self, reply: &Reply) {
+    pub(in crate::node) fn reply_event(&mut self, reply: &LinkReply) {
         self.put([2 + u8::from(reply.queued.is_some())]);
         if let Some(queued) = &reply.queued {
             self.queued(queued);
@@ -312,7 +312,7 @@ pub(in crate::node) fn write_answer(
     parcels: &[&[u8]],
 ) -> Vec<u8> {
     let size: usize = parcels.iter().map(|parcel| parcel.len() + 8).sum();
-    let mut out = Writer::unframed(72 + size);
+    let mut out = ByteWriter::unframed(72 + size);
     out.put(ANSWER_MAGIC);
     out.put([VERSION]);
     out.put((fingerprint as u32).to_le_bytes());
@@ -337,12 +337,12 @@ pub(in crate::node) fn write_answer(
     out.finish()
 }
 
-impl<'b> Reader<'b> {
-    fn lane(&mut self) -> Option<Lane> {
-        self.number()?.try_into().ok().map(Lane)
+impl<'b> ByteReader<'b> {
+    fn lane(&mut self) -> Option<LinkNumber> {
+        self.number()?.try_into().ok().map(LinkNumber)
     }
 
-    fn link_frame(&mut self, routing: Routing) -> Option<Frame<'b>> {
+    fn link_frame(&mut self, routing: Routing) -> Option<LinkFrame<'b>> {
         let origin = self.hash()?;
         let sent = self.small()?;
         let lane = self.lane()?;
@@ -376,14 +376,14 @@ impl<'b> Reader<'b> {
         }
         let cancelled = self.at_most(MOST_ITEMS, Self::request_name)?;
         let requests = self.requests(routing, origin)?;
-        Some(Frame {
+        Some(LinkFrame {
             head,
             cancelled,
             requests,
         })
     }
 
-    fn answer(&mut self, routing: Routing) -> Option<Answer> {
+    fn answer(&mut self, routing: Routing) -> Option<LinkAnswer> {
         let coordinator = self.hash()?;
         let node = self.hash()?;
         let [needs_frame, never_pushes, has_routes, wants_names, is_slow] = unpack(self.take()?)?;
@@ -415,7 +415,7 @@ impl<'b> Reader<'b> {
         // Most events are replies of about so many bytes.
         let mut events = Vec::with_capacity((2 + self.len() / 12).min(MOST_ITEMS));
         for number in first..first.checked_add(count as u64)? {
-            let parcel = &mut Reader::unframed(self.whole_string()?);
+            let parcel = &mut ByteReader::unframed(self.whole_string()?);
             // A parcel has one event at least.
             loop {
                 events.push((number, parcel.event(routing)?));
@@ -424,18 +424,18 @@ impl<'b> Reader<'b> {
                 }
             }
         }
-        (self.len() == 0).then_some(Answer { head, events })
+        (self.len() == 0).then_some(LinkAnswer { head, events })
     }
 
     #[inline]
-    fn event(&mut self, routing: Routing) -> Option<Event> {
+    fn event(&mut self, routing: Routing) -> Option<ParcelEvent> {
         Some(match self.take()? {
-            [0] => Event::Taken(self.lane()?, self.number()?),
-            [1] => Event::InDoubt(self.request_name()?),
-            [2] => Event::Reply(self.reply(routing, None)?),
+            [0] => ParcelEvent::Taken(self.lane()?, self.number()?),
+            [1] => ParcelEvent::InDoubt(self.request_name()?),
+            [2] => ParcelEvent::Reply(self.reply(routing, None)?),
             [3] => {
                 let queued = Box::new(self.queued()?);
-                Event::Reply(self.reply(routing, Some(queued))?)
+                ParcelEvent::Reply(self.reply(routing, Some(queued))?)
             }
             _ => return None,
         })
@@ -447,10 +447,10 @@ pub(in crate::node) fn read(
     fingerprint: u128,
     routing: Routing,
     bytes: &[u8],
-) -> Result<Option<Message<'_>>, ShardError> {
+) -> Result<Option<LinkMessage<'_>>, ShardError> {
     if bytes.starts_with(&FRAME.magic) {
         let frame = read_frame(FRAME, fingerprint, bytes, |own| own.link_frame(routing))?;
-        return Ok(Some(Message::Frame(frame)));
+        return Ok(Some(LinkMessage::Frame(frame)));
     }
     let Some(rest) = bytes.strip_prefix(&ANSWER_MAGIC) else {
         return Ok(None);
@@ -462,10 +462,10 @@ pub(in crate::node) fn read(
         Some((content, sum)) if xxh3_64(content).to_le_bytes() == *sum => content,
         _ => return Err(DAMAGED),
     };
-    let reader = &mut Reader::unframed(content);
+    let reader = &mut ByteReader::unframed(content);
     if reader.take::<4>().and_then(|_| reader.small()) != Some(fingerprint as u32) {
         return Err(FOREIGN);
     }
     let answer = reader.answer(routing).ok_or(MALFORMED)?;
-    Ok(Some(Message::Answer(answer)))
+    Ok(Some(LinkMessage::Answer(answer)))
 }

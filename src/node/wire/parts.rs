@@ -8,16 +8,16 @@
 //! - routes: list of spans, list of (span, leader `u64`)
 //! - result: 0; 1 a lock; 4 a feed; 5 its news; 6 a token in eight bytes; 7 a list of borders; 8 a
 //!   graph; 9 a hold; 10 a list of leases; 11 a refusal; 12 a loss; 13 a digest in eight bytes; or
-//!   from 16 on an error with its fields, see [`Writer::refusal`]
+//!   from 16 on an error with its fields, see [`ByteWriter::refusal`]
 //! - span: 0 and two slots as `u64`; 1 and one key; 2 and two keys
 
 use std::ops::Bound;
 
 use super::leases::AskOptions;
-use super::{Ask, Borders, Found, MOST_ITEMS, Op, Routes};
+use super::{AnnouncedRoutes, Borders, LockAsk, MOST_ITEMS, OpResult, RequestOp};
 use crate::engine::seam::coordination::{Bounds, Conditions, Detail};
 use crate::error::AcquireError;
-use crate::node::bytes::{Reader, Writer};
+use crate::node::bytes::{ByteReader, ByteWriter};
 use crate::routing::{Routing, Span};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Interval, OwnerId, Token};
@@ -25,7 +25,7 @@ use crate::types::{FencingToken, Interval, OwnerId, Token};
 /// A list gets room for so many items before they are read. Its stated length may be false.
 const MOST_RESERVED: usize = 64;
 
-impl Writer {
+impl ByteWriter {
     #[inline]
     pub(in crate::node) fn numbers<const N: usize>(&mut self, numbers: [u64; N]) {
         for number in numbers {
@@ -45,9 +45,9 @@ impl Writer {
         }
     }
 
-    pub(in crate::node) fn operation(&mut self, op: &Op) {
+    pub(in crate::node) fn operation(&mut self, op: &RequestOp) {
         match op {
-            Op::Lock(ask) => {
+            RequestOp::Lock(ask) => {
                 self.put([0, ask.waits.into()]);
                 self.option(ask.age, Self::number);
                 let conditions = ask.options.as_ref().map(|options| &options.conditions);
@@ -57,24 +57,24 @@ impl Writer {
                     out.time(conditions.min_hold);
                 });
             }
-            Op::Confirm(ttl) => {
+            RequestOp::Confirm(ttl) => {
                 self.put([1]);
                 self.option(*ttl, Self::time);
             }
-            Op::Prepare => self.put([2]),
-            Op::Commit => self.put([3]),
-            Op::UnawaitedCommit => self.put([6]),
-            Op::Abort => self.put([4]),
-            Op::Rollback(steps) => self.numbers([5, steps.start, steps.end]),
-            Op::Search(search) => {
+            RequestOp::Prepare => self.put([2]),
+            RequestOp::Commit => self.put([3]),
+            RequestOp::UnawaitedCommit => self.put([6]),
+            RequestOp::Abort => self.put([4]),
+            RequestOp::Rollback(steps) => self.numbers([5, steps.start, steps.end]),
+            RequestOp::Search(search) => {
                 self.put([10]);
                 self.search(search);
             }
-            Op::Lease(op) => {
+            RequestOp::Lease(op) => {
                 self.put([13]);
                 self.lease_op(op);
             }
-            Op::KeepPlace { since, waits } => self.numbers([12, *since, (*waits).into()]),
+            RequestOp::KeepPlace { since, waits } => self.numbers([12, *since, (*waits).into()]),
         }
     }
 
@@ -146,7 +146,7 @@ impl Writer {
         }
     }
 
-    pub(in crate::node) fn routes(&mut self, routes: &Routes) {
+    pub(in crate::node) fn routes(&mut self, routes: &AnnouncedRoutes) {
         debug_assert!(
             routes.serves.len().max(routes.leaders.len()) <= MOST_ITEMS,
             "a receiver accepts that many spans"
@@ -162,44 +162,44 @@ impl Writer {
         self.list(borders, |out, border| out.whole_string(border));
     }
 
-    pub(in crate::node) fn result(&mut self, result: &Result<Found, Box<AcquireError>>) {
+    pub(in crate::node) fn result(&mut self, result: &Result<OpResult, Box<AcquireError>>) {
         match result {
-            Ok(Found::Nothing) => self.put([0]),
-            Ok(Found::Lock(Some(key), token)) => {
+            Ok(OpResult::Nothing) => self.put([0]),
+            Ok(OpResult::Lock(Some(key), token)) => {
                 self.put([1]);
                 self.lock((**key, *token));
             }
-            Ok(Found::Lock(None, token)) => {
+            Ok(OpResult::Lock(None, token)) => {
                 self.put([6]);
                 self.put(token.0.to_le_bytes());
             }
-            Ok(Found::Borders(borders)) => {
+            Ok(OpResult::Borders(borders)) => {
                 self.put([7]);
                 self.borders(borders);
             }
-            Ok(Found::Graph(graph)) => {
+            Ok(OpResult::Graph(graph)) => {
                 self.put([8]);
                 self.graph(graph);
             }
-            Ok(Found::Hold(hold)) => {
+            Ok(OpResult::Hold(hold)) => {
                 self.put([9]);
                 self.granted_hold(hold);
             }
-            Ok(Found::Leases(leases)) => {
+            Ok(OpResult::Leases(leases)) => {
                 self.put([10]);
                 self.list(leases, Self::lease_state);
             }
-            Ok(Found::Refused(refusal)) => self.put([11, *refusal as u8]),
-            Ok(Found::Loss(loss)) => {
+            Ok(OpResult::Refused(refusal)) => self.put([11, *refusal as u8]),
+            Ok(OpResult::Loss(loss)) => {
                 self.put([12]);
                 self.loss(*loss);
             }
-            Ok(Found::Feed(feed)) => self.numbers([4, *feed]),
-            Ok(Found::News(news)) => {
+            Ok(OpResult::Feed(feed)) => self.numbers([4, *feed]),
+            Ok(OpResult::News(news)) => {
                 self.put([5]);
                 self.news(news);
             }
-            Ok(Found::Part(part)) => {
+            Ok(OpResult::Part(part)) => {
                 self.put([13]);
                 self.part(part);
             }
@@ -208,7 +208,7 @@ impl Writer {
     }
 }
 
-impl Reader<'_> {
+impl ByteReader<'_> {
     pub(in crate::node) fn is_set(&mut self) -> Option<bool> {
         Some(self.option(|_| Some(()))?.is_some())
     }
@@ -241,7 +241,7 @@ impl Reader<'_> {
     }
 
     #[inline]
-    fn ask(&mut self) -> Option<Ask> {
+    fn ask(&mut self) -> Option<LockAsk> {
         let waits = self.is_set()?;
         let age = self.option(Self::number)?;
         let conditions = self.option(|reader| {
@@ -252,7 +252,7 @@ impl Reader<'_> {
                 ..Conditions::default()
             })
         })?;
-        Some(Ask {
+        Some(LockAsk {
             waits,
             age,
             options: conditions.and_then(|conditions| AskOptions::of(&conditions, None)),
@@ -260,21 +260,21 @@ impl Reader<'_> {
         })
     }
 
-    pub(in crate::node) fn operation(&mut self, routing: Routing) -> Option<Op> {
+    pub(in crate::node) fn operation(&mut self, routing: Routing) -> Option<RequestOp> {
         Some(match self.take()? {
-            [0] => Op::Lock(self.ask()?),
-            [1] => Op::Confirm(self.option(Self::time)?),
-            [2] => Op::Prepare,
-            [3] => Op::Commit,
-            [6] => Op::UnawaitedCommit,
-            [4] => Op::Abort,
-            [5] => Op::Rollback(self.number()?..self.number()?),
-            [10] => Op::Search(Arc::new(self.search(routing)?)),
-            [12] => Op::KeepPlace {
+            [0] => RequestOp::Lock(self.ask()?),
+            [1] => RequestOp::Confirm(self.option(Self::time)?),
+            [2] => RequestOp::Prepare,
+            [3] => RequestOp::Commit,
+            [6] => RequestOp::UnawaitedCommit,
+            [4] => RequestOp::Abort,
+            [5] => RequestOp::Rollback(self.number()?..self.number()?),
+            [10] => RequestOp::Search(Arc::new(self.search(routing)?)),
+            [12] => RequestOp::KeepPlace {
                 since: self.number()?,
                 waits: self.is_set()?,
             },
-            [13] => Op::Lease(self.lease_op()?),
+            [13] => RequestOp::Lease(self.lease_op()?),
             _ => return None,
         })
     }
@@ -367,8 +367,8 @@ impl Reader<'_> {
         })
     }
 
-    pub(in crate::node) fn routes(&mut self, routing: Routing) -> Option<Box<Routes>> {
-        Some(Box::new(Routes {
+    pub(in crate::node) fn routes(&mut self, routing: Routing) -> Option<Box<AnnouncedRoutes>> {
+        Some(Box::new(AnnouncedRoutes {
             wants_names: false,
             serves: self.at_most(MOST_ITEMS, |reader| reader.any_span(routing))?,
             leaders: self.at_most(MOST_ITEMS, |reader| {
@@ -404,23 +404,23 @@ impl Reader<'_> {
     pub(in crate::node) fn result(
         &mut self,
         routing: Routing,
-    ) -> Option<Result<Found, Box<AcquireError>>> {
+    ) -> Option<Result<OpResult, Box<AcquireError>>> {
         Some(match self.take()? {
-            [0] => Ok(Found::Nothing),
-            [1] => Ok(Found::Lock(Some(Box::new(self.key()?)), self.token()?)),
-            [6] => Ok(Found::Lock(
+            [0] => Ok(OpResult::Nothing),
+            [1] => Ok(OpResult::Lock(Some(Box::new(self.key()?)), self.token()?)),
+            [6] => Ok(OpResult::Lock(
                 None,
                 FencingToken::new(self.hash()?).ok()?.to_token(),
             )),
-            [4] => Ok(Found::Feed(self.number()?)),
-            [5] => Ok(Found::News(Box::new(self.news()?))),
-            [7] => Ok(Found::Borders(self.borders(routing)?)),
-            [8] => Ok(Found::Graph(Box::new(self.graph(routing)?))),
-            [9] => Ok(Found::Hold(Box::new(self.granted_hold(routing)?))),
-            [10] => Ok(Found::Leases(self.lease_states()?)),
-            [11] => Ok(Found::Refused(self.lease_refusal()?)),
-            [12] => Ok(Found::Loss(self.loss()?)),
-            [13] => Ok(Found::Part(Box::new(self.part()?))),
+            [4] => Ok(OpResult::Feed(self.number()?)),
+            [5] => Ok(OpResult::News(Box::new(self.news()?))),
+            [7] => Ok(OpResult::Borders(self.borders(routing)?)),
+            [8] => Ok(OpResult::Graph(Box::new(self.graph(routing)?))),
+            [9] => Ok(OpResult::Hold(Box::new(self.granted_hold(routing)?))),
+            [10] => Ok(OpResult::Leases(self.lease_states()?)),
+            [11] => Ok(OpResult::Refused(self.lease_refusal()?)),
+            [12] => Ok(OpResult::Loss(self.loss()?)),
+            [13] => Ok(OpResult::Part(Box::new(self.part()?))),
             [code] => Err(Box::new(self.refusal(code)?)),
         })
     }

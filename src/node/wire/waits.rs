@@ -18,23 +18,23 @@
 use super::MOST_ITEMS;
 use crate::engine::seam::coordination::Place;
 use crate::error::Cycle;
-use crate::node::bytes::{Reader, Writer};
+use crate::node::bytes::{ByteReader, ByteWriter};
 use crate::queue::Standing;
 use crate::routing::{Routing, Span};
 use crate::types::{HolderId, Key, OwnerId, Token, Victim};
 
 /// A time of the cluster, in nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Stamp(pub(crate) u64);
+pub(crate) struct ClusterTime(pub(crate) u64);
 
 /// What a request for a lock says about its wait.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Turn {
+pub(crate) struct WaitTurn {
     /// The step at which the holder has first asked for this lock. Requests with the same step
     /// share a place in the queue.
     pub(crate) since: u64,
     /// When it first joined a queue, if that was acknowledged.
-    pub(crate) joined: Option<Stamp>,
+    pub(crate) joined: Option<ClusterTime>,
     /// The number of the holder that has joined then, if that was an earlier one of its owner.
     pub(crate) inherits: Option<u64>,
     /// The milliseconds for which it has last paused because no node would take it.
@@ -44,10 +44,10 @@ pub(crate) struct Turn {
 
 /// The acknowledgement of a request that waits.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Queued {
-    pub(crate) joined: Stamp,
+pub(crate) struct WaitAcknowledgement {
+    pub(crate) joined: ClusterTime,
     /// When it joined the queue that it is in now.
-    pub(crate) arrived: Stamp,
+    pub(crate) arrived: ClusterTime,
     /// It may have closed a cycle that this node does not see.
     pub(crate) needs_search: bool,
 }
@@ -61,13 +61,13 @@ pub(crate) struct WaitAddress {
 
 /// A step of the search for a deadlock (`client/deadlock.rs`).
 #[derive(Clone, Debug)]
-pub(crate) struct Search {
-    pub(crate) sent: Stamp,
-    pub(crate) question: Question,
+pub(crate) struct SearchStep {
+    pub(crate) sent: ClusterTime,
+    pub(crate) question: SearchQuestion,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Question {
+pub(crate) enum SearchQuestion {
     /// Says where the holder of the items waits, and then follows it.
     Announce { address: WaitAddress, most: usize },
     /// Asks for the wait of each item's holder, and for those on this node that it leads to. If no
@@ -90,7 +90,7 @@ pub(crate) struct Break {
     /// still has this edge, unless that is one of a placeholder,
     pub(crate) next: Option<(HolderId, Token)>,
     /// and this time has not passed.
-    pub(crate) until: Stamp,
+    pub(crate) until: ClusterTime,
     /// The error of the victim. Without one, the waiter passes those before it.
     pub(crate) cycle: Option<Cycle>,
 }
@@ -98,16 +98,16 @@ pub(crate) struct Break {
 /// A part of the wait-for graph of one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Graph {
-    pub(crate) read: Stamp,
+    pub(crate) read: ClusterTime,
     /// The feeds that watch the holder, each with the span of its shard. A reply names each once.
     pub(crate) feeds: Vec<(u64, Span)>,
     /// A waiter here may wait for the holder that has announced its wait.
     pub(crate) is_awaited: bool,
     /// The node may wound that holder.
     pub(crate) wounds: bool,
-    pub(crate) waits: Vec<Wait>,
+    pub(crate) waits: Vec<GraphWait>,
     /// Those placeholders of the item's holder whose pieces are held by a waiter.
-    pub(crate) placeholders: Vec<Wait>,
+    pub(crate) placeholders: Vec<GraphWait>,
 }
 
 impl Graph {
@@ -122,15 +122,15 @@ impl Graph {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Wait {
+pub(crate) struct GraphWait {
     pub(crate) id: HolderId,
     pub(crate) address: WaitAddress,
     pub(crate) key: Key,
     /// That of its waiter.
     pub(crate) number: u64,
     /// Unlike its arrival, this stays the same when it asks again.
-    pub(crate) joined: Stamp,
-    pub(crate) arrived: Stamp,
+    pub(crate) joined: ClusterTime,
+    pub(crate) arrived: ClusterTime,
     pub(crate) age: Option<u64>,
     pub(crate) standing: Standing,
     /// The whole range, if that has placeholders.
@@ -139,7 +139,7 @@ pub(crate) struct Wait {
     pub(crate) edges: Vec<Edge>,
 }
 
-impl Wait {
+impl GraphWait {
     pub(crate) fn edge_to(&self, id: HolderId) -> Option<&Edge> {
         self.edges.iter().find(|edge| edge.to == id)
     }
@@ -156,13 +156,13 @@ pub(crate) struct Edge {
     pub(crate) may_pass: bool,
 }
 
-impl Writer {
-    fn stamp(&mut self, stamp: Stamp) {
+impl ByteWriter {
+    fn stamp(&mut self, stamp: ClusterTime) {
         self.put(stamp.0.to_le_bytes());
     }
 
     fn standing(&mut self, standing: &Standing) {
-        self.stamp(Stamp(standing.begun));
+        self.stamp(ClusterTime(standing.begun));
         self.number(standing.locks as u64);
         let rule = match standing.rule {
             Victim::Requester => 0,
@@ -173,7 +173,7 @@ impl Writer {
         self.put([flags, rule]);
     }
 
-    pub(super) fn turn(&mut self, turn: &Turn) {
+    pub(super) fn turn(&mut self, turn: &WaitTurn) {
         self.number(turn.since);
         self.option(turn.joined, |out, joined| {
             out.stamp(joined);
@@ -183,7 +183,7 @@ impl Writer {
         self.standing(&turn.standing);
     }
 
-    pub(super) fn queued(&mut self, queued: &Queued) {
+    pub(super) fn queued(&mut self, queued: &WaitAcknowledgement) {
         self.stamp(queued.joined);
         self.stamp(queued.arrived);
         self.put([queued.needs_search.into()]);
@@ -203,22 +203,22 @@ impl Writer {
     }
 
     #[cold]
-    pub(super) fn search(&mut self, search: &Search) {
+    pub(super) fn search(&mut self, search: &SearchStep) {
         self.stamp(search.sent);
         match &search.question {
-            Question::Announce { address, most } => {
+            SearchQuestion::Announce { address, most } => {
                 self.put([0]);
                 self.wait_address(address);
                 self.number(*most as u64);
             }
-            Question::Follow { most } => self.numbers([1, *most as u64]),
-            Question::Report(cycle) => {
+            SearchQuestion::Follow { most } => self.numbers([1, *most as u64]),
+            SearchQuestion::Report(cycle) => {
                 self.put([4]);
                 self.cycle(cycle);
             }
-            Question::Confirm => self.put([2]),
-            Question::Watch => self.put([5]),
-            Question::Break(order) => {
+            SearchQuestion::Confirm => self.put([2]),
+            SearchQuestion::Watch => self.put([5]),
+            SearchQuestion::Break(order) => {
                 self.numbers([3, order.step]);
                 self.option(order.next, |out, (id, token)| {
                     out.id(id);
@@ -242,7 +242,7 @@ impl Writer {
         self.list(&graph.placeholders, Self::wait);
     }
 
-    fn wait(&mut self, wait: &Wait) {
+    fn wait(&mut self, wait: &GraphWait) {
         self.id(wait.id);
         self.wait_address(&wait.address);
         self.key(wait.key);
@@ -263,9 +263,9 @@ impl Writer {
     }
 }
 
-impl Reader<'_> {
-    fn stamp(&mut self) -> Option<Stamp> {
-        self.hash().map(Stamp)
+impl ByteReader<'_> {
+    fn stamp(&mut self) -> Option<ClusterTime> {
+        self.hash().map(ClusterTime)
     }
 
     fn standing(&mut self) -> Option<Standing> {
@@ -285,14 +285,14 @@ impl Reader<'_> {
         })
     }
 
-    pub(super) fn turn(&mut self) -> Option<Turn> {
+    pub(super) fn turn(&mut self) -> Option<WaitTurn> {
         let since = self.number()?;
         let back = self.option(|reader| {
             let joined = reader.stamp()?;
             let [pause] = reader.take()?;
             Some((joined, pause, reader.option(Self::number)?))
         })?;
-        Some(Turn {
+        Some(WaitTurn {
             since,
             joined: back.map(|(joined, ..)| joined),
             inherits: back.and_then(|(.., inherits)| inherits),
@@ -301,8 +301,8 @@ impl Reader<'_> {
         })
     }
 
-    pub(super) fn queued(&mut self) -> Option<Queued> {
-        Some(Queued {
+    pub(super) fn queued(&mut self) -> Option<WaitAcknowledgement> {
+        Some(WaitAcknowledgement {
             joined: self.stamp()?,
             arrived: self.stamp()?,
             needs_search: self.is_set()?,
@@ -324,28 +324,28 @@ impl Reader<'_> {
     }
 
     #[cold]
-    pub(super) fn search(&mut self, routing: Routing) -> Option<Search> {
+    pub(super) fn search(&mut self, routing: Routing) -> Option<SearchStep> {
         let sent = self.stamp()?;
         let question = match self.take()? {
-            [0] => Question::Announce {
+            [0] => SearchQuestion::Announce {
                 address: self.wait_address(routing)?,
                 most: self.count(MOST_ITEMS)?,
             },
-            [1] => Question::Follow {
+            [1] => SearchQuestion::Follow {
                 most: self.count(MOST_ITEMS)?,
             },
-            [2] => Question::Confirm,
-            [3] => Question::Break(Break {
+            [2] => SearchQuestion::Confirm,
+            [3] => SearchQuestion::Break(Break {
                 step: self.number()?,
                 next: self.option(|reader| Some((reader.id()?, reader.token_or_none()?)))?,
                 until: self.stamp()?,
                 cycle: self.option(Self::cycle)?,
             }),
-            [4] => Question::Report(self.cycle()?),
-            [5] => Question::Watch,
+            [4] => SearchQuestion::Report(self.cycle()?),
+            [5] => SearchQuestion::Watch,
             _ => return None,
         };
-        Some(Search { sent, question })
+        Some(SearchStep { sent, question })
     }
 
     #[cold]
@@ -362,8 +362,8 @@ impl Reader<'_> {
         })
     }
 
-    fn wait(&mut self, routing: Routing) -> Option<Wait> {
-        Some(Wait {
+    fn wait(&mut self, routing: Routing) -> Option<GraphWait> {
+        Some(GraphWait {
             id: self.id()?,
             address: self.wait_address(routing)?,
             key: self.key()?,

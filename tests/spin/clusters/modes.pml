@@ -1,5 +1,5 @@
 /*
- * The mode that a coordinator's guards report (`Holder::mode` in src/node/client/leases.rs), against
+ * The mode that a coordinator's guards report (`CoordinatedHolder::mode` in src/node/client/leases.rs), against
  * the changes of their entries on the shard (src/node/holder_records/leases.rs).
  *
  * A shared lease has two entries, whose guards are on one node. Each guard upgrades, gives an

@@ -13,9 +13,9 @@
 //! Only a request that was never sent is refused, so it needs no rollback.
 
 use super::Calls;
-use super::link::Link;
-use super::requests::{Open, Stage};
-use crate::node::wire::link::{Allowance, LONGEST_PAUSE, Lane};
+use super::link::NodeLink;
+use super::requests::{DeliveryStage, Open};
+use crate::node::wire::link::{Allowance, LONGEST_PAUSE, LinkNumber};
 use crate::types::{Nanos, Timestamp};
 
 /// A refusal takes so long, so that a caller that retries can't spin.
@@ -29,7 +29,7 @@ const LONGEST_RELEASE_DELAY: Nanos = Nanos(2_000_000_000);
 /// A link is overloaded for so long after the last sign of it.
 const MEMORY: Nanos = Nanos(5_000_000_000);
 
-impl Link {
+impl NodeLink {
     /// The pause for which the node has asked, unless it has been silent for long.
     #[inline]
     pub(super) fn pause(&self, now: Timestamp) -> Nanos {
@@ -74,7 +74,7 @@ impl Link {
 impl Calls {
     /// Lets new work go to that link, or wait, or refuses it.
     #[inline]
-    pub(super) fn admit(&mut self, request: u32, lane: Lane, now: Timestamp) {
+    pub(super) fn admit(&mut self, request: u32, lane: LinkNumber, now: Timestamp) {
         let is_refused = if self.join_line(request, lane, now) {
             if now >= self.links[lane].admission.overloaded_until {
                 return;
@@ -87,7 +87,7 @@ impl Calls {
             !self.links[lane].has_spare_credit(now) && self.is_overloaded(lane, now)
         };
         if is_refused {
-            self.requests[request as usize].stage = Stage::Refused;
+            self.requests[request as usize].stage = DeliveryStage::Refused;
             self.pause_until(request, now.saturating_plus(REFUSAL_TIME));
         } else {
             self.enqueue(request, lane);
@@ -96,7 +96,12 @@ impl Calls {
 
     /// Takes the allowance of an answer, before the link notes its time.
     #[inline]
-    pub(super) fn note_allowance(&mut self, lane: Lane, allowance: Allowance, now: Timestamp) {
+    pub(super) fn note_allowance(
+        &mut self,
+        lane: LinkNumber,
+        allowance: Allowance,
+        now: Timestamp,
+    ) {
         let link = &mut self.links[lane];
         link.admission.allowance = allowance;
         if link.is_silent() {
@@ -108,7 +113,7 @@ impl Calls {
     }
 
     #[cold]
-    fn is_overloaded(&mut self, lane: Lane, now: Timestamp) -> bool {
+    fn is_overloaded(&mut self, lane: LinkNumber, now: Timestamp) -> bool {
         let link = &self.links[lane];
         if link.may_be_gone(now) {
             return false;
@@ -141,7 +146,7 @@ impl Calls {
     }
 
     fn awaits_credit(&self, open: &Open) -> bool {
-        self.all[open.call].is_new_work && open.stage == Stage::Unsent
+        self.all[open.call].is_new_work && open.stage == DeliveryStage::Unsent
     }
 
     /// Whether a request has never been sent, although its node answers.

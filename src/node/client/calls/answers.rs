@@ -1,12 +1,12 @@
 //! What an answer means for its link and its requests.
 
-use super::link::{Inbox, Kind, UNKNOWN};
+use super::link::{ParcelInbox, RequestStay, UNKNOWN};
 use super::packing::Form;
-use super::requests::{FIRST_PAUSE, Setback, Stage};
+use super::requests::{DeliveryStage, FIRST_PAUSE, Setback};
 use super::{Calls, Moment};
 use crate::engine::seam::coordination::Place;
-use crate::node::wire::link::{Answer, AnswerHead, Event, Lane, Push};
-use crate::node::wire::{Op, Reply, RequestName, Routes, Verdict};
+use crate::node::wire::link::{AnswerHead, LinkAnswer, LinkNumber, ParcelEvent, Push};
+use crate::node::wire::{AnnouncedRoutes, LinkReply, RequestName, RequestOp, ShardVerdict};
 use crate::types::{Nanos, Timestamp};
 
 /// A summary that reaches only wrong nodes is sent so often. Items find their nodes one by one.
@@ -18,7 +18,11 @@ const LONGEST_POLL: Nanos = Nanos(1_000_000_000);
 
 impl Calls {
     /// Takes an answer. One for another coordinator, or of a link that is forgotten, is dropped.
-    pub(in crate::node::client) fn handle_answer(&mut self, answer: &Answer, moment: Moment<'_>) {
+    pub(in crate::node::client) fn handle_answer(
+        &mut self,
+        answer: &LinkAnswer,
+        moment: Moment<'_>,
+    ) {
         let head = &answer.head;
         if head.coordinator != self.identity.origin || self.is_closed {
             return;
@@ -59,37 +63,37 @@ impl Calls {
         }
         // The search for a deadlock brings a frame anyway.
         let begins_search = answer.events.iter().any(|(_, event)| {
-            matches!(event, Event::Reply(Reply { queued: Some(own), .. }) if own.needs_search)
+            matches!(event, ParcelEvent::Reply(LinkReply { queued: Some(own), .. }) if own.needs_search)
         });
         self.plan_next_frame(lane, head, has_news && !begins_search, moment.now);
     }
 
     /// The open request of a reply, if that waits.
     #[cold]
-    fn wait_of(&self, event: &Event) -> Option<RequestName> {
-        let Event::Reply(reply) = event else {
+    fn wait_of(&self, event: &ParcelEvent) -> Option<RequestName> {
+        let ParcelEvent::Reply(reply) = event else {
             return None;
         };
-        (self.find(reply.name)?.kind != Kind::Prompt).then_some(reply.name)
+        (self.find(reply.name)?.kind != RequestStay::Prompt).then_some(reply.name)
     }
 
     /// The node has forgotten all requests, unless the answer is an old one. Returns false then.
     #[cold]
-    fn begin_incarnation(&mut self, lane: Lane, incarnation: u64) -> bool {
+    fn begin_incarnation(&mut self, lane: LinkNumber, incarnation: u64) -> bool {
         let link = &mut self.links[lane];
         if incarnation < link.inbox.incarnation {
             return false;
         }
-        link.inbox = Inbox::default();
+        link.inbox = ParcelInbox::default();
         link.inbox.incarnation = incarnation;
         let mut taken = link.requests();
-        taken.retain(|&request| self.requests[request as usize].stage == Stage::Taken);
+        taken.retain(|&request| self.requests[request as usize].stage == DeliveryStage::Taken);
         self.move_requests(taken, lane);
         true
     }
 
     /// Sends these requests on that link, in the order in which they began.
-    fn move_requests(&mut self, requests: Vec<u32>, lane: Lane) {
+    fn move_requests(&mut self, requests: Vec<u32>, lane: LinkNumber) {
         let serial = |request: u32| (self.requests[request as usize].serial, request);
         let mut requests: Vec<_> = requests.into_iter().map(serial).collect();
         requests.sort_unstable();
@@ -105,12 +109,14 @@ impl Calls {
 
     /// Returns whether the routes have named a new leader.
     #[cold]
-    fn learn(&mut self, node: u64, routes: &Routes, answer: &Answer) -> bool {
+    fn learn(&mut self, node: u64, routes: &AnnouncedRoutes, answer: &LinkAnswer) -> bool {
         // A deposed leader names itself.
         let is_in_doubt = answer.events.iter().any(|(_, event)| match event {
-            Event::Reply(reply) => (reply.verdicts.iter()).any(|own| matches!(own, Verdict::Later)),
-            Event::InDoubt(_) => true,
-            Event::Taken(..) => false,
+            ParcelEvent::Reply(reply) => {
+                (reply.verdicts.iter()).any(|own| matches!(own, ShardVerdict::Later))
+            }
+            ParcelEvent::InDoubt(_) => true,
+            ParcelEvent::Taken(..) => false,
         });
         self.routes.learn(node, routes, !is_in_doubt)
     }
@@ -119,14 +125,14 @@ impl Calls {
     #[cold]
     fn follow_routes(
         &mut self,
-        asker: Lane,
-        lane: Lane,
-        routes: &Routes,
+        asker: LinkNumber,
+        lane: LinkNumber,
+        routes: &AnnouncedRoutes,
         has_new_leader: bool,
         moment: Moment<'_>,
     ) {
         if !routes.serves.is_empty() && self.links[UNKNOWN].has_requests() {
-            let served = self.served_by(UNKNOWN, lane, |stage| stage == Stage::Unsent);
+            let served = self.served_by(UNKNOWN, lane, |stage| stage == DeliveryStage::Unsent);
             self.move_requests(served, lane);
         }
         let Some(link) = self.links.get_mut(asker) else {
@@ -153,7 +159,12 @@ impl Calls {
     }
 
     /// The requests on one link that have an item on the node of another.
-    fn served_by(&self, from: Lane, to: Lane, is_chosen: fn(Stage) -> bool) -> Vec<u32> {
+    fn served_by(
+        &self,
+        from: LinkNumber,
+        to: LinkNumber,
+        is_chosen: fn(DeliveryStage) -> bool,
+    ) -> Vec<u32> {
         let node = self.links[to].node;
         let mut requests = self.links[from].requests();
         requests.retain(|&request| {
@@ -167,7 +178,13 @@ impl Calls {
     }
 
     /// Makes sure that the node can go on answering.
-    fn plan_next_frame(&mut self, lane: Lane, head: &AnswerHead, is_urgent: bool, now: Timestamp) {
+    fn plan_next_frame(
+        &mut self,
+        lane: LinkNumber,
+        head: &AnswerHead,
+        is_urgent: bool,
+        now: Timestamp,
+    ) {
         let link = &mut self.links[lane];
         let passed = (link.frames.front()).filter(|frame| frame.number < head.newest_frame);
         let overdue = passed.map(|frame| frame.sent.saturating_plus(frame.timeout));
@@ -205,19 +222,19 @@ impl Calls {
     }
 
     #[inline]
-    fn take_event(&mut self, lane: Lane, node: u64, event: &Event, moment: Moment<'_>) {
+    fn take_event(&mut self, lane: LinkNumber, node: u64, event: &ParcelEvent, moment: Moment<'_>) {
         match event {
-            Event::Taken(sender, frame) => self.note_taken(*sender, *frame, lane, moment.now),
-            Event::InDoubt(name) => {
+            ParcelEvent::Taken(sender, frame) => self.note_taken(*sender, *frame, lane, moment.now),
+            ParcelEvent::InDoubt(name) => {
                 self.links[lane].search.doubtful.push(*name);
                 self.links.look_at(lane, moment.now);
             }
-            Event::Reply(reply) => self.take_reply(lane, node, reply, moment),
+            ParcelEvent::Reply(reply) => self.take_reply(lane, node, reply, moment),
         }
     }
 
     /// Notes that the node of the `taker` has a frame of the `sender`.
-    fn note_taken(&mut self, sender: Lane, number: u64, taker: Lane, now: Timestamp) {
+    fn note_taken(&mut self, sender: LinkNumber, number: u64, taker: LinkNumber, now: Timestamp) {
         let Some(link) = self.links.get_mut(sender) else {
             return;
         };
@@ -234,7 +251,7 @@ impl Calls {
             // They ride on a later frame.
             link.cancelled.append(&mut frame.cancelled);
             // The link's own node may have counted on this frame for its next answer.
-            let has_waits = !link.of_kind(Kind::Wait).is_empty();
+            let has_waits = !link.of_kind(RequestStay::Wait).is_empty();
             link.pace.needs_frame |= has_waits && !frame.requests.is_empty();
             self.links.mark_ready(sender);
             self.links
@@ -243,13 +260,13 @@ impl Calls {
             self.links.look_at(taker, now);
         }
         for name in frame.requests {
-            if !(self.find(name)).is_some_and(|open| open.stage == Stage::Sent(number)) {
+            if !(self.find(name)).is_some_and(|open| open.stage == DeliveryStage::Sent(number)) {
                 continue;
             }
             if sender == taker {
-                self.requests[name.slot as usize].stage = Stage::Taken;
+                self.requests[name.slot as usize].stage = DeliveryStage::Taken;
             } else {
-                self.attach(name.slot, taker, Stage::Taken);
+                self.attach(name.slot, taker, DeliveryStage::Taken);
                 let link = &mut self.links[taker];
                 link.pace.last_request = link.pace.last_request.max(frame.sent);
                 link.pace.last_sent = link.pace.last_sent.max(frame.sent);
@@ -261,16 +278,18 @@ impl Calls {
     }
 
     #[inline]
-    fn take_reply(&mut self, lane: Lane, node: u64, reply: &Reply, moment: Moment<'_>) {
+    fn take_reply(&mut self, lane: LinkNumber, node: u64, reply: &LinkReply, moment: Moment<'_>) {
         let request = reply.name.slot;
         let is_queued = reply.verdicts.is_empty();
         let open = self.find(reply.name);
-        let is_elsewhere = open.is_none_or(|open| open.stage == Stage::Taken && open.lane != lane);
+        let is_elsewhere =
+            open.is_none_or(|open| open.stage == DeliveryStage::Taken && open.lane != lane);
         if is_queued && is_elsewhere {
             return self.cancel(lane, reply.name, false, moment.now);
         }
         let Some(open) = open else { return };
-        let is_current = matches!(open.stage, Stage::Sent(_) | Stage::Taken) && !is_elsewhere;
+        let is_current =
+            matches!(open.stage, DeliveryStage::Sent(_) | DeliveryStage::Taken) && !is_elsewhere;
         let (slot, count) = (open.call, open.batch.count);
         if reply.queued.is_some() && !is_elsewhere {
             self.note_queued(request, reply);
@@ -278,7 +297,7 @@ impl Calls {
         if reply.verdicts.len() != count {
             return;
         }
-        let is_done = |verdict: &Verdict| matches!(verdict, Verdict::Done(_));
+        let is_done = |verdict: &ShardVerdict| matches!(verdict, ShardVerdict::Done(_));
         let has_progress = reply.verdicts.iter().any(is_done);
         if !reply.verdicts.iter().all(is_done) {
             self.forget_routes(request, node, reply);
@@ -303,11 +322,11 @@ impl Calls {
 
     /// Tells the caller that its request is in a queue, and gives later copies its turn.
     #[cold]
-    fn note_queued(&mut self, request: u32, reply: &Reply) {
+    fn note_queued(&mut self, request: u32, reply: &LinkReply) {
         let open = &mut self.requests[request as usize];
         let call = &mut self.all[open.call];
         let mut has_work = true;
-        if let (Op::Lock(ask), Some(queued)) = (&mut call.op, &reply.queued)
+        if let (RequestOp::Lock(ask), Some(queued)) = (&mut call.op, &reply.queued)
             && let Some(turn) = &mut ask.turn
         {
             turn.joined.get_or_insert(queued.joined);
@@ -329,11 +348,11 @@ impl Calls {
 
     /// Notes that the node does not serve the items that it has called `Elsewhere`.
     #[cold]
-    fn forget_routes(&mut self, request: u32, node: u64, reply: &Reply) {
+    fn forget_routes(&mut self, request: u32, node: u64, reply: &LinkReply) {
         let open = &self.requests[request as usize];
         if open.batch.form == Form::Items {
             for (&index, verdict) in open.batch.members.iter().zip(&reply.verdicts) {
-                if let Verdict::Elsewhere = verdict {
+                if let ShardVerdict::Elsewhere = verdict {
                     let position = self.all[open.call].items[index].target.place.start();
                     self.routes.nodes.forget(position, node);
                 }
@@ -344,12 +363,13 @@ impl Calls {
     /// Retries a request without any result under its own name: one that waits keeps its place so,
     /// and an earlier copy may be under way on the right node. False if it needs new requests.
     #[cold]
-    fn bounce(&mut self, request: u32, node: u64, reply: &Reply, moment: Moment<'_>) -> bool {
+    fn bounce(&mut self, request: u32, node: u64, reply: &LinkReply, moment: Moment<'_>) -> bool {
         let open = &self.requests[request as usize];
         let call = &self.all[open.call];
         let position = |index: usize| call.items[index].target.place.start();
         let is_there = |&index: &usize| self.routes.nodes.at(position(index)) == Some(node);
-        let is_misrouted = (reply.verdicts.iter()).all(|own| matches!(own, Verdict::Elsewhere))
+        let is_misrouted = (reply.verdicts.iter())
+            .all(|own| matches!(own, ShardVerdict::Elsewhere))
             && (open.batch.form == Form::Items
                 || Some(node) != open.batch.node
                     && open.copies < MOST_SUMMARIES

@@ -4,14 +4,16 @@ use std::mem;
 
 use smallvec::SmallVec;
 
-use super::link::{Joinable, Kind, OWN, SHORTEST_TIMEOUT, SentFrame, Size, UNKNOWN};
+use super::link::{Joinable, OWN, RequestStay, SHORTEST_TIMEOUT, SentFrame, Size, UNKNOWN};
 use super::packing::{Form, summarize};
-use super::requests::{Open, Setback, Stage, spread};
-use super::{Address, Calls, Moment};
+use super::requests::{DeliveryStage, Open, Setback, spread};
+use super::{Calls, FrameAddress, Moment};
 use crate::engine::seam::coordination::Place;
 use crate::error::AcquireError;
-use crate::node::wire::link::{FrameHead, FrameWriter, Lane, OpenFrame};
-use crate::node::wire::{MOST_BYTES, MOST_ITEMS, Op, Request, RequestId, RequestName};
+use crate::node::wire::link::{FrameHead, FrameWriter, LinkNumber, OpenFrame};
+use crate::node::wire::{
+    LinkRequest, LinkRequestId, MOST_BYTES, MOST_ITEMS, RequestName, RequestOp,
+};
 use crate::sync::Arc;
 use crate::types::{Nanos, Timestamp};
 
@@ -29,7 +31,7 @@ const REQUEST_SIZE: usize = 64;
 const ENTRY_SIZE: usize = 20;
 
 /// Where a frame goes.
-pub(super) struct Destination {
+pub(super) struct FrameDestination {
     pub(super) place: Place,
     pub(super) leader: Option<u64>,
     /// The place may have another node or leader by now.
@@ -38,7 +40,7 @@ pub(super) struct Destination {
 
 /// The requests for one frame.
 #[derive(Default)]
-struct Load {
+struct FrameLoad {
     requests: SmallVec<RequestName, 2>,
     /// With those that the frame has already.
     size: Size,
@@ -62,7 +64,7 @@ impl Calls {
         }
     }
 
-    fn make_frames_of(&mut self, lane: Lane, moment: Moment<'_>) {
+    fn make_frames_of(&mut self, lane: LinkNumber, moment: Moment<'_>) {
         if lane != OWN && !self.has_transport {
             for request in self.links[lane].requests() {
                 self.fail(request, AcquireError::NotForwarding, moment.now);
@@ -99,7 +101,7 @@ impl Calls {
     /// Whether the link has only releases of dropped guards, which can ride on the next new work.
     /// That halves the frames of a node that has asked for pauses.
     #[inline]
-    fn saves_frame(&self, lane: Lane, now: Timestamp) -> bool {
+    fn saves_frame(&self, lane: LinkNumber, now: Timestamp) -> bool {
         let link = &self.links[lane];
         let is_unawaited =
             |&name| (self.find(name)).is_none_or(|open| !self.all[open.call].op.is_awaited());
@@ -110,14 +112,14 @@ impl Calls {
 
     /// A node that is down gets small frames. They may all be in its queue when it is back.
     #[inline]
-    pub(super) fn is_down(&self, lane: Lane, now: Timestamp) -> bool {
+    pub(super) fn is_down(&self, lane: LinkNumber, now: Timestamp) -> bool {
         let link = &self.links[lane];
         let silence = link.pace.silence(now);
         lane != OWN && silence > DOWN && silence > link.pace.timeout()
     }
 
     /// Whether the next request was turned away before, or is a clean-up that no caller awaits.
-    fn begins_with_retry(&self, lane: Lane) -> bool {
+    fn begins_with_retry(&self, lane: LinkNumber) -> bool {
         let link = &self.links[lane];
         let first = link.urgent.front().or(link.new_work.front());
         (first.and_then(|&name| self.find(name))).is_some_and(|open| {
@@ -128,7 +130,7 @@ impl Calls {
 
     /// The number of frames that may go now.
     #[inline]
-    fn room(&self, lane: Lane, now: Timestamp) -> usize {
+    fn room(&self, lane: LinkNumber, now: Timestamp) -> usize {
         let link = &self.links[lane];
         let (allowance, sent) = (link.admission.allowance, link.frames.len());
         if lane == UNKNOWN {
@@ -144,7 +146,7 @@ impl Calls {
 
     /// Looks at a link with unsent requests again when time alone may let them go.
     #[cold]
-    fn plan_unsent(&mut self, lane: Lane, now: Timestamp) {
+    fn plan_unsent(&mut self, lane: LinkNumber, now: Timestamp) {
         let link = &self.links[lane];
         let spaced = link.pace.last_request.saturating_plus(SPACING);
         for time in [spaced, link.resumes_at(now), link.releases_by(now)] {
@@ -156,7 +158,7 @@ impl Calls {
 
     /// Adds requests to the link's last frame, if the transport has not read that yet.
     #[inline]
-    fn join_open_frame(&mut self, lane: Lane, now: Timestamp) {
+    fn join_open_frame(&mut self, lane: LinkNumber, now: Timestamp) {
         let is_down = self.is_down(lane, now);
         let link = &mut self.links[lane];
         let Some(mut joinable) = link.joinable.take().filter(|_| !is_down) else {
@@ -184,14 +186,14 @@ impl Calls {
     /// clean-ups come first.
     fn gather(
         &mut self,
-        lane: Lane,
+        lane: LinkNumber,
         (frame, size): (u64, Size),
         most: usize,
         now: Timestamp,
-    ) -> Load {
-        let mut load = Load {
+    ) -> FrameLoad {
+        let mut load = FrameLoad {
             size,
-            ..Load::default()
+            ..FrameLoad::default()
         };
         let link = &mut self.links[lane];
         while load.requests.len() < most {
@@ -208,7 +210,8 @@ impl Calls {
                 break;
             };
             if let Some(open) = self.requests.get_mut(name.slot as usize)
-                && (open.serial, open.stage, open.lane) == (name.serial, Stage::Unsent, lane)
+                && (open.serial, open.stage, open.lane)
+                    == (name.serial, DeliveryStage::Unsent, lane)
             {
                 let call = &self.all[open.call];
                 let earlier = call.earlier.as_deref();
@@ -225,7 +228,7 @@ impl Calls {
                     link.admission.used_credits += 1;
                     link.admission.admitted = now;
                 }
-                open.stage = Stage::Sent(frame);
+                open.stage = DeliveryStage::Sent(frame);
                 load.requests.push(name);
                 load.size.items = items;
                 load.size.bytes = bytes;
@@ -253,17 +256,17 @@ impl Calls {
     /// The destination of a frame, and the request whose address that is.
     fn destination_of(
         &mut self,
-        lane: Lane,
-        load: &Load,
+        lane: LinkNumber,
+        load: &FrameLoad,
         moment: Moment<'_>,
-    ) -> (Destination, u32) {
+    ) -> (FrameDestination, u32) {
         let slots = || load.requests.iter().map(|name| name.slot);
         let turn = self.requests[load.requests[0].slot as usize].failures;
         let in_turn = load.requests[spread(turn, load.requests.len())].slot;
         if lane != UNKNOWN && self.links[lane].is_silent() {
             // Each shard of the node may have a successor of its own.
             let link = &self.links[lane];
-            let members = link.of_kind(Kind::Prompt);
+            let members = link.of_kind(RequestStay::Prompt);
             let other = members.get(spread(link.search.turn.reverse_bits(), members.len()));
             let in_turn = *other
                 .filter(|_| self.is_down(lane, moment.now))
@@ -282,7 +285,7 @@ impl Calls {
             OWN => None,
             _ => self.leader_for(place.start(), open, moment),
         };
-        let destination = Destination {
+        let destination = FrameDestination {
             place,
             leader,
             is_in_doubt: open.failures > 0,
@@ -290,7 +293,7 @@ impl Calls {
         (destination, request)
     }
 
-    fn send_load(&mut self, lane: Lane, load: Load, moment: Moment<'_>) {
+    fn send_load(&mut self, lane: LinkNumber, load: FrameLoad, moment: Moment<'_>) {
         let now = moment.now;
         let (destination, addressee) = self.destination_of(lane, &load, moment);
         let (mut writer, cancelled) = self.begin_frame(lane, &destination, &load, now);
@@ -320,7 +323,7 @@ impl Calls {
     fn write_load(
         &mut self,
         writer: &mut FrameWriter,
-        load: &Load,
+        load: &FrameLoad,
         leader: Option<u64>,
         addressee: Option<u32>,
         now: Timestamp,
@@ -353,7 +356,7 @@ impl Calls {
         }
         let call = &mut self.all[open.call];
         call.has_sent = true;
-        if let Op::Lock(ask) = &mut call.op
+        if let RequestOp::Lock(ask) = &mut call.op
             && let Some(options) = ask.options.as_mut().filter(|own| own.session.is_some())
             && let Some(session) = &mut Arc::make_mut(options).session
         {
@@ -374,8 +377,8 @@ impl Calls {
         }
         let origin = self.identity.origin;
         let node = self.links[open.lane].node;
-        writer.add(&Request {
-            id: RequestId { origin, name },
+        writer.add(&LinkRequest {
+            id: LinkRequestId { origin, name },
             expected: node.filter(|_| node == open.batch.node),
             op: &call.op,
             earlier: call.earlier.as_deref(),
@@ -385,7 +388,7 @@ impl Calls {
     }
 
     /// Sends a frame without requests to the link's node, with the cancellations that wait.
-    pub(super) fn send_keep_alive(&mut self, lane: Lane, moment: Moment<'_>) {
+    pub(super) fn send_keep_alive(&mut self, lane: LinkNumber, moment: Moment<'_>) {
         let link = &mut self.links[lane];
         link.pace.needs_frame = false;
         link.pace.frame_at = None;
@@ -405,7 +408,7 @@ impl Calls {
             return;
         };
         let heard = self.routes.leaders.at(place.start());
-        let destination = Destination {
+        let destination = FrameDestination {
             leader: heard.or_else(|| moment.node.leader_at(place.start())),
             place,
             is_in_doubt: false,
@@ -415,8 +418,13 @@ impl Calls {
         self.send_empty(lane, destination, moment.now);
     }
 
-    pub(super) fn send_empty(&mut self, lane: Lane, destination: Destination, now: Timestamp) {
-        let (writer, cancelled) = self.begin_frame(lane, &destination, &Load::default(), now);
+    pub(super) fn send_empty(
+        &mut self,
+        lane: LinkNumber,
+        destination: FrameDestination,
+        now: Timestamp,
+    ) {
+        let (writer, cancelled) = self.begin_frame(lane, &destination, &FrameLoad::default(), now);
         let frame = SentFrame {
             number: self.last_frame,
             sent: now,
@@ -430,9 +438,9 @@ impl Calls {
     /// Returns the frame without its requests, and the cancellations that it has taken.
     fn begin_frame(
         &mut self,
-        lane: Lane,
-        destination: &Destination,
-        load: &Load,
+        lane: LinkNumber,
+        destination: &FrameDestination,
+        load: &FrameLoad,
         now: Timestamp,
     ) -> (FrameWriter, Vec<RequestName>) {
         self.last_frame += 1;
@@ -473,8 +481,8 @@ impl Calls {
 
     fn finish_frame(
         &mut self,
-        lane: Lane,
-        destination: Destination,
+        lane: LinkNumber,
+        destination: FrameDestination,
         bytes: Arc<OpenFrame>,
         frame: SentFrame,
     ) {
@@ -492,9 +500,9 @@ impl Calls {
             }
         }
         let address = if lane == OWN && !is_probe {
-            Address::ThisNode
+            FrameAddress::ThisNode
         } else {
-            Address::Transport(destination.place, destination.leader)
+            FrameAddress::Transport(destination.place, destination.leader)
         };
         self.effects.frames.push((address, bytes));
         if !frame.requests.is_empty() || !frame.cancelled.is_empty() {

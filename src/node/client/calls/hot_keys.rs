@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 
 use super::Calls;
 use super::link::{OWN, UNKNOWN};
-use crate::node::wire::Op;
-use crate::node::wire::link::Lane;
+use crate::node::wire::RequestOp;
+use crate::node::wire::link::LinkNumber;
 use crate::types::{Key, Mode, Timestamp};
 
 /// See the head of this file.
@@ -35,14 +35,14 @@ impl HotKeys {
 impl Calls {
     /// Puts new work into the line of its key, if it needs one. True if another wait is ahead.
     #[inline]
-    pub(super) fn join_line(&mut self, request: u32, lane: Lane, now: Timestamp) -> bool {
+    pub(super) fn join_line(&mut self, request: u32, lane: LinkNumber, now: Timestamp) -> bool {
         let is_slow = now < self.hot_keys.slow_until;
         if !is_slow && self.hot_keys.lines.is_empty() || lane == OWN {
             return false;
         }
         let open = &mut self.requests[request as usize];
         let call = &self.all[open.call];
-        let (Op::Lock(ask), [item]) = (&call.op, &call.items[..]) else {
+        let (RequestOp::Lock(ask), [item]) = (&call.op, &call.items[..]) else {
             return false;
         };
         // With options, its owner may hold the key already.

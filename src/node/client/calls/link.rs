@@ -12,12 +12,12 @@ use crate::engine::ticks::nanos;
 use crate::node::client::NEVER;
 use crate::node::pacing::RoundTrip;
 use crate::node::wire::RequestName;
-use crate::node::wire::link::{Allowance, Expected, Lane, OpenFrame};
+use crate::node::wire::link::{Allowance, Expected, LinkNumber, OpenFrame};
 use crate::types::{Nanos, Timestamp};
 
 /// The lane of requests whose node is not known, and that of the coordinator's own node.
-pub(super) const UNKNOWN: Lane = Lane(0);
-pub(super) const OWN: Lane = Lane(1);
+pub(super) const UNKNOWN: LinkNumber = LinkNumber(0);
+pub(super) const OWN: LinkNumber = LinkNumber(1);
 
 /// The bounds of the time after which an answer is overdue.
 pub(super) const SHORTEST_TIMEOUT: Nanos = Nanos(250_000_000);
@@ -30,7 +30,7 @@ const MANY: usize = 1 << 10;
 
 /// How long a request stays on its node.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RequestStay {
     /// Until its journal has committed.
     Prompt,
     /// In a queue, where it is in the way of others.
@@ -65,10 +65,10 @@ pub(super) struct Size {
 
 /// See the head of this file.
 #[derive(Default)]
-pub(super) struct Link {
+pub(super) struct NodeLink {
     /// The origin of its node.
     pub(super) node: Option<u64>,
-    /// The slots of its requests, by their [`Kind`].
+    /// The slots of its requests, by their [`RequestStay`].
     pub(super) members: [Vec<u32>; 3],
     /// Those that are unsent. Some entries may be stale.
     pub(super) urgent: VecDeque<RequestName>,
@@ -78,16 +78,16 @@ pub(super) struct Link {
     pub(super) joinable: Option<Joinable>,
     /// It is in the list of those that may have a frame to send.
     is_ready: bool,
-    pub(super) admission: Admission,
+    pub(super) admission: LinkCredits,
     /// A place of the node, for a frame without requests.
     pub(super) place: Option<Place>,
-    pub(super) inbox: Inbox,
-    pub(super) pace: Pace,
-    pub(super) search: Search,
+    pub(super) inbox: ParcelInbox,
+    pub(super) pace: LinkTimes,
+    pub(super) search: SuccessorSearch,
 }
 
 /// The credits of a link (`admission.rs`).
-pub(super) struct Admission {
+pub(super) struct LinkCredits {
     /// That of the last answer.
     pub(super) allowance: Allowance,
     pub(super) used_credits: usize,
@@ -98,7 +98,7 @@ pub(super) struct Admission {
     pub(super) overloaded_until: Timestamp,
 }
 
-impl Default for Admission {
+impl Default for LinkCredits {
     fn default() -> Self {
         Self {
             allowance: Allowance {
@@ -115,7 +115,7 @@ impl Default for Admission {
 
 /// The parcels that have come.
 #[derive(Default)]
-pub(super) struct Inbox {
+pub(super) struct ParcelInbox {
     pub(super) incarnation: u64,
     /// All below this one,
     received: u64,
@@ -129,7 +129,7 @@ pub(super) struct Inbox {
 
 /// The times of a link.
 #[derive(Default)]
-pub(super) struct Pace {
+pub(super) struct LinkTimes {
     round_trip: RoundTrip,
     /// That of the round trip, which each frame reads.
     pub(super) measured_timeout: Nanos,
@@ -157,7 +157,7 @@ pub(super) struct Pace {
 
 /// The search for a node that has taken over from this one.
 #[derive(Default)]
-pub(super) struct Search {
+pub(super) struct SuccessorSearch {
     /// Counts its frames, to vary their addresses.
     pub(super) turn: u32,
     /// The probes since the node has last been in order, and the time of the last one.
@@ -173,7 +173,7 @@ pub(super) struct Search {
     pub(super) doubtful: Vec<RequestName>,
 }
 
-impl Inbox {
+impl ParcelInbox {
     /// Notes which parcels the node keeps.
     pub(super) fn note_kept(&mut self, kept: &std::ops::Range<u64>) {
         self.sent = self.sent.max(kept.end);
@@ -214,7 +214,7 @@ impl Inbox {
     }
 }
 
-impl Pace {
+impl LinkTimes {
     #[inline]
     pub(super) fn note_round_trip(&mut self, time: Nanos) {
         self.round_trip
@@ -233,7 +233,7 @@ impl Pace {
     }
 }
 
-impl Link {
+impl NodeLink {
     fn new(node: Option<u64>) -> Self {
         Self {
             node,
@@ -249,7 +249,7 @@ impl Link {
         })
     }
 
-    pub(super) fn of_kind(&self, kind: Kind) -> &[u32] {
+    pub(super) fn of_kind(&self, kind: RequestStay) -> &[u32] {
         &self.members[kind as usize]
     }
 
@@ -258,7 +258,7 @@ impl Link {
     }
 
     pub(super) fn has_waits(&self) -> bool {
-        !self.of_kind(Kind::Wait).is_empty() || !self.of_kind(Kind::Watch).is_empty()
+        !self.of_kind(RequestStay::Wait).is_empty() || !self.of_kind(RequestStay::Watch).is_empty()
     }
 
     pub(super) fn has_unsent(&self) -> bool {
@@ -276,16 +276,16 @@ impl Link {
 }
 
 /// All links. Their order is that of their first use, which is the same in each run.
-pub(super) struct Links {
-    all: Slab<Link>,
-    lanes: foldhash::HashMap<u64, Lane>,
+pub(super) struct NodeLinks {
+    all: Slab<NodeLink>,
+    lanes: foldhash::HashMap<u64, LinkNumber>,
     /// Those that may have a frame to send.
-    pub(super) ready: SmallVec<Lane, 4>,
+    pub(super) ready: SmallVec<LinkNumber, 4>,
     /// No link is due before this.
     pub(super) due: Timestamp,
 }
 
-impl Links {
+impl NodeLinks {
     pub(super) fn new(origin: u64) -> Self {
         let mut links = Self {
             all: Slab::new(),
@@ -293,7 +293,7 @@ impl Links {
             ready: SmallVec::new(),
             due: NEVER,
         };
-        links.all.insert(Link::new(None));
+        links.all.insert(NodeLink::new(None));
         let own = links.lane_of(origin);
         debug_assert_eq!(own, OWN, "a slab fills its slots in their order");
         links
@@ -301,19 +301,22 @@ impl Links {
 
     /// The lane for the node with that origin.
     #[inline]
-    pub(super) fn lane_of(&mut self, node: u64) -> Lane {
+    pub(super) fn lane_of(&mut self, node: u64) -> LinkNumber {
         let all = &mut self.all;
-        let new = || Lane(all.insert(Link::new(Some(node))) as u32);
+        let new = || LinkNumber(all.insert(NodeLink::new(Some(node))) as u32);
         *self.lanes.entry(node).or_insert_with(new)
     }
 
     /// `None` for a lane that an answer has named, and that is gone.
-    pub(super) fn get_mut(&mut self, lane: Lane) -> Option<&mut Link> {
+    pub(super) fn get_mut(&mut self, lane: LinkNumber) -> Option<&mut NodeLink> {
         self.all.get_mut(lane.0 as usize)
     }
 
-    pub(super) fn lanes(&self) -> Vec<Lane> {
-        self.all.iter().map(|(at, _)| Lane(at as u32)).collect()
+    pub(super) fn lanes(&self) -> Vec<LinkNumber> {
+        self.all
+            .iter()
+            .map(|(at, _)| LinkNumber(at as u32))
+            .collect()
     }
 
     pub(super) fn remote_requests(&self) -> Vec<u32> {
@@ -322,7 +325,7 @@ impl Links {
     }
 
     #[inline]
-    pub(super) fn mark_ready(&mut self, lane: Lane) {
+    pub(super) fn mark_ready(&mut self, lane: LinkNumber) {
         if !std::mem::replace(&mut self[lane].is_ready, true) {
             self.ready.push(lane);
         }
@@ -330,7 +333,10 @@ impl Links {
 
     /// Takes the next link off the list of those that are ready.
     #[inline]
-    pub(super) fn pop_ready(&mut self, is_chosen: impl Fn(Lane) -> bool) -> Option<Lane> {
+    pub(super) fn pop_ready(
+        &mut self,
+        is_chosen: impl Fn(LinkNumber) -> bool,
+    ) -> Option<LinkNumber> {
         let at = self.ready.iter().position(|&lane| is_chosen(lane))?;
         let lane = self.ready.remove(at);
         self[lane].is_ready = false;
@@ -339,14 +345,14 @@ impl Links {
 
     /// Makes sure that the link is looked at by then.
     #[inline]
-    pub(super) fn look_at(&mut self, lane: Lane, time: Timestamp) {
+    pub(super) fn look_at(&mut self, lane: LinkNumber, time: Timestamp) {
         let due = &mut self[lane].pace.due;
         *due = Some(due.map_or(time, |due| due.min(time)));
         self.due = self.due.min(time);
     }
 
     /// Makes sure that a frame goes by then.
-    pub(super) fn send_by(&mut self, lane: Lane, time: Timestamp) {
+    pub(super) fn send_by(&mut self, lane: LinkNumber, time: Timestamp) {
         let at = &mut self[lane].pace.frame_at;
         *at = Some(at.map_or(time, |at| at.min(time)));
         self.look_at(lane, time);
@@ -366,18 +372,18 @@ impl Links {
     }
 }
 
-impl Index<Lane> for Links {
-    type Output = Link;
+impl Index<LinkNumber> for NodeLinks {
+    type Output = NodeLink;
 
     #[inline]
-    fn index(&self, lane: Lane) -> &Link {
+    fn index(&self, lane: LinkNumber) -> &NodeLink {
         &self.all[lane.0 as usize]
     }
 }
 
-impl IndexMut<Lane> for Links {
+impl IndexMut<LinkNumber> for NodeLinks {
     #[inline]
-    fn index_mut(&mut self, lane: Lane) -> &mut Link {
+    fn index_mut(&mut self, lane: LinkNumber) -> &mut NodeLink {
         &mut self.all[lane.0 as usize]
     }
 }

@@ -1,18 +1,18 @@
 //! Adds up the verdicts on each item of a call.
 
-use super::Call;
+use super::PendingCall;
 use super::requests::Open;
 use crate::clock::limits::Drift;
 use crate::engine::seam::coordination::Place;
 use crate::error::AcquireError;
 use crate::node::client::NEVER;
-use crate::node::wire::{Found, Reply, Verdict};
+use crate::node::wire::{LinkReply, OpResult, ShardVerdict};
 use crate::types::{Nanos, Timestamp};
 
 /// The result of a call for one item.
 #[derive(Clone, Debug)]
-pub(crate) struct Outcome {
-    pub(crate) result: Result<Found, Box<AcquireError>>,
+pub(crate) struct ItemOutcome {
+    pub(crate) result: Result<OpResult, Box<AcquireError>>,
     /// When the request was first sent that has got the result. The times in that count from here.
     pub(crate) sent: Timestamp,
     /// The time that the shard has named, by its own clock.
@@ -30,12 +30,12 @@ pub(crate) struct Outcome {
     pub(crate) node: Option<u64>,
 }
 
-impl Outcome {
+impl ItemOutcome {
     /// That of a call that has just begun.
     #[inline]
     pub(super) fn blank(call: u64, now: Timestamp) -> Self {
         Self {
-            result: Ok(Found::Nothing),
+            result: Ok(OpResult::Nothing),
             sent: now,
             lasts: Nanos::MAX,
             until: NEVER,
@@ -63,10 +63,12 @@ impl Outcome {
 
     /// Adds the result of one shard. An error of any piece counts.
     #[inline]
-    fn add(&mut self, result: &Result<Found, Box<AcquireError>>) {
+    fn add(&mut self, result: &Result<OpResult, Box<AcquireError>>) {
         let counts = match (&mut self.result, result) {
-            (Ok(Found::Nothing), _) | (Ok(_), Err(_)) => true,
-            (Ok(Found::Graph(known)), Ok(Found::Graph(further))) => return known.merge(further),
+            (Ok(OpResult::Nothing), _) | (Ok(_), Err(_)) => true,
+            (Ok(OpResult::Graph(known)), Ok(OpResult::Graph(further))) => {
+                return known.merge(further);
+            }
             (_, Ok(_)) => false,
             (Err(known), Err(_)) => **known == AcquireError::Unanswered,
         };
@@ -82,26 +84,26 @@ impl Outcome {
     }
 }
 
-impl Call {
+impl PendingCall {
     /// Adds the verdicts to the outcomes. Returns the items that have to be asked for again.
     pub(super) fn take_verdicts(
         &mut self,
         open: &Open,
         node: u64,
-        reply: &Reply,
+        reply: &LinkReply,
         drift: Drift,
         now: Timestamp,
     ) -> Vec<usize> {
         let mut rest = vec![];
         let mut divided = vec![];
         for (own, verdict) in open.batch.parts(&self.items).zip(&reply.verdicts) {
-            let Verdict::Done(done) = verdict else {
+            let ShardVerdict::Done(done) = verdict else {
                 rest.extend_from_slice(own);
                 continue;
             };
             let until = drift.end(open.sent, done.lasts);
             let at_most = now.saturating_plus(done.lasts);
-            let has_result = !matches!(done.result, Ok(Found::Nothing));
+            let has_result = !matches!(done.result, Ok(OpResult::Nothing));
             for &index in own {
                 let of_outcome = self.outcome_of(index);
                 let outcome = &mut self.outcomes[of_outcome];

@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use super::{Calls, Moment};
-use crate::node::wire::{Digest, Indexes, Item, MOST_BYTES, MOST_ITEMS, Summary};
+use crate::node::wire::{Digest, Indexes, LockSummary, MOST_BYTES, MOST_ITEMS, RequestItem};
 use crate::types::SharedSort;
 
 /// No less than the bytes of a summary.
@@ -17,7 +17,7 @@ pub(super) enum Form {
 }
 
 /// The items of one request.
-pub(super) struct Batch {
+pub(super) struct PackedRequest {
     /// The origin of their node, if it is known.
     pub(super) node: Option<u64>,
     pub(super) form: Form,
@@ -29,10 +29,10 @@ pub(super) struct Batch {
     pub(super) bytes: usize,
 }
 
-impl Batch {
+impl PackedRequest {
     /// The members for which each of its items or summaries stands.
     #[inline]
-    pub(super) fn parts(&self, items: &[Item]) -> impl Iterator<Item = &[usize]> {
+    pub(super) fn parts(&self, items: &[RequestItem]) -> impl Iterator<Item = &[usize]> {
         self.members.chunk_by(|&one, &next| {
             self.form == Form::Summaries && (self.count == 1 || items[one].id == items[next].id)
         })
@@ -43,11 +43,11 @@ impl Calls {
     /// Packs the `chosen` items, in no shorter form than `least`.
     pub(super) fn pack(
         &self,
-        items: &[Item],
+        items: &[RequestItem],
         chosen: impl Iterator<Item = usize>,
         least: Form,
         moment: Moment<'_>,
-        batches: &mut SmallVec<Batch, 4>,
+        batches: &mut SmallVec<PackedRequest, 4>,
     ) {
         for index in chosen {
             let item = &items[index];
@@ -79,7 +79,7 @@ impl Calls {
                     batch.bytes += bytes;
                     batch.members.push(index);
                 }
-                _ => batches.push(Batch {
+                _ => batches.push(PackedRequest {
                     node,
                     form,
                     members: Indexes::from(&[index]),
@@ -95,7 +95,7 @@ impl Calls {
     }
 
     /// The node of an item that travels by its name.
-    fn destination(&self, item: &Item, moment: Moment<'_>) -> Option<u64> {
+    fn destination(&self, item: &RequestItem, moment: Moment<'_>) -> Option<u64> {
         let position = item.target.place.start();
         if moment.node.has_shard_at(position) {
             return Some(self.identity.origin);
@@ -106,9 +106,9 @@ impl Calls {
 }
 
 /// The summary of these items, which have one holder and are in the order of their steps.
-pub(super) fn summarize(items: &[Item], members: &[usize]) -> Summary {
+pub(super) fn summarize(items: &[RequestItem], members: &[usize]) -> LockSummary {
     let first = &items[members[0]];
-    let mut summary = Summary {
+    let mut summary = LockSummary {
         id: first.id,
         ttl: first.ttl,
         last_step: 0,

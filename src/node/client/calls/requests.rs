@@ -2,14 +2,14 @@
 
 use smallvec::SmallVec;
 
-use super::link::{Kind, OWN, SHORTEST_TIMEOUT, UNKNOWN};
-use super::packing::{Batch, Form};
+use super::link::{OWN, RequestStay, SHORTEST_TIMEOUT, UNKNOWN};
+use super::packing::{Form, PackedRequest};
 use super::{Calls, Moment};
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
-use crate::node::client::deadlines::Ticket;
-use crate::node::wire::link::Lane;
-use crate::node::wire::{Item, Op, RequestName};
+use crate::node::client::deadlines::DeadlineTicket;
+use crate::node::wire::link::LinkNumber;
+use crate::node::wire::{RequestItem, RequestName, RequestOp};
 use crate::types::{Nanos, Timestamp};
 
 pub(super) const FIRST_PAUSE: Nanos = Nanos(2_000_000);
@@ -22,7 +22,7 @@ const QUICK_BOUNCES: u32 = 24;
 const CANCEL_DELAY: Nanos = Nanos(500_000_000);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum DeliveryStage {
     /// It is on no link.
     Paused,
     /// It is on no link, and is about to fail with `Overloaded`.
@@ -50,11 +50,11 @@ pub(super) struct Open {
     pub(super) serial: u64,
     /// The slot of its call.
     pub(super) call: usize,
-    pub(super) batch: Batch,
-    pub(super) kind: Kind,
-    pub(super) stage: Stage,
+    pub(super) batch: PackedRequest,
+    pub(super) kind: RequestStay,
+    pub(super) stage: DeliveryStage,
     /// Its link, and its index among the members of that.
-    pub(super) lane: Lane,
+    pub(super) lane: LinkNumber,
     at: u32,
     pub(super) has_credit: bool,
     /// In that of its key (`hot_keys.rs`).
@@ -107,11 +107,11 @@ impl Calls {
                 call: slot,
                 batch,
                 kind: match &call.op {
-                    op if !op.waits() => Kind::Prompt,
-                    op if op.is_watch() => Kind::Watch,
-                    _ => Kind::Wait,
+                    op if !op.waits() => RequestStay::Prompt,
+                    op if op.is_watch() => RequestStay::Watch,
+                    _ => RequestStay::Wait,
                 },
-                stage: Stage::Paused,
+                stage: DeliveryStage::Paused,
                 lane: UNKNOWN,
                 at: 0,
                 has_credit: false,
@@ -158,7 +158,7 @@ impl Calls {
 
     /// The item to whose node a copy goes at that turn.
     #[inline]
-    pub(super) fn addressee(&self, open: &Open, turn: u32) -> &Item {
+    pub(super) fn addressee(&self, open: &Open, turn: u32) -> &RequestItem {
         let members = &open.batch.members;
         &self.all[open.call].items[members[spread(turn, members.len())]]
     }
@@ -167,9 +167,9 @@ impl Calls {
     #[inline]
     pub(super) fn detach(&mut self, request: u32) {
         let open = &mut self.requests[request as usize];
-        match std::mem::replace(&mut open.stage, Stage::Paused) {
-            Stage::Paused | Stage::Refused => return,
-            Stage::Taken if open.bounces == 0 => {
+        match std::mem::replace(&mut open.stage, DeliveryStage::Paused) {
+            DeliveryStage::Paused | DeliveryStage::Refused => return,
+            DeliveryStage::Taken if open.bounces == 0 => {
                 open.last_queued = self.links[open.lane].pace.heard;
             }
             _ => {}
@@ -199,7 +199,7 @@ impl Calls {
 
     /// Puts a request on that link.
     #[inline]
-    pub(super) fn attach(&mut self, request: u32, lane: Lane, stage: Stage) {
+    pub(super) fn attach(&mut self, request: u32, lane: LinkNumber, stage: DeliveryStage) {
         self.detach(request);
         let open = &mut self.requests[request as usize];
         let members = &mut self.links[lane].members[open.kind as usize];
@@ -211,8 +211,8 @@ impl Calls {
 
     /// Lets a copy of the request go with a next frame of that link.
     #[inline]
-    pub(super) fn enqueue(&mut self, request: u32, lane: Lane) {
-        self.attach(request, lane, Stage::Unsent);
+    pub(super) fn enqueue(&mut self, request: u32, lane: LinkNumber) {
+        self.attach(request, lane, DeliveryStage::Unsent);
         let name = self.name_of(request);
         let open = &self.requests[request as usize];
         let link = &mut self.links[lane];
@@ -276,7 +276,7 @@ impl Calls {
         if bounces < QUICK_BOUNCES && !is_overdue {
             pause = pause.min(SHORTEST_TIMEOUT);
         }
-        if let Op::Lock(ask) = &mut self.all[open.call].op
+        if let RequestOp::Lock(ask) = &mut self.all[open.call].op
             && let Some(turn) = &mut ask.turn
         {
             turn.pause = u8::try_from(pause.to_duration().as_millis()).unwrap_or(u8::MAX);
@@ -288,22 +288,24 @@ impl Calls {
     }
 
     pub(super) fn pause_until(&mut self, request: u32, end: Timestamp) {
-        let ticket = Ticket {
+        let ticket = DeadlineTicket {
             number: self.requests[request as usize].serial,
             slot: request as usize,
         };
         self.pauses.add(end, ticket);
     }
 
-    pub(super) fn end_pause(&mut self, ticket: Ticket, moment: Moment<'_>) {
+    pub(super) fn end_pause(&mut self, ticket: DeadlineTicket, moment: Moment<'_>) {
         let open = self.requests.get(ticket.slot);
         let request = ticket.slot as u32;
         match open
             .filter(|open| open.serial == ticket.number)
             .map(|open| open.stage)
         {
-            Some(Stage::Paused) => self.route(request, moment),
-            Some(Stage::Refused) => self.fail(request, AcquireError::Overloaded, moment.now),
+            Some(DeliveryStage::Paused) => self.route(request, moment),
+            Some(DeliveryStage::Refused) => {
+                self.fail(request, AcquireError::Overloaded, moment.now)
+            }
             _ => {}
         }
     }
@@ -359,10 +361,11 @@ impl Calls {
     pub(super) fn abandon(&mut self, request: u32, now: Timestamp) -> Open {
         let name = self.name_of(request);
         let open = &self.requests[request as usize];
-        if open.kind != Kind::Prompt && open.copies > 0 && open.lane != UNKNOWN {
+        if open.kind != RequestStay::Prompt && open.copies > 0 && open.lane != UNKNOWN {
             // The request for a lock or an upgrade is given up by a call, whose frame takes this.
             let op = &self.all[open.call].op;
-            let is_urgent = open.kind == Kind::Wait && !matches!(op, Op::Lock(_) | Op::Lease(_));
+            let is_urgent = open.kind == RequestStay::Wait
+                && !matches!(op, RequestOp::Lock(_) | RequestOp::Lease(_));
             self.cancel(open.lane, name, is_urgent, now);
         }
         self.remove_request(request)
@@ -370,7 +373,7 @@ impl Calls {
 
     pub(super) fn cancel(
         &mut self,
-        lane: Lane,
+        lane: LinkNumber,
         name: RequestName,
         is_urgent: bool,
         now: Timestamp,
@@ -392,11 +395,11 @@ impl Calls {
     pub(super) fn watched_until(&self, request: u32, now: Timestamp) -> Timestamp {
         let open = &self.requests[request as usize];
         match (open.kind, open.stage, open.bounces) {
-            (Kind::Watch, Stage::Taken, 0) if open.lane == OWN => now,
-            (Kind::Watch, Stage::Taken, 0) => {
+            (RequestStay::Watch, DeliveryStage::Taken, 0) if open.lane == OWN => now,
+            (RequestStay::Watch, DeliveryStage::Taken, 0) => {
                 (self.links[open.lane].pace.heard).saturating_plus(LONGEST_PAUSE * 2)
             }
-            (Kind::Watch, ..) => open.last_queued,
+            (RequestStay::Watch, ..) => open.last_queued,
             _ => Timestamp::ZERO,
         }
     }

@@ -8,16 +8,21 @@ use crate::routing::{Span, SpanMap};
 const CAPACITY: usize = 1 << 17;
 
 #[derive(Default)]
-pub(super) struct Routes {
+pub(super) struct LearnedRoutes {
     /// Nodes by their origins.
-    pub(super) nodes: Names,
+    pub(super) nodes: NodesBySpan,
     /// Nodes by the names under which they lead logs.
-    pub(super) leaders: Names,
+    pub(super) leaders: NodesBySpan,
 }
 
-impl Routes {
+impl LearnedRoutes {
     /// Takes what a node has said. Returns whether that has changed a leader.
-    pub(super) fn learn(&mut self, node: u64, said: &wire::Routes, takes_leaders: bool) -> bool {
+    pub(super) fn learn(
+        &mut self,
+        node: u64,
+        said: &wire::AnnouncedRoutes,
+        takes_leaders: bool,
+    ) -> bool {
         let mut has_new_leader = false;
         for (span, leader) in said.leaders.iter().filter(|_| takes_leaders) {
             has_new_leader |= self.leaders.learn(span, *leader);
@@ -31,9 +36,9 @@ impl Routes {
 
 /// Each span with a name of its node.
 #[derive(Default)]
-pub(super) struct Names(SpanMap<u64>);
+pub(super) struct NodesBySpan(SpanMap<u64>);
 
-impl Names {
+impl NodesBySpan {
     pub(super) fn at(&self, position: &[u8]) -> Option<u64> {
         Some(self.0.find(position)?.1)
     }

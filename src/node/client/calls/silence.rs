@@ -15,12 +15,12 @@
 
 use std::mem;
 
-use super::frames::Destination;
-use super::link::{Kind, OWN, SHORTEST_TIMEOUT, SentFrame, UNKNOWN};
-use super::requests::{Setback, Stage, spread};
+use super::frames::FrameDestination;
+use super::link::{OWN, RequestStay, SHORTEST_TIMEOUT, SentFrame, UNKNOWN};
+use super::requests::{DeliveryStage, Setback, spread};
 use super::{Calls, Moment};
 use crate::node::client::NEVER;
-use crate::node::wire::link::Lane;
+use crate::node::wire::link::LinkNumber;
 use crate::types::{Nanos, Timestamp};
 
 /// Between two keep-alives with waits for locks. A node withdraws those after three of these.
@@ -54,7 +54,7 @@ impl Calls {
         self.links.forget_idle();
     }
 
-    fn retry_lost_frames(&mut self, lane: Lane, moment: Moment<'_>) {
+    fn retry_lost_frames(&mut self, lane: LinkNumber, moment: Moment<'_>) {
         let now = moment.now;
         for frame in mem::take(&mut self.links[lane].frames) {
             let link = &mut self.links[lane];
@@ -82,7 +82,7 @@ impl Calls {
     }
 
     /// Lets the requests of a frame go again. False if it has none left.
-    fn retry_frame(&mut self, lane: Lane, mut frame: SentFrame, moment: Moment<'_>) -> bool {
+    fn retry_frame(&mut self, lane: LinkNumber, mut frame: SentFrame, moment: Moment<'_>) -> bool {
         let link = &mut self.links[lane];
         if !frame.cancelled.is_empty()
             && (link.has_requests() || moment.now.nanos_since(link.pace.heard) < NODE_MEMORY)
@@ -94,7 +94,8 @@ impl Calls {
         self.links.mark_ready(lane);
         let mut has_any = false;
         for name in frame.requests {
-            if (self.find(name)).is_some_and(|open| open.stage == Stage::Sent(frame.number)) {
+            if (self.find(name)).is_some_and(|open| open.stage == DeliveryStage::Sent(frame.number))
+            {
                 self.retry(name.slot, Setback::Lost, moment);
                 has_any = true;
             }
@@ -141,22 +142,22 @@ impl Calls {
     }
 
     /// The time between two keep-alives, if the link needs any.
-    fn keep_alive_pause(&self, lane: Lane, now: Timestamp) -> Option<Nanos> {
+    fn keep_alive_pause(&self, lane: LinkNumber, now: Timestamp) -> Option<Nanos> {
         let link = &self.links[lane];
         // A request that the node does not have yet is sent again anyway.
         let has_taken = |kind| {
             let mut requests = link.of_kind(kind).iter();
-            requests.any(|&request| self.requests[request as usize].stage == Stage::Taken)
+            requests.any(|&request| self.requests[request as usize].stage == DeliveryStage::Taken)
         };
-        let pause = if has_taken(Kind::Wait) {
+        let pause = if has_taken(RequestStay::Wait) {
             Some(WAIT_KEEP_ALIVE)
         } else {
-            (lane != OWN && has_taken(Kind::Watch)).then_some(WATCH_KEEP_ALIVE)
+            (lane != OWN && has_taken(RequestStay::Watch)).then_some(WATCH_KEEP_ALIVE)
         };
         pause.map(|pause| pause.max(link.pause(now)))
     }
 
-    fn keep_alive(&mut self, lane: Lane, moment: Moment<'_>) {
+    fn keep_alive(&mut self, lane: LinkNumber, moment: Moment<'_>) {
         let pause = self.keep_alive_pause(lane, moment.now);
         let next = |calls: &Self| {
             let pace = &calls.links[lane].pace;
@@ -182,20 +183,20 @@ impl Calls {
     }
 
     /// The requests whose node may have lost their shards, and the pause between their probes.
-    fn suspects(&mut self, lane: Lane, now: Timestamp) -> (Vec<u32>, Nanos) {
+    fn suspects(&mut self, lane: LinkNumber, now: Timestamp) -> (Vec<u32>, Nanos) {
         let link = &self.links[lane];
         let mut suspects = vec![];
         let mut pause = Nanos::MAX;
         let mut next = NEVER;
-        for &request in link.of_kind(Kind::Prompt) {
+        for &request in link.of_kind(RequestStay::Prompt) {
             let open = &self.requests[request as usize];
             let overdue = open
                 .last_sent
                 .saturating_plus(self.timeout_of(open, 0, now));
-            if open.stage == Stage::Taken && overdue <= now {
+            if open.stage == DeliveryStage::Taken && overdue <= now {
                 suspects.push(request);
                 pause = pause.min(self.timeout_of(open, link.search.probes, now));
-            } else if overdue > now && open.stage != Stage::Unsent {
+            } else if overdue > now && open.stage != DeliveryStage::Unsent {
                 next = next.min(overdue);
             }
         }
@@ -208,7 +209,7 @@ impl Calls {
         if let Some(interval) = self.keep_alive_pause(lane, now)
             && now.nanos_since(link.pace.heard) > interval.saturating_add(link.pace.timeout())
         {
-            for members in [Kind::Wait, Kind::Watch].map(|kind| link.of_kind(kind)) {
+            for members in [RequestStay::Wait, RequestStay::Watch].map(|kind| link.of_kind(kind)) {
                 suspects.extend(members.get(spread(link.search.turn, members.len())));
             }
             pause = pause.min(interval);
@@ -219,7 +220,7 @@ impl Calls {
         (suspects, pause)
     }
 
-    fn probe(&mut self, lane: Lane, moment: Moment<'_>) {
+    fn probe(&mut self, lane: LinkNumber, moment: Moment<'_>) {
         let now = moment.now;
         let (suspects, pause) = self.suspects(lane, now);
         let search = &mut self.links[lane].search;
@@ -245,11 +246,11 @@ impl Calls {
     /// The next address in the search for the node of a request.
     pub(super) fn probe_destination(
         &mut self,
-        lane: Lane,
+        lane: LinkNumber,
         request: u32,
         is_first: bool,
         moment: Moment<'_>,
-    ) -> Destination {
+    ) -> FrameDestination {
         let search = &mut self.links[lane].search;
         search.turn = search.turn.wrapping_add(1);
         search.awaits_routes = true;
@@ -265,7 +266,7 @@ impl Calls {
             3 => heard.or(own),
             _ => None,
         };
-        Destination {
+        FrameDestination {
             place,
             leader,
             is_in_doubt: true,

@@ -5,31 +5,31 @@ use std::collections::hash_map::Entry;
 use crate::engine::deadlock::{Candidate, choose, choose_to_pass};
 use crate::engine::seam::coordination::Place;
 use crate::error::Cycle;
-use crate::node::wire::waits::{Edge, Graph, Wait};
+use crate::node::wire::waits::{Edge, Graph, GraphWait};
 use crate::types::{HolderId, Token};
 
 /// See the head of this file.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct KnownWaits {
     /// The last wait of each holder, with the origin of its node.
-    waits: foldhash::HashMap<HolderId, (Wait, Option<u64>)>,
-    placeholders: foldhash::HashMap<HolderId, Vec<Wait>>,
+    waits: foldhash::HashMap<HolderId, (GraphWait, Option<u64>)>,
+    placeholders: foldhash::HashMap<HolderId, Vec<GraphWait>>,
     /// The holders that a walk has asked for: at a step, or for their placeholders.
     asked: foldhash::HashSet<(HolderId, Option<u64>)>,
 }
 
 /// A wait in a cycle.
-pub(super) struct Member {
-    pub(super) wait: Wait,
+pub(super) struct CycleWait {
+    pub(super) wait: GraphWait,
     /// Set if the next member holds another piece of its range than the one that it waits for.
-    placeholder: Option<Wait>,
+    placeholder: Option<GraphWait>,
     /// To the next member.
     edge: Edge,
 }
 
 /// The waiters of a cycle that have to be confirmed, each with the edge that it has to have. Those
 /// of the members come first.
-pub(super) fn waiters_of(cycle: &[Member]) -> impl Iterator<Item = (&Wait, Option<&Edge>)> {
+pub(super) fn waiters_of(cycle: &[CycleWait]) -> impl Iterator<Item = (&GraphWait, Option<&Edge>)> {
     let own = cycle.iter().map(|member| (&member.wait, member.own_edge()));
     let further = cycle
         .iter()
@@ -37,7 +37,7 @@ pub(super) fn waiters_of(cycle: &[Member]) -> impl Iterator<Item = (&Wait, Optio
     own.chain(further)
 }
 
-impl Member {
+impl CycleWait {
     fn own_edge(&self) -> Option<&Edge> {
         self.placeholder.is_none().then_some(&self.edge)
     }
@@ -45,16 +45,16 @@ impl Member {
 
 /// What one wait leads to.
 #[derive(Default)]
-pub(super) struct Walk {
+pub(super) struct WaitWalk {
     /// The shortest one through it. The wait that has closed it comes first.
-    pub(super) cycle: Option<Vec<Member>>,
+    pub(super) cycle: Option<Vec<CycleWait>>,
     /// The holders whose waits have yet to be read, and where.
     pub(super) unknown: Vec<(HolderId, Place)>,
     /// The origin of each node on the way, and a place there.
     pub(super) nodes: Vec<(u64, Place)>,
 }
 
-impl Known {
+impl KnownWaits {
     pub(super) fn add(&mut self, node: Option<u64>, graph: Graph) {
         for placeholder in graph.placeholders {
             self.placeholders
@@ -62,7 +62,7 @@ impl Known {
                 .or_default()
                 .push(placeholder);
         }
-        let order = |wait: &Wait| (wait.address.step, wait.arrived);
+        let order = |wait: &GraphWait| (wait.address.step, wait.arrived);
         for wait in graph.waits {
             match self.waits.entry(wait.id) {
                 Entry::Occupied(known) if order(&known.get().0) > order(&wait) => {}
@@ -72,13 +72,13 @@ impl Known {
     }
 
     /// Walks breadth first from the wait of that holder and step.
-    pub(super) fn walk(&mut self, id: HolderId, step: u64) -> Walk {
+    pub(super) fn walk(&mut self, id: HolderId, step: u64) -> WaitWalk {
         let since = |id, step| {
             self.waits
                 .get(&id)
                 .filter(|(own, _)| own.address.step >= step)
         };
-        let mut walk = Walk::default();
+        let mut walk = WaitWalk::default();
         let mut seen = foldhash::HashSet::default();
         // Each with the index of the one that has led to it.
         let mut reached: Vec<_> = since(id, step).map(|own| (own, None)).into_iter().collect();
@@ -117,14 +117,14 @@ impl Known {
     fn cycle<'w>(
         &self,
         mut next: HolderId,
-        waits: impl Iterator<Item = &'w Wait>,
-    ) -> Option<Vec<Member>> {
+        waits: impl Iterator<Item = &'w GraphWait>,
+    ) -> Option<Vec<CycleWait>> {
         let mut cycle = vec![];
         for wait in waits {
             let mut placeholders = self.placeholders.get(&wait.id).into_iter().flatten();
-            let has_edge = |waiter: &&Wait| waiter.edge_to(next).is_some();
+            let has_edge = |waiter: &&GraphWait| waiter.edge_to(next).is_some();
             let placeholder = placeholders.find(has_edge).filter(|_| !has_edge(&wait));
-            cycle.push(Member {
+            cycle.push(CycleWait {
                 wait: wait.clone(),
                 edge: placeholder.unwrap_or(wait).edge_to(next)?.clone(),
                 placeholder: placeholder.cloned(),
@@ -139,17 +139,17 @@ impl Known {
 }
 
 /// A sort key that is greatest for the last wait of a cycle. Only its last part is random.
-fn closing_order(wait: &Wait) -> impl Ord + use<> {
+fn closing_order(wait: &GraphWait) -> impl Ord + use<> {
     (wait.joined, wait.id.owner(), wait.key, wait.id)
 }
 
 /// Whether the second readings show the same waits, each for the same lock or waiter.
 pub(super) fn is_unchanged<'w>(
-    cycle: &[Member],
-    again: impl Iterator<Item = Option<&'w Wait>>,
+    cycle: &[CycleWait],
+    again: impl Iterator<Item = Option<&'w GraphWait>>,
 ) -> bool {
     waiters_of(cycle).zip(again).all(|((first, edge), again)| {
-        let facts = |wait: &Wait| {
+        let facts = |wait: &GraphWait| {
             let token = edge.and_then(|edge| Some(wait.edge_to(edge.to)?.token));
             (wait.address.step, wait.arrived, token)
         };
@@ -158,7 +158,7 @@ pub(super) fn is_unchanged<'w>(
 }
 
 /// How a cycle ends.
-pub(super) struct Remedy {
+pub(super) struct CycleRemedy {
     /// The index of the wait that ends.
     pub(super) at: usize,
     /// Its edge.
@@ -168,17 +168,17 @@ pub(super) struct Remedy {
 }
 
 /// Chooses as a manager does, by the rule of the wait that has closed the cycle.
-pub(super) fn remedy(cycle: &[Member]) -> Remedy {
+pub(super) fn remedy(cycle: &[CycleWait]) -> CycleRemedy {
     let is_behind: Vec<_> = cycle.iter().map(|own| own.edge.may_pass).collect();
     let waits = cycle.iter().map(|own| &own.wait);
     let mut error = None;
     let at = choose_to_pass(&is_behind).unwrap_or_else(|| {
-        let candidate = |wait: &Wait| Candidate {
+        let candidate = |wait: &GraphWait| Candidate {
             age: wait.age,
             owner: wait.id.owner(),
             standing: wait.standing,
         };
-        let may_fail = |wait: &Wait| (!wait.standing.is_spared).then(|| candidate(wait));
+        let may_fail = |wait: &GraphWait| (!wait.standing.is_spared).then(|| candidate(wait));
         let candidates: Vec<_> = waits.clone().map(may_fail).collect();
         let victim = choose(cycle[0].wait.standing.rule, &candidates);
         let mut waits: Vec<_> = waits.map(|own| (own.id.owner(), own.key)).collect();
@@ -187,5 +187,5 @@ pub(super) fn remedy(cycle: &[Member]) -> Remedy {
         victim
     });
     let next = cycle[at].own_edge().map(|edge| (edge.to, edge.token));
-    Remedy { at, next, error }
+    CycleRemedy { at, next, error }
 }

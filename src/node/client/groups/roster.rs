@@ -5,17 +5,17 @@ use std::sync::Weak;
 
 use crate::engine::seam::coordination::{Place, Target};
 use crate::node::client::NEVER;
-use crate::node::client::chores::{Deadline, Member, TermChecks};
-use crate::node::client::holder::{Holder, State};
-use crate::node::wire::Item;
-use crate::node::wire::leases::Part;
+use crate::node::client::chores::{Deadline, GroupPlace, TermChecks};
+use crate::node::client::holder::{CoordinatedHolder, HolderState};
+use crate::node::wire::RequestItem;
+use crate::node::wire::leases::GroupPart;
 use crate::queue::Signal;
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::types::{Key, Tick, Timestamp};
 
 /// The key of a member, and the number of its id.
-type Name = (Key, u64);
+type GroupedLeaseKey = (Key, u64);
 
 /// The members that a shard has found in one incarnation of its part.
 pub(in crate::node::client) struct Cohort {
@@ -23,24 +23,24 @@ pub(in crate::node::client) struct Cohort {
     pub(in crate::node::client) incarnation: u64,
     /// None of its members is among so many first departures.
     pub(in crate::node::client) seen: u64,
-    pub(in crate::node::client) members: BTreeMap<Name, Arc<Holder>>,
+    pub(in crate::node::client) members: BTreeMap<GroupedLeaseKey, Arc<CoordinatedHolder>>,
 }
 
 pub(in crate::node::client) struct Loose {
-    pub(in crate::node::client) holder: Arc<Holder>,
+    pub(in crate::node::client) holder: Arc<CoordinatedHolder>,
     /// The number of the last heartbeat that has named it, or 0.
     pub(super) named_by: u64,
 }
 
-pub(in crate::node::client) struct Asking {
-    pub(in crate::node::client) holder: Arc<Holder>,
+pub(in crate::node::client) struct AskingLease {
+    pub(in crate::node::client) holder: Arc<CoordinatedHolder>,
     pub(in crate::node::client) place: Place,
     /// The deadline of the session that its request has carried.
     carried: Tick,
 }
 
 /// What a shard has said of a lease that is in its part, in the times of this node.
-pub(super) struct Admission<'a> {
+pub(super) struct CohortAdmission<'a> {
     pub(super) shard: &'a Span,
     pub(super) incarnation: u64,
     pub(super) departures: u64,
@@ -50,18 +50,18 @@ pub(super) struct Admission<'a> {
 }
 
 /// See the head of this file.
-pub(in crate::node::client) struct Roster {
+pub(in crate::node::client) struct GroupRoster {
     /// None of them is empty.
     pub(in crate::node::client) cohorts: BTreeMap<Span, Cohort>,
-    pub(in crate::node::client) loose: BTreeMap<Name, Loose>,
+    pub(in crate::node::client) loose: BTreeMap<GroupedLeaseKey, Loose>,
     /// No loose member that limits the group's deadline ends before this.
     loose_until: Timestamp,
-    pub(in crate::node::client) asking: BTreeMap<Name, Asking>,
+    pub(in crate::node::client) asking: BTreeMap<GroupedLeaseKey, AskingLease>,
     /// The number of members that are loose or in a cohort.
     pub(in crate::node::client) len: usize,
     /// Those of them that have a further hold of a lease.
-    pub(in crate::node::client) further_holds: BTreeSet<Name>,
-    pub(super) strays: Vec<Item>,
+    pub(in crate::node::client) further_holds: BTreeSet<GroupedLeaseKey>,
+    pub(super) strays: Vec<RequestItem>,
     /// The number of the last heartbeat or check that has begun. They count from 1.
     pub(super) round: u64,
     /// The latest deadline that a heartbeat of a session has asked for.
@@ -74,13 +74,13 @@ pub(in crate::node::client) struct Roster {
     pub(in crate::node::client) watches: Vec<Weak<Signal>>,
 }
 
-impl State {
-    fn name(&self) -> Option<Name> {
+impl HolderState {
+    fn name(&self) -> Option<GroupedLeaseKey> {
         Some((self.chores.member()?.key, self.id.number()))
     }
 
-    fn enrol(&mut self, key: Key) -> Name {
-        self.chores.plan_mut().member = Some(Member {
+    fn enrol(&mut self, key: Key) -> GroupedLeaseKey {
+        self.chores.plan_mut().member = Some(GroupPlace {
             key,
             cohort: None,
             cap: NEVER,
@@ -95,16 +95,16 @@ impl State {
     }
 }
 
-impl Holder {
+impl CoordinatedHolder {
     /// The limit that it sets to the deadline of its group while it is loose. A lease with a
     /// `max_hold` may end before its session.
-    fn limit_in(&self, state: &State) -> Timestamp {
+    fn limit_in(&self, state: &HolderState) -> Timestamp {
         let may_end = self.session().is_some() && self.has_max_hold();
         if may_end { NEVER } else { state.until }
     }
 }
 
-impl Roster {
+impl GroupRoster {
     pub(in crate::node::client) fn new() -> Self {
         Self {
             cohorts: BTreeMap::new(),
@@ -142,11 +142,11 @@ impl Roster {
 
     pub(in crate::node::client) fn add_asking(
         &mut self,
-        holder: &Arc<Holder>,
+        holder: &Arc<CoordinatedHolder>,
         target: &Target,
         carried: Tick,
     ) {
-        let asking = Asking {
+        let asking = AskingLease {
             holder: Arc::clone(holder),
             place: target.place.clone(),
             carried,
@@ -156,7 +156,7 @@ impl Roster {
     }
 
     /// False if the lease has ended, or is not renewed any more.
-    pub(super) fn add_loose(&mut self, holder: &Arc<Holder>) -> bool {
+    pub(super) fn add_loose(&mut self, holder: &Arc<CoordinatedHolder>) -> bool {
         let mut state = holder.state.lock();
         if state.chores.member().is_some() {
             drop(state);
@@ -174,14 +174,19 @@ impl Roster {
         true
     }
 
-    fn put_loose(&mut self, name: Name, holder: &Arc<Holder>, state: &State) {
+    fn put_loose(
+        &mut self,
+        name: GroupedLeaseKey,
+        holder: &Arc<CoordinatedHolder>,
+        state: &HolderState,
+    ) {
         self.loose_until = self.loose_until.min(holder.limit_in(state));
         let holder = Arc::clone(holder);
         let named_by = 0;
         self.loose.insert(name, Loose { holder, named_by });
     }
 
-    fn take_loose(&mut self, name: Name) -> Option<Arc<Holder>> {
+    fn take_loose(&mut self, name: GroupedLeaseKey) -> Option<Arc<CoordinatedHolder>> {
         let loose = self.loose.remove(&name)?;
         if self.loose.is_empty() {
             self.loose_until = NEVER;
@@ -189,7 +194,11 @@ impl Roster {
         Some(loose.holder)
     }
 
-    fn take_from_cohort(&mut self, name: Name, shard: &Span) -> Option<Arc<Holder>> {
+    fn take_from_cohort(
+        &mut self,
+        name: GroupedLeaseKey,
+        shard: &Span,
+    ) -> Option<Arc<CoordinatedHolder>> {
         let members = &mut self.cohorts.get_mut(shard)?.members;
         let holder = members.remove(&name);
         if members.is_empty() {
@@ -198,7 +207,7 @@ impl Roster {
         holder
     }
 
-    pub(super) fn loosen(&mut self, holder: &Arc<Holder>) {
+    pub(super) fn loosen(&mut self, holder: &Arc<CoordinatedHolder>) {
         let mut state = holder.state.lock();
         if let Some(name) = state.name()
             && let Some(cohort) = state.leave_cohort()
@@ -209,7 +218,11 @@ impl Roster {
     }
 
     /// Loosens the cohorts whose deadline, or the `limit`, has passed. Returns their members.
-    pub(super) fn loosen_lapsed(&mut self, limit: Timestamp, now: Timestamp) -> Vec<Arc<Holder>> {
+    pub(super) fn loosen_lapsed(
+        &mut self,
+        limit: Timestamp,
+        now: Timestamp,
+    ) -> Vec<Arc<CoordinatedHolder>> {
         let cohorts = self.cohorts.values();
         let lapsed = cohorts.filter(|cohort| cohort.deadline.get().min(limit) <= now);
         let holders: Vec<_> =
@@ -222,7 +235,7 @@ impl Roster {
     }
 
     /// Returns the reference that the roster has had.
-    pub(super) fn remove(&mut self, holder: &Holder) -> Option<Arc<Holder>> {
+    pub(super) fn remove(&mut self, holder: &CoordinatedHolder) -> Option<Arc<CoordinatedHolder>> {
         let mut state = holder.state.lock();
         let name = state.name()?;
         let cohort = state.leave_cohort();
@@ -237,20 +250,20 @@ impl Roster {
     }
 
     /// Whether a heartbeat has asked for a later deadline than the request of that member.
-    pub(super) fn is_behind(&self, holder: &Holder) -> bool {
+    pub(super) fn is_behind(&self, holder: &CoordinatedHolder) -> bool {
         let name = holder.state.lock().name();
         let asking = name.and_then(|name| self.asking.get(&name));
         asking.is_some_and(|own| own.carried < self.promised)
     }
 
     /// The deadline that a member has yet to ask for, if it is still asking after its grant.
-    pub(in crate::node::client) fn missed_by(&self, holder: &Holder) -> Option<Tick> {
+    pub(in crate::node::client) fn missed_by(&self, holder: &CoordinatedHolder) -> Option<Tick> {
         let name = holder.state.lock().name()?;
         self.asking.contains_key(&name).then_some(self.promised)
     }
 
     /// Whether a lease of which its shard has said this would join a cohort that is there.
-    pub(super) fn has_cohort_for(&self, admission: &Admission<'_>) -> bool {
+    pub(super) fn has_cohort_for(&self, admission: &CohortAdmission<'_>) -> bool {
         self.cohorts.get(admission.shard).is_some_and(|cohort| {
             cohort.incarnation == admission.incarnation && cohort.seen <= admission.departures
         })
@@ -259,8 +272,8 @@ impl Roster {
     /// Takes an answer for a member that is asking or loose (invariant 1).
     pub(super) fn admit(
         &mut self,
-        holder: &Arc<Holder>,
-        admission: Option<&Admission<'_>>,
+        holder: &Arc<CoordinatedHolder>,
+        admission: Option<&CohortAdmission<'_>>,
         is_further_hold: bool,
     ) {
         let mut state = holder.state.lock();
@@ -282,7 +295,7 @@ impl Roster {
             self.further_holds.insert(name);
         }
         // Of two incarnations, only the next heartbeat tells the later one.
-        let fits = |own: &&Admission<'_>| {
+        let fits = |own: &&CohortAdmission<'_>| {
             !self.cohorts.contains_key(own.shard) || self.has_cohort_for(own)
         };
         let Some(admission) = admission.filter(fits) else {
@@ -313,9 +326,9 @@ impl Roster {
     pub(super) fn confirm(
         &mut self,
         deadline: &Arc<Deadline>,
-        part: &Part,
+        part: &GroupPart,
         until: Timestamp,
-    ) -> Vec<Arc<Holder>> {
+    ) -> Vec<Arc<CoordinatedHolder>> {
         let cohort = self.cohorts.get_mut(&deadline.shard);
         let Some(cohort) = cohort.filter(|own| Arc::ptr_eq(&own.deadline, deadline)) else {
             return vec![];

@@ -3,19 +3,19 @@
 
 use std::time::Duration;
 
-use super::Group;
-use super::roster::Admission;
+use super::LeaseGroup;
+use super::roster::CohortAdmission;
 use crate::engine::seam::coordination::{Confirmation, Confirmed, Place};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
-use crate::node::client::batches::{Answers, Batch};
+use crate::node::client::batches::{BatchOutcomes, NodeBatch};
 use crate::node::client::caller::Caller;
-use crate::node::client::calls::Outcome;
+use crate::node::client::calls::ItemOutcome;
 use crate::node::client::chores::{Deadline, TermChecks};
-use crate::node::client::holder::Holder;
+use crate::node::client::holder::CoordinatedHolder;
 use crate::node::client::{Coordinator, NEVER};
-use crate::node::wire::leases::{Heartbeat, LeaseOp};
-use crate::node::wire::{Found, Item, Op};
+use crate::node::wire::leases::{LeaseOp, PartHeartbeat};
+use crate::node::wire::{OpResult, RequestItem, RequestOp};
 use crate::sync::{Arc, Mutex};
 use crate::table::FIRST_HOLD;
 use crate::types::{Nanos, Tick, Timestamp};
@@ -24,7 +24,7 @@ use crate::types::{Nanos, Tick, Timestamp};
 type Answered = Result<bool, TransactionError>;
 
 /// Adds up the results of several calls for one caller. The thread that begins them counts as one.
-pub(in crate::node::client) struct Tally(Mutex<Sum>);
+pub(in crate::node::client) struct RoundTally(Mutex<Sum>);
 
 struct Sum {
     open: usize,
@@ -32,7 +32,7 @@ struct Sum {
     caller: Option<Caller>,
 }
 
-impl Tally {
+impl RoundTally {
     pub(in crate::node::client) fn new() -> (Confirmation, Self) {
         let (answer, caller) = Caller::new();
         let sum = Sum {
@@ -69,21 +69,21 @@ fn both(one: Answered, other: Answered) -> Answered {
 }
 
 /// See the head of this file.
-pub(in crate::node::client) struct Round {
-    group: Arc<Group>,
+pub(in crate::node::client) struct HeartbeatRound {
+    group: Arc<LeaseGroup>,
     ttl: Option<Duration>,
     /// The deadline that a session has once all shards have answered.
     deadline: Option<Tick>,
-    tally: Tally,
+    tally: RoundTally,
 }
 
-impl Round {
+impl HeartbeatRound {
     pub(in crate::node::client) fn new(
-        group: &Arc<Group>,
+        group: &Arc<LeaseGroup>,
         ttl: Option<Duration>,
         deadline: Option<Tick>,
     ) -> (Confirmation, Arc<Self>) {
-        let (answer, tally) = Tally::new();
+        let (answer, tally) = RoundTally::new();
         let group = Arc::clone(group);
         let round = Self {
             group,
@@ -107,7 +107,7 @@ impl Round {
         drop(roster);
         self.keep_asking(coordinator, asking, &cohorts);
         group.take_out(coordinator, strays);
-        let op = Op::Lease(LeaseOp::KeepGroup(group.heartbeat(self.ttl)));
+        let op = RequestOp::Lease(LeaseOp::KeepGroup(group.heartbeat(self.ttl)));
         let entries = cohorts.into_iter().map(|(deadline, seen)| {
             let item = group.item_at(coordinator, Place::of(deadline.shard.clone()), seen);
             (deadline, vec![item])
@@ -135,8 +135,8 @@ impl Round {
         places.retain(|own| (coordinator.node_at(own.start())).is_none_or(|at| nodes.insert(at)));
         let items = places.into_iter();
         let entries = items.map(|place| ((), vec![self.group.item_at(coordinator, place, 0)]));
-        let op = Op::Lease(LeaseOp::KeepGroup(self.group.heartbeat(self.ttl)));
-        for batch in Batch::for_each_node(coordinator, entries) {
+        let op = RequestOp::Lease(LeaseOp::KeepGroup(self.group.heartbeat(self.ttl)));
+        for batch in NodeBatch::for_each_node(coordinator, entries) {
             let group = Arc::clone(&self.group);
             batch.send(coordinator, op.clone(), move |coordinator, answers| {
                 group.notice_end(coordinator, answers);
@@ -168,11 +168,11 @@ impl Round {
     fn send<T: Send + Sync + 'static>(
         self: &Arc<Self>,
         coordinator: &Arc<Coordinator>,
-        op: &Op,
-        entries: impl Iterator<Item = (T, Vec<Item>)>,
-        take: fn(&Arc<Self>, &Arc<Coordinator>, &Answers<'_, T>) -> Answered,
+        op: &RequestOp,
+        entries: impl Iterator<Item = (T, Vec<RequestItem>)>,
+        take: fn(&Arc<Self>, &Arc<Coordinator>, &BatchOutcomes<'_, T>) -> Answered,
     ) {
-        for batch in Batch::for_each_node(coordinator, entries) {
+        for batch in NodeBatch::for_each_node(coordinator, entries) {
             let this = Arc::clone(self);
             self.tally.begin();
             batch.send(coordinator, op.clone(), move |coordinator, answers| {
@@ -190,13 +190,13 @@ impl Round {
     fn confirm_cohorts(
         self: &Arc<Self>,
         coordinator: &Arc<Coordinator>,
-        answers: &Answers<'_, Arc<Deadline>>,
+        answers: &BatchOutcomes<'_, Arc<Deadline>>,
     ) -> Answered {
         let mut answered = Ok(true);
         let mut has_loosened = false;
         for (deadline, _, outcomes) in answers.each() {
             let outcome = &outcomes[0];
-            let Ok(Found::Part(part)) = &outcome.result else {
+            let Ok(OpResult::Part(part)) = &outcome.result else {
                 answered = Err(TransactionError::Unanswered);
                 continue;
             };
@@ -205,7 +205,7 @@ impl Round {
             let loosened = roster.confirm(deadline, part, outcome.until);
             has_loosened |= !roster.loose.is_empty();
             drop(roster);
-            loosened.iter().for_each(Holder::review);
+            loosened.iter().for_each(CoordinatedHolder::review);
             if let Some(ttl) = self.ttl {
                 (self.group).note_terms(coordinator, outcome, outcome.until, nanos(ttl));
             }
@@ -219,7 +219,7 @@ impl Round {
     fn confirm_loose(
         self: &Arc<Self>,
         coordinator: &Arc<Coordinator>,
-        answers: &Answers<'_, Arc<Holder>>,
+        answers: &BatchOutcomes<'_, Arc<CoordinatedHolder>>,
     ) -> Answered {
         let mut answered = Ok(true);
         for (holder, items, outcomes) in answers.each() {
@@ -256,18 +256,18 @@ impl Round {
     }
 }
 
-impl Group {
-    fn heartbeat(&self, ttl: Option<Duration>) -> Heartbeat {
+impl LeaseGroup {
+    fn heartbeat(&self, ttl: Option<Duration>) -> PartHeartbeat {
         let is_automatic = self.session.is_none();
-        Heartbeat { ttl, is_automatic }
+        PartHeartbeat { ttl, is_automatic }
     }
 
-    pub(in crate::node::client) fn op_by_name(&self, ttl: Option<Duration>) -> Op {
-        Op::Lease(LeaseOp::KeepLease(self.heartbeat(ttl), self.id.number()))
+    pub(in crate::node::client) fn op_by_name(&self, ttl: Option<Duration>) -> RequestOp {
+        RequestOp::Lease(LeaseOp::KeepLease(self.heartbeat(ttl), self.id.number()))
     }
 
     /// Ends a session that a shard has called over: an operator has ended it there.
-    fn notice_end<T>(&self, coordinator: &Arc<Coordinator>, answers: &Answers<'_, T>) {
+    fn notice_end<T>(&self, coordinator: &Arc<Coordinator>, answers: &BatchOutcomes<'_, T>) {
         let mut errors = (answers.each()).filter_map(|(.., own)| own[0].result.as_ref().err());
         if let Some(session) = &self.session
             && errors.any(|error| **error == AcquireError::SessionOver)
@@ -279,16 +279,16 @@ impl Group {
     /// Takes the outcome of a call that has named a member.
     pub(in crate::node::client) fn take_by_name(
         self: &Arc<Self>,
-        holder: &Arc<Holder>,
+        holder: &Arc<CoordinatedHolder>,
         ttl: Option<Duration>,
-        items: &[Item],
-        outcome: &Outcome,
+        items: &[RequestItem],
+        outcome: &ItemOutcome,
     ) -> Result<Confirmed, TransactionError> {
         let mut of_lease = outcome.clone();
-        if let Ok(Found::Hold(hold)) = &outcome.result {
-            of_lease.result = Ok(Found::Leases([hold.lease.clone()].into()));
+        if let Ok(OpResult::Hold(hold)) = &outcome.result {
+            of_lease.result = Ok(OpResult::Leases([hold.lease.clone()].into()));
         }
-        let confirmed = holder.end_call(&Op::Confirm(ttl), items, &[of_lease])?;
+        let confirmed = holder.end_call(&RequestOp::Confirm(ttl), items, &[of_lease])?;
         self.admit(holder, outcome, ttl.map_or(Nanos::ZERO, nanos), false);
         Ok(confirmed)
     }
@@ -298,17 +298,17 @@ impl Group {
     /// After a grant, the member goes on asking if a heartbeat may have missed its shard.
     pub(in crate::node::client) fn admit(
         self: &Arc<Self>,
-        holder: &Arc<Holder>,
-        outcome: &Outcome,
+        holder: &Arc<CoordinatedHolder>,
+        outcome: &ItemOutcome,
         ttl: Nanos,
         is_grant: bool,
     ) {
-        let Ok(Found::Hold(hold)) = &outcome.result else {
+        let Ok(OpResult::Hold(hold)) = &outcome.result else {
             return;
         };
         let coordinator = &holder.coordinator;
         let end = |lasts| coordinator.drift.end(outcome.sent, lasts);
-        let admission = hold.standing.as_ref().map(|standing| Admission {
+        let admission = hold.standing.as_ref().map(|standing| CohortAdmission {
             shard: &standing.shard,
             incarnation: standing.incarnation,
             departures: standing.departures,
@@ -336,7 +336,7 @@ impl Group {
     fn note_terms(
         self: &Arc<Self>,
         coordinator: &Arc<Coordinator>,
-        outcome: &Outcome,
+        outcome: &ItemOutcome,
         until: Timestamp,
         ttl: Nanos,
     ) {
@@ -352,11 +352,11 @@ impl Group {
     }
 
     /// Asks the shards to take these strays out of their parts (invariant 2).
-    fn take_out(&self, coordinator: &Arc<Coordinator>, strays: Vec<Item>) {
+    fn take_out(&self, coordinator: &Arc<Coordinator>, strays: Vec<RequestItem>) {
         debug_assert!(self.session.is_none() || strays.is_empty());
         let entries = strays.into_iter().map(|item| ((), vec![item]));
-        for batch in Batch::for_each_node(coordinator, entries) {
-            let op = Op::Lease(LeaseOp::LeaveGroup);
+        for batch in NodeBatch::for_each_node(coordinator, entries) {
+            let op = RequestOp::Lease(LeaseOp::LeaveGroup);
             batch.send(coordinator, op, |coordinator, answers| {
                 for ((), items, outcomes) in answers.each() {
                     if matches!(&outcomes[0].result, Err(own) if **own == AcquireError::Unanswered)

@@ -21,20 +21,20 @@ use super::{FIRST_WINDOW, Locking};
 use crate::engine::seam::coordination::{Place, Target};
 use crate::error::AcquireError;
 use crate::node::client::NEVER;
-use crate::node::client::holder::Holder;
+use crate::node::client::holder::CoordinatedHolder;
 use crate::node::client::timers::race;
 use crate::node::client::watching::Stir;
-use crate::node::wire::{Found, Item, Op};
+use crate::node::wire::{OpResult, RequestItem, RequestOp};
 
 /// After this, the placeholders get their keepers. A node drops them after several times as long.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause after a refusal.
 const MOST_TICKS: u32 = 16;
 
-impl Holder {
+impl CoordinatedHolder {
     /// Keeps the placeholders of a range, by one request that waits for each piece. Ends only when
     /// the node is dropped.
-    async fn keep_places(&self, whole: Item, since: u64) -> Result<(), AcquireError> {
+    async fn keep_places(&self, whole: RequestItem, since: u64) -> Result<(), AcquireError> {
         let coordinator = &self.coordinator;
         (coordinator.sleep_until(coordinator.now().saturating_add(PAUSE))).await;
         let mut keepers = vec![Box::pin(self.keep_place(whole, since))];
@@ -55,11 +55,15 @@ impl Holder {
     }
 
     /// Keeps the placeholder of one piece. Returns its parts, if it lies in several shards.
-    async fn keep_place(&self, piece: Item, since: u64) -> Result<Vec<Item>, AcquireError> {
+    async fn keep_place(
+        &self,
+        piece: RequestItem,
+        since: u64,
+    ) -> Result<Vec<RequestItem>, AcquireError> {
         let coordinator = &self.coordinator;
         let items = [piece];
         loop {
-            let op = Op::KeepPlace { since, waits: true };
+            let op = RequestOp::KeepPlace { since, waits: true };
             let mut call = coordinator.call(op, None, &items, coordinator.call_timeout());
             let outcomes = poll_fn(|context| {
                 let outcomes = call.poll_until(NEVER, context);
@@ -69,7 +73,7 @@ impl Holder {
                 }
                 outcomes.map(Option::unwrap_or_default)
             });
-            if let Some(Ok(Found::Borders(borders))) = outcomes.await.pop().map(|own| own.result)
+            if let Some(Ok(OpResult::Borders(borders))) = outcomes.await.pop().map(|own| own.result)
                 && let spans = items[0].target.place.divide(&borders)
                 && spans.len() > 1
             {
@@ -89,7 +93,7 @@ impl Holder {
 
 impl Locking<'_> {
     /// Locks the pieces into which the range of that item was divided.
-    pub(super) async fn lock_pieces(&mut self, whole: Item) -> Result<(), AcquireError> {
+    pub(super) async fn lock_pieces(&mut self, whole: RequestItem) -> Result<(), AcquireError> {
         let holder = self.holder;
         let coordinator = &holder.coordinator;
         if self.try_together(1).await? && self.try_rest(usize::MAX).await? {
@@ -99,12 +103,12 @@ impl Locking<'_> {
         let since = holder.turn_for(&mut holder.state.lock(), &whole).since;
         self.give_back(first).await?;
         let step = holder.take_step();
-        let items = [Item { step, ..whole }];
+        let items = [RequestItem { step, ..whole }];
         self.placeholders = Some(Box::new(items[0].clone()));
         let _withdrawal = guard(items.to_vec(), |items| {
             holder.send_rollback(holder.state.lock(), step..step + 1, items);
         });
-        let op = Op::KeepPlace {
+        let op = RequestOp::KeepPlace {
             since,
             waits: false,
         };

@@ -1,18 +1,18 @@
 //! One step of a holder on one shard. A holder may have millions, and keeps them for long. So this
-//! has only what differs among them, and makes an [`Item`] for each call.
+//! has only what differs among them, and makes a [`RequestItem`] for each call.
 
 use std::time::Duration;
 
 use crate::engine::seam::coordination::{Bounds, Detail, Place, Target};
-use crate::node::client::calls::Outcome;
+use crate::node::client::calls::ItemOutcome;
 use crate::node::stored_record::HolderKind;
-use crate::node::wire::{Found, Item, Seen};
+use crate::node::wire::{LastAnswer, OpResult, RequestItem};
 use crate::sync::Arc;
 use crate::types::{HolderId, Key, Mode, Timestamp, Token};
 
 /// What all items of a holder have in common.
 #[derive(Clone, Copy)]
-pub(crate) struct Head {
+pub(crate) struct ItemHead {
     pub(crate) id: HolderId,
     pub(crate) ttl: Duration,
     pub(crate) kind: HolderKind,
@@ -70,7 +70,7 @@ impl Site {
 
 /// See the head of this file.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(crate) struct Lock {
+pub(crate) struct StepLock {
     key: PackedKey,
     site: Site,
     /// Or the number of a hold, if it `names_hold`.
@@ -89,7 +89,7 @@ pub(crate) struct Lock {
     /// Calls with a higher number have begun after `until` was set.
     noted: u64,
     /// It has no token if no summary can stand for the lock.
-    seen: Seen,
+    seen: LastAnswer,
     pub(super) presence: Presence,
     /// It belongs to the first grant of its key.
     pub(super) is_first: bool,
@@ -100,15 +100,15 @@ pub(crate) struct Lock {
     pub(crate) is_by_token: bool,
 }
 
-const UNSEEN: Seen = Seen {
+const UNSEEN: LastAnswer = LastAnswer {
     node: 0,
     token: Token::NONE,
 };
 
-impl Lock {
+impl StepLock {
     /// The note of a request that is about to be sent.
     #[inline]
-    pub(super) fn asked(item: &Item) -> Self {
+    pub(super) fn asked(item: &RequestItem) -> Self {
         Self {
             key: PackedKey(item.target.key),
             site: Site::of(&item.target),
@@ -182,18 +182,18 @@ impl Lock {
     }
 
     #[inline]
-    pub(crate) fn seen(&self) -> Option<Seen> {
+    pub(crate) fn seen(&self) -> Option<LastAnswer> {
         (self.seen.token != Token::NONE).then_some(self.seen)
     }
 
     #[inline]
-    pub(crate) fn set_seen(&mut self, seen: Option<Seen>) {
+    pub(crate) fn set_seen(&mut self, seen: Option<LastAnswer>) {
         self.seen = seen.unwrap_or(UNSEEN);
     }
 
     #[inline]
-    pub(crate) fn item(&self, head: Head) -> Item {
-        Item {
+    pub(crate) fn item(&self, head: ItemHead) -> RequestItem {
+        RequestItem {
             id: head.id,
             kind: head.kind,
             ttl: head.ttl,
@@ -211,18 +211,18 @@ impl Lock {
 
     /// Takes the reply that has granted it with that token.
     #[inline]
-    pub(crate) fn note_grant(&mut self, token: Token, outcome: &Outcome) {
+    pub(crate) fn note_grant(&mut self, token: Token, outcome: &ItemOutcome) {
         self.token = token;
         self.newest = token;
         self.until = outcome.until;
         self.noted = outcome.call;
         self.is_provisional = outcome.is_provisional;
-        self.set_seen(outcome.node.map(|node| Seen { node, token }));
+        self.set_seen(outcome.node.map(|node| LastAnswer { node, token }));
     }
 
     /// Takes a later deadline, or an earlier one if the lock was shortened on its shard.
     #[inline]
-    pub(crate) fn note(&mut self, outcome: &Outcome, number: u64, is_transaction: bool) {
+    pub(crate) fn note(&mut self, outcome: &ItemOutcome, number: u64, is_transaction: bool) {
         self.is_provisional &= outcome.is_provisional;
         let is_shortened = outcome.call > self.noted && outcome.at_most < self.until;
         if is_shortened || outcome.until > self.until {
@@ -230,7 +230,7 @@ impl Lock {
             self.noted = number;
         }
         let token = match outcome.result {
-            Ok(Found::Lock(_, token)) => Some(token),
+            Ok(OpResult::Lock(_, token)) => Some(token),
             _ => self.seen().map(|seen| seen.token),
         };
         let token = token.filter(|_| !self.names_hold);
@@ -241,6 +241,6 @@ impl Lock {
             self.newest = self.newest.max(token);
         }
         let seen = outcome.node.zip(token);
-        self.set_seen(seen.map(|(node, token)| Seen { node, token }));
+        self.set_seen(seen.map(|(node, token)| LastAnswer { node, token }));
     }
 }

@@ -7,27 +7,27 @@ use std::task::Waker;
 use parking_lot::Mutex;
 
 use crate::node::cluster::SessionId;
-use crate::node::{Journal, Span};
+use crate::node::{JournalHandle, Span};
 
 /// A member's journal, and the state that the worker and the writer share.
-pub(crate) struct Writer {
-    pub(in crate::node) journal: Journal,
+pub(crate) struct MemberJournal {
+    pub(in crate::node) journal: JournalHandle,
     /// No other lock is taken under this one.
-    pub(crate) control: Mutex<Control>,
+    pub(crate) control: Mutex<WriterControl>,
 }
 
 #[derive(Default)]
-pub(crate) struct Control {
+pub(crate) struct WriterControl {
     pub(crate) session: Option<SessionId>,
     /// The last session whose stream has got its first base.
     pub(crate) begun: Option<SessionId>,
     pub(crate) is_running: bool,
-    pub(crate) commands: Vec<Command>,
+    pub(crate) commands: Vec<WriterCommand>,
     pub(crate) is_ended: bool,
     pub(crate) waker: Option<Waker>,
 }
 
-pub(crate) enum Command {
+pub(crate) enum WriterCommand {
     /// No member will read that span from this stream. The next base leaves it out.
     Forget(Span),
     /// The shard has left. If its next owner dies, another one reads it from this stream.
@@ -41,15 +41,15 @@ pub(crate) enum Command {
     },
 }
 
-impl Writer {
-    pub(in crate::node) fn new(journal: Journal) -> Self {
+impl MemberJournal {
+    pub(in crate::node) fn new(journal: JournalHandle) -> Self {
         Self {
             journal,
             control: Mutex::default(),
         }
     }
 
-    fn update(&self, change: impl FnOnce(&mut Control)) {
+    fn update(&self, change: impl FnOnce(&mut WriterControl)) {
         let mut control = self.control.lock();
         change(&mut control);
         let waker = control.waker.take();
@@ -78,7 +78,7 @@ impl Writer {
         });
     }
 
-    pub(crate) fn submit(&self, mut commands: Vec<Command>) {
+    pub(crate) fn submit(&self, mut commands: Vec<WriterCommand>) {
         if !commands.is_empty() {
             self.update(|control| control.commands.append(&mut commands));
         }

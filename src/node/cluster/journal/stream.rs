@@ -23,11 +23,11 @@
 //! | 1 | a span | forgets it |
 //! | 2 | a span | stops its time until its next epoch |
 
-use crate::node::bytes::{Reader, append_string};
+use crate::node::bytes::{ByteReader, append_string};
 use crate::node::cluster::map::format::{decode_span, encode_span, flag};
 use crate::node::cluster::map::log::checksum;
 use crate::node::cluster::{MAX_VALUE, SessionId, Store, StoreError};
-use crate::node::{Journal, Node, ShardError, Span};
+use crate::node::{JournalHandle, Node, ShardError, Span};
 use crate::types::{Nanos, Timestamp};
 
 const FORMAT: u8 = 1;
@@ -51,15 +51,15 @@ const TAILS_DURING_MOVES: usize = 3;
 const RECORD_COST: usize = 1 << 10;
 
 #[derive(Default)]
-pub(crate) struct Change {
+pub(crate) struct StreamChange {
     bytes: Vec<u8>,
     is_base: bool,
     adopted_bytes: usize,
     has_departure: bool,
 }
 
-impl Change {
-    pub(in crate::node) fn base(journal: &Journal) -> Result<Self, ShardError> {
+impl StreamChange {
+    pub(in crate::node) fn base(journal: &JournalHandle) -> Result<Self, ShardError> {
         let mut base = Self {
             is_base: true,
             ..Self::default()
@@ -102,7 +102,7 @@ impl Change {
 }
 
 /// The end of the stream that a member writes.
-pub(crate) struct Stream {
+pub(crate) struct StreamTail {
     pub(crate) session: SessionId,
     last: u64,
     keep_from: u64,
@@ -113,7 +113,7 @@ pub(crate) struct Stream {
     adopted_bytes: usize,
 }
 
-impl Stream {
+impl StreamTail {
     pub(crate) fn new(session: SessionId) -> Self {
         Self {
             session,
@@ -144,7 +144,7 @@ impl Stream {
     /// must not be used again.
     pub(crate) fn write<E>(
         &mut self,
-        change: &Change,
+        change: &StreamChange,
         node: &Node,
         mut append: impl FnMut(u64, &[u8], u64) -> Result<(), E>,
     ) -> Result<(), E> {
@@ -223,12 +223,12 @@ pub(in crate::node) fn replay(
     store: &dyn Store,
     node: &Node,
     session: SessionId,
-) -> Result<Journal, StoreError> {
+) -> Result<JournalHandle, StoreError> {
     let changes = read_from_last_base(store, session)?;
     let Some(end) = changes.last().map(|change| change.time) else {
         return Err(damaged(session, &"records are missing"));
     };
-    let journal = Journal::new(node);
+    let journal = JournalHandle::new(node);
     for change in changes {
         let age = end.nanos_since(change.time);
         execute(&journal, &change.operations, age).map_err(|error| damaged(session, &error))?;
@@ -302,8 +302,8 @@ fn read_from_last_base(
 }
 
 /// Applies the operations of a change that was made `age` nanoseconds before the end of its stream.
-fn execute(journal: &Journal, change: &[u8], age: Nanos) -> Result<(), ShardError> {
-    let mut rest = Reader::unframed(change);
+fn execute(journal: &JournalHandle, change: &[u8], age: Nanos) -> Result<(), ShardError> {
+    let mut rest = ByteReader::unframed(change);
     while let Some([kind]) = rest.take() {
         match (kind, rest.whole_string()) {
             (APPLY, Some(bytes)) => journal.apply_aged(bytes, age)?,
@@ -320,20 +320,20 @@ fn parse_span(bytes: &[u8]) -> Result<Span, ShardError> {
 }
 
 /// The content of one record: a change, or a part of one.
-struct Piece<'r> {
+struct ChangePiece<'r> {
     flags: u8,
     time: Timestamp,
     bytes: &'r [u8],
 }
 
 /// `None` if the record is damaged, or of an unknown format.
-fn parse(number: u64, record: &[u8]) -> Option<Piece<'_>> {
+fn parse(number: u64, record: &[u8]) -> Option<ChangePiece<'_>> {
     let (summed, sum) = record.split_last_chunk()?;
     let (&[format, flags], rest) = summed.split_first_chunk()?;
     let (time, piece) = rest.split_first_chunk()?;
     let is_known = format == FORMAT && flags <= BEGINS | ENDS | BASE;
     let is_whole = u64::from_le_bytes(*sum) == checksum(number, summed);
-    (is_known && is_whole).then_some(Piece {
+    (is_known && is_whole).then_some(ChangePiece {
         flags,
         time: Timestamp::from_nanos(u64::from_le_bytes(*time)),
         bytes: piece,

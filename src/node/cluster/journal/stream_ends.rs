@@ -20,7 +20,7 @@ use crate::types::SlabMap;
 pub(crate) struct StreamEnds(Mutex<SlabMap<SessionId, u64>>);
 
 /// The streams that had records, and have none now.
-pub(crate) struct Gone(Vec<SessionId>);
+pub(crate) struct EmptiedStreams(Vec<SessionId>);
 
 impl StreamEnds {
     /// Records that the store has had that record.
@@ -31,7 +31,7 @@ impl StreamEnds {
     }
 
     /// Asks the store for the ends of all known streams, and of those of the map's members.
-    pub(crate) fn check(&self, store: &dyn Store, map: &Map) -> Result<Gone, StoreError> {
+    pub(crate) fn check(&self, store: &dyn Store, map: &Map) -> Result<EmptiedStreams, StoreError> {
         for (member, _) in map.servers() {
             self.note(*member, 0);
         }
@@ -50,13 +50,13 @@ impl StreamEnds {
                 return Err(StoreError::RolledBack);
             }
         }
-        Ok(Gone(gone))
+        Ok(EmptiedStreams(gone))
     }
 
     /// Ends a check with a map that was read after it. Forgets the streams that are not needed.
     pub(crate) fn conclude(
         &self,
-        Gone(gone): Gone,
+        EmptiedStreams(gone): EmptiedStreams,
         map: &Map,
         sessions: &[SessionId],
     ) -> Result<(), StoreError> {

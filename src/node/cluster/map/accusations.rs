@@ -25,7 +25,7 @@
 //! A wrong eviction costs a move, and no lock (`member/journaled.rs`).
 //! `tests/spin/clusters/eviction.pml` checks both that and these rules.
 
-use super::{Map, Membership, Standing};
+use super::{Map, MemberFitness, Membership};
 use crate::node::cluster::SessionId;
 
 /// What one member knows of another listener.
@@ -115,7 +115,7 @@ impl Jury<'_> {
                 && member.is_fenced
                 && is_guilty
             {
-                member.standing = Standing::Evicted;
+                member.standing = MemberFitness::Evicted;
                 has_evicted = true;
             }
         }
@@ -134,9 +134,13 @@ impl Jury<'_> {
         (voters > 0).then_some(2 * hearers >= voters)
     }
 
-    pub(crate) fn set_standing(&self, map: &mut Map, standing: Standing) {
+    pub(crate) fn set_standing(&self, map: &mut Map, standing: MemberFitness) {
         let entry = self.own_entry(map);
-        debug_assert_ne!(entry.standing, Standing::Evicted, "an eviction is final");
+        debug_assert_ne!(
+            entry.standing,
+            MemberFitness::Evicted,
+            "an eviction is final"
+        );
         entry.standing = standing;
     }
 }

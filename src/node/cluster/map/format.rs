@@ -35,10 +35,10 @@
 
 use std::time::Duration;
 
-use super::record::{BlobRange, Bound, Phase, Record, are_in_order, bounds};
-use super::{Map, Membership, Settings, Standing};
+use super::record::{BlobRange, MapRecord, ShardPhase, SpanBound, are_in_order, bounds};
+use super::{ClusterSettings, Map, MemberFitness, Membership};
 use crate::node::Span;
-use crate::node::bytes::{Reader, Writer};
+use crate::node::bytes::{ByteReader, ByteWriter};
 use crate::node::cluster::SessionId;
 use crate::types::{Epoch, SlabMap};
 
@@ -65,7 +65,7 @@ const PIN: u8 = 32;
 
 /// The change from one map to the next. From an empty map, it is a snapshot.
 pub(crate) fn encode(base: &Map, next: &Map) -> Vec<u8> {
-    let mut out = Writer::unframed(0);
+    let mut out = ByteWriter::unframed(0);
     let settings = next.settings;
     out.number(settings.cluster_id);
     out.number(settings.fingerprint as u64);
@@ -93,12 +93,12 @@ pub(crate) fn encode(base: &Map, next: &Map) -> Vec<u8> {
 
 /// The map after that change, or `None` if the bytes are no change.
 pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
-    let mut input = Reader::unframed(bytes);
+    let mut input = ByteReader::unframed(bytes);
     let cluster_id = input.number()?;
     let fingerprint = u128::from(input.number()?) | u128::from(input.number()?) << 64;
     let term = Duration::from_nanos(input.number()?);
     let flags = read_flags(&mut input, UNEVEN | MEMBERS | JOURNAL | MIXED_TERMS)?;
-    let settings = Settings {
+    let settings = ClusterSettings {
         cluster_id,
         fingerprint,
         term,
@@ -109,7 +109,7 @@ pub(crate) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
     } else {
         read_members(&mut input, term)?
     };
-    let mut changed: Vec<Record> = Vec::new();
+    let mut changed: Vec<MapRecord> = Vec::new();
     while !input.rest().is_empty() {
         changed.push(read_record(&mut input, changed.last())?);
     }
@@ -131,13 +131,13 @@ pub(crate) fn flag(bit: u8, is_set: bool) -> u8 {
     if is_set { bit } else { 0 }
 }
 
-fn put_member(out: &mut Writer, member: &Membership, usual_term: Duration) {
+fn put_member(out: &mut ByteWriter, member: &Membership, usual_term: Duration) {
     let has_accusations = !member.accused.is_empty() || !member.answered.is_empty();
     let flags = flag(LEAVING, member.is_leaving)
         | flag(ONLY_ROUTES, member.only_routes)
         | flag(FENCED, member.is_fenced)
-        | flag(UNFIT, member.standing == Standing::Unfit)
-        | flag(EVICTED, member.standing == Standing::Evicted)
+        | flag(UNFIT, member.standing == MemberFitness::Unfit)
+        | flag(EVICTED, member.standing == MemberFitness::Evicted)
         | flag(OWN_TERM, member.term != usual_term)
         | flag(ACCUSATIONS, has_accusations);
     out.number(member.joined);
@@ -153,26 +153,26 @@ fn put_member(out: &mut Writer, member: &Membership, usual_term: Duration) {
     }
 }
 
-fn put_bound(out: &mut Writer, bound: Bound<'_>) {
+fn put_bound(out: &mut ByteWriter, bound: SpanBound<'_>) {
     match bound {
-        Bound::Slot(slot) => out.number(slot.into()),
-        Bound::Key(key) => out.whole_string(key),
-        Bound::Unbounded => out.whole_string(&[]),
+        SpanBound::Slot(slot) => out.number(slot.into()),
+        SpanBound::Key(key) => out.whole_string(key),
+        SpanBound::Unbounded => out.whole_string(&[]),
     }
 }
 
 /// A span alone: flag 1 as for a record, the start, and the end.
 pub(crate) fn encode_span(span: &Span) -> Vec<u8> {
     let (start, end) = bounds(span);
-    let mut out = Writer::unframed(0);
-    out.put([flag(KEYS, matches!(start, Bound::Key(_)))]);
+    let mut out = ByteWriter::unframed(0);
+    out.put([flag(KEYS, matches!(start, SpanBound::Key(_)))]);
     put_bound(&mut out, start);
     put_bound(&mut out, end);
     out.into_bytes()
 }
 
 pub(crate) fn decode_span(bytes: &[u8]) -> Option<Span> {
-    let mut input = Reader::unframed(bytes);
+    let mut input = ByteReader::unframed(bytes);
     let flags = read_flags(&mut input, KEYS)?;
     span_of(
         read_bound(&mut input, flags)?,
@@ -180,17 +180,17 @@ pub(crate) fn decode_span(bytes: &[u8]) -> Option<Span> {
     )
 }
 
-fn span_of(start: Bound<'_>, end: Bound<'_>) -> Option<Span> {
+fn span_of(start: SpanBound<'_>, end: SpanBound<'_>) -> Option<Span> {
     match (start, end) {
-        (Bound::Slot(start), Bound::Slot(end)) => Some(Span::slots(start..end)),
-        (Bound::Key(start), Bound::Key(end)) => Some(Span::keys(start, end)),
+        (SpanBound::Slot(start), SpanBound::Slot(end)) => Some(Span::slots(start..end)),
+        (SpanBound::Key(start), SpanBound::Key(end)) => Some(Span::keys(start, end)),
         _ => None,
     }
 }
 
-fn put_record(out: &mut Writer, record: &Record, before: Option<&Record>) {
+fn put_record(out: &mut ByteWriter, record: &MapRecord, before: Option<&MapRecord>) {
     let (start, end) = bounds(&record.span);
-    let flags = flag(KEYS, matches!(start, Bound::Key(_)))
+    let flags = flag(KEYS, matches!(start, SpanBound::Key(_)))
         | flag(
             START,
             before.is_none_or(|last| bounds(&last.span).1 != start),
@@ -215,16 +215,16 @@ fn put_record(out: &mut Writer, record: &Record, before: Option<&Record>) {
     }
     if flags & PHASE != 0 {
         let numbers: &[u64] = match record.phase {
-            Phase::Served => &[0],
-            Phase::Opening => &[1],
-            Phase::Changing => &[2],
-            Phase::Departing(target) => &[3, target.get()],
-            Phase::Arriving(blob_range) => {
+            ShardPhase::Served => &[0],
+            ShardPhase::Opening => &[1],
+            ShardPhase::Changing => &[2],
+            ShardPhase::Departing(target) => &[3, target.get()],
+            ShardPhase::Arriving(blob_range) => {
                 &[4, blob_range.sender.get(), blob_range.first, blob_range.end]
             }
-            Phase::Offered(target) => &[5, target.get()],
-            Phase::Recovering(source) => &[6, source.get()],
-            Phase::Vacant => &[7],
+            ShardPhase::Offered(target) => &[5, target.get()],
+            ShardPhase::Recovering(source) => &[6, source.get()],
+            ShardPhase::Vacant => &[7],
         };
         for number in numbers {
             out.number(*number);
@@ -235,21 +235,21 @@ fn put_record(out: &mut Writer, record: &Record, before: Option<&Record>) {
     }
 }
 
-fn read_flags(input: &mut Reader<'_>, known: u8) -> Option<u8> {
+fn read_flags(input: &mut ByteReader<'_>, known: u8) -> Option<u8> {
     let [byte] = input.take()?;
     (byte & !known == 0).then_some(byte)
 }
 
-fn read_text<'a>(input: &mut Reader<'a>) -> Option<&'a str> {
+fn read_text<'a>(input: &mut ByteReader<'a>) -> Option<&'a str> {
     str::from_utf8(input.whole_string()?).ok()
 }
 
-fn read_session(input: &mut Reader<'_>) -> Option<SessionId> {
+fn read_session(input: &mut ByteReader<'_>) -> Option<SessionId> {
     SessionId::new(input.number()?)
 }
 
 fn read_members(
-    input: &mut Reader<'_>,
+    input: &mut ByteReader<'_>,
     usual_term: Duration,
 ) -> Option<SlabMap<SessionId, Membership>> {
     let mut members = SlabMap::new();
@@ -263,10 +263,10 @@ fn read_members(
             only_routes: flags & ONLY_ROUTES != 0,
             is_fenced: flags & FENCED != 0,
             standing: match flags & (UNFIT | EVICTED) {
-                0 => Standing::Fit,
-                UNFIT => Standing::Unfit,
+                0 => MemberFitness::Fit,
+                UNFIT => MemberFitness::Unfit,
                 // Only a fenced member may lose its session early.
-                EVICTED if flags & FENCED != 0 => Standing::Evicted,
+                EVICTED if flags & FENCED != 0 => MemberFitness::Evicted,
                 _ => return None,
             },
             address: read_text(input)?.to_owned(),
@@ -285,38 +285,38 @@ fn read_members(
     Some(members)
 }
 
-fn read_bound<'a>(input: &mut Reader<'a>, flags: u8) -> Option<Bound<'a>> {
+fn read_bound<'a>(input: &mut ByteReader<'a>, flags: u8) -> Option<SpanBound<'a>> {
     Some(match flags & KEYS {
-        0 => Bound::Slot(input.number()?.try_into().ok()?),
-        _ => Bound::Key(input.whole_string()?),
+        0 => SpanBound::Slot(input.number()?.try_into().ok()?),
+        _ => SpanBound::Key(input.whole_string()?),
     })
 }
 
-fn read_phase(input: &mut Reader<'_>) -> Option<Phase> {
+fn read_phase(input: &mut ByteReader<'_>) -> Option<ShardPhase> {
     Some(match input.number()? {
-        0 => Phase::Served,
-        1 => Phase::Opening,
-        2 => Phase::Changing,
-        3 => Phase::Departing(read_session(input)?),
-        4 => Phase::Arriving(BlobRange {
+        0 => ShardPhase::Served,
+        1 => ShardPhase::Opening,
+        2 => ShardPhase::Changing,
+        3 => ShardPhase::Departing(read_session(input)?),
+        4 => ShardPhase::Arriving(BlobRange {
             sender: read_session(input)?,
             first: input.number()?,
             end: input.number()?,
         }),
-        5 => Phase::Offered(read_session(input)?),
-        6 => Phase::Recovering(read_session(input)?),
-        7 => Phase::Vacant,
+        5 => ShardPhase::Offered(read_session(input)?),
+        6 => ShardPhase::Recovering(read_session(input)?),
+        7 => ShardPhase::Vacant,
         _ => return None,
     })
 }
 
-fn read_record(input: &mut Reader<'_>, before: Option<&Record>) -> Option<Record> {
+fn read_record(input: &mut ByteReader<'_>, before: Option<&MapRecord>) -> Option<MapRecord> {
     let flags = read_flags(input, KEYS | START | OWNER | EPOCH | PHASE | PIN)?;
     let start = match flags & START {
         0 => bounds(&before?.span).1,
         _ => read_bound(input, flags)?,
     };
-    Some(Record {
+    Some(MapRecord {
         span: span_of(start, read_bound(input, flags)?)?,
         owner: match flags & OWNER {
             0 => before?.owner,

@@ -59,7 +59,7 @@ const MIN_TAIL: usize = 16 << 10;
 
 #[derive(Default)]
 #[cfg_attr(test, derive(Debug))]
-pub(crate) struct Log {
+pub(crate) struct MapLog {
     /// Empty until the cluster has been created.
     pub(crate) map: Arc<Map>,
     /// The index of the entry that has completed the last change.
@@ -80,7 +80,7 @@ pub(crate) struct Log {
     tail_entries: usize,
 }
 
-struct Entry<'a> {
+struct MapEntry<'a> {
     format: u8,
     flags: u8,
     previous: u64,
@@ -102,7 +102,7 @@ impl Barrier {
         entries.filter_map(|(index, bytes)| Self::of(&parse(*index, bytes).ok()?))
     }
 
-    fn of(entry: &Entry<'_>) -> Option<Self> {
+    fn of(entry: &MapEntry<'_>) -> Option<Self> {
         let [epoch, author] = entry.numbers(BARRIER)?;
         Some(Self {
             highest_epoch: Epoch(epoch),
@@ -129,7 +129,7 @@ impl Charter {
         Self { name_hash, author }
     }
 
-    fn of(entry: &Entry<'_>) -> Option<Self> {
+    fn of(entry: &MapEntry<'_>) -> Option<Self> {
         let [name_hash, author] = entry.numbers(CHARTER)?;
         Some(Self { name_hash, author })
     }
@@ -139,7 +139,7 @@ impl Charter {
     }
 }
 
-impl Entry<'_> {
+impl MapEntry<'_> {
     /// The content of a barrier or a charter, if the entry is of that kind.
     fn numbers(&self, kind: u8) -> Option<[u64; 2]> {
         let (&[first, second], []) = self.piece.as_chunks() else {
@@ -161,7 +161,7 @@ fn append_numbers(
     store.append(index, &entry, 0)
 }
 
-impl Log {
+impl MapLog {
     /// As much of a whole log as was written before its first barrier or broken link.
     pub(crate) fn of_lost(changes: &Changes) -> Result<Self, ClusterError> {
         let mut log = Self::default();
@@ -280,7 +280,7 @@ impl Log {
         }
     }
 
-    fn apply(&mut self, index: u64, entry: &Entry<'_>) -> Result<(), ClusterError> {
+    fn apply(&mut self, index: u64, entry: &MapEntry<'_>) -> Result<(), ClusterError> {
         let damaged = ClusterError::Damaged { index };
         match index.checked_sub(self.last) {
             // The last entry has come again.
@@ -392,7 +392,7 @@ pub(crate) fn checksum(index: u64, bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
-fn parse(index: u64, bytes: &[u8]) -> Result<Entry<'_>, ClusterError> {
+fn parse(index: u64, bytes: &[u8]) -> Result<MapEntry<'_>, ClusterError> {
     // This comes first, since a later format may have another checksum.
     if let Some(&[found, ..]) = bytes.strip_prefix(MAGIC)
         && !(1..=FORMAT).contains(&found)
@@ -403,7 +403,7 @@ fn parse(index: u64, bytes: &[u8]) -> Result<Entry<'_>, ClusterError> {
 }
 
 /// `None` if the entry is damaged.
-fn parse_known_format(index: u64, bytes: &[u8]) -> Option<Entry<'_>> {
+fn parse_known_format(index: u64, bytes: &[u8]) -> Option<MapEntry<'_>> {
     let (summed, sum) = bytes.split_last_chunk()?;
     let (&[format, flags], rest) = summed.strip_prefix(MAGIC)?.split_first_chunk()?;
     let (previous, piece) = rest.split_first_chunk()?;
@@ -411,7 +411,7 @@ fn parse_known_format(index: u64, bytes: &[u8]) -> Option<Entry<'_>> {
     if sum != checksum(index, summed) || (flags > BARRIER && flags != CHARTER) {
         return None;
     }
-    Some(Entry {
+    Some(MapEntry {
         format,
         flags,
         previous: u64::from_le_bytes(*previous),

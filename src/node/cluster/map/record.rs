@@ -11,18 +11,18 @@ use crate::types::Epoch;
 pub(crate) const NO_OWNER: SessionId = SessionId::new(u64::MAX >> 1).expect("it is in range");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct MapRecord {
     pub(crate) span: Span,
     /// No longer a member, if the shard waits to be taken over.
     pub(crate) owner: SessionId,
     pub(crate) epoch: Epoch,
-    pub(crate) phase: Phase,
+    pub(crate) phase: ShardPhase,
     /// The address of the member that is to have it.
     pub(crate) pin: Option<Arc<str>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum ShardPhase {
     Served,
     /// No member has had it yet: the first member only routes, or the cluster was recovered. The
     /// owner is no member.
@@ -52,25 +52,25 @@ pub(crate) struct BlobRange {
 
 /// A point among slots or keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Bound<'a> {
+pub(crate) enum SpanBound<'a> {
     Slot(u32),
     Key(&'a [u8]),
     Unbounded,
 }
 
 /// The first point of a span, and the first point after it.
-pub(crate) fn bounds(span: &Span) -> (Bound<'_>, Bound<'_>) {
+pub(crate) fn bounds(span: &Span) -> (SpanBound<'_>, SpanBound<'_>) {
     match (span.as_slots(), span.as_keys()) {
-        (Some(slots), _) => (Bound::Slot(slots.start), Bound::Slot(slots.end)),
-        (_, Some((start, []))) => (Bound::Key(start), Bound::Unbounded),
-        (_, Some((start, end))) => (Bound::Key(start), Bound::Key(end)),
-        (None, None) => (Bound::Unbounded, Bound::Unbounded),
+        (Some(slots), _) => (SpanBound::Slot(slots.start), SpanBound::Slot(slots.end)),
+        (_, Some((start, []))) => (SpanBound::Key(start), SpanBound::Unbounded),
+        (_, Some((start, end))) => (SpanBound::Key(start), SpanBound::Key(end)),
+        (None, None) => (SpanBound::Unbounded, SpanBound::Unbounded),
     }
 }
 
 /// Whether no span is empty, and each lies before the next.
 pub(crate) fn are_in_order<'a>(spans: impl IntoIterator<Item = &'a Span>) -> bool {
-    let mut reached = Bound::Slot(0);
+    let mut reached = SpanBound::Slot(0);
     spans.into_iter().map(bounds).all(|(start, end)| {
         let fits = reached <= start && start < end;
         reached = end;
@@ -78,7 +78,7 @@ pub(crate) fn are_in_order<'a>(spans: impl IntoIterator<Item = &'a Span>) -> boo
     })
 }
 
-impl Record {
+impl MapRecord {
     /// A move needs two epochs, in case it is cancelled.
     pub(crate) fn can_move(&self, max_epoch: Epoch) -> bool {
         self.epoch + 2 <= max_epoch
@@ -86,11 +86,14 @@ impl Record {
 
     /// Whether the owner has yet to fetch the shard's locks from another session.
     pub(crate) fn is_incoming(&self) -> bool {
-        matches!(self.phase, Phase::Arriving(_) | Phase::Recovering(_))
+        matches!(
+            self.phase,
+            ShardPhase::Arriving(_) | ShardPhase::Recovering(_)
+        )
     }
 
     /// A copy of this record in another phase, with its owner and epoch unchanged.
-    pub(crate) fn in_phase(&self, phase: Phase) -> Self {
+    pub(crate) fn in_phase(&self, phase: ShardPhase) -> Self {
         Self {
             phase,
             ..self.clone()
@@ -98,7 +101,7 @@ impl Record {
     }
 
     /// A copy of this record with that owner and phase, so many epochs later.
-    pub(crate) fn advanced(&self, owner: SessionId, epochs: u64, phase: Phase) -> Self {
+    pub(crate) fn advanced(&self, owner: SessionId, epochs: u64, phase: ShardPhase) -> Self {
         Self {
             span: self.span.clone(),
             owner,
@@ -111,8 +114,8 @@ impl Record {
     /// The session whose stream has the shard's locks, if the cluster has a journal.
     pub(crate) fn stream(&self) -> SessionId {
         match self.phase {
-            Phase::Arriving(blob_range) => blob_range.sender,
-            Phase::Recovering(source) => source,
+            ShardPhase::Arriving(blob_range) => blob_range.sender,
+            ShardPhase::Recovering(source) => source,
             _ => self.owner,
         }
     }
@@ -127,7 +130,7 @@ impl Record {
 
     pub(crate) fn blob_range(&self) -> Option<BlobRange> {
         match self.phase {
-            Phase::Arriving(blob_range) => Some(blob_range),
+            ShardPhase::Arriving(blob_range) => Some(blob_range),
             _ => None,
         }
     }

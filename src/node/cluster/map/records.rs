@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::slice;
 use std::sync::Arc;
 
-use super::record::{Bound, Phase, Record, bounds};
+use super::record::{MapRecord, ShardPhase, SpanBound, bounds};
 use crate::node::Span;
 use crate::node::cluster::SessionId;
 
@@ -19,28 +19,28 @@ const LONGEST_CHUNK: usize = 512;
 
 /// Sorted, and without overlaps.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Records {
-    chunks: Arc<Vec<Chunk>>,
+pub(crate) struct MapRecords {
+    chunks: Arc<Vec<RecordChunk>>,
     /// The number of shards of each owner that has any.
     owners: BTreeMap<SessionId, usize>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Chunk {
+struct RecordChunk {
     /// Never empty.
-    records: Arc<Vec<Record>>,
+    records: Arc<Vec<MapRecord>>,
     /// The number of records that are not `Served`.
     unsettled: usize,
     /// The number of records with a pin.
     pinned: usize,
 }
 
-fn is_unsettled(record: &Record) -> bool {
-    record.phase != Phase::Served
+fn is_unsettled(record: &MapRecord) -> bool {
+    record.phase != ShardPhase::Served
 }
 
-impl Chunk {
-    fn new(records: &[Record]) -> Self {
+impl RecordChunk {
+    fn new(records: &[MapRecord]) -> Self {
         Self {
             records: Arc::new(records.to_vec()),
             unsettled: records.iter().filter(|record| is_unsettled(record)).count(),
@@ -48,7 +48,7 @@ impl Chunk {
         }
     }
 
-    fn start(&self) -> Bound<'_> {
+    fn start(&self) -> SpanBound<'_> {
         bounds(&self.records[0].span).0
     }
 
@@ -69,7 +69,7 @@ impl Chunk {
     fn replace(
         &mut self,
         span: &Span,
-        by: Option<Record>,
+        by: Option<MapRecord>,
         owners: &mut BTreeMap<SessionId, usize>,
     ) {
         let positions = self.overlapping(span);
@@ -87,7 +87,7 @@ impl Chunk {
     }
 }
 
-impl Records {
+impl MapRecords {
     pub(crate) fn len(&self) -> usize {
         self.owners.values().sum()
     }
@@ -106,12 +106,12 @@ impl Records {
         self.owners.get(&owner).copied().unwrap_or(0)
     }
 
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Record> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &MapRecord> {
         self.chunks.iter().flat_map(|chunk| chunk.records.iter())
     }
 
     /// The records that are not `Served`, in their order.
-    pub(crate) fn unsettled(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn unsettled(&self) -> impl Iterator<Item = &MapRecord> {
         Unsettled {
             chunks: self.chunks.iter(),
             records: [].iter(),
@@ -120,19 +120,19 @@ impl Records {
     }
 
     /// The records with a pin, in their order.
-    pub(crate) fn pinned(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn pinned(&self) -> impl Iterator<Item = &MapRecord> {
         let chunks = self.chunks.iter().filter(|chunk| chunk.pinned > 0);
         chunks.flat_map(|chunk| chunk.records.iter().filter(|record| record.pin.is_some()))
     }
 
     /// The position of the last chunk that starts at or before this point, or of the first chunk.
-    fn chunk_at(&self, point: Bound<'_>) -> usize {
+    fn chunk_at(&self, point: SpanBound<'_>) -> usize {
         let after = self.chunks.partition_point(|chunk| chunk.start() <= point);
         after.saturating_sub(1)
     }
 
     /// The shard that has this point.
-    pub(crate) fn at(&self, point: Bound<'_>) -> Option<&Record> {
+    pub(crate) fn at(&self, point: SpanBound<'_>) -> Option<&MapRecord> {
         let records = &self.chunks.get(self.chunk_at(point))?.records;
         let position = records.partition_point(|record| bounds(&record.span).1 <= point);
         records
@@ -141,24 +141,24 @@ impl Records {
     }
 
     /// The shard that has the first slot or key of the span.
-    pub(crate) fn find(&self, span: &Span) -> Option<&Record> {
+    pub(crate) fn find(&self, span: &Span) -> Option<&MapRecord> {
         self.at(bounds(span).0)
     }
 
     /// The shard with exactly this span.
-    pub(crate) fn get(&self, span: &Span) -> Option<&Record> {
+    pub(crate) fn get(&self, span: &Span) -> Option<&MapRecord> {
         self.find(span).filter(|record| record.span == *span)
     }
 
     /// Adds a record in place of all that it overlaps. Its span must not be empty.
-    pub(crate) fn put(&mut self, record: Record) {
+    pub(crate) fn put(&mut self, record: MapRecord) {
         let span = record.span.clone();
         let (start, end) = bounds(&span);
         let position = self.chunk_at(start);
         *self.owners.entry(record.owner).or_default() += 1;
         let chunks = Arc::make_mut(&mut self.chunks);
         if chunks.is_empty() {
-            chunks.push(Chunk::default());
+            chunks.push(RecordChunk::default());
         }
         while let Some(next) = chunks.get_mut(position + 1)
             && next.start() < end
@@ -172,14 +172,14 @@ impl Records {
         chunk.replace(&span, Some(record), &mut self.owners);
         if chunk.records.len() > LONGEST_CHUNK {
             let (left, right) = chunk.records.split_at(LONGEST_CHUNK / 2);
-            let right = Chunk::new(right);
-            *chunk = Chunk::new(left);
+            let right = RecordChunk::new(right);
+            *chunk = RecordChunk::new(left);
             chunks.insert(position + 1, right);
         }
     }
 
     /// The records that `other` lacks or has in another state, in their order.
-    pub(crate) fn missing_in<'r>(&'r self, other: &'r Self) -> impl Iterator<Item = &'r Record> {
+    pub(crate) fn missing_in<'r>(&'r self, other: &'r Self) -> impl Iterator<Item = &'r MapRecord> {
         let is_same = Arc::ptr_eq(&self.chunks, &other.chunks);
         let chunks = if is_same { &[][..] } else { &self.chunks };
         // Shared chunks mostly follow each other in both lists, so only a change takes a search.
@@ -203,18 +203,18 @@ impl Records {
 
 /// Finds the unsettled records by the counts of their chunks, so it skips the settled chunks.
 struct Unsettled<'r> {
-    chunks: slice::Iter<'r, Chunk>,
+    chunks: slice::Iter<'r, RecordChunk>,
     /// The rest of the current chunk.
-    records: slice::Iter<'r, Record>,
+    records: slice::Iter<'r, MapRecord>,
     left_in_chunk: usize,
 }
 
 impl<'r> Iterator for Unsettled<'r> {
-    type Item = &'r Record;
+    type Item = &'r MapRecord;
 
     // Some twenty loops share this code.
     #[inline(never)]
-    fn next(&mut self) -> Option<&'r Record> {
+    fn next(&mut self) -> Option<&'r MapRecord> {
         if self.left_in_chunk == 0 {
             let chunk = self.chunks.find(|chunk| chunk.unsettled > 0)?;
             self.records = chunk.records.iter();
@@ -229,9 +229,9 @@ impl<'r> Iterator for Unsettled<'r> {
 
 /// The records of `ours` that are not in `theirs`. Both are sorted, so one pass finds them.
 fn difference<'r>(
-    ours: slice::Iter<'r, Record>,
-    theirs: &'r [Chunk],
-) -> impl Iterator<Item = &'r Record> {
+    ours: slice::Iter<'r, MapRecord>,
+    theirs: &'r [RecordChunk],
+) -> impl Iterator<Item = &'r MapRecord> {
     let mut theirs = theirs
         .iter()
         .flat_map(|chunk| chunk.records.iter())
@@ -252,24 +252,24 @@ fn difference<'r>(
     })
 }
 
-impl PartialEq for Records {
+impl PartialEq for MapRecords {
     fn eq(&self, other: &Self) -> bool {
         self.owners == other.owners && self.missing_in(other).next().is_none()
     }
 }
 
-impl Eq for Records {}
+impl Eq for MapRecords {}
 
-impl Extend<Record> for Records {
-    fn extend<I: IntoIterator<Item = Record>>(&mut self, records: I) {
+impl Extend<MapRecord> for MapRecords {
+    fn extend<I: IntoIterator<Item = MapRecord>>(&mut self, records: I) {
         for record in records {
             self.put(record);
         }
     }
 }
 
-impl FromIterator<Record> for Records {
-    fn from_iter<I: IntoIterator<Item = Record>>(records: I) -> Self {
+impl FromIterator<MapRecord> for MapRecords {
+    fn from_iter<I: IntoIterator<Item = MapRecord>>(records: I) -> Self {
         let mut all = Self::default();
         all.extend(records);
         all

@@ -23,14 +23,14 @@ pub(crate) struct Restarts(SlabMap<SessionId, Timestamp>);
 
 /// Why a member is suspect. The one that is more likely to be alive comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Suspicion {
+pub(crate) enum SuspicionCause {
     Restarted,
     Replaced,
     /// It has yet to answer an accusation (`accusations.rs`). Only a takeover heeds this.
     Accused,
 }
 
-pub(crate) type Suspects = SlabMap<SessionId, Suspicion>;
+pub(crate) type Suspects = SlabMap<SessionId, SuspicionCause>;
 
 impl Restarts {
     /// Notes the restarts that the map shows, and returns the members that are suspect now.
@@ -51,14 +51,14 @@ impl Restarts {
                 };
                 self.0.insert(session, alive_from);
                 if now < alive_from {
-                    suspects.insert(session, Suspicion::Replaced);
+                    suspects.insert(session, SuspicionCause::Replaced);
                     restarted_addresses.push(&member.address);
                 }
             }
         }
         for (&session, member) in &map.members {
             if map.is_active(session) && restarted_addresses.contains(&&member.address) {
-                suspects.entry(session).or_insert(Suspicion::Restarted);
+                suspects.entry(session).or_insert(SuspicionCause::Restarted);
             }
         }
         suspects

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::Map;
-use super::record::{Phase, Record};
-use super::restarts::{Suspects, Suspicion};
+use super::record::{MapRecord, ShardPhase};
+use super::restarts::{Suspects, SuspicionCause};
 use crate::node::cluster::SessionId;
 use crate::types::{Epoch, SharedSort};
 
@@ -18,7 +18,7 @@ fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
         }
     }
     for record in map.shards.unsettled() {
-        if let Phase::Offered(target) | Phase::Departing(target) = record.phase
+        if let ShardPhase::Offered(target) | ShardPhase::Departing(target) = record.phase
             && !map.is_orphan(record)
             && let Some(load) = loads.get_mut(&target)
         {
@@ -34,8 +34,8 @@ fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
 /// How well a member suits a shard whose owner is gone. The lowest rank gets the shard, and the
 /// fields count in their order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    suspicion: Option<Suspicion>,
+struct SuccessorRank {
+    suspicion: Option<SuspicionCause>,
     /// The shard's last owner never served it, and this member may be dead too.
     is_unproven: bool,
     /// The shard is not pinned to this member.
@@ -55,7 +55,7 @@ pub(crate) fn take_over(
     author: SessionId,
     suspects: &Suspects,
     max_epoch: Epoch,
-    must_wait: &dyn Fn(&Record) -> bool,
+    must_wait: &dyn Fn(&MapRecord) -> bool,
 ) {
     let mut loads = loads(map);
     let mut taken = Vec::new();
@@ -64,8 +64,11 @@ pub(crate) fn take_over(
             continue;
         }
         let home = map.home(record);
-        let was_unserved = matches!(record.phase, Phase::Opening | Phase::Recovering(_));
-        let ranks = loads.iter().map(|(&member, &load)| Rank {
+        let was_unserved = matches!(
+            record.phase,
+            ShardPhase::Opening | ShardPhase::Recovering(_)
+        );
+        let ranks = loads.iter().map(|(&member, &load)| SuccessorRank {
             suspicion: suspects.get(&member).copied(),
             is_unproven: was_unserved && member != author,
             lacks_pin: Some(member) != home,
@@ -77,10 +80,10 @@ pub(crate) fn take_over(
         };
         debug_assert!(map.is_active(best.member), "the new owner takes no shards");
         loads.insert(best.member, best.load + 1);
-        let phase = if map.settings.has_journal && record.phase != Phase::Vacant {
-            Phase::Recovering(record.stream())
+        let phase = if map.settings.has_journal && record.phase != ShardPhase::Vacant {
+            ShardPhase::Recovering(record.stream())
         } else {
-            Phase::Opening
+            ShardPhase::Opening
         };
         taken.push(record.advanced(best.member, 1, phase));
     }
@@ -91,10 +94,10 @@ pub(crate) fn take_over(
 pub(crate) fn withdraw_offers(map: &mut Map) {
     let mut withdrawn = Vec::new();
     for record in map.shards.unsettled() {
-        if let Phase::Offered(target) = record.phase
+        if let ShardPhase::Offered(target) = record.phase
             && !map.is_active(target)
         {
-            withdrawn.push(record.in_phase(Phase::Served));
+            withdrawn.push(record.in_phase(ShardPhase::Served));
         }
     }
     map.shards.extend(withdrawn);
@@ -106,24 +109,24 @@ pub(crate) fn accept_offers(map: &mut Map, session: SessionId) {
     let max_moves = map.max_moves();
     let mut accepted = BTreeMap::<_, usize>::new();
     for record in map.shards.unsettled() {
-        if record.phase == Phase::Departing(session) {
+        if record.phase == ShardPhase::Departing(session) {
             *accepted.entry(record.owner).or_default() += 1;
         }
     }
     let mut departing = Vec::new();
     for record in map.shards.unsettled() {
-        if record.phase == Phase::Offered(session) {
+        if record.phase == ShardPhase::Offered(session) {
             let count = accepted.entry(record.owner).or_default();
             *count += 1;
             if *count <= max_moves {
-                departing.push(record.in_phase(Phase::Departing(session)));
+                departing.push(record.in_phase(ShardPhase::Departing(session)));
             }
         }
     }
     map.shards.extend(departing);
 }
 
-fn is_movable(map: &Map, record: &Record, max_epoch: Epoch) -> bool {
+fn is_movable(map: &Map, record: &MapRecord, max_epoch: Epoch) -> bool {
     map.is_served(record) && record.can_move(max_epoch)
 }
 
@@ -140,7 +143,7 @@ fn offer_pinned(
         if let Some(home) = map.home(record).filter(|home| !suspects.contains_key(home)) {
             *counts.entry(home).or_default() += 1;
             if home != record.owner && is_movable(map, record, max_epoch) {
-                offers.push(record.in_phase(Phase::Offered(home)));
+                offers.push(record.in_phase(ShardPhase::Offered(home)));
             }
         }
     }
@@ -149,7 +152,7 @@ fn offer_pinned(
 }
 
 /// A member among which a rebalancing divides the shards.
-struct Candidate {
+struct SpreadCandidate {
     member: SessionId,
     /// The number of its shards once all moves have ended.
     load: usize,
@@ -171,7 +174,7 @@ pub(crate) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: Epoch) {
             kept_by_suspects += load;
         } else {
             let pins = pinned.get(&member).copied().unwrap_or(0);
-            candidates.push(Candidate { member, load, pins });
+            candidates.push(SpreadCandidate { member, load, pins });
         }
     }
     if candidates.is_empty() {
@@ -221,7 +224,7 @@ pub(crate) fn rebalance(map: &mut Map, suspects: &Suspects, max_epoch: Epoch) {
         }
         vacancies.pop();
         debug_assert_ne!(target, record.owner, "a shard is offered to its owner");
-        offers.push(record.in_phase(Phase::Offered(target)));
+        offers.push(record.in_phase(ShardPhase::Offered(target)));
         if let Some(surplus) = surplus {
             *surplus -= 1;
         }

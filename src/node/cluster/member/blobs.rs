@@ -1,7 +1,7 @@
 //! Carries the locks of moving shards through the store. A list of items, each after its length, is
 //! cut into the blobs of a [`BlobRange`].
 
-use crate::node::bytes::{Reader, append_string};
+use crate::node::bytes::{ByteReader, append_string};
 use crate::node::cluster::map::record::BlobRange;
 use crate::node::cluster::{MAX_VALUE, SessionId, Store, StoreError};
 use crate::node::{Export, Span};
@@ -102,7 +102,7 @@ pub(super) fn fetch(store: &dyn Store, blob_range: BlobRange) -> Result<Vec<u8>,
 
 /// The whole items in the bytes of a blob range.
 pub(super) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut reader = Reader::unframed(bytes);
+    let mut reader = ByteReader::unframed(bytes);
     std::iter::from_fn(move || reader.whole_string())
 }
 

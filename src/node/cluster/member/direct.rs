@@ -28,25 +28,25 @@ pub(crate) struct Direct {
     own: Endpoint,
     term: Duration,
     /// Only the worker changes it, and holds the lock for no call of the store.
-    known: Mutex<Known>,
+    known: Mutex<KnownEndpoints>,
 }
 
 #[derive(Clone, Default)]
-struct Known {
+struct KnownEndpoints {
     /// Of the members that may have shards.
     endpoints: Endpoints,
-    checked: Option<Check>,
+    checked: Option<EndpointCheck>,
 }
 
 /// When this session's endpoint was last found in the store.
 #[derive(Clone, Copy)]
-struct Check {
+struct EndpointCheck {
     session: SessionId,
     at: Instant,
 }
 
 /// A member with a listener, in another process.
-pub(super) struct Contact {
+pub(super) struct PeerContact {
     pub(super) session: SessionId,
     pub(super) hearing: Hearing,
     pub(super) hears_us: bool,
@@ -85,7 +85,7 @@ impl Direct {
                 store.put_blob(session, ENDPOINT_BLOB, &blob)?;
             }
             let at = Instant::now();
-            self.known.lock().checked = Some(Check { session, at });
+            self.known.lock().checked = Some(EndpointCheck { session, at });
         }
         let mut endpoints = Endpoints::new();
         for (&member, _) in map.servers() {
@@ -108,13 +108,13 @@ impl Direct {
     }
 
     /// In the order of their sessions.
-    pub(super) fn contacts(&self) -> Vec<Contact> {
+    pub(super) fn contacts(&self) -> Vec<PeerContact> {
         let mut contacts = Vec::new();
         for (&session, endpoint) in &self.known.lock().endpoints {
             if let Some(endpoint) = endpoint
                 && endpoint.origin != self.own.origin
             {
-                contacts.push(Contact {
+                contacts.push(PeerContact {
                     session,
                     hearing: self.monitor.hearing(endpoint.origin),
                     hears_us: self.monitor.is_heard_by(endpoint.origin),

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::shared::Shared;
+use super::shared::SharedMember;
 use crate::Timestamp;
 use crate::engine::Engine;
-use crate::node::cluster::map::record::{Phase, Record};
-use crate::node::cluster::map::{Map, Membership, Standing};
+use crate::node::cluster::map::record::{MapRecord, ShardPhase};
+use crate::node::cluster::map::{Map, MemberFitness, Membership};
 use crate::node::cluster::{Cluster, ClusterError, SessionId, Status, StoreError};
 use crate::node::pacing::LastCommit;
-use crate::node::telemetry::{MapCounts, MemberStatus, Move, Source, StoreFailure, Telemetry};
+use crate::node::telemetry::{
+    MapCounts, ReportedStatus, SampleSource, ShardMovement, StoreFailure, Telemetry,
+};
 
 impl Cluster {
     /// Says why the member can't serve its callers within `limit`. It asks no store. Use it for a
@@ -56,7 +58,7 @@ impl Cluster {
     }
 }
 
-impl Shared {
+impl SharedMember {
     fn check_serving(&self) -> Result<(), ClusterError> {
         if self.only_routes {
             return Ok(());
@@ -89,7 +91,7 @@ impl Shared {
             return;
         }
         let is_settled = !map.is_uneven && map.is_quiet(self.node.last_epoch());
-        let serves = |record: &Record| record.owner == session && map.is_open(record);
+        let serves = |record: &MapRecord| record.owner == session && map.is_open(record);
         if is_settled || (map.shards.count_of(session) > 0 && map.shards.iter().any(serves)) {
             self.state.lock().ready_session = Some(session);
         }
@@ -138,10 +140,10 @@ impl Shared {
         self.probe.observe(|| {
             let stopped = self.state.lock().stopped.clone();
             match stopped {
-                Some(ClusterError::Stopped) => MemberStatus::Dropped,
-                Some(error) => MemberStatus::Failed(error.to_string()),
-                None if self.node.term_left() == Some(Duration::ZERO) => MemberStatus::Rejoining,
-                None => MemberStatus::Joined,
+                Some(ClusterError::Stopped) => ReportedStatus::Dropped,
+                Some(error) => ReportedStatus::Failed(error.to_string()),
+                None if self.node.term_left() == Some(Duration::ZERO) => ReportedStatus::Rejoining,
+                None => ReportedStatus::Joined,
             }
         });
     }
@@ -163,7 +165,7 @@ impl Shared {
             let unopened = map.shards.unsettled().filter(|record| {
                 let is_on_owner = matches!(
                     record.phase,
-                    Phase::Changing | Phase::Offered(_) | Phase::Departing(_)
+                    ShardPhase::Changing | ShardPhase::Offered(_) | ShardPhase::Departing(_)
                 );
                 !is_on_owner && !map.is_orphan(record)
             });
@@ -182,7 +184,7 @@ impl Shared {
             }
         }
         for (session, member) in &map.members {
-            let is_evicted = |member: &Membership| member.standing == Standing::Evicted;
+            let is_evicted = |member: &Membership| member.standing == MemberFitness::Evicted;
             if is_evicted(member) && !before.members.get(session).is_some_and(is_evicted) {
                 self.probe.evicted(&member.address);
             }
@@ -205,18 +207,20 @@ impl Shared {
 
 /// How a shard has come to the owner of its new record, if it has. That owner sees the first phase,
 /// since only it makes the next transition.
-fn arrival(old: &Record, new: &Record) -> Option<Move> {
+fn arrival(old: &MapRecord, new: &MapRecord) -> Option<ShardMovement> {
     let is_same_owner = old.owner == new.owner;
     match (old.phase, new.phase) {
-        (Phase::Departing(_), Phase::Changing) if is_same_owner => Some(Move::Cancelled),
-        (Phase::Vacant, _) | (_, Phase::Changing) => None,
+        (ShardPhase::Departing(_), ShardPhase::Changing) if is_same_owner => {
+            Some(ShardMovement::Cancelled)
+        }
+        (ShardPhase::Vacant, _) | (_, ShardPhase::Changing) => None,
         _ if is_same_owner => None,
-        (_, Phase::Arriving(_)) => Some(Move::Received),
-        _ => Some(Move::TakenOver),
+        (_, ShardPhase::Arriving(_)) => Some(ShardMovement::Received),
+        _ => Some(ShardMovement::TakenOver),
     }
 }
 
-impl Source for Shared {
+impl SampleSource for SharedMember {
     fn sample(&self, _: &Engine, now: Timestamp) -> Option<Duration> {
         self.observe_status();
         let state = self.state.lock();

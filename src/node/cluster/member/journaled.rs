@@ -1,8 +1,8 @@
 //! The steps by which a shard's locks get from the stream of one session into that of the next.
 //!
-//! A member has one [`Journal`] for all its shards. Its writer stores each delta in the stream of
-//! the member's session, and then applies it, which acknowledges the locks (`writer.rs`). The map
-//! names one stream for each shard ([`Record::stream`]):
+//! A member has one [`JournalHandle`] for all its shards. Its writer stores each delta in the
+//! stream of the member's session, and then applies it, which acknowledges the locks (`writer.rs`).
+//! The map names one stream for each shard ([`MapRecord::stream`]):
 //!
 //! - `Recovering`, an earlier owner's stream: the owner reads it, and *adopts* the shard by storing
 //!   its snapshot in its own stream. Next: `Opening`.
@@ -67,13 +67,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::blobs::{self, Blobs, Items};
-use super::shared::Shared;
-use crate::node::cluster::journal::commands::{Command, Writer};
+use super::shared::SharedMember;
+use crate::node::cluster::journal::commands::{MemberJournal, WriterCommand};
 use crate::node::cluster::journal::stream;
 use crate::node::cluster::map::Map;
-use crate::node::cluster::map::record::{BlobRange, Phase, Record};
+use crate::node::cluster::map::record::{BlobRange, MapRecord, ShardPhase};
 use crate::node::cluster::{SessionId, Store, StoreError};
-use crate::node::{Journal, ShardError, Span};
+use crate::node::{JournalHandle, ShardError, Span};
 use crate::types::{Epoch, SlabMap};
 use crate::{DurableError, Flush, Timestamp};
 
@@ -83,7 +83,7 @@ pub(super) const PROOF_OF_LEAD: Duration = Duration::from_millis(100);
 const END_OF_PROOF: Duration = Duration::from_millis(110);
 
 pub(super) struct Journaled {
-    writer: Arc<Writer>,
+    writer: Arc<MemberJournal>,
     /// The shards that are arriving or recovering, and were given to the writer.
     adopted: SlabMap<Span, Adoption>,
     /// The shards that were handed over, each with the epoch of its next owner. The journal still
@@ -100,7 +100,7 @@ struct LastFlush {
 
 /// Where the locks of an incoming shard are.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Source {
+struct AdoptionSource {
     stream: SessionId,
     /// The sender's snapshots, if the shard was handed over. They spare a replay of the stream.
     blob_range: Option<BlobRange>,
@@ -114,7 +114,7 @@ struct Adoption {
 }
 
 impl Journaled {
-    pub(super) fn new(writer: Arc<Writer>) -> Self {
+    pub(super) fn new(writer: Arc<MemberJournal>) -> Self {
         Self {
             writer,
             adopted: SlabMap::new(),
@@ -123,7 +123,7 @@ impl Journaled {
         }
     }
 
-    pub(super) fn writer(&self) -> &Writer {
+    pub(super) fn writer(&self) -> &MemberJournal {
         &self.writer
     }
 
@@ -141,7 +141,7 @@ impl Journaled {
     pub(super) fn forget<'s>(&self, spans: impl IntoIterator<Item = &'s Span>) {
         let mut commands = Vec::new();
         for span in spans {
-            commands.push(Command::Forget(span.clone()));
+            commands.push(WriterCommand::Forget(span.clone()));
         }
         self.writer.submit(commands);
     }
@@ -149,7 +149,7 @@ impl Journaled {
     /// Records that the node has closed a shard that it had at that epoch.
     pub(super) fn depart(&mut self, span: Span, epoch: Epoch) {
         self.flushes.remove(&span);
-        self.writer.submit(vec![Command::Pause(span.clone())]);
+        self.writer.submit(vec![WriterCommand::Pause(span.clone())]);
         self.departed.insert(span, epoch + 1);
     }
 
@@ -160,7 +160,7 @@ impl Journaled {
         for (span, &next_epoch) in &self.departed {
             let is_needed = map.shards.get(span).is_some_and(|record| {
                 record.stream() == session
-                    || (record.epoch == next_epoch && record.phase == Phase::Opening)
+                    || (record.epoch == next_epoch && record.phase == ShardPhase::Opening)
             });
             if !is_needed {
                 gone.push(span.clone());
@@ -181,16 +181,16 @@ impl Journaled {
     /// Reads the locks of these arriving or recovering shards, and has the writer store them.
     pub(super) fn adopt(
         &mut self,
-        shared: &Shared,
+        shared: &SharedMember,
         store: &dyn Store,
         map: &Map,
-        records: &[&Record],
+        records: &[&MapRecord],
     ) {
         let mut sources = SlabMap::<_, Vec<_>>::new();
         for &record in records {
             debug_assert!(record.is_incoming(), "only incoming shards are adopted");
             if self.adoption(record).is_none() {
-                let source = Source {
+                let source = AdoptionSource {
                     stream: record.stream(),
                     blob_range: record.blob_range(),
                 };
@@ -208,7 +208,7 @@ impl Journaled {
 
     /// Has the writer copy these shards from the journal of their former owner. This member had
     /// `seen` their records by that time.
-    fn adopt_from(&mut self, journal: &Journal, records: &[&Record], seen: Timestamp) {
+    fn adopt_from(&mut self, journal: &JournalHandle, records: &[&MapRecord], seen: Timestamp) {
         let mut commands = Vec::new();
         for record in records {
             let span = &record.span;
@@ -220,12 +220,12 @@ impl Journaled {
                 epoch: record.epoch,
                 is_stored: Arc::clone(&is_stored),
                 free_from: match record.phase {
-                    Phase::Recovering(_) => seen.saturating_add(END_OF_PROOF),
+                    ShardPhase::Recovering(_) => seen.saturating_add(END_OF_PROOF),
                     _ => seen,
                 },
             };
             self.adopted.insert(span.clone(), adoption);
-            commands.push(Command::Adopt {
+            commands.push(WriterCommand::Adopt {
                 span: span.clone(),
                 // With a span that does not fit the routing, the writer fails on these bytes, and
                 // the member stops.
@@ -236,13 +236,13 @@ impl Journaled {
         self.writer.submit(commands);
     }
 
-    fn adoption(&self, record: &Record) -> Option<&Adoption> {
+    fn adoption(&self, record: &MapRecord) -> Option<&Adoption> {
         let adoption = self.adopted.get(&record.span);
         adoption.filter(|adoption| adoption.epoch == record.epoch)
     }
 
     /// Whether the stream of this session has the shard, and its former owner answers no more.
-    pub(super) fn may_open(&self, record: &Record, now: Timestamp) -> bool {
+    pub(super) fn may_open(&self, record: &MapRecord, now: Timestamp) -> bool {
         self.adoption(record).is_some_and(|adoption| {
             adoption.is_stored.load(Ordering::SeqCst) && now >= adoption.free_from
         })
@@ -257,12 +257,12 @@ impl Journaled {
     /// Stops the guards of a frozen shard. Returns the outcome once its last delta has one.
     pub(super) fn hand_over(
         &mut self,
-        record: &Record,
+        record: &MapRecord,
     ) -> Result<Option<Result<(), DurableError>>, ShardError> {
         let span = &record.span;
         let epoch = record.epoch;
         debug_assert!(
-            matches!(record.phase, Phase::Departing(_)),
+            matches!(record.phase, ShardPhase::Departing(_)),
             "the target has not accepted the shard"
         );
         if self
@@ -282,7 +282,7 @@ impl Journaled {
         &self,
         store: &dyn Store,
         blobs: &mut Blobs,
-        records: &[&Record],
+        records: &[&MapRecord],
     ) -> Result<BlobRange, StoreError> {
         let mut items = Items::default();
         for record in records {
@@ -297,15 +297,15 @@ impl Journaled {
 /// A journal with the shards of the blob range if that is complete, or else with those of the
 /// stream.
 fn read(
-    shared: &Shared,
+    shared: &SharedMember,
     store: &dyn Store,
     map: &Map,
-    source: Source,
-) -> Result<Journal, StoreError> {
+    source: AdoptionSource,
+) -> Result<JournalHandle, StoreError> {
     let node = &shared.node;
     if let Some(blob_range) = source.blob_range {
         let bytes = blobs::fetch(store, blob_range)?;
-        let journal = Journal::new(node);
+        let journal = JournalHandle::new(node);
         for item in blobs::items(&bytes) {
             // An empty item marks the end, so no snapshot is missing.
             if item.is_empty() {

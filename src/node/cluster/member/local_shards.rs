@@ -28,14 +28,14 @@ use super::blobs::{self, Blobs};
 use super::journaled::Journaled;
 use super::pacing::Pacing;
 use super::pending_hooks::PendingHooks;
-use super::shared::{Shared, Term};
+use super::shared::{MemberTerm, SharedMember};
 use super::term::TERMS_TO_TRY;
-use crate::node::cluster::hooks::Answer;
-use crate::node::cluster::journal::commands::Writer;
+use crate::node::cluster::hooks::HookAnswer;
+use crate::node::cluster::journal::commands::MemberJournal;
 use crate::node::cluster::map::Map;
-use crate::node::cluster::map::record::{BlobRange, Phase, Record, bounds};
+use crate::node::cluster::map::record::{BlobRange, MapRecord, ShardPhase, bounds};
 use crate::node::cluster::{ClusterError, SessionId, Store};
-use crate::node::telemetry::Move;
+use crate::node::telemetry::ShardMovement;
 use crate::node::{Export, Node, ShardError, ShardState, Span};
 use crate::types::{Epoch, SlabMap};
 use crate::{DurableError, Flush, Timestamp};
@@ -49,7 +49,7 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const DOUBLINGS: u32 = 8;
 
 pub(super) struct LocalShards {
-    shared: Arc<Shared>,
+    shared: Arc<SharedMember>,
     session: SessionId,
     /// The earlier sessions, until their shards are reclaimed or closed.
     former: Vec<SessionId>,
@@ -59,7 +59,7 @@ pub(super) struct LocalShards {
     lost: Option<Timestamp>,
     /// The epoch of each shard that is open or frozen on the node.
     held: SlabMap<Span, Epoch>,
-    frozen: SlabMap<Span, Stage>,
+    frozen: SlabMap<Span, MoveStage>,
     pacing: Pacing,
     /// The blob ranges that were read, with the exports that have yet to be imported. A shard
     /// without an export has lost its leases.
@@ -87,7 +87,7 @@ struct Backoff {
 
 /// How far the move of a frozen shard has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum MoveStage {
     Frozen,
     /// Its export is in the store.
     Sent(BlobRange),
@@ -99,9 +99,9 @@ enum Stage {
 
 impl LocalShards {
     pub(super) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<SharedMember>,
         session: SessionId,
-        writer: Option<Arc<Writer>>,
+        writer: Option<Arc<MemberJournal>>,
     ) -> Self {
         let mut journaled = writer.map(Journaled::new);
         if let Some(journaled) = &mut journaled {
@@ -129,7 +129,7 @@ impl LocalShards {
     }
 
     /// Records that the session is over.
-    pub(super) fn record_loss(&mut self, term: Option<Term>) {
+    pub(super) fn record_loss(&mut self, term: Option<MemberTerm>) {
         self.lost = self.lost.or(term.map(|term| term.renewed));
     }
 
@@ -147,7 +147,7 @@ impl LocalShards {
     pub(super) fn release(&mut self) -> Result<(), ShardError> {
         close_all(&self.shared.node)?;
         for span in self.held.keys() {
-            self.shared.telemetry().moved(span, Move::Lost);
+            self.shared.telemetry().moved(span, ShardMovement::Lost);
         }
         if let Some(journaled) = &self.journaled {
             journaled.forget(self.held.keys());
@@ -287,7 +287,7 @@ impl LocalShards {
     }
 
     /// The shards of this session that are not `Served`.
-    fn unsettled<'m>(&self, map: &'m Map) -> impl Iterator<Item = &'m Record> + use<'m> {
+    fn unsettled<'m>(&self, map: &'m Map) -> impl Iterator<Item = &'m MapRecord> + use<'m> {
         let session = self.session;
         map.shards
             .unsettled()
@@ -295,7 +295,7 @@ impl LocalShards {
     }
 
     /// Whether the node has the shard at the record's epoch, open or frozen.
-    fn is_on_node(&self, record: &Record) -> bool {
+    fn is_on_node(&self, record: &MapRecord) -> bool {
         self.held.get(&record.span) == Some(&record.epoch)
     }
 
@@ -313,9 +313,9 @@ impl LocalShards {
             self.shared.node.close_all(&departed)?;
         }
         let how = if self.is_withheld {
-            Move::Lost
+            ShardMovement::Lost
         } else {
-            Move::Sent
+            ShardMovement::Sent
         };
         for span in departed {
             self.shared.telemetry().moved(&span, how);
@@ -364,7 +364,7 @@ impl LocalShards {
             return false;
         }
         // A shard that has left and is on its way back has a later epoch, and is not `Changing`.
-        record.epoch == self.held[span] || record.phase == Phase::Changing
+        record.epoch == self.held[span] || record.phase == ShardPhase::Changing
     }
 
     /// Whether the map has each of the node's shards under this session.
@@ -404,9 +404,9 @@ impl LocalShards {
             let span = &record.span;
             let epoch = record.epoch;
             let needs_hook = match record.phase {
-                Phase::Opening | Phase::Changing if self.is_on_node(record) => continue,
-                Phase::Opening => true,
-                Phase::Changing => self.frozen.contains_key(span),
+                ShardPhase::Opening | ShardPhase::Changing if self.is_on_node(record) => continue,
+                ShardPhase::Opening => true,
+                ShardPhase::Changing => self.frozen.contains_key(span),
                 _ => continue,
             };
             if needs_hook && !self.pending_hooks.may_serve(&shared, map, record) {
@@ -416,7 +416,7 @@ impl LocalShards {
             if !shared.has_term_for(shared.term / 16) {
                 break;
             }
-            if record.phase == Phase::Opening {
+            if record.phase == ShardPhase::Opening {
                 self.open(span, epoch)?;
             } else if self.frozen.contains_key(span) {
                 node.thaw(span, epoch.0)?;
@@ -431,7 +431,7 @@ impl LocalShards {
     }
 
     /// Splits or merges, so that the node has that shard. Of a split, the left half comes first.
-    fn reshape(&mut self, map: &Map, record: &Record) -> Result<(), ShardError> {
+    fn reshape(&mut self, map: &Map, record: &MapRecord) -> Result<(), ShardError> {
         let span = &record.span;
         let epoch = record.epoch;
         let next = map.shards.at(bounds(span).1).map(|next| &next.span);
@@ -556,9 +556,9 @@ impl LocalShards {
     }
 
     /// The target of a departing shard, if it can be handed over.
-    fn target_of(&self, map: &Map, record: &Record) -> Option<SessionId> {
+    fn target_of(&self, map: &Map, record: &MapRecord) -> Option<SessionId> {
         match record.phase {
-            Phase::Departing(target) if map.is_active(target) && self.is_on_node(record) => {
+            ShardPhase::Departing(target) if map.is_active(target) && self.is_on_node(record) => {
                 Some(target)
             }
             _ => None,
@@ -584,14 +584,14 @@ impl LocalShards {
         if !batch.is_empty() {
             self.shared.node.freeze_all(&batch)?;
             for span in &batch {
-                self.set_stage(span, Stage::Frozen);
+                self.set_stage(span, MoveStage::Frozen);
             }
         }
         Ok(())
     }
 
     /// Whether the shard is departing and still open, and no backoff holds it up.
-    fn may_freeze(&self, map: &Map, record: &Record, now: Timestamp) -> bool {
+    fn may_freeze(&self, map: &Map, record: &MapRecord, now: Timestamp) -> bool {
         let backoff = self.backoffs.get(&record.span);
         self.target_of(map, record).is_some()
             && !self.frozen.contains_key(&record.span)
@@ -609,7 +609,7 @@ impl LocalShards {
         let mut targets = SlabMap::<_, Vec<_>>::new();
         for record in self.unsettled(map) {
             if let Some(target) = self.target_of(map, record)
-                && self.frozen.get(&record.span) == Some(&Stage::Frozen)
+                && self.frozen.get(&record.span) == Some(&MoveStage::Frozen)
                 && self.may_export(map, record)?
             {
                 targets.entry(target).or_default().push(record);
@@ -628,7 +628,7 @@ impl LocalShards {
             let stage = match sent {
                 Ok(blob_range) => {
                     self.failed_uploads = 0;
-                    Stage::Sent(blob_range)
+                    MoveStage::Sent(blob_range)
                 }
                 Err(error) => {
                     self.shared.report(error);
@@ -637,7 +637,7 @@ impl LocalShards {
                         continue;
                     };
                     self.backoff_until = self.end_of_backoff(backoffs);
-                    Stage::Stuck
+                    MoveStage::Stuck
                 }
             };
             for record in records {
@@ -649,17 +649,17 @@ impl LocalShards {
 
     /// Whether the hook of a frozen shard is complete, and the stream has its last delta. A failure
     /// cancels the move.
-    fn may_export(&mut self, map: &Map, record: &Record) -> Result<bool, ShardError> {
+    fn may_export(&mut self, map: &Map, record: &MapRecord) -> Result<bool, ShardError> {
         let answer = self.pending_hooks.ask(&self.shared, map, record);
         let failure = match (answer, &mut self.journaled) {
             (None, _) => return Ok(false),
-            (Some(Answer::Completed), None) => return Ok(true),
-            (Some(Answer::Completed), Some(journaled)) => match journaled.hand_over(record)? {
-                Some(Err(_)) => Stage::Stuck,
+            (Some(HookAnswer::Completed), None) => return Ok(true),
+            (Some(HookAnswer::Completed), Some(journaled)) => match journaled.hand_over(record)? {
+                Some(Err(_)) => MoveStage::Stuck,
                 Some(Ok(())) => return Ok(true),
                 None => return Ok(false),
             },
-            (Some(_), _) => Stage::Refused,
+            (Some(_), _) => MoveStage::Refused,
         };
         let span = &record.span;
         let earlier_failures = match self.backoffs.get(span) {
@@ -680,11 +680,11 @@ impl LocalShards {
         self.shared.node.precise_now().saturating_add(backoff)
     }
 
-    fn set_stage(&mut self, span: &Span, stage: Stage) {
+    fn set_stage(&mut self, span: &Span, stage: MoveStage) {
         debug_assert!(self.held.contains_key(span), "the node lacks the shard");
         let before = self.frozen.insert(span.clone(), stage);
         debug_assert!(
-            matches!(before, None | Some(Stage::Frozen)),
+            matches!(before, None | Some(MoveStage::Frozen)),
             "a move has two outcomes"
         );
     }
@@ -700,7 +700,7 @@ impl LocalShards {
             return;
         }
         let has_refused_move = self.unsettled(map).any(|record| {
-            self.is_on_node(record) && self.frozen.get(&record.span) == Some(&Stage::Refused)
+            self.is_on_node(record) && self.frozen.get(&record.span) == Some(&MoveStage::Refused)
         });
         // A rebalancing that continued would ask for the same move again.
         if has_refused_move && !map.members.values().any(|member| member.is_leaving) {
@@ -716,32 +716,32 @@ impl LocalShards {
     }
 
     /// The next record of an unsettled shard of this session, if the node is ready for it.
-    fn next_transition(&self, map: &Map, record: &Record) -> Option<Record> {
+    fn next_transition(&self, map: &Map, record: &MapRecord) -> Option<MapRecord> {
         debug_assert_eq!(
             record.owner, self.session,
             "only the owner makes a transition"
         );
         if record.is_incoming() && self.ready.contains(&record.span) {
-            return Some(record.in_phase(Phase::Opening));
+            return Some(record.in_phase(ShardPhase::Opening));
         }
         if !self.is_on_node(record) {
             return None;
         }
         match record.phase {
-            Phase::Offered(_) => None,
-            Phase::Departing(target) => {
+            ShardPhase::Offered(_) => None,
+            ShardPhase::Departing(target) => {
                 let stage = self.frozen.get(&record.span);
-                let has_failed = matches!(stage, Some(Stage::Stuck | Stage::Refused));
+                let has_failed = matches!(stage, Some(MoveStage::Stuck | MoveStage::Refused));
                 if has_failed || !map.is_active(target) {
                     // The move is cancelled. An export for the next epoch may exist.
-                    Some(record.advanced(self.session, 2, Phase::Changing))
-                } else if let Some(Stage::Sent(blob_range)) = stage {
-                    Some(record.advanced(target, 1, Phase::Arriving(*blob_range)))
+                    Some(record.advanced(self.session, 2, ShardPhase::Changing))
+                } else if let Some(MoveStage::Sent(blob_range)) = stage {
+                    Some(record.advanced(target, 1, ShardPhase::Arriving(*blob_range)))
                 } else {
                     None
                 }
             }
-            _ => Some(record.in_phase(Phase::Served)),
+            _ => Some(record.in_phase(ShardPhase::Served)),
         }
     }
 
@@ -755,7 +755,7 @@ impl LocalShards {
                 continue;
             }
             if self.is_on_node(record)
-                || (record.phase == Phase::Changing && self.overlaps_held(&record.span))
+                || (record.phase == ShardPhase::Changing && self.overlaps_held(&record.span))
             {
                 transitions.push(reclaimed(record, self.session));
             }
@@ -774,7 +774,7 @@ impl LocalShards {
     /// The blob ranges that were stored for shards that are still frozen here.
     pub(super) fn blob_ranges(&self) -> impl Iterator<Item = BlobRange> {
         self.frozen.values().filter_map(|stage| match stage {
-            Stage::Sent(blob_range) => Some(*blob_range),
+            MoveStage::Sent(blob_range) => Some(*blob_range),
             _ => None,
         })
     }
@@ -782,10 +782,10 @@ impl LocalShards {
 
 /// The shard of a former session, under the next one. An export for the next epoch may exist if it
 /// is departing.
-fn reclaimed(record: &Record, session: SessionId) -> Record {
-    let is_departing = matches!(record.phase, Phase::Departing(_));
+fn reclaimed(record: &MapRecord, session: SessionId) -> MapRecord {
+    let is_departing = matches!(record.phase, ShardPhase::Departing(_));
     let epochs = if is_departing { 2 } else { 1 };
-    record.advanced(session, epochs, Phase::Changing)
+    record.advanced(session, epochs, ShardPhase::Changing)
 }
 
 pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {

@@ -6,21 +6,21 @@
 //! asks a frozen shard over and over.
 
 use crate::node::cluster::map::Map;
-use crate::node::cluster::map::record::{Phase, Record};
-use crate::node::cluster::pending::Reply;
+use crate::node::cluster::map::record::{MapRecord, ShardPhase};
+use crate::node::cluster::pending::PendingReply;
 use crate::node::cluster::{ClusterError, Route, Routes, SessionId};
 use crate::node::{Node, ShardState, Span};
 
-pub(crate) struct Lookup {
+pub(crate) struct RouteLookup {
     /// The smallest span with the key.
     span: Span,
-    pub(super) reply: Reply<Route>,
+    pub(super) reply: PendingReply<Route>,
     /// The number of the owner's shards when the key's shard was last seen departing.
     owner_shards: Option<usize>,
 }
 
-impl Lookup {
-    pub(crate) fn new(span: Span, reply: Reply<Route>) -> Self {
+impl RouteLookup {
+    pub(crate) fn new(span: Span, reply: PendingReply<Route>) -> Self {
         Self {
             span,
             reply,
@@ -59,9 +59,9 @@ impl Lookup {
     }
 
     /// Whether the owner serves the shard, as far as this member can tell.
-    fn is_open(&mut self, map: &Map, record: &Record, node: &Node) -> bool {
+    fn is_open(&mut self, map: &Map, record: &MapRecord, node: &Node) -> bool {
         let earlier = self.owner_shards.take();
-        if !matches!(record.phase, Phase::Departing(_)) {
+        if !matches!(record.phase, ShardPhase::Departing(_)) {
             return map.is_open(record);
         }
         if let Some(own) = node.shard(&record.span).info()

@@ -6,11 +6,11 @@
 //! Each freeze reads the node's whole table. So the bound grows with the node's locks: with a fixed
 //! one, a spread would take quadratic time.
 
-use super::shared::Shared;
+use super::shared::SharedMember;
 use crate::Timestamp;
 use crate::node::cluster::SessionId;
 use crate::node::cluster::map::Map;
-use crate::node::cluster::map::record::{Phase, Record};
+use crate::node::cluster::map::record::{MapRecord, ShardPhase};
 use crate::node::{Node, Span};
 use crate::types::{Epoch, SlabMap};
 
@@ -43,10 +43,10 @@ impl Pacing {
     /// is a batch by itself.
     pub(super) fn next_batch(
         &mut self,
-        shared: &Shared,
+        shared: &SharedMember,
         map: &Map,
         session: SessionId,
-        waiting: &[&Record],
+        waiting: &[&MapRecord],
     ) -> Vec<Span> {
         let node = &shared.node;
         let now = shared.node.precise_now();
@@ -73,7 +73,7 @@ impl Pacing {
             self.count(node, outgoing(map, session));
         }
         let mut batch = Vec::new();
-        for &Record { span, epoch, .. } in waiting {
+        for &MapRecord { span, epoch, .. } in waiting {
             let locks = self.counts.get(span).copied().unwrap_or(0);
             let is_alone = total == 0 && batch.is_empty();
             total += locks;
@@ -93,7 +93,7 @@ impl Pacing {
     }
 
     /// Reads the table once for all these shards. A key with several holders counts once.
-    fn count<'m>(&mut self, node: &Node, records: impl Iterator<Item = &'m Record>) {
+    fn count<'m>(&mut self, node: &Node, records: impl Iterator<Item = &'m MapRecord>) {
         let mut spans = Vec::new();
         for record in records {
             spans.push(record.span.clone());
@@ -108,8 +108,8 @@ impl Transit {
         map.shards
             .get(&self.span)
             .is_some_and(|record| match record.phase {
-                Phase::Departing(_) => record.epoch == self.epoch,
-                Phase::Arriving(_) | Phase::Opening => {
+                ShardPhase::Departing(_) => record.epoch == self.epoch,
+                ShardPhase::Arriving(_) | ShardPhase::Opening => {
                     record.epoch == self.epoch + 1 && !map.is_orphan(record)
                 }
                 _ => false,
@@ -118,8 +118,12 @@ impl Transit {
 }
 
 /// The shards that the session is asked to hand over, in the order of their spans.
-fn outgoing(map: &Map, session: SessionId) -> impl Iterator<Item = &Record> {
+fn outgoing(map: &Map, session: SessionId) -> impl Iterator<Item = &MapRecord> {
     map.shards.unsettled().filter(move |record| {
-        record.owner == session && matches!(record.phase, Phase::Offered(_) | Phase::Departing(_))
+        record.owner == session
+            && matches!(
+                record.phase,
+                ShardPhase::Offered(_) | ShardPhase::Departing(_)
+            )
     })
 }

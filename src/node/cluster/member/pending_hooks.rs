@@ -4,12 +4,12 @@ use std::mem;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::shared::Shared;
+use super::shared::SharedMember;
 use crate::node::Span;
 use crate::node::cluster::SessionId;
-use crate::node::cluster::hooks::{Answer, Hook, HookKind};
+use crate::node::cluster::hooks::{Hook, HookAnswer, HookKind};
 use crate::node::cluster::map::Map;
-use crate::node::cluster::map::record::{Phase, Record};
+use crate::node::cluster::map::record::{MapRecord, ShardPhase};
 use crate::types::{Epoch, SlabMap};
 
 /// The pause before a hook is asked for again. It doubles with each try.
@@ -32,7 +32,7 @@ impl PendingHooks {
         let known = mem::take(&mut self.senders);
         for record in map.shards.unsettled() {
             let stream = record.stream();
-            if let Phase::Arriving(_) = record.phase
+            if let ShardPhase::Arriving(_) = record.phase
                 && let Some(address) = map.address_of(stream)
             {
                 self.senders.insert(stream, address.to_owned());
@@ -44,38 +44,43 @@ impl PendingHooks {
             map.shards.get(span).is_some_and(|record| {
                 record.owner == session
                     && record.epoch == pending.epoch
-                    && record.phase != Phase::Served
+                    && record.phase != ShardPhase::Served
             })
         });
     }
 
     /// Whether the application is ready for the shard to be served. Queues a hook if needed.
-    pub(super) fn may_serve(&mut self, shared: &Arc<Shared>, map: &Map, record: &Record) -> bool {
-        self.ask(shared, map, record) == Some(Answer::Completed)
+    pub(super) fn may_serve(
+        &mut self,
+        shared: &Arc<SharedMember>,
+        map: &Map,
+        record: &MapRecord,
+    ) -> bool {
+        self.ask(shared, map, record) == Some(HookAnswer::Completed)
     }
 
     /// The answer to the hook that the shard's phase needs: `Completed`, or for a hand-over also
     /// `Failed`.
     pub(super) fn ask(
         &mut self,
-        shared: &Arc<Shared>,
+        shared: &Arc<SharedMember>,
         map: &Map,
-        record: &Record,
-    ) -> Option<Answer> {
+        record: &MapRecord,
+    ) -> Option<HookAnswer> {
         let Some(hooks) = &shared.hooks else {
-            return Some(Answer::Completed);
+            return Some(HookAnswer::Completed);
         };
         let epoch = record.epoch;
         let now = Instant::now();
-        let is_hand_over = matches!(record.phase, Phase::Departing(_));
+        let is_hand_over = matches!(record.phase, ShardPhase::Departing(_));
         let entry = self.by_span.entry(record.span.clone());
         let pending = entry.or_insert_with(|| PendingHook::new(epoch, is_hand_over, now));
         if pending.epoch != epoch || pending.is_hand_over != is_hand_over {
             *pending = PendingHook::new(epoch, is_hand_over, now);
         }
         match pending.answer.get() {
-            Some(Answer::Completed) => return Some(Answer::Completed),
-            Some(Answer::Failed) if is_hand_over => return Some(Answer::Failed),
+            Some(HookAnswer::Completed) => return Some(HookAnswer::Completed),
+            Some(HookAnswer::Failed) if is_hand_over => return Some(HookAnswer::Failed),
             Some(_) => {
                 debug_assert!(pending.due.is_none(), "an answer comes before its hook");
                 pending.due = Some(now + FIRST_PAUSE * (1 << pending.tries));
@@ -90,7 +95,7 @@ impl PendingHooks {
                 span: record.span.clone(),
                 epoch,
                 answer: Arc::downgrade(&pending.answer),
-                member: Arc::<Shared>::downgrade(shared),
+                member: Arc::<SharedMember>::downgrade(shared),
             });
         }
         None
@@ -100,7 +105,7 @@ impl PendingHooks {
 struct PendingHook {
     epoch: Epoch,
     is_hand_over: bool,
-    answer: Arc<OnceLock<Answer>>,
+    answer: Arc<OnceLock<HookAnswer>>,
     tries: u32,
     /// When to ask. `None` while the hook is with the application.
     due: Option<Instant>,
@@ -118,12 +123,12 @@ impl PendingHook {
     }
 }
 
-fn kind_of(map: &Map, senders: &SlabMap<SessionId, String>, record: &Record) -> HookKind {
+fn kind_of(map: &Map, senders: &SlabMap<SessionId, String>, record: &MapRecord) -> HookKind {
     match record.phase {
-        Phase::Departing(target) => HookKind::HandOver {
+        ShardPhase::Departing(target) => HookKind::HandOver {
             to: map.address_of(target).unwrap_or_default().to_owned(),
         },
-        Phase::Opening => HookKind::Serve { from: None },
+        ShardPhase::Opening => HookKind::Serve { from: None },
         _ => HookKind::Serve {
             from: address_of_sender(map, senders, record.stream()),
         },

@@ -8,27 +8,27 @@ use std::sync::Arc;
 
 use crate::node::Span;
 use crate::node::cluster::map::Map;
-use crate::node::cluster::map::record::{Phase, Record, are_in_order};
-use crate::node::cluster::pending::Reply;
+use crate::node::cluster::map::record::{MapRecord, ShardPhase, are_in_order};
+use crate::node::cluster::pending::PendingReply;
 use crate::node::cluster::{ClusterError, SessionId};
 use crate::types::Epoch;
 
-pub(crate) struct Request {
+pub(crate) struct ShardRequest {
     goal: Goal,
-    pub(super) reply: Reply<()>,
-    progress: Progress,
+    pub(super) reply: PendingReply<()>,
+    progress: ShardRequestProgress,
 }
 
 pub(crate) enum Goal {
     Served,
     Rebalanced,
-    Moved(Move),
+    Moved(MoveGoal),
     Unpinned(Span),
     Split(Halves),
     Merged(Halves),
 }
 
-pub(crate) struct Move {
+pub(crate) struct MoveGoal {
     pub(crate) span: Span,
     pub(crate) address: String,
     /// The shard is also pinned to that address.
@@ -43,7 +43,7 @@ pub(crate) struct Halves {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Progress {
+enum ShardRequestProgress {
     New,
     /// The deciding transition is in the current draft.
     Drafted,
@@ -54,14 +54,16 @@ enum Progress {
 }
 
 /// Writes the next transition of each request into the draft, if its shards are ready for it.
-pub(super) fn draft(requests: &mut [Request], map: &mut Map, max_epoch: Epoch) {
+pub(super) fn draft(requests: &mut [ShardRequest], map: &mut Map, max_epoch: Epoch) {
     for request in requests {
         debug_assert!(
-            request.progress != Progress::Drafted,
+            request.progress != ShardRequestProgress::Drafted,
             "the last draft was not concluded"
         );
-        if request.progress == Progress::New && request.transition(map, max_epoch).is_some() {
-            request.progress = Progress::Drafted;
+        if request.progress == ShardRequestProgress::New
+            && request.transition(map, max_epoch).is_some()
+        {
+            request.progress = ShardRequestProgress::Drafted;
         }
     }
 }
@@ -92,13 +94,13 @@ fn has_settled(map: &Map, span: &Span) -> bool {
     map.shards.get(span).is_none_or(|record| {
         matches!(
             record.phase,
-            Phase::Served | Phase::Offered(_) | Phase::Departing(_)
+            ShardPhase::Served | ShardPhase::Offered(_) | ShardPhase::Departing(_)
         )
     })
 }
 
 /// The shard's record, if a request may change it now.
-fn changeable<'m>(map: &'m Map, span: &Span, max_epoch: Epoch) -> Option<&'m Record> {
+fn changeable<'m>(map: &'m Map, span: &Span, max_epoch: Epoch) -> Option<&'m MapRecord> {
     if map.is_uneven {
         return None;
     }
@@ -107,21 +109,21 @@ fn changeable<'m>(map: &'m Map, span: &Span, max_epoch: Epoch) -> Option<&'m Rec
 }
 
 /// The record of a shard that a split or a merge makes of `from`.
-fn reshaped(span: &Span, from: &Record, epoch: Epoch) -> Record {
-    Record {
+fn reshaped(span: &Span, from: &MapRecord, epoch: Epoch) -> MapRecord {
+    MapRecord {
         span: span.clone(),
         owner: from.owner,
         epoch,
-        phase: Phase::Changing,
+        phase: ShardPhase::Changing,
         pin: from.pin.clone(),
     }
 }
 
-impl Move {
+impl MoveGoal {
     /// Whether the target serves the shard. Updates `progress` by what the map shows.
     fn is_reached(
         &self,
-        progress: &mut Progress,
+        progress: &mut ShardRequestProgress,
         map: &Map,
         max_epoch: Epoch,
     ) -> Result<bool, ClusterError> {
@@ -130,7 +132,7 @@ impl Move {
         let target = map.member_at(&self.address);
         let is_at_target = record.is_some_and(|record| Some(record.owner) == target);
         let pin = pin_of(map, span);
-        if *progress == Progress::New && pin != Some(&self.address) {
+        if *progress == ShardRequestProgress::New && pin != Some(&self.address) {
             if self.pins && target.is_some() {
                 let epochs = if is_at_target { 0 } else { 2 };
                 require_epochs(map, span, epochs, max_epoch)?;
@@ -141,9 +143,9 @@ impl Move {
             }
         }
         if is_at_target && let Some(target) = target {
-            *progress = Progress::Arrived(target);
+            *progress = ShardRequestProgress::Arrived(target);
         }
-        if let Progress::Arrived(owner) = *progress {
+        if let ShardRequestProgress::Arrived(owner) = *progress {
             // One read can bring both the end of the target and the takeover.
             if record.is_some_and(|record| record.owner != owner || map.is_orphan(record)) {
                 return Err(ClusterError::CalledOff);
@@ -151,15 +153,15 @@ impl Move {
             return Ok(has_settled(map, span));
         }
         let phase = record.map(|record| record.phase);
-        if let Some(Phase::Offered(to) | Phase::Departing(to)) = phase
+        if let Some(ShardPhase::Offered(to) | ShardPhase::Departing(to)) = phase
             && Some(to) == target
         {
-            *progress = Progress::Asked;
+            *progress = ShardRequestProgress::Asked;
             return Ok(false);
         }
-        if *progress == Progress::Asked {
+        if *progress == ShardRequestProgress::Asked {
             return match phase {
-                Some(Phase::Departing(_) | Phase::Changing) => Ok(false),
+                Some(ShardPhase::Departing(_) | ShardPhase::Changing) => Ok(false),
                 _ => Err(ClusterError::CalledOff),
             };
         }
@@ -183,12 +185,12 @@ impl Halves {
     }
 }
 
-impl Request {
-    pub(crate) fn new(goal: Goal, reply: Reply<()>) -> Self {
+impl ShardRequest {
+    pub(crate) fn new(goal: Goal, reply: PendingReply<()>) -> Self {
         Self {
             goal,
             reply,
-            progress: Progress::New,
+            progress: ShardRequestProgress::New,
         }
     }
 
@@ -209,7 +211,7 @@ impl Request {
     }
 
     fn is_reached(&mut self, map: &Map, max_epoch: Epoch) -> Result<bool, ClusterError> {
-        let is_asked = self.progress == Progress::Asked;
+        let is_asked = self.progress == ShardRequestProgress::Asked;
         match &self.goal {
             Goal::Rebalanced if !is_asked => Ok(false),
             Goal::Served | Goal::Rebalanced if map.is_uneven || !map.is_quiet(max_epoch) => {
@@ -256,11 +258,11 @@ impl Request {
 
     /// Records whether the draft is known to be in the log.
     pub(super) fn conclude(&mut self, is_appended: bool) {
-        if self.progress == Progress::Drafted {
+        if self.progress == ShardRequestProgress::Drafted {
             self.progress = if is_appended {
-                Progress::Asked
+                ShardRequestProgress::Asked
             } else {
-                Progress::New
+                ShardRequestProgress::New
             };
         }
     }
@@ -272,12 +274,12 @@ impl Request {
             Goal::Rebalanced => map.is_uneven = true,
             Goal::Unpinned(span) => {
                 let record = map.shards.get(span)?.clone();
-                map.shards.put(Record {
+                map.shards.put(MapRecord {
                     pin: None,
                     ..record
                 });
             }
-            Goal::Moved(Move {
+            Goal::Moved(MoveGoal {
                 span,
                 address,
                 pins,
@@ -297,7 +299,7 @@ impl Request {
                     if !is_free || !changeable(map, span, max_epoch)?.can_move(max_epoch) {
                         return None;
                     }
-                    record.phase = Phase::Offered(target);
+                    record.phase = ShardPhase::Offered(target);
                 }
                 map.shards.put(record);
             }
@@ -316,7 +318,8 @@ impl Request {
                 }
                 if left.owner != right.owner {
                     if right.can_move(max_epoch) && map.is_active(left.owner) {
-                        map.shards.put(right.in_phase(Phase::Offered(left.owner)));
+                        map.shards
+                            .put(right.in_phase(ShardPhase::Offered(left.owner)));
                     }
                     return None;
                 }

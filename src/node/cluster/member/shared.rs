@@ -13,20 +13,20 @@ use parking_lot::{Condvar, Mutex};
 
 #[cfg(feature = "network")]
 use super::direct::Direct;
-use super::lookup::Lookup;
-use super::request::Request;
+use super::lookup::RouteLookup;
+use super::request::ShardRequest;
 use crate::Timestamp;
 use crate::node::cluster::hooks::{Hooks, WakeMember};
-use crate::node::cluster::journal::commands::Writer;
+use crate::node::cluster::journal::commands::MemberJournal;
 use crate::node::cluster::journal::stream_ends::StreamEnds;
-use crate::node::cluster::map::{Map, Settings};
-use crate::node::cluster::pending::Reply;
+use crate::node::cluster::map::{ClusterSettings, Map};
+use crate::node::cluster::pending::PendingReply;
 use crate::node::cluster::routes::Viewer;
 use crate::node::cluster::threads::spawn;
 use crate::node::cluster::{ClusterError, Memory, Routes, SessionId, Store, StoreError};
 use crate::node::pacing::LastCommit;
 use crate::node::telemetry::MemberProbe;
-use crate::node::{Forwarded, Journal, Node};
+use crate::node::{Forwarded, JournalHandle, Node};
 
 const IDLE_POLL: Duration = Duration::from_millis(250);
 
@@ -36,7 +36,7 @@ pub(crate) fn default_call_timeout(term: Duration) -> Duration {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Term {
+pub(crate) struct MemberTerm {
     pub(crate) session: SessionId,
     /// When the last call began that the store has confirmed.
     pub(crate) renewed: Timestamp,
@@ -46,12 +46,12 @@ pub(crate) struct Term {
     pub(crate) has_timed_out: bool,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct SharedMember {
     pub(crate) node: Node,
     pub(crate) address: Arc<str>,
     pub(crate) only_routes: bool,
     /// Set once, when the member has first read the store.
-    pub(crate) journaling: OnceLock<Journaling>,
+    pub(crate) journaling: OnceLock<MemberJournaling>,
     pub(crate) stream_ends: StreamEnds,
     pub(crate) hooks: Option<Hooks>,
     /// The application relies on the term for data of its own.
@@ -67,30 +67,30 @@ pub(crate) struct Shared {
     pub(crate) memory: Option<Memory>,
     #[cfg(feature = "network")]
     pub(crate) direct: Option<Direct>,
-    pub(crate) state: Mutex<State>,
+    pub(crate) state: Mutex<SharedMemberState>,
     /// The worker and the thread of the term wait here for a change of `state`.
     pub(crate) changed: Condvar,
     pub(in crate::node) probe: MemberProbe,
 }
 
 /// A member's part in the journal of its cluster.
-pub(crate) enum Journaling {
+pub(crate) enum MemberJournaling {
     /// The cluster has no journal.
     None,
     /// The cluster has one, but this member only routes.
     ByOthers,
-    Writes(Arc<Writer>),
+    Writes(Arc<MemberJournal>),
 }
 
 #[derive(Default)]
-pub(crate) struct State {
-    pub(crate) term: Option<Term>,
+pub(crate) struct SharedMemberState {
+    pub(crate) term: Option<MemberTerm>,
     /// It is never reset.
     pub(super) first_session: Option<SessionId>,
     /// Calls that the worker has yet to take.
-    pub(crate) requests: Vec<Request>,
-    pub(crate) lookups: Vec<Lookup>,
-    pub(crate) leave_replies: Vec<Reply<()>>,
+    pub(crate) requests: Vec<ShardRequest>,
+    pub(crate) lookups: Vec<RouteLookup>,
+    pub(crate) leave_replies: Vec<PendingReply<()>>,
     pub(crate) watchers: Vec<Watcher>,
     /// When this member's term last continued after an outage of the store, or what looked like
     /// one.
@@ -132,23 +132,23 @@ pub(super) struct RecordUnderWay {
 /// A caller that waits for routes above a version.
 pub(crate) struct Watcher {
     pub(crate) version: u64,
-    pub(crate) reply: Reply<()>,
+    pub(crate) reply: PendingReply<()>,
 }
 
-impl WakeMember for Shared {
+impl WakeMember for SharedMember {
     fn wake(&self) {
         self.wake_worker();
     }
 }
 
-impl Shared {
+impl SharedMember {
     /// The pause between rounds at rest.
     pub(crate) fn idle_poll(&self) -> Duration {
         IDLE_POLL.min(self.term / 8)
     }
 
     pub(crate) fn has_journal(&self) -> bool {
-        !matches!(self.journaling.get(), None | Some(Journaling::None))
+        !matches!(self.journaling.get(), None | Some(MemberJournaling::None))
     }
 
     /// Whether the others may evict this member (`journaled.rs`).
@@ -161,10 +161,10 @@ impl Shared {
     }
 
     /// `None` without a journal, and on a member that only routes.
-    pub(crate) fn writer(&self) -> Option<&Arc<Writer>> {
+    pub(crate) fn writer(&self) -> Option<&Arc<MemberJournal>> {
         match self.journaling.get()? {
-            Journaling::Writes(writer) => Some(writer),
-            Journaling::None | Journaling::ByOthers => None,
+            MemberJournaling::Writes(writer) => Some(writer),
+            MemberJournaling::None | MemberJournaling::ByOthers => None,
         }
     }
 
@@ -176,11 +176,13 @@ impl Shared {
     ) -> Result<(), ClusterError> {
         self.journaling.get_or_init(|| {
             if !has_journal {
-                Journaling::None
+                MemberJournaling::None
             } else if self.only_routes {
-                Journaling::ByOthers
+                MemberJournaling::ByOthers
             } else {
-                Journaling::Writes(Arc::new(Writer::new(Journal::new(&self.node))))
+                MemberJournaling::Writes(Arc::new(MemberJournal::new(JournalHandle::new(
+                    &self.node,
+                ))))
             }
         });
         let Some(writer) = self.writer().cloned() else {
@@ -192,8 +194,8 @@ impl Shared {
     }
 
     /// The settings of a cluster that this member would found with that session.
-    pub(crate) fn settings(&self, cluster_id: u64) -> Settings {
-        Settings {
+    pub(crate) fn settings(&self, cluster_id: u64) -> ClusterSettings {
+        ClusterSettings {
             cluster_id,
             fingerprint: self.node.fingerprint(),
             term: self.term,
@@ -215,7 +217,7 @@ impl Shared {
     }
 
     /// Changes the state, and wakes the threads that wait for it.
-    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut SharedMemberState) -> T) -> T {
         let mut state = self.state.lock();
         state.is_woken = true;
         self.changed.notify_all();
@@ -267,7 +269,7 @@ impl Shared {
     /// Sends a call. Two members that listen use the network, even in one process.
     fn send(&self, call: Forwarded) {
         if let Some(memory) = &self.memory
-            && let Some(owner) = in_process::Members::of(memory).owner_of(call.span())
+            && let Some(owner) = in_process::InProcessMembers::of(memory).owner_of(call.span())
             && !(self.listens() && owner.listens())
         {
             in_process::deliver(call, self, &owner);

@@ -14,10 +14,10 @@
 use std::mem;
 use std::time::{Duration, Instant};
 
-use super::direct::{Contact, Direct};
-use super::shared::Shared;
+use super::direct::{Direct, PeerContact};
+use super::shared::SharedMember;
 use crate::node::cluster::map::accusations::{Jury, Opinion};
-use crate::node::cluster::map::{Map, Standing};
+use crate::node::cluster::map::{Map, MemberFitness};
 use crate::node::cluster::{ClusterError, SessionId};
 use crate::node::network::Hearing;
 use crate::types::SlabMap;
@@ -31,7 +31,7 @@ const WITHDRAWAL_TIME: Duration = Duration::from_secs(1);
 
 /// When the worker began its last read, and how long its last append took.
 #[derive(Clone, Copy)]
-pub(super) struct Times {
+pub(super) struct WorkerTimes {
     pub(super) read: Instant,
     pub(super) append: Duration,
 }
@@ -60,11 +60,11 @@ impl Suspicion {
     /// whether it evicts a member.
     pub(super) fn draft(
         &mut self,
-        shared: &Shared,
+        shared: &SharedMember,
         own: SessionId,
         base: &Map,
         draft: &mut Map,
-        times: Times,
+        times: WorkerTimes,
     ) -> bool {
         let Some(direct) = shared.direct.as_ref().filter(|_| !shared.only_routes) else {
             return false;
@@ -116,18 +116,24 @@ impl Suspicion {
         has_evicted
     }
 
-    fn judge_itself(&mut self, shared: &Shared, direct: &Direct, jury: &Jury<'_>, draft: &mut Map) {
+    fn judge_itself(
+        &mut self,
+        shared: &SharedMember,
+        direct: &Direct,
+        jury: &Jury<'_>,
+        draft: &mut Map,
+    ) {
         let is_outvoted = jury.is_outvoted(draft, jury.own);
         self.outvoted_since = is_outvoted.then(|| self.outvoted_since.unwrap_or_else(Instant::now));
         if (self.outvoted_since).is_some_and(|since| since.elapsed() > WITHDRAWAL_TIME) {
-            jury.set_standing(draft, Standing::Unfit);
+            jury.set_standing(draft, MemberFitness::Unfit);
         }
         if draft.is_fit(jury.own) {
             return;
         }
         let is_heard = jury.is_heard_by_enough(draft);
         if is_heard.unwrap_or_else(|| direct.is_called()) && !shared.is_store_overdue() {
-            jury.set_standing(draft, Standing::Fit);
+            jury.set_standing(draft, MemberFitness::Fit);
         } else if !self.is_waiting {
             self.is_stranded = match is_heard {
                 Some(_) => !draft.members[&jury.own].answered.is_empty(),
@@ -138,7 +144,7 @@ impl Suspicion {
 }
 
 /// Whether the contact has published this member's address before this member has.
-fn has_had_address(map: &Map, contact: &Contact, own: SessionId) -> bool {
+fn has_had_address(map: &Map, contact: &PeerContact, own: SessionId) -> bool {
     let joined = |session| map.members.get(&session).map(|member| member.joined);
     contact.has_our_address && joined(contact.session) < joined(own)
 }

@@ -35,7 +35,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use super::shared::{Shared, State, Term};
+use super::shared::{MemberTerm, SharedMember, SharedMemberState};
 use crate::Timestamp;
 use crate::node::cluster::{ClusterError, SessionId, Store, StoreError};
 
@@ -55,7 +55,7 @@ pub(crate) fn draw_session() -> SessionId {
     SessionId::new(random.max(1)).expect("it is in range")
 }
 
-impl Shared {
+impl SharedMember {
     /// The time from one keep-alive to the next.
     pub(super) fn pace(&self) -> Duration {
         let usual = self.term / RENEWALS_PER_TERM;
@@ -67,7 +67,7 @@ impl Shared {
     }
 
     /// Whether the journal's append has outlasted the keep-alives of a term.
-    pub(super) fn is_stalled(&self, state: &State) -> bool {
+    pub(super) fn is_stalled(&self, state: &SharedMemberState) -> bool {
         let per_term = self.term.as_nanos() / self.pace().as_nanos();
         (state.record).is_some_and(|record| u128::from(record.renewals) >= per_term)
     }
@@ -88,7 +88,7 @@ impl Shared {
         renewed.saturating_add(self.term.saturating_sub(self.margin))
     }
 
-    pub(super) fn current_term(&self) -> Option<Term> {
+    pub(super) fn current_term(&self) -> Option<MemberTerm> {
         self.state.lock().term
     }
 
@@ -111,7 +111,7 @@ impl Shared {
         let session = draw_session();
         let renewed = self.node.precise_now();
         store.open_session(session, self.term)?;
-        let term = Term {
+        let term = MemberTerm {
             session,
             renewed,
             is_lost: false,
@@ -140,7 +140,7 @@ impl Shared {
     }
 
     /// Lets the node grant until the end of that term, unless the term is lost.
-    fn extend_node_term(&self, term: Option<Term>) {
+    fn extend_node_term(&self, term: Option<MemberTerm>) {
         if let Some(term) = term
             && !term.is_lost
         {
@@ -214,7 +214,7 @@ impl Shared {
 
 /// The body of the thread. Between keep-alives it waits for new entries in the store, and wakes the
 /// worker.
-pub(crate) fn keep(shared: &Shared, store: &dyn Store) {
+pub(crate) fn keep(shared: &SharedMember, store: &dyn Store) {
     // If the store panics, the worker has to stop too.
     scopeguard::defer! { shared.stop(ClusterError::Stopped); }
     let mut next_try = Timestamp::ZERO;

@@ -6,10 +6,10 @@
 
 use std::time::Instant;
 
-use super::shared::Shared;
+use super::shared::SharedMember;
 use crate::node::ShardInfo;
 use crate::node::cluster::map::Map;
-use crate::node::cluster::map::record::Phase;
+use crate::node::cluster::map::record::ShardPhase;
 use crate::routing::Gate;
 use crate::types::Epoch;
 
@@ -22,7 +22,7 @@ pub(super) struct TokenWatch {
 impl TokenWatch {
     /// The shards of the node that need a new epoch soon, and can get one. It scans once in an idle
     /// pause at most.
-    pub(super) fn low_shards(&mut self, shared: &Shared) -> Vec<ShardInfo> {
+    pub(super) fn low_shards(&mut self, shared: &SharedMember) -> Vec<ShardInfo> {
         let node = &shared.node;
         let reserve = shared.token_reserve;
         if self
@@ -49,11 +49,11 @@ pub(super) fn raise_epochs(draft: &mut Map, low: &[ShardInfo]) {
     for shard in low {
         if let Some(record) = draft.shards.get(&shard.span)
             && record.epoch == Epoch(shard.epoch)
-            && record.phase == Phase::Served
+            && record.phase == ShardPhase::Served
         {
             draft
                 .shards
-                .put(record.advanced(record.owner, 1, Phase::Changing));
+                .put(record.advanced(record.owner, 1, ShardPhase::Changing));
         }
     }
 }

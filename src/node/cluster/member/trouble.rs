@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::shared::Shared;
+use super::shared::SharedMember;
 use crate::Timestamp;
 use crate::node::network::Monitored;
 
@@ -15,7 +15,7 @@ const SLOW: Duration = Duration::from_millis(600);
 /// for this long. Other members may need the timeout of a call to find that the store is back.
 const CALM: Duration = Duration::from_secs(5);
 
-impl Shared {
+impl SharedMember {
     pub(crate) fn start_heartbeats(self: &Arc<Self>) {
         if let Some(direct) = &self.direct {
             direct.monitor.report_to(Arc::<Self>::downgrade(self));
@@ -55,7 +55,7 @@ impl Shared {
     }
 }
 
-impl Monitored for Shared {
+impl Monitored for SharedMember {
     fn is_troubled(&self) -> bool {
         // Before its first session, a member has no keep-alive that could be late.
         let has_had_session = self.state.lock().first_session.is_some();

@@ -56,25 +56,25 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::local_shards::{self, LocalShards};
-use super::lookup::Lookup;
+use super::lookup::RouteLookup;
 use super::registration::Registration;
-use super::request::{self, Request};
-use super::shared::{Shared, Term};
+use super::request::{self, ShardRequest};
+use super::shared::{MemberTerm, SharedMember};
 #[cfg(feature = "network")]
-use super::suspicion::{self, Suspicion, Times};
+use super::suspicion::{self, Suspicion, WorkerTimes};
 use super::term_change::TermChange;
 use super::tokens::{self, TokenWatch};
 use crate::Timestamp;
 use crate::node::Span;
-use crate::node::cluster::journal::stream_ends::Gone;
+use crate::node::cluster::journal::stream_ends::EmptiedStreams;
 use crate::node::cluster::journal::sweeper::Sweeper;
-use crate::node::cluster::map::log::Log;
-use crate::node::cluster::map::record::{BlobRange, NO_OWNER, Phase, Record};
+use crate::node::cluster::map::log::MapLog;
+use crate::node::cluster::map::record::{BlobRange, MapRecord, NO_OWNER, ShardPhase};
 use crate::node::cluster::map::restarts::{self, Restarts, Suspects};
-use crate::node::cluster::map::{Map, Membership, Standing, spread};
-use crate::node::cluster::pending::Reply;
+use crate::node::cluster::map::{Map, MemberFitness, Membership, spread};
+use crate::node::cluster::pending::PendingReply;
 use crate::node::cluster::{Cluster, ClusterError, SessionId, Store, StoreError};
-use crate::node::telemetry::MemberStatus;
+use crate::node::telemetry::ReportedStatus;
 use crate::types::{Epoch, SharedSort, SlabMap};
 
 /// The pause between rounds while shards are changing.
@@ -87,9 +87,9 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECKS_PER_TERM: u32 = 4;
 
 /// The call of `join`, until it is answered.
-pub(crate) struct Joining {
+pub(crate) struct PendingJoin {
     pub(crate) cluster: Cluster,
-    pub(crate) reply: Reply<Cluster>,
+    pub(crate) reply: PendingReply<Cluster>,
     pub(crate) begun: Instant,
     pub(crate) deadline: Option<Instant>,
     /// `None` if the user has not chosen.
@@ -100,29 +100,29 @@ pub(crate) struct Joining {
 }
 
 pub(crate) struct Worker {
-    shared: Arc<Shared>,
+    shared: Arc<SharedMember>,
     store: Arc<dyn Store>,
-    log: Log,
-    joining: Option<Joining>,
-    role: Role,
+    log: MapLog,
+    joining: Option<PendingJoin>,
+    role: WorkerStage,
     registration: Option<Registration>,
     /// The shards of a lost term, until the next session reclaims them.
     retained: Option<LocalShards>,
     /// The last session has ended while its term was running. So the store has had no outage.
     has_ended_early: bool,
     /// The lost terms whose sessions the store may still have.
-    former: Vec<Term>,
+    former: Vec<MemberTerm>,
     /// When each owner that has gone may be taken over.
     grace_periods: SlabMap<SessionId, Timestamp>,
     restarts: Restarts,
     #[cfg(feature = "network")]
     suspicion: Suspicion,
     #[cfg(feature = "network")]
-    times: Times,
+    times: WorkerTimes,
     term_change: TermChange,
-    requests: Vec<Request>,
-    lookups: Vec<Lookup>,
-    leave_replies: Vec<Reply<()>>,
+    requests: Vec<ShardRequest>,
+    lookups: Vec<RouteLookup>,
+    leave_replies: Vec<PendingReply<()>>,
     /// When this member first saw each blob range that is in the map.
     blob_ranges: SlabMap<BlobRange, Timestamp>,
     /// The count of failures at the last read.
@@ -139,7 +139,7 @@ pub(crate) struct Worker {
 }
 
 #[derive(Clone, Copy)]
-enum Role {
+enum WorkerStage {
     Member,
     Sealing,
     /// Waits for the clean-ups that the node has begun by that time on its clock.
@@ -151,7 +151,7 @@ enum Role {
 }
 
 /// When the next round begins, unless the thread is woken.
-enum Next {
+enum NextRound {
     Now,
     Soon,
     Later,
@@ -160,13 +160,17 @@ enum Next {
 }
 
 impl Worker {
-    pub(crate) fn new(shared: Arc<Shared>, store: Arc<dyn Store>, joining: Joining) -> Self {
+    pub(crate) fn new(
+        shared: Arc<SharedMember>,
+        store: Arc<dyn Store>,
+        joining: PendingJoin,
+    ) -> Self {
         Self {
             shared,
             store,
-            log: Log::default(),
+            log: MapLog::default(),
             joining: Some(joining),
-            role: Role::Member,
+            role: WorkerStage::Member,
             registration: None,
             retained: None,
             has_ended_early: false,
@@ -176,7 +180,7 @@ impl Worker {
             #[cfg(feature = "network")]
             suspicion: Suspicion::default(),
             #[cfg(feature = "network")]
-            times: Times {
+            times: WorkerTimes {
                 read: Instant::now(),
                 append: Duration::ZERO,
             },
@@ -207,10 +211,10 @@ impl Worker {
                 Duration::ZERO
             };
             let pause = match next {
-                Ok(Next::Now) => backoff,
-                Ok(Next::Soon) => backoff.max(BUSY_POLL).min(idle),
-                Ok(Next::Later) => idle,
-                Ok(Next::Never) => Duration::MAX,
+                Ok(NextRound::Now) => backoff,
+                Ok(NextRound::Soon) => backoff.max(BUSY_POLL).min(idle),
+                Ok(NextRound::Later) => idle,
+                Ok(NextRound::Never) => Duration::MAX,
                 Err(error) => {
                     if matches!(error, ClusterError::RolledBack { .. }) && self.log.is_created() {
                         self.append_barrier(&error);
@@ -256,13 +260,13 @@ impl Worker {
 
     /// Reads the store once, acts on the map, and appends at most one change. An error stops the
     /// member.
-    fn round(&mut self) -> Result<Next, ClusterError> {
+    fn round(&mut self) -> Result<NextRound, ClusterError> {
         let store_has_failed = self.take_calls()?;
         self.check_term()?;
         match self.role {
-            Role::Left => return Ok(Next::Never),
-            Role::Sealing => return self.advance_role().map(|()| Next::Soon),
-            Role::Member | Role::Flushing { .. } => {}
+            WorkerStage::Left => return Ok(NextRound::Never),
+            WorkerStage::Sealing => return self.advance_role().map(|()| NextRound::Soon),
+            WorkerStage::Member | WorkerStage::Flushing { .. } => {}
         }
         let is_check_due =
             !self.is_cut_off && self.log.is_created() && Instant::now() >= self.next_check;
@@ -273,7 +277,7 @@ impl Worker {
         };
         let has_proposed = mem::take(&mut self.has_proposed);
         let after = if has_proposed || store_has_failed || is_check_due {
-            // The last entry comes again, and `Log::follow` compares it.
+            // The last entry comes again, and `MapLog::follow` compares it.
             self.log.last.saturating_sub(1)
         } else {
             self.log.last
@@ -351,10 +355,10 @@ impl Worker {
 
     /// Closes the sessions of the evicted members, also this member's own. `None` if there are
     /// none.
-    fn close_evicted(&mut self, sessions: &[SessionId]) -> Option<Result<Next, ClusterError>> {
+    fn close_evicted(&mut self, sessions: &[SessionId]) -> Option<Result<NextRound, ClusterError>> {
         let mut next = None;
         for (&session, member) in &Arc::clone(&self.log.map).members {
-            if member.standing != Standing::Evicted {
+            if member.standing != MemberFitness::Evicted {
                 continue;
             }
             // It has shown that it won't reclaim its shards.
@@ -363,7 +367,7 @@ impl Worker {
                 if let Err(error) = self.store.close_session(session) {
                     return Some(self.failed(error));
                 }
-                next = Some(Ok(Next::Now));
+                next = Some(Ok(NextRound::Now));
             }
         }
         next
@@ -382,7 +386,7 @@ impl Worker {
     }
 
     /// Begins the check for lost data. `None` without a journal, and if the store has failed.
-    fn check_streams(&mut self) -> Result<Option<Gone>, ClusterError> {
+    fn check_streams(&mut self) -> Result<Option<EmptiedStreams>, ClusterError> {
         let shared = &self.shared;
         self.next_check = Instant::now() + shared.term / CHECKS_PER_TERM;
         if shared.writer().is_none() {
@@ -399,7 +403,7 @@ impl Worker {
         }
     }
 
-    fn begin_session(&mut self) -> Result<Next, ClusterError> {
+    fn begin_session(&mut self) -> Result<NextRound, ClusterError> {
         debug_assert!(
             self.shared.current_term().is_none(),
             "a term outlives its session"
@@ -424,7 +428,7 @@ impl Worker {
             LocalShards::new(Arc::clone(&self.shared), id, writer)
         };
         self.registration = Some(Registration::new(&self.shared, id, local_shards));
-        Ok(Next::Now)
+        Ok(NextRound::Now)
     }
 
     /// Takes the new calls. Returns whether a call of the store has failed since the last round
@@ -460,7 +464,7 @@ impl Worker {
         Ok(mem::replace(&mut self.failures, state.failures) != state.failures)
     }
 
-    fn failed(&mut self, error: StoreError) -> Result<Next, ClusterError> {
+    fn failed(&mut self, error: StoreError) -> Result<NextRound, ClusterError> {
         if self.joining.is_some() && matches!(error, StoreError::Refused(_)) {
             return Err(error.into());
         }
@@ -470,7 +474,7 @@ impl Worker {
         {
             local_shards.release()?;
         }
-        Ok(Next::Now)
+        Ok(NextRound::Now)
     }
 
     fn check_term(&mut self) -> Result<(), ClusterError> {
@@ -537,7 +541,7 @@ impl Worker {
         }
         let now = shared.node.precise_now();
         let known_ranges = mem::take(&mut self.blob_ranges);
-        for range in map.shards.unsettled().filter_map(Record::blob_range) {
+        for range in map.shards.unsettled().filter_map(MapRecord::blob_range) {
             let first_seen = known_ranges.get(&range).copied().unwrap_or(now);
             self.blob_ranges.insert(range, first_seen);
         }
@@ -569,9 +573,9 @@ impl Worker {
     }
 
     /// The part of a round that needs a living session. The `sessions` are in rising order.
-    fn work(&mut self, sessions: &[SessionId]) -> Result<Next, ClusterError> {
+    fn work(&mut self, sessions: &[SessionId]) -> Result<NextRound, ClusterError> {
         let Some(mut registration) = self.registration.take() else {
-            return Ok(Next::Now);
+            return Ok(NextRound::Now);
         };
         debug_assert_eq!(
             self.shared.current_term().map(|term| term.session),
@@ -606,9 +610,9 @@ impl Worker {
         let next = if !is_settled {
             self.propose(&draft)?
         } else if (has_stream && self.are_shards_changing()) || self.is_waiting() {
-            Next::Soon
+            NextRound::Soon
         } else {
-            Next::Later
+            NextRound::Later
         };
         registration.remove_blobs(&*store, &map, !is_settled);
         self.registration = Some(registration);
@@ -671,7 +675,7 @@ impl Worker {
             .all(|member| sessions.binary_search(member).is_ok());
         if map.members.contains_key(&session) && is_complete {
             if self.knows_standing(session)
-                && let Some(Joining { cluster, reply, .. }) = self.joining.take()
+                && let Some(PendingJoin { cluster, reply, .. }) = self.joining.take()
             {
                 reply.send(Ok(cluster));
             }
@@ -748,9 +752,9 @@ impl Worker {
             term: shared.term,
             is_fenced: shared.is_fenced(),
             standing: if needs_proof {
-                Standing::Unfit
+                MemberFitness::Unfit
             } else {
-                Standing::Fit
+                MemberFitness::Fit
             },
             ..Membership::default()
         }
@@ -769,7 +773,7 @@ impl Worker {
         for (accuser, member) in &draft.members {
             for accused in &member.accused {
                 if (draft.members.get(accused)).is_some_and(|own| !own.answered.contains(accuser)) {
-                    suspects.insert(*accused, restarts::Suspicion::Accused);
+                    suspects.insert(*accused, restarts::SuspicionCause::Accused);
                 }
             }
         }
@@ -818,29 +822,31 @@ impl Worker {
     }
 
     /// Whether this member must not yet give away a shard whose owner has gone.
-    fn delays_takeover(&self, orphan: &Record, session: SessionId, now: Timestamp) -> bool {
+    fn delays_takeover(&self, orphan: &MapRecord, session: SessionId, now: Timestamp) -> bool {
         if let Some(&end) = self.grace_periods.get(&orphan.owner)
             && now < end
-            && orphan.phase != Phase::Vacant
+            && orphan.phase != ShardPhase::Vacant
         {
             return true;
         }
         match orphan.phase {
             // A vacant shard names its owner's stream at once. The sweeper relies on a member being
             // listed before that.
-            Phase::Vacant => !self.log.map.members.contains_key(&session),
+            ShardPhase::Vacant => !self.log.map.members.contains_key(&session),
             // With a journal, the leases in a blob range are also in a stream.
-            Phase::Arriving(range) => !self.shared.has_journal() && !self.have_leases_ended(range),
+            ShardPhase::Arriving(range) => {
+                !self.shared.has_journal() && !self.have_leases_ended(range)
+            }
             _ => false,
         }
     }
 
     /// Tries to append the draft, unless another member is in the middle of a long change.
-    fn propose(&mut self, draft: &Map) -> Result<Next, ClusterError> {
+    fn propose(&mut self, draft: &Map) -> Result<NextRound, ClusterError> {
         debug_assert!(!self.has_proposed, "two proposals follow one read");
         if self.log.is_unfinished() && self.last_entry_seen.elapsed() < PIECE_TIMEOUT {
             self.conclude_requests(false);
-            return Ok(Next::Soon);
+            return Ok(NextRound::Soon);
         }
         #[cfg(feature = "network")]
         let began = Instant::now();
@@ -853,7 +859,7 @@ impl Worker {
         self.has_proposed = true;
         self.conclude_requests(outcome.is_ok());
         match outcome {
-            Ok(()) | Err(StoreError::Conflict) => Ok(Next::Now),
+            Ok(()) | Err(StoreError::Conflict) => Ok(NextRound::Now),
             Err(error) => self.failed(error),
         }
     }
@@ -868,9 +874,9 @@ impl Worker {
         let node = &self.shared.node;
         let has_successors = map.has_active_member();
         match self.role {
-            Role::Left => {}
+            WorkerStage::Left => {}
             _ if self.leave_replies.is_empty() => {}
-            Role::Sealing => {
+            WorkerStage::Sealing => {
                 if registration.local_shards.is_flushed()? {
                     self.leave();
                     return Err(ClusterError::Stopped);
@@ -879,19 +885,19 @@ impl Worker {
             _ if !has_successors => {
                 node.withdraw_waits();
                 registration.local_shards.seal();
-                self.role = Role::Sealing;
+                self.role = WorkerStage::Sealing;
                 self.shared.wake_worker();
             }
-            Role::Member if is_handing_over(registration, map, node.last_epoch()) => {}
-            Role::Member => {
+            WorkerStage::Member if is_handing_over(registration, map, node.last_epoch()) => {}
+            WorkerStage::Member => {
                 node.withdraw_waits();
-                self.role = Role::Flushing {
+                self.role = WorkerStage::Flushing {
                     begun_by: node.precise_now(),
                     since: Instant::now(),
                 };
                 self.shared.wake_worker();
             }
-            Role::Flushing { begun_by, since } => {
+            WorkerStage::Flushing { begun_by, since } => {
                 if !node.has_clean_ups_begun_by(begun_by) || since.elapsed() > term {
                     self.leave();
                 }
@@ -901,8 +907,8 @@ impl Worker {
     }
 
     fn leave(&mut self) {
-        self.shared.probe.observe(|| MemberStatus::Left);
-        self.role = Role::Left;
+        self.shared.probe.observe(|| ReportedStatus::Left);
+        self.role = WorkerStage::Left;
         self.shared.update(|state| {
             state.stopped.get_or_insert(ClusterError::Stopped);
         });
@@ -923,7 +929,7 @@ impl Worker {
                 || own.local_shards.freeze_if_empty()
         });
         let term = self.shared.update(|state| state.term.take());
-        if let Some(Term { session, .. }) = term
+        if let Some(MemberTerm { session, .. }) = term
             && may_close
             && let Err(error) = self.store.close_session(session)
         {
@@ -969,29 +975,29 @@ fn is_handing_over(registration: &Registration, map: &Map, max_epoch: Epoch) -> 
         .any(|record| record.owner == registration.id && record.can_move(max_epoch))
 }
 
-impl Joining {
+impl PendingJoin {
     /// Their sessions end within a term if they have crashed.
-    fn await_earlier_members(&self, term: Duration) -> Result<Next, ClusterError> {
+    fn await_earlier_members(&self, term: Duration) -> Result<NextRound, ClusterError> {
         if self.begun.elapsed() < term.saturating_mul(2) {
-            Ok(Next::Later)
+            Ok(NextRound::Later)
         } else {
             Err(ClusterError::OtherProtocol)
         }
     }
 
-    fn first_map(&self, shared: &Shared, session: SessionId) -> Map {
+    fn first_map(&self, shared: &SharedMember, session: SessionId) -> Map {
         // A listener takes shards only when it is known to be reached.
         let (owner, phase) = if shared.only_routes || shared.listens() {
-            (NO_OWNER, Phase::Vacant)
+            (NO_OWNER, ShardPhase::Vacant)
         } else {
-            (session, Phase::Opening)
+            (session, ShardPhase::Opening)
         };
         let mut map = Map {
             settings: shared.settings(session.get()),
             ..Map::default()
         };
         for span in &self.spans {
-            map.shards.put(Record {
+            map.shards.put(MapRecord {
                 span: span.clone(),
                 owner,
                 epoch: self.first_epoch,

@@ -28,40 +28,40 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use super::journaled::PROOF_OF_LEAD;
-use super::shared::{RecordUnderWay, Shared};
+use super::shared::{RecordUnderWay, SharedMember};
 use crate::Timestamp;
 use crate::engine::block_on::block_on;
 use crate::node::ShardError;
-use crate::node::cluster::journal::commands::{Command, Writer};
-use crate::node::cluster::journal::stream::{self, Change, Stream};
+use crate::node::cluster::journal::commands::{MemberJournal, WriterCommand};
+use crate::node::cluster::journal::stream::{self, StreamChange, StreamTail};
 use crate::node::cluster::{ClusterError, SessionId, Store, StoreError};
 use crate::types::Nanos;
 
 /// The pause before an append is retried. It doubles up to the worker's pause at rest.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
-enum Task {
+enum WriterTask {
     End,
     Begin(SessionId),
-    Commands(Vec<Command>),
+    Commands(Vec<WriterCommand>),
     Delta(Vec<u8>),
 }
 
 /// The stream takes no more records.
-struct GivenUp;
+struct StreamClosed;
 
-fn is_base_due(shared: &Shared, stream: &Stream) -> bool {
+fn is_base_due(shared: &SharedMember, stream: &StreamTail) -> bool {
     stream.needs_base() && (stream.is_base_overdue() || are_all_shards_served(shared))
 }
 
-fn are_all_shards_served(shared: &Shared) -> bool {
+fn are_all_shards_served(shared: &SharedMember) -> bool {
     let routes = shared.routes.load();
     routes.map().shards.unsettled().next().is_none()
 }
 
-impl Writer {
+impl MemberJournal {
     /// The body of the thread.
-    pub(crate) fn run(&self, shared: &Shared, store: &dyn Store) {
+    pub(crate) fn run(&self, shared: &SharedMember, store: &dyn Store) {
         // If the store panics, the worker has to stop too.
         scopeguard::defer! { shared.stop(ClusterError::Stopped); }
         if let Err(error) = self.serve(shared, store) {
@@ -69,33 +69,38 @@ impl Writer {
         }
     }
 
-    fn serve(&self, shared: &Shared, store: &dyn Store) -> Result<(), ShardError> {
+    fn serve(&self, shared: &SharedMember, store: &dyn Store) -> Result<(), ShardError> {
         if shared.is_fenced() {
             (self.journal.log()).let_flushes_commit_from(Timestamp::ZERO);
         }
         let mut session = None;
-        let mut stream = None::<Stream>;
+        let mut stream = None::<StreamTail>;
         let mut in_flight = None;
         loop {
             match self.next_task(session, stream.is_some(), &mut in_flight) {
-                Task::End => return Ok(()),
-                Task::Begin(next) => {
+                WriterTask::End => return Ok(()),
+                WriterTask::Begin(next) => {
                     session = Some(next);
-                    stream = Some(Stream::new(next));
-                    if self.store(shared, store, &mut stream, &Change::base(&self.journal)?) {
+                    stream = Some(StreamTail::new(next));
+                    if self.store(
+                        shared,
+                        store,
+                        &mut stream,
+                        &StreamChange::base(&self.journal)?,
+                    ) {
                         self.control.lock().begun = session;
                         shared.wake_worker();
                     }
                 }
-                Task::Commands(commands) => {
+                WriterTask::Commands(commands) => {
                     debug_assert!(in_flight.is_none(), "commands overtake a delta");
                     let has_operations = commands
                         .iter()
-                        .any(|command| !matches!(command, Command::Forget(_)));
+                        .any(|command| !matches!(command, WriterCommand::Forget(_)));
                     let mut change = if has_operations {
                         self.begin_change(shared, stream.as_ref())?
                     } else {
-                        Change::default()
+                        StreamChange::default()
                     };
                     let flags = self.execute(commands, &mut change)?;
                     if has_operations && self.store(shared, store, &mut stream, &change) {
@@ -105,7 +110,7 @@ impl Writer {
                         shared.wake_worker();
                     }
                 }
-                Task::Delta(delta) => {
+                WriterTask::Delta(delta) => {
                     debug_assert!(in_flight.is_none(), "a delta overtakes another");
                     let mut change = self.begin_change(shared, stream.as_ref())?;
                     change.apply(&delta);
@@ -127,11 +132,15 @@ impl Writer {
 
     /// An empty change, or a base if one is due. A base shares the append of the next operations,
     /// so that no caller waits for one more round trip.
-    fn begin_change(&self, shared: &Shared, stream: Option<&Stream>) -> Result<Change, ShardError> {
+    fn begin_change(
+        &self,
+        shared: &SharedMember,
+        stream: Option<&StreamTail>,
+    ) -> Result<StreamChange, ShardError> {
         debug_assert!(stream.is_some(), "the writer runs without a stream");
         match stream {
-            Some(stream) if is_base_due(shared, stream) => Change::base(&self.journal),
-            _ => Ok(Change::default()),
+            Some(stream) if is_base_due(shared, stream) => StreamChange::base(&self.journal),
+            _ => Ok(StreamChange::default()),
         }
     }
 
@@ -142,57 +151,57 @@ impl Writer {
         session: Option<SessionId>,
         has_stream: bool,
         in_flight: &mut Option<Vec<u8>>,
-    ) -> Task {
+    ) -> WriterTask {
         let log = self.journal.log();
         let mut cutter = None;
         let task = poll_fn(|context| {
             let mut control = self.control.lock();
             control.waker = Some(context.waker().clone());
             if control.is_ended {
-                return Poll::Ready(Task::End);
+                return Poll::Ready(WriterTask::End);
             }
             if control.session != session
                 && let Some(next) = control.session
             {
-                return Poll::Ready(Task::Begin(next));
+                return Poll::Ready(WriterTask::Begin(next));
             }
             if !control.is_running || !has_stream {
                 return Poll::Pending;
             }
             if let Some(delta) = in_flight.take() {
-                return Poll::Ready(Task::Delta(delta));
+                return Poll::Ready(WriterTask::Delta(delta));
             }
             if !control.commands.is_empty() {
-                return Poll::Ready(Task::Commands(mem::take(&mut control.commands)));
+                return Poll::Ready(WriterTask::Commands(mem::take(&mut control.commands)));
             }
             drop(control);
             // First, so that a change during the cut wakes the thread.
             drop(log.add_cutter(&mut cutter, context.waker().clone()));
             let delta = self.journal.cut();
-            delta.map_or(Poll::Pending, |delta| Poll::Ready(Task::Delta(delta)))
+            delta.map_or(Poll::Pending, |delta| Poll::Ready(WriterTask::Delta(delta)))
         });
         let task = block_on(task, None, None);
         if let Some(number) = cutter {
             drop(log.remove_cutter(number));
         }
-        task.unwrap_or(Task::End)
+        task.unwrap_or(WriterTask::End)
     }
 
     /// Returns the flags of the adoptions.
     fn execute(
         &self,
-        commands: Vec<Command>,
-        change: &mut Change,
+        commands: Vec<WriterCommand>,
+        change: &mut StreamChange,
     ) -> Result<Vec<Arc<AtomicBool>>, ShardError> {
         let mut flags = Vec::new();
         for command in commands {
             match command {
-                Command::Forget(span) => self.journal.forget(span)?,
-                Command::Pause(span) => {
+                WriterCommand::Forget(span) => self.journal.forget(span)?,
+                WriterCommand::Pause(span) => {
                     change.depart(&span);
                     self.journal.pause(&span, Nanos::ZERO);
                 }
-                Command::Adopt {
+                WriterCommand::Adopt {
                     span,
                     snapshot,
                     is_stored,
@@ -211,10 +220,10 @@ impl Writer {
     /// Returns whether the change is durable. Otherwise the stream is gone.
     fn store(
         &self,
-        shared: &Shared,
+        shared: &SharedMember,
         store: &dyn Store,
-        stream: &mut Option<Stream>,
-        change: &Change,
+        stream: &mut Option<StreamTail>,
+        change: &StreamChange,
     ) -> bool {
         let Some(open) = stream else {
             return false;
@@ -247,21 +256,21 @@ impl Writer {
     /// Calls `append` until the store confirms it, or the session's stream is given up.
     fn retry(
         &self,
-        shared: &Shared,
+        shared: &SharedMember,
         session: SessionId,
         append: impl Fn() -> Result<(), StoreError>,
-    ) -> Result<(), GivenUp> {
+    ) -> Result<(), StreamClosed> {
         let mut pause = FIRST_PAUSE;
         loop {
             match append() {
                 Ok(()) => return Ok(()),
                 Err(StoreError::SessionEnded) => {
                     shared.lose_term(session);
-                    return Err(GivenUp);
+                    return Err(StreamClosed);
                 }
                 Err(error @ StoreError::RolledBack) => {
                     shared.report(error);
-                    return Err(GivenUp);
+                    return Err(StreamClosed);
                 }
                 Err(error) => shared.report(error),
             }
@@ -269,13 +278,13 @@ impl Writer {
                 let mut control = self.control.lock();
                 control.waker = Some(context.waker().clone());
                 if control.is_ended || control.session != Some(session) {
-                    Poll::Ready(GivenUp)
+                    Poll::Ready(StreamClosed)
                 } else {
                     Poll::Pending
                 }
             });
             if block_on(given_up, Some(Instant::now() + pause), None).is_some() {
-                return Err(GivenUp);
+                return Err(StreamClosed);
             }
             pause = (pause * 2).min(shared.idle_poll());
         }

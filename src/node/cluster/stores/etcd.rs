@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use self::requests::Requests;
+use self::requests::EtcdRequests;
 use super::pool::{Pool, TIMEOUT, check_cluster};
 use crate::node::cluster::{Changes, Registry, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
@@ -60,7 +60,7 @@ pub struct Etcd {
     servers: Servers,
     cluster: String,
     timeout: Duration,
-    pool: Box<Pool<Requests>>,
+    pool: Box<Pool<EtcdRequests>>,
 }
 
 impl Etcd {
@@ -132,7 +132,7 @@ impl Etcd {
     }
 
     fn of(servers: Servers, cluster: String, timeout: Duration) -> Self {
-        let connection = |timeout| Requests::new(servers.clone(), &cluster, timeout);
+        let connection = |timeout| EtcdRequests::new(servers.clone(), &cluster, timeout);
         Self {
             pool: Box::new(Pool::new(timeout, connection)),
             servers,

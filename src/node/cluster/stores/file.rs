@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use self::sessions::Sessions;
+use self::sessions::SessionFiles;
 use self::streams::Streams;
 use crate::node::cluster::store::read_stream_ends;
 use crate::node::cluster::{Changes, SessionId, Store, StoreError};
@@ -58,7 +58,7 @@ const WAIT_POLL: Duration = Duration::from_millis(25);
 pub struct File {
     log: PathBuf,
     blobs: PathBuf,
-    sessions: Sessions,
+    sessions: SessionFiles,
     streams: Streams,
 }
 
@@ -71,7 +71,7 @@ impl File {
         Self {
             log: directory.join("log"),
             blobs: directory.join("blobs"),
-            sessions: Sessions::new(directory.join("sessions")),
+            sessions: SessionFiles::new(directory.join("sessions")),
             streams: Streams::new(directory.join("streams")),
         }
     }

@@ -30,26 +30,26 @@ use crate::node::cluster::{Changes, SessionId, Store, StoreError};
 /// ```
 #[derive(Clone, Default)]
 pub struct Memory {
-    server: Arc<Server>,
+    server: Arc<MemoryServer>,
     is_cut_off: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
-struct Server {
-    data: Mutex<Data>,
+struct MemoryServer {
+    data: Mutex<MemoryData>,
     appended: Condvar,
     /// The members that call each other within the process. The store does not look into that.
     members: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 #[derive(Default)]
-struct Data {
+struct MemoryData {
     log: BTreeMap<u64, Vec<u8>>,
-    sessions: BTreeMap<SessionId, Session>,
+    sessions: BTreeMap<SessionId, MemorySession>,
     streams: BTreeMap<SessionId, BTreeMap<u64, Vec<u8>>>,
 }
 
-struct Session {
+struct MemorySession {
     renewed: Instant,
     term: Duration,
     blobs: BTreeMap<u64, Vec<u8>>,
@@ -64,12 +64,12 @@ fn copy_after(values: &BTreeMap<u64, Vec<u8>>, after: u64) -> Vec<(u64, Vec<u8>)
     copies
 }
 
-impl Data {
+impl MemoryData {
     fn last(&self) -> u64 {
         self.log.last_key_value().map_or(0, |(index, _)| *index)
     }
 
-    fn session(&mut self, session: SessionId) -> Result<&mut Session, StoreError> {
+    fn session(&mut self, session: SessionId) -> Result<&mut MemorySession, StoreError> {
         self.sessions
             .get_mut(&session)
             .ok_or(StoreError::SessionEnded)
@@ -112,7 +112,7 @@ impl Memory {
     }
 
     /// The data, without the sessions that have expired.
-    fn data(&self) -> Result<MutexGuard<'_, Data>, StoreError> {
+    fn data(&self) -> Result<MutexGuard<'_, MemoryData>, StoreError> {
         if self.is_cut_off() {
             return Err(StoreError::unavailable("the connection is cut off"));
         }
@@ -129,7 +129,7 @@ impl Store for Memory {
         let blobs = BTreeMap::new();
         self.data()?.sessions.insert(
             session,
-            Session {
+            MemorySession {
                 renewed,
                 term,
                 blobs,
@@ -194,7 +194,7 @@ impl Store for Memory {
     }
 
     fn wait(&self, after: u64, timeout: Duration) -> bool {
-        let has_no_new_entry = |data: &mut Data| self.is_cut_off() || data.last() <= after;
+        let has_no_new_entry = |data: &mut MemoryData| self.is_cut_off() || data.last() <= after;
         let mut data = self.server.data.lock();
         self.server
             .appended

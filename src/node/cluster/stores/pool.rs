@@ -34,18 +34,18 @@ pub(super) trait PooledConnection: Retry + Send {
 }
 
 pub(super) struct Pool<L> {
-    pair: [Mutex<Slot<L>>; 2],
-    journal: Mutex<Slot<L>>,
+    pair: [Mutex<PoolSlot<L>>; 2],
+    journal: Mutex<PoolSlot<L>>,
     timeout: Duration,
 }
 
 /// A connection, and the runtime on which its calls block.
-struct Slot<L> {
+struct PoolSlot<L> {
     connection: L,
     runtime: Local,
 }
 
-impl<L> Slot<L> {
+impl<L> PoolSlot<L> {
     fn new(connection: L) -> Mutex<Self> {
         Mutex::new(Self {
             connection,
@@ -60,10 +60,10 @@ impl<L: PooledConnection> Pool<L> {
         let timeout = bounded(timeout);
         Self {
             pair: [
-                Slot::new(connection(timeout)),
-                Slot::new(connection(timeout)),
+                PoolSlot::new(connection(timeout)),
+                PoolSlot::new(connection(timeout)),
             ],
-            journal: Slot::new(connection(timeout)),
+            journal: PoolSlot::new(connection(timeout)),
             timeout,
         }
     }
@@ -133,7 +133,7 @@ impl<L: PooledConnection> Pool<L> {
     pub(super) fn wait(&self, after: u64, timeout: Duration) -> bool {
         let until = deadline_after(timeout);
         if let Some(mut guard) = self.pair[0].try_lock_until(until.into_std()) {
-            let Slot {
+            let PoolSlot {
                 connection,
                 runtime,
             } = &mut *guard;
@@ -166,11 +166,11 @@ impl<L: PooledConnection> Pool<L> {
     }
 
     fn run_on<T: Send>(
-        slot: &mut Slot<L>,
+        slot: &mut PoolSlot<L>,
         timeout: Duration,
         attempt: impl AsyncFnMut(&mut L) -> Result<T, Fault> + Send,
     ) -> Result<T, StoreError> {
-        let Slot {
+        let PoolSlot {
             connection,
             runtime,
         } = slot;
@@ -181,7 +181,7 @@ impl<L: PooledConnection> Pool<L> {
             .map_err(store_error)
     }
 
-    fn take(&self, preferred: usize, timeout: Duration) -> Option<MutexGuard<'_, Slot<L>>> {
+    fn take(&self, preferred: usize, timeout: Duration) -> Option<MutexGuard<'_, PoolSlot<L>>> {
         let first = &self.pair[preferred];
         let second = &self.pair[1 - preferred];
         // Only a third thread waits, and not for the connection that may be in a long `wait`.

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio_postgres::Config;
 
-use self::registry::Table;
-use self::statements::Statements;
+use self::registry::RegistryTable;
+use self::statements::StoreStatements;
 use super::pool::{Pool, TIMEOUT, check_cluster};
 use crate::node::cluster::{Changes, Registry, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
@@ -63,7 +63,7 @@ pub struct Postgres {
     servers: Servers,
     cluster: String,
     timeout: Duration,
-    pool: Box<Pool<Statements>>,
+    pool: Box<Pool<StoreStatements>>,
 }
 
 impl Postgres {
@@ -130,12 +130,12 @@ impl Postgres {
     #[doc(hidden)]
     pub fn registry(&self) -> Registry {
         Registry::new(self.timeout, |timeout| {
-            Table::new(self.servers.clone(), timeout)
+            RegistryTable::new(self.servers.clone(), timeout)
         })
     }
 
     fn of(servers: Servers, cluster: String, timeout: Duration) -> Self {
-        let connection = |timeout| Statements::new(servers.clone(), &cluster, timeout);
+        let connection = |timeout| StoreStatements::new(servers.clone(), &cluster, timeout);
         Self {
             pool: Box::new(Pool::new(timeout, connection)),
             servers,

@@ -29,7 +29,8 @@ const REMOVAL_TIMEOUTS: u32 = 4;
 pub(super) const MOST_TIMEOUTS: u32 = 1 + (MOST_NAMES / NAMES_PER_TIMEOUT) as u32;
 
 pub(super) type Values = BTreeMap<String, Vec<u8>>;
-pub(super) type Attempt<'a, T> = Pin<Box<dyn Future<Output = Result<T, Fault>> + Send + 'a>>;
+pub(super) type RegistryAttempt<'a, T> =
+    Pin<Box<dyn Future<Output = Result<T, Fault>> + Send + 'a>>;
 
 /// The arguments of [`Registry::swap`], for [`Registry::swap_all`].
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +46,7 @@ pub struct Swap<'a> {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Request<'a> {
+pub(super) enum RegistryRequest<'a> {
     Get(&'a [String]),
     List(&'a str),
     /// The answer has the names that were swapped.
@@ -57,16 +58,16 @@ pub(super) enum Request<'a> {
 }
 
 /// The connection of a registry.
-pub(super) trait Connection: Send {
+pub(super) trait RegistryConnection: Send {
     fn reconnect(&mut self) -> &mut dyn Reconnect;
 
     /// Connects unless it is connected.
-    fn handle(&mut self) -> Attempt<'_, Box<dyn Handle>>;
+    fn handle(&mut self) -> RegistryAttempt<'_, Box<dyn RegistrySender>>;
 }
 
 /// Sends a request over a connection, while other handles send theirs.
-pub(super) trait Handle: Send {
-    fn send(self: Box<Self>, request: Request<'_>) -> Attempt<'_, Values>;
+pub(super) trait RegistrySender: Send {
+    fn send(self: Box<Self>, request: RegistryRequest<'_>) -> RegistryAttempt<'_, Values>;
 }
 
 /// Named values with a compare-and-swap, for a program's own records in the servers of its
@@ -104,14 +105,14 @@ pub(super) trait Handle: Send {
 /// ```
 pub struct Registry {
     /// The connection, and its number.
-    connection: Mutex<(Box<dyn Connection>, u64)>,
+    connection: Mutex<(Box<dyn RegistryConnection>, u64)>,
     /// The highest number of a connection that has failed.
     failed: AtomicU64,
     timeout: Duration,
 }
 
 impl Registry {
-    pub(super) fn new<C: Connection + 'static>(
+    pub(super) fn new<C: RegistryConnection + 'static>(
         timeout: Duration,
         connection: impl FnOnce(Duration) -> C,
     ) -> Self {
@@ -142,7 +143,7 @@ impl Registry {
         let mut values = Values::new();
         for names in names.chunks(MOST_NAMES) {
             let timeouts = 1 + (names.len() / NAMES_PER_TIMEOUT) as u32;
-            values.extend(self.request(Request::Get(names), timeouts).await?);
+            values.extend(self.request(RegistryRequest::Get(names), timeouts).await?);
         }
         Ok(values)
     }
@@ -153,7 +154,7 @@ impl Registry {
     ///
     /// As for [all calls](Self#errors).
     pub async fn list(&self, prefix: &str) -> Result<BTreeMap<String, Vec<u8>>, StoreError> {
-        self.request(Request::List(prefix), 1).await
+        self.request(RegistryRequest::List(prefix), 1).await
     }
 
     /// Gives a name the value `new` durably if it has the value `old`, or has none for `None`.
@@ -200,7 +201,7 @@ impl Registry {
                 )));
             }
         }
-        let swapped = self.request(Request::Swap(swaps), 1).await?;
+        let swapped = self.request(RegistryRequest::Swap(swaps), 1).await?;
         Ok(swapped.into_keys().collect())
     }
 
@@ -217,12 +218,16 @@ impl Registry {
         }
         let first = names.start;
         let end = names.end;
-        self.request(Request::Remove { first, end }, REMOVAL_TIMEOUTS)
+        self.request(RegistryRequest::Remove { first, end }, REMOVAL_TIMEOUTS)
             .await
             .map(drop)
     }
 
-    async fn request(&self, request: Request<'_>, timeouts: u32) -> Result<Values, StoreError> {
+    async fn request(
+        &self,
+        request: RegistryRequest<'_>,
+        timeouts: u32,
+    ) -> Result<Values, StoreError> {
         let locked = timeout(2 * self.timeout, self.connection.lock()).await;
         let mut guard =
             locked.map_err(|_| StoreError::unavailable("no connection was made in time"))?;
@@ -261,7 +266,7 @@ impl Registry {
     }
 }
 
-async fn within<T>(limit: Duration, attempt: Attempt<'_, T>) -> Result<T, Fault> {
+async fn within<T>(limit: Duration, attempt: RegistryAttempt<'_, T>) -> Result<T, Fault> {
     timeout(limit, attempt)
         .await
         .unwrap_or_else(|_| Err(Fault::Transient(no_answer(limit))))

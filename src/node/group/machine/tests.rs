@@ -4,8 +4,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::{Entry, Replay, replica_of};
-use crate::node::group::requests::{Answer, Request};
+use super::{BatchHead, LogReplay, replica_of};
+use crate::node::group::requests::{AdminAnswer, AdminRequest};
 use crate::node::{Node, Routing};
 use crate::raft::log::Position;
 use crate::raft::wire::{decode, encode};
@@ -21,7 +21,7 @@ fn at(index: usize) -> Position {
 /// A member, and the entries that it has seen.
 struct Member {
     node: Node,
-    replay: Replay,
+    replay: LogReplay,
     log: Vec<Bytes>,
     /// The index of the last entry that begins a rewrite.
     begun: usize,
@@ -35,7 +35,7 @@ impl Member {
         let node = node.locks(LockManager::builder().clock(ManualClock::new()));
         let node = node.grant_before_durable().build().unwrap();
         Self {
-            replay: Replay::new(replica_of(&node).unwrap(), None),
+            replay: LogReplay::new(replica_of(&node).unwrap(), None),
             node,
             log: vec![],
             begun: 0,
@@ -44,7 +44,7 @@ impl Member {
     }
 
     fn append(&mut self, batch: &Bytes) {
-        let (index, entry) = (self.log.len(), Entry::read(batch).unwrap());
+        let (index, entry) = (self.log.len(), BatchHead::read(batch).unwrap());
         let rewrite = self.replay.apply(at(index), entry).unwrap();
         self.log.push(batch.clone());
         if rewrite.begins {
@@ -61,7 +61,7 @@ impl Member {
 
     fn commit(&mut self, random: &mut Rng) {
         while let Some(proposal) = self.replay.replica.next_proposal().now() {
-            self.propose(&Entry::Proposal.write(proposal.bytes()), random);
+            self.propose(&BatchHead::Proposal.write(proposal.bytes()), random);
         }
     }
 
@@ -82,7 +82,7 @@ fn pieces(snapshot: &[u8], size: usize) -> VecDeque<Bytes> {
     let piece = |(bytes, offset): (&[u8], usize)| {
         let is_last = offset + bytes.len() == snapshot.len();
         let offset = offset as u64;
-        Entry::Piece { offset, is_last }.write(bytes)
+        BatchHead::Piece { offset, is_last }.write(bytes)
     };
     let offsets = (0..).step_by(size);
     snapshot.chunks(size).zip(offsets).map(piece).collect()
@@ -104,7 +104,7 @@ fn busy_leader(random: &mut Rng) -> Member {
                 if random.bool() {
                     let (nonce, epochs) = (random.u64(1..), random.u64(1..300));
                     let above = random.u64(..2000);
-                    let skip = Entry::Skip {
+                    let skip = BatchHead::Skip {
                         nonce,
                         above,
                         epochs,
@@ -114,7 +114,7 @@ fn busy_leader(random: &mut Rng) -> Member {
                 leader.take_over(random);
             }
             (1..3, None) => {
-                leader.propose(&Entry::Rewrite.write(&[]), random);
+                leader.propose(&BatchHead::Rewrite.write(&[]), random);
                 rewrite = Some(VecDeque::new());
             }
             (1..10, Some(left)) => {
@@ -153,13 +153,13 @@ fn a_replica_that_begins_at_any_base_ends_like_one_that_has_applied_all_entries(
             for batch in &leader.log[..known] {
                 late.append(batch);
             }
-            late.replay = Replay::new(late.replay.replica.clone(), Some(at(first - 1)));
+            late.replay = LogReplay::new(late.replay.replica.clone(), Some(at(first - 1)));
             late.log.resize(first, Bytes::new());
             for batch in &leader.log[first..] {
                 late.append(batch);
             }
             let state = |member: &Member| {
-                let Replay { replica, sizes, .. } = &member.replay;
+                let LogReplay { replica, sizes, .. } = &member.replay;
                 let sizes = (sizes.snapshot, sizes.growth);
                 (replica.applied(), replica.epoch(), sizes)
             };
@@ -176,8 +176,8 @@ fn a_replica_that_begins_at_any_base_ends_like_one_that_has_applied_all_entries(
 fn changed_entries_and_requests_are_read_or_refused() {
     let random = &mut Rng::with_seed(1);
     let mut samples = busy_leader(random).log;
-    samples.push(encode(&Request::HandOver(Some("a:1".to_owned()))).into());
-    samples.push(encode(&Answer::Changed(Err("no".to_owned()))).into());
+    samples.push(encode(&AdminRequest::HandOver(Some("a:1".to_owned()))).into());
+    samples.push(encode(&AdminAnswer::Changed(Err("no".to_owned()))).into());
     samples.retain(|sample| !sample.is_empty());
     let mut read = [0; 3];
     for _ in 0..20_000 {
@@ -187,9 +187,9 @@ fn changed_entries_and_requests_are_read_or_refused() {
             let at = random.usize(..bytes.len());
             bytes[at] = random.u8(..) >> random.u8(..8);
         }
-        read[0] += usize::from(decode::<Request>(&bytes).is_ok());
-        read[1] += usize::from(decode::<Answer>(&bytes).is_ok());
-        read[2] += usize::from(Entry::read(&bytes.into()).is_ok());
+        read[0] += usize::from(decode::<AdminRequest>(&bytes).is_ok());
+        read[1] += usize::from(decode::<AdminAnswer>(&bytes).is_ok());
+        read[2] += usize::from(BatchHead::read(&bytes.into()).is_ok());
     }
     assert!(
         read.iter().all(|count| (1..20_000).contains(count)),

@@ -4,13 +4,13 @@
 //! A key with a row has no grant in the same delta. The row may be read later than the grant, and
 //! is applied before it.
 
-use super::Changed;
+use super::ChangedRecord;
 use crate::engine::Engine;
 use crate::engine::ticks::nanos;
-use crate::node::holder_records::book::{Book, Notes};
-use crate::node::holder_records::record::{Core, Lock, Record};
+use crate::node::holder_records::book::{BookNotes, ShardBook};
+use crate::node::holder_records::record::{HolderRecord, RecordCore, RecordLock};
 use crate::node::holder_records::record_map::RecordMap;
-use crate::node::journal::{Head, NotedEnd, ShardCut};
+use crate::node::journal::{NotedEnd, OperationHead, ShardCut};
 use crate::queue::Phase;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Nanos, Tick, Timestamp};
@@ -24,17 +24,17 @@ struct Shipper<'s, 'c> {
     engine: &'s Engine,
     cut: &'s mut ShardCut<'c>,
     /// The holders that need a whole change besides their operations.
-    changed: &'s mut Changed,
+    changed: &'s mut ChangedRecord,
 }
 
-impl Book {
+impl ShardBook {
     /// Takes the notes that grants and releases can stand for. It leaves the others in the map.
     #[inline]
     pub(super) fn ship_leases(
         &mut self,
         engine: &Engine,
         cut: &mut ShardCut<'_>,
-        changed: &mut Changed,
+        changed: &mut ChangedRecord,
     ) {
         let Some(notes) = &mut self.notes else {
             return;
@@ -76,7 +76,7 @@ impl Book {
         &mut self,
         engine: &Engine,
         cut: &mut ShardCut<'_>,
-        changed: &mut Changed,
+        changed: &mut ChangedRecord,
     ) {
         let Some(notes) = &mut self.notes else {
             return;
@@ -101,16 +101,16 @@ impl Book {
 
 impl Shipper<'_, '_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn head(&mut self, id: HolderId, record: &Record) -> Head {
+    fn head(&mut self, id: HolderId, record: &HolderRecord) -> OperationHead {
         let time = &self.engine.time;
         let kind = record.role.kind();
         if record.role.has_decisions() {
             self.changed.push((id, None));
         }
         let core = match record.core {
-            Core::Active(ref core) => core,
-            Core::AtRest { ttl, kept_until } => {
-                return Head::plain(id, kind, Nanos(ttl.get()), time.start_of(kept_until));
+            RecordCore::Active(ref core) => core,
+            RecordCore::AtRest { ttl, kept_until } => {
+                return OperationHead::plain(id, kind, Nanos(ttl.get()), time.start_of(kept_until));
             }
         };
         let state = core.state.lock();
@@ -118,7 +118,7 @@ impl Shipper<'_, '_> {
         if undone.len() > 1 {
             self.changed.push((id, None));
         }
-        Head {
+        OperationHead {
             id,
             kind,
             ttl: nanos(core.ttl),
@@ -133,8 +133,8 @@ impl Shipper<'_, '_> {
 
     /// Takes the ends that can stand for all releases of their holders, and those releases.
     #[inline(never)]
-    fn add_ends_of_all(&mut self, notes: &mut Notes, records: &RecordMap) {
-        let Notes {
+    fn add_ends_of_all(&mut self, notes: &mut BookNotes, records: &RecordMap) {
+        let BookNotes {
             released,
             ends,
             keys,
@@ -178,7 +178,7 @@ impl Shipper<'_, '_> {
     }
 
     #[inline(never)]
-    fn add_releases(&mut self, notes: &mut Notes, records: &RecordMap) {
+    fn add_releases(&mut self, notes: &mut BookNotes, records: &RecordMap) {
         notes.released.retain(|note| {
             let record = records.get(&note.id);
             let is_remembered = record.is_some_and(|record| record.has_released(note.lock));
@@ -196,7 +196,7 @@ impl Shipper<'_, '_> {
 
     /// A busy shard has its notes in a map.
     #[inline(never)]
-    fn add_filed_grants(&mut self, notes: &mut Notes, records: &mut RecordMap) {
+    fn add_filed_grants(&mut self, notes: &mut BookNotes, records: &mut RecordMap) {
         notes.keys.retain(|&key, ids| {
             if !self.cut.is_full() {
                 ids.retain(|id| !self.add_grant(records, *id, key));
@@ -215,7 +215,7 @@ impl Shipper<'_, '_> {
         let head = self.head(id, record);
         // Each of its locks is read in this round, with the deadline that it has then. A range may
         // have been read with its space before.
-        let is_unread = |lock: &Lock| !lock.is_shipped && lock.rare.is_none();
+        let is_unread = |lock: &RecordLock| !lock.is_shipped && lock.rare.is_none();
         let is_new =
             record.is_changed && record.is_simple() && record.locks().iter().all(is_unread);
         let lock = record.get_mut(key);

@@ -4,10 +4,10 @@
 //! request holds all those books, in the order of their spans. So the export of any of the shards
 //! finds the grant together with its record.
 
-use super::{Asked, Attempt, Progress, Target};
+use super::{LockArguments, LockAttempt, LockExtent, LockProgress};
 use crate::error::AcquireError;
-use crate::node::holder_records::book::{Book, Shard, State};
-use crate::node::holder_records::call::{Call, is_divided};
+use crate::node::holder_records::book::{BookState, RecordShard, ShardBook};
+use crate::node::holder_records::call::{HolderCall, is_divided};
 use crate::queue::{LockName, Request};
 use crate::routing::{ShardState, Span};
 use crate::sync::{Arc, MutexGuard};
@@ -16,7 +16,7 @@ use crate::types::{FencingToken, HolderId, Token};
 /// The books of a request after the first.
 #[derive(Default)]
 pub(super) struct FurtherBooks<'s> {
-    pub(super) books: Vec<(&'s Arc<Shard>, MutexGuard<'s, Book>)>,
+    pub(super) books: Vec<(&'s Arc<RecordShard>, MutexGuard<'s, ShardBook>)>,
     /// Set if a part of the range has no book that serves. Only a retry can be answered then.
     refusal: Option<AcquireError>,
 }
@@ -31,11 +31,11 @@ impl FurtherBooks<'_> {
     }
 }
 
-impl Call<'_> {
+impl HolderCall<'_> {
     /// The span of the request, if it is a range that goes on beyond that shard.
     #[inline]
-    pub(super) fn extent_beyond(&self, shard: &Shard, asked: &Asked) -> Option<Span> {
-        if !matches!(asked.target, Target::InSpace(_)) {
+    pub(super) fn extent_beyond(&self, shard: &RecordShard, asked: &LockArguments) -> Option<Span> {
+        if !matches!(asked.target, LockExtent::InSpace(_)) {
             return None;
         }
         self.span_of(asked)
@@ -47,9 +47,9 @@ impl Call<'_> {
     pub(super) fn ask_across(
         &mut self,
         extent: &Span,
-        asked: &Asked,
+        asked: &LockArguments,
         may_wait: bool,
-    ) -> Option<Attempt> {
+    ) -> Option<LockAttempt> {
         self.publish();
         let shards = self.holders.shards_in(extent);
         debug_assert!(
@@ -66,7 +66,7 @@ impl Call<'_> {
         let mut further = FurtherBooks::default();
         for shard in rest {
             let book = shard.lock();
-            if matches!(book.state, State::Replaced(_)) {
+            if matches!(book.state, BookState::Replaced(_)) {
                 return None;
             }
             is_served &= book.is_serving();
@@ -77,13 +77,15 @@ impl Call<'_> {
         let attempt = self.ask_queue(first, &mut book, &mut further, asked, may_wait);
         drop((book, further));
         Some(match attempt {
-            Ok(Progress::Granted(token)) => self.answer(asked.key, token.to_token(), asked.step),
+            Ok(LockProgress::Granted(token)) => {
+                self.answer(asked.key, token.to_token(), asked.step)
+            }
             other => other.map_err(|error| self.explain_refusal(error, asked.step)),
         })
     }
 
-    fn refusal_across(&self, extent: &Span, asked: &Asked) -> AcquireError {
-        if let Target::InSpace(place) = &asked.target
+    fn refusal_across(&self, extent: &Span, asked: &LockArguments) -> AcquireError {
+        if let LockExtent::InSpace(place) = &asked.target
             && let Err(refusal) = (self.engine.spaces()).check_gates(&place.space, &place.interval)
         {
             return refusal;

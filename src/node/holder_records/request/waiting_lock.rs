@@ -2,9 +2,9 @@
 
 use std::task::{Context, Poll, ready};
 
-use super::{Asked, Pending, Progress};
+use super::{LockArguments, LockProgress, PendingLock};
 use crate::error::AcquireError;
-use crate::node::holder_records::{Address, Queueing};
+use crate::node::holder_records::{Addressee, Queueing};
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::types::FencingToken;
@@ -12,15 +12,19 @@ use crate::types::FencingToken;
 /// See the head of this file. If it is dropped, the transaction leaves the queue, and keeps the
 /// locks that it has.
 pub(in crate::node) struct WaitingLock<'n> {
-    address: Address<'n>,
-    asked: Asked,
+    address: Addressee<'n>,
+    asked: LockArguments,
     queueing: Queueing,
     /// Set while it is in a queue.
-    pending: Option<Pending>,
+    pending: Option<PendingLock>,
 }
 
 impl<'n> WaitingLock<'n> {
-    pub(in crate::node) fn new(address: Address<'n>, asked: Asked, queueing: Queueing) -> Self {
+    pub(in crate::node) fn new(
+        address: Addressee<'n>,
+        asked: LockArguments,
+        queueing: Queueing,
+    ) -> Self {
         Self {
             address,
             asked,
@@ -30,7 +34,7 @@ impl<'n> WaitingLock<'n> {
     }
 
     pub(in crate::node) fn waiter(&self) -> Option<&Arc<Waiter>> {
-        self.pending.as_ref().map(Pending::waiter)
+        self.pending.as_ref().map(PendingLock::waiter)
     }
 
     /// A poll after the answer is a retry of the request.
@@ -48,10 +52,10 @@ impl<'n> WaitingLock<'n> {
             };
             self.pending = None;
             match attempt? {
-                Progress::Granted(token) => return Poll::Ready(Ok(token)),
-                Progress::Waits(pending) => self.pending = Some(pending),
-                Progress::Behind => return Poll::Pending,
-                Progress::Again => {}
+                LockProgress::Granted(token) => return Poll::Ready(Ok(token)),
+                LockProgress::Waits(pending) => self.pending = Some(pending),
+                LockProgress::Behind => return Poll::Pending,
+                LockProgress::Again => {}
             }
         }
     }

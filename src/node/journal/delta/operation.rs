@@ -7,9 +7,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Header, Section};
-use crate::node::ended_transactions::End;
-use crate::node::label::Client;
+use super::{HolderHeader, Section};
+use crate::node::ended_transactions::TransactionEnd;
+use crate::node::label::ClientRun;
 use crate::node::stored_record::HolderKind;
 use crate::queue::{LockName, Phase};
 use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
@@ -18,20 +18,20 @@ use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Operations {
     /// An operation names its head by the index here.
-    pub(in crate::node) heads: Vec<Head>,
-    pub(in crate::node) list: Vec<Operation>,
-    pub(in crate::node) names: Names,
+    pub(in crate::node) heads: Vec<OperationHead>,
+    pub(in crate::node) list: Vec<DeltaOperation>,
+    pub(in crate::node) names: GrantNames,
     /// The time of day of the cut, which stands for that of each grant.
     pub(in crate::node) date: Option<Nanos>,
     /// Those of the grants, in the order of their origins.
-    pub(in crate::node) clients: Vec<Arc<Client>>,
+    pub(in crate::node) clients: Vec<Arc<ClientRun>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(in crate::node) enum Operation {
+pub(in crate::node) enum DeltaOperation {
     /// The holder has a new lock. An exclusive one replaces all that its key had.
-    Grant { head: usize, grant: Grant },
+    Grant { head: usize, grant: PlainGrant },
     /// The holder has this head now, and all its locks last until then, or longer.
     Renew { head: usize, until: Timestamp },
     /// The lease is over, and the holder no longer lists it.
@@ -46,9 +46,10 @@ pub(in crate::node) enum Operation {
     End {
         frees: Frees,
         until: Timestamp,
-        end: Arc<End>,
+        end: Arc<TransactionEnd>,
     },
-    /// The short form of an end that [has released one lock](End::of_one), and frees that.
+    /// The short form of an end that [has released one lock](TransactionEnd::of_one), and frees
+    /// that.
     Commit {
         id: HolderId,
         lock: u64,
@@ -59,7 +60,7 @@ pub(in crate::node) enum Operation {
 /// The leases that an end frees, among those that the image lists for its holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Frees {
-    /// Those for whose release it [stands](End::stands_for_release).
+    /// Those for whose release it [stands](TransactionEnd::stands_for_release).
     Named,
     /// All that a coordinator has taken, and its ranges too.
     All,
@@ -69,11 +70,11 @@ pub(in crate::node) enum Frees {
 
 /// The names of some grants, in one allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct Names(Vec<u8>);
+pub(in crate::node) struct GrantNames(Vec<u8>);
 
-/// The place of a name in its [`Names`].
+/// The place of a name in its [`GrantNames`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) struct Name {
+pub(in crate::node) struct NameRange {
     start: usize,
     /// `usize::MAX` if the key has no name.
     end: usize,
@@ -81,7 +82,7 @@ pub(in crate::node) struct Name {
 
 /// A plain lease that has answered one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) struct Grant {
+pub(in crate::node) struct PlainGrant {
     pub(in crate::node) key: Key,
     pub(in crate::node) token: Token,
     pub(in crate::node) deadline: Timestamp,
@@ -89,7 +90,7 @@ pub(in crate::node) struct Grant {
     /// No permit.
     pub(in crate::node) mode: Mode,
     /// As in a row, unless it is told.
-    pub(in crate::node) name: Name,
+    pub(in crate::node) name: NameRange,
     /// The name is only for operators.
     pub(in crate::node) is_name_told: bool,
 }
@@ -97,7 +98,7 @@ pub(in crate::node) struct Grant {
 /// The state of a holder besides its locks; see [`HolderChange`](super::HolderChange). Facts and
 /// receipts need such a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct OperationHead {
     pub(crate) id: HolderId,
     pub(crate) kind: HolderKind,
     pub(crate) ttl: Nanos,
@@ -117,20 +118,20 @@ impl Operations {
             && (self.date, &self.clients) == (other.date, &other.clients)
             && pairs.all(|pair| match pair {
                 (
-                    Operation::Grant { head, grant },
-                    Operation::Grant {
+                    DeltaOperation::Grant { head, grant },
+                    DeltaOperation::Grant {
                         head: at,
                         grant: same,
                     },
                 ) => {
-                    Grant {
+                    PlainGrant {
                         name: same.name,
                         ..*grant
                     } == *same
                         && self.names.get(grant.name) == other.names.get(same.name)
                         && self.heads[*head] == other.heads[*at]
                 }
-                (own @ Operation::Renew { head, .. }, same) => {
+                (own @ DeltaOperation::Renew { head, .. }, same) => {
                     own == same && self.heads[*head] == other.heads[*head]
                 }
                 (own, same) => own == same,
@@ -139,17 +140,17 @@ impl Operations {
 
     /// The name that the key of a grant needs to be routed.
     #[inline]
-    pub(in crate::node) fn routing_name(&self, grant: &Grant) -> Option<&[u8]> {
+    pub(in crate::node) fn routing_name(&self, grant: &PlainGrant) -> Option<&[u8]> {
         self.names.get(grant.name).filter(|_| !grant.is_name_told)
     }
 
     #[inline]
-    pub(in crate::node) fn of(&self, section: &Section) -> &[Operation] {
+    pub(in crate::node) fn of(&self, section: &Section) -> &[DeltaOperation] {
         &self.list[section.operations.clone()]
     }
 }
 
-impl Names {
+impl GrantNames {
     pub(in crate::node) fn reserve(&mut self, bytes: usize) {
         self.0.reserve(bytes);
     }
@@ -159,23 +160,23 @@ impl Names {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(in crate::node) fn add(&mut self, name: Option<&[u8]>) -> Name {
+    pub(in crate::node) fn add(&mut self, name: Option<&[u8]>) -> NameRange {
         let start = self.0.len();
         let mut end = usize::MAX;
         if let Some(name) = name {
             self.0.extend_from_slice(name);
             end = self.0.len();
         }
-        Name { start, end }
+        NameRange { start, end }
     }
 
     #[inline]
-    pub(in crate::node) fn get(&self, name: Name) -> Option<&[u8]> {
+    pub(in crate::node) fn get(&self, name: NameRange) -> Option<&[u8]> {
         self.0.get(name.start..name.end)
     }
 }
 
-impl Head {
+impl OperationHead {
     /// That of an active holder without an age, an automatic renewal or a rollback.
     #[inline]
     pub(in crate::node) fn plain(
@@ -203,12 +204,12 @@ impl Head {
     }
 
     #[inline]
-    pub(in crate::node) fn header(&self) -> Header {
+    pub(in crate::node) fn header(&self) -> HolderHeader {
         let mut undone = vec![];
         if !self.undone.is_empty() {
             undone.push(self.undone.clone());
         }
-        Header::Caller {
+        HolderHeader::Caller {
             role: self.kind.into(),
             age: self.age,
             phase: if self.is_prepared {

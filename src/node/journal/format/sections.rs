@@ -27,11 +27,15 @@
 //! | 3, end | the end, shared unless the image adds to it. The flags say what it frees |
 //! | 3, short end | differences of the owner and of the id's number; a fingerprint in eight bytes |
 
-use super::{Known, Written};
-use crate::node::bytes::{MODES, Reader, Writer, flag, index_of, shared_start};
-use crate::node::journal::delta::operation::{Frees, Grant, Head, Names, Operation, Operations};
+use super::{ReadParts, WrittenParts};
+use crate::node::bytes::{ByteReader, ByteWriter, MODES, flag, index_of, shared_start};
+use crate::node::journal::delta::operation::{
+    DeltaOperation, Frees, GrantNames, OperationHead, Operations, PlainGrant,
+};
 use crate::node::journal::row::Patch;
-use crate::node::journal::{Changes, Delta, Log, Section, Start, State, Version};
+use crate::node::journal::{
+    Delta, JournalCore, JournalState, Section, SectionChanges, Start, Version,
+};
 use crate::node::stored_record::HolderKind;
 use crate::routing::Span;
 use crate::types::{Epoch, FencingToken, HolderId, Mode, Nanos, Timestamp, Token};
@@ -103,11 +107,11 @@ fn position_in(span: &Span) -> (&[u8], Option<u8>) {
     }
 }
 
-pub(super) fn write(out: &mut Writer, delta: &Delta) {
-    let mut encoder = Encoder {
+pub(super) fn write(out: &mut ByteWriter, delta: &Delta) {
+    let mut encoder = SectionEncoder {
         out,
         last: Last::default(),
-        written: Written::default(),
+        written: WrittenParts::default(),
     };
     let date = delta.operations.date;
     let flags = flag(HAS_POSITIONS, delta.has_positions) | flag(HAS_DATE, date.is_some());
@@ -132,15 +136,15 @@ pub(super) fn write(out: &mut Writer, delta: &Delta) {
     }
 }
 
-struct Encoder<'w, 'd> {
-    out: &'w mut Writer,
+struct SectionEncoder<'w, 'd> {
+    out: &'w mut ByteWriter,
     last: Last,
-    written: Written<'d>,
+    written: WrittenParts<'d>,
 }
 
 /// Writes the kind and flags of an operation, and its time.
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn write_tag(out: &mut Writer, tag: u64, last: &mut u64, time: Timestamp) {
+fn write_tag(out: &mut ByteWriter, tag: u64, last: &mut u64, time: Timestamp) {
     if time.as_nanos() == *last {
         out.number(tag);
     } else {
@@ -149,13 +153,13 @@ fn write_tag(out: &mut Writer, tag: u64, last: &mut u64, time: Timestamp) {
     }
 }
 
-impl<'d> Encoder<'_, 'd> {
+impl<'d> SectionEncoder<'_, 'd> {
     fn id(&mut self, id: HolderId) {
         self.out.difference(&mut self.last.owner, id.owner().0);
         self.out.difference(&mut self.last.number, id.number());
     }
 
-    fn head(&mut self, head: &Head) {
+    fn head(&mut self, head: &OperationHead) {
         let flags = flag(IS_PREPARED, head.is_prepared)
             | flag(HAS_AGE, head.age.is_some())
             | flag(IS_RENEWED, head.renewed_until != Timestamp::ZERO)
@@ -222,10 +226,10 @@ impl<'d> Encoder<'_, 'd> {
         }
     }
 
-    fn operation(&mut self, operation: &Operation, names: &Names) {
+    fn operation(&mut self, operation: &DeltaOperation, names: &GrantNames) {
         let Self { out, last, written } = self;
         match *operation {
-            Operation::Grant { head, ref grant } => {
+            DeltaOperation::Grant { head, ref grant } => {
                 let name = names.get(grant.name);
                 let mode = u64::from(index_of(grant.mode)) << MODE_SHIFT;
                 let flags = flag(HAS_NAME, name.is_some()) | flag(IS_NAME_TOLD, grant.is_name_told);
@@ -239,11 +243,11 @@ impl<'d> Encoder<'_, 'd> {
                     out.whole_string(name);
                 }
             }
-            Operation::Renew { head, until } => {
+            DeltaOperation::Renew { head, until } => {
                 write_tag(out, RENEW, &mut last.deadline, until);
                 out.number(head as u64);
             }
-            Operation::Release {
+            DeltaOperation::Release {
                 id,
                 lock: (key, token),
                 is_remembered,
@@ -253,12 +257,12 @@ impl<'d> Encoder<'_, 'd> {
                 self.out.key(key);
                 self.out.difference(&mut self.last.token, token.0);
             }
-            Operation::Commit { id, lock, until } => {
+            DeltaOperation::Commit { id, lock, until } => {
                 write_tag(out, END | IS_SHORT, &mut last.remembered_until, until);
                 self.id(id);
                 self.out.put(lock.to_le_bytes());
             }
-            Operation::End {
+            DeltaOperation::End {
                 frees,
                 until,
                 ref end,
@@ -278,14 +282,18 @@ impl<'d> Encoder<'_, 'd> {
 }
 
 /// Fills in the content of a delta. The images of `log` tell the shards of its positions.
-pub(in crate::node) fn read(reader: &mut Reader<'_>, delta: &mut Delta, log: &Log) -> Option<()> {
+pub(in crate::node) fn read(
+    reader: &mut ByteReader<'_>,
+    delta: &mut Delta,
+    log: &JournalCore,
+) -> Option<()> {
     let flags = reader.flags_up_to(HAS_DATE)?;
     delta.has_positions = flags & HAS_POSITIONS != 0;
     let state = delta.has_positions.then(|| log.state.lock());
-    let mut decoder = Decoder {
+    let mut decoder = SectionDecoder {
         reader,
         last: Last::default(),
-        known: Known::default(),
+        known: ReadParts::default(),
     };
     let operations = &mut delta.operations;
     for _ in 0..decoder.reader.length_for(&mut operations.heads)? {
@@ -305,14 +313,14 @@ pub(in crate::node) fn read(reader: &mut Reader<'_>, delta: &mut Delta, log: &Lo
 }
 
 /// Each method returns `None` if the bytes end, or are not of that form.
-struct Decoder<'r, 'b> {
-    reader: &'r mut Reader<'b>,
+struct SectionDecoder<'r, 'b> {
+    reader: &'r mut ByteReader<'b>,
     last: Last,
-    known: Known,
+    known: ReadParts,
 }
 
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn read_time(reader: &mut Reader<'_>, is_new: bool, last: &mut u64) -> Option<Timestamp> {
+fn read_time(reader: &mut ByteReader<'_>, is_new: bool, last: &mut u64) -> Option<Timestamp> {
     if is_new {
         reader.difference(last)?;
     }
@@ -320,16 +328,16 @@ fn read_time(reader: &mut Reader<'_>, is_new: bool, last: &mut u64) -> Option<Ti
 }
 
 #[inline(never)]
-fn read_changes(reader: &mut Reader<'_>, known: &mut Known) -> Option<Changes> {
+fn read_changes(reader: &mut ByteReader<'_>, known: &mut ReadParts) -> Option<SectionChanges> {
     let mut changes = reader.changes(known)?;
     changes.patches = reader.list(read_patch)?;
     let are_apart = changes.patches.is_sorted_by(|one, next| one.key < next.key);
     are_apart.then_some(changes)
 }
 
-fn read_patch(reader: &mut Reader<'_>) -> Option<Patch> {
+fn read_patch(reader: &mut ByteReader<'_>) -> Option<Patch> {
     let (key, changed) = reader.full_row()?;
-    let ended = reader.list(Reader::token)?;
+    let ended = reader.list(ByteReader::token)?;
     ended.is_sorted().then_some(Patch {
         key,
         ended,
@@ -337,7 +345,7 @@ fn read_patch(reader: &mut Reader<'_>) -> Option<Patch> {
     })
 }
 
-impl Decoder<'_, '_> {
+impl SectionDecoder<'_, '_> {
     #[inline]
     fn id(&mut self) -> Option<HolderId> {
         let owner = self.reader.difference(&mut self.last.owner)?;
@@ -357,9 +365,9 @@ impl Decoder<'_, '_> {
         (index < count).then_some(index)
     }
 
-    fn head(&mut self) -> Option<Head> {
+    fn head(&mut self) -> Option<OperationHead> {
         let flags = self.reader.number()?;
-        let mut head = Head {
+        let mut head = OperationHead {
             kind: HolderKind::from_code(flags >> HOLDER_KIND_SHIFT)?,
             id: self.id()?,
             ttl: Nanos(self.reader.difference(&mut self.last.ttl)?),
@@ -381,7 +389,7 @@ impl Decoder<'_, '_> {
         Some(head)
     }
 
-    fn span_at_position(&mut self, state: &State) -> Option<Span> {
+    fn span_at_position(&mut self, state: &JournalState) -> Option<Span> {
         let position = &mut self.last.position;
         let [shared] = self.reader.take()?;
         position.truncate(position.get(..shared.into())?.len());
@@ -391,7 +399,7 @@ impl Decoder<'_, '_> {
 
     fn section(
         &mut self,
-        state: Option<&State>,
+        state: Option<&JournalState>,
         sections: &mut Vec<Section>,
         operations: &mut Operations,
     ) -> Option<()> {
@@ -448,21 +456,21 @@ impl Decoder<'_, '_> {
         list.push(match (tag & KIND, tag & !(KIND | HAS_TIME)) {
             (GRANT, _) => {
                 let deadline = read_time(self.reader, has_time, &mut self.last.deadline)?;
-                Operation::Grant {
+                DeltaOperation::Grant {
                     head: self.index_below(heads.len())?,
                     grant: self.grant(tag, deadline, names)?,
                 }
             }
-            (RENEW, 0) => Operation::Renew {
+            (RENEW, 0) => DeltaOperation::Renew {
                 until: read_time(self.reader, has_time, &mut self.last.deadline)?,
                 head: self.index_below(heads.len())?,
             },
-            (RELEASE, 0) => Operation::Release {
+            (RELEASE, 0) => DeltaOperation::Release {
                 id: self.id()?,
                 lock: (self.reader.key()?, self.token()?),
                 is_remembered: tag & IS_REMEMBERED != 0,
             },
-            (END, IS_SHORT) => Operation::Commit {
+            (END, IS_SHORT) => DeltaOperation::Commit {
                 until: read_time(self.reader, has_time, &mut self.last.remembered_until)?,
                 id: self.id()?,
                 lock: self.reader.hash()?,
@@ -475,16 +483,21 @@ impl Decoder<'_, '_> {
                     FREES_ALL_AS_RELEASED => (Frees::AllAsReleased, self.reader.whole_end()?),
                     _ => return None,
                 };
-                Operation::End { frees, until, end }
+                DeltaOperation::End { frees, until, end }
             }
             _ => return None,
         });
         Some(())
     }
 
-    fn grant(&mut self, tag: u64, deadline: Timestamp, names: &mut Names) -> Option<Grant> {
+    fn grant(
+        &mut self,
+        tag: u64,
+        deadline: Timestamp,
+        names: &mut GrantNames,
+    ) -> Option<PlainGrant> {
         let mode = MODES.get(usize::try_from((tag & !IS_NAME_TOLD) >> MODE_SHIFT).ok()?);
-        Some(Grant {
+        Some(PlainGrant {
             mode: *mode.filter(|mode| !matches!(mode, Mode::Permit { .. }))?,
             key: self.reader.key()?,
             token: self.token()?,

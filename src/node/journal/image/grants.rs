@@ -17,15 +17,15 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
-use super::{Image, Record, record_of};
+use super::{Image, ImageRecord, record_of};
 use crate::engine::ticks::nanos;
-use crate::node::ended_transactions::{End, Ends};
-use crate::node::journal::delta::operation::{Grant, Head, Operations};
+use crate::node::ended_transactions::{ShardEnds, TransactionEnd};
+use crate::node::journal::delta::operation::{OperationHead, Operations, PlainGrant};
 use crate::node::journal::delta::shifted;
 use crate::node::journal::row::{PlainLease, PlainRow};
-use crate::node::journal::{Header, Holder, Home, Listing, Row};
-use crate::node::label::Client;
-use crate::node::stored_record::{Details, HolderKind, Role};
+use crate::node::journal::{HolderHeader, Home, KeyRow, LockSteps, RecordName};
+use crate::node::label::ClientRun;
+use crate::node::stored_record::{HolderKind, LockDetails, RecordRole};
 use crate::queue::{LockName, Phase};
 use crate::sync::shrink::shrinks;
 use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
@@ -39,31 +39,31 @@ const SPARE_BYTES: usize = 1024;
 
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Grants {
-    items: Vec<Item>,
+pub(super) struct ImageGrants {
+    items: Vec<ImageGrant>,
     names: Vec<u8>,
     /// The bytes among these that no item uses.
     unused: usize,
-    index: Option<Box<Index>>,
+    index: Option<Box<GrantIndex>>,
 }
 
 /// The position of each item, twice.
 #[derive(Clone, Debug, Default)]
-struct Index {
+struct GrantIndex {
     by_key: HashTable<u32>,
     by_holder: HashTable<u32>,
     hasher: RandomState,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Lookup {
+pub(super) enum GrantLookup {
     Key(Key),
     Holder(HolderId),
 }
 
 /// A grant with the head of its holder.
 #[derive(Clone, Debug)]
-pub(super) struct Item {
+pub(super) struct ImageGrant {
     pub(super) key: Key,
     pub(super) id: HolderId,
     pub(super) token: Token,
@@ -72,10 +72,10 @@ pub(super) struct Item {
     pub(super) mode: Mode,
     /// Its place among the names.
     name: Range<u32>,
-    naming: Naming,
+    naming: NameUse,
     /// Zero if it is unknown.
     granted_at: Nanos,
-    client: Option<Arc<Client>>,
+    client: Option<Arc<ClientRun>>,
     /// It has had a row or was taken over, so the journal may have a pin of its name.
     may_be_pinned: bool,
     kind: HolderKind,
@@ -83,12 +83,12 @@ pub(super) struct Item {
     ttl: Nanos,
     kept_until: Timestamp,
     /// The whole head, if that has an age, an automatic renewal or a rollback.
-    rare: Option<Box<Head>>,
+    rare: Option<Box<OperationHead>>,
 }
 
 /// What the name of an item is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Naming {
+enum NameUse {
     None,
     /// It is that of its row.
     Routing,
@@ -96,7 +96,7 @@ enum Naming {
     Told,
 }
 
-impl Naming {
+impl NameUse {
     #[inline]
     fn of(has_name: bool, is_told: bool) -> Self {
         match (has_name, is_told) {
@@ -107,9 +107,9 @@ impl Naming {
     }
 }
 
-impl Item {
+impl ImageGrant {
     #[inline]
-    pub(super) fn new(head: &Head, grant: &Grant, all: &Operations) -> Self {
+    pub(super) fn new(head: &OperationHead, grant: &PlainGrant, all: &Operations) -> Self {
         Self {
             key: grant.key,
             id: head.id,
@@ -118,9 +118,10 @@ impl Item {
             step: grant.step,
             mode: grant.mode,
             name: 0..0,
-            naming: Naming::of(all.names.get(grant.name).is_some(), grant.is_name_told),
+            naming: NameUse::of(all.names.get(grant.name).is_some(), grant.is_name_told),
             granted_at: all.date.unwrap_or(Nanos::ZERO),
-            client: Client::position(&all.clients, head.id).map(|at| Arc::clone(&all.clients[at])),
+            client: ClientRun::position(&all.clients, head.id)
+                .map(|at| Arc::clone(&all.clients[at])),
             may_be_pinned: false,
             kind: head.kind,
             is_prepared: head.is_prepared,
@@ -136,15 +137,15 @@ impl Item {
     }
 
     #[inline]
-    fn is(&self, lookup: Lookup) -> bool {
+    fn is(&self, lookup: GrantLookup) -> bool {
         match lookup {
-            Lookup::Key(key) => self.key == key,
-            Lookup::Holder(id) => self.id == id,
+            GrantLookup::Key(key) => self.key == key,
+            GrantLookup::Holder(id) => self.id == id,
         }
     }
 
     #[inline]
-    fn set_head(&mut self, head: &Head) {
+    fn set_head(&mut self, head: &OperationHead) {
         self.kind = self.kind.max(head.kind);
         self.is_prepared = head.is_prepared;
         self.ttl = head.ttl;
@@ -152,11 +153,11 @@ impl Item {
         self.rare = (!head.is_plain()).then(|| Box::new(head.clone()));
     }
 
-    fn head(&self) -> Head {
+    fn head(&self) -> OperationHead {
         // No purge has prolonged its record while its lease lasted.
         let kept_until = self.kept_until.max(self.deadline);
-        let plain = Head::plain(self.id, self.kind, self.ttl, kept_until);
-        Head {
+        let plain = OperationHead::plain(self.id, self.kind, self.ttl, kept_until);
+        OperationHead {
             kind: self.kind,
             kept_until,
             is_prepared: self.is_prepared,
@@ -164,9 +165,9 @@ impl Item {
         }
     }
 
-    /// Adds it to the row of its key. `name` is its [own](Grants::name_of).
+    /// Adds it to the row of its key. `name` is its [own](ImageGrants::name_of).
     #[inline]
-    pub(super) fn add_to_row(&self, row: &mut Row, name: Option<Arc<[u8]>>) {
+    pub(super) fn add_to_row(&self, row: &mut KeyRow, name: Option<Arc<[u8]>>) {
         let new = PlainRow {
             token: self.token,
             lease: PlainLease {
@@ -174,24 +175,24 @@ impl Item {
                 deadline: self.deadline,
                 mode: self.mode,
             },
-            name: name.filter(|_| self.naming == Naming::Routing),
+            name: name.filter(|_| self.naming == NameUse::Routing),
         };
         row.insert(self.key, new);
     }
 
     /// The same for the record of its holder.
     #[inline]
-    pub(super) fn add_to_record(&self, record: &mut Record, mut name: Option<Arc<[u8]>>) {
-        let details = Details {
-            name: name.take_if(|_| self.naming == Naming::Told),
+    pub(super) fn add_to_record(&self, record: &mut ImageRecord, mut name: Option<Arc<[u8]>>) {
+        let details = LockDetails {
+            name: name.take_if(|_| self.naming == NameUse::Told),
             granted_at: Some(self.granted_at).filter(|&date| date > Nanos::ZERO),
             client: self.client.clone(),
         };
-        let listing = Listing {
+        let listing = LockSteps {
             details: details.boxed(),
             steps: SmallVec::inline([(self.step, self.mode)]),
             home: name.map(Home::Name),
-            ..Listing::default()
+            ..LockSteps::default()
         };
         record.take_head(&self.head());
         record.locks.insert(self.lock(), listing);
@@ -210,8 +211,8 @@ impl Item {
     }
 }
 
-impl Index {
-    fn insert(&mut self, items: &[Item], at: usize) {
+impl GrantIndex {
+    fn insert(&mut self, items: &[ImageGrant], at: usize) {
         let of_key = |at: &u32| self.hasher.hash_one(items[*at as usize].key);
         let of_holder = |at: &u32| self.hasher.hash_one(items[*at as usize].id);
         let at = at as u32;
@@ -220,7 +221,7 @@ impl Index {
     }
 
     /// Notes that an item goes `to` another position, or leaves.
-    fn shift(&mut self, item: &Item, from: usize, to: Option<usize>) {
+    fn shift(&mut self, item: &ImageGrant, from: usize, to: Option<usize>) {
         for (table, hash) in [
             (&mut self.by_key, self.hasher.hash_one(item.key)),
             (&mut self.by_holder, self.hasher.hash_one(item.id)),
@@ -236,10 +237,10 @@ impl Index {
     }
 
     #[inline(never)]
-    fn positions(&self, items: &[Item], lookup: Lookup) -> SmallVec<u32, 4> {
+    fn positions(&self, items: &[ImageGrant], lookup: GrantLookup) -> SmallVec<u32, 4> {
         let candidates = match lookup {
-            Lookup::Key(key) => self.by_key.iter_hash(self.hasher.hash_one(key)),
-            Lookup::Holder(id) => self.by_holder.iter_hash(self.hasher.hash_one(id)),
+            GrantLookup::Key(key) => self.by_key.iter_hash(self.hasher.hash_one(key)),
+            GrantLookup::Holder(id) => self.by_holder.iter_hash(self.hasher.hash_one(id)),
         };
         let mut positions = SmallVec::new();
         for &at in candidates {
@@ -251,14 +252,18 @@ impl Index {
     }
 }
 
-impl Grants {
-    pub(super) fn all(&self) -> &[Item] {
+impl ImageGrants {
+    pub(super) fn all(&self) -> &[ImageGrant] {
         &self.items
     }
 
     /// The position of the first such item that `is_wanted`.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn position(&self, lookup: Lookup, mut is_wanted: impl FnMut(&Item) -> bool) -> Option<usize> {
+    fn position(
+        &self,
+        lookup: GrantLookup,
+        mut is_wanted: impl FnMut(&ImageGrant) -> bool,
+    ) -> Option<usize> {
         let Some(index) = &self.index else {
             let mut items = self.items.iter();
             return items.position(|own| own.is(lookup) && is_wanted(own));
@@ -271,19 +276,19 @@ impl Grants {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn find(
         &self,
-        lookup: Lookup,
-        is_wanted: impl FnMut(&Item) -> bool,
-    ) -> Option<&Item> {
+        lookup: GrantLookup,
+        is_wanted: impl FnMut(&ImageGrant) -> bool,
+    ) -> Option<&ImageGrant> {
         Some(&self.items[self.position(lookup, is_wanted)?])
     }
 
     #[inline]
-    pub(super) fn has(&self, lookup: Lookup) -> bool {
+    pub(super) fn has(&self, lookup: GrantLookup) -> bool {
         self.position(lookup, |_| true).is_some()
     }
 
     #[inline]
-    pub(super) fn count(&self, lookup: Lookup) -> usize {
+    pub(super) fn count(&self, lookup: GrantLookup) -> usize {
         let mut count = 0;
         self.position(lookup, |_| {
             count += 1;
@@ -294,20 +299,25 @@ impl Grants {
 
     /// Adds a grant. False if it has to be filed.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn add(&mut self, head: &Head, grant: &Grant, all: &Operations) -> bool {
+    pub(super) fn add(
+        &mut self,
+        head: &OperationHead,
+        grant: &PlainGrant,
+        all: &Operations,
+    ) -> bool {
         let mut sharers = 0;
-        let rival = self.position(Lookup::Key(grant.key), |own| {
+        let rival = self.position(GrantLookup::Key(grant.key), |own| {
             sharers += 1;
             own.token == grant.token || !own.mode.is_compatible(grant.mode) || sharers == MOST_ALIKE
         });
         rival.is_none()
             && (self.renew(head, Timestamp::ZERO)).is_some_and(|count| count < MOST_ALIKE)
-            && self.push(Item::new(head, grant, all), all.names.get(grant.name))
+            && self.push(ImageGrant::new(head, grant, all), all.names.get(grant.name))
     }
 
     /// False if the list is full.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn push(&mut self, mut item: Item, name: Option<&[u8]>) -> bool {
+    fn push(&mut self, mut item: ImageGrant, name: Option<&[u8]>) -> bool {
         let at = self.items.len();
         if u32::try_from(at.max(self.names.len() + name.map_or(0, <[u8]>::len))).is_err() {
             return false;
@@ -339,7 +349,7 @@ impl Grants {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn remove(&mut self, at: usize) -> Item {
+    fn remove(&mut self, at: usize) -> ImageGrant {
         if let Some(index) = &mut self.index {
             let last = self.items.len() - 1;
             index.shift(&self.items[at], at, None);
@@ -379,9 +389,9 @@ impl Grants {
 
     /// Renews the grants of a holder, and returns their number. `None` if they have to be filed.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn renew(&mut self, head: &Head, until: Timestamp) -> Option<usize> {
+    pub(super) fn renew(&mut self, head: &OperationHead, until: Timestamp) -> Option<usize> {
         let mut count = 0;
-        let mut renew = |own: &mut Item| {
+        let mut renew = |own: &mut ImageGrant| {
             let is_covered = own.rare.as_ref().is_none_or(|rare| head.covers(rare));
             is_covered.then(|| {
                 own.set_head(head);
@@ -390,7 +400,7 @@ impl Grants {
             })
         };
         if let Some(index) = &self.index {
-            for at in index.positions(&self.items, Lookup::Holder(head.id)) {
+            for at in index.positions(&self.items, GrantLookup::Holder(head.id)) {
                 renew(&mut self.items[at as usize])?;
             }
         } else {
@@ -410,7 +420,7 @@ impl Grants {
         is_released: impl Fn(LockName) -> bool,
         freed: &mut Vec<Key>,
     ) -> bool {
-        let lookup = Lookup::Holder(id);
+        let lookup = GrantLookup::Holder(id);
         let mut count = 0;
         let staying = self.position(lookup, |own| {
             count += 1;
@@ -422,8 +432,9 @@ impl Grants {
         for _ in 0..count {
             if let Some(at) = self.position(lookup, |_| true) {
                 let item = self.remove(at);
-                let needs_pin = |own: &Item| own.may_be_pinned;
-                if item.may_be_pinned && self.find(Lookup::Key(item.key), needs_pin).is_none() {
+                let needs_pin = |own: &ImageGrant| own.may_be_pinned;
+                if item.may_be_pinned && self.find(GrantLookup::Key(item.key), needs_pin).is_none()
+                {
                     freed.push(item.key);
                 }
             }
@@ -449,15 +460,15 @@ impl Grants {
         }
     }
 
-    pub(super) fn name_of(&self, item: &Item) -> Option<Arc<[u8]>> {
-        (item.naming != Naming::None).then(|| item.name_in(&self.names).into())
+    pub(super) fn name_of(&self, item: &ImageGrant) -> Option<Arc<[u8]>> {
+        (item.naming != NameUse::None).then(|| item.name_in(&self.names).into())
     }
 }
 
 /// Adds ends in their short form to the others.
-pub(super) fn file_commits(commits: &Ends<(HolderId, u64)>, ends: &mut Ends) {
+pub(super) fn file_commits(commits: &ShardEnds<(HolderId, u64)>, ends: &mut ShardEnds) {
     for (until, &(id, lock)) in commits.iter() {
-        ends.push(until, Arc::new(End::of_one(id, lock)));
+        ends.push(until, Arc::new(TransactionEnd::of_one(id, lock)));
     }
 }
 
@@ -485,27 +496,30 @@ impl Image {
 
     #[inline]
     pub(in crate::node::journal) fn file_key(&mut self, key: Key) {
-        if self.grants.has(Lookup::Key(key)) {
-            self.file_linked(Lookup::Key(key));
+        if self.grants.has(GrantLookup::Key(key)) {
+            self.file_linked(GrantLookup::Key(key));
         }
     }
 
     #[inline]
-    pub(in crate::node::journal) fn file_holder(&mut self, Holder { id, is_session }: Holder) {
-        if !is_session && self.grants.has(Lookup::Holder(id)) {
-            self.file_linked(Lookup::Holder(id));
+    pub(in crate::node::journal) fn file_holder(
+        &mut self,
+        RecordName { id, is_session }: RecordName,
+    ) {
+        if !is_session && self.grants.has(GrantLookup::Holder(id)) {
+            self.file_linked(GrantLookup::Holder(id));
         }
     }
 
     /// Files these grants, and all that share a key or a holder with one that is filed.
     #[inline(never)]
-    fn file_linked(&mut self, first: Lookup) {
+    fn file_linked(&mut self, first: GrantLookup) {
         let mut left: SmallVec<_, 4> = SmallVec::inline([first]);
         while let Some(lookup) = left.pop() {
             while let Some(at) = self.grants.position(lookup, |_| true) {
                 let name = self.grants.name_of(&self.grants.items[at]);
                 let item = self.grants.remove(at);
-                left.extend([Lookup::Key(item.key), Lookup::Holder(item.id)]);
+                left.extend([GrantLookup::Key(item.key), GrantLookup::Holder(item.id)]);
                 self.file(&item, name);
             }
         }
@@ -513,7 +527,7 @@ impl Image {
 
     /// Adds a grant to the row of its key and to the record of its holder.
     #[inline(never)]
-    pub(super) fn file(&mut self, item: &Item, name: Option<Arc<[u8]>>) {
+    pub(super) fn file(&mut self, item: &ImageGrant, name: Option<Arc<[u8]>>) {
         let record = record_of(&mut self.records, item.id);
         item.add_to_record(record, name.clone());
         let kept_until = record.kept_until;
@@ -523,9 +537,9 @@ impl Image {
 
     /// Takes the row of a record's lease into the list, if a grant can stand for both. Then the
     /// caller drops the record.
-    pub(super) fn pack(&mut self, id: HolderId, record: &Record) -> bool {
-        let Header::Caller {
-            role: Role::Lease(None),
+    pub(super) fn pack(&mut self, id: HolderId, record: &ImageRecord) -> bool {
+        let HolderHeader::Caller {
+            role: RecordRole::Lease(None),
             age: None,
             phase: Phase::Active,
             renewed_until: Timestamp::ZERO,
@@ -537,7 +551,7 @@ impl Image {
         let Some((&(key, token), listing)) = record.locks.iter().next() else {
             return false;
         };
-        let (Some(Row::Plain(row)), &[(step, mode)]) = (self.rows.get(&key), &listing.steps[..])
+        let (Some(KeyRow::Plain(row)), &[(step, mode)]) = (self.rows.get(&key), &listing.steps[..])
         else {
             return false;
         };
@@ -553,7 +567,7 @@ impl Image {
             && (row.token, row.lease.owner, row.lease.mode) == (token, id.owner(), mode)
             // A session prolongs the rows of its leases.
             && !self.has_holders_of(key);
-        let item = Item {
+        let item = ImageGrant {
             key,
             id,
             token,
@@ -561,7 +575,7 @@ impl Image {
             step,
             mode,
             name: 0..0,
-            naming: Naming::of(name.is_some(), told.is_some()),
+            naming: NameUse::of(name.is_some(), told.is_some()),
             granted_at: (details.and_then(|own| own.granted_at)).unwrap_or(Nanos::ZERO),
             client: details.and_then(|own| own.client.clone()),
             may_be_pinned: true,

@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::Image;
-use crate::node::journal::delta::{Holder, HolderChange};
-use crate::node::journal::row::Row;
+use crate::node::journal::delta::{HolderChange, RecordName};
+use crate::node::journal::row::KeyRow;
 use crate::queue::LockName;
 use crate::types::{Key, Timestamp};
 
@@ -17,17 +17,17 @@ use crate::types::{Key, Timestamp};
 const FEW_LEASES: usize = 16;
 
 /// The deadlines that the rows of these holders may lack.
-pub(super) type Heartbeats = BTreeMap<Holder, Timestamp>;
+pub(super) type Heartbeats = BTreeMap<RecordName, Timestamp>;
 
 impl Image {
     /// The row of a key, with all heartbeats.
-    pub(in crate::node::journal) fn prolonged_row(&self, key: Key) -> Cow<'_, Row> {
+    pub(in crate::node::journal) fn prolonged_row(&self, key: Key) -> Cow<'_, KeyRow> {
         self.with_heartbeats(key, self.row(key))
     }
 
     /// It is borrowed if they change nothing.
     #[inline]
-    pub(super) fn with_heartbeats<'r>(&self, key: Key, row: &'r Row) -> Cow<'r, Row> {
+    pub(super) fn with_heartbeats<'r>(&self, key: Key, row: &'r KeyRow) -> Cow<'r, KeyRow> {
         if self.heartbeats.is_empty() || row.is_free() {
             return Cow::Borrowed(row);
         }
@@ -35,7 +35,7 @@ impl Image {
     }
 
     #[inline(never)]
-    fn with_heartbeats_slow<'r>(&self, key: Key, row: &'r Row) -> Cow<'r, Row> {
+    fn with_heartbeats_slow<'r>(&self, key: Key, row: &'r KeyRow) -> Cow<'r, KeyRow> {
         let mut prolonged = Cow::Borrowed(row);
         for holder in self.holders_of(key) {
             if let Some(&until) = self.heartbeats.get(&holder)
@@ -63,7 +63,7 @@ impl Image {
 
     /// Runs before a key gets that row.
     #[inline]
-    pub(super) fn settle_before_row(&mut self, key: Key, row: &Row) {
+    pub(super) fn settle_before_row(&mut self, key: Key, row: &KeyRow) {
         if matches!(self.with_heartbeats(key, row), Cow::Owned(_)) {
             self.settle_heartbeats();
         }
@@ -94,7 +94,7 @@ impl Image {
     }
 
     /// Makes all locks of a record last until then, or longer.
-    pub(super) fn take_heartbeat(&mut self, holder: Holder, until: Timestamp) {
+    pub(super) fn take_heartbeat(&mut self, holder: RecordName, until: Timestamp) {
         let Some(record) = self.records.get(&holder) else {
             return;
         };

@@ -6,27 +6,27 @@
 use std::borrow::Cow;
 use std::iter;
 
-use super::grants::{Item, file_commits};
-use super::{Image, Record};
-use crate::node::ended_transactions::Ends;
-use crate::node::journal::{Holder, Row};
+use super::grants::{ImageGrant, file_commits};
+use super::{Image, ImageRecord};
+use crate::node::ended_transactions::ShardEnds;
+use crate::node::journal::{KeyRow, RecordName};
 use crate::types::Key;
 
 /// A row or a record, or one of the grants that stand for it.
-enum Stored<'i, T> {
+enum RowOrGrant<'i, T> {
     Filed(&'i T),
-    Grant(&'i Item),
+    Grant(&'i ImageGrant),
 }
 
 /// Sorts them. The grants with the same `K` are added to one `new` value.
 fn in_order<'i, K: Copy + Ord, T: Clone + 'i>(
     filed: impl Iterator<Item = (K, &'i T)>,
-    grants: impl Iterator<Item = (K, &'i Item)>,
+    grants: impl Iterator<Item = (K, &'i ImageGrant)>,
     new: fn() -> T,
-    add: impl Fn(&Item, &mut T),
+    add: impl Fn(&ImageGrant, &mut T),
 ) -> impl Iterator<Item = (K, Cow<'i, T>)> {
-    let filed = filed.map(|(id, value)| (id, Stored::Filed(value)));
-    let grants = grants.map(|(id, item)| (id, Stored::Grant(item)));
+    let filed = filed.map(|(id, value)| (id, RowOrGrant::Filed(value)));
+    let grants = grants.map(|(id, item)| (id, RowOrGrant::Grant(item)));
     let mut all: Vec<_> = filed.chain(grants).collect();
     all.sort_by_key(|(id, _)| *id);
     let mut all = all.into_iter().peekable();
@@ -35,8 +35,8 @@ fn in_order<'i, K: Copy + Ord, T: Clone + 'i>(
         let mut value = new();
         while let Some((_, stored)) = all.next_if(|(own, _)| *own == id) {
             match stored {
-                Stored::Filed(filed) => return Some((id, Cow::Borrowed(filed))),
-                Stored::Grant(item) => add(item, &mut value),
+                RowOrGrant::Filed(filed) => return Some((id, Cow::Borrowed(filed))),
+                RowOrGrant::Grant(item) => add(item, &mut value),
             }
         }
         Some((id, Cow::Owned(value)))
@@ -45,15 +45,16 @@ fn in_order<'i, K: Copy + Ord, T: Clone + 'i>(
 
 impl Image {
     /// In the order of their keys.
-    pub(in crate::node::journal) fn rows(&self) -> impl Iterator<Item = (Key, Cow<'_, Row>)> {
+    pub(in crate::node::journal) fn rows(&self) -> impl Iterator<Item = (Key, Cow<'_, KeyRow>)> {
         debug_assert!(
-            !self.rows.values().any(Row::is_free),
+            !self.rows.values().any(KeyRow::is_free),
             "a free key has no row"
         );
         let filed = self.rows.iter().map(|(&key, row)| (key, row));
         let grants = self.grants.all().iter().map(|item| (item.key, item));
-        let add = |item: &Item, row: &mut Row| item.add_to_row(row, self.grants.name_of(item));
-        in_order(filed, grants, Row::default, add).map(|(key, row)| match row {
+        let add =
+            |item: &ImageGrant, row: &mut KeyRow| item.add_to_row(row, self.grants.name_of(item));
+        in_order(filed, grants, KeyRow::default, add).map(|(key, row)| match row {
             Cow::Borrowed(filed) => (key, self.with_heartbeats(key, filed)),
             of_grants @ Cow::Owned(_) => (key, of_grants),
         })
@@ -62,16 +63,16 @@ impl Image {
     /// In the order of their holders.
     pub(in crate::node::journal) fn sorted_records(
         &self,
-    ) -> impl Iterator<Item = (Holder, Cow<'_, Record>)> {
+    ) -> impl Iterator<Item = (RecordName, Cow<'_, ImageRecord>)> {
         let filed = self.records.iter().map(|(&holder, own)| (holder, &**own));
         let grants = self.grants.all().iter();
-        let grants = grants.map(|item| (Holder::of_caller(item.id), item));
-        in_order(filed, grants, Record::empty, |item, record| {
+        let grants = grants.map(|item| (RecordName::of_caller(item.id), item));
+        in_order(filed, grants, ImageRecord::empty, |item, record| {
             item.add_to_record(record, self.grants.name_of(item));
         })
     }
 
-    pub(in crate::node::journal) fn all_ends(&self) -> Ends {
+    pub(in crate::node::journal) fn all_ends(&self) -> ShardEnds {
         let mut ends = self.ends.clone();
         file_commits(&self.commits, &mut ends);
         ends

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-use super::grants::{Item, Lookup};
-use super::{Image, Rows, record_of};
-use crate::node::ended_transactions::{End, fingerprint};
-use crate::node::journal::delta::operation::{Frees, Head, Operation, Operations};
-use crate::node::journal::{Holder, Listing};
+use super::grants::{GrantLookup, ImageGrant};
+use super::{Image, ImageRows, record_of};
+use crate::node::ended_transactions::{TransactionEnd, fingerprint};
+use crate::node::journal::delta::operation::{DeltaOperation, Frees, OperationHead, Operations};
+use crate::node::journal::{LockSteps, RecordName};
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, Timestamp};
 
 /// Takes a lease out of its row if it is plain, and returns whether it was. A key that this leaves
 /// without a row is added to `freed`.
 #[inline]
-fn free(rows: &mut Rows, (key, token): LockName, freed: &mut Vec<Key>) -> bool {
+fn free(rows: &mut ImageRows, (key, token): LockName, freed: &mut Vec<Key>) -> bool {
     let Entry::Occupied(mut row) = rows.entry(key) else {
         return false;
     };
@@ -39,11 +39,12 @@ impl Image {
         } else {
             self.rows.get(&key).is_none_or(|row| row.admits(mode))
         };
-        let record = self.records.get(&Holder::of_caller(id));
-        let is_rival = |own: &Item| own.id == id || !is_exclusive && !mode.is_compatible(own.mode);
+        let record = self.records.get(&RecordName::of_caller(id));
+        let is_rival =
+            |own: &ImageGrant| own.id == id || !is_exclusive && !mode.is_compatible(own.mode);
         fits_row
             && record.is_none_or(|record| record.locks.of_key(key).next().is_none())
-            && self.grants.find(Lookup::Key(key), is_rival).is_none()
+            && self.grants.find(GrantLookup::Key(key), is_rival).is_none()
     }
 
     /// Whether a release can stand for the end of that lease.
@@ -54,11 +55,11 @@ impl Image {
     /// Whether an end that frees all locks of the holder frees that lease.
     pub(in crate::node::journal) fn can_free(&self, id: HolderId, lock: LockName) -> bool {
         let (key, token) = lock;
-        let Some(record) = self.records.get(&Holder::of_caller(id)) else {
-            let is_own = |own: &Item| own.id == id && own.token == token;
-            return self.grants.find(Lookup::Key(key), is_own).is_some();
+        let Some(record) = self.records.get(&RecordName::of_caller(id)) else {
+            let is_own = |own: &ImageGrant| own.id == id && own.token == token;
+            return self.grants.find(GrantLookup::Key(key), is_own).is_some();
         };
-        record.locks.get(lock).is_some_and(Listing::has_steps)
+        record.locks.get(lock).is_some_and(LockSteps::has_steps)
             && self.rows.get(&key).is_some_and(|row| row.has_plain(token))
     }
 
@@ -67,7 +68,7 @@ impl Image {
         &self,
         id: HolderId,
     ) -> impl Iterator<Item = LockName> {
-        let record = self.records.get(&Holder::of_caller(id));
+        let record = self.records.get(&RecordName::of_caller(id));
         let listed = record.into_iter().flat_map(|record| record.locks.iter());
         listed
             .filter(|(lock, listing)| listing.has_steps() && self.ranges.contains_key(lock))
@@ -80,7 +81,7 @@ impl Image {
         id: HolderId,
         lock @ (key, _): LockName,
     ) -> impl Iterator<Item = LockName> {
-        let record = self.records.get(&Holder::of_caller(id));
+        let record = self.records.get(&RecordName::of_caller(id));
         let listing = record.and_then(|record| record.locks.get(lock));
         let earlier = listing.into_iter().flat_map(|listing| &listing.earlier);
         earlier.map(move |&token| (key, token)).chain([lock])
@@ -88,44 +89,44 @@ impl Image {
 
     /// The number of locks that it lists for a transaction.
     pub(in crate::node::journal) fn count_of(&self, id: HolderId) -> usize {
-        match self.records.get(&Holder::of_caller(id)) {
+        match self.records.get(&RecordName::of_caller(id)) {
             Some(record) => record.locks.len(),
-            None => self.grants.count(Lookup::Holder(id)),
+            None => self.grants.count(GrantLookup::Holder(id)),
         }
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn operate(
         &mut self,
-        operation: &Operation,
+        operation: &DeltaOperation,
         all: &Operations,
         freed: &mut Vec<Key>,
     ) {
         match *operation {
-            Operation::Grant { head, ref grant } => {
+            DeltaOperation::Grant { head, ref grant } => {
                 let head = &all.heads[head];
-                let holder = Holder::of_caller(head.id);
+                let holder = RecordName::of_caller(head.id);
                 let is_known =
                     self.rows.contains_key(&grant.key) || self.records.contains_key(&holder);
                 if is_known || !self.grants.add(head, grant, all) {
                     self.file_key(grant.key);
                     self.file_holder(holder);
                     let name = all.names.get(grant.name).map(Arc::from);
-                    self.file(&Item::new(head, grant, all), name);
+                    self.file(&ImageGrant::new(head, grant, all), name);
                 }
             }
-            Operation::Renew { head, until } => {
+            DeltaOperation::Renew { head, until } => {
                 let head = &all.heads[head];
                 if matches!(self.grants.renew(head, until), None | Some(0)) {
                     self.renew(head, until);
                 }
             }
-            Operation::Release {
+            DeltaOperation::Release {
                 id,
                 lock,
                 is_remembered,
             } => self.release(id, lock, is_remembered, freed),
-            Operation::End {
+            DeltaOperation::End {
                 frees,
                 until,
                 ref end,
@@ -141,9 +142,9 @@ impl Image {
                 }
                 self.ends.push(until, end);
             }
-            Operation::Commit { id, lock, until } => {
+            DeltaOperation::Commit { id, lock, until } => {
                 if !self.grants.end(id, |own| fingerprint(own) == lock, freed) {
-                    self.end(&End::of_one(id, lock), false, freed);
+                    self.end(&TransactionEnd::of_one(id, lock), false, freed);
                 }
                 self.commits.push(until, (id, lock));
             }
@@ -151,8 +152,8 @@ impl Image {
     }
 
     #[inline(never)]
-    fn renew(&mut self, head: &Head, until: Timestamp) {
-        self.file_holder(Holder::of_caller(head.id));
+    fn renew(&mut self, head: &OperationHead, until: Timestamp) {
+        self.file_holder(RecordName::of_caller(head.id));
         self.purge_by(head.kept_until);
         let record = record_of(&mut self.records, head.id);
         record.take_head(head);
@@ -161,8 +162,8 @@ impl Image {
 
     #[inline(never)]
     fn release(&mut self, id: HolderId, lock: LockName, is_remembered: bool, freed: &mut Vec<Key>) {
-        self.file_holder(Holder::of_caller(id));
-        if let Some(record) = self.records.get_mut(&Holder::of_caller(id)) {
+        self.file_holder(RecordName::of_caller(id));
+        if let Some(record) = self.records.get_mut(&RecordName::of_caller(id)) {
             free(&mut self.rows, lock, freed);
             record.locks.remove(lock);
             if is_remembered {
@@ -173,10 +174,10 @@ impl Image {
 
     /// The end with the leases that it is about to free among its released locks.
     #[cold]
-    fn with_listed_locks(&mut self, end: &End) -> Arc<End> {
-        self.file_holder(Holder::of_caller(end.id));
+    fn with_listed_locks(&mut self, end: &TransactionEnd) -> Arc<TransactionEnd> {
+        self.file_holder(RecordName::of_caller(end.id));
         let mut released = end.released.to_vec();
-        if let Some(record) = self.record(Holder::of_caller(end.id)) {
+        if let Some(record) = self.record(RecordName::of_caller(end.id)) {
             for (&lock, listing) in record.locks.iter() {
                 let row = self.rows.get(&lock.0);
                 let is_freed =
@@ -186,13 +187,17 @@ impl Image {
                 }
             }
         }
-        Arc::new(End::new(end.id, end.ending.clone(), released.into()))
+        Arc::new(TransactionEnd::new(
+            end.id,
+            end.ending.clone(),
+            released.into(),
+        ))
     }
 
     /// The record stays if it has a live lock: shards that have merged may differ in that.
     #[inline(never)]
-    fn end(&mut self, end: &End, frees_all: bool, freed: &mut Vec<Key>) {
-        let holder = Holder::of_caller(end.id);
+    fn end(&mut self, end: &TransactionEnd, frees_all: bool, freed: &mut Vec<Key>) {
+        let holder = RecordName::of_caller(end.id);
         self.file_holder(holder);
         if self.records.is_empty() {
             return;

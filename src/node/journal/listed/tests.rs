@@ -3,10 +3,10 @@ use super::*;
 #[test]
 fn it_behaves_as_a_set_of_pairs() {
     let mut random = fastrand::Rng::with_seed(1);
-    let (mut listed, mut model) = (Listed::default(), std::collections::BTreeSet::new());
+    let (mut listed, mut model) = (ListedPairs::default(), std::collections::BTreeSet::new());
     for _ in 0..5000 {
         let key = Key::from_raw(random.u128(..3));
-        let holder = Holder {
+        let holder = RecordName {
             id: HolderId::new(random.u64(..3), 0),
             is_session: random.bool(),
         };

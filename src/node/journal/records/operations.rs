@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{CHANGE_SIZE, Likely, NotedEnd, ShardCut, size_of_client, size_of_rest};
-use crate::node::ended_transactions::{End, Ending, fingerprint};
-use crate::node::journal::delta::operation::{Frees, Grant, Head, Operation};
-use crate::node::label::Client;
+use crate::node::ended_transactions::{TransactionEnd, TransactionEnding, fingerprint};
+use crate::node::journal::delta::operation::{DeltaOperation, Frees, OperationHead, PlainGrant};
+use crate::node::label::ClientRun;
 use crate::node::stored_record::HolderKind;
 use crate::queue::LockName;
 use crate::types::{HolderId, Key, Mode, Timestamp};
@@ -16,9 +16,9 @@ const HEAD_SIZE: usize = 90;
 
 /// About its bytes.
 #[inline]
-fn size_of_end(end: &End) -> usize {
+fn size_of_end(end: &TransactionEnd) -> usize {
     let mut size = CHANGE_SIZE + 16 * end.released.len();
-    if let Ending::CommittedInPart(ranges) = &end.ending {
+    if let TransactionEnding::CommittedInPart(ranges) = &end.ending {
         for (_, rest) in ranges.iter() {
             size += size_of_rest(rest);
         }
@@ -28,8 +28,11 @@ fn size_of_end(end: &End) -> usize {
 
 /// A large end without these locks, if all are among its released ones. A small one stays whole,
 /// since several shards share it.
-fn without_locks(end: &End, locks: impl Iterator<Item = LockName>) -> Option<End> {
-    if end.released.len() <= End::FEW_LOCKS {
+fn without_locks(
+    end: &TransactionEnd,
+    locks: impl Iterator<Item = LockName>,
+) -> Option<TransactionEnd> {
+    if end.released.len() <= TransactionEnd::FEW_LOCKS {
         return None;
     }
     let mut rest: foldhash::HashSet<_> = end.released.iter().copied().collect();
@@ -42,13 +45,17 @@ fn without_locks(end: &End, locks: impl Iterator<Item = LockName>) -> Option<End
         .iter()
         .copied()
         .filter(|lock| rest.contains(lock));
-    Some(End::new(end.id, end.ending.clone(), rest.collect()))
+    Some(TransactionEnd::new(
+        end.id,
+        end.ending.clone(),
+        rest.collect(),
+    ))
 }
 
 impl ShardCut<'_> {
     /// The index of a head, which the holder's operations in all shards share.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn index_of(&mut self, head: &Head) -> usize {
+    fn index_of(&mut self, head: &OperationHead) -> usize {
         let output = &mut *self.output;
         let heads = &mut output.operations.heads;
         // A lease is in one shard, and mostly has one operation.
@@ -65,7 +72,7 @@ impl ShardCut<'_> {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn push(&mut self, operation: Operation) {
+    fn push(&mut self, operation: DeltaOperation) {
         self.output.size += OPERATION_SIZE;
         self.output.operations.list.push(operation);
     }
@@ -81,7 +88,7 @@ impl ShardCut<'_> {
     #[inline]
     pub(crate) fn add_grant(
         &mut self,
-        head: &Head,
+        head: &OperationHead,
         key: Key,
         likely: Likely<'_>,
         (step, mode): (u64, Mode),
@@ -104,11 +111,11 @@ impl ShardCut<'_> {
         };
         let name = likely.name.or(likely.told).map(|name| &**name);
         self.output.size += name.map_or(0, <[u8]>::len);
-        if Client::position(&self.output.operations.clients, head.id).is_none() {
+        if ClientRun::position(&self.output.operations.clients, head.id).is_none() {
             self.add_client_of(head.id);
         }
         let head = self.index_of(head);
-        let grant = Grant {
+        let grant = PlainGrant {
             key,
             token: likely.token,
             deadline: engine.time.start_of(lease.deadline),
@@ -117,7 +124,7 @@ impl ShardCut<'_> {
             name: self.output.operations.names.add(name),
             is_name_told: likely.told.is_some(),
         };
-        self.push(Operation::Grant { head, grant });
+        self.push(DeltaOperation::Grant { head, grant });
         true
     }
 
@@ -136,9 +143,9 @@ impl ShardCut<'_> {
 
     /// Adds a holder's new head, and a heartbeat unless `until` is 0.
     #[inline]
-    pub(crate) fn add_renewal(&mut self, head: &Head, until: Timestamp) {
+    pub(crate) fn add_renewal(&mut self, head: &OperationHead, until: Timestamp) {
         let head = self.index_of(head);
-        self.push(Operation::Renew { head, until });
+        self.push(DeltaOperation::Renew { head, until });
     }
 
     /// Adds the end of a lease that its holder has released, if an operation can stand for it.
@@ -150,7 +157,7 @@ impl ShardCut<'_> {
     ) -> bool {
         let is_possible = self.is_open_for(lock.0) && self.image.takes_release(id, lock);
         if is_possible {
-            self.push(Operation::Release {
+            self.push(DeltaOperation::Release {
                 id,
                 lock,
                 is_remembered,
@@ -173,7 +180,7 @@ impl ShardCut<'_> {
     pub(crate) fn add_end_of_all(
         &mut self,
         until: Timestamp,
-        end: &Arc<End>,
+        end: &Arc<TransactionEnd>,
         leases: impl ExactSizeIterator<Item = LockName> + Clone,
     ) -> Option<Vec<LockName>> {
         let is_releasable = |lock @ (key, token): LockName| {
@@ -202,7 +209,7 @@ impl ShardCut<'_> {
             None => (Frees::All, Arc::clone(end)),
         };
         self.output.size += size_of_end(&end);
-        self.push(Operation::End { frees, until, end });
+        self.push(DeltaOperation::End { frees, until, end });
         Some(ranges)
     }
 
@@ -212,9 +219,13 @@ impl ShardCut<'_> {
         let removed = operations
             .list
             .extract_if(self.first_operation.., |own| match own {
-                Operation::Grant { head, grant } => takes(grant.key, operations.heads[*head].id),
-                Operation::Release { id, lock, .. } => takes(lock.0, *id),
-                Operation::Renew { .. } | Operation::End { .. } | Operation::Commit { .. } => false,
+                DeltaOperation::Grant { head, grant } => {
+                    takes(grant.key, operations.heads[*head].id)
+                }
+                DeltaOperation::Release { id, lock, .. } => takes(lock.0, *id),
+                DeltaOperation::Renew { .. }
+                | DeltaOperation::End { .. }
+                | DeltaOperation::Commit { .. } => false,
             });
         self.output.size -= OPERATION_SIZE * removed.count();
     }
@@ -224,7 +235,7 @@ impl ShardCut<'_> {
     pub(crate) fn remember_releases(&mut self, ends: &[NotedEnd]) {
         let mut released = None;
         for operation in &mut self.output.operations.list[self.first_operation..] {
-            if let Operation::Release {
+            if let DeltaOperation::Release {
                 lock,
                 is_remembered,
                 ..
@@ -250,12 +261,12 @@ impl ShardCut<'_> {
                 .operations
                 .list
                 .push(match (&end.ending, &end.released[..]) {
-                    (Ending::Committed, &[lock]) => Operation::Commit {
+                    (TransactionEnding::Committed, &[lock]) => DeltaOperation::Commit {
                         id: end.id,
                         lock,
                         until,
                     },
-                    _ => Operation::End {
+                    _ => DeltaOperation::End {
                         frees: Frees::Named,
                         until,
                         end,

@@ -1,6 +1,6 @@
 //! The difference between two rows of a key. A delta has it in place of a row with many leases.
 
-use super::{FullRow, Row};
+use super::{FullRow, KeyRow};
 use crate::checkpoint::Saved;
 use crate::queue::Numbering;
 use crate::types::{Key, SharedSort, Token};
@@ -16,13 +16,13 @@ pub(crate) struct Patch {
 
 /// All that a row has of one lease.
 #[derive(PartialEq, Eq)]
-pub(super) struct Lease<'r> {
+pub(super) struct RowLease<'r> {
     holds: &'r [Saved],
     was_transferred: bool,
     numbering: Option<&'r Numbering>,
 }
 
-impl Lease<'_> {
+impl RowLease<'_> {
     pub(super) fn is_plain(&self) -> bool {
         matches!(self.holds, [only] if only.is_bare())
             && !self.was_transferred
@@ -31,9 +31,9 @@ impl Lease<'_> {
 }
 
 impl FullRow {
-    pub(super) fn lease(&self, token: Token) -> Lease<'_> {
+    pub(super) fn lease(&self, token: Token) -> RowLease<'_> {
         let numbered = self.numberings.binary_search_by_key(&token, |own| own.0);
-        Lease {
+        RowLease {
             holds: &self.leases[self.holds_of(token)],
             was_transferred: self.transferred.binary_search(&token).is_ok(),
             numbering: numbered.ok().map(|at| &self.numberings[at].1),
@@ -56,7 +56,7 @@ impl FullRow {
     }
 
     /// Adds a lease whose token is above all others.
-    fn push(&mut self, token: Token, lease: &Lease<'_>) {
+    fn push(&mut self, token: Token, lease: &RowLease<'_>) {
         self.leases.extend_from_slice(lease.holds);
         if lease.was_transferred {
             self.transferred.push(token);
@@ -69,7 +69,7 @@ impl FullRow {
 
 impl Patch {
     /// `None` if no lease stays as it is.
-    pub(in crate::node::journal) fn between(key: Key, old: &Row, new: &Row) -> Option<Self> {
+    pub(in crate::node::journal) fn between(key: Key, old: &KeyRow, new: &KeyRow) -> Option<Self> {
         if old.is_free() || new.count() < 2 {
             return None;
         }
@@ -90,7 +90,7 @@ impl Patch {
         })
     }
 
-    pub(in crate::node::journal) fn apply(&self, old: &Row) -> Row {
+    pub(in crate::node::journal) fn apply(&self, old: &KeyRow) -> KeyRow {
         let old = old.to_full(self.key);
         let staying = old
             .tokens()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{FullRow, PlainLease, PlainRow, Row};
+use super::{FullRow, KeyRow, PlainLease, PlainRow};
 use crate::types::{KINDS, Key, Mode, Token, are_compatible};
 
 /// Two or more leases without options. No change of one visits the others.
@@ -40,7 +40,7 @@ impl SharedRow {
     }
 }
 
-impl Row {
+impl KeyRow {
     /// Whether a lease in that mode can be beside all of its own.
     pub(in crate::node::journal) fn admits(&self, mode: Mode) -> bool {
         match self {

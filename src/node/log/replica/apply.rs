@@ -8,7 +8,7 @@ use crate::node::log::format::{self, Snapshot};
 use crate::node::log::lead::Lead;
 use crate::node::log::setup::Setup;
 use crate::node::log::state::{Left, State};
-use crate::node::telemetry::Move;
+use crate::node::telemetry::ShardMovement;
 use crate::routing::{ShardError, Span};
 
 /// A duplicate of one of so many last entries is compared with it.
@@ -260,7 +260,7 @@ impl Replica {
                 let _ = setup.journal.forget(span);
                 self.state.leave(span, *to, locks);
                 if self.is_leader() {
-                    setup.telemetry().moved(span, Move::Sent);
+                    setup.telemetry().moved(span, ShardMovement::Sent);
                 }
                 setup.publish(&self.state, span);
             }
@@ -358,7 +358,7 @@ impl Replica {
             setup.publish(&self.state, span);
             if let Role::Leader(lead) = &mut self.role {
                 lead.serving.open(setup, &self.state, span);
-                setup.telemetry().moved(span, Move::Received);
+                setup.telemetry().moved(span, ShardMovement::Received);
             }
         }
         self.answer(setup, from, Message::Receipt(receipt));

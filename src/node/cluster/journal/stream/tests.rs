@@ -23,9 +23,9 @@ fn node(clock: &ManualClock) -> Node {
 fn records(leaves: bool) -> Vec<Vec<u8>> {
     let clock = ManualClock::new();
     let (node, mut records) = (node(&clock), Vec::new());
-    let journal = Journal::new(&node);
-    let mut stream = Stream::new(SessionId::new(SESSION).unwrap());
-    let mut change = Change::base(&journal).unwrap();
+    let journal = JournalHandle::new(&node);
+    let mut stream = StreamTail::new(SessionId::new(SESSION).unwrap());
+    let mut change = StreamChange::base(&journal).unwrap();
     for slot in 0..2 {
         change.forget(&slot.into());
         journal.lead(slot, 1).unwrap();
@@ -50,7 +50,7 @@ fn records(leaves: bool) -> Vec<Vec<u8>> {
     records
 }
 
-fn replay_of(records: &[Vec<u8>], node: &Node) -> Result<Journal, StoreError> {
+fn replay_of(records: &[Vec<u8>], node: &Node) -> Result<JournalHandle, StoreError> {
     let (store, session) = (Memory::new(), SessionId::new(SESSION).unwrap());
     store.open_session(session, 60 * MINUTE).unwrap();
     for (number, record) in (1..).zip(records) {
@@ -63,7 +63,7 @@ fn replay_of(records: &[Vec<u8>], node: &Node) -> Result<Journal, StoreError> {
 fn minutes_left(records: &[Vec<u8>]) -> [u64; 2] {
     let successor = node(&ManualClock::new());
     let replayed = replay_of(records, &successor).unwrap();
-    let journal = Journal::new(&successor);
+    let journal = JournalHandle::new(&successor);
     [0, 1].map(|slot| {
         journal.apply(&replayed.snapshot_of(slot).unwrap()).unwrap();
         journal.lead(slot, 2).unwrap();

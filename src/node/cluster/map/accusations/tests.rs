@@ -4,7 +4,7 @@
 use super::{Jury, Opinion};
 use crate::node::cluster::SessionId;
 use crate::node::cluster::map::format::{decode, encode};
-use crate::node::cluster::map::{Map, Membership, Standing};
+use crate::node::cluster::map::{Map, MemberFitness, Membership};
 
 struct World {
     map: Map,
@@ -26,11 +26,11 @@ impl World {
             evictions: vec![0; count],
             last_session: 0,
         };
-        world.sessions = (0..count).map(|_| world.join(Standing::Fit)).collect();
+        world.sessions = (0..count).map(|_| world.join(MemberFitness::Fit)).collect();
         world
     }
 
-    fn join(&mut self, standing: Standing) -> SessionId {
+    fn join(&mut self, standing: MemberFitness) -> SessionId {
         self.last_session += 1;
         let session = SessionId::new(self.last_session).unwrap();
         let member = Membership {
@@ -53,7 +53,7 @@ impl World {
     fn step(&mut self, process: usize) {
         let own = self.sessions[process];
         if !self.map.members.contains_key(&own) {
-            self.sessions[process] = self.join(Standing::Unfit);
+            self.sessions[process] = self.join(MemberFitness::Unfit);
             return;
         }
         let mut opinions = Vec::new();
@@ -76,12 +76,12 @@ impl World {
         jury.testify(&mut draft);
         jury.evict(&mut draft);
         if jury.is_heard_by_enough(&draft) != Some(false) {
-            jury.set_standing(&mut draft, Standing::Fit);
+            jury.set_standing(&mut draft, MemberFitness::Fit);
         }
         self.map = decode(&self.map, &encode(&self.map, &draft)).unwrap();
         assert_eq!(self.map, draft);
         for (other, session) in self.sessions.iter().enumerate() {
-            if draft.members.get(session).map(|own| own.standing) == Some(Standing::Evicted) {
+            if draft.members.get(session).map(|own| own.standing) == Some(MemberFitness::Evicted) {
                 self.map.members.remove(session);
                 self.evictions[other] += 1;
             }

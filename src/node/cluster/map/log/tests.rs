@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::node::Span;
-use crate::node::cluster::map::record::{BlobRange, Phase, Record};
-use crate::node::cluster::map::{Membership, Settings};
+use crate::node::cluster::map::record::{BlobRange, MapRecord, ShardPhase};
+use crate::node::cluster::map::{ClusterSettings, Membership};
 use crate::node::cluster::{Memory, SessionId};
 use crate::types::Epoch;
 
@@ -21,13 +21,13 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
         end: 5,
     };
     let phases = [
-        Phase::Served,
-        Phase::Opening,
-        Phase::Changing,
-        Phase::Departing(session(9)),
-        Phase::Arriving(blob_range),
+        ShardPhase::Served,
+        ShardPhase::Opening,
+        ShardPhase::Changing,
+        ShardPhase::Departing(session(9)),
+        ShardPhase::Arriving(blob_range),
     ];
-    let record = |(span, phase)| Record {
+    let record = |(span, phase)| MapRecord {
         span,
         owner: session(7),
         epoch: Epoch(200),
@@ -42,7 +42,7 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
         ..Membership::default()
     };
     Map {
-        settings: Settings {
+        settings: ClusterSettings {
             cluster_id: 7,
             fingerprint: 1 << 64 | 2,
             term: Duration::from_nanos(100),
@@ -63,7 +63,7 @@ fn slots() -> Map {
     map_of([0..1, 1..2, 2..3, 3..4, 6..300].map(Span::slots))
 }
 
-fn change_shard(map: &mut Map, position: usize, change: impl FnOnce(&mut Record)) {
+fn change_shard(map: &mut Map, position: usize, change: impl FnOnce(&mut MapRecord)) {
     let mut record = map.shards.iter().nth(position).unwrap().clone();
     change(&mut record);
     map.shards.put(record);
@@ -73,11 +73,11 @@ fn raise_epoch(map: &mut Map, position: usize) {
     change_shard(map, position, |record| record.epoch += 1);
 }
 
-fn follow(log: &mut Log, store: &Memory) -> Result<(), ClusterError> {
+fn follow(log: &mut MapLog, store: &Memory) -> Result<(), ClusterError> {
     log.follow(&store.read(log.last).unwrap())
 }
 
-fn commit(log: &mut Log, store: &Memory, change: impl FnOnce(&mut Map)) {
+fn commit(log: &mut MapLog, store: &Memory, change: impl FnOnce(&mut Map)) {
     let mut next = Map::clone(&log.map);
     change(&mut next);
     log.propose(store, &next).unwrap();
@@ -85,8 +85,8 @@ fn commit(log: &mut Log, store: &Memory, change: impl FnOnce(&mut Map)) {
     assert_eq!(*log.map, next);
 }
 
-fn created(map: Map) -> (Log, Memory) {
-    let (mut log, store) = (Log::default(), Memory::new());
+fn created(map: Map) -> (MapLog, Memory) {
+    let (mut log, store) = (MapLog::default(), Memory::new());
     commit(&mut log, &store, |next| *next = map);
     (log, store)
 }
@@ -103,7 +103,7 @@ fn an_entry_of_format_1_is_read_and_written_again_in_format_3() {
     let hex = parts.concat();
     let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
     let old: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
-    let (mut log, store) = (Log::default(), Memory::new());
+    let (mut log, store) = (MapLog::default(), Memory::new());
     store.append(1, &old, 1).unwrap();
     log.follow(&store.read(0).unwrap()).unwrap();
     assert_eq!(*log.map, slots());
@@ -117,7 +117,7 @@ fn an_entry_of_format_1_is_read_and_written_again_in_format_3() {
 fn an_offer_is_stored_as_phase_5_with_its_target() {
     let mut next = slots();
     change_shard(&mut next, 0, |record| {
-        record.phase = Phase::Offered(session(9));
+        record.phase = ShardPhase::Offered(session(9));
     });
     let bytes = encode(&slots(), &next);
     assert!(bytes.ends_with(&[5, 9]));
@@ -142,7 +142,7 @@ fn an_entry_that_differs_in_a_bit_or_in_length_is_refused() {
     let refusal = |change: &dyn Fn(&mut Vec<u8>)| {
         let mut changes = good.clone();
         change(&mut changes.entries[0].1);
-        Log::default().follow(&changes).unwrap_err()
+        MapLog::default().follow(&changes).unwrap_err()
     };
     for offset in 0..good.entries[0].1.len() {
         refusal(&|entry| entry.truncate(offset));
@@ -187,7 +187,7 @@ fn any_bytes_are_refused_or_give_a_map_that_can_be_stored_again() {
 #[test]
 fn the_log_stays_short_and_a_member_that_is_far_behind_catches_up() {
     let (mut log, store) = created(slots());
-    let mut late = Log::default();
+    let mut late = MapLog::default();
     follow(&mut late, &store).unwrap();
     for step in 0..3 * MAX_ENTRIES {
         commit(&mut log, &store, |map| raise_epoch(map, step % 5));
@@ -205,7 +205,7 @@ fn a_long_change_takes_several_entries_and_is_void_without_its_end() {
     ));
     assert_eq!(log.last, 3);
 
-    let (torn, mut reader) = (Memory::new(), Log::default());
+    let (torn, mut reader) = (Memory::new(), MapLog::default());
     torn.append(1, &store.read(0).unwrap().entries[0].1, 0)
         .unwrap();
     follow(&mut reader, &torn).unwrap();
@@ -236,7 +236,7 @@ fn a_journal_a_router_a_pin_and_a_vacant_shard_are_stored() {
         |map| {
             map.settings.has_journal = true;
             change_shard(map, 1, |record| {
-                record.phase = Phase::Recovering(session(3));
+                record.phase = ShardPhase::Recovering(session(3));
             });
         },
         |map| map.members.get_mut(&session(7)).unwrap().only_routes = true,
@@ -245,10 +245,10 @@ fn a_journal_a_router_a_pin_and_a_vacant_shard_are_stored() {
                 change_shard(map, position, |record| record.pin = Some(pin.into()));
             }
         },
-        |map| change_shard(map, 0, |record| record.phase = Phase::Vacant),
+        |map| change_shard(map, 0, |record| record.phase = ShardPhase::Vacant),
     ];
     for feature in features {
-        let (store, mut log, mut map) = (Memory::new(), Log::default(), slots());
+        let (store, mut log, mut map) = (Memory::new(), MapLog::default(), slots());
         feature(&mut map);
         log.propose(&store, &map).unwrap();
         let changes = store.read(0).unwrap();

@@ -3,21 +3,21 @@ use crate::types::Epoch;
 
 const SLOTS: u32 = 6_000;
 
-fn record(random: &mut fastrand::Rng, slots: Range<u32>) -> Record {
-    Record {
+fn record(random: &mut fastrand::Rng, slots: Range<u32>) -> MapRecord {
+    MapRecord {
         span: slots.into(),
         owner: SessionId::new(random.u64(1..4)).unwrap(),
         epoch: Epoch(random.u64(1..3)),
         pin: None,
         phase: if random.u8(..50) == 0 {
-            Phase::Opening
+            ShardPhase::Opening
         } else {
-            Phase::Served
+            ShardPhase::Served
         },
     }
 }
 
-fn missing<'r>(ours: &'r [Record], theirs: &[Record]) -> impl Iterator<Item = &'r Record> {
+fn missing<'r>(ours: &'r [MapRecord], theirs: &[MapRecord]) -> impl Iterator<Item = &'r MapRecord> {
     ours.iter().filter(|record| {
         let position = theirs.binary_search_by(|other| other.span.cmp(&record.span));
         !position.is_ok_and(|position| theirs[position] == **record)
@@ -27,7 +27,7 @@ fn missing<'r>(ours: &'r [Record], theirs: &[Record]) -> impl Iterator<Item = &'
 #[test]
 fn records_in_chunks_behave_like_one_sorted_list_and_copies_stay_as_they_were() {
     let mut random = fastrand::Rng::with_seed(1);
-    let (mut records, mut list) = (Records::default(), Vec::<Record>::new());
+    let (mut records, mut list) = (MapRecords::default(), Vec::<MapRecord>::new());
     for round in 0..60 {
         let (old_records, old_list) = (records.clone(), list.clone());
         // Now and then a span covers several chunks.
@@ -61,7 +61,7 @@ fn records_in_chunks_behave_like_one_sorted_list_and_copies_stay_as_they_were() 
 #[test]
 fn a_change_of_a_copy_shares_all_other_chunks() {
     let mut random = fastrand::Rng::with_seed(1);
-    let old: Records = (0..SLOTS)
+    let old: MapRecords = (0..SLOTS)
         .map(|slot| record(&mut random, slot..slot + 1))
         .collect();
     let mut new = old.clone();

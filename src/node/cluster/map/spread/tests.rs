@@ -1,18 +1,18 @@
 use super::*;
 use crate::node::cluster::map::Membership;
-use crate::node::cluster::map::restarts::Suspicion;
+use crate::node::cluster::map::restarts::SuspicionCause;
 use crate::types::Epoch;
 
 /// The owners after member 1 has written a takeover of three shards in that phase. The members 2
 /// and 3 may be dead.
-fn successors(phase: Phase, suspects: &[(u64, Suspicion)]) -> Vec<u64> {
+fn successors(phase: ShardPhase, suspects: &[(u64, SuspicionCause)]) -> Vec<u64> {
     let session = |number| SessionId::new(number).unwrap();
     let member = |number: u64| Membership {
         address: number.to_string(),
         joined: number,
         ..Membership::default()
     };
-    let orphan = |slot: u32| Record {
+    let orphan = |slot: u32| MapRecord {
         span: slot.into(),
         owner: session(9),
         epoch: Epoch(1),
@@ -39,25 +39,25 @@ fn successors(phase: Phase, suspects: &[(u64, Suspicion)]) -> Vec<u64> {
 
 #[test]
 fn orphans_go_to_the_members_that_are_most_likely_alive() {
-    let (restarted, replaced) = (Suspicion::Restarted, Suspicion::Replaced);
-    assert_eq!(successors(Phase::Served, &[]), [1, 2, 3]);
-    assert_eq!(successors(Phase::Opening, &[]), [1; 3]);
+    let (restarted, replaced) = (SuspicionCause::Restarted, SuspicionCause::Replaced);
+    assert_eq!(successors(ShardPhase::Served, &[]), [1, 2, 3]);
+    assert_eq!(successors(ShardPhase::Opening, &[]), [1; 3]);
     assert_eq!(
-        successors(Phase::Served, &[(2, replaced), (3, restarted)]),
+        successors(ShardPhase::Served, &[(2, replaced), (3, restarted)]),
         [1; 3]
     );
     let all = [(1, replaced), (2, replaced), (3, restarted)];
-    assert_eq!(successors(Phase::Served, &all), [3; 3]);
+    assert_eq!(successors(ShardPhase::Served, &all), [3; 3]);
 }
 
 #[test]
 fn any_number_of_offers_is_accepted_in_16_groups() {
     let [owner, target] = [1, 2].map(|number| SessionId::new(number).unwrap());
-    let offer = |slot: u32| Record {
+    let offer = |slot: u32| MapRecord {
         span: slot.into(),
         owner,
         epoch: Epoch(1),
-        phase: Phase::Offered(target),
+        phase: ShardPhase::Offered(target),
         pin: None,
     };
     let mut map = Map {
@@ -67,7 +67,7 @@ fn any_number_of_offers_is_accepted_in_16_groups() {
     // The second call finds the limit reached.
     for _ in 0..2 {
         accept_offers(&mut map, target);
-        let is_accepted = |record: &&Record| record.phase == Phase::Departing(target);
+        let is_accepted = |record: &&MapRecord| record.phase == ShardPhase::Departing(target);
         assert_eq!(map.shards.iter().filter(is_accepted).count(), 2_000);
     }
 }

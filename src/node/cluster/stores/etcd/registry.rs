@@ -6,33 +6,35 @@ use etcd_client::{
 };
 use tokio::task::JoinSet;
 
-use crate::node::cluster::stores::registry::{self, Attempt, Handle, Request, Swap, Values};
+use crate::node::cluster::stores::registry::{
+    self, RegistryAttempt, RegistryRequest, RegistrySender, Swap, Values,
+};
 use crate::reservation::remote::etcd::{Connection, History, kv};
 use crate::reservation::remote::retry::{Fault, Reconnect};
 
-impl registry::Connection for Connection {
+impl registry::RegistryConnection for Connection {
     fn reconnect(&mut self) -> &mut dyn Reconnect {
         self
     }
 
-    fn handle(&mut self) -> Attempt<'_, Box<dyn Handle>> {
+    fn handle(&mut self) -> RegistryAttempt<'_, Box<dyn RegistrySender>> {
         Box::pin(async {
             let client = self.client().await?;
             let history = self.history.clone();
-            Ok(Box::new(Sender { client, history }) as Box<dyn Handle>)
+            Ok(Box::new(EtcdRegistrySender { client, history }) as Box<dyn RegistrySender>)
         })
     }
 }
 
-struct Sender {
+struct EtcdRegistrySender {
     client: Client,
     history: History,
 }
 
-impl Handle for Sender {
-    fn send(self: Box<Self>, request: Request<'_>) -> Attempt<'_, Values> {
+impl RegistrySender for EtcdRegistrySender {
+    fn send(self: Box<Self>, request: RegistryRequest<'_>) -> RegistryAttempt<'_, Values> {
         Box::pin(async move {
-            if let Request::Swap(swaps) = request {
+            if let RegistryRequest::Swap(swaps) = request {
                 for swap in swaps {
                     let bytes = swap.new.len() + swap.other.map_or(0, |(_, value)| value.len());
                     self.history.before_write(&self.client, bytes).await?;
@@ -61,15 +63,17 @@ impl Handle for Sender {
     }
 }
 
-fn transactions(request: Request<'_>) -> Vec<Txn> {
+fn transactions(request: RegistryRequest<'_>) -> Vec<Txn> {
     let operations = match request {
-        Request::Get(names) => {
+        RegistryRequest::Get(names) => {
             let reads = names.iter().map(|name| TxnOp::get(name.as_str(), None));
             reads.collect()
         }
-        Request::List(prefix) => vec![TxnOp::get(prefix, Some(GetOptions::new().with_prefix()))],
-        Request::Swap(swaps) => return swaps.iter().map(swap).collect(),
-        Request::Remove { first, end } => vec![TxnOp::delete(
+        RegistryRequest::List(prefix) => {
+            vec![TxnOp::get(prefix, Some(GetOptions::new().with_prefix()))]
+        }
+        RegistryRequest::Swap(swaps) => return swaps.iter().map(swap).collect(),
+        RegistryRequest::Remove { first, end } => vec![TxnOp::delete(
             first,
             Some(DeleteOptions::new().with_range(end)),
         )],

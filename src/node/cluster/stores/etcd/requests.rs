@@ -29,7 +29,7 @@ use crate::node::cluster::stores::pool::{PooledConnection, Removed, foreign};
 use crate::reservation::remote::etcd::{Connection, Servers, is_not_found, missing_header};
 use crate::reservation::remote::retry::{Fault, Reconnect, Retry, unavailable};
 
-pub(super) struct Requests {
+pub(super) struct EtcdRequests {
     connection: Connection,
     /// The beginning of all keys.
     root: String,
@@ -39,13 +39,13 @@ pub(super) struct Requests {
     removed: Removed,
 }
 
-impl Retry for Requests {
+impl Retry for EtcdRequests {
     fn connection(&mut self) -> &mut impl Reconnect {
         &mut self.connection
     }
 }
 
-impl PooledConnection for Requests {
+impl PooledConnection for EtcdRequests {
     fn set_timeout(&mut self, timeout: Duration) {
         self.connection.timeout = timeout;
     }
@@ -59,7 +59,7 @@ impl PooledConnection for Requests {
     }
 }
 
-impl Requests {
+impl EtcdRequests {
     pub(super) fn new(servers: Servers, cluster: &str, timeout: Duration) -> Self {
         Self {
             connection: Connection::new(servers, timeout),

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use std::{fs, iter, thread};
 
 use super::{failed, if_found, sync_ancestors, sync_directory};
-use crate::node::bytes::{Reader, append_string};
+use crate::node::bytes::{ByteReader, append_string};
 use crate::node::cluster::{Changes, StoreError};
 use crate::reservation::ReservationError;
 use crate::reservation::file::disk::{Disk, System, beside, directory_of};
@@ -53,7 +53,7 @@ pub(super) fn read(path: &Path, after: u64) -> Result<Changes, StoreError> {
     if last > after {
         bytes.clear();
         file.read_to_end(&mut bytes).map_err(unreadable)?;
-        let mut reader = Reader::unframed(&bytes);
+        let mut reader = ByteReader::unframed(&bytes);
         let entries: Vec<_> = iter::from_fn(|| reader.whole_string()).collect();
         if entries.is_empty() || !reader.rest().is_empty() {
             return Err(foreign());

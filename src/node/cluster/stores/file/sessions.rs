@@ -26,7 +26,7 @@ use crate::types::SlabMap;
 const OPEN_TRIES: u32 = 8;
 
 #[derive(Debug)]
-pub(super) struct Sessions {
+pub(super) struct SessionFiles {
     directory: PathBuf,
     /// Each session's heartbeat, and when this reader first saw that name.
     seen: Mutex<SlabMap<SessionId, (String, Instant)>>,
@@ -35,14 +35,14 @@ pub(super) struct Sessions {
 }
 
 /// The file that shows that a session lives. Each keep-alive renames it.
-struct Heartbeat {
+struct HeartbeatFile {
     /// `{term_nanos}.{count}`.
     name: String,
     term_nanos: u64,
     count: u64,
 }
 
-impl Heartbeat {
+impl HeartbeatFile {
     fn parse(name: String) -> Option<Self> {
         let (term, count) = name.split_once('.')?;
         Some(Self {
@@ -53,7 +53,7 @@ impl Heartbeat {
     }
 }
 
-impl Sessions {
+impl SessionFiles {
     pub(super) fn new(directory: PathBuf) -> Self {
         Self {
             directory,
@@ -66,9 +66,9 @@ impl Sessions {
         self.directory.join(session.to_string())
     }
 
-    fn heartbeat(&self, session: SessionId) -> Result<Option<Heartbeat>, StoreError> {
+    fn heartbeat(&self, session: SessionId) -> Result<Option<HeartbeatFile>, StoreError> {
         let names = names(&self.path(session))?;
-        Ok(names.into_iter().find_map(Heartbeat::parse))
+        Ok(names.into_iter().find_map(HeartbeatFile::parse))
     }
 
     pub(super) fn open(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {

@@ -35,8 +35,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use self::segment::{Frame, MAGIC};
-use super::sessions::Sessions;
+use self::segment::{MAGIC, SegmentFrame};
+use super::sessions::SessionFiles;
 use super::{failed, if_found, names, parse_session, sync_ancestors, sync_directory};
 use crate::node::cluster::{SessionId, StoreError};
 use crate::reservation::file::disk::beside;
@@ -53,14 +53,14 @@ const SEGMENT_BYTES: u64 = 256 << 10;
 /// A read starts again if another process has changed the directory under it.
 const READ_TRIES: u32 = 16;
 
-type Records = Vec<(u64, Vec<u8>)>;
+type NumberedRecords = Vec<(u64, Vec<u8>)>;
 
 #[derive(Debug)]
 pub(super) struct Streams {
     directory: PathBuf,
     /// For each session that this store appends to. `None` before the first append, and after an
     /// error.
-    writers: Mutex<SlabMap<SessionId, Arc<Mutex<Option<Writer>>>>>,
+    writers: Mutex<SlabMap<SessionId, Arc<Mutex<Option<SegmentWriter>>>>>,
 }
 
 // An append takes its writer out, and puts it back only if it succeeds.
@@ -68,7 +68,7 @@ impl std::panic::UnwindSafe for Streams {}
 
 /// The state of a writer, so that an append reads nothing.
 #[derive(Debug)]
-struct Writer {
+struct SegmentWriter {
     /// With their sizes, the oldest first.
     segments: Vec<(Segment, u64)>,
     /// Whether this writer has begun the last segment.
@@ -84,19 +84,19 @@ struct Segment {
 
 /// The names in the directory of a stream.
 #[derive(Default, PartialEq)]
-struct Listing {
+struct StreamListing {
     segments: Vec<Segment>,
     seal: Option<u64>,
 }
 
 /// The content of a stream's segments.
-struct Content {
-    records: Records,
+struct StreamContent {
+    records: NumberedRecords,
     last: u64,
 }
 
 /// The directory of one session's stream.
-struct Stream {
+struct StreamDirectory {
     session: SessionId,
     path: PathBuf,
 }
@@ -109,20 +109,20 @@ impl Streams {
         }
     }
 
-    fn stream(&self, session: SessionId) -> Stream {
+    fn stream(&self, session: SessionId) -> StreamDirectory {
         let path = self.directory.join(session.to_string());
-        Stream { session, path }
+        StreamDirectory { session, path }
     }
 
     pub(super) fn append(
         &self,
-        sessions: &Sessions,
+        sessions: &SessionFiles,
         session: SessionId,
         number: u64,
         record: &[u8],
         keep_from: u64,
     ) -> Result<(), StoreError> {
-        let frame = Frame {
+        let frame = SegmentFrame {
             number,
             keep_from: keep_from.min(number),
             record,
@@ -145,7 +145,7 @@ impl Streams {
     /// Fails if this store writes that stream, and its files are not as it has left them.
     pub(super) fn check_own(
         &self,
-        sessions: &Sessions,
+        sessions: &SessionFiles,
         session: SessionId,
     ) -> Result<(), StoreError> {
         let slot = self.writers.lock().get(&session).cloned();
@@ -163,10 +163,10 @@ impl Streams {
 
     pub(super) fn records(
         &self,
-        sessions: &Sessions,
+        sessions: &SessionFiles,
         session: SessionId,
         after: u64,
-    ) -> Result<Records, StoreError> {
+    ) -> Result<NumberedRecords, StoreError> {
         let stream = self.stream(session);
         let mut unreadable = None;
         for _ in 0..READ_TRIES {
@@ -220,14 +220,14 @@ impl Streams {
     }
 }
 
-impl Stream {
+impl StreamDirectory {
     /// Step 1.
     fn append(
         &self,
-        sessions: &Sessions,
-        writer: Option<Writer>,
-        frame: &Frame<'_>,
-    ) -> Result<Writer, StoreError> {
+        sessions: &SessionFiles,
+        writer: Option<SegmentWriter>,
+        frame: &SegmentFrame<'_>,
+    ) -> Result<SegmentWriter, StoreError> {
         let mut writer = match writer {
             Some(writer) => writer,
             None => self.resume(sessions)?,
@@ -251,7 +251,11 @@ impl Stream {
     }
 
     /// Fails unless the frame follows the stream's end, or is a duplicate of what the stream has.
-    fn check_fit(&self, writer: &Writer, frame: &Frame<'_>) -> Result<(), StoreError> {
+    fn check_fit(
+        &self,
+        writer: &SegmentWriter,
+        frame: &SegmentFrame<'_>,
+    ) -> Result<(), StoreError> {
         self.check_sizes(&writer.segments)?;
         let before = frame.number.saturating_sub(1);
         let fits = if before >= writer.last {
@@ -286,7 +290,7 @@ impl Stream {
     }
 
     /// Creates the stream, or finds its end after an error.
-    fn resume(&self, sessions: &Sessions) -> Result<Writer, StoreError> {
+    fn resume(&self, sessions: &SessionFiles) -> Result<SegmentWriter, StoreError> {
         sessions.check(self.session)?;
         let listing = self.list()?;
         if listing.segments.is_empty() {
@@ -303,14 +307,18 @@ impl Stream {
         for segment in listing.segments {
             segments.push((segment, self.size_of(segment)?.unwrap_or(0)));
         }
-        Ok(Writer {
+        Ok(SegmentWriter {
             segments,
             has_begun: false,
             last,
         })
     }
 
-    fn write(&self, writer: &mut Writer, frame: &Frame<'_>) -> Result<(), StoreError> {
+    fn write(
+        &self,
+        writer: &mut SegmentWriter,
+        frame: &SegmentFrame<'_>,
+    ) -> Result<(), StoreError> {
         let with_room = writer
             .segments
             .pop_if(|(_, size)| writer.has_begun && *size < SEGMENT_BYTES);
@@ -339,8 +347,8 @@ impl Stream {
         Ok(())
     }
 
-    fn list(&self) -> Result<Listing, StoreError> {
-        let mut listing = Listing::default();
+    fn list(&self) -> Result<StreamListing, StoreError> {
+        let mut listing = StreamListing::default();
         for name in names(&self.path)? {
             if let Some(last) = name.strip_prefix(SEAL) {
                 listing.seal = listing.seal.or(last.parse().ok());
@@ -356,7 +364,11 @@ impl Stream {
 
     /// The durable records above `after`. `None` if some are missing: the stream is damaged, or the
     /// listing is out of date.
-    fn read(&self, listing: &Listing, after: u64) -> Result<Option<Content>, StoreError> {
+    fn read(
+        &self,
+        listing: &StreamListing,
+        after: u64,
+    ) -> Result<Option<StreamContent>, StoreError> {
         let segments = &listing.segments;
         let seal = listing.seal.unwrap_or(u64::MAX);
         // A segment may begin with the last record of the one before it, so the read begins one
@@ -399,12 +411,12 @@ impl Stream {
         records.retain(|(number, _)| *number >= keep_from);
         let has_start = start <= after || start < keep_from;
         let has_end = listing.seal.is_none_or(|seal| last >= seal);
-        Ok((has_start && has_end).then_some(Content { records, last }))
+        Ok((has_start && has_end).then_some(StreamContent { records, last }))
     }
 
     /// Step 3. Whether `last` is the final end of the stream. If not, another reader may have
     /// sealed it.
-    fn seal(&self, listing: &Listing, last: u64) -> Result<bool, StoreError> {
+    fn seal(&self, listing: &StreamListing, last: u64) -> Result<bool, StoreError> {
         let open = self.path.join(OPEN);
         let seal = self.path.join(format!("{SEAL}{last}"));
         if if_found("seal", &open, fs::rename(&open, seal))?.is_some() {
@@ -412,9 +424,11 @@ impl Stream {
         }
         // A listing can miss both names during a rename. That rename is over now.
         match self.list()? {
-            Listing { seal: Some(_), .. } => Ok(false),
-            Listing { segments, .. } if segments.is_empty() => Ok(listing.segments.is_empty()),
-            Listing { .. } => Err(self.damaged()),
+            StreamListing { seal: Some(_), .. } => Ok(false),
+            StreamListing { segments, .. } if segments.is_empty() => {
+                Ok(listing.segments.is_empty())
+            }
+            StreamListing { .. } => Err(self.damaged()),
         }
     }
 

@@ -9,7 +9,7 @@ use tokio_postgres::types::Type;
 
 use crate::node::cluster::stores::pool::foreign;
 use crate::node::cluster::stores::registry::{
-    self, Attempt, Handle, MOST_TIMEOUTS, Request, Values,
+    self, MOST_TIMEOUTS, RegistryAttempt, RegistryRequest, RegistrySender, Values,
 };
 use crate::reservation::remote::postgres::commit::DURABLE;
 use crate::reservation::remote::postgres::literal::Parameter;
@@ -44,13 +44,13 @@ const SWAP: &str = "
 const REMOVE: &str =
     r#"DELETE FROM tenure_cluster WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2"#;
 
-pub(super) struct Table {
+pub(super) struct RegistryTable {
     connection: Connection,
     /// The client that has found or created the table. A server may come back without it.
     prepared: Weak<Client>,
 }
 
-impl Table {
+impl RegistryTable {
     pub(super) fn new(servers: Servers, timeout: Duration) -> Self {
         let mut connection = Connection::new(servers, purpose(), timeout * MOST_TIMEOUTS);
         // Only the server's limit for a statement has to cover the longest request.
@@ -71,33 +71,33 @@ fn purpose() -> Purpose {
     }
 }
 
-impl registry::Connection for Table {
+impl registry::RegistryConnection for RegistryTable {
     fn reconnect(&mut self) -> &mut dyn Reconnect {
         &mut self.connection
     }
 
-    fn handle(&mut self) -> Attempt<'_, Box<dyn Handle>> {
+    fn handle(&mut self) -> RegistryAttempt<'_, Box<dyn RegistrySender>> {
         Box::pin(async {
             let sender = self.connection.sender().await?;
             if !self.prepared.ptr_eq(&Arc::downgrade(&sender.client)) {
                 self.connection.create_table(TABLE, CREATE_TABLE).await?;
                 self.prepared = Arc::downgrade(&sender.client);
             }
-            Ok(Box::new(sender) as Box<dyn Handle>)
+            Ok(Box::new(sender) as Box<dyn RegistrySender>)
         })
     }
 }
 
-impl Handle for Sender {
-    fn send(self: Box<Self>, request: Request<'_>) -> Attempt<'_, Values> {
+impl RegistrySender for Sender {
+    fn send(self: Box<Self>, request: RegistryRequest<'_>) -> RegistryAttempt<'_, Values> {
         Box::pin(async move {
             let rows = match request {
-                Request::Get(names) => {
+                RegistryRequest::Get(names) => {
                     let names: Vec<_> = names.iter().collect();
                     self.query(GET, &[(&names, Type::TEXT_ARRAY)]).await
                 }
-                Request::List(prefix) => self.query(LIST, &[text(&prefix)]).await,
-                Request::Swap(swaps) => {
+                RegistryRequest::List(prefix) => self.query(LIST, &[text(&prefix)]).await,
+                RegistryRequest::Swap(swaps) => {
                     let names: Vec<_> = swaps.iter().map(|swap| swap.name).collect();
                     let (old, new): (Vec<_>, Vec<_>) =
                         swaps.iter().map(|swap| (swap.old, swap.new)).unzip();
@@ -113,7 +113,7 @@ impl Handle for Sender {
                     self.query(&format!("{SWAP} WHERE {DURABLE}"), &parameters)
                         .await
                 }
-                Request::Remove { first, end } => {
+                RegistryRequest::Remove { first, end } => {
                     self.query(REMOVE, &[text(&first), text(&end)]).await
                 }
             };

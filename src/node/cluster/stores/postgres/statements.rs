@@ -98,7 +98,7 @@ const BLOB: &str =
 const REMOVE_BLOBS: &str =
     "DELETE FROM tenure_cluster_blobs WHERE cluster = $1 AND session = $2 AND number <= $3";
 
-pub(super) struct Statements {
+pub(super) struct StoreStatements {
     connection: Connection,
     /// Tables that go missing later are an error, and are not made again.
     has_tables: bool,
@@ -111,13 +111,13 @@ pub(super) struct Statements {
     watched: Option<u64>,
 }
 
-impl Retry for Statements {
+impl Retry for StoreStatements {
     fn connection(&mut self) -> &mut impl Reconnect {
         &mut self.connection
     }
 }
 
-impl PooledConnection for Statements {
+impl PooledConnection for StoreStatements {
     fn set_timeout(&mut self, timeout: Duration) {
         self.connection.timeout = timeout;
     }
@@ -144,7 +144,7 @@ impl PooledConnection for Statements {
     }
 }
 
-impl Statements {
+impl StoreStatements {
     pub(super) fn new(servers: Servers, cluster: &str, timeout: Duration) -> Self {
         let purpose = Purpose {
             table: "tenure_cluster*".to_owned(),

@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use etcd_client::{Compare, CompareOp, DeleteOptions, GetOptions, Txn, TxnOp, TxnOpResponse};
 
-use super::{Requests, digits, foreign_key, incomplete, index_in, number_after};
+use super::{EtcdRequests, digits, foreign_key, incomplete, index_in, number_after};
 use crate::node::cluster::store::{MAX_VALUE, SessionId, StoreError};
 use crate::node::cluster::stores::pool::Removed;
 use crate::reservation::remote::retry::Fault;
@@ -32,7 +32,7 @@ const MOST_REQUESTS: usize = 16;
 /// A transaction has 128 requests at most by default, and each stream takes two.
 const STREAMS_PER_TRANSACTION: usize = 64;
 
-impl Requests {
+impl EtcdRequests {
     /// The inner error is an answer, which needs no other attempt.
     pub(in super::super) async fn append_record(
         &mut self,

@@ -26,13 +26,13 @@ use crate::node::cluster::SessionId;
 pub(super) const MAGIC: &[u8; 9] = b"tenureCS\x01";
 const HEAD: usize = 40;
 
-pub(super) struct Frame<'a> {
+pub(super) struct SegmentFrame<'a> {
     pub(super) number: u64,
     pub(super) keep_from: u64,
     pub(super) record: &'a [u8],
 }
 
-impl Frame<'_> {
+impl SegmentFrame<'_> {
     pub(super) fn write(&self, session: SessionId, out: &mut Vec<u8>) {
         let start = out.len();
         let length = self.record.len() as u64;
@@ -46,7 +46,7 @@ impl Frame<'_> {
 }
 
 /// The complete frames of a file. `None` if it is damaged, or has another format.
-pub(super) fn frames(session: SessionId, file: &[u8]) -> Option<Vec<Frame<'_>>> {
+pub(super) fn frames(session: SessionId, file: &[u8]) -> Option<Vec<SegmentFrame<'_>>> {
     let mut frames = Vec::new();
     let Some(mut rest) = file.strip_prefix(MAGIC) else {
         // A torn write leaves a part of the magic, or zeros.
@@ -69,10 +69,10 @@ fn is_last(session: SessionId, bytes: &[u8]) -> bool {
     (1..bytes.len()).all(|start| head(session, &bytes[start..]).is_none())
 }
 
-fn frame(session: SessionId, bytes: &[u8]) -> Option<Frame<'_>> {
+fn frame(session: SessionId, bytes: &[u8]) -> Option<SegmentFrame<'_>> {
     let [number, keep_from, length, sum] = head(session, bytes)?;
     let record = bytes[HEAD..].get(..usize::try_from(length).ok()?)?;
-    (checksum(session, record) == sum).then_some(Frame {
+    (checksum(session, record) == sum).then_some(SegmentFrame {
         number,
         keep_from,
         record,

@@ -21,7 +21,7 @@ use std::sync::LazyLock;
 use tokio_postgres::types::Type;
 
 use super::{
-    CREATE_TABLES, Parameter, Row, Statements, column, foreign_row, int, session_id, signed,
+    CREATE_TABLES, Parameter, Row, StoreStatements, column, foreign_row, int, session_id, signed,
     unsigned,
 };
 use crate::node::cluster::store::{SessionId, StoreError};
@@ -96,7 +96,7 @@ const STREAMS: &str = "SELECT DISTINCT session FROM tenure_cluster_records WHERE
 const REMOVE: &str =
     "DELETE FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND DURABLE";
 
-impl Statements {
+impl StoreStatements {
     /// The inner error is an answer, which needs no other attempt.
     pub(in super::super) async fn append_record(
         &mut self,
