@@ -4,8 +4,8 @@
 //! It has the log's files, the founding, the members, the links between them, and the checks for
 //! restored disks. It knows nothing of locks. Its user gives it two things:
 //!
-//! - A [`Machine`], which applies the committed batches.
-//! - A [`Service`], which proposes batches while its node leads.
+//! - A [`RaftMachine`], which applies the committed batches.
+//! - A [`RaftService`], which proposes batches while its node leads.
 //!
 //! # Why a committed batch survives
 //!
@@ -91,14 +91,14 @@ pub(crate) use self::advice::Advice;
 pub(crate) use self::founding::found_alone;
 pub(crate) use self::hand_over::transfer;
 pub(crate) use self::inbound::accept;
-pub(crate) use self::machine::{Machine, Rewrite};
-pub(crate) use self::member::{Leader, Member, Outage, POLL_INTERVAL};
-pub(crate) use self::members::{BUSY, CHANGE_TIMEOUT, Change, change, members_at};
-pub(crate) use self::observer::{Observer, Task};
-pub(crate) use self::service::Service;
-pub(crate) use self::start::{OpenError, Options, Running, Stored};
+pub(crate) use self::machine::{RaftMachine, Rewrite};
+pub(crate) use self::member::{KnownLeader, Outage, POLL_INTERVAL, RaftMember};
+pub(crate) use self::members::{BUSY, CHANGE_TIMEOUT, MemberChange, change, members_at};
+pub(crate) use self::observer::{RaftObserver, RaftTask};
+pub(crate) use self::service::RaftService;
+pub(crate) use self::start::{OpenError, OpenedLog, RaftOptions, Running};
 pub use self::status::{MemberStatus, Role, Status};
-pub(crate) use self::store::{READ_SIZE, Store};
+pub(crate) use self::store::{READ_SIZE, RaftStore};
 pub(crate) use self::timing::{Timeouts, within};
 
 /// A number above zero that no other node, run or writer has.

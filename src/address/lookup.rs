@@ -25,12 +25,12 @@ const LONGEST_FIRST_LOOKUP: Duration = Duration::from_secs(15);
 /// Beyond it, the name with the oldest lookup is forgotten.
 const MOST_NAMES: usize = 8192;
 
-struct Names {
+struct LookupCache {
     process: Process,
-    by_host: Mutex<HashMap<String, watch::Sender<Name>>>,
+    by_host: Mutex<HashMap<String, watch::Sender<HostLookup>>>,
 }
 
-struct Name {
+struct HostLookup {
     /// Of the last lookup that has succeeded, with the port 0.
     addresses: Vec<SocketAddr>,
     /// Of the last lookup that has failed.
@@ -41,7 +41,7 @@ struct Name {
     changed: Instant,
 }
 
-impl Name {
+impl HostLookup {
     fn with_port(&self, port: u16) -> Vec<SocketAddr> {
         let mut addresses = self.addresses.clone();
         for address in &mut addresses {
@@ -111,7 +111,7 @@ pub async fn prepare(hosts: Vec<String>) {
         .iter()
         .partition(|host| host.parse::<IpAddr>().is_ok());
     let names: Vec<_> = hosts.into_iter().map(|host| refresh(host)).collect();
-    let is_known = |name: &watch::Receiver<Name>| !name.borrow().addresses.is_empty();
+    let is_known = |name: &watch::Receiver<HostLookup>| !name.borrow().addresses.is_empty();
     if !ips.is_empty() || names.iter().any(is_known) {
         return;
     }
@@ -119,19 +119,19 @@ pub async fn prepare(hosts: Vec<String>) {
     for mut name in names {
         lookups.spawn(async move {
             let left = LONGEST_FIRST_LOOKUP.saturating_sub(name.borrow().first_asked.elapsed());
-            _ = timeout(left, name.wait_for(Name::has_answer)).await;
+            _ = timeout(left, name.wait_for(HostLookup::has_answer)).await;
             is_known(&name)
         });
     }
     while let Some(Ok(false)) = lookups.join_next().await {}
 }
 
-async fn finished(name: &mut watch::Receiver<Name>) {
+async fn finished(name: &mut watch::Receiver<HostLookup>) {
     _ = name.wait_for(|name| !name.is_under_way).await;
 }
 
 /// Begins a lookup, if one is due.
-fn refresh(host: &str) -> watch::Receiver<Name> {
+fn refresh(host: &str) -> watch::Receiver<HostLookup> {
     let name = entry(host);
     let is_due = name.send_if_modified(|name| {
         let is_fresh = name.has_answer() && name.changed.elapsed() < FRESH;
@@ -156,7 +156,7 @@ fn refresh(host: &str) -> watch::Receiver<Name> {
     name.subscribe()
 }
 
-fn entry(host: &str) -> watch::Sender<Name> {
+fn entry(host: &str) -> watch::Sender<HostLookup> {
     let names = names();
     let mut by_host = names.by_host.lock();
     if let Some(name) = by_host.get(host) {
@@ -168,7 +168,7 @@ fn entry(host: &str) -> watch::Sender<Name> {
         let oldest = oldest.clone();
         by_host.remove(&oldest);
     }
-    let name = watch::Sender::new(Name {
+    let name = watch::Sender::new(HostLookup {
         addresses: vec![],
         error: None,
         first_asked: Instant::now(),
@@ -181,14 +181,14 @@ fn entry(host: &str) -> watch::Sender<Name> {
 
 /// A forked child begins anew: it lacks the threads that would end its parent's lookups, and free
 /// their locks.
-fn names() -> Arc<Names> {
-    static NAMES: ArcSwapOption<Names> = ArcSwapOption::const_empty();
+fn names() -> Arc<LookupCache> {
+    static NAMES: ArcSwapOption<LookupCache> = ArcSwapOption::const_empty();
     loop {
         let before = NAMES.load_full();
         if let Some(names) = before.as_ref().filter(|names| names.process.is_this()) {
             return Arc::clone(names);
         }
-        let names = Names {
+        let names = LookupCache {
             process: Process::this(),
             by_host: Mutex::default(),
         };

@@ -86,21 +86,21 @@ mod threads;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-pub(super) use self::address::Bound;
+pub(super) use self::address::BoundSocket;
 pub use self::client::Client;
 #[cfg(fuzzing)]
 pub use self::control::fuzz_control;
 pub use self::error::NetworkError;
 pub use self::listener::Listener;
 pub(super) use self::monitor::{Endpoint, Hearing, Monitor, Monitored};
-use self::options::Options;
+use self::options::NetworkOptions;
 pub use self::peers::Peer;
 pub use self::pending::Pending;
 pub use self::security::Security;
 #[cfg(feature = "group")]
 pub(super) use self::{
     address::check_all as check_addresses, dialer::deliver_clean_ups, options::CALL_TIMEOUT,
-    threads::Threads,
+    threads::NetworkThreads,
 };
 use super::{Node, NodeBuilder};
 
@@ -138,12 +138,12 @@ use super::{Node, NodeBuilder};
 /// is dialed again after 100 ms, and then ever less often, down to twice a minute.
 #[derive(Clone, Debug)]
 #[must_use = "options do nothing until `listen` or `connect`"]
-pub struct Network(Options);
+pub struct Network(NetworkOptions);
 
 impl Network {
     /// The default options, with that security. All nodes and clients need the same kind.
     pub fn new(security: Security) -> Self {
-        Self(Options::new(security))
+        Self(NetworkOptions::new(security))
     }
 
     /// Makes a listener bind this address, such as `0.0.0.0:7000`, while others still call it by
@@ -258,7 +258,7 @@ impl Network {
     }
 
     /// The first step of a listener. It tells the port.
-    pub(super) fn bind_socket(&self, address: &str) -> Result<Bound, NetworkError> {
+    pub(super) fn bind_socket(&self, address: &str) -> Result<BoundSocket, NetworkError> {
         self.0.check()?;
         let security = &self.0.security;
         let bound = address::bind(address, self.0.bind, security)?;
@@ -273,7 +273,7 @@ impl Network {
     pub(super) fn serve(
         &self,
         node: &Node,
-        bound: Bound,
+        bound: BoundSocket,
         default_call_timeout: Duration,
     ) -> Result<Listener, NetworkError> {
         let call_timeout = self.0.call_timeout.unwrap_or(default_call_timeout);

@@ -6,21 +6,21 @@ use openraft::raft::{
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 use serde::{Deserialize, Serialize};
 
-use super::log::{Base, Known};
+use super::log::{KnownProgress, LogBase};
 use super::types::Types;
 
 /// The answer to each is the result of the method of that name.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Call {
+pub(super) enum RaftCall {
     Append(AppendEntriesRequest<Types>),
     /// An append without entries, and the leader's gossip. Its success says only that the node
     /// follows this leader. The answer also says whether its disk is nearly full.
-    Heartbeat(AppendEntriesRequest<Types>, Known),
+    Heartbeat(AppendEntriesRequest<Types>, KnownProgress),
     Vote(Ballot),
     PreVote(Ballot),
-    Snapshot(VoteOf<Types>, Option<Base>),
+    Snapshot(VoteOf<Types>, Option<LogBase>),
     Transfer(TransferLeaderRequest<Types>),
-    /// For the other node's [service](super::Service::answer).
+    /// For the other node's [service](super::RaftService::answer).
     Query(Vec<u8>),
 }
 

@@ -12,22 +12,22 @@ use tokio::time::Instant;
 
 use super::pipes::Pipes;
 use super::rejoin::LogEnd;
-use super::timing::Delays;
+use super::timing::PeerDelays;
 use super::wire::encode;
 
 /// A control message. A ping and its answer have the time of the ping, by its sender's clock.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Control {
+pub(super) enum ControlMessage {
     Ping(Duration),
-    /// With the [report](super::Service::report) of the node's service.
-    Pong(Duration, Report, Vec<u8>),
-    /// For the other node's [service](super::Service::on_message).
+    /// With the [report](super::RaftService::report) of the node's service.
+    Pong(Duration, PingReport, Vec<u8>),
+    /// For the other node's [service](super::RaftService::on_message).
     Message(Vec<u8>),
 }
 
 /// A node's answer to a ping.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(super) struct PingReport {
     /// The time that a write to its disk takes.
     pub(super) sync: Duration,
     /// It is the leader, and a command would succeed there.
@@ -44,11 +44,11 @@ pub(super) struct Report {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Contact {
+pub(super) struct RaftContact {
     pub(super) version: String,
     pub(super) pipes: Arc<Pipes>,
     /// `None` before its first answer.
-    pub(super) report: Option<Report>,
+    pub(super) report: Option<PingReport>,
     /// When the connection was opened, and when the node has last answered a ping on it.
     opened: Option<Instant>,
     pub(super) answered: Option<Instant>,
@@ -56,11 +56,11 @@ pub(super) struct Contact {
     round_trips: Vec<Duration>,
 }
 
-impl Contact {
-    fn delays(&self) -> Option<Delays> {
+impl RaftContact {
+    fn delays(&self) -> Option<PeerDelays> {
         let mut sorted = self.round_trips.clone();
         sorted.sort();
-        Some(Delays {
+        Some(PeerDelays {
             round_trip: *sorted.get(sorted.len().checked_sub(1)? / 2)?,
             sync: self
                 .report
@@ -73,18 +73,18 @@ impl Contact {
 #[derive(Debug, Default)]
 pub(crate) struct Contacts {
     /// Its receivers are notified when a node goes online or offline.
-    online: watch::Sender<HashMap<u64, Contact>>,
+    online: watch::Sender<HashMap<u64, RaftContact>>,
     /// When each offline node was last online, or was first asked about.
     lost: Mutex<HashMap<u64, Instant>>,
 }
 
 impl Contacts {
     pub(super) fn add(&self, node: u64, version: String, pipes: Arc<Pipes>) {
-        let contact = Contact {
+        let contact = RaftContact {
             version,
             pipes,
             opened: Some(Instant::now()),
-            ..Contact::default()
+            ..RaftContact::default()
         };
         self.online
             .send_modify(|online| _ = online.insert(node, contact));
@@ -109,7 +109,7 @@ impl Contacts {
             .elapsed()
     }
 
-    pub(super) fn note_answer(&self, node: u64, round_trip: Duration, report: Report) {
+    pub(super) fn note_answer(&self, node: u64, round_trip: Duration, report: PingReport) {
         self.online.send_if_modified(|contacts| {
             if let Some(contact) = contacts.get_mut(&node) {
                 contact.report = Some(report);
@@ -123,14 +123,14 @@ impl Contacts {
 
     /// Sends a message to the services of the nodes that are online.
     pub(crate) fn broadcast(&self, message: Vec<u8>) {
-        let message = &encode(&Control::Message(message));
+        let message = &encode(&ControlMessage::Message(message));
         let contacts = self.online.borrow();
         for contact in contacts.values() {
             contact.pipes.send_control(message);
         }
     }
 
-    pub(super) fn get(&self, node: u64) -> Option<Contact> {
+    pub(super) fn get(&self, node: u64) -> Option<RaftContact> {
         self.online.borrow().get(&node).cloned()
     }
 
@@ -157,10 +157,10 @@ impl Contacts {
     }
 
     /// The longest delays among the nodes that are online, if any has answered.
-    pub(super) fn delays(&self) -> Option<Delays> {
+    pub(super) fn delays(&self) -> Option<PeerDelays> {
         let contacts = self.online.borrow();
-        let delays = contacts.values().filter_map(Contact::delays);
-        delays.reduce(|one, other| Delays {
+        let delays = contacts.values().filter_map(RaftContact::delays);
+        delays.reduce(|one, other| PeerDelays {
             round_trip: one.round_trip.max(other.round_trip),
             sync: one.sync.max(other.sync),
         })

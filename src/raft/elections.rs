@@ -14,7 +14,7 @@ use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::{Instant, sleep};
 
 use super::log::Vote;
-use super::member::Member;
+use super::member::RaftMember;
 use super::random;
 use super::rejoin::log_end;
 use super::timing::Timing;
@@ -23,7 +23,7 @@ use super::types::Types;
 /// Each election without a winner doubles the time for the next one, that many times at most.
 const MAX_DOUBLINGS: u32 = 3;
 
-struct Timer {
+struct ElectionTimer {
     /// When a leader was last heard, or when the node started.
     heard: Instant,
     /// The last vote for a candidate, and when it was synced.
@@ -40,9 +40,9 @@ struct Timer {
 }
 
 /// Never returns.
-pub(super) async fn campaign_when_due(member: &Member) {
+pub(super) async fn campaign_when_due(member: &RaftMember) {
     let timing = &member.timing;
-    let mut timer = Timer {
+    let mut timer = ElectionTimer {
         heard: Instant::now(),
         vote: member.log.state().vote.map(candidacy),
         voted: None,
@@ -91,7 +91,7 @@ pub(super) async fn campaign_when_due(member: &Member) {
 
 /// Whether a majority of each set of voters misses the leader of this node's Raft term, and has no
 /// longer log.
-fn would_win(member: &Member, metrics: &RaftMetrics<Types>) -> bool {
+fn would_win(member: &RaftMember, metrics: &RaftMetrics<Types>) -> bool {
     let last = log_end(member.store.last());
     let would_vote = |node: &&u64| {
         let report = member
@@ -116,8 +116,8 @@ fn jitter() -> f64 {
     f64::from(random() as u16) / f64::from(u16::MAX)
 }
 
-impl Timer {
-    fn observe(&mut self, member: &Member, is_leader: bool) {
+impl ElectionTimer {
+    fn observe(&mut self, member: &RaftMember, is_leader: bool) {
         let now = Instant::now();
         let vote = member.log.state().vote.map(candidacy);
         if std::mem::replace(&mut self.vote, vote) != vote {
@@ -161,7 +161,7 @@ impl Timer {
                 .any(|(_, heard)| heard.is_some_and(|heard| heard.elapsed() < timing.contact()))
     }
 
-    fn due(&self, member: &Member, metrics: &RaftMetrics<Types>) -> Instant {
+    fn due(&self, member: &RaftMember, metrics: &RaftMetrics<Types>) -> Instant {
         let timing: &Timing = &member.timing;
         let voters: Vec<_> = metrics.membership_config.voter_ids().collect();
         let last_leader = metrics.current_leader;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::member::Member;
+use super::member::RaftMember;
 use super::rejoin::log_end;
 use super::timing::within;
 use super::types::stored_members;
@@ -16,19 +16,19 @@ const ASK_INTERVAL: Duration = Duration::from_millis(100);
 const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Never returns.
-pub(super) async fn track_eligibility(member: &Member) {
+pub(super) async fn track_eligibility(member: &RaftMember) {
     // Once Raft has answered, its metrics have the members.
     let _ = member.raft.is_initialized().await;
     note_members(member);
     tokio::join!(keep_asking(member), keep_reviewing(member));
 }
 
-fn note_members(member: &Member) {
+fn note_members(member: &RaftMember) {
     let (at, members) = stored_members(&member.members());
     member.history.set_members(log_end(at), members);
 }
 
-async fn ask(member: &Member) {
+async fn ask(member: &RaftMember) {
     let addresses = member.history.nodes_to_ask();
     join_all(
         addresses
@@ -38,7 +38,7 @@ async fn ask(member: &Member) {
     .await;
 }
 
-async fn keep_asking(member: &Member) {
+async fn keep_asking(member: &RaftMember) {
     if member.history.is_only_voter() {
         // An old copy may be from before the group has grown. Then the other nodes call within an
         // election.
@@ -54,7 +54,7 @@ async fn keep_asking(member: &Member) {
     }
 }
 
-async fn keep_reviewing(member: &Member) {
+async fn keep_reviewing(member: &RaftMember) {
     let mut leaving = member.is_leaving.subscribe();
     loop {
         note_members(member);

@@ -3,8 +3,8 @@
 //! That needs every listed node to run, with the same list and in no group. So a node that has lost
 //! its disk founds no second group, even if the others are down. A node that has heard of a group
 //! counts as part of it, so the nodes found none either if they lose their disks in turn. The
-//! service of one of them also has to [allow it](Service::may_found). The first node of the sorted
-//! list is the founder.
+//! service of one of them also has to [allow it](RaftService::may_found). The first node of the
+//! sorted list is the founder.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use futures_util::future::join_all;
 use openraft::BasicNode;
 use tokio::time::sleep;
 
-use super::member::Member;
-use super::service::Service;
+use super::member::RaftMember;
+use super::service::RaftService;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns when this node is in a group.
-pub(super) async fn found_or_wait(member: &dyn Service) {
+pub(super) async fn found_or_wait(member: &dyn RaftService) {
     while matches!(member.raft.is_initialized().await, Ok(false)) {
         let obstacle = try_to_found(member).await.err();
         let before = std::mem::replace(&mut *member.founding_error.lock(), obstacle.clone());
@@ -31,7 +31,7 @@ pub(super) async fn found_or_wait(member: &dyn Service) {
     *member.founding_error.lock() = None;
 }
 
-async fn try_to_found(member: &dyn Service) -> Result<(), String> {
+async fn try_to_found(member: &dyn RaftService) -> Result<(), String> {
     if member.peers.len() < 2 && !member.may_found() {
         let is_alone = member.peers.len() == 1 && member.history.founder().is_none();
         return Err(if is_alone {
@@ -95,7 +95,7 @@ async fn try_to_found(member: &dyn Service) -> Result<(), String> {
 }
 
 /// Founds a group of one. The operator vouches that no other node has been in it.
-pub(crate) async fn found_alone(member: &Member, address: &str) -> Result<(), String> {
+pub(crate) async fn found_alone(member: &RaftMember, address: &str) -> Result<(), String> {
     if member
         .raft
         .is_initialized()
@@ -115,7 +115,7 @@ pub(crate) async fn found_alone(member: &Member, address: &str) -> Result<(), St
     found(member, [(member.node, BasicNode::new(address))].into()).await
 }
 
-async fn found(member: &Member, nodes: BTreeMap<u64, BasicNode>) -> Result<(), String> {
+async fn found(member: &RaftMember, nodes: BTreeMap<u64, BasicNode>) -> Result<(), String> {
     let pinned = member.history.pin(Some(member.node));
     pinned.await.map_err(|error| error.to_string())?;
     if member.history.founder() != Some(member.node) {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use openraft::Instant as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::member::Member;
+use super::member::RaftMember;
 use super::members::{catch_up, members_at};
-use super::observer::Task;
-use super::service::Service;
+use super::observer::RaftTask;
+use super::service::RaftService;
 use super::timing::within;
 
 /// A leader hands over if one write to its disk takes `STUCK_AFTER` longer than those of the
@@ -20,7 +20,7 @@ const SHORTEST_LEAD: Duration = Duration::from_secs(5);
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns when the leader should hand over.
-pub(super) async fn wait_for_reason(member: &dyn Service) {
+pub(super) async fn wait_for_reason(member: &dyn RaftService) {
     let mut leaving = member.is_leaving.subscribe();
     let mut transfer_target = member.transfer_target.subscribe();
     let since = Instant::now();
@@ -60,7 +60,7 @@ pub(super) async fn wait_for_reason(member: &dyn Service) {
 
 /// Whether `node` and a majority can connect in both directions. A leader connects to send entries,
 /// and followers to forward commands.
-fn is_linked_to_majority(member: &Member, node: u64) -> bool {
+fn is_linked_to_majority(member: &RaftMember, node: u64) -> bool {
     let reaches = |from: u64, to: u64| match member.contacts.get(from) {
         _ if from == member.node => member.contacts.is_online(to),
         Some(contact) => contact
@@ -77,7 +77,7 @@ fn is_linked_to_majority(member: &Member, node: u64) -> bool {
 
 /// The best voter of those that have answered lately: by its connections, its disk space and its
 /// log. Among equals, the service chooses. `None` unless this node leads.
-fn successor(member: &dyn Service) -> Option<u64> {
+fn successor(member: &dyn RaftService) -> Option<u64> {
     let metrics = member.metrics();
     let matched = metrics.replication?;
     let heard = metrics.heartbeat?;
@@ -106,7 +106,7 @@ fn successor(member: &dyn Service) -> Option<u64> {
 }
 
 /// Transfers the leadership. The service must have stopped serving.
-pub(super) async fn hand_over(member: &dyn Service) {
+pub(super) async fn hand_over(member: &dyn RaftService) {
     let successor = successor(member);
     scopeguard::defer!(member.transfer_target.send_replace(None););
     let Some(successor) = successor else {
@@ -133,14 +133,14 @@ pub(super) async fn hand_over(member: &dyn Service) {
         .is_none()
     {
         member.observer.fail(
-            Task::HandOver,
+            RaftTask::HandOver,
             &"no node has taken the leadership over in time: the group will elect one",
         );
     }
 }
 
 /// Makes this node hand over to the one with that address, or to the best successor.
-pub(crate) async fn transfer(member: &dyn Service, to: Option<String>) -> Result<(), String> {
+pub(crate) async fn transfer(member: &dyn RaftService, to: Option<String>) -> Result<(), String> {
     let status = member.advice.status;
     let node = match &to {
         None => successor(member).ok_or("no other voter is online")?,

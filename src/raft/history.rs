@@ -1,7 +1,7 @@
 //! The progress that the nodes store of each other, to detect one with a wiped or restored
 //! directory.
 //!
-//! 1. Each node reports its [`Progress`], as far as it is synced. Heartbeats spread the reports,
+//! 1. Each node reports its [`RunProgress`], as far as it is synced. Heartbeats spread the reports,
 //!    and every node stores them. A new run is accepted only from the node itself, with the runs
 //!    before it: gossip about a restored node would overwrite the evidence that it is old.
 //! 2. A connection begins with a [`Greeting`] in each direction. So a node has seen all that a peer
@@ -28,13 +28,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::advice::Advice;
-use super::call::Call;
-use super::log::{Known, Members, Progress, Runs, Write};
-use super::observer::{Observer, Task};
+use super::call::RaftCall;
+use super::log::{KnownProgress, LogWrite, LoggedMembers, RunHistory, RunProgress};
+use super::observer::{RaftObserver, RaftTask};
 use super::random;
-use super::rejoin::{Account, Answer, LogEnd, Rejoin, Standing, log_end};
+use super::rejoin::{Freshness, LogEnd, RaftReport, Rejoin, RejoinAnswer, log_end};
 use super::skip::Skip;
-use super::store::Store;
+use super::store::RaftStore;
 
 /// A peer that is behind is logged and counted at this interval.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
@@ -44,20 +44,20 @@ const STORE_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Greeting {
     pub(super) node: u64,
-    runs: Runs,
+    runs: RunHistory,
     /// Whether peers may store the present run.
     reports: bool,
-    known: Known,
+    known: KnownProgress,
     /// `None` in the first moments after a start.
-    account: Option<Account>,
+    account: Option<RaftReport>,
 }
 
-pub(super) struct History {
+pub(super) struct PeerHistory {
     node: u64,
-    store: Store,
-    observer: Arc<dyn Observer>,
+    store: RaftStore,
+    observer: Arc<dyn RaftObserver>,
     advice: &'static Advice,
-    state: Mutex<State>,
+    state: Mutex<PeerHistoryState>,
     pub(super) skip: Skip,
     /// Notified when `known` has to be stored.
     known_changed: Notify,
@@ -65,36 +65,36 @@ pub(super) struct History {
     pub(super) has_greeted: watch::Sender<bool>,
 }
 
-struct State {
-    runs: Runs,
+struct PeerHistoryState {
+    runs: RunHistory,
     /// Whether the present run is synced.
     is_stored: Arc<AtomicBool>,
-    known: Known,
+    known: KnownProgress,
     /// The nodes for which gossip has named a later run, and when to ask them.
     unconfirmed: HashMap<u64, Instant>,
     /// The highest of this node's runs that a peer has stored.
     highest_run: u64,
     /// `None` until Raft has read them.
-    members: Option<(LogEnd, Members)>,
+    members: Option<(LogEnd, LoggedMembers)>,
     rejoin: Option<Rejoin>,
     /// This node is a group by itself, and another group has called it as a member.
     is_displaced: bool,
     warned: HashMap<u64, Instant>,
 }
 
-impl History {
+impl PeerHistory {
     /// Begins a run. Blocks.
     pub(super) fn open(
         node: u64,
-        store: Store,
-        runs: Runs,
-        observer: Arc<dyn Observer>,
+        store: RaftStore,
+        runs: RunHistory,
+        observer: Arc<dyn RaftObserver>,
         advice: &'static Advice,
     ) -> io::Result<Self> {
         let origin = &store.log.origin;
         let is_copy = origin.is_copy();
         let skip = Skip::open(origin.clone())?;
-        let mut state = State {
+        let mut state = PeerHistoryState {
             rejoin: (is_copy || runs.is_behind).then(Rejoin::default),
             runs,
             is_stored: Arc::default(),
@@ -124,14 +124,14 @@ impl History {
     }
 
     /// Locks the state, and updates the progress of the present run.
-    fn state(&self) -> parking_lot::MutexGuard<'_, State> {
+    fn state(&self) -> parking_lot::MutexGuard<'_, PeerHistoryState> {
         let mut state = self.state.lock();
         state.runs.advance(self.store.log.synced());
         state
     }
 
-    fn account(&self, state: &State) -> Option<Account> {
-        Some(Account {
+    fn account(&self, state: &PeerHistoryState) -> Option<RaftReport> {
+        Some(RaftReport {
             standing: state.standing(),
             vote: self.store.log.state().vote,
             last: log_end(self.store.last()),
@@ -175,9 +175,9 @@ impl History {
         }
         self.merge_gossip(&peer.known);
         match peer.account.as_ref().map(|account| account.standing) {
-            Some(Standing::Behind) => self.warn_of(peer.node),
-            Some(Standing::Copied) => self.skip.owe().await?,
-            Some(Standing::Sure) | None => {}
+            Some(Freshness::Behind) => self.warn_of(peer.node),
+            Some(Freshness::Copied) => self.skip.owe().await?,
+            Some(Freshness::Sure) | None => {}
         }
         let mut state = self.state();
         // The peer may be behind, and not have seen this node's greeting yet.
@@ -191,7 +191,7 @@ impl History {
             let known = peer.known;
             rejoin.note(
                 peer.node,
-                Answer {
+                RejoinAnswer {
                     account,
                     runs,
                     known,
@@ -202,13 +202,13 @@ impl History {
     }
 
     /// For a heartbeat or its answer: the stored progress of all other nodes, and this node's own.
-    pub(super) fn gossip(&self) -> Known {
+    pub(super) fn gossip(&self) -> KnownProgress {
         let state = self.state();
         let own = state.reports().then(|| (self.node, state.runs.present()));
         state.known.clone().into_iter().chain(own).collect()
     }
 
-    pub(super) fn merge_gossip(&self, gossip: &Known) {
+    pub(super) fn merge_gossip(&self, gossip: &KnownProgress) {
         let mut state = self.state();
         for (node, progress) in gossip.iter().filter(|(node, _)| **node != self.node) {
             match state.known.get(node) {
@@ -230,11 +230,11 @@ impl History {
         if !std::mem::replace(&mut state.runs.is_behind, true) {
             state.rejoin.get_or_insert_default();
             state.store_runs(&self.store);
-            self.observer.fail(Task::Restore, &self.advice.behind);
+            self.observer.fail(RaftTask::Restore, &self.advice.behind);
         }
     }
 
-    fn learn(&self, state: &mut State, node: u64, progress: Progress) {
+    fn learn(&self, state: &mut PeerHistoryState, node: u64, progress: RunProgress) {
         if state.known.insert(node, progress) != Some(progress) {
             self.known_changed.notify_one();
         }
@@ -251,7 +251,7 @@ impl History {
                 .as_ref()
                 .and_then(|(_, members)| members.addresses.get(&node));
             self.observer.fail(
-                Task::Restore,
+                RaftTask::Restore,
                 &format_args!(
                     "{} has lost changes that it has acknowledged: its directory is an old copy, or its disk ignores syncs",
                     address.map_or("a node", String::as_str)
@@ -265,13 +265,14 @@ impl History {
     pub(super) fn note_other_group(&self) {
         let mut state = self.state();
         if state.is_only_voter(self.node) && !std::mem::replace(&mut state.is_displaced, true) {
-            self.observer.fail(Task::Restore, &self.advice.displaced);
+            self.observer
+                .fail(RaftTask::Restore, &self.advice.displaced);
         }
     }
 
     /// Fails if the node must not answer this call, or make it.
-    pub(super) async fn permit(&self, call: &Call) -> io::Result<()> {
-        if !matches!(call, Call::Query(_)) {
+    pub(super) async fn permit(&self, call: &RaftCall) -> io::Result<()> {
+        if !matches!(call, RaftCall::Query(_)) {
             let _ = self
                 .has_greeted
                 .subscribe()
@@ -295,14 +296,14 @@ impl History {
         let state = self.state.lock();
         match state.standing() {
             _ if state.is_displaced => Some(self.advice.displaced),
-            Standing::Behind => Some(self.advice.behind),
-            Standing::Copied => Some(self.advice.copied),
-            Standing::Sure => None,
+            Freshness::Behind => Some(self.advice.behind),
+            Freshness::Copied => Some(self.advice.copied),
+            Freshness::Sure => None,
         }
     }
 
     /// Sets the present members, and drops the progress of other nodes.
-    pub(super) fn set_members(&self, at: LogEnd, members: Members) {
+    pub(super) fn set_members(&self, at: LogEnd, members: LoggedMembers) {
         let mut state = self.state.lock();
         state
             .known
@@ -364,7 +365,7 @@ impl History {
         state.store_runs(&self.store);
         // Like the runs, this is stored only after the entries that have ended the rejoin.
         let origin = log.origin.clone();
-        log.submit(Write::Append(vec![]), move |result| {
+        log.submit(LogWrite::Append(vec![]), move |result| {
             if result.is_ok() {
                 origin.adopt();
             }
@@ -386,7 +387,7 @@ impl History {
             let written = spawn_blocking(move || file.write(&known, must_sync)).await;
             match &written {
                 Ok(Ok(())) => synced_runs = runs,
-                Ok(Err(error)) if !has_failed => self.observer.fail(Task::Disk, error),
+                Ok(Err(error)) if !has_failed => self.observer.fail(RaftTask::Disk, error),
                 _ => {}
             }
             has_failed = !matches!(written, Ok(Ok(())));
@@ -395,12 +396,12 @@ impl History {
     }
 }
 
-impl State {
-    fn standing(&self) -> Standing {
+impl PeerHistoryState {
+    fn standing(&self) -> Freshness {
         match self.rejoin {
-            None => Standing::Sure,
-            Some(_) if self.runs.is_behind => Standing::Behind,
-            Some(_) => Standing::Copied,
+            None => Freshness::Sure,
+            Some(_) if self.runs.is_behind => Freshness::Behind,
+            Some(_) => Freshness::Copied,
         }
     }
 
@@ -414,12 +415,12 @@ impl State {
     }
 
     /// Stores the runs. No later vote or entry is synced before them.
-    fn store_runs(&mut self, store: &Store) {
+    fn store_runs(&mut self, store: &RaftStore) {
         self.is_stored = Arc::default();
         let is_stored = Arc::clone(&self.is_stored);
         store
             .log
-            .submit(Write::Runs(self.runs.clone()), move |result| {
+            .submit(LogWrite::Runs(self.runs.clone()), move |result| {
                 is_stored.store(result.is_ok(), Ordering::Release);
             });
     }

@@ -12,19 +12,19 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::call::{Appended, Call};
-use super::member::Member;
-use super::observer::Task;
+use super::call::{Appended, RaftCall};
+use super::member::RaftMember;
+use super::observer::RaftTask;
 use super::pings::carry;
 use super::pipes::Pipes;
-use super::service::Service;
+use super::service::RaftService;
 use super::thread::adopt;
 use super::timing::within;
 use super::types::{from_vote, size, to_snapshot, to_vote};
 use super::wire::{
-    Description, Hello, Introduction, PREAMBLE, Purpose, check_settings, receive, send,
+    Description, DialPurpose, Hello, Introduction, PREAMBLE, check_settings, receive, send,
 };
-use crate::secret::tls::stream::Stream;
+use crate::secret::tls::stream::PeerStream;
 
 /// How long a heartbeat waits for the disk.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(10);
@@ -35,11 +35,11 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// Serves a connection that begins with the preamble. It gives up its `admission` once the other
 /// side has proved to be a node.
 pub(crate) async fn accept<A>(
-    service: Arc<dyn Service>,
+    service: Arc<dyn RaftService>,
     stream: TcpStream,
     admission: A,
 ) -> Option<()> {
-    let member: &Member = &service;
+    let member: &RaftMember = &service;
     let from = stream.peer_addr().ok()?.ip();
     let greeted = within(
         Instant::now(),
@@ -49,7 +49,7 @@ pub(crate) async fn accept<A>(
     let (mut stream, hello, caller) = match greeted.await? {
         Ok(greeted) => greeted,
         Err(error) => {
-            member.observer.count(Task::Peer);
+            member.observer.count(RaftTask::Peer);
             tracing::debug!(%from, %error, "refused a node");
             return None;
         }
@@ -68,7 +68,7 @@ pub(crate) async fn accept<A>(
         .map(|process| (node, replace_pipes(member, process)));
     let introduction = member.dialer.introduction(None);
     send(&mut stream, &(&answer, introduction)).await.ok()?;
-    if let (Ok(_), Purpose::Raft(_)) = (answer, hello.purpose) {
+    if let (Ok(_), DialPurpose::Raft(_)) = (answer, hello.purpose) {
         // In a set, so that the task is cancelled with this future.
         let mut task = JoinSet::new();
         task.spawn_on(
@@ -82,10 +82,10 @@ pub(crate) async fn accept<A>(
 }
 
 async fn greet(
-    member: &Member,
+    member: &RaftMember,
     mut stream: TcpStream,
     from: IpAddr,
-) -> io::Result<(Box<dyn Stream>, Hello, Introduction)> {
+) -> io::Result<(Box<dyn PeerStream>, Hello, Introduction)> {
     let mut preamble = [0; 2];
     stream.read_exact(&mut preamble).await?;
     if preamble != PREAMBLE {
@@ -100,7 +100,7 @@ async fn greet(
 }
 
 /// The other side has proved nothing yet, so it must not fill the log.
-fn warn_of_version(member: &Member, from: IpAddr) {
+fn warn_of_version(member: &RaftMember, from: IpAddr) {
     let mut warned = member.warned_of_version.lock();
     if warned.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
         *warned = Some(Instant::now());
@@ -112,7 +112,7 @@ fn warn_of_version(member: &Member, from: IpAddr) {
     }
 }
 
-async fn admit(member: &Member, hello: &Hello, caller: Introduction) -> Result<(), String> {
+async fn admit(member: &RaftMember, hello: &Hello, caller: Introduction) -> Result<(), String> {
     if hello.group != member.name {
         return Err(format!(
             "it is of the group {:?}: check the address and the name",
@@ -126,11 +126,11 @@ async fn admit(member: &Member, hello: &Hello, caller: Introduction) -> Result<(
         .await;
     met.map_err(|error| error.to_string())?;
     let is_of_group = member.history.founder() == hello.founder;
-    if !is_of_group && matches!(hello.purpose, Purpose::Raft(_)) {
+    if !is_of_group && matches!(hello.purpose, DialPurpose::Raft(_)) {
         member.history.note_other_group();
     }
     check_settings(&member.dialer.settings, &hello.settings)?;
-    let Purpose::Raft(node) = hello.purpose else {
+    let DialPurpose::Raft(node) = hello.purpose else {
         return Ok(());
     };
     if node != member.node {
@@ -144,7 +144,7 @@ async fn admit(member: &Member, hello: &Hello, caller: Introduction) -> Result<(
 }
 
 /// Closes the pipes of that process, and returns its new ones.
-fn replace_pipes(member: &Member, process: u64) -> Arc<Pipes> {
+fn replace_pipes(member: &RaftMember, process: u64) -> Arc<Pipes> {
     let pipes = Arc::default();
     let mut accepted = member.accepted.lock();
     accepted.retain(|_, pipes| pipes.strong_count() > 0);
@@ -157,8 +157,8 @@ fn replace_pipes(member: &Member, process: u64) -> Arc<Pipes> {
 }
 
 async fn serve(
-    member: Arc<dyn Service>,
-    mut stream: Box<dyn Stream>,
+    member: Arc<dyn RaftService>,
+    mut stream: Box<dyn PeerStream>,
     pipes: Option<(u64, Arc<Pipes>)>,
 ) -> io::Result<()> {
     adopt(stream.socket())?;
@@ -168,7 +168,7 @@ async fn serve(
     let (mut reader, mut writer) = tokio::io::split(stream);
     loop {
         let call = receive(&mut reader).await?;
-        if let Call::Heartbeat(_, gossip) = &call {
+        if let RaftCall::Heartbeat(_, gossip) = &call {
             member.history.merge_gossip(gossip);
         }
         tokio::select! {
@@ -182,14 +182,14 @@ async fn serve(
 }
 
 async fn answer(
-    member: &dyn Service,
-    call: Call,
+    member: &dyn RaftService,
+    call: RaftCall,
     stream: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
     member.history.permit(&call).await?;
     let raft = &member.raft;
     match call {
-        Call::Append(request) => {
+        RaftCall::Append(request) => {
             member.on_leader_call(&request);
             // After its next rewrite, the leader sends a snapshot instead, which frees the whole
             // log.
@@ -200,7 +200,7 @@ async fn answer(
             let answer = raft.append_entries(request).await;
             reply(stream, answer.map(Appended::from)).await
         }
-        Call::Heartbeat(request, _) => {
+        RaftCall::Heartbeat(request, _) => {
             member.on_leader_call(&request);
             // `openraft` answers only after all earlier entries are synced, so a slow disk would
             // depose the leader. The log's vote changes before this node supports another leader.
@@ -217,29 +217,31 @@ async fn answer(
             let gossip = member.history.gossip();
             reply(stream, answer.map(|answer| ((answer, is_low), gossip))).await
         }
-        Call::Vote(ballot) => {
+        RaftCall::Vote(ballot) => {
             let request = ballot.request(
                 member.log.state().vote.map(from_vote),
                 member.misses_leader(),
             );
             reply(stream, raft.vote(request).await).await
         }
-        Call::PreVote(ballot) => {
+        RaftCall::PreVote(ballot) => {
             let answer = raft.pre_vote(ballot.request(None, false)).await;
             if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
                 *member.pre_voted.lock() = Some(Instant::now());
             }
             reply(stream, answer).await
         }
-        Call::Snapshot(vote, base) => {
+        RaftCall::Snapshot(vote, base) => {
             let snapshot = Snapshot {
                 meta: to_snapshot(base)?,
                 snapshot: (),
             };
             reply(stream, raft.install_full_snapshot(vote, snapshot).await).await
         }
-        Call::Transfer(request) => reply(stream, raft.handle_transfer_leader(request).await).await,
-        Call::Query(query) => send(stream, &member.answer(&query)).await,
+        RaftCall::Transfer(request) => {
+            reply(stream, raft.handle_transfer_leader(request).await).await
+        }
+        RaftCall::Query(query) => send(stream, &member.answer(&query)).await,
     }
 }
 

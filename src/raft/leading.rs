@@ -10,19 +10,19 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use tokio::time::{Instant, sleep};
 
 use super::hand_over::{hand_over, wait_for_reason};
-use super::member::Member;
-use super::observer::Task;
-use super::service::Service;
+use super::member::RaftMember;
+use super::observer::RaftTask;
+use super::service::RaftService;
 use super::timing::within;
-use super::types::Batch;
+use super::types::RaftBatch;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Member {
+impl RaftMember {
     /// Appends a batch as the leader of that Raft term, and returns once this node has applied it.
     /// It may be applied twice, with no other batch of the same caller in between.
     pub(crate) async fn propose(&self, term: u64, batch: Bytes) -> io::Result<()> {
-        let batch = Batch(batch);
+        let batch = RaftBatch(batch);
         loop {
             let (responder, applied) = ProgressResponder::complete_only();
             let write = self.raft.write(batch.clone());
@@ -72,7 +72,7 @@ impl Member {
 }
 
 /// Returns when the node is leaving and is not the leader any more.
-pub(super) async fn lead_when_elected(member: &dyn Service) -> io::Result<()> {
+pub(super) async fn lead_when_elected(member: &dyn RaftService) -> io::Result<()> {
     let mut leader = member.leader.subscribe();
     let mut leaving = member.is_leaving.subscribe();
     let mut last_term = 0;
@@ -111,7 +111,7 @@ pub(super) async fn lead_when_elected(member: &dyn Service) -> io::Result<()> {
 }
 
 /// Serves as long as it can. True if the node has stopped by its own decision.
-async fn lead(member: &dyn Service, term: u64, has_led: bool) -> bool {
+async fn lead(member: &dyn RaftService, term: u64, has_led: bool) -> bool {
     let mut leader = member.leader.subscribe();
     let deposed = leader.wait_for(|leader| {
         leader
@@ -138,7 +138,7 @@ async fn lead(member: &dyn Service, term: u64, has_led: bool) -> bool {
     };
     tokio::select! {
         served = served => served.unwrap_or_else(|error: io::Error| {
-            member.observer.fail(Task::Commit, &format_args!("the leader can't commit: {error}"));
+            member.observer.fail(RaftTask::Commit, &format_args!("the leader can't commit: {error}"));
             false
         }),
         () = given_up => true,

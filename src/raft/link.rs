@@ -15,13 +15,13 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use super::call::Call;
+use super::call::RaftCall;
 use super::contacts::Contacts;
-use super::observer::{Observer, Task};
+use super::observer::{RaftObserver, RaftTask};
 use super::timing::within;
 use super::types::{Types, size};
-use super::wire::{Dialer, Purpose, receive_bytes, send};
-use crate::secret::tls::stream::Stream;
+use super::wire::{DialPurpose, RaftDialer, receive_bytes, send};
+use crate::secret::tls::stream::PeerStream;
 
 /// The failures of a node are logged at this interval. All are counted.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
@@ -34,34 +34,34 @@ const TRANSFER_FACTOR: u32 = 8;
 
 /// Heartbeats and elections must not wait behind entries, which wait for the other node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Lane {
+enum RaftLane {
     Entries,
     Heartbeats,
     Elections,
     Queries,
 }
 
-type Queued = (Call, oneshot::Sender<io::Result<Vec<u8>>>);
+type QueuedCall = (RaftCall, oneshot::Sender<io::Result<Vec<u8>>>);
 
 /// The connections of this node. Their tasks end when it is dropped.
-pub(super) struct Links {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct RaftLinks {
+    pub(super) shared: Arc<LinkContext>,
     /// The nodes whose disks were nearly full at their last heartbeat.
     pub(super) low_on_disk: Mutex<HashSet<u64>>,
-    queues: Mutex<HashMap<(u64, Lane), mpsc::Sender<Queued>>>,
+    queues: Mutex<HashMap<(u64, RaftLane), mpsc::Sender<QueuedCall>>>,
 }
 
 /// The state that the tasks of the links share.
-pub(super) struct Shared {
+pub(super) struct LinkContext {
     node: u64,
-    pub(super) dialer: Dialer,
+    pub(super) dialer: RaftDialer,
     contacts: Arc<Contacts>,
-    observer: Arc<dyn Observer>,
-    members: Mutex<HashMap<u64, Location>>,
+    observer: Arc<dyn RaftObserver>,
+    members: Mutex<HashMap<u64, PeerLocation>>,
 }
 
 #[derive(Default)]
-struct Location {
+struct PeerLocation {
     /// The address in the log, and the one at which the node was found instead. Both are read at
     /// each connection.
     address: String,
@@ -69,7 +69,7 @@ struct Location {
     logged: Option<Instant>,
 }
 
-impl Shared {
+impl LinkContext {
     fn address(&self, node: u64) -> String {
         let members = self.members.lock();
         let member = members
@@ -80,7 +80,7 @@ impl Shared {
 
     fn note_failure(&self, node: u64, error: &io::Error) {
         let mut members = self.members.lock();
-        let is_due = |member: &&mut Location| {
+        let is_due = |member: &&mut PeerLocation| {
             member
                 .logged
                 .is_none_or(|logged| logged.elapsed() > LOG_INTERVAL)
@@ -92,24 +92,24 @@ impl Shared {
         drop(members);
         match is_due {
             Some(()) => self.observer.fail(
-                Task::Peer,
+                RaftTask::Peer,
                 &format_args!("a node can't be reached: {error}"),
             ),
-            None => self.observer.count(Task::Peer),
+            None => self.observer.count(RaftTask::Peer),
         }
     }
 }
 
-impl Links {
+impl RaftLinks {
     pub(super) fn new(
         node: u64,
-        dialer: Dialer,
+        dialer: RaftDialer,
         contacts: Arc<Contacts>,
-        observer: Arc<dyn Observer>,
+        observer: Arc<dyn RaftObserver>,
     ) -> Self {
         let members = Mutex::default();
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(LinkContext {
                 node,
                 dialer,
                 contacts,
@@ -165,15 +165,15 @@ impl Links {
 
     /// Opens the connections that this node needs if it stands for election, and wins.
     pub(super) fn prepare(&self, node: u64) {
-        for lane in [Lane::Entries, Lane::Heartbeats, Lane::Elections] {
+        for lane in [RaftLane::Entries, RaftLane::Heartbeats, RaftLane::Elections] {
             self.queue(node, lane);
         }
     }
 
-    fn queue(&self, node: u64, lane: Lane) -> mpsc::Sender<Queued> {
+    fn queue(&self, node: u64, lane: RaftLane) -> mpsc::Sender<QueuedCall> {
         let start = || {
             let (queue, calls) = mpsc::channel(2);
-            let link = Link {
+            let link = RaftLink {
                 shared: Arc::clone(&self.shared),
                 node,
                 stream: None,
@@ -189,12 +189,12 @@ impl Links {
     }
 
     /// Returns the bytes of the answer.
-    pub(super) async fn call(&self, node: u64, call: Call) -> io::Result<Vec<u8>> {
+    pub(super) async fn call(&self, node: u64, call: RaftCall) -> io::Result<Vec<u8>> {
         let lane = match call {
-            Call::Append(_) | Call::Snapshot(..) => Lane::Entries,
-            Call::Heartbeat(..) => Lane::Heartbeats,
-            Call::Vote(_) | Call::PreVote(_) | Call::Transfer(_) => Lane::Elections,
-            Call::Query(_) => Lane::Queries,
+            RaftCall::Append(_) | RaftCall::Snapshot(..) => RaftLane::Entries,
+            RaftCall::Heartbeat(..) => RaftLane::Heartbeats,
+            RaftCall::Vote(_) | RaftCall::PreVote(_) | RaftCall::Transfer(_) => RaftLane::Elections,
+            RaftCall::Query(_) => RaftLane::Queries,
         };
         let (reply, answer) = oneshot::channel();
         let sent = self.queue(node, lane).send((call, reply)).await;
@@ -203,14 +203,14 @@ impl Links {
     }
 }
 
-struct Link {
-    shared: Arc<Shared>,
+struct RaftLink {
+    shared: Arc<LinkContext>,
     node: u64,
-    stream: Option<Box<dyn Stream>>,
+    stream: Option<Box<dyn PeerStream>>,
 }
 
-impl Link {
-    async fn run(mut self, mut calls: mpsc::Receiver<Queued>) {
+impl RaftLink {
+    async fn run(mut self, mut calls: mpsc::Receiver<QueuedCall>) {
         loop {
             let next = tokio::select! {
                 biased;
@@ -263,15 +263,15 @@ impl Link {
         contacts.wait_until(self.node, true).await;
     }
 
-    async fn connect(&self) -> io::Result<Box<dyn Stream>> {
+    async fn connect(&self) -> io::Result<Box<dyn PeerStream>> {
         let address = self.shared.address(self.node);
-        let purpose = Purpose::Raft(self.node);
+        let purpose = DialPurpose::Raft(self.node);
         Ok(self.shared.dialer.connect(&address, purpose).await?.0)
     }
 
     /// After a timeout, the next call has a new connection: TCP may back off for much longer than a
     /// partition has lasted.
-    async fn exchange(&mut self, call: &Call) -> io::Result<Vec<u8>> {
+    async fn exchange(&mut self, call: &RaftCall) -> io::Result<Vec<u8>> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => self.connect().await?,
@@ -299,15 +299,15 @@ impl Link {
 
     /// The time limit of a call that begins now. Large entries on a slow link would be lost again
     /// and again with a fixed one.
-    fn limit(&self, call: &Call) -> impl FnMut() -> Duration {
+    fn limit(&self, call: &RaftCall) -> impl FnMut() -> Duration {
         let timing = &self.shared.dialer.timing;
         let start = Instant::now();
         let mut online_for = Duration::ZERO;
         move || match call {
-            Call::Heartbeat(..) | Call::PreVote(_) => timing.answer(),
-            Call::Transfer(_) => timing.hand_over(),
-            Call::Vote(_) | Call::Snapshot(..) | Call::Query(_) => timing.commit(0),
-            Call::Append(request) => {
+            RaftCall::Heartbeat(..) | RaftCall::PreVote(_) => timing.answer(),
+            RaftCall::Transfer(_) => timing.hand_over(),
+            RaftCall::Vote(_) | RaftCall::Snapshot(..) | RaftCall::Query(_) => timing.commit(0),
+            RaftCall::Append(request) => {
                 let opened = self.shared.contacts.opened(self.node);
                 if opened.is_some() {
                     online_for = start.elapsed();

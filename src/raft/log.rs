@@ -1,8 +1,8 @@
 //! The write-ahead log of a data directory. A single lock server and the members of both kinds of
 //! group have the same files:
 //!
-//! - `log/entries.db`, `log/entries.db-wal`: the entries and the [`State`], in `SQLite`, each with
-//!   a checksum of its own
+//! - `log/entries.db`, `log/entries.db-wal`: the entries and the [`LogMetadata`], in `SQLite`, each
+//!   with a checksum of its own
 //! - `log/synced`: how far the log was synced, so that a lost end is not taken for a torn one
 //! - `log/reserve`: space for renewals, releases and a rewrite on a full disk
 //! - `log/origin`, `log/run`, `log/witness-…`: show whether the files are copies
@@ -28,16 +28,18 @@ mod sync_point;
 mod witness;
 mod writer;
 
-pub(crate) use self::capacity::Capacity;
-pub(crate) use self::database::{Database, Found, Write};
+pub(crate) use self::capacity::LogCapacity;
+pub(crate) use self::database::{CheckedLog, LogDatabase, LogWrite};
 pub(crate) use self::directory::{
-    Directory, Format, Owner, Stamp, TOKENS, about, create_directory, create_file, sync_directory,
+    DataDirectory, DirectoryOwner, Format, OwnerStamp, TOKENS, about, create_directory,
+    create_file, sync_directory,
 };
 pub(crate) use self::entry::{
-    Base, Content, Entry, GroupState, Members, Position, State, Vote, index_after,
+    EntryContent, GroupState, LogBase, LogMetadata, LogPosition, LoggedMembers, RaftEntry, Vote,
+    index_after,
 };
-pub(crate) use self::origin::Origin;
-pub(crate) use self::peers::Known;
-pub(crate) use self::runs::{Progress, Runs};
+pub(crate) use self::origin::LogOrigin;
+pub(crate) use self::peers::KnownProgress;
+pub(crate) use self::runs::{RunHistory, RunProgress};
 pub(crate) use self::sync_point::SyncPoint;
-pub(crate) use self::writer::Log;
+pub(crate) use self::writer::RaftLog;

@@ -21,19 +21,19 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::yield_now;
 
-use super::log::{Log, Position};
+use super::log::{LogPosition, RaftLog};
 use super::store::READ_SIZE;
-use super::types::{Batch, Types, from_snapshot, position, to_snapshot};
+use super::types::{RaftBatch, Types, from_snapshot, position, to_snapshot};
 
 /// A machine begins empty, after the base in the log's state. Its methods run on
 /// [Raft's thread](super::thread), one at a time.
-pub(crate) trait Machine: Send + Sync {
+pub(crate) trait RaftMachine: Send + Sync {
     /// Applies the next committed entry. Raft's own entries have an empty batch. An error stops the
     /// node.
-    fn apply(&self, at: Position, batch: Bytes) -> BoxFuture<'_, io::Result<Rewrite>>;
+    fn apply(&self, at: LogPosition, batch: Bytes) -> BoxFuture<'_, io::Result<Rewrite>>;
 
     /// Forgets the state. The next entry is the one after that base.
-    fn install(&self, base: Option<Position>);
+    fn install(&self, base: Option<LogPosition>);
 
     /// The bytes by which the log grows until it has been rewritten, if that is known.
     fn rewrite_space(&self) -> Option<usize>;
@@ -46,19 +46,19 @@ pub(crate) struct Rewrite {
     pub(crate) ends: bool,
 }
 
-/// A [`Machine`], as `openraft` uses it.
+/// A [`RaftMachine`], as `openraft` uses it.
 #[derive(Clone)]
 pub(super) struct Adapter {
-    machine: Arc<dyn Machine>,
-    log: Arc<Log>,
-    state: Arc<Mutex<State>>,
+    machine: Arc<dyn RaftMachine>,
+    log: Arc<RaftLog>,
+    state: Arc<Mutex<AdapterState>>,
     /// The Raft term of the last entry that was applied.
     pub(super) term: watch::Sender<u64>,
     /// Notified when a rewrite has been applied, so that the log before it can be purged.
     pub(super) rewritten: Arc<Notify>,
 }
 
-struct State {
+struct AdapterState {
     /// The last entry that was applied, with the members then.
     applied: SnapshotMetaOf<Types>,
     /// The values of `applied` before the last rewrite that has begun, and before the last complete
@@ -67,7 +67,7 @@ struct State {
     base: SnapshotMetaOf<Types>,
 }
 
-impl State {
+impl AdapterState {
     fn at(base: SnapshotMetaOf<Types>) -> Self {
         Self {
             applied: base.clone(),
@@ -78,8 +78,8 @@ impl State {
 }
 
 impl Adapter {
-    pub(super) fn new(machine: Arc<dyn Machine>, log: Arc<Log>) -> io::Result<Self> {
-        let state = State::at(to_snapshot(log.state().base)?);
+    pub(super) fn new(machine: Arc<dyn RaftMachine>, log: Arc<RaftLog>) -> io::Result<Self> {
+        let state = AdapterState::at(to_snapshot(log.state().base)?);
         Ok(Self {
             machine,
             log,
@@ -90,7 +90,7 @@ impl Adapter {
     }
 
     /// Call it before the entry counts as applied.
-    fn follow(&self, state: &mut State, rewrite: Rewrite) {
+    fn follow(&self, state: &mut AdapterState, rewrite: Rewrite) {
         if rewrite.begins {
             state.rewrite = Some(state.applied.clone());
         }
@@ -119,7 +119,7 @@ impl RaftStateMachine<Types> for Adapter {
         let mut size = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
             let (batch, members) = match entry.payload {
-                EntryPayload::Normal(Batch(batch)) => (batch, None),
+                EntryPayload::Normal(RaftBatch(batch)) => (batch, None),
                 EntryPayload::Membership(members) => (Bytes::new(), Some(members)),
                 EntryPayload::Blank => (Bytes::new(), None),
             };
@@ -164,7 +164,7 @@ impl RaftStateMachine<Types> for Adapter {
         self.machine.install(snapshot.last_log_id.map(position));
         let saved = {
             let mut state = self.state.lock();
-            *state = State::at(snapshot.clone());
+            *state = AdapterState::at(snapshot.clone());
             self.log.reserve_space(0);
             self.log
                 .update(|state| state.base = from_snapshot(snapshot))

@@ -17,32 +17,32 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::advice::Advice;
-use super::call::Call;
+use super::call::RaftCall;
 use super::contacts::Contacts;
-use super::history::History;
-use super::link::Links;
-use super::log::{Capacity, Log};
+use super::history::PeerHistory;
+use super::link::RaftLinks;
+use super::log::{LogCapacity, RaftLog};
 use super::machine::Adapter;
-use super::observer::Observer;
+use super::observer::RaftObserver;
 use super::pipes::Pipes;
 use super::rejoin::log_end;
-use super::store::Store;
+use super::store::RaftStore;
 use super::timing::Timing;
 use super::types::{Types, position};
-use super::wire::{Dialer, decode};
+use super::wire::{RaftDialer, decode};
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const REMOVED: &str = "this node was removed from the group: stop it, and delete its directory";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Leader {
+pub(crate) struct KnownLeader {
     pub(crate) node: u64,
     pub(crate) term: u64,
     pub(crate) address: String,
 }
 
-impl Leader {
+impl KnownLeader {
     /// Whether both are the same node in the same Raft term, at any address.
     pub(crate) fn is(&self, other: &Self) -> bool {
         (self.node, self.term) == (other.node, other.term)
@@ -59,7 +59,7 @@ pub(crate) enum Outage {
 }
 
 /// One node's part in a group.
-pub(crate) struct Member {
+pub(crate) struct RaftMember {
     pub(crate) name: String,
     pub(crate) node: u64,
     pub(crate) peers: Vec<String>,
@@ -69,13 +69,13 @@ pub(crate) struct Member {
     /// The runtime of [Raft's thread](super::thread).
     pub(crate) raft_runtime: Handle,
     pub(super) adapter: Adapter,
-    pub(crate) log: Arc<Log>,
-    pub(crate) observer: Arc<dyn Observer>,
+    pub(crate) log: Arc<RaftLog>,
+    pub(crate) observer: Arc<dyn RaftObserver>,
     pub(super) advice: &'static Advice,
-    pub(super) history: Arc<History>,
-    pub(super) dialer: Dialer,
-    pub(super) links: Arc<Links>,
-    pub(super) store: Store,
+    pub(super) history: Arc<PeerHistory>,
+    pub(super) dialer: RaftDialer,
+    pub(super) links: Arc<RaftLinks>,
+    pub(super) store: RaftStore,
     pub(crate) timing: Arc<Timing>,
     pub(crate) contacts: Arc<Contacts>,
     /// The pipes from each other process.
@@ -83,7 +83,7 @@ pub(crate) struct Member {
     /// When a node of another version was last logged.
     pub(super) warned_of_version: Mutex<Option<Instant>>,
     /// `None` while this node is in contact with no leader.
-    pub(crate) leader: watch::Sender<Option<Leader>>,
+    pub(crate) leader: watch::Sender<Option<KnownLeader>>,
     /// The highest Raft term of a leader that has called this node, and the time of its last call.
     pub(super) heard: Mutex<Option<(u64, Instant)>>,
     /// When this node has last granted a pre-vote.
@@ -112,7 +112,7 @@ pub(crate) struct Member {
     pub(super) founding_error: Mutex<Option<String>>,
 }
 
-impl Member {
+impl RaftMember {
     /// The founder's ID, which distinguishes two groups of one name.
     pub(crate) fn founder(&self) -> Option<u64> {
         self.history.founder()
@@ -156,9 +156,9 @@ impl Member {
         node == self.node || self.contacts.is_online(node)
     }
 
-    /// Returns the [answer](super::Service::answer) of another node's service.
+    /// Returns the [answer](super::RaftService::answer) of another node's service.
     pub(crate) async fn ask(&self, node: u64, query: Vec<u8>) -> io::Result<Vec<u8>> {
-        decode(&self.links.call(node, Call::Query(query)).await?)
+        decode(&self.links.call(node, RaftCall::Query(query)).await?)
     }
 
     /// Whether its directory may be an old copy, and other nodes have to vouch for it.
@@ -186,7 +186,7 @@ impl Member {
     }
 
     /// The capacity of this node's log. It is lower if the disks of other voters are nearly full.
-    pub(crate) fn capacity(&self) -> Capacity {
+    pub(crate) fn capacity(&self) -> LogCapacity {
         let own = *self.log.capacity.borrow();
         let low = self.links.low_on_disk.lock().clone();
         if own.is_low() || low.is_empty() {
@@ -197,9 +197,9 @@ impl Member {
         if fit == voters.len() {
             own
         } else if 2 * fit > voters.len() {
-            Capacity::Tight
+            LogCapacity::Tight
         } else {
-            Capacity::Low
+            LogCapacity::Low
         }
     }
 
@@ -280,9 +280,9 @@ impl Member {
     }
 }
 
-impl fmt::Debug for Member {
+impl fmt::Debug for RaftMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Member")
+        f.debug_struct("RaftMember")
             .field("name", &self.name)
             .field("node", &self.node)
             .finish_non_exhaustive()

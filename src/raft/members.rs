@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::advice::Advice;
-use super::member::Member;
-use super::types::Batch;
+use super::member::RaftMember;
+use super::types::RaftBatch;
 use super::wire::resolve;
 
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -20,13 +20,13 @@ pub(crate) const BUSY: &str = "another change of the members is under way";
 
 /// The addresses of the nodes to remove and to add. With both, one replaces the other.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Change {
+pub(crate) struct MemberChange {
     pub(crate) remove: Option<String>,
     pub(crate) add: Option<String>,
 }
 
 /// Runs on the leader. The change goes on if the future is dropped.
-pub(crate) async fn change(member: Arc<Member>, change: Change) -> Result<(), String> {
+pub(crate) async fn change(member: Arc<RaftMember>, change: MemberChange) -> Result<(), String> {
     let shared = Arc::clone(&member);
     let task = tokio::spawn(async move {
         let member = &*shared;
@@ -44,13 +44,13 @@ pub(crate) async fn change(member: Arc<Member>, change: Change) -> Result<(), St
         .unwrap_or_else(|error| Err(unfinished(&member, error)))
 }
 
-fn unfinished(member: &Member, cause: impl std::fmt::Display) -> String {
+fn unfinished(member: &RaftMember, cause: impl std::fmt::Display) -> String {
     let status = member.advice.status;
     format!("the change may be unfinished: look at {status}, and repeat it: {cause}")
 }
 
 /// The members with that address. If there is none, those with another name for it.
-pub(crate) async fn members_at(member: &Member, address: &str) -> BTreeSet<u64> {
+pub(crate) async fn members_at(member: &RaftMember, address: &str) -> BTreeSet<u64> {
     let members = member.members();
     let exact = members.nodes().filter(|(_, at)| at.addr == address);
     let mut found: BTreeSet<_> = exact.map(|(node, _)| *node).collect();
@@ -68,14 +68,14 @@ pub(crate) async fn members_at(member: &Member, address: &str) -> BTreeSet<u64> 
 }
 
 /// The voter that has this address, and answers there.
-async fn voter_at(member: &Member, address: &str) -> Option<u64> {
+async fn voter_at(member: &RaftMember, address: &str) -> Option<u64> {
     let node = member.dialer.describe(address).await.ok()?.node;
     let members = member.members();
     let is_voter = members.voter_ids().any(|voter| voter == node);
     (is_voter && members.get_node(&node)?.addr == address).then_some(node)
 }
 
-async fn try_change(member: &Member, change: &Change) -> Result<(), String> {
+async fn try_change(member: &RaftMember, change: &MemberChange) -> Result<(), String> {
     let members = member.members();
     let Advice {
         status,
@@ -169,7 +169,7 @@ async fn try_change(member: &Member, change: &Change) -> Result<(), String> {
 
 /// Returns once the node is behind the log by no more than a second, plus a few commits. It then
 /// delays no commit as a voter.
-pub(super) async fn catch_up(member: &Member, node: u64) -> Result<(), String> {
+pub(super) async fn catch_up(member: &RaftMember, node: u64) -> Result<(), String> {
     let mut heard = Instant::now();
     loop {
         let target = member.metrics().last_log_index;
@@ -206,7 +206,7 @@ pub(super) async fn catch_up(member: &Member, node: u64) -> Result<(), String> {
     }
 }
 
-async fn apply(member: &Member, change: ChangeMembers<u64, BasicNode>) -> Result<(), String> {
+async fn apply(member: &RaftMember, change: ChangeMembers<u64, BasicNode>) -> Result<(), String> {
     member
         .raft
         .change_membership(change, false)
@@ -219,7 +219,10 @@ async fn apply(member: &Member, change: ChangeMembers<u64, BasicNode>) -> Result
 }
 
 /// Refuses a change after which the group could not commit, and so could not undo it either.
-async fn check_majority(member: &Member, voters: &BTreeMap<u64, BasicNode>) -> Result<(), String> {
+async fn check_majority(
+    member: &RaftMember,
+    voters: &BTreeMap<u64, BasicNode>,
+) -> Result<(), String> {
     let answers = join_all(voters.values().map(|at| member.dialer.describe(&at.addr))).await;
     let online = voters
         .keys()
@@ -237,7 +240,7 @@ async fn check_majority(member: &Member, voters: &BTreeMap<u64, BasicNode>) -> R
 
 /// Refuses voters of which no majority stores entries. A node with a full or stuck disk still
 /// answers.
-async fn check_storage(member: &Member, voters: &BTreeSet<u64>) -> Result<(), String> {
+async fn check_storage(member: &RaftMember, voters: &BTreeSet<u64>) -> Result<(), String> {
     let is_majority = |voters: &BTreeSet<u64>, is_fit: &dyn Fn(&u64) -> bool| {
         2 * voters.iter().filter(|voter| is_fit(voter)).count() > voters.len()
     };
@@ -249,7 +252,7 @@ async fn check_storage(member: &Member, voters: &BTreeSet<u64>) -> Result<(), St
     let stored = async {
         let entry = member
             .raft
-            .client_write(Batch::default())
+            .client_write(RaftBatch::default())
             .await
             .ok()?
             .log_id;
@@ -276,7 +279,7 @@ async fn check_storage(member: &Member, voters: &BTreeSet<u64>) -> Result<(), St
 
 /// Completes a change whose leader has failed half-way. Until then, the group needs a majority of
 /// the old members too.
-pub(super) async fn finish_changes(member: &Member) {
+pub(super) async fn finish_changes(member: &RaftMember) {
     loop {
         sleep(Duration::from_secs(1)).await;
         let is_joint = member.metrics().membership_config.get_joint_config().len() > 1;

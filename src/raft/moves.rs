@@ -11,12 +11,12 @@ use futures_util::future::join_all;
 use openraft::{BasicNode, ChangeMembers};
 use tokio::time::{sleep, timeout};
 
-use super::member::Member;
+use super::member::RaftMember;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Never returns.
-pub(super) async fn follow_moves(member: &Member) {
+pub(super) async fn follow_moves(member: &RaftMember) {
     // Whether the last search has found every member, and this node too, at its stored address.
     let mut is_at_rest = false;
     loop {
@@ -34,7 +34,7 @@ pub(super) async fn follow_moves(member: &Member) {
 }
 
 /// The members that answer at an address of the list, and not at their own.
-async fn search(member: &Member) -> HashMap<u64, String> {
+async fn search(member: &RaftMember) -> HashMap<u64, String> {
     let node_at = async |address: &str| {
         let peer = member.dialer.describe(address).await.ok()?;
         (peer.founder == member.history.founder()).then_some(peer.node)
@@ -52,7 +52,7 @@ async fn search(member: &Member) -> HashMap<u64, String> {
 }
 
 /// The next round tries again after a failure.
-async fn store(member: &Member, moved: HashMap<u64, String>) {
+async fn store(member: &RaftMember, moved: HashMap<u64, String>) {
     let Ok(_changing) = member.changing.try_lock() else {
         return;
     };

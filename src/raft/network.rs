@@ -16,8 +16,8 @@ use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
-use super::call::{Appended, Call};
-use super::link::Links;
+use super::call::{Appended, RaftCall};
+use super::link::RaftLinks;
 use super::store::READ_SIZE;
 use super::types::{Types, from_snapshot, size};
 use super::wire::decode;
@@ -27,21 +27,21 @@ use super::wire::decode;
 const APPEND_TIME: Duration = Duration::from_millis(400);
 const SMALLEST_APPEND: usize = 16 << 10;
 
-pub(super) struct Network(pub(super) Arc<Links>);
+pub(super) struct RaftTransport(pub(super) Arc<RaftLinks>);
 
-pub(super) struct Peer {
-    links: Arc<Links>,
+pub(super) struct RaftPeer {
+    links: Arc<RaftLinks>,
     node: u64,
     sends_heartbeats: bool,
     append_size: usize,
 }
 
-impl RaftNetworkFactory<Types> for Network {
-    type Network = Peer;
+impl RaftNetworkFactory<Types> for RaftTransport {
+    type Network = RaftPeer;
 
-    async fn new_client(&mut self, node: u64, at: &BasicNode) -> Peer {
+    async fn new_client(&mut self, node: u64, at: &BasicNode) -> RaftPeer {
         self.0.set_address(node, &at.addr);
-        Peer {
+        RaftPeer {
             links: Arc::clone(&self.0),
             node,
             sends_heartbeats: false,
@@ -49,16 +49,16 @@ impl RaftNetworkFactory<Types> for Network {
         }
     }
 
-    async fn new_heartbeat_client(&mut self, node: u64, at: &BasicNode) -> Peer {
-        Peer {
+    async fn new_heartbeat_client(&mut self, node: u64, at: &BasicNode) -> RaftPeer {
+        RaftPeer {
             sends_heartbeats: true,
             ..self.new_client(node, at).await
         }
     }
 }
 
-impl Peer {
-    async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<T, Unreachable<Types>> {
+impl RaftPeer {
+    async fn call<T: DeserializeOwned>(&self, call: RaftCall) -> Result<T, Unreachable<Types>> {
         let answer = self.links.call(self.node, call).await;
         answer
             .and_then(|bytes| decode(&bytes))
@@ -98,7 +98,7 @@ impl Peer {
         let history = &self.links.shared.dialer.history;
         let answer = self
             .links
-            .call(self.node, Call::Heartbeat(request, history.gossip()));
+            .call(self.node, RaftCall::Heartbeat(request, history.gossip()));
         let answer = answer.await.and_then(|bytes| decode(&bytes));
         let ((answer, is_low), gossip) = answer.map_err(|error| Unreachable::new(&error))?;
         history.merge_gossip(&gossip);
@@ -140,7 +140,7 @@ fn merge_commits(
     Box::pin(merged)
 }
 
-impl RaftNetworkV2<Types> for Peer {
+impl RaftNetworkV2<Types> for RaftPeer {
     type SnapshotData = ();
 
     async fn append_entries(
@@ -155,7 +155,7 @@ impl RaftNetworkV2<Types> for Peer {
             self.heartbeat(request).await?
         } else {
             let start = Instant::now();
-            let answer = self.call(Call::Append(request)).await;
+            let answer = self.call(RaftCall::Append(request)).await;
             if answer.is_ok() {
                 self.adapt(size, start.elapsed());
             }
@@ -189,7 +189,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(Call::Vote(request.into())).await?)
+        Ok(self.call(RaftCall::Vote(request.into())).await?)
     }
 
     async fn pre_vote(
@@ -197,7 +197,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(Call::PreVote(request.into())).await?)
+        Ok(self.call(RaftCall::PreVote(request.into())).await?)
     }
 
     async fn full_snapshot(
@@ -208,7 +208,7 @@ impl RaftNetworkV2<Types> for Peer {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         Ok(self
-            .call(Call::Snapshot(vote, from_snapshot(&snapshot.meta)))
+            .call(RaftCall::Snapshot(vote, from_snapshot(&snapshot.meta)))
             .await?)
     }
 
@@ -217,6 +217,6 @@ impl RaftNetworkV2<Types> for Peer {
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        Ok(self.call(Call::Transfer(request)).await?)
+        Ok(self.call(RaftCall::Transfer(request)).await?)
     }
 }

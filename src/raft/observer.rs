@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Work in the background that can fail without stopping the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Task {
+pub(crate) enum RaftTask {
     Commit,
     Disk,
     HandOver,
@@ -14,12 +14,12 @@ pub(crate) enum Task {
 }
 
 /// Its methods are called on any thread, and must not wait.
-pub(crate) trait Observer: Send + Sync {
+pub(crate) trait RaftObserver: Send + Sync {
     /// Counts a failure.
-    fn count(&self, task: Task);
+    fn count(&self, task: RaftTask);
 
     /// Counts and logs a failure.
-    fn fail(&self, task: Task, what: &dyn Display);
+    fn fail(&self, task: RaftTask, what: &dyn Display);
 
     /// A write to the log has taken that time.
     fn synced(&self, time: Duration);

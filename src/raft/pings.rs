@@ -2,7 +2,7 @@
 //!
 //! It carries the [pipes](super::pipes) of the service, so a failover needs no handshake and
 //! no DNS. Both sides ping: that measures the round trip, finds a dead connection, and brings the
-//! other node's [`Report`].
+//! other node's [`PingReport`].
 
 use std::collections::HashMap;
 use std::io;
@@ -14,22 +14,22 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::contacts::{Control, Report};
-use super::member::Member;
-use super::observer::Task;
-use super::pipes::{Event, Pipes};
+use super::contacts::{ControlMessage, PingReport};
+use super::member::RaftMember;
+use super::observer::RaftTask;
+use super::pipes::{PipeEvent, Pipes};
 use super::rejoin::log_end;
-use super::service::Service;
+use super::service::RaftService;
 use super::types::position;
 use super::wire::{decode, encode};
-use crate::secret::tls::stream::Stream;
+use crate::secret::tls::stream::PeerStream;
 
 /// The pauses after a refused connection, which is cheap, and after any other failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const SLOW_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Keeps a connection to each present member. Never returns.
-pub(super) async fn connect_to_members(member: Arc<dyn Service>) {
+pub(super) async fn connect_to_members(member: Arc<dyn RaftService>) {
     let (mut tasks, mut members) = (
         JoinSet::new(),
         HashMap::<u64, (AbortHandle, Instant)>::new(),
@@ -60,7 +60,7 @@ pub(super) async fn connect_to_members(member: Arc<dyn Service>) {
     }
 }
 
-async fn keep_connected(member: Arc<dyn Service>, node: u64) {
+async fn keep_connected(member: Arc<dyn RaftService>, node: u64) {
     loop {
         let address = member.links.address(node);
         if address.is_empty() {
@@ -72,7 +72,7 @@ async fn keep_connected(member: Arc<dyn Service>, node: u64) {
                 let earliest = Instant::now() + RETRY_INTERVAL;
                 let error = stay_connected(&*member, node, stream, version).await;
                 let cause = format!("the connection to {address} has ended: {error}");
-                member.observer.fail(Task::Peer, &cause);
+                member.observer.fail(RaftTask::Peer, &cause);
                 sleep_until(earliest).await;
                 continue;
             }
@@ -93,9 +93,9 @@ async fn keep_connected(member: Arc<dyn Service>, node: u64) {
 }
 
 async fn stay_connected(
-    member: &dyn Service,
+    member: &dyn RaftService,
     node: u64,
-    stream: Box<dyn Stream>,
+    stream: Box<dyn PeerStream>,
     version: String,
 ) -> io::Error {
     let pipes = Arc::<Pipes>::default();
@@ -109,7 +109,7 @@ async fn stay_connected(
 
 /// Runs one side of a connection with that node, until it ends.
 pub(super) async fn carry(
-    member: &dyn Service,
+    member: &dyn RaftService,
     node: u64,
     pipes: &Arc<Pipes>,
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
@@ -117,13 +117,13 @@ pub(super) async fn carry(
 ) -> io::Error {
     let start = Instant::now();
     let on_event = |event| match event {
-        Event::Opened(pipe, purpose) => member.on_pipe(pipe, purpose),
-        Event::Control(bytes) => match decode(&bytes) {
-            Ok(Control::Ping(sent)) => {
-                let pong = Control::Pong(sent, report(member, node), member.report());
+        PipeEvent::Opened(pipe, purpose) => member.on_pipe(pipe, purpose),
+        PipeEvent::Control(bytes) => match decode(&bytes) {
+            Ok(ControlMessage::Ping(sent)) => {
+                let pong = ControlMessage::Pong(sent, report(member, node), member.report());
                 pipes.send_control(&encode(&pong));
             }
-            Ok(Control::Pong(sent, report, of_service)) if has_dialed => {
+            Ok(ControlMessage::Pong(sent, report, of_service)) if has_dialed => {
                 if report.vouches_for_tokens {
                     let asked = start + sent.min(start.elapsed());
                     member.history.skip.note_vouched(asked);
@@ -132,16 +132,16 @@ pub(super) async fn carry(
                 member.on_report(node, &of_service);
                 member.has_news.notify_one();
             }
-            Ok(Control::Message(message)) => {
+            Ok(ControlMessage::Message(message)) => {
                 member.on_message(&message);
                 member.has_news.notify_one();
             }
-            Ok(Control::Pong(..)) | Err(_) => {}
+            Ok(ControlMessage::Pong(..)) | Err(_) => {}
         },
     };
     let ping = async {
         loop {
-            pipes.send_control(&encode(&Control::Ping(start.elapsed())));
+            pipes.send_control(&encode(&ControlMessage::Ping(start.elapsed())));
             // The accepting side pings only as a heartbeat, since its pongs may be delayed by large
             // requests.
             sleep(member.timing.ping() * if has_dialed { 1 } else { 3 }).await;
@@ -153,14 +153,14 @@ pub(super) async fn carry(
     }
 }
 
-fn measure(member: &Member, node: u64, round_trip: Duration, report: Report) {
+fn measure(member: &RaftMember, node: u64, round_trip: Duration, report: PingReport) {
     member.contacts.note_answer(node, round_trip, report);
     if let Some(delays) = member.contacts.delays() {
         member.timing.set(delays);
     }
 }
 
-fn report(member: &Member, to: u64) -> Report {
+fn report(member: &RaftMember, to: u64) -> PingReport {
     let committed = Arc::clone(
         &member
             .raft
@@ -168,7 +168,7 @@ fn report(member: &Member, to: u64) -> Report {
             .borrow_watched()
             .committed_membership_config,
     );
-    Report {
+    PingReport {
         sync: member.log.write_time(),
         is_ready: member.is_ready_leader(),
         vouches_for_tokens: member.vouches_for_tokens(),

@@ -45,7 +45,7 @@ const CLOSE: u8 = 4;
 const CONTROL: u8 = 5;
 
 /// A packet of the other side that is not data of a pipe.
-pub(crate) enum Event {
+pub(crate) enum PipeEvent {
     Opened(Pipe, BytesMut),
     Control(BytesMut),
 }
@@ -53,15 +53,15 @@ pub(crate) enum Event {
 /// One side of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Pipes {
-    state: Mutex<State>,
+    state: Mutex<PipesState>,
     /// Each wakes one of the two tasks that write.
     has_control: Notify,
     has_data: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    ends: HashMap<u64, End>,
+struct PipesState {
+    ends: HashMap<u64, PipeEnd>,
     output: Vec<u8>,
     /// The pipes that wait until `output` has capacity.
     blocked: Vec<u64>,
@@ -72,7 +72,7 @@ struct State {
 
 /// This side of a pipe.
 #[derive(Debug)]
-struct End {
+struct PipeEnd {
     is_open: Arc<AtomicBool>,
     input: BytesMut,
     /// The bytes that may be sent, and those that were read and not yet credited.
@@ -83,7 +83,7 @@ struct End {
     is_blocked: bool,
 }
 
-impl End {
+impl PipeEnd {
     fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Relaxed)
     }
@@ -105,7 +105,7 @@ impl End {
 }
 
 impl Pipes {
-    fn send(&self, state: &mut State, kind: u8, pipe: u64, body: &[u8]) {
+    fn send(&self, state: &mut PipesState, kind: u8, pipe: u64, body: &[u8]) {
         if state.is_closed {
             return;
         } else if kind == CONTROL {
@@ -130,9 +130,9 @@ impl Pipes {
         self.add(state, number)
     }
 
-    fn add(self: &Arc<Self>, state: &mut State, number: u64) -> Pipe {
+    fn add(self: &Arc<Self>, state: &mut PipesState, number: u64) -> Pipe {
         let is_open = Arc::new(AtomicBool::new(!state.is_closed));
-        let end = End {
+        let end = PipeEnd {
             is_open: Arc::clone(&is_open),
             input: BytesMut::new(),
             credit: WINDOW,
@@ -174,7 +174,7 @@ impl Pipes {
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         clients: &Handle,
         silence: impl Fn() -> Duration,
-        mut on_event: impl FnMut(Event),
+        mut on_event: impl FnMut(PipeEvent),
     ) -> io::Error {
         scopeguard::defer!(self.close());
         let (mut reader, writer) = tokio::io::split(stream);
@@ -244,7 +244,7 @@ impl Pipes {
     }
 
     /// Takes the complete packets off the input.
-    fn receive(self: &Arc<Self>, input: &mut BytesMut) -> io::Result<Vec<Event>> {
+    fn receive(self: &Arc<Self>, input: &mut BytesMut) -> io::Result<Vec<PipeEvent>> {
         // Declared before the guard, so dropped after it: the drop of a pipe takes the lock.
         let mut events = vec![];
         let mut wakers = vec![];
@@ -260,9 +260,9 @@ impl Pipes {
                 break length <= WINDOW;
             };
             match (kind, state.ends.get_mut(&number)) {
-                (CONTROL, _) => events.push(Event::Control(body.into())),
+                (CONTROL, _) => events.push(PipeEvent::Control(body.into())),
                 (OPEN, None) => {
-                    events.push(Event::Opened(self.add(&mut state, number), body.into()));
+                    events.push(PipeEvent::Opened(self.add(&mut state, number), body.into()));
                 }
                 // This side has closed the pipe.
                 (DATA | CREDIT | CLOSE, None) => {}
@@ -301,8 +301,8 @@ pub(crate) struct Pipe {
 }
 
 impl Pipe {
-    fn close(&self, state: &mut State) {
-        if state.ends.get_mut(&self.number).is_some_and(End::close) {
+    fn close(&self, state: &mut PipesState) {
+        if state.ends.get_mut(&self.number).is_some_and(PipeEnd::close) {
             self.pipes.send(state, CLOSE, self.number, &[]);
         }
     }

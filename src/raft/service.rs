@@ -8,12 +8,12 @@ use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::log::Capacity;
-use super::member::{Leader, Member};
+use super::log::LogCapacity;
+use super::member::{KnownLeader, RaftMember};
 use super::pipes::Pipe;
 
 /// The methods that return no future may run on [Raft's thread](super::thread), and must not wait.
-pub(crate) trait Service: Deref<Target = Member> + Send + Sync {
+pub(crate) trait RaftService: Deref<Target = RaftMember> + Send + Sync {
     /// Whether a group may be founded, if all listed nodes run and are in none.
     fn may_found(&self) -> bool;
 
@@ -22,7 +22,7 @@ pub(crate) trait Service: Deref<Target = Member> + Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
-    /// Serves as the leader of that Raft term, and sets [`Member::serving`] once it does. All
+    /// Serves as the leader of that Raft term, and sets [`RaftMember::serving`] once it does. All
     /// earlier entries are applied. It returns true if it has stopped by its own decision, and is
     /// cancelled when the lead ends.
     fn elected(&self, term: u64) -> BoxFuture<'_, io::Result<bool>>;
@@ -39,11 +39,11 @@ pub(crate) trait Service: Deref<Target = Member> + Send + Sync {
 
     /// Gets the capacity of the group's disks, ten times a second. Returns whether the service
     /// refuses all grants for a reason of its own.
-    fn on_capacity(&self, capacity: Capacity) -> bool;
+    fn on_capacity(&self, capacity: LogCapacity) -> bool;
 
     /// Runs before each review publishes the leader, and after that. This node was last elected at
     /// that time.
-    fn before_leader(&self, _leader: Option<&Leader>, _elected: Instant) {}
+    fn before_leader(&self, _leader: Option<&KnownLeader>, _elected: Instant) {}
     fn after_leader(&self) {}
 
     /// Chooses among successors that are equally fit.
@@ -60,7 +60,7 @@ pub(crate) trait Service: Deref<Target = Member> + Send + Sync {
     /// Gets a message that another service has broadcast.
     fn on_message(&self, _message: &[u8]) {}
 
-    /// Answers [`Member::ask`].
+    /// Answers [`RaftMember::ask`].
     fn answer(&self, _query: &[u8]) -> Vec<u8> {
         vec![]
     }

@@ -21,20 +21,20 @@ use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::log::Origin;
+use super::log::LogOrigin;
 
 /// The wall clock may gain this much on `Instant` between two readings without a suspension.
 const CLOCK_NOISE: Duration = Duration::from_millis(50);
 
 /// Whether this node has to skip tokens if it leads.
 pub(super) struct Skip {
-    origin: Origin,
-    state: Mutex<State>,
+    origin: LogOrigin,
+    state: Mutex<SkipState>,
     /// Whether the file says that a skip is owed. The mutex is held while `owed_since` changes.
     is_stored: tokio::sync::Mutex<bool>,
 }
 
-struct State {
+struct SkipState {
     owed_since: Option<Instant>,
     /// A leader has vouched at this time or later.
     vouched: Option<Instant>,
@@ -46,12 +46,12 @@ struct State {
 
 impl Skip {
     /// Blocks.
-    pub(super) fn open(origin: Origin) -> io::Result<Self> {
+    pub(super) fn open(origin: LogOrigin) -> io::Result<Self> {
         if origin.is_copy() {
             origin.set_must_skip_tokens(true)?;
         }
         let is_owed = origin.must_skip_tokens();
-        let state = State {
+        let state = SkipState {
             owed_since: is_owed.then(Instant::now),
             vouched: None,
             clocks: (Instant::now(), SystemTime::now()),

@@ -17,26 +17,27 @@ use super::contacts::Contacts;
 use super::elections::campaign_when_due;
 use super::eligibility::track_eligibility;
 use super::founding::found_or_wait;
-use super::history::History;
+use super::history::PeerHistory;
 use super::leading::lead_when_elected;
-use super::link::Links;
+use super::link::RaftLinks;
 use super::log::{
-    Capacity, Content, Database, Directory, Entry, GroupState, Log, Members, Position, Runs, Write,
+    DataDirectory, EntryContent, GroupState, LogCapacity, LogDatabase, LogPosition, LogWrite,
+    LoggedMembers, RaftEntry, RaftLog, RunHistory,
 };
-use super::machine::{Adapter, Machine};
-use super::member::{Member, POLL_INTERVAL};
+use super::machine::{Adapter, RaftMachine};
+use super::member::{POLL_INTERVAL, RaftMember};
 use super::members::finish_changes;
 use super::moves::follow_moves;
-use super::network::Network;
-use super::observer::Observer;
+use super::network::RaftTransport;
+use super::observer::RaftObserver;
 use super::pings::connect_to_members;
 use super::random;
-use super::service::Service;
-use super::store::Store;
+use super::service::RaftService;
+use super::store::RaftStore;
 use super::thread::RaftThread;
 use super::timing::{Timeouts, Timing};
 use super::view::keep_view;
-use super::wire::{Dialer, Handshake, Setting};
+use super::wire::{PeerHandshake, RaftDialer, Setting};
 
 const PURGE_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -68,14 +69,14 @@ fn raft_config(name: &str, timing: &Timing) -> openraft::Config {
     }
 }
 
-pub(crate) struct Options {
+pub(crate) struct RaftOptions {
     pub(crate) name: String,
     /// The nodes of a new group, sorted. Later they only serve to find nodes that have moved.
     pub(crate) peers: Vec<String>,
     /// This node's own address, if it is known.
     pub(crate) address: Option<String>,
     pub(crate) timeouts: Timeouts,
-    pub(crate) handshake: Arc<dyn Handshake>,
+    pub(crate) handshake: Arc<dyn PeerHandshake>,
     pub(crate) settings: Vec<Setting>,
     pub(crate) advice: &'static Advice,
 }
@@ -96,25 +97,25 @@ impl From<io::Error> for OpenError {
 }
 
 /// A node's open log, before it takes part in its group.
-pub(crate) struct Stored {
-    log: Arc<Log>,
-    last: Option<Position>,
-    runs: Runs,
-    observer: Arc<dyn Observer>,
+pub(crate) struct OpenedLog {
+    log: Arc<RaftLog>,
+    last: Option<LogPosition>,
+    runs: RunHistory,
+    observer: Arc<dyn RaftObserver>,
     thread: RaftThread,
 }
 
-impl Stored {
+impl OpenedLog {
     /// Blocks.
     pub(crate) fn new(
-        directory: Directory,
-        database: Database,
-        observer: Arc<dyn Observer>,
+        directory: DataDirectory,
+        database: LogDatabase,
+        observer: Arc<dyn RaftObserver>,
     ) -> io::Result<Self> {
         Ok(Self {
             last: database.last,
             runs: database.runs.clone(),
-            log: Arc::new(Log::start(
+            log: Arc::new(RaftLog::start(
                 directory,
                 database,
                 None,
@@ -126,11 +127,11 @@ impl Stored {
     }
 
     /// Starts Raft. The current runtime becomes that of the service.
-    pub(crate) async fn start<M: Machine + 'static>(
+    pub(crate) async fn start<M: RaftMachine + 'static>(
         self,
-        options: Options,
-        machine: impl FnOnce(&Store) -> M,
-    ) -> Result<(Member, Arc<M>, Running), OpenError> {
+        options: RaftOptions,
+        machine: impl FnOnce(&RaftStore) -> M,
+    ) -> Result<(RaftMember, Arc<M>, Running), OpenError> {
         let Self {
             log,
             last,
@@ -139,16 +140,16 @@ impl Stored {
             thread,
         } = self;
         let (node, last) = identify(&options, &log, last).await?;
-        let store = Store::new(Arc::clone(&log), last);
+        let store = RaftStore::new(Arc::clone(&log), last);
         let machine = Arc::new(machine(&store));
         let adapter = Adapter::new(machine.clone(), Arc::clone(&log))?;
         let history = spawn_blocking({
             let (store, observer) = (store.clone(), Arc::clone(&observer));
-            move || History::open(node, store, runs, observer, options.advice)
+            move || PeerHistory::open(node, store, runs, observer, options.advice)
         });
         let history = Arc::new(history.await.map_err(io::Error::from)??);
         let timing = Arc::new(Timing::new(options.timeouts, Arc::clone(&log)));
-        let dialer = Dialer {
+        let dialer = RaftDialer {
             group: options.name.clone(),
             handshake: options.handshake,
             settings: options.settings,
@@ -157,7 +158,7 @@ impl Stored {
             process: random(),
         };
         let contacts = Arc::<Contacts>::default();
-        let links = Links::new(
+        let links = RaftLinks::new(
             node,
             dialer.clone(),
             Arc::clone(&contacts),
@@ -167,12 +168,12 @@ impl Stored {
         let raft = Raft::new(
             node,
             Arc::new(raft_config(&options.name, &timing)),
-            Network(Arc::clone(&links)),
+            RaftTransport(Arc::clone(&links)),
             store.clone(),
             adapter.clone(),
         );
         let raft = thread.runtime.spawn(raft).await.map_err(io::Error::from)?;
-        let member = Member {
+        let member = RaftMember {
             name: options.name,
             node,
             peers: options.peers,
@@ -217,10 +218,10 @@ impl Stored {
 /// without its entries could be a majority. Its other peers become members that have lost their
 /// disks, and have no vote.
 async fn identify(
-    options: &Options,
-    log: &Log,
-    mut last: Option<Position>,
-) -> Result<(u64, Option<Position>), OpenError> {
+    options: &RaftOptions,
+    log: &RaftLog,
+    mut last: Option<LogPosition>,
+) -> Result<(u64, Option<LogPosition>), OpenError> {
     match log.state().group {
         Some(group) if group.name == options.name => return Ok((group.node, last)),
         Some(group) => return Err(OpenError::OtherGroup(group.name)),
@@ -231,7 +232,7 @@ async fn identify(
     if let Some(position) = &mut last {
         let own = options.address.as_ref().ok_or(OpenError::NoAddress)?;
         let id = |address| if address == own { node } else { random() };
-        let members = Members {
+        let members = LoggedMembers {
             voters: vec![[node].into()],
             addresses: (options.peers.iter())
                 .map(|address| (id(address), address.clone()))
@@ -239,9 +240,9 @@ async fn identify(
         };
         position.index += 1;
         founder = Some(node);
-        log.write(Write::Append(vec![Entry {
+        log.write(LogWrite::Append(vec![RaftEntry {
             position: *position,
-            content: Content::Members(members),
+            content: EntryContent::Members(members),
         }]))
         .await?;
     }
@@ -262,10 +263,10 @@ pub(crate) struct Running(RaftThread);
 impl Running {
     /// Takes part in the group. After `leave`, it hands the lead over, and goes on until `linger`
     /// is over too. It returns the failure of Raft, if there is one. A failure of the log ends it
-    /// too, and is the error of [`Log::close`].
+    /// too, and is the error of [`RaftLog::close`].
     pub(crate) async fn run(
         &self,
-        member: Arc<dyn Service>,
+        member: Arc<dyn RaftService>,
         leave: impl Future,
         linger: impl Future,
     ) -> Option<String> {
@@ -290,30 +291,30 @@ impl Running {
     }
 
     /// Close the log first: Raft may be waiting for a full disk.
-    pub(crate) async fn stop(self, member: &Member) {
+    pub(crate) async fn stop(self, member: &RaftMember) {
         let _ = member.raft.shutdown().await;
         let _ = spawn_blocking(move || drop(self)).await;
     }
 }
 
 /// Passes the capacity on to the service, until the log ends.
-async fn follow_capacity(member: &dyn Service) {
+async fn follow_capacity(member: &dyn RaftService) {
     let mut own = member.log.capacity.clone();
     while !matches!(timeout(POLL_INTERVAL, own.changed()).await, Ok(Err(_))) {
         let capacity = member.capacity();
-        let is_refusing = member.on_capacity(capacity) || matches!(capacity, Capacity::None(_));
+        let is_refusing = member.on_capacity(capacity) || matches!(capacity, LogCapacity::None(_));
         member.is_refusing.store(is_refusing, Ordering::Relaxed);
     }
 }
 
-async fn maintain(member: &dyn Service, leave: impl Future) {
+async fn maintain(member: &dyn RaftService, leave: impl Future) {
     let compact = async {
         loop {
             let rewritten = member.adapter.rewritten.notified();
             if timeout(PURGE_INTERVAL, rewritten).await.is_ok() {
                 let _ = member.raft.trigger().snapshot().await;
             }
-            if *member.log.capacity.borrow() != Capacity::Plenty {
+            if *member.log.capacity.borrow() != LogCapacity::Plenty {
                 // Raft keeps some entries for slow followers, and they may be all that fills the
                 // disk.
                 let metrics = member.metrics();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::ServerState;
 use serde::{Deserialize, Serialize};
 
-use super::member::Member;
+use super::member::RaftMember;
 
 /// The state of a group, as one member sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -94,7 +94,7 @@ fn next(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index + 1)
 }
 
-impl Member {
+impl RaftMember {
     pub(crate) fn status(&self) -> Status {
         let metrics = self.metrics();
         let leader = self.leader.borrow().clone();

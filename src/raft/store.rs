@@ -12,7 +12,7 @@ use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{LogState, RaftLogReader};
 use parking_lot::Mutex;
 
-use super::log::{Entry, Log, Position, Write};
+use super::log::{LogPosition, LogWrite, RaftEntry, RaftLog};
 use super::types::{Types, from_stored, from_vote, log_id, position, to_stored, to_vote};
 
 const CACHE_SIZE: usize = 8 << 20;
@@ -20,22 +20,22 @@ const CACHE_SIZE: usize = 8 << 20;
 pub(crate) const READ_SIZE: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Store {
-    pub(crate) log: Arc<Log>,
+pub(crate) struct RaftStore {
+    pub(crate) log: Arc<RaftLog>,
     cache: Arc<Mutex<Cache>>,
 }
 
 #[derive(Debug, Default)]
 struct Cache {
     /// The latest entries of the log, up to the last one.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<RaftEntry>,
     size: usize,
-    last: Option<Position>,
+    last: Option<LogPosition>,
     is_saving_vote: bool,
 }
 
 impl Cache {
-    fn drop_first_while(&mut self, is_dropped: impl Fn(&Entry, usize) -> bool) {
+    fn drop_first_while(&mut self, is_dropped: impl Fn(&RaftEntry, usize) -> bool) {
         while let Some(first) = self
             .entries
             .front()
@@ -47,8 +47,8 @@ impl Cache {
     }
 }
 
-impl Store {
-    pub(super) fn new(log: Arc<Log>, last: Option<Position>) -> Self {
+impl RaftStore {
+    pub(super) fn new(log: Arc<RaftLog>, last: Option<LogPosition>) -> Self {
         Self {
             log,
             cache: Arc::new(Mutex::new(Cache {
@@ -59,7 +59,7 @@ impl Store {
     }
 
     /// The position of the last entry, which may not be synced yet.
-    pub(crate) fn last(&self) -> Option<Position> {
+    pub(crate) fn last(&self) -> Option<LogPosition> {
         self.cache.lock().last
     }
 
@@ -68,7 +68,7 @@ impl Store {
     }
 
     /// The first entries of the range, up to about `size` bytes.
-    pub(crate) async fn read(&self, range: Range<u64>, size: usize) -> io::Result<Vec<Entry>> {
+    pub(crate) async fn read(&self, range: Range<u64>, size: usize) -> io::Result<Vec<RaftEntry>> {
         let from_disk = {
             let cache = self.cache.lock();
             if let Some(skipped) = cache
@@ -80,7 +80,7 @@ impl Store {
                     .entries
                     .range(cache.entries.len().min(skipped as usize)..);
                 let mut sum = 0;
-                let fits = |entry: &&Entry| {
+                let fits = |entry: &&RaftEntry| {
                     let fits = sum < size && entry.position.index < range.end;
                     sum += entry.size();
                     fits
@@ -93,7 +93,7 @@ impl Store {
     }
 }
 
-impl RaftLogReader<Types> for Store {
+impl RaftLogReader<Types> for RaftStore {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<EntryOf<Types>>>
     where
         R: RangeBounds<u64> + Clone + Debug + Send,
@@ -132,7 +132,7 @@ impl RaftLogReader<Types> for Store {
     }
 }
 
-impl RaftLogStorage<Types> for Store {
+impl RaftLogStorage<Types> for RaftStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
@@ -168,10 +168,10 @@ impl RaftLogStorage<Types> for Store {
         let entries: Vec<_> = entries.into_iter().map(to_stored).collect();
         let mut cache = self.cache.lock();
         cache.last = entries.last().map(|entry| entry.position).or(cache.last);
-        cache.size += entries.iter().map(Entry::size).sum::<usize>();
+        cache.size += entries.iter().map(RaftEntry::size).sum::<usize>();
         cache.entries.extend(entries.iter().cloned());
         cache.drop_first_while(|_, size| size > CACHE_SIZE);
-        self.log.submit(Write::Append(entries), |result| {
+        self.log.submit(LogWrite::Append(entries), |result| {
             callback.io_completed(result);
         });
         Ok(())
@@ -181,14 +181,14 @@ impl RaftLogStorage<Types> for Store {
     async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
         let mut cache = self.cache.lock();
         let last = last.map(position);
-        let index = |position: Option<Position>| position.map(|position| position.index);
+        let index = |position: Option<LogPosition>| position.map(|position| position.index);
         if index(last) < index(cache.last) {
             cache
                 .entries
                 .retain(|entry| Some(entry.position.index) <= index(last));
-            cache.size = cache.entries.iter().map(Entry::size).sum();
+            cache.size = cache.entries.iter().map(RaftEntry::size).sum();
             cache.last = last;
-            drop(self.log.write(Write::TruncateAfter(last)));
+            drop(self.log.write(LogWrite::TruncateAfter(last)));
         }
         Ok(())
     }

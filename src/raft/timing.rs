@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::log::Log;
+use super::log::RaftLog;
 
 /// A disk that takes longer is stuck, not slow.
 const SLOWEST_SYNC: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ impl Default for Timeouts {
 
 /// The delays of the slowest node that is online.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Delays {
+pub(crate) struct PeerDelays {
     pub(crate) round_trip: Duration,
     pub(crate) sync: Duration,
 }
@@ -55,15 +55,15 @@ pub(crate) struct Delays {
 #[derive(Debug)]
 pub(crate) struct Timing {
     options: Timeouts,
-    log: Arc<Log>,
+    log: Arc<RaftLog>,
     /// `None` until a node has answered a ping.
-    measured: Mutex<Option<Delays>>,
+    measured: Mutex<Option<PeerDelays>>,
     /// The time that the last TCP handshake took. It is the round trip until a ping is answered.
     handshake: Mutex<Duration>,
 }
 
 impl Timing {
-    pub(crate) fn new(options: Timeouts, log: Arc<Log>) -> Self {
+    pub(crate) fn new(options: Timeouts, log: Arc<RaftLog>) -> Self {
         Self {
             options,
             log,
@@ -72,7 +72,7 @@ impl Timing {
         }
     }
 
-    pub(crate) fn set(&self, delays: Delays) {
+    pub(crate) fn set(&self, delays: PeerDelays) {
         *self.measured.lock() = Some(delays);
     }
 
@@ -81,12 +81,12 @@ impl Timing {
     }
 
     /// The delays of the peers, and of this node's own disk.
-    pub(crate) fn delays(&self) -> Delays {
-        let peers = self.measured.lock().unwrap_or_else(|| Delays {
+    pub(crate) fn delays(&self) -> PeerDelays {
+        let peers = self.measured.lock().unwrap_or_else(|| PeerDelays {
             round_trip: *self.handshake.lock(),
             sync: Duration::ZERO,
         });
-        Delays {
+        PeerDelays {
             round_trip: peers.round_trip.min(2 * self.options.election),
             sync: peers.sync.max(self.log.write_time()).min(SLOWEST_SYNC),
         }

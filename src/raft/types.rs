@@ -7,38 +7,38 @@ use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, StoredMembe
 use openraft::{BasicNode, EntryPayload, LogId, Membership, SnapshotMeta, StoredMembership};
 use serde::{Deserialize, Serialize};
 
-use super::log::{Base, Content, Entry, Members, Position, Vote};
+use super::log::{EntryContent, LogBase, LogPosition, LoggedMembers, RaftEntry, Vote};
 
 openraft::declare_raft_types!(
     pub(crate) Types:
-        D = Batch,
+        D = RaftBatch,
         R = (),
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
 );
 
 /// An empty batch has no effect, and no header.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Batch(pub(super) Bytes);
+pub(crate) struct RaftBatch(pub(super) Bytes);
 
 /// Omits the bytes: the value of a lock must not get into log messages.
-impl fmt::Debug for Batch {
+impl fmt::Debug for RaftBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "a batch of {} bytes", self.0.len())
     }
 }
 
-impl fmt::Display for Batch {
+impl fmt::Display for RaftBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
 }
 
-pub(super) fn log_id(position: Position) -> LogIdOf<Types> {
+pub(super) fn log_id(position: LogPosition) -> LogIdOf<Types> {
     LogId::new_term_index(position.term, position.index)
 }
 
-pub(super) fn position(id: LogIdOf<Types>) -> Position {
-    Position {
+pub(super) fn position(id: LogIdOf<Types>) -> LogPosition {
+    LogPosition {
         term: id.leader_id.term,
         index: id.index,
     }
@@ -59,8 +59,8 @@ pub(super) fn from_vote(vote: Vote) -> VoteOf<Types> {
     }
 }
 
-fn members(membership: &Membership<u64, BasicNode>) -> Members {
-    Members {
+fn members(membership: &Membership<u64, BasicNode>) -> LoggedMembers {
+    LoggedMembers {
         voters: membership.get_joint_config().clone(),
         addresses: membership
             .nodes()
@@ -69,8 +69,8 @@ fn members(membership: &Membership<u64, BasicNode>) -> Members {
     }
 }
 
-fn membership(members: Members) -> io::Result<Membership<u64, BasicNode>> {
-    if members == Members::default() {
+fn membership(members: LoggedMembers) -> io::Result<Membership<u64, BasicNode>> {
+    if members == LoggedMembers::default() {
         return Ok(Membership::default());
     }
     let nodes = members
@@ -84,23 +84,23 @@ fn membership(members: Members) -> io::Result<Membership<u64, BasicNode>> {
     .map_err(io::Error::other)
 }
 
-pub(super) fn to_stored(entry: EntryOf<Types>) -> Entry {
+pub(super) fn to_stored(entry: EntryOf<Types>) -> RaftEntry {
     let content = match entry.payload {
-        EntryPayload::Normal(Batch(bytes)) if !bytes.is_empty() => Content::Batch(bytes),
-        EntryPayload::Normal(_) | EntryPayload::Blank => Content::Blank,
-        EntryPayload::Membership(membership) => Content::Members(members(&membership)),
+        EntryPayload::Normal(RaftBatch(bytes)) if !bytes.is_empty() => EntryContent::Batch(bytes),
+        EntryPayload::Normal(_) | EntryPayload::Blank => EntryContent::Blank,
+        EntryPayload::Membership(membership) => EntryContent::Members(members(&membership)),
     };
-    Entry {
+    RaftEntry {
         position: position(entry.log_id),
         content,
     }
 }
 
-pub(super) fn from_stored(entry: Entry) -> io::Result<EntryOf<Types>> {
+pub(super) fn from_stored(entry: RaftEntry) -> io::Result<EntryOf<Types>> {
     let payload = match entry.content {
-        Content::Blank => EntryPayload::Blank,
-        Content::Batch(bytes) => EntryPayload::Normal(Batch(bytes)),
-        Content::Members(members) => EntryPayload::Membership(membership(members)?),
+        EntryContent::Blank => EntryPayload::Blank,
+        EntryContent::Batch(bytes) => EntryPayload::Normal(RaftBatch(bytes)),
+        EntryContent::Members(members) => EntryPayload::Membership(membership(members)?),
     };
     Ok(openraft::Entry {
         log_id: log_id(entry.position),
@@ -109,8 +109,8 @@ pub(super) fn from_stored(entry: Entry) -> io::Result<EntryOf<Types>> {
 }
 
 /// A snapshot has no data (`machine.rs`).
-pub(super) fn to_snapshot(base: Option<Base>) -> io::Result<SnapshotMetaOf<Types>> {
-    let Some(Base {
+pub(super) fn to_snapshot(base: Option<LogBase>) -> io::Result<SnapshotMetaOf<Types>> {
+    let Some(LogBase {
         position,
         members: (at, members),
     }) = base
@@ -127,22 +127,24 @@ pub(super) fn to_snapshot(base: Option<Base>) -> io::Result<SnapshotMetaOf<Types
     })
 }
 
-pub(super) fn from_snapshot(snapshot: &SnapshotMetaOf<Types>) -> Option<Base> {
-    Some(Base {
+pub(super) fn from_snapshot(snapshot: &SnapshotMetaOf<Types>) -> Option<LogBase> {
+    Some(LogBase {
         position: position(snapshot.last_log_id?),
         members: stored_members(&snapshot.last_membership),
     })
 }
 
 /// The members, and the entry that has them.
-pub(super) fn stored_members(stored: &StoredMembershipOf<Types>) -> (Option<Position>, Members) {
+pub(super) fn stored_members(
+    stored: &StoredMembershipOf<Types>,
+) -> (Option<LogPosition>, LoggedMembers) {
     (stored.log_id().map(position), members(stored.membership()))
 }
 
 /// The bytes of the entry's batch.
 pub(super) fn size(entry: &EntryOf<Types>) -> usize {
     match &entry.payload {
-        EntryPayload::Normal(Batch(bytes)) => bytes.len(),
+        EntryPayload::Normal(RaftBatch(bytes)) => bytes.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
 }

@@ -7,18 +7,18 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::{Instant, timeout};
 
-use super::member::{Leader, POLL_INTERVAL};
-use super::service::Service;
+use super::member::{KnownLeader, POLL_INTERVAL};
+use super::service::RaftService;
 use super::types::Types;
 
 /// Runs until `openraft` stops, and returns the cause.
-pub(super) async fn keep_view(member: &dyn Service) -> String {
+pub(super) async fn keep_view(member: &dyn RaftService) -> String {
     let mut changes = member.raft.server_metrics();
-    let mut view = View {
+    let mut view = ViewUpdater {
         member,
         led_term: 0,
         elected: Instant::now(),
-        progress: Progress::default(),
+        progress: FollowerLag::default(),
     };
     loop {
         let has_stopped = tokio::select! {
@@ -35,15 +35,15 @@ pub(super) async fn keep_view(member: &dyn Service) -> String {
     }
 }
 
-struct View<'g> {
-    member: &'g dyn Service,
+struct ViewUpdater<'g> {
+    member: &'g dyn RaftService,
     /// The last Raft term in which this node was elected, and when.
     led_term: u64,
     elected: Instant,
-    progress: Progress,
+    progress: FollowerLag,
 }
 
-impl View<'_> {
+impl ViewUpdater<'_> {
     fn review(&mut self, metrics: &RaftMetrics<Types>) {
         let member = self.member;
         if metrics.state == ServerState::Leader && self.led_term != metrics.current_term {
@@ -74,7 +74,7 @@ impl View<'_> {
     }
 
     /// The leader, if this node is in contact with it, or leads a majority.
-    fn leader(&self, metrics: &RaftMetrics<Types>) -> Option<Leader> {
+    fn leader(&self, metrics: &RaftMetrics<Types>) -> Option<KnownLeader> {
         let member = self.member;
         let members = &metrics.membership_config;
         let silence = match metrics.state {
@@ -88,7 +88,7 @@ impl View<'_> {
         let node = metrics
             .current_leader
             .filter(|_| silence < member.timing.contact())?;
-        Some(Leader {
+        Some(KnownLeader {
             node,
             term: metrics.current_term,
             address: members.get_node(&node)?.addr.clone(),
@@ -98,7 +98,7 @@ impl View<'_> {
 
 /// How far a follower is behind, in time. Under load it always lacks the latest entries.
 #[derive(Default)]
-struct Progress {
+struct FollowerLag {
     /// A number of committed entries that the follower has yet to apply, and when it learned that
     /// number.
     target: Option<(u64, Instant)>,
@@ -106,7 +106,7 @@ struct Progress {
     reached: Option<Instant>,
 }
 
-impl Progress {
+impl FollowerLag {
     /// Returns `reached`.
     fn update(&mut self, applied: u64, committed: u64) -> Option<Instant> {
         let present = (committed > 0).then(|| (committed, Instant::now()));

@@ -1,9 +1,9 @@
 //! The protocol between nodes. They connect to the port of the clients.
 //!
-//! After the [`PREAMBLE`] comes a [`Handshake`]. A message is its length in 4 bytes, and postcard.
-//! The first is a [`Hello`], and its answer is a [`Description`] or the reason for a refusal. Each
-//! of the two ends with an [`Introduction`]. A heartbeat and its answer end with the node's
-//! [gossip](History::gossip).
+//! After the [`PREAMBLE`] comes a [`PeerHandshake`]. A message is its length in 4 bytes, and
+//! postcard. The first is a [`Hello`], and its answer is a [`Description`] or the reason for a
+//! refusal. Each of the two ends with an [`Introduction`]. A heartbeat and its answer end with the
+//! node's [gossip](PeerHistory::gossip).
 
 use std::io;
 use std::sync::Arc;
@@ -17,16 +17,16 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use super::history::{Greeting, History};
+use super::history::{Greeting, PeerHistory};
 use super::timing::{Timing, within};
-use crate::secret::tls::stream::Stream;
+use crate::secret::tls::stream::PeerStream;
 
 /// A byte with which no request of a client begins, and the version of this protocol. Nodes of
 /// different versions refuse each other.
 pub(crate) const PREAMBLE: [u8; 2] = [0xf7, 3];
 
 /// How two nodes prove that they belong together.
-pub(crate) trait Handshake: Send + Sync {
+pub(crate) trait PeerHandshake: Send + Sync {
     fn connect<'a>(&'a self, address: &'a str, socket: TcpStream) -> Shaken<'a>;
 
     fn accept(&self, socket: TcpStream) -> Shaken<'_>;
@@ -35,7 +35,7 @@ pub(crate) trait Handshake: Send + Sync {
     fn explain(&self, error: io::Error) -> io::Error;
 }
 
-pub(crate) type Shaken<'a> = BoxFuture<'a, io::Result<Box<dyn Stream>>>;
+pub(crate) type Shaken<'a> = BoxFuture<'a, io::Result<Box<dyn PeerStream>>>;
 
 /// An option in which all nodes have to agree.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,17 +59,17 @@ pub(super) fn check_settings(own: &[Setting], other: &[Setting]) -> Result<(), S
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) enum Purpose {
+pub(super) enum DialPurpose {
     /// The caller only wants the [`Description`].
     Describe,
-    /// [Calls](super::call::Call) for that node, or the pipes that the introduction asks for.
+    /// [Calls](super::call::RaftCall) for that node, or the pipes that the introduction asks for.
     Raft(u64),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Hello {
     pub(super) group: String,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: DialPurpose,
     pub(super) founder: Option<u64>,
     pub(super) settings: Vec<Setting>,
 }
@@ -128,17 +128,17 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 
 /// Connects to other nodes.
 #[derive(Clone)]
-pub(super) struct Dialer {
+pub(super) struct RaftDialer {
     pub(super) group: String,
-    pub(super) handshake: Arc<dyn Handshake>,
+    pub(super) handshake: Arc<dyn PeerHandshake>,
     pub(super) settings: Vec<Setting>,
-    pub(super) history: Arc<History>,
+    pub(super) history: Arc<PeerHistory>,
     pub(super) timing: Arc<Timing>,
     /// A random ID, which distinguishes this process from one with a copy of its directory.
     pub(super) process: u64,
 }
 
-impl Dialer {
+impl RaftDialer {
     pub(super) fn introduction(&self, pipes_of: Option<u64>) -> Introduction {
         Introduction {
             greeting: self.history.greeting(),
@@ -148,15 +148,15 @@ impl Dialer {
     }
 
     pub(super) async fn describe(&self, address: &str) -> io::Result<Description> {
-        Ok(self.connect(address, Purpose::Describe).await?.1)
+        Ok(self.connect(address, DialPurpose::Describe).await?.1)
     }
 
     /// The error names the address.
     pub(super) async fn connect(
         &self,
         address: &str,
-        purpose: Purpose,
-    ) -> io::Result<(Box<dyn Stream>, Description)> {
+        purpose: DialPurpose,
+    ) -> io::Result<(Box<dyn PeerStream>, Description)> {
         let (stream, peer, _) = self.connect_in_time(address, purpose, None).await?;
         Ok((stream, peer))
     }
@@ -166,8 +166,8 @@ impl Dialer {
         &self,
         address: &str,
         node: u64,
-    ) -> io::Result<(Box<dyn Stream>, String)> {
-        let connected = self.connect_in_time(address, Purpose::Raft(node), Some(self.process));
+    ) -> io::Result<(Box<dyn PeerStream>, String)> {
+        let connected = self.connect_in_time(address, DialPurpose::Raft(node), Some(self.process));
         connected
             .await
             .map(|(stream, _, version)| (stream, version))
@@ -176,9 +176,9 @@ impl Dialer {
     async fn connect_in_time(
         &self,
         address: &str,
-        purpose: Purpose,
+        purpose: DialPurpose,
         pipes_of: Option<u64>,
-    ) -> io::Result<(Box<dyn Stream>, Description, String)> {
+    ) -> io::Result<(Box<dyn PeerStream>, Description, String)> {
         let connect = async {
             let mut stream = self.open(address).await?;
             let hello = Hello {
@@ -203,7 +203,7 @@ impl Dialer {
         connected.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
     }
 
-    async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>> {
+    async fn open(&self, address: &str) -> io::Result<Box<dyn PeerStream>> {
         let addresses = resolve(address).await?;
         let start = Instant::now();
         let mut stream = TcpStream::connect(&addresses[..]).await?;

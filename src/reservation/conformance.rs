@@ -104,12 +104,12 @@ pub fn run<R: Reservation>(
     blocks_rise_through_crashes(options, open)?;
     blocks_of_many_clients_never_overlap(options, open)?;
     match options.clients {
-        Clients::Shared => without_authority_it_is_for_ever(options, open)?,
-        Clients::OneAtATime => {
+        ClientsPerShard::Shared => without_authority_it_is_for_ever(options, open)?,
+        ClientsPerShard::OneAtATime => {
             without_authority_it_is_for_ever(options, open)?;
             a_second_client_is_refused(options, open)?;
         }
-        Clients::Elected { .. } => {
+        ClientsPerShard::Elected { .. } => {
             a_contender_is_handed_nothing(options, open)?;
             patience_is_kept_to(options, open)?;
             authority_passes_on_after_resigning(options, open)?;
@@ -135,7 +135,7 @@ pub fn run<R: Reservation>(
 /// ```
 #[derive(Clone, Debug)]
 pub struct Options {
-    clients: Clients,
+    clients: ClientsPerShard,
     threads: usize,
     rounds: usize,
     real_time: bool,
@@ -144,14 +144,14 @@ pub struct Options {
 
 /// How many clients a shard can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Clients {
+enum ClientsPerShard {
     Shared,
     OneAtATime,
     Elected { term: Duration },
 }
 
 impl Options {
-    const fn new(clients: Clients) -> Self {
+    const fn new(clients: ClientsPerShard) -> Self {
         Self {
             clients,
             threads: 4,
@@ -169,7 +169,7 @@ impl Options {
     /// ```
     #[must_use]
     pub const fn shared() -> Self {
-        Self::new(Clients::Shared)
+        Self::new(ClientsPerShard::Shared)
     }
 
     /// A backend that can be opened once at a time, and answers `Held` to all other clients: a
@@ -180,7 +180,7 @@ impl Options {
     /// ```
     #[must_use]
     pub const fn one_at_a_time() -> Self {
-        Self::new(Clients::OneAtATime)
+        Self::new(ClientsPerShard::OneAtATime)
     }
 
     /// A backend with authority for a term, which is the longest that [`Reservation::keep_alive`]
@@ -195,7 +195,7 @@ impl Options {
     /// ```
     #[must_use]
     pub const fn elected(term: Duration) -> Self {
-        Self::new(Clients::Elected { term })
+        Self::new(ClientsPerShard::Elected { term })
     }
 
     /// How many threads open clients at once; 4 by default.
@@ -253,8 +253,8 @@ impl Options {
     /// How long an authority lasts, if there is such a thing.
     const fn term(&self) -> Option<Duration> {
         match self.clients {
-            Clients::Elected { term } => Some(term),
-            Clients::Shared | Clients::OneAtATime => None,
+            ClientsPerShard::Elected { term } => Some(term),
+            ClientsPerShard::Shared | ClientsPerShard::OneAtATime => None,
         }
     }
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use etcd_client::ConnectOptions;
 
-use self::store_client::{State, StoreClient};
-use super::remote::etcd::{Connection, Servers, version};
-use super::remote::password::Password;
-use super::remote::retry::Retry;
-use super::remote::{Candidate, backend, block_on, check_name, open};
+use self::store_client::{EtcdAnswers, EtcdCandidate};
+use super::remote::etcd::{EtcdConnection, EtcdServers, version};
+use super::remote::password::StorePassword;
+use super::remote::retry::Retrying;
+use super::remote::{CandidateOptions, backend, block_on, check_name, open};
 use super::{ConnectError, Reservation, ReservationError};
 
 /// etcd's leases have whole seconds, and its servers raise shorter ones to two with their default
@@ -82,7 +82,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// ```
 pub struct Etcd {
     /// Boxed, since an etcd client takes some kilobytes.
-    client: Box<StoreClient>,
+    client: Box<EtcdCandidate>,
 }
 
 impl Etcd {
@@ -99,8 +99,8 @@ impl Etcd {
         shard: impl Into<String>,
     ) -> EtcdOptions {
         EtcdOptions {
-            servers: Servers::new(endpoints),
-            candidate: Candidate::new(shard),
+            servers: EtcdServers::new(endpoints),
+            candidate: CandidateOptions::new(shard),
             prefix: "tenure".to_owned(),
             refuse_old_servers: true,
         }
@@ -152,8 +152,8 @@ impl Etcd {
 #[derive(Clone)]
 #[must_use = "options do nothing until they connect"]
 pub struct EtcdOptions {
-    servers: Servers,
-    candidate: Candidate,
+    servers: EtcdServers,
+    candidate: CandidateOptions,
     prefix: String,
     refuse_old_servers: bool,
 }
@@ -172,7 +172,7 @@ impl EtcdOptions {
     /// Logs in as that user, and again when the server's token has expired. Errors and `Debug`
     /// never show the password.
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.servers.user = Some((name.into(), Password::fixed(password.into())));
+        self.servers.user = Some((name.into(), StorePassword::fixed(password.into())));
         self
     }
 
@@ -185,7 +185,7 @@ impl EtcdOptions {
         name: impl Into<String>,
         file: impl AsRef<Path>,
     ) -> Self {
-        self.servers.user = Some((name.into(), Password::file(file.as_ref())));
+        self.servers.user = Some((name.into(), StorePassword::file(file.as_ref())));
         self
     }
 
@@ -237,7 +237,7 @@ impl EtcdOptions {
         let refuse_old_servers = self.refuse_old_servers;
         let mut client = Box::new(open(self.client()?)?);
         if refuse_old_servers {
-            let ask = async |client: &mut StoreClient| client.connection.old_server().await;
+            let ask = async |client: &mut EtcdCandidate| client.connection.old_server().await;
             if let Some(error) = block_on(|| client.retry(ask))? {
                 return Err(error);
             }
@@ -245,16 +245,16 @@ impl EtcdOptions {
         Ok(Etcd { client })
     }
 
-    fn client(self) -> Result<StoreClient, ConnectError> {
+    fn client(self) -> Result<EtcdCandidate, ConnectError> {
         let candidate = self.candidate;
         candidate.check(SHORTEST_TERM, SECOND)?;
         check_name("prefix", &self.prefix)?;
-        Ok(StoreClient {
-            connection: Connection::new(self.servers.checked()?, candidate.timeout()),
+        Ok(EtcdCandidate {
+            connection: EtcdConnection::new(self.servers.checked()?, candidate.timeout()),
             leader: format!("{}/{}/leader", self.prefix, candidate.shard),
             mark: format!("{}/{}/mark", self.prefix, candidate.shard),
             candidate,
-            state: State::default(),
+            state: EtcdAnswers::default(),
         })
     }
 }

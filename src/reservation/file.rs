@@ -19,9 +19,9 @@ use std::io;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
-use self::disk::{Disk, System, beside, directory_of};
-use self::lock::Lock;
-use self::store::{Store, failed, storage};
+use self::disk::{FileSteps, System, beside, directory_of};
+use self::lock::FileLock;
+use self::store::{MarkFile, failed, storage};
 use super::{Block, Reservation, ReservationError};
 use crate::types::FencingToken;
 
@@ -87,8 +87,8 @@ use crate::types::FencingToken;
 /// ```
 #[derive(Debug)]
 pub struct File {
-    store: Store<System>,
-    lock: Lock,
+    store: MarkFile<System>,
+    lock: FileLock,
 }
 
 impl File {
@@ -221,13 +221,13 @@ impl FileOptions {
     pub fn open(&self, path: impl AsRef<Path>) -> Result<File, ReservationError> {
         let path = path.as_ref();
         let path = resolve(path).map_err(|error| failed("open", path, &error))?;
-        let mut lock = Lock::acquire(beside(&path, ".lock"))?;
+        let mut lock = FileLock::acquire(beside(&path, ".lock"))?;
         let first = match (self.create, lock.is_used()) {
             (true, false) => Ok(self.above),
             (true, true) => Err("is not there, but it was, as its lock file says"),
             (false, _) => Err("is not there, and is not to be created"),
         };
-        let mut store = Store::open(System, path.clone(), first)?;
+        let mut store = MarkFile::open(System, path.clone(), first)?;
         store.raise(self.above)?;
         // The high-water mark may be one that was never synced, and neither step writes if it is
         // high enough.

@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::{Config, Socket};
 
-use self::statements::Statements;
-use self::store_client::{State, StoreClient};
-use super::remote::postgres::{Connection, Purpose, Servers, quoted};
-use super::remote::{Candidate, backend, open};
+use self::statements::ReservationSql;
+use self::store_client::{PostgresAnswers, PostgresCandidate};
+use super::remote::postgres::{ConnectionPurpose, PostgresConnection, PostgresServers, quoted};
+use super::remote::{CandidateOptions, backend, open};
 use super::{ConnectError, Reservation, ReservationError};
 
 const SHORTEST_TERM: Duration = Duration::from_millis(100);
@@ -79,7 +79,7 @@ const TABLE: &str = "tenure_reservations";
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Postgres {
-    client: StoreClient,
+    client: PostgresCandidate,
 }
 
 impl Postgres {
@@ -109,8 +109,8 @@ impl Postgres {
     /// A shard is a name of 1 to 512 bytes without control characters.
     pub fn options(config: Config, shard: impl Into<String>) -> PostgresOptions {
         PostgresOptions {
-            servers: Servers::new(config),
-            candidate: Candidate::new(shard),
+            servers: PostgresServers::new(config),
+            candidate: CandidateOptions::new(shard),
             table: TABLE.to_owned(),
         }
     }
@@ -131,8 +131,8 @@ impl Postgres {
 #[derive(Clone)]
 #[must_use = "options do nothing until they connect"]
 pub struct PostgresOptions {
-    servers: Servers,
-    candidate: Candidate,
+    servers: PostgresServers,
+    candidate: CandidateOptions,
     table: String,
 }
 
@@ -211,21 +211,25 @@ impl PostgresOptions {
         self.connect()
     }
 
-    fn client(self) -> Result<StoreClient, ConnectError> {
+    fn client(self) -> Result<PostgresCandidate, ConnectError> {
         self.candidate.check(SHORTEST_TERM, MILLISECOND)?;
         let table = quoted(&self.table)?;
-        let statements = Statements::of(&table);
-        let purpose = Purpose {
+        let statements = ReservationSql::of(&table);
+        let purpose = ConnectionPurpose {
             table,
             advice: "have the table created by its owner, and grant SELECT, INSERT and UPDATE",
             topic: self.candidate.shard.clone(),
             allows_standby: true,
         };
-        Ok(StoreClient {
-            connection: Connection::new(self.servers.checked()?, purpose, self.candidate.timeout()),
+        Ok(PostgresCandidate {
+            connection: PostgresConnection::new(
+                self.servers.checked()?,
+                purpose,
+                self.candidate.timeout(),
+            ),
             statements,
             candidate: self.candidate,
-            state: State::default(),
+            state: PostgresAnswers::default(),
         })
     }
 }

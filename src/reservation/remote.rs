@@ -8,11 +8,11 @@
 //! # How to write another backend
 //!
 //! 1. **A client** is one candidate's connection and the answers that it has had. It
-//!    implements [`Remote`]: each method makes one attempt, and [`Retry::retry`] makes the further
-//!    ones.
-//! 2. **The options** have a field `candidate`, a [`Candidate`], beside those that only this
-//!    backend has. Their `connect` calls [`Candidate::check`], makes the client, and has [`open`]
-//!    connect it.
+//!    implements [`RemoteCandidate`]: each method makes one attempt, and [`Retrying::retry`] makes
+//!    the further ones.
+//! 2. **The options** have a field `candidate`, a [`CandidateOptions`], beside those that only this
+//!    backend has. Their `connect` calls [`CandidateOptions::check`], makes the client, and has
+//!    [`open`] connect it.
 //! 3. **The public type** has a field `client`. [`backend!`] makes a [`Reservation`] of it.
 //!    `reservation.rs` exports it with a feature of its own.
 //!
@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::retry::{Fault, Retry};
+use self::retry::{Fault, Retrying};
 pub(super) use self::runtime::block_on;
 #[cfg(any(feature = "etcd-tls", feature = "postgres-tls"))]
 pub use self::tls::{Tls, TlsError};
@@ -155,7 +155,7 @@ impl From<ReservationError> for ConnectError {
 
 /// The options that all backends have.
 #[derive(Clone, Debug)]
-pub(super) struct Candidate {
+pub(super) struct CandidateOptions {
     pub(super) shard: String,
     /// Other candidates see this name while this one holds the shard.
     pub(super) name: String,
@@ -164,7 +164,7 @@ pub(super) struct Candidate {
     pub(super) timeout: Option<Duration>,
 }
 
-impl Candidate {
+impl CandidateOptions {
     pub(super) fn new(shard: impl Into<String>) -> Self {
         Self {
             shard: shard.into(),
@@ -223,11 +223,11 @@ pub(crate) fn check_name(what: &'static str, name: &str) -> Result<(), ConnectEr
 /// One candidate's connection and the answers that it has had.
 ///
 /// Methods that return a [`Fault`] make one attempt.
-pub(super) trait Remote: Retry {
+pub(super) trait RemoteCandidate: Retrying {
     /// Reads the shard, so that an error shows when it is opened.
     async fn check(&mut self) -> Result<(), Fault>;
 
-    /// Waits up to `timeout` for the authority. Each step is a call of [`retry`](Retry::retry).
+    /// Waits up to `timeout` for the authority. Each step is a call of [`retry`](Retrying::retry).
     async fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError>;
 
     /// Says for how long the authority lasts, counted from when the call began.
@@ -239,13 +239,14 @@ pub(super) trait Remote: Retry {
 }
 
 /// Connects a client, and checks the shard.
-pub(super) fn open<R: Remote + Send>(mut client: R) -> Result<R, ReservationError> {
+pub(super) fn open<R: RemoteCandidate + Send>(mut client: R) -> Result<R, ReservationError> {
     block_on(|| client.retry(R::check))?;
     Ok(client)
 }
 
-/// Implements [`Reservation`](super::Reservation) for a type with a field `client`, a [`Remote`],
-/// and the setters for its options with a field `candidate`, a [`Candidate`].
+/// Implements [`Reservation`](super::Reservation) for a type with a field `client`, a
+/// [`RemoteCandidate`], and the setters for its options with a field `candidate`, a
+/// [`CandidateOptions`].
 ///
 /// The comments are added to the documentation of the two setters.
 macro_rules! backend {
@@ -257,8 +258,8 @@ macro_rules! backend {
             use std::num::NonZeroU64;
 
             use $crate::reservation::Block;
-            use $crate::reservation::remote::retry::Retry;
-            use $crate::reservation::remote::{Remote, block_on};
+            use $crate::reservation::remote::retry::Retrying;
+            use $crate::reservation::remote::{RemoteCandidate, block_on};
 
             impl $options {
                 /// For how long authority lasts, and so how long a dead holder keeps its shard: 10
@@ -295,19 +296,19 @@ macro_rules! backend {
                 }
 
                 fn keep_alive(&mut self) -> Result<Option<Duration>, ReservationError> {
-                    block_on(|| self.client.retry(Remote::keep_alive)).map(Some)
+                    block_on(|| self.client.retry(RemoteCandidate::keep_alive)).map(Some)
                 }
 
                 fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, ReservationError> {
                     block_on(|| {
-                        let attempt = async |client: &mut _| Remote::reserve(client, tokens).await;
+                        let attempt = async |client: &mut _| RemoteCandidate::reserve(client, tokens).await;
                         self.client.retry(attempt)
                     })
                 }
 
                 /// If no server is reached in time, the authority ends with its term.
                 fn resign(&mut self) {
-                    let _ = block_on(|| self.client.retry(Remote::resign));
+                    let _ = block_on(|| self.client.retry(RemoteCandidate::resign));
                 }
             }
         };

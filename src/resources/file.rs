@@ -30,7 +30,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::ResourceError;
-use crate::reservation::file::disk::{Disk, System, about, beside};
+use crate::reservation::file::disk::{FileSteps, System, about, beside};
 use crate::reservation::file::lock::uninterrupted;
 use crate::{FencingToken, StaleToken};
 
@@ -66,7 +66,7 @@ pub fn read(
     path: impl AsRef<Path>,
     token: FencingToken,
 ) -> Result<Option<Vec<u8>>, ResourceError<io::Error>> {
-    let locked = Locked::lock(path.as_ref()).map_err(ResourceError::Failed)?;
+    let locked = LockedFile::lock(path.as_ref()).map_err(ResourceError::Failed)?;
     let content = locked.content().map_err(ResourceError::Failed)?;
     let raised = with_fence_raised(content.as_deref(), token)
         .map_err(|error| error.map_failure(|error| about("use", &locked.path, &error)))?;
@@ -97,7 +97,7 @@ pub fn write(
     token: FencingToken,
     value: &[u8],
 ) -> Result<(), ResourceError<io::Error>> {
-    let locked = Locked::lock(path.as_ref()).map_err(ResourceError::Failed)?;
+    let locked = LockedFile::lock(path.as_ref()).map_err(ResourceError::Failed)?;
     let content = locked.content().map_err(ResourceError::Failed)?;
     admit(content.as_deref(), token)
         .map_err(|error| error.map_failure(|error| about("use", &locked.path, &error)))?;
@@ -107,7 +107,7 @@ pub fn write(
 }
 
 /// The content of a file or an object: its fence, and its value if it was ever written.
-type Parts<'c> = (FencingToken, Option<&'c [u8]>);
+type FenceAndValue<'c> = (FencingToken, Option<&'c [u8]>);
 
 /// Splits a file's or an object's content into its fence and its value, for readers without a
 /// token.
@@ -154,7 +154,7 @@ pub(super) fn join(token: FencingToken, value: Option<&[u8]>) -> Vec<u8> {
 pub(super) fn admit(
     content: Option<&[u8]>,
     token: FencingToken,
-) -> Result<Option<Parts<'_>>, ResourceError<io::Error>> {
+) -> Result<Option<FenceAndValue<'_>>, ResourceError<io::Error>> {
     let Some(content) = content else {
         return Ok(None);
     };
@@ -192,13 +192,13 @@ fn open_and_lock(path: &Path) -> io::Result<File> {
 }
 
 /// A file that no other writer changes until this is dropped.
-struct Locked {
+struct LockedFile {
     path: PathBuf,
     lock: File,
 }
 
 // `object_store`'s listings skip names that end like `#0` and `#1`.
-impl Locked {
+impl LockedFile {
     fn lock(path: &Path) -> io::Result<Self> {
         let path = without_links(path)?;
         let name = beside(&path, "#0");
@@ -221,7 +221,7 @@ impl Locked {
     }
 }
 
-impl Drop for Locked {
+impl Drop for LockedFile {
     /// Closing the file is not enough: a process that was forked meanwhile has a copy of it, and
     /// would keep the lock until it ends.
     fn drop(&mut self) {

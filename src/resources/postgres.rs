@@ -83,7 +83,7 @@ use tokio_postgres::{Error, GenericClient, Row};
 #[cfg(feature = "postgres")]
 use super::{ATTEMPTS, NotDurable, ResourceError, Unchanged, judge};
 #[cfg(feature = "postgres")]
-use crate::reservation::remote::postgres::borrowed::{Table, describe, probed};
+use crate::reservation::remote::postgres::borrowed::{TableFacts, describe, probed};
 #[cfg(feature = "postgres")]
 pub use crate::reservation::remote::postgres::commit::{DURABLE, drive};
 #[cfg(feature = "postgres")]
@@ -253,7 +253,7 @@ pub async fn read<V: FromSqlOwned>(
     let statement = format!("{}, {DURABLE}", probed(READ, "$2"));
     let same = confirmed(&probed(READ_SAME, "$2"));
     let (key_type, _) = types(client).await?;
-    let parameters: [Parameter<'_>; 2] = [(&key, key_type), (&token.as_i64(), Type::INT8)];
+    let parameters: [TypedParameter<'_>; 2] = [(&key, key_type), (&token.as_i64(), Type::INT8)];
     // Again, here and below, because of a row that is deleted between the two statements.
     for attempt in 0..ATTEMPTS {
         back_off(client, attempt).await?;
@@ -294,7 +294,7 @@ pub async fn write<V: ToSql + Sync>(
 ) -> Result<(), ResourceError<Error>> {
     let statement = format!("{} RETURNING {DURABLE}", probed(WRITE, "$2"));
     let (key_type, value_type) = types(client).await?;
-    let parameters: [Parameter<'_>; 3] = [
+    let parameters: [TypedParameter<'_>; 3] = [
         (&key, key_type),
         (&token.as_i64(), Type::INT8),
         (value, value_type),
@@ -352,7 +352,7 @@ pub async fn update<V: ToSql + Sync>(
 ) -> Result<bool, ResourceError<Error>> {
     let statement = format!("{} AND {DURABLE}", probed(UPDATE, "$2"));
     let (key_type, value_type) = types(client).await?;
-    let parameters: [Parameter<'_>; 3] = [
+    let parameters: [TypedParameter<'_>; 3] = [
         (&key, key_type),
         (&token.as_i64(), Type::INT8),
         (value, value_type),
@@ -407,7 +407,7 @@ pub fn stale(error: &Error) -> Option<StaleToken> {
 }
 
 #[cfg(feature = "postgres")]
-type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+type TypedParameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// The types of the key and the value.
 #[cfg(feature = "postgres")]
@@ -427,7 +427,7 @@ pub(crate) async fn durable_table<const N: usize>(
     name: &str,
     keys: [&str; N],
     value: &str,
-) -> Result<Result<Table<N>, NotDurable>, Error> {
+) -> Result<Result<TableFacts<N>, NotDurable>, Error> {
     let table = match describe(client, name, keys, value).await {
         Err(error) if is_fsync_off(&error) => return Ok(Err(NotDurable::FsyncOff)),
         table => table?,
@@ -462,7 +462,7 @@ async fn back_off(client: &impl GenericClient, attempt: u32) -> Result<(), Resou
 #[cfg(feature = "postgres")]
 async fn is_stored(
     client: &impl GenericClient,
-    parameters: &[Parameter<'_>; 3],
+    parameters: &[TypedParameter<'_>; 3],
 ) -> Result<bool, ResourceError<Error>> {
     let row = client
         .query_typed_opt(&confirmed(&probed(FIND_SAME, "$2")), parameters)
@@ -474,7 +474,7 @@ async fn is_stored(
 #[cfg(feature = "postgres")]
 async fn check_fence(
     client: &impl GenericClient,
-    parameters: &[Parameter<'_>],
+    parameters: &[TypedParameter<'_>],
     token: FencingToken,
 ) -> Result<Unchanged, ResourceError<Error>> {
     let row = client.query_typed_opt(HIGHEST, &parameters[..1]).await;

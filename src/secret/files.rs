@@ -19,8 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A device such as `/dev/urandom` has no end.
 const MOST_BYTES: u64 = 16 << 20;
 
-/// The [trimmed](trim) bytes of a [`Source`], or why they can't be read.
-pub type Content = Result<Vec<u8>, String>;
+/// The [trimmed](trim) bytes of a [`SecretSource`], or why they can't be read.
+pub type SecretContent = Result<Vec<u8>, String>;
 
 /// The content of a file with secrets.
 ///
@@ -64,13 +64,13 @@ pub fn text(content: Vec<u8>) -> io::Result<String> {
 
 /// A file, or a text that stands in for one.
 #[derive(Clone)]
-pub struct Source {
+pub struct SecretSource {
     path: Option<PathBuf>,
     /// The content, if it never changes.
-    fixed: Option<Arc<Content>>,
+    fixed: Option<Arc<SecretContent>>,
 }
 
-impl Source {
+impl SecretSource {
     /// A content that never changes.
     #[must_use]
     pub fn fixed(content: &[u8]) -> Self {
@@ -106,9 +106,9 @@ impl Source {
     /// # Errors
     ///
     /// The system's message, without the path.
-    pub fn read(&self) -> Content {
+    pub fn read(&self) -> SecretContent {
         if let Some(fixed) = &self.fixed {
-            return Content::clone(fixed);
+            return SecretContent::clone(fixed);
         }
         let content = read_bounded(self.path().unwrap_or(Path::new("")));
         Ok(trim(&content.map_err(|error| error.to_string())?).to_vec())
@@ -116,16 +116,16 @@ impl Source {
 }
 
 /// Follows files that belong together.
-pub struct Watch<const N: usize> {
-    sources: [Source; N],
+pub struct SecretWatch<const N: usize> {
+    sources: [SecretSource; N],
     /// The contents at the last poll.
-    previous: Option<[Content; N]>,
+    previous: Option<[SecretContent; N]>,
 }
 
-impl<const N: usize> Watch<N> {
+impl<const N: usize> SecretWatch<N> {
     /// Reads nothing yet.
     #[must_use]
-    pub fn new(sources: [Source; N]) -> Self {
+    pub fn new(sources: [SecretSource; N]) -> Self {
         Self {
             sources,
             previous: None,
@@ -134,28 +134,28 @@ impl<const N: usize> Watch<N> {
 
     /// Waits for a second, and returns the contents if they have stayed the same meanwhile. Half of
     /// a chain would pass for a whole one.
-    pub async fn poll(&mut self) -> Option<[Content; N]> {
+    pub async fn poll(&mut self) -> Option<[SecretContent; N]> {
         sleep(POLL_INTERVAL).await;
         if self.sources.iter().all(|source| source.fixed.is_some()) {
             return None;
         }
         let sources = self.sources.clone();
-        let contents = spawn_blocking(move || sources.each_ref().map(Source::read));
+        let contents = spawn_blocking(move || sources.each_ref().map(SecretSource::read));
         let previous = mem::replace(&mut self.previous, contents.await.ok());
         previous.filter(|previous| self.previous.as_ref() == Some(previous))
     }
 }
 
 /// Without the content or the path.
-impl fmt::Debug for Source {
+impl fmt::Debug for SecretSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Source").finish_non_exhaustive()
+        f.debug_struct("SecretSource").finish_non_exhaustive()
     }
 }
 
 /// Without the contents.
-impl<const N: usize> fmt::Debug for Watch<N> {
+impl<const N: usize> fmt::Debug for SecretWatch<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watch").finish_non_exhaustive()
+        f.debug_struct("SecretWatch").finish_non_exhaustive()
     }
 }

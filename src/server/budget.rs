@@ -1,8 +1,8 @@
 //! One budget for the memory that clients make a node hold: requests, transactions, waits, replies
 //! and messages.
 //!
-//! Each connection measures its buffers and updates its [`Account`]: at the end of each poll, and
-//! when its replies have grown. Only the task of a connection changes its account, or frees its
+//! Each connection measures its buffers and updates its [`MemoryAccount`]: at the end of each poll,
+//! and when its replies have grown. Only the task of a connection changes its account, or frees its
 //! buffers.
 //!
 //! A reply that is built between other commands has a second account, which is charged first. Any
@@ -20,8 +20,8 @@
 //! An account has three states:
 //!
 //! - *Small*: below one [`UNIT`], and counted nowhere. It can become charged.
-//! - *Charged*: in the ledger and in `Stats::client_memory`. It can become small, or be dropped by
-//!   any connection.
+//! - *Charged*: in the ledger and in `ServerStats::client_memory`. It can become small, or be
+//!   dropped by any connection.
 //! - *Dropped*: its inbox is closed, and it is in the statistic only. It becomes small when its
 //!   task has freed the buffers.
 //!
@@ -41,8 +41,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use super::refusals::Limit;
-use super::stats::Stats;
+use super::refusals::RefusingLimit;
+use super::stats::ServerStats;
 
 /// Accounts are rounded down to this. So a usual command writes nothing that is shared, even while
 /// its reply is held.
@@ -55,7 +55,7 @@ pub(super) trait Closable: Debug + Send + Sync {
     fn is_closed(&self) -> bool;
 
     /// Closes the connection at once. It reports the cause when it ends.
-    fn refuse(&self, limit: Limit, why: String);
+    fn refuse(&self, limit: RefusingLimit, why: String);
 }
 
 /// Frees most of a buffer's spare capacity, which counts as memory. The rest still lets it grow in
@@ -68,13 +68,13 @@ pub(super) fn trim(buffer: &mut Vec<u8>) {
 }
 
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct MemoryBudget {
     /// In bytes.
     pub(super) limit: usize,
-    pub(super) stats: Arc<Stats>,
+    pub(super) stats: Arc<ServerStats>,
     /// The unfinished part of the statistic.
     unfinished: AtomicUsize,
-    ledger: Mutex<Ledger>,
+    ledger: Mutex<MemoryLedger>,
 }
 
 /// The memory of an account in bytes: all of it, and the unfinished part.
@@ -114,13 +114,13 @@ impl Ranking {
 }
 
 #[derive(Debug, Default)]
-struct Ledger {
+struct MemoryLedger {
     accounts: BTreeMap<u64, (Charge, Arc<dyn Closable>)>,
     total: Ranking,
     unfinished: Ranking,
 }
 
-impl Ledger {
+impl MemoryLedger {
     fn insert(&mut self, id: u64, charge: Charge, inbox: Arc<dyn Closable>) {
         self.total.insert(charge.total, id);
         self.unfinished.insert(charge.unfinished, id);
@@ -149,8 +149,8 @@ impl Ledger {
     }
 }
 
-impl Budget {
-    pub(super) fn new(limit: usize, stats: Arc<Stats>) -> Self {
+impl MemoryBudget {
+    pub(super) fn new(limit: usize, stats: Arc<ServerStats>) -> Self {
         Self {
             limit,
             stats,
@@ -187,21 +187,21 @@ impl Budget {
             "closed a connection whose buffers took {bytes} bytes, since client-memory allows {} for all",
             self.limit
         );
-        inbox.refuse(Limit::ClientMemory, why);
+        inbox.refuse(RefusingLimit::ClientMemory, why);
     }
 }
 
 /// The part of the budget that one connection takes.
 #[derive(Debug)]
-pub(super) struct Account {
-    budget: Arc<Budget>,
+pub(super) struct MemoryAccount {
+    budget: Arc<MemoryBudget>,
     client: u64,
     inbox: Arc<dyn Closable>,
     charge: Charge,
 }
 
-impl Account {
-    pub(super) fn new(budget: Arc<Budget>, client: u64, inbox: Arc<dyn Closable>) -> Self {
+impl MemoryAccount {
+    pub(super) fn new(budget: Arc<MemoryBudget>, client: u64, inbox: Arc<dyn Closable>) -> Self {
         Self {
             budget,
             client,
@@ -252,7 +252,7 @@ impl Account {
     }
 }
 
-impl Drop for Account {
+impl Drop for MemoryAccount {
     fn drop(&mut self) {
         self.set(0);
     }

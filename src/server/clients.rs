@@ -8,13 +8,13 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::credentials::DEFAULT_USER;
-use super::keyspace::{Inbox, Receipts};
-use super::stats::Stats;
+use super::keyspace::{ClientInbox, Receipts};
+use super::stats::ServerStats;
 
 #[derive(Debug, Default)]
-pub(super) struct Clients(Mutex<BTreeMap<u64, Arc<Profile>>>);
+pub(super) struct ConnectedClients(Mutex<BTreeMap<u64, Arc<Profile>>>);
 
-impl Clients {
+impl ConnectedClients {
     pub(super) fn add(&self, profile: &Arc<Profile>) {
         self.0.lock().insert(profile.id, Arc::clone(profile));
     }
@@ -36,7 +36,7 @@ impl Clients {
 
 /// Where a connection comes from.
 #[derive(Debug)]
-pub(super) enum Origin {
+pub(super) enum ClientOrigin {
     /// Another node of the group, which forwards one client's commands.
     Peer {
         /// The client's address.
@@ -53,18 +53,18 @@ pub(super) enum Origin {
 /// What a connection is used for. It counts the node's own users of locks, for the choice of a
 /// group's master.
 #[derive(Debug)]
-pub(super) struct Usage {
+pub(super) struct ClientUsage {
     /// `None` for the client of another node.
-    stats: Option<Arc<Stats>>,
+    stats: Option<Arc<ServerStats>>,
     has_used_locks: bool,
     has_subscribed: bool,
     has_inspected: bool,
 }
 
-impl Usage {
-    pub(super) fn new(stats: &Arc<Stats>, origin: &Origin) -> Self {
+impl ClientUsage {
+    pub(super) fn new(stats: &Arc<ServerStats>, origin: &ClientOrigin) -> Self {
         Self {
-            stats: matches!(origin, Origin::Client { .. }).then(|| Arc::clone(stats)),
+            stats: matches!(origin, ClientOrigin::Client { .. }).then(|| Arc::clone(stats)),
             has_used_locks: false,
             has_subscribed: false,
             has_inspected: false,
@@ -102,7 +102,7 @@ impl Usage {
     }
 }
 
-impl Drop for Usage {
+impl Drop for ClientUsage {
     fn drop(&mut self) {
         if let Some(stats) = self.stats.as_ref().filter(|_| self.has_used_locks) {
             stats.lock_users.subtract(1);
@@ -114,23 +114,23 @@ impl Drop for Usage {
 #[derive(Debug)]
 pub(super) struct Profile {
     pub(super) id: u64,
-    pub(super) origin: Origin,
-    pub(super) inbox: Arc<Inbox>,
+    pub(super) origin: ClientOrigin,
+    pub(super) inbox: Arc<ClientInbox>,
     since: Instant,
-    pub(super) labels: Mutex<Labels>,
+    pub(super) labels: Mutex<ClientLabels>,
     pub(super) activity: Mutex<Activity>,
 }
 
 /// The labels that the client has set. Each is printable, and has no space.
 #[derive(Debug, Default)]
-pub(super) struct Labels {
+pub(super) struct ClientLabels {
     pub(super) name: String,
     pub(super) user: Option<String>,
     pub(super) library: String,
     pub(super) version: String,
 }
 
-impl Labels {
+impl ClientLabels {
     pub(super) fn memory(&self) -> usize {
         self.name.capacity() + self.library.capacity() + self.version.capacity()
     }
@@ -151,7 +151,7 @@ pub(super) struct Activity {
 }
 
 impl Profile {
-    pub(super) fn new(id: u64, origin: Origin, inbox: Inbox) -> Self {
+    pub(super) fn new(id: u64, origin: ClientOrigin, inbox: ClientInbox) -> Self {
         Self {
             id,
             origin,
@@ -176,8 +176,8 @@ impl Profile {
     /// The client's address, and the one at which it has connected.
     pub(super) fn addresses(&self) -> [&str; 2] {
         match &self.origin {
-            Origin::Peer { remote, .. } => [remote, "?:0"],
-            Origin::Client { remote, local } => [remote, local],
+            ClientOrigin::Peer { remote, .. } => [remote, "?:0"],
+            ClientOrigin::Client { remote, local } => [remote, local],
         }
     }
 
@@ -200,7 +200,7 @@ impl Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (activity, user, [remote, local]) =
             (*self.activity.lock(), self.user(), self.addresses());
-        let Labels {
+        let ClientLabels {
             name,
             library,
             version,

@@ -4,7 +4,7 @@
 //! routing and `COMMAND` all read it, so a new command is a row and a handler.
 //!
 //! A handler runs under the mutex of the shards, and never waits. A command that takes time returns
-//! a [`Next`], which the connection waits for.
+//! an [`AfterCommand`], which the connection waits for.
 
 #![expect(clippy::unnecessary_wraps, reason = "all handlers have one type")]
 
@@ -37,6 +37,6 @@ mod subscriptions;
 mod table;
 mod transaction;
 
-pub(super) use self::call::{Client, Forward, Next, Task, Waiting};
+pub(super) use self::call::{AfterCommand, ClientContext, Forward, ReplyFuture, WaitingClient};
 pub(super) use self::dispatch::dispatch;
 pub(super) use self::forward::{Repetition, wait as forward_wait};

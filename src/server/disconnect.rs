@@ -21,9 +21,9 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
-use super::command::Client;
-use super::group::Group;
-use super::node::Node;
+use super::command::ClientContext;
+use super::group::ServerGroup;
+use super::node::ServerNode;
 use super::sentinel::Roles;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,13 +57,13 @@ const RESENDING_LIBRARIES: [&str; 4] = ["go-redis", "ioredis", "lettuce", "redis
 /// These also send the answered commands of a pipeline again.
 const PIPELINE_RESENDING_LIBRARIES: [&str; 2] = ["go-redis", "redis-py"];
 
-pub(super) fn resends(client: &Client) -> bool {
+pub(super) fn resends(client: &ClientContext) -> bool {
     RESENDING_LIBRARIES
         .iter()
         .any(|name| client.profile.has_library(name))
 }
 
-fn resends_pipelines(client: &Client) -> bool {
+fn resends_pipelines(client: &ClientContext) -> bool {
     PIPELINE_RESENDING_LIBRARIES
         .iter()
         .any(|name| client.profile.has_library(name))
@@ -91,13 +91,13 @@ impl Disconnect {
     }
 
     /// Whether the replies wait for the close. A transaction needs them to go on.
-    pub(super) fn withholds(&self, client: &Client) -> bool {
+    pub(super) fn withholds(&self, client: &ClientContext) -> bool {
         self.is_withholding && !client.is_in_transaction()
     }
 
     /// Call it at each poll of the connection. A disconnect is cancelled if the node recovers
     /// first. `has_input` if commands have arrived, at least in part, and have not begun.
-    pub(super) fn review(&mut self, group: &Group, client: &Client, has_input: bool) {
+    pub(super) fn review(&mut self, group: &ServerGroup, client: &ClientContext, has_input: bool) {
         if !client.profile.inbox.take_disconnect_request() && !self.is_on() && !self.is_final {
             return;
         }
@@ -130,7 +130,7 @@ impl Disconnect {
     /// withheld.
     pub(super) fn quiet_time(
         &self,
-        client: &Client,
+        client: &ClientContext,
         has_input: bool,
         has_replies: bool,
     ) -> Duration {
@@ -149,8 +149,8 @@ impl Disconnect {
     /// may do better. True if the command gets no error.
     pub(super) fn refuses_by_close(
         &mut self,
-        group: &Group,
-        client: &Client,
+        group: &ServerGroup,
+        client: &ClientContext,
         is_exec: bool,
     ) -> bool {
         let is_recent = match group.cut_off_for() {
@@ -165,7 +165,7 @@ impl Disconnect {
 }
 
 /// Disconnects the clients whenever the node is cut off, and the subscribers when it falls behind.
-pub(super) async fn disconnect_when_unfit(node: &Node) -> ! {
+pub(super) async fn disconnect_when_unfit(node: &ServerNode) -> ! {
     let Some(group) = node.router.group() else {
         pending::<!>().await
     };
@@ -183,7 +183,7 @@ pub(super) async fn disconnect_when_unfit(node: &Node) -> ! {
     }
 }
 
-fn disconnect_all(node: &Node) {
+fn disconnect_all(node: &ServerNode) {
     for client in node.clients.all() {
         client.inbox.request_disconnect();
     }
@@ -191,7 +191,7 @@ fn disconnect_all(node: &Node) {
 
 /// For a node that has handed over: returns when its users of locks have gone, and it is not the
 /// master any more. The other nodes have to stay connected meanwhile.
-pub(super) async fn drain(node: &Node, group: &Group) {
+pub(super) async fn drain(node: &ServerNode, group: &ServerGroup) {
     let has_no_users = || node.stats.lock_users.get() == 0;
     let is_in_use = group.is_named_master() && !has_no_users();
     disconnect_all(node);

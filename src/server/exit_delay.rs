@@ -7,13 +7,13 @@
 
 use std::time::Duration;
 
-use super::node::Node;
+use super::node::ServerNode;
 
 /// By default, Redisson asks for the slots every 5 seconds.
 const EXIT_DELAY: Duration = Duration::from_secs(6);
 
 /// For how long a node that has just handed its shards over stays, with its port closed.
-pub(super) fn exit_delay_of(node: &Node) -> Option<Duration> {
+pub(super) fn exit_delay_of(node: &ServerNode) -> Option<Duration> {
     if !node.router.is_cluster() {
         return None;
     }

@@ -10,13 +10,13 @@ pub(super) const FRAME_HEAD: usize = 9;
 
 /// A reply, and the state of the connection after it.
 #[derive(Debug)]
-pub(super) struct Frame {
+pub(super) struct ReplyFrame {
     pub(super) reply: BytesMut,
     pub(super) db: u32,
     pub(super) is_resp3: bool,
 }
 
-impl Frame {
+impl ReplyFrame {
     /// Takes the first frame off the bytes, if it is complete.
     pub(super) fn take(bytes: &mut BytesMut) -> Option<Self> {
         let size = frame_size(bytes).filter(|size| *size <= bytes.len())?;

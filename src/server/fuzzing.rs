@@ -2,13 +2,15 @@
 //! not hold.
 
 use super::glob;
-use super::legacy::format::{Manifest, Replay, Snapshot};
-use super::lua::{self, Host, Interpreter};
-use super::resp::{ARGUMENT_OVERHEAD, Limits, Malformed, Parsed, Parser, Replies, unquote};
-use super::table::{BatchWriter, Header, Table};
-use crate::raft::log::Entry;
+use super::legacy::format::{LegacyJournal, LegacySnapshot, Manifest};
+use super::lua::{self, Interpreter, LuaHost};
+use super::resp::{
+    ARGUMENT_OVERHEAD, CommandLimits, Parsed, ProtocolError, Replies, RespParser, unquote,
+};
+use super::table::{BatchHeader, BatchWriter, ServerTable};
+use crate::raft::log::RaftEntry;
 
-const LIMITS: Limits = Limits {
+const LIMITS: CommandLimits = CommandLimits {
     argument: 300,
     command: 4096,
 };
@@ -17,9 +19,9 @@ const LIMITS: Limits = Limits {
 /// difference how they are cut into reads.
 pub fn requests(data: &[u8]) {
     let mut rest = data;
-    let mut resumed = Parser::default();
+    let mut resumed = RespParser::default();
     while !rest.is_empty() {
-        let mut whole = Parser::default();
+        let mut whole = RespParser::default();
         let outcome = whole.parse(rest, LIMITS);
         // Parse step by step, like a connection that gets only the bytes that it needs.
         resumed.reset();
@@ -73,8 +75,8 @@ pub fn requests(data: &[u8]) {
 }
 
 /// Parses step by step, like a connection that sets the complete arguments aside.
-fn parse_with_skips(data: &[u8]) -> Result<Parsed, Malformed> {
-    let mut parser = Parser::default();
+fn parse_with_skips(data: &[u8]) -> Result<Parsed, ProtocolError> {
+    let mut parser = RespParser::default();
     let mut input = vec![];
     let mut end = 0;
     loop {
@@ -97,19 +99,19 @@ fn parse_with_skips(data: &[u8]) -> Result<Parsed, Malformed> {
 /// build survives a rewrite. `stripes` chooses its layout.
 pub fn files(stripes: u8, data: &[u8]) {
     let _ = (
-        Snapshot::read(data),
+        LegacySnapshot::read(data),
         Manifest::read(data),
-        Replay::read(data),
-        Entry::from_bytes(0, data),
+        LegacyJournal::read(data),
+        RaftEntry::from_bytes(0, data),
     );
-    let mut table = Table::new(usize::from(stripes % 4));
-    let mut copy = Table::new(1);
+    let mut table = ServerTable::new(usize::from(stripes % 4));
+    let mut copy = ServerTable::new(1);
     let _ = table.apply(data);
-    let _ = table.apply(&[&BatchWriter::default().finish(Header::default()), data].concat());
+    let _ = table.apply(&[&BatchWriter::default().finish(BatchHeader::default()), data].concat());
     for batch in table.to_batches() {
         copy.apply(&batch).expect("a rewrite can be read");
     }
-    let summary = |table: &Table| {
+    let summary = |table: &ServerTable| {
         (
             table.held_and_blocked(),
             table.earliest().map(|(_, record)| record.deadline()),
@@ -121,7 +123,7 @@ pub fn files(stripes: u8, data: &[u8]) {
 /// Answers each command with its words.
 struct Echo;
 
-impl Host for Echo {
+impl LuaHost for Echo {
     fn call(&mut self, words: &[&[u8]], replies: &mut Replies) -> Result<(), &'static str> {
         replies.bulks(words.iter());
         Ok(())
@@ -136,7 +138,7 @@ pub fn scripts(data: &[u8]) {
         pcall(function() for _ in string.gmatch(ARGV[2], ARGV[1]) do end end)
         local is_json, value = pcall(cjson.decode, ARGV[1])
         return is_json and {value, cjson.encode(value)}";
-    let limits = lua::Limits {
+    let limits = lua::ScriptLimits {
         time: std::time::Duration::from_millis(20),
         max_extension: 2,
         memory: 1 << 20,

@@ -1,16 +1,17 @@
 //! The patterns of `KEYS` and `PSUBSCRIBE`, as Redis reads them: `*`, `?`, `[a-c]`, `[^a]`, and `\`
 //! before a literal byte.
 
-/// The steps of one [`Budget`], which take some milliseconds. A step reads one byte of a pattern.
+/// The steps of one [`GlobBudget`], which take some milliseconds. A step reads one byte of a
+/// pattern.
 const SHARED_STEPS: usize = 1 << 22;
 /// Each match has these steps for itself. So short patterns and names are always matched, however
 /// many there are.
 const OWN_STEPS: usize = 1 << 10;
 
 /// Limits the work of all matches for one message or command.
-pub(crate) struct Budget(usize);
+pub(crate) struct GlobBudget(usize);
 
-impl Budget {
+impl GlobBudget {
     pub(crate) fn new() -> Self {
         Self(SHARED_STEPS)
     }
@@ -26,7 +27,7 @@ impl Budget {
 
 /// For the names of commands and settings, which are too short to use up a budget.
 pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    Budget::new().matches(pattern, name) == Some(true)
+    GlobBudget::new().matches(pattern, name) == Some(true)
 }
 
 /// Counts `steps` down, and gives up at zero.
@@ -121,7 +122,7 @@ mod tests {
     fn long_matches_share_a_budget_and_short_ones_need_none() {
         let pattern = format!("*{}b", "a".repeat(1000));
         let name = "a".repeat(4000);
-        let mut budget = Budget::new();
+        let mut budget = GlobBudget::new();
         let mut matches = |pattern: &str| budget.matches(pattern.as_bytes(), name.as_bytes());
         assert_eq!(matches(&pattern), Some(false));
         assert_eq!(matches(&pattern), None);

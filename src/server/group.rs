@@ -36,8 +36,8 @@ mod tunnels;
 mod upstream;
 mod view;
 
-pub(super) use self::forward::{Answer, Forwarder};
-pub(super) use self::node::Group;
+pub(super) use self::forward::{ForwardOutcome, Forwarder};
+pub(super) use self::node::ServerGroup;
 pub(super) use self::options::GroupConfig;
 pub use self::options::GroupOptions;
 pub(super) use self::service::{fail_over, found_alone};
@@ -45,4 +45,4 @@ pub(super) use self::start::open;
 pub(super) use self::status::status;
 pub(super) use self::subscribers::subscribers;
 pub(super) use self::tunnels::{Opened, next_pipe};
-pub(super) use self::upstream::{NEXT, Request, WAITED, Watching};
+pub(super) use self::upstream::{ForwardedRequest, NEXT, WAITED, WatchUse};

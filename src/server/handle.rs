@@ -12,11 +12,11 @@ use super::config::Config;
 use super::disconnect::{disconnect_when_unfit, drain};
 use super::error::ServerError;
 use super::exit_delay::exit_delay_of;
-use super::keyspace::Shards;
+use super::keyspace::SharedKeyspaces;
 use super::lifecycle::{Signals, lifecycle};
 use super::net::{self, Listeners};
-use super::node::Node;
-use super::sentinel::Announcer;
+use super::node::ServerNode;
+use super::sentinel::SentinelAnnouncer;
 use super::storage::Backend;
 
 /// How long clients have to read their last replies at a shutdown.
@@ -54,7 +54,11 @@ impl Server {
         }
         .unzip();
         config.fit();
-        let shards = Arc::new(Shards::new(config.max_memory, config.clock_tokens, stats));
+        let shards = Arc::new(SharedKeyspaces::new(
+            config.max_memory,
+            config.clock_tokens,
+            stats,
+        ));
         let (signals, lifecycle) = lifecycle();
         let (placement, work) = backend
             .open(&mut config, local_addr, Arc::clone(&shards), lifecycle)
@@ -63,7 +67,7 @@ impl Server {
             .with(0, |keyspace| keyspace.recovery_wait())
             .unwrap_or_default();
         config.listen = local_addr;
-        let node = Arc::new(Node::new(config, placement, shards));
+        let node = Arc::new(ServerNode::new(config, placement, shards));
 
         let (shutdown, signal) = watch::channel(false);
         let mut background = JoinSet::new();
@@ -157,7 +161,7 @@ impl Server {
 
 /// The task that accepts clients, and owns all other tasks of the server.
 struct Supervisor {
-    node: Arc<Node>,
+    node: Arc<ServerNode>,
     listeners: Listeners,
     /// Each of these tasks ends at `shutdown`.
     background: JoinSet<()>,
@@ -177,7 +181,7 @@ impl Supervisor {
             drop(leave);
             let _ = left.await;
         };
-        let mut announcer = Announcer::new(node.router.group(), &node.shards);
+        let mut announcer = SentinelAnnouncer::new(node.router.group(), &node.shards);
         let failed = tokio::select! {
             never = announcer.run() => match never {},
             never = self.listeners.accept(&node, self.shutdown.subscribe(), &mut connections) => match never {},

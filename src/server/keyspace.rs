@@ -1,10 +1,10 @@
 //! A table that is being served: the rules of grants, the waiters, and the effects that have yet to
 //! commit.
 //!
-//! A command runs under one mutex ([`Shards`]), changes the table at once, and appends its effects
-//! to the open batch. It never waits for the disk, so its result depends on its time of arrival.
-//! Its reply is held back by a [`Ticket`] until all that it has seen has committed. That holds for
-//! reads and refusals too.
+//! A command runs under one mutex ([`SharedKeyspaces`]), changes the table at once, and appends its
+//! effects to the open batch. It never waits for the disk, so its result depends on its time of
+//! arrival. Its reply is held back by a [`CommitTicket`] until all that it has seen has committed.
+//! That holds for reads and refusals too.
 //!
 //! - An *open* keyspace runs commands. Its tickets wait for their batches.
 //! - A *closed* one refuses, redirects or forwards commands. Its tickets still wait.
@@ -34,16 +34,18 @@ mod view;
 mod waiters;
 mod watch;
 
-pub(super) use self::channels::{Channels, Counts, Delivery, Inbox, Query, Space};
+pub(super) use self::channels::{
+    ChannelDelivery, ChannelKind, Channels, ClientInbox, SubscriberCounts, SubscriberQuery,
+};
 pub(super) use self::commit::{Sink, serve};
 pub(super) use self::error::{LockError, WrongType};
-pub(super) use self::journal::Policy;
+pub(super) use self::journal::LogPolicy;
 pub(super) use self::receipts::Receipts;
-pub(super) use self::shards::{Access, Shards, Unserved};
-pub(super) use self::state::{Clock, Keyspace, LOG_BEHIND, max_batch, max_changes};
-pub(super) use self::ticket::{Fate, Ticket, Tickets, Verdict};
-pub(super) use self::view::View;
-pub(super) use self::waiters::{End, Served, Wait, Want};
-pub(super) use self::watch::Watch;
-pub(super) use crate::raft::log::Capacity;
+pub(super) use self::shards::{KeyspaceAccess, SharedKeyspaces, Unserved};
+pub(super) use self::state::{Keyspace, KeyspaceClock, LOG_BEHIND, max_batch, max_changes};
+pub(super) use self::ticket::{CommitTicket, Fate, FateReporter, Tickets};
+pub(super) use self::view::DbView;
+pub(super) use self::waiters::{ClientWait, ListEnd, ServedWait, Want};
+pub(super) use self::watch::NameWatch;
+pub(super) use crate::raft::log::LogCapacity;
 pub(super) use crate::raft::random;

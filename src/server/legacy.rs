@@ -14,7 +14,7 @@ mod contents;
 pub(super) mod format;
 mod locks;
 
-pub(super) use self::contents::{Contents, Lost, remove_files, reserved};
+pub(super) use self::contents::{LegacyContents, LostData, remove_files, reserved};
 #[cfg(feature = "cluster")]
 pub(super) use self::locks::restore;
 pub(super) use self::locks::to_table;

@@ -35,7 +35,7 @@ use std::sync::{Arc, Weak};
 use foldhash::HashMap;
 
 use self::digits::Digits;
-pub(super) use self::interface::{Flags, Host, Limits, Outcome, Sha, sha};
+pub(super) use self::interface::{LuaHost, ScriptFlags, ScriptLimits, ScriptOutcome, Sha, sha};
 use self::sandbox::{Compiled, Sandbox};
 use crate::server::resp::Replies;
 
@@ -48,27 +48,27 @@ pub(super) fn is_limit(error: &str) -> bool {
     reason.is_some_and(|reason| reason.starts_with(budget::COMPILATION_STOPPED))
 }
 
-struct Script {
+struct CachedScript {
     /// Without the shebang.
     body: Box<[u8]>,
-    flags: Flags,
+    flags: ScriptFlags,
     /// The bytes of its source and of one compiled copy.
     size: usize,
     last_use: u64,
 }
 
 /// The Lua state of one thread for one interpreter.
-struct State {
+struct ThreadLua {
     owner: Weak<()>,
     compiled: HashMap<Sha, Compiled>,
     sandbox: Sandbox,
 }
 
 thread_local! {
-    static STATES: RefCell<Vec<State>> = const { RefCell::new(vec![]) };
+    static STATES: RefCell<Vec<ThreadLua>> = const { RefCell::new(vec![]) };
 }
 
-impl State {
+impl ThreadLua {
     /// An error is the text of an error reply.
     fn compile(&mut self, sha: &Sha, body: &[u8]) -> Result<(&Compiled, &mut Sandbox), String> {
         let compiled = match self.compiled.entry(*sha) {
@@ -84,9 +84,9 @@ impl State {
 
 /// Compiles, caches and runs scripts.
 pub(super) struct Interpreter {
-    limits: Limits,
+    limits: ScriptLimits,
     digits: Digits,
-    scripts: HashMap<Sha, Script>,
+    scripts: HashMap<Sha, CachedScript>,
     /// The sum of the sizes of `scripts`.
     bytes: usize,
     /// Counts loads and runs.
@@ -97,7 +97,7 @@ pub(super) struct Interpreter {
 }
 
 impl Interpreter {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(super) fn new(limits: ScriptLimits) -> Self {
         Self {
             limits,
             digits: Digits::Rounded,
@@ -119,14 +119,14 @@ impl Interpreter {
         true
     }
 
-    fn owns(&self, state: &State) -> bool {
+    fn owns(&self, state: &ThreadLua) -> bool {
         std::ptr::eq(state.owner.as_ptr(), Arc::as_ptr(&self.identity))
     }
 
     /// Works with this thread's state. `work` must not use an interpreter.
     fn with_state<T>(
         &self,
-        work: impl FnOnce(&mut State) -> Result<T, String>,
+        work: impl FnOnce(&mut ThreadLua) -> Result<T, String>,
     ) -> Result<T, String> {
         STATES.with_borrow_mut(|states| {
             if let Some(state) = states.iter_mut().find(|state| self.owns(state)) {
@@ -136,7 +136,7 @@ impl Interpreter {
             let sandbox = Sandbox::new(self.limits, self.digits)
                 .map_err(|error| format!("ERR Lua could not start: {error}"))?;
             let at = states.len();
-            states.push(State {
+            states.push(ThreadLua {
                 owner: Arc::downgrade(&self.identity),
                 compiled: HashMap::default(),
                 sandbox,
@@ -161,7 +161,7 @@ impl Interpreter {
         }
         self.scripts.insert(
             sha,
-            Script {
+            CachedScript {
                 body: body.into(),
                 flags,
                 size,
@@ -189,7 +189,7 @@ impl Interpreter {
     }
 
     /// `None` if the script is not cached.
-    pub(super) fn flags(&self, sha: &Sha) -> Option<Flags> {
+    pub(super) fn flags(&self, sha: &Sha) -> Option<ScriptFlags> {
         self.scripts.get(sha).map(|script| script.flags)
     }
 
@@ -220,12 +220,12 @@ impl Interpreter {
         sha: &Sha,
         keys: &[&[u8]],
         args: &[&[u8]],
-        host: &mut dyn Host,
+        host: &mut dyn LuaHost,
         replies: &mut Replies,
-    ) -> Outcome {
+    ) -> ScriptOutcome {
         let Some(script) = self.scripts.get_mut(sha) else {
             replies.error("NOSCRIPT No matching script. Please use EVAL.");
-            return Outcome::Failed;
+            return ScriptOutcome::Failed;
         };
         self.uses += 1;
         script.last_use = self.uses;
@@ -240,7 +240,7 @@ impl Interpreter {
         });
         outcome.unwrap_or_else(|error| {
             replies.error(&error);
-            Outcome::Failed
+            ScriptOutcome::Failed
         })
     }
 }

@@ -5,26 +5,27 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use super::error::{ErrorKind, ServerError};
-use super::legacy::{self, Contents, Lost};
+use super::legacy::{self, LegacyContents, LostData};
 use super::syntax::{MAX_DURATION, check_token_bound};
 use super::table::{
-    BLOCKED, Cursor, Entry as Holders, Header, NEVER, SCRIPTS, STRIPES, TOKEN_MARGIN, Table,
-    above_lost_tokens, millis_up,
+    BLOCKED, BatchHeader, NEVER, NameEntry, SCRIPTS, STRIPES, ScanCursor, ServerTable,
+    TOKEN_MARGIN, above_lost_tokens, millis_up,
 };
 use crate::raft::log::{
-    Database, Directory, Entry, Format, Found, Origin, Owner, Stamp, State, SyncPoint, TOKENS,
+    CheckedLog, DataDirectory, DirectoryOwner, Format, LogDatabase, LogMetadata, LogOrigin,
+    OwnerStamp, RaftEntry, SyncPoint, TOKENS,
 };
 
 const FORMAT: Format = Format {
-    owner: Owner::LockServer,
+    owner: DirectoryOwner::LockServer,
     stamp: |batch| {
         let (
-            Header {
+            BatchHeader {
                 time, last_token, ..
             },
             _,
-        ) = Header::read(batch).ok()?;
-        Some(Stamp { time, last_token })
+        ) = BatchHeader::read(batch).ok()?;
+        Some(OwnerStamp { time, last_token })
     },
     refusal: "MISCONF the disk is full, so nothing can be stored: make room",
 };
@@ -35,8 +36,11 @@ pub(super) const SKIPS_TOKENS: &str = "the tokens jump ahead, since a node's dir
 
 /// Refuses the copied files of a single server. It can't tell a move from a restore, and the copy
 /// does not know how long the locks last that it lacks. Blocks.
-pub(super) fn refuse_copy(directory: &Directory, database: &Database) -> Result<(), ServerError> {
-    if !Origin::inspect(&directory.log(), Some(database))?.is_copy() {
+pub(super) fn refuse_copy(
+    directory: &DataDirectory,
+    database: &LogDatabase,
+) -> Result<(), ServerError> {
+    if !LogOrigin::inspect(&directory.log(), Some(database))?.is_copy() {
         return Ok(());
     }
     let path = quoted(&directory.path.to_string_lossy());
@@ -55,13 +59,13 @@ const LONGEST_TTL: &str = "LONGEST_TTL is the longest TTL that clients use, such
 /// Opens the log. `apply` gets the entries that recovery needs. Blocks.
 pub(super) fn open(
     path: &Path,
-    apply: impl FnMut(&State, &Entry) -> io::Result<()>,
-) -> Result<(Directory, Database), ServerError> {
-    let directory = Directory::lock(path, FORMAT)?;
+    apply: impl FnMut(&LogMetadata, &RaftEntry) -> io::Result<()>,
+) -> Result<(DataDirectory, LogDatabase), ServerError> {
+    let directory = DataDirectory::lock(path, FORMAT)?;
     if !directory.has_log() {
-        let mut contents = Contents::read(&directory.path)?;
+        let mut contents = LegacyContents::read(&directory.path)?;
         if !contents.damage.is_empty() {
-            return Err(Damage::of_old(&contents).error(path));
+            return Err(DirectoryDamage::of_old(&contents).error(path));
         }
         install(&directory, &legacy::to_table(&mut contents))?;
         if !contents.is_new {
@@ -70,7 +74,7 @@ pub(super) fn open(
     }
     let mut found = check(&directory, apply)?;
     let Some(database) = found.database.take() else {
-        return Err(Damage::of_log(&found).error(path));
+        return Err(DirectoryDamage::of_log(&found).error(path));
     };
     if !directory.announces_log() {
         directory.announce_log()?;
@@ -80,17 +84,17 @@ pub(super) fn open(
 }
 
 /// Replaces the directory's log by one that has this table.
-fn install(directory: &Directory, table: &Table) -> io::Result<()> {
+fn install(directory: &DataDirectory, table: &ServerTable) -> io::Result<()> {
     // A new group's log has to begin with its members.
-    let is_new = table.header == Header::default();
-    Database::install(directory, table.to_batches().filter(|_| !is_new))
+    let is_new = table.header == BatchHeader::default();
+    LogDatabase::install(directory, table.to_batches().filter(|_| !is_new))
 }
 
 fn check(
-    directory: &Directory,
-    apply: impl FnMut(&State, &Entry) -> io::Result<()>,
-) -> io::Result<Found> {
-    let mut found = Database::open(directory, apply)?;
+    directory: &DataDirectory,
+    apply: impl FnMut(&LogMetadata, &RaftEntry) -> io::Result<()>,
+) -> io::Result<CheckedLog> {
+    let mut found = LogDatabase::open(directory, apply)?;
     if legacy::reserved(&directory.path)?.is_some() {
         found.database = None;
         let file = directory.path.join(TOKENS);
@@ -103,28 +107,28 @@ fn check(
 }
 
 /// The faults of a directory.
-struct Damage {
+struct DirectoryDamage {
     faults: Vec<String>,
     has_lost_locks: bool,
     has_lost_tokens: bool,
     is_of_group: bool,
 }
 
-impl Damage {
-    fn of_old(contents: &Contents) -> Self {
+impl DirectoryDamage {
+    fn of_old(contents: &LegacyContents) -> Self {
         Self {
             faults: contents
                 .damage
                 .iter()
                 .map(|damage| damage.text.clone())
                 .collect(),
-            has_lost_locks: contents.has_lost(Lost::Locks),
-            has_lost_tokens: contents.has_lost(Lost::Tokens),
+            has_lost_locks: contents.has_lost(LostData::Locks),
+            has_lost_tokens: contents.has_lost(LostData::Tokens),
             is_of_group: false,
         }
     }
 
-    fn of_log(found: &Found) -> Self {
+    fn of_log(found: &CheckedLog) -> Self {
         let is_of_group = found
             .state
             .as_ref()
@@ -238,20 +242,23 @@ pub fn repair(
     if !path.exists() && tokens_above.is_none() {
         return Err(unused());
     }
-    let directory = Directory::lock(path, FORMAT)?;
+    let directory = DataDirectory::lock(path, FORMAT)?;
     let mut old = None;
     let (mut table, damage) = if directory.has_log() {
         salvage(&directory)?
     } else {
-        let contents = old.insert(Contents::read(&directory.path)?);
+        let contents = old.insert(LegacyContents::read(&directory.path)?);
         if contents.is_new && tokens_above.is_none() {
             return Err(unused());
         }
         contents.tokens = contents.tokens.max(tokens_above.unwrap_or(0));
-        (legacy::to_table(contents), Damage::of_old(contents))
+        (
+            legacy::to_table(contents),
+            DirectoryDamage::of_old(contents),
+        )
     };
     if damage.has_lost_tokens && tokens_above.is_none() {
-        return Err(Damage {
+        return Err(DirectoryDamage {
             is_of_group: false,
             ..damage
         }
@@ -311,21 +318,21 @@ pub fn repair(
 }
 
 /// All names of the databases from `first` on.
-fn entries(table: &Table, first: u64) -> impl Iterator<Item = (u64, &Holders)> {
-    let mut cursor = Cursor::at(first);
+fn entries(table: &ServerTable, first: u64) -> impl Iterator<Item = (u64, &NameEntry)> {
+    let mut cursor = ScanCursor::at(first);
     let stripes = std::iter::from_fn(move || table.step(&mut cursor));
     stripes.flat_map(|(db, stripe)| stripe.iter().map(move |entry| (db, entry)))
 }
 
 /// Reads all intact entries. If a part of the log is lost, any lock may have ended since, so all
 /// are blocked.
-fn salvage(directory: &Directory) -> io::Result<(Table, Damage)> {
-    let mut table = Table::new(STRIPES);
+fn salvage(directory: &DataDirectory) -> io::Result<(ServerTable, DirectoryDamage)> {
+    let mut table = ServerTable::new(STRIPES);
     let found = check(directory, |_, entry| {
         Ok(entry.batch().map_or(Ok(()), |batch| table.apply(batch))?)
     })?;
-    let mut damage = Damage::of_log(&found);
-    let origin = Origin::inspect(&directory.log(), found.database.as_ref())?;
+    let mut damage = DirectoryDamage::of_log(&found);
+    let origin = LogOrigin::inspect(&directory.log(), found.database.as_ref())?;
     let is_copy = origin.is_copy() || origin.must_skip_tokens();
     if is_copy {
         damage
@@ -336,7 +343,7 @@ fn salvage(directory: &Directory) -> io::Result<(Table, Damage)> {
     if !damage.has_lost_locks {
         return Ok((table, damage));
     }
-    let mut blocked = Table::new(STRIPES);
+    let mut blocked = ServerTable::new(STRIPES);
     for (db, entry) in entries(&table, 0).filter(|(db, _)| *db != SCRIPTS) {
         for record in entry.iter() {
             blocked.put(db | BLOCKED, record.clone());

@@ -15,7 +15,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The limits, grouped by the operator's remedy.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Limit {
+pub(super) enum RefusingLimit {
     /// The bytes of one argument.
     Argument,
     /// The bytes of the buffers of all clients.
@@ -37,7 +37,7 @@ pub(super) enum Limit {
     Waiting,
 }
 
-impl Limit {
+impl RefusingLimit {
     /// With the labels of the metric.
     pub(super) const ALL: [(Self, &str); 12] = [
         (Self::Argument, "argument"),
@@ -56,15 +56,15 @@ impl Limit {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Refusals([Mutex<Tally>; Limit::ALL.len()]);
+pub(super) struct Refusals([Mutex<RefusalTally>; RefusingLimit::ALL.len()]);
 
 #[derive(Debug, Default)]
-struct Tally {
+struct RefusalTally {
     count: u64,
     logged_at: Option<Instant>,
 }
 
-impl Tally {
+impl RefusalTally {
     /// Counts a refusal. Returns the new count if a log line is due.
     fn add(&mut self, now: Instant) -> Option<u64> {
         self.count += 1;
@@ -82,23 +82,26 @@ impl Refusals {
     /// Counts and logs a refusal. `why` must not contain a part of the request, which could be a
     /// secret.
     #[cold]
-    pub(super) fn add(&self, limit: Limit, why: impl Display) {
+    pub(super) fn add(&self, limit: RefusingLimit, why: impl Display) {
         let mut tally = self.0[limit as usize].lock();
         let due = tally.add(Instant::now());
-        let due = due.or(matches!(limit, Limit::ClientMemory).then_some(tally.count));
+        let due = due.or(matches!(limit, RefusingLimit::ClientMemory).then_some(tally.count));
         drop(tally);
         if let Some(total) = due {
-            let limit = Limit::ALL[limit as usize].1;
+            let limit = RefusingLimit::ALL[limit as usize].1;
             tracing::warn!(limit, total, "refused at a limit: {why}");
         }
     }
 
-    pub(super) fn count(&self, limit: Limit) -> u64 {
+    pub(super) fn count(&self, limit: RefusingLimit) -> u64 {
         self.0[limit as usize].lock().count
     }
 
     pub(super) fn total(&self) -> u64 {
-        Limit::ALL.iter().map(|&(limit, _)| self.count(limit)).sum()
+        RefusingLimit::ALL
+            .iter()
+            .map(|&(limit, _)| self.count(limit))
+            .sum()
     }
 }
 
@@ -109,7 +112,7 @@ mod tests {
     #[test]
     fn a_line_is_due_once_in_an_interval_and_counts_the_refusals_between() {
         let origin = Instant::now();
-        let mut tally = Tally::default();
+        let mut tally = RefusalTally::default();
         let lines =
             [0, 1, 9, 10, 19, 60].map(|seconds| tally.add(origin + Duration::from_secs(seconds)));
         assert_eq!(lines, [Some(1), None, None, Some(4), None, Some(6)]);

@@ -13,7 +13,7 @@ pub(super) const ARGUMENT_OVERHEAD: usize = 32;
 
 /// The size limits of a command.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
+pub(super) struct CommandLimits {
     /// The bytes of one argument.
     pub(super) argument: usize,
     /// The bytes of the whole command, with [`ARGUMENT_OVERHEAD`] for each argument.
@@ -31,7 +31,7 @@ pub(super) enum Parsed {
 
 /// A protocol error. The connection has to close, since the start of the next command is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Malformed {
+pub(super) enum ProtocolError {
     Argument { max: usize },
     Command { max: usize },
     Count,
@@ -41,7 +41,7 @@ pub(super) enum Malformed {
     Line,
 }
 
-impl fmt::Display for Malformed {
+impl fmt::Display for ProtocolError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ERR Protocol error: ")?;
         match self {
@@ -66,7 +66,7 @@ const MAX_DIGITS: usize = 20;
 /// Reads one command while it arrives. Each call goes on after the last complete argument, so the
 /// time is linear.
 #[derive(Debug, Default)]
-pub(super) struct Parser {
+pub(super) struct RespParser {
     /// The ranges of the arguments so far. Those of an inline command have yet to be
     /// [unquoted](unquote).
     pub(super) arguments: Vec<Range<usize>>,
@@ -78,10 +78,14 @@ pub(super) struct Parser {
     pub(super) skipped: usize,
 }
 
-impl Parser {
+impl RespParser {
     /// Reads the first command of `input`. Until a [`reset`](Self::reset), each input has to begin
     /// with the one before.
-    pub(super) fn parse(&mut self, input: &[u8], limits: Limits) -> Result<Parsed, Malformed> {
+    pub(super) fn parse(
+        &mut self,
+        input: &[u8],
+        limits: CommandLimits,
+    ) -> Result<Parsed, ProtocolError> {
         match input.first() {
             None => Ok(Parsed::Incomplete(1)),
             Some(b'*') => self.parse_array(input, limits),
@@ -109,9 +113,13 @@ impl Parser {
         range
     }
 
-    fn parse_array(&mut self, input: &[u8], limits: Limits) -> Result<Parsed, Malformed> {
+    fn parse_array(
+        &mut self,
+        input: &[u8],
+        limits: CommandLimits,
+    ) -> Result<Parsed, ProtocolError> {
         if self.at == 0 {
-            let Some((count, at)) = number(input, 1).map_err(|_| Malformed::Count)? else {
+            let Some((count, at)) = number(input, 1).map_err(|_| ProtocolError::Count)? else {
                 return Ok(Parsed::Incomplete(input.len() + 1));
             };
             // No arguments are no command, which is allowed.
@@ -123,28 +131,28 @@ impl Parser {
         while self.arguments.len() < self.count {
             match input.get(self.at) {
                 Some(b'$') => {}
-                Some(&found) => return Err(Malformed::Expected { found }),
+                Some(&found) => return Err(ProtocolError::Expected { found }),
                 None => return Ok(Parsed::Incomplete(self.at + 1)),
             }
             let Some((length, begin)) = number(input, self.at + 1)? else {
                 return Ok(Parsed::Incomplete(input.len() + 1));
             };
-            let length = usize::try_from(length).map_err(|_| Malformed::Length)?;
+            let length = usize::try_from(length).map_err(|_| ProtocolError::Length)?;
             if length > limits.argument {
                 let max = limits.argument;
-                return Err(Malformed::Argument { max });
+                return Err(ProtocolError::Argument { max });
             }
             let end = begin + length;
             if end > max_bytes {
                 let max = limits.command;
-                return Err(Malformed::Command { max });
+                return Err(ProtocolError::Command { max });
             }
 
             if input.len() < end + 2 {
                 return Ok(Parsed::Incomplete(end + 2));
             }
             if input[end..end + 2] != *b"\r\n" {
-                return Err(Malformed::Length);
+                return Err(ProtocolError::Length);
             }
             self.arguments.push(begin..end);
             self.at = end + 2;
@@ -154,15 +162,15 @@ impl Parser {
 }
 
 /// The bytes that a command with that many arguments may have.
-fn max_bytes(count: usize, limits: Limits) -> Result<usize, Malformed> {
+fn max_bytes(count: usize, limits: CommandLimits) -> Result<usize, ProtocolError> {
     let max = limits.command;
     max.checked_sub(count.saturating_mul(ARGUMENT_OVERHEAD))
-        .ok_or(Malformed::Command { max })
+        .ok_or(ProtocolError::Command { max })
 }
 
 /// A number that ends its line, and where the next line begins. `None` if the line has no end yet.
 #[inline]
-fn number(input: &[u8], begin: usize) -> Result<Option<(i64, usize)>, Malformed> {
+fn number(input: &[u8], begin: usize) -> Result<Option<(i64, usize)>, ProtocolError> {
     let line = &input[begin..];
     // Most have one or two digits.
     match *line {
@@ -176,24 +184,24 @@ fn number(input: &[u8], begin: usize) -> Result<Option<(i64, usize)>, Malformed>
 }
 
 #[cold]
-fn long_number(line: &[u8], begin: usize) -> Result<Option<(i64, usize)>, Malformed> {
+fn long_number(line: &[u8], begin: usize) -> Result<Option<(i64, usize)>, ProtocolError> {
     let Some(end) = line
         .iter()
         .take(MAX_DIGITS + 1)
         .position(|&byte| byte == b'\r')
     else {
         return if line.len() > MAX_DIGITS {
-            Err(Malformed::Length)
+            Err(ProtocolError::Length)
         } else {
             Ok(None)
         };
     };
     match line.get(end + 1) {
         Some(b'\n') => {}
-        Some(_) => return Err(Malformed::Length),
+        Some(_) => return Err(ProtocolError::Length),
         None => return Ok(None),
     }
-    let number = integer(&line[..end]).ok_or(Malformed::Length)?;
+    let number = integer(&line[..end]).ok_or(ProtocolError::Length)?;
     Ok(Some((number, begin + end + 2)))
 }
 
@@ -211,12 +219,12 @@ pub(super) fn integer(word: &[u8]) -> Option<i64> {
 fn parse_line(
     input: &[u8],
     arguments: &mut Vec<Range<usize>>,
-    limits: Limits,
-) -> Result<Parsed, Malformed> {
+    limits: CommandLimits,
+) -> Result<Parsed, ProtocolError> {
     arguments.clear();
     let Some(end) = memchr::memchr(b'\n', &input[..input.len().min(MAX_LINE)]) else {
         return if input.len() >= MAX_LINE {
-            Err(Malformed::Line)
+            Err(ProtocolError::Line)
         } else {
             Ok(Parsed::Incomplete(input.len() + 1))
         };
@@ -232,11 +240,11 @@ fn parse_line(
         at = begin + inline_word(&input[begin..end], |_| bytes += 1)?;
         if bytes > limits.argument {
             let max = limits.argument;
-            return Err(Malformed::Argument { max });
+            return Err(ProtocolError::Argument { max });
         }
         if at > max_bytes(arguments.len() + 1, limits)? {
             let max = limits.command;
-            return Err(Malformed::Command { max });
+            return Err(ProtocolError::Command { max });
         }
         arguments.push(begin..at);
     }
@@ -245,7 +253,7 @@ fn parse_line(
 
 /// Reads the word at the beginning of `line`, passes on the bytes that it stands for, and returns
 /// its length.
-fn inline_word(line: &[u8], mut put: impl FnMut(u8)) -> Result<usize, Malformed> {
+fn inline_word(line: &[u8], mut put: impl FnMut(u8)) -> Result<usize, ProtocolError> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16).unwrap_or(0) as u8;
     let is_end = |rest: &[u8]| rest.first().is_none_or(u8::is_ascii_whitespace);
     let mut at = 0;
@@ -269,17 +277,17 @@ fn inline_word(line: &[u8], mut put: impl FnMut(u8)) -> Result<usize, Malformed>
             }
             (Some(b'\''), [b'\\', b'\'', ..]) => (b'\'', 2),
             (Some(quote), [close, rest @ ..]) if *close == quote => {
-                return is_end(rest).then_some(at + 1).ok_or(Malformed::Quotes);
+                return is_end(rest).then_some(at + 1).ok_or(ProtocolError::Quotes);
             }
             (_, [byte, ..]) => (*byte, 1),
-            (_, []) => return Err(Malformed::Quotes),
+            (_, []) => return Err(ProtocolError::Quotes),
         };
         put(byte);
         at += length;
     }
 }
 
-/// Removes quotes and escapes from the arguments that a [`Parser`] has found, in place, if the
+/// Removes quotes and escapes from the arguments that a [`RespParser`] has found, in place, if the
 /// command is an inline one.
 pub(super) fn unquote(command: &mut [u8], arguments: &mut [Range<usize>]) {
     if command.starts_with(b"*") {

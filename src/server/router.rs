@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use super::group::Group;
+use super::group::ServerGroup;
 use super::topology::{SLOTS, Topology, slot};
 
 /// The errors for a shard that is on its way between two nodes.
@@ -11,14 +11,14 @@ pub(super) const MOVING: &str = "TRYAGAIN the shard is moving";
 pub(super) const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 
 /// The cluster, as the router needs it. The feature `cluster` has the implementation.
-pub(super) trait Cluster: Debug + Send + Sync {
+pub(super) trait ClusterRouting: Debug + Send + Sync {
     /// A random text that all nodes share.
     fn id(&self) -> &str;
 
     fn shards(&self) -> usize;
 
     /// The error for a client whose shard is not served here.
-    fn redirect(&self, route: Route) -> String;
+    fn redirect(&self, route: CommandRoute) -> String;
 
     fn topology(&self) -> Topology;
 
@@ -27,17 +27,17 @@ pub(super) trait Cluster: Debug + Send + Sync {
 }
 
 #[derive(Debug)]
-pub(super) enum Placement {
+pub(super) enum Deployment {
     Standalone,
-    Group(Arc<Group>),
+    Group(Arc<ServerGroup>),
     #[cfg_attr(not(feature = "cluster"), expect(dead_code))]
-    Cluster(Arc<dyn Cluster>),
+    Cluster(Arc<dyn ClusterRouting>),
 }
 
 /// Where the keys of a command are. Outside of a cluster, all is zero.
 #[derive(Clone, Copy, Debug, Default)]
 #[cfg_attr(not(feature = "cluster"), expect(dead_code))]
-pub(super) struct Route {
+pub(super) struct CommandRoute {
     pub(super) shard: usize,
     pub(super) slot: usize,
     /// The slot that the client has computed. It is another one for `name:token`.
@@ -45,13 +45,13 @@ pub(super) struct Route {
 }
 
 #[derive(Debug)]
-pub(super) struct Router {
-    pub(super) placement: Placement,
+pub(super) struct CommandRouter {
+    pub(super) placement: Deployment,
     token_suffix: Box<[u8]>,
 }
 
-impl Router {
-    pub(super) fn new(placement: Placement, token_suffix: &str) -> Self {
+impl CommandRouter {
+    pub(super) fn new(placement: Deployment, token_suffix: &str) -> Self {
         Self {
             placement,
             token_suffix: token_suffix.as_bytes().into(),
@@ -63,9 +63,9 @@ impl Router {
     pub(super) fn route<'k>(
         &self,
         keys: impl Iterator<Item = &'k [u8]>,
-    ) -> Result<Option<Route>, &'static str> {
-        let Placement::Cluster(cluster) = &self.placement else {
-            return Ok(Some(Route::default()));
+    ) -> Result<Option<CommandRoute>, &'static str> {
+        let Deployment::Cluster(cluster) = &self.placement else {
+            return Ok(Some(CommandRoute::default()));
         };
         let mut slots = keys.map(|name| (slot(self.lock_of(name)), slot(name)));
         let Some((slot, requested)) = slots.next() else {
@@ -74,7 +74,7 @@ impl Router {
         if slots.any(|(other, _)| other != slot) {
             return Err("CROSSSLOT Keys in request don't hash to the same slot");
         }
-        Ok(Some(Route {
+        Ok(Some(CommandRoute {
             shard: slot * cluster.shards() / SLOTS,
             slot,
             requested,
@@ -89,31 +89,31 @@ impl Router {
     }
 
     pub(super) fn is_cluster(&self) -> bool {
-        matches!(self.placement, Placement::Cluster(_))
+        matches!(self.placement, Deployment::Cluster(_))
     }
 
-    pub(super) fn group(&self) -> Option<&Arc<Group>> {
+    pub(super) fn group(&self) -> Option<&Arc<ServerGroup>> {
         match &self.placement {
-            Placement::Group(group) => Some(group),
-            Placement::Standalone | Placement::Cluster(_) => None,
+            Deployment::Group(group) => Some(group),
+            Deployment::Standalone | Deployment::Cluster(_) => None,
         }
     }
 
     /// Tells a client whether two nodes serve the same locks.
     pub(super) fn id(&self) -> String {
         match &self.placement {
-            Placement::Standalone => "single".to_owned(),
-            Placement::Group(group) => group.id().unwrap_or_default(),
-            Placement::Cluster(cluster) => cluster.id().to_owned(),
+            Deployment::Standalone => "single".to_owned(),
+            Deployment::Group(group) => group.id().unwrap_or_default(),
+            Deployment::Cluster(cluster) => cluster.id().to_owned(),
         }
     }
 
     /// `None` for a standalone server.
     pub(super) fn topology(&self) -> Option<Topology> {
         match &self.placement {
-            Placement::Standalone => None,
-            Placement::Group(group) => Some(group.topology()),
-            Placement::Cluster(cluster) => Some(cluster.topology()),
+            Deployment::Standalone => None,
+            Deployment::Group(group) => Some(group.topology()),
+            Deployment::Cluster(cluster) => Some(cluster.topology()),
         }
     }
 }

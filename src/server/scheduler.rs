@@ -38,13 +38,13 @@ const MAX_REST: Duration = Duration::from_millis(500);
 const MAX_KNOWN: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct Scheduler(Mutex<Queue>);
+pub(super) struct Scheduler(Mutex<ScriptQueue>);
 
 #[derive(Debug, Default)]
-struct Queue {
+struct ScriptQueue {
     /// By their arrival.
-    waiting: BTreeMap<u64, (Place, Option<Waker>)>,
-    by_quantum: BTreeSet<Place>,
+    waiting: BTreeMap<u64, (ScriptTurn, Option<Waker>)>,
+    by_quantum: BTreeSet<ScriptTurn>,
     /// Short scripts may overtake the oldest one, until a turn of theirs ends after this time.
     overtaking_end: Option<Instant>,
     arrivals: u64,
@@ -55,17 +55,17 @@ struct Queue {
     latest_rest_end: Option<Instant>,
 }
 
-impl Queue {
+impl ScriptQueue {
     fn is_resting(&self, now: Instant) -> bool {
         self.rest_end.is_some_and(|end| now < end)
     }
 
-    fn oldest(&self) -> Option<Place> {
+    fn oldest(&self) -> Option<ScriptTurn> {
         self.waiting.values().next().map(|(place, _)| *place)
     }
 
     /// The place whose turn is next.
-    fn next(&self) -> Option<Place> {
+    fn next(&self) -> Option<ScriptTurn> {
         let oldest = self.oldest()?;
         let shortest = *self.by_quantum.first()?;
         let overtakes =
@@ -74,7 +74,7 @@ impl Queue {
     }
 
     /// Accounts for a run without a quantum, or in the turn of that place.
-    fn charge(&mut self, place: Option<Place>, spent: Duration, now: Instant) {
+    fn charge(&mut self, place: Option<ScriptTurn>, spent: Duration, now: Instant) {
         if place == self.oldest() {
             self.overtaking_end = self.overtaking_end.max(Some(now + spent));
         } else if place.is_some() {
@@ -104,7 +104,7 @@ impl Queue {
 
 /// How far the scheduler can control a command that may run Lua.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
+pub(super) enum ScriptWork {
     /// It stops at the end of its quantum.
     Script,
     /// A transaction with scripts that can't be undone.
@@ -115,8 +115,8 @@ pub(super) enum Work {
 
 /// A run that has ended.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Run {
-    pub(super) work: Work,
+pub(super) struct EndedRun {
+    pub(super) work: ScriptWork,
     /// The same for scripts that are likely to take the same time.
     pub(super) fingerprint: u64,
     pub(super) spent: Duration,
@@ -125,7 +125,7 @@ pub(super) struct Run {
 
 /// A client's place in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct ScriptTurn {
     quantum: Duration,
     /// It stays the same when the command queues again.
     arrival: u64,
@@ -135,7 +135,7 @@ struct Place {
 #[derive(Debug)]
 pub(super) struct Share {
     scheduler: Arc<Scheduler>,
-    place: Option<Place>,
+    place: Option<ScriptTurn>,
     timer: Option<Pin<Box<Sleep>>>,
     /// The CPU time after which the running script is undone.
     pub(super) quantum: Option<Duration>,
@@ -159,31 +159,32 @@ impl Share {
     }
 
     /// Begins a run. False if the client has to wait for its turn.
-    pub(super) fn begin(&mut self, work: Work, now: Instant) -> bool {
+    pub(super) fn begin(&mut self, work: ScriptWork, now: Instant) -> bool {
         let queue = self.scheduler.0.lock();
         let is_resting = queue.is_resting(now);
         let quantum = match self.place {
             Some(place) if is_resting || queue.next() != Some(place) => return false,
             Some(place) => (queue.waiting.len() > 1).then_some(place.quantum),
             None if !is_resting && queue.waiting.is_empty() => None,
-            None if work == Work::Uninterruptible || self.overrun.is_some() => {
+            None if work == ScriptWork::Uninterruptible || self.overrun.is_some() => {
                 drop(queue);
                 self.enqueue(self.overrun.unwrap_or(FIRST_QUANTUM));
                 return false;
             }
             None => Some(FIRST_QUANTUM),
         };
-        self.quantum = quantum.filter(|_| work == Work::Script);
+        self.quantum = quantum.filter(|_| work == ScriptWork::Script);
         true
     }
 
     /// Ends a run. If it was preempted, the client queues.
-    pub(super) fn end(&mut self, run: Run, now: Instant) {
+    pub(super) fn end(&mut self, run: EndedRun, now: Instant) {
         let quantum = self.quantum.take();
         let is_slow = run.spent >= FIRST_QUANTUM;
         // A compilation, or a single command, does not stop at the quantum.
         let is_beyond = !run.is_preempted && quantum.is_some_and(|quantum| run.spent > quantum);
-        self.overrun = (is_slow && (run.work != Work::Script || is_beyond)).then_some(run.spent);
+        self.overrun =
+            (is_slow && (run.work != ScriptWork::Script || is_beyond)).then_some(run.spent);
         if !is_slow && !run.is_preempted && !self.is_queued() {
             return;
         }
@@ -233,7 +234,7 @@ impl Share {
             queue.waiting.remove(&arrival);
             queue.by_quantum.remove(&old);
         }
-        self.place = quantum.map(|quantum| Place { quantum, arrival });
+        self.place = quantum.map(|quantum| ScriptTurn { quantum, arrival });
         if let Some(new) = self.place {
             queue.waiting.insert(arrival, (new, None));
             queue.by_quantum.insert(new);
@@ -285,7 +286,7 @@ mod tests {
 
     /// Each client repeats a command of its cost, for ten minutes. Returns the times that the
     /// commands of each have taken.
-    fn simulate(work: Work, costs: &[Duration]) -> Vec<Vec<Duration>> {
+    fn simulate(work: ScriptWork, costs: &[Duration]) -> Vec<Vec<Duration>> {
         let scheduler = Arc::<Scheduler>::default();
         let share = |_| Share::new(Arc::clone(&scheduler));
         let mut shares: Vec<_> = costs.iter().map(share).collect();
@@ -301,7 +302,7 @@ mod tests {
                 }
                 let spent = share.quantum.unwrap_or(Duration::MAX).min(costs[client]);
                 now += spent;
-                let run = Run {
+                let run = EndedRun {
                     work,
                     fingerprint: costs[client].as_micros() as u64,
                     spent,
@@ -323,7 +324,7 @@ mod tests {
             let long = (0..10).map(|client| LONG + Duration::from_micros(client * step));
             let mut costs: Vec<_> = long.collect();
             costs.push(Duration::from_millis(millis));
-            let times = simulate(Work::Script, &costs);
+            let times = simulate(ScriptWork::Script, &costs);
             assert!(
                 times[10].iter().all(|time| *time < 2 * LONG),
                 "{millis} ms: {:?}",
@@ -337,7 +338,7 @@ mod tests {
     fn what_cannot_be_undone_is_ordered_by_the_last_command_of_its_client() {
         let mut costs = vec![LONG; 10];
         costs.push(Duration::from_millis(1));
-        let times = simulate(Work::Uninterruptible, &costs);
+        let times = simulate(ScriptWork::Uninterruptible, &costs);
         assert!(times[10][1..].iter().all(|time| *time < 2 * LONG));
         assert!(times.iter().all(|times| times.len() >= 4));
     }
@@ -348,10 +349,10 @@ mod tests {
         let mut now = Instant::now();
         let mut run_new = |is_preempted| {
             let mut share = Share::new(Arc::clone(&scheduler));
-            assert!(share.begin(Work::Script, now));
+            assert!(share.begin(ScriptWork::Script, now));
             now += 5 * FIRST_QUANTUM;
-            let run = Run {
-                work: Work::Script,
+            let run = EndedRun {
+                work: ScriptWork::Script,
                 fingerprint: 0,
                 spent: 5 * FIRST_QUANTUM,
                 is_preempted,
@@ -362,12 +363,12 @@ mod tests {
         run_new(false);
         let (mut queued, _) = run_new(true);
         assert!(queued.is_queued());
-        assert!((0..20).any(|_| queued.begin(Work::Script, run_new(false).1)));
+        assert!((0..20).any(|_| queued.begin(ScriptWork::Script, run_new(false).1)));
     }
 
     #[test]
     fn a_slow_script_that_is_alone_only_waits_for_its_rest() {
-        let times = simulate(Work::Script, &[LONG]);
+        let times = simulate(ScriptWork::Script, &[LONG]);
         assert!(times[0].iter().all(|time| *time < LONG + 2 * MAX_REST));
     }
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::group::Group;
-use super::keyspace::{Shards, Tickets};
-use super::table::Message;
+use super::group::ServerGroup;
+use super::keyspace::{SharedKeyspaces, Tickets};
+use super::table::ChannelMessage;
 use super::topology::{host_and_port, node_id};
 
 /// A new master is announced at once. Other changes are polled at this interval.
@@ -33,7 +33,7 @@ pub(super) struct Roles {
 }
 
 impl Roles {
-    pub(super) fn of(group: &Group) -> Self {
+    pub(super) fn of(group: &ServerGroup) -> Self {
         let mut roles = Self {
             quorum: group.voters().len() / 2 + 1,
             ..Self::default()
@@ -89,10 +89,10 @@ impl Roles {
 }
 
 /// Publishes the events of Sentinel at this node. They are not logged, and so reach no other node.
-pub(super) struct Announcer {
+pub(super) struct SentinelAnnouncer {
     /// A server without a group announces nothing.
-    group: Option<Arc<Group>>,
-    shards: Arc<Shards>,
+    group: Option<Arc<ServerGroup>>,
+    shards: Arc<SharedKeyspaces>,
     /// The last roles that had a master.
     known: Roles,
     /// The first node that was named. Clients may be told of it between two polls, unannounced.
@@ -101,8 +101,8 @@ pub(super) struct Announcer {
     is_down: bool,
 }
 
-impl Announcer {
-    pub(super) fn new(group: Option<&Arc<Group>>, shards: &Arc<Shards>) -> Self {
+impl SentinelAnnouncer {
+    pub(super) fn new(group: Option<&Arc<ServerGroup>>, shards: &Arc<SharedKeyspaces>) -> Self {
         Self {
             group: group.cloned(),
             shards: Arc::clone(shards),
@@ -189,10 +189,10 @@ impl Announcer {
     }
 
     fn publish(&self, channel: &str, text: String) {
-        let message = Message {
+        let message = ChannelMessage {
             channel: channel.into(),
             text: text.into(),
-            ..Message::default()
+            ..ChannelMessage::default()
         };
         self.shards.channels.deliver(message, &Tickets::new());
     }

@@ -10,22 +10,24 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::error::{ErrorKind, ServerError};
-use super::keyspace::{Capacity, Clock, Policy, Shards, Sink, serve};
+use super::keyspace::{KeyspaceClock, LogCapacity, LogPolicy, SharedKeyspaces, Sink, serve};
 use super::recovery;
-use super::table::{Header, STRIPES, Table};
-use crate::raft::log::{Base, Content, Entry, Log, Position, Write, index_after};
+use super::table::{BatchHeader, STRIPES, ServerTable};
+use crate::raft::log::{
+    EntryContent, LogBase, LogPosition, LogWrite, RaftEntry, RaftLog, index_after,
+};
 
 /// A log is not compacted for less garbage than this.
 pub(super) const SLACK: usize = 8 << 20;
 
 /// Serves a keyspace without a log, until `stop` closes.
 pub(super) fn in_memory(
-    shards: Arc<Shards>,
+    shards: Arc<SharedKeyspaces>,
     stop: oneshot::Receiver<()>,
 ) -> impl Future<Output = Result<(), ServerError>> {
     shards.open(
         0,
-        shards.keyspace(Table::new(STRIPES), None, Clock::system()),
+        shards.keyspace(ServerTable::new(STRIPES), None, KeyspaceClock::system()),
     );
     async move {
         let mut no_log = ();
@@ -40,12 +42,12 @@ pub(super) fn in_memory(
 /// Recovers the locks of a directory. The future serves them until `stop` closes, or the log fails.
 pub(super) async fn open(
     path: PathBuf,
-    shards: Arc<Shards>,
+    shards: Arc<SharedKeyspaces>,
     stop: oneshot::Receiver<()>,
 ) -> Result<impl Future<Output = Result<(), ServerError>>, ServerError> {
     let stats = Arc::clone(&shards.stats);
     let (table, mut appender) = spawn_blocking(move || {
-        let mut table = Table::new(STRIPES);
+        let mut table = ServerTable::new(STRIPES);
         let mut rewrite = None;
         let (directory, database) = recovery::open(&path, |_, entry| {
             let Some(batch) = entry.batch() else {
@@ -68,9 +70,9 @@ pub(super) async fn open(
         recovery::refuse_copy(&directory, &database)?;
         table.header.time = table.header.time.max(database.time_now().unwrap_or(0));
         let next = index_after(database.last);
-        let log = Log::start(directory, database, Some(table.rewrite_space()), stats)?;
+        let log = RaftLog::start(directory, database, Some(table.rewrite_space()), stats)?;
         let must_skip_tokens = log.origin.must_skip_tokens();
-        let appender = Appender {
+        let appender = LocalAppender {
             log: Arc::new(log),
             next,
             rewrite,
@@ -80,13 +82,13 @@ pub(super) async fn open(
     })
     .await
     .map_err(ServerError::task)??;
-    let policy = Policy {
+    let policy = LogPolicy {
         confirms_reads: false,
         slack: SLACK,
         resumes_rewrites: true,
     };
     let log = Arc::clone(&appender.log);
-    let mut keyspace = shards.keyspace(table, Some(policy), Clock::system());
+    let mut keyspace = shards.keyspace(table, Some(policy), KeyspaceClock::system());
     if appender.must_skip_tokens {
         tracing::warn!("{}", recovery::SKIPS_TOKENS);
         keyspace.skip_lost_tokens();
@@ -99,7 +101,7 @@ pub(super) async fn open(
             let _ = stop.await;
             shards.with(0, super::keyspace::Keyspace::close);
             // A full disk must not keep the server from ending.
-            while !matches!(*log.capacity.borrow(), Capacity::None(_)) {
+            while !matches!(*log.capacity.borrow(), LogCapacity::None(_)) {
                 sleep(Duration::from_millis(50)).await;
             }
         };
@@ -114,7 +116,7 @@ pub(super) async fn open(
 }
 
 /// Passes the log's capacity on to the keyspace, until the log ends.
-async fn follow_capacity(log: &Log, shards: &Shards) {
+async fn follow_capacity(log: &RaftLog, shards: &SharedKeyspaces) {
     let mut capacity = log.capacity.clone();
     loop {
         shards.set_capacity(0, *capacity.borrow_and_update());
@@ -126,7 +128,10 @@ async fn follow_capacity(log: &Log, shards: &Shards) {
 
 /// Frees the directory, and `rest` with it, on a thread that may block. Reports the failure that
 /// has ended the log.
-pub(super) async fn close_log(log: Arc<Log>, rest: impl Send + 'static) -> Result<(), ServerError> {
+pub(super) async fn close_log(
+    log: Arc<RaftLog>,
+    rest: impl Send + 'static,
+) -> Result<(), ServerError> {
     let closed = spawn_blocking(move || (log.close(), drop(rest)).0);
     closed.await.map_err(ServerError::task)?.map_err(|error| {
         let cause =
@@ -136,43 +141,43 @@ pub(super) async fn close_log(log: Arc<Log>, rest: impl Send + 'static) -> Resul
     })
 }
 
-fn at(index: u64) -> Position {
-    Position { term: 0, index }
+fn at(index: u64) -> LogPosition {
+    LogPosition { term: 0, index }
 }
 
-fn before(index: u64) -> Option<Position> {
+fn before(index: u64) -> Option<LogPosition> {
     index.checked_sub(1).map(at)
 }
 
-struct Appender {
-    log: Arc<Log>,
+struct LocalAppender {
+    log: Arc<RaftLog>,
     next: u64,
     /// The entry before the present rewrite.
-    rewrite: Option<Position>,
+    rewrite: Option<LogPosition>,
     /// It lasts until the first batch has committed, which skips them.
     must_skip_tokens: bool,
 }
 
-impl Sink for Appender {
+impl Sink for LocalAppender {
     fn reserve_space(&mut self, needed: usize) {
         self.log.reserve_space(needed);
     }
 
     async fn commit(&mut self, batch: Vec<u8>) -> io::Result<()> {
-        let (header, _) = Header::read(&batch)?;
+        let (header, _) = BatchHeader::read(&batch)?;
         if header.begins_rewrite {
             self.rewrite = before(self.next);
         }
-        let entry = Entry {
+        let entry = RaftEntry {
             position: at(self.next),
-            content: Content::Batch(batch.into()),
+            content: EntryContent::Batch(batch.into()),
         };
         self.next += 1;
-        let appended = self.log.write(Write::Append(vec![entry]));
+        let appended = self.log.write(LogWrite::Append(vec![entry]));
         if let Some(position) = self.rewrite.take_if(|_| header.ends_rewrite) {
             // No reply waits for it. If it fails, so does the next write.
             drop(self.log.update(|state| {
-                state.base = Some(Base {
+                state.base = Some(LogBase {
                     position,
                     members: Default::default(),
                 });

@@ -5,39 +5,39 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::refusals::Refusals;
-use crate::raft::{self, Observer};
+use crate::raft::{self, RaftObserver};
 
 #[derive(Debug, Default)]
-pub(super) struct Stats {
+pub(super) struct ServerStats {
     /// Connections since the start. It also numbers the clients.
-    pub(super) connections: Counter,
-    pub(super) clients: Counter,
-    pub(super) waiting: Counter,
-    pub(super) commands: Counter,
+    pub(super) connections: StatCounter,
+    pub(super) clients: StatCounter,
+    pub(super) waiting: StatCounter,
+    pub(super) commands: StatCounter,
     /// This node's own clients that have used locks, and their commands that do.
-    pub(super) lock_users: Counter,
-    pub(super) lock_commands: Counter,
+    pub(super) lock_users: StatCounter,
+    pub(super) lock_commands: StatCounter,
     /// When the certificate for clients expires, in seconds since 1970. 0 if that is not known.
-    pub(super) certificate_expiry: Counter,
-    pub(super) granted: Counter,
-    pub(super) expired: Counter,
-    pub(super) stopped_scripts: Counter,
-    pub(super) compactions: Counter,
+    pub(super) certificate_expiry: StatCounter,
+    pub(super) granted: StatCounter,
+    pub(super) expired: StatCounter,
+    pub(super) stopped_scripts: StatCounter,
+    pub(super) compactions: StatCounter,
     /// The estimated bytes of all tables and subscriptions.
-    pub(super) memory: Counter,
+    pub(super) memory: StatCounter,
     /// The bytes of the buffers of all clients. `budget.rs` limits them.
-    pub(super) client_memory: Counter,
+    pub(super) client_memory: StatCounter,
     pub(super) refusals: Refusals,
     /// From the execution of a command until its reply may be sent.
     pub(super) request_time: Histogram,
     pub(super) commit_time: Histogram,
     pub(super) sync_time: Histogram,
-    failures: [Counter; Task::ALL.len()],
+    failures: [StatCounter; BackgroundTask::ALL.len()],
 }
 
 /// Work in the background that can fail without stopping the server.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Task {
+pub(super) enum BackgroundTask {
     Accept,
     Commit,
     Disk,
@@ -48,7 +48,7 @@ pub(super) enum Task {
     Store,
 }
 
-impl Task {
+impl BackgroundTask {
     /// With the labels of the metric.
     pub(super) const ALL: [(Self, &str); 8] = [
         (Self::Accept, "accept"),
@@ -62,36 +62,36 @@ impl Task {
     ];
 }
 
-impl Stats {
-    pub(super) fn failures(&self, task: Task) -> &Counter {
+impl ServerStats {
+    pub(super) fn failures(&self, task: BackgroundTask) -> &StatCounter {
         &self.failures[task as usize]
     }
 
     /// Counts and logs a failure.
-    pub(super) fn fail(&self, task: Task, what: impl Display) {
+    pub(super) fn fail(&self, task: BackgroundTask, what: impl Display) {
         self.failures(task).add(1);
-        tracing::warn!(task = Task::ALL[task as usize].1, "{what}");
+        tracing::warn!(task = BackgroundTask::ALL[task as usize].1, "{what}");
     }
 }
 
-impl From<raft::Task> for Task {
-    fn from(task: raft::Task) -> Self {
+impl From<raft::RaftTask> for BackgroundTask {
+    fn from(task: raft::RaftTask) -> Self {
         match task {
-            raft::Task::Commit => Self::Commit,
-            raft::Task::Disk => Self::Disk,
-            raft::Task::HandOver => Self::HandOver,
-            raft::Task::Peer => Self::Peer,
-            raft::Task::Restore => Self::Restore,
+            raft::RaftTask::Commit => Self::Commit,
+            raft::RaftTask::Disk => Self::Disk,
+            raft::RaftTask::HandOver => Self::HandOver,
+            raft::RaftTask::Peer => Self::Peer,
+            raft::RaftTask::Restore => Self::Restore,
         }
     }
 }
 
-impl Observer for Stats {
-    fn count(&self, task: raft::Task) {
+impl RaftObserver for ServerStats {
+    fn count(&self, task: raft::RaftTask) {
         self.failures(task.into()).add(1);
     }
 
-    fn fail(&self, task: raft::Task, what: &dyn Display) {
+    fn fail(&self, task: raft::RaftTask, what: &dyn Display) {
         Self::fail(self, task.into(), what);
     }
 
@@ -101,9 +101,9 @@ impl Observer for Stats {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Counter(AtomicU64);
+pub(super) struct StatCounter(AtomicU64);
 
-impl Counter {
+impl StatCounter {
     pub(super) fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -132,8 +132,8 @@ impl Counter {
 #[derive(Debug, Default)]
 pub(super) struct Histogram {
     /// The last one has the times above all bounds.
-    buckets: [Counter; Self::BOUNDS.len() + 1],
-    nanos: Counter,
+    buckets: [StatCounter; Self::BOUNDS.len() + 1],
+    nanos: StatCounter,
 }
 
 impl Histogram {

@@ -10,9 +10,9 @@ use super::cluster::{self, ClusterConfig, ClusterOptions};
 use super::config::Config;
 use super::error::ServerError;
 use super::group::{self, GroupConfig, GroupOptions};
-use super::keyspace::Shards;
+use super::keyspace::SharedKeyspaces;
 use super::lifecycle::Lifecycle;
-use super::router::Placement;
+use super::router::Deployment;
 use super::standalone;
 use super::syntax::{check_literal_path, check_plain_path};
 use crate::raft::log::TOKENS;
@@ -23,10 +23,10 @@ use crate::raft::log::TOKENS;
 /// locks that clients still hold. Its tokens are higher, since they begin at the
 /// [clock](super::ServerBuilder::clock_tokens).
 #[derive(Clone, Debug)]
-pub struct Storage(Choice);
+pub struct Storage(StorageChoice);
 
 #[derive(Clone, Debug)]
-enum Choice {
+enum StorageChoice {
     Memory,
     Directory(PathBuf),
     Group(PathBuf, GroupOptions),
@@ -83,7 +83,7 @@ impl Storage {
     /// again.
     #[must_use]
     pub fn directory(path: impl Into<PathBuf>) -> Self {
-        Self(Choice::Directory(path.into()))
+        Self(StorageChoice::Directory(path.into()))
     }
 
     /// The server is a node of a [replicated group](crate::manual::server_groups), with that
@@ -117,14 +117,14 @@ impl Storage {
     /// group that it belonged to calls it.
     #[must_use]
     pub fn group(directory: impl Into<PathBuf>, options: GroupOptions) -> Self {
-        Self(Choice::Group(directory.into(), options))
+        Self(StorageChoice::Group(directory.into(), options))
     }
 
     /// No persistence, for tests. After a restart **all locks are free**, whatever their holders
     /// believe. The tokens go on rising, so a resource that checks them refuses those holders.
     #[must_use]
     pub fn in_memory() -> Self {
-        Self(Choice::Memory)
+        Self(StorageChoice::Memory)
     }
 
     /// The server is a node of a [cluster](crate::manual::server_clusters), whose store has the
@@ -140,14 +140,14 @@ impl Storage {
     #[cfg(feature = "cluster")]
     #[must_use]
     pub fn cluster(options: ClusterOptions) -> Self {
-        Self(Choice::Cluster(options))
+        Self(StorageChoice::Cluster(options))
     }
 
     pub(super) fn check(self, config: &Config) -> Result<Backend, ServerError> {
         Ok(match self.0 {
-            Choice::Memory => Backend::Memory,
-            Choice::Directory(path) => Backend::Directory(check_directory(path)?),
-            Choice::Group(path, options) => {
+            StorageChoice::Memory => Backend::Memory,
+            StorageChoice::Directory(path) => Backend::Directory(check_directory(path)?),
+            StorageChoice::Group(path, options) => {
                 let group = options.check(check_directory(path)?)?;
                 if config.is_exposed() {
                     group.check_strength()?;
@@ -155,7 +155,7 @@ impl Storage {
                 Backend::Group(group)
             }
             #[cfg(feature = "cluster")]
-            Choice::Cluster(options) => Backend::Cluster(options.check()?),
+            StorageChoice::Cluster(options) => Backend::Cluster(options.check()?),
         })
     }
 }
@@ -190,7 +190,7 @@ pub(super) enum Backend {
 
 /// The work of an open storage. It ends after the last step of its lifecycle, or earlier with an
 /// error.
-pub(super) type Work = Pin<Box<dyn Future<Output = Result<(), ServerError>> + Send>>;
+pub(super) type StorageFuture = Pin<Box<dyn Future<Output = Result<(), ServerError>> + Send>>;
 
 impl Backend {
     /// Opens the storage of a server that has bound `address`.
@@ -199,28 +199,28 @@ impl Backend {
         self,
         config: &mut Config,
         address: SocketAddr,
-        shards: Arc<Shards>,
+        shards: Arc<SharedKeyspaces>,
         lifecycle: Lifecycle,
-    ) -> Result<(Placement, Work), ServerError> {
+    ) -> Result<(Deployment, StorageFuture), ServerError> {
         Ok(match self {
             Self::Memory => (
-                Placement::Standalone,
+                Deployment::Standalone,
                 Box::pin(standalone::in_memory(shards, lifecycle.stop)),
             ),
             Self::Directory(path) => (
-                Placement::Standalone,
+                Deployment::Standalone,
                 Box::pin(standalone::open(path, shards, lifecycle.stop).await?),
             ),
             Self::Group(options) => {
                 let (group, work) = group::open(options, config, shards, lifecycle).await?;
-                (Placement::Group(group), Box::pin(work))
+                (Deployment::Group(group), Box::pin(work))
             }
             #[cfg(feature = "cluster")]
             Self::Cluster(options) => {
                 config.databases = 1;
                 let (member, work) =
                     cluster::join(options, config, address, shards, lifecycle).await?;
-                (Placement::Cluster(member), Box::pin(work))
+                (Deployment::Cluster(member), Box::pin(work))
             }
         })
     }

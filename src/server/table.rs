@@ -2,7 +2,7 @@
 //! decides a grant.
 //!
 //! A server that serves a table changes it and logs each change as an *effect*. Recovery and the
-//! followers of a group [apply](Table::apply) those effects, and get the same table.
+//! followers of a group [apply](ServerTable::apply) those effects, and get the same table.
 //!
 //! # Time
 //!
@@ -27,11 +27,13 @@ mod record;
 mod remains;
 mod tokens;
 
-pub(super) use self::batch::{BatchWriter, Header, Message, Receipt};
+pub(super) use self::batch::{BatchHeader, BatchWriter, ChannelMessage, ReplyReceipt};
 pub(super) use self::copied::Copied;
-pub(super) use self::entry::Entry;
-pub(super) use self::locks::{BLOCKED, Cursor, Database, Db, SCRIPTS, STRIPES, Table, Usage};
+pub(super) use self::entry::NameEntry;
+pub(super) use self::locks::{
+    BLOCKED, Db, DbTable, DbUsage, SCRIPTS, STRIPES, ScanCursor, ServerTable,
+};
 pub(super) use self::record::{
-    EXPIRY_TOKEN, Element, Kind, MAX_TOKEN, NEVER, Record, millis_up, rank_of,
+    EXPIRY_TOKEN, Element, MAX_TOKEN, NEVER, NameRecord, RecordKind, millis_up, rank_of,
 };
 pub(super) use self::tokens::{TOKEN_MARGIN, above_lost_tokens, token_of_time};

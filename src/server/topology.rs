@@ -5,7 +5,7 @@ pub(super) const SLOTS: usize = 16_384;
 
 /// A node, and the shards that it serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Member {
+pub(super) struct TopologyNode {
     pub(super) address: String,
     pub(super) shards: Vec<usize>,
     pub(super) is_myself: bool,
@@ -18,7 +18,7 @@ pub(super) struct Member {
 /// The nodes, and the shards of each.
 #[derive(Debug)]
 pub(super) struct Topology {
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<TopologyNode>,
     /// The number of shards.
     pub(super) shards: usize,
 }

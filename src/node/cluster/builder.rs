@@ -19,7 +19,7 @@ use super::recovery::Recovery;
 use super::threads::spawn;
 use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store};
 #[cfg(feature = "network")]
-use crate::node::network::{Bound, Network};
+use crate::node::network::{BoundSocket, Network};
 use crate::node::telemetry::MemberProbe;
 use crate::node::{Node, NodeBuilder, Routing, Span};
 use crate::types::{Epoch, SharedSort};
@@ -402,7 +402,7 @@ impl ClusterBuilder {
 
     /// Binds the socket of the listener, if there is to be one.
     #[cfg(feature = "network")]
-    fn bind(&mut self) -> Result<Option<(Network, Bound)>, ClusterError> {
+    fn bind(&mut self) -> Result<Option<(Network, BoundSocket)>, ClusterError> {
         let Some(Listens { network, address }) = self.listens.take() else {
             return Ok(None);
         };

@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::error::GroupError;
 use super::requests::{AdminAnswer, AdminRequest, PREAMBLE, SHORT_TIMEOUT, receive};
 use super::service::GroupService;
-use crate::node::network::{Network, NetworkError, Pending, Threads, check_addresses};
+use crate::node::network::{Network, NetworkError, NetworkThreads, Pending, check_addresses};
 use crate::raft::wire::send;
-use crate::raft::{BUSY, CHANGE_TIMEOUT, Change, Role, Status};
+use crate::raft::{BUSY, CHANGE_TIMEOUT, MemberChange, Role, Status};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -43,7 +43,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub struct Admin {
     client: AdminClient,
-    threads: Arc<Threads>,
+    threads: Arc<NetworkThreads>,
 }
 
 impl Admin {
@@ -112,7 +112,7 @@ impl Admin {
 
     fn change(&self, remove: Option<&str>, add: Option<&str>) -> Pending<(), GroupError> {
         let change = || {
-            Ok(Change {
+            Ok(MemberChange {
                 remove: check(remove)?,
                 add: check(add)?,
             })

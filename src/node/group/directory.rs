@@ -12,14 +12,15 @@ use std::{fs, io, iter, thread};
 
 use super::error::GroupError;
 use crate::raft::log::{
-    Database, Directory, Format, Owner, about, create_directory, create_file, sync_directory,
+    DataDirectory, DirectoryOwner, Format, LogDatabase, about, create_directory, create_file,
+    sync_directory,
 };
 
 const FOUND: &str = "found";
 const FOUNDED: &str = "founded";
 
 const FORMAT: Format = Format {
-    owner: Owner::GroupMember,
+    owner: DirectoryOwner::GroupMember,
     stamp: |_| None,
     refusal: "the disk is full",
 };
@@ -50,10 +51,10 @@ pub(super) fn note_founded(path: &Path) -> io::Result<()> {
     sync_directory(path)
 }
 
-pub(super) fn lock(path: &Path) -> io::Result<Directory> {
+pub(super) fn lock(path: &Path) -> io::Result<DataDirectory> {
     let start = Instant::now();
     loop {
-        match Directory::lock(path, FORMAT) {
+        match DataDirectory::lock(path, FORMAT) {
             Err(error)
                 if error.kind() == io::ErrorKind::ResourceBusy && start.elapsed() < PATIENCE =>
             {
@@ -65,12 +66,12 @@ pub(super) fn lock(path: &Path) -> io::Result<Directory> {
 }
 
 /// Opens the log, or makes an empty one.
-pub(super) fn open(path: &Path) -> Result<(Directory, Database), GroupError> {
+pub(super) fn open(path: &Path) -> Result<(DataDirectory, LogDatabase), GroupError> {
     let directory = lock(path)?;
     if !directory.has_log() {
-        Database::install(&directory, iter::empty())?;
+        LogDatabase::install(&directory, iter::empty())?;
     }
-    let found = Database::open(&directory, |_, _| Ok(()))?;
+    let found = LogDatabase::open(&directory, |_, _| Ok(()))?;
     let faults = found.damage.join("; ");
     let database = found.database.ok_or(GroupError::Damaged { faults })?;
     if !directory.announces_log() {

@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 
 use super::entry::BatchHead;
 use crate::node::{LogError, LogReplica, Node, Proposal};
-use crate::raft::log::{Position, index_after};
+use crate::raft::log::{LogPosition, index_after};
 use crate::raft::{self, Rewrite};
 
 /// The id of the replica's log.
@@ -73,7 +73,7 @@ struct Restore {
 
 impl LogReplay {
     /// Begins after that base.
-    pub(super) fn new(replica: LogReplica, base: Option<Position>) -> Self {
+    pub(super) fn new(replica: LogReplica, base: Option<LogPosition>) -> Self {
         Self {
             replica,
             restore: base.is_some().then(|| Restore {
@@ -97,7 +97,7 @@ impl LogReplay {
 
     pub(super) fn apply(
         &mut self,
-        at: Position,
+        at: LogPosition,
         mut entry: Option<(BatchHead, Bytes)>,
     ) -> Result<Rewrite, LogError> {
         self.sizes.growth += ENTRY_COST + entry.as_ref().map_or(0, |(_, bytes)| bytes.len());
@@ -194,7 +194,7 @@ pub(super) struct ReplicaMachine {
 }
 
 impl ReplicaMachine {
-    pub(super) fn new(replica: LogReplica, base: Option<Position>) -> Self {
+    pub(super) fn new(replica: LogReplica, base: Option<LogPosition>) -> Self {
         Self {
             replay: Arc::new(Mutex::new(LogReplay::new(replica.clone(), base))),
             replica,
@@ -254,7 +254,7 @@ impl ReplicaMachine {
         }
     }
 
-    async fn apply_entry(&self, at: Position, batch: Bytes) -> io::Result<Rewrite> {
+    async fn apply_entry(&self, at: LogPosition, batch: Bytes) -> io::Result<Rewrite> {
         let entry = BatchHead::read(&batch)?;
         let kind = entry.as_ref().map(|(entry, _)| *entry);
         let callers = self.replica.journal().active_callers();
@@ -270,13 +270,13 @@ impl ReplicaMachine {
     }
 }
 
-impl raft::Machine for ReplicaMachine {
-    fn apply(&self, at: Position, batch: Bytes) -> BoxFuture<'_, io::Result<Rewrite>> {
+impl raft::RaftMachine for ReplicaMachine {
+    fn apply(&self, at: LogPosition, batch: Bytes) -> BoxFuture<'_, io::Result<Rewrite>> {
         Box::pin(self.apply_entry(at, batch))
     }
 
     /// The replica keeps its old state until the restore replaces it. It can't lead meanwhile.
-    fn install(&self, base: Option<Position>) {
+    fn install(&self, base: Option<LogPosition>) {
         *self.replay.lock() = LogReplay::new(self.replica.clone(), base);
         *self.sizes.lock() = None;
     }

@@ -19,7 +19,7 @@ use super::machine::{LogReplay, replica_of};
 use super::start::CheckedOptions;
 use crate::node::Node;
 use crate::node::network::NetworkError;
-use crate::raft::log::{Content, Database, Directory};
+use crate::raft::log::{DataDirectory, EntryContent, LogDatabase};
 use crate::raft::random;
 use crate::types::Token;
 
@@ -46,7 +46,7 @@ pub(super) async fn run(
     // A supervisor may have started them again.
     check_stopped(&settings).await?;
     let installed = spawn_blocking(move || {
-        Database::install(&directory, iter::once(skip.write(&[]).into()))?;
+        LogDatabase::install(&directory, iter::once(skip.write(&[]).into()))?;
         note_founded(&directory.path)
     });
     Ok(installed.await.map_err(io::Error::from)??)
@@ -74,7 +74,7 @@ async fn check_stopped(settings: &CheckedOptions) -> Result<(), GroupError> {
 /// Blocks.
 fn skip(
     node: &Node,
-    directory: &Directory,
+    directory: &DataDirectory,
     tokens_above: Option<u64>,
 ) -> Result<BatchHead, GroupError> {
     let given = tokens_above.map(|token| node.handler().routes.epoch_of(Token(token)).0);
@@ -93,19 +93,19 @@ fn skip(
 }
 
 /// The epoch at the end of the log, unless that is damaged or has none. Blocks.
-fn last_epoch(node: &Node, directory: &Directory) -> Result<Option<u64>, GroupError> {
+fn last_epoch(node: &Node, directory: &DataDirectory) -> Result<Option<u64>, GroupError> {
     if !directory.has_log() {
         return Ok(None);
     }
     let replica = replica_of(node).map_err(GroupError::Log)?;
     let mut replay = None;
     let mut failure = None;
-    let found = Database::open(directory, |state, stored| {
+    let found = LogDatabase::open(directory, |state, stored| {
         let base = state.base.as_ref().map(|base| base.position);
         let replay = replay.get_or_insert_with(|| LogReplay::new(replica.clone(), base));
         let entry = match &stored.content {
-            Content::Batch(batch) => BatchHead::read(batch)?,
-            Content::Blank | Content::Members(_) => None,
+            EntryContent::Batch(batch) => BatchHead::read(batch)?,
+            EntryContent::Blank | EntryContent::Members(_) => None,
         };
         failure = failure
             .take()

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::node::Node;
 use crate::node::telemetry::GroupProbe;
-use crate::raft::{Member, Observer, POLL_INTERVAL, Task};
+use crate::raft::{POLL_INTERVAL, RaftMember, RaftObserver, RaftTask};
 
 pub(super) struct GroupReporter {
     label: Box<str>,
@@ -27,7 +27,7 @@ impl GroupReporter {
     }
 
     /// Keeps the gauges current. They are 0 once this is dropped.
-    pub(super) async fn follow(&self, member: &Member) {
+    pub(super) async fn follow(&self, member: &RaftMember) {
         scopeguard::defer!(self.probe.close());
         if cfg!(feature = "metrics") {
             loop {
@@ -38,14 +38,14 @@ impl GroupReporter {
     }
 }
 
-impl Observer for GroupReporter {
-    fn count(&self, task: Task) {
+impl RaftObserver for GroupReporter {
+    fn count(&self, task: RaftTask) {
         self.probe.failed(task);
     }
 
-    fn fail(&self, task: Task, what: &dyn Display) {
+    fn fail(&self, task: RaftTask, what: &dyn Display) {
         self.count(task);
-        if task == Task::Peer {
+        if task == RaftTask::Peer {
             *self.of_peer.lock() = Some(what.to_string());
         }
         tracing::warn!(target: "tenure", node = &*self.label, "{what}");

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::service::GroupService;
 use crate::raft::wire::{self, send};
-use crate::raft::{self, Change, Status};
+use crate::raft::{self, MemberChange, Status};
 
 /// A first byte beside that of the members, and the version of this protocol.
 pub(super) const PREAMBLE: [u8; 2] = [wire::PREAMBLE[0] + 1, 1];
@@ -27,7 +27,7 @@ const LARGEST_FRAME: u32 = 64 << 10;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum AdminRequest {
     Status,
-    Change(Change),
+    Change(MemberChange),
     HandOver(Option<String>),
     /// That node has the address of a member which has lost its disk, and asks for its place.
     Succeed {
@@ -103,7 +103,7 @@ async fn answer(shared: &GroupService, request: AdminRequest) -> AdminAnswer {
                     "{address} is no other member's address"
                 )));
             }
-            let change = Change {
+            let change = MemberChange {
                 remove: Some(address.clone()),
                 add: Some(address),
             };
@@ -119,7 +119,7 @@ async fn answer(shared: &GroupService, request: AdminRequest) -> AdminAnswer {
     }
 }
 
-async fn removes_leader(shared: &GroupService, change: &Change) -> bool {
+async fn removes_leader(shared: &GroupService, change: &MemberChange) -> bool {
     match &change.remove {
         Some(old) if change.add != change.remove => {
             raft::members_at(shared, old).await.contains(&shared.node)

@@ -20,8 +20,8 @@ use super::machine::{ReplicaMachine, SLACK, Sizes};
 use super::reporter::GroupReporter;
 use crate::node::network::{Listener, Network};
 use crate::node::{LogError, LogReplica, Node};
-use crate::raft::log::Capacity;
-use crate::raft::{Member, Outage, POLL_INTERVAL, Role, Service, random};
+use crate::raft::log::LogCapacity;
+use crate::raft::{Outage, POLL_INTERVAL, RaftMember, RaftService, Role, random};
 
 /// A member whose files may be copies skips this part of all epochs: 254 by default. On some file
 /// systems each crash looks like that, so it is less than a recovery skips.
@@ -34,7 +34,7 @@ const LOW_SLACK: usize = 256 << 10;
 const REWRITE_PAUSE: Duration = Duration::from_secs(2);
 
 pub(super) struct GroupService {
-    pub(super) member: Arc<Member>,
+    pub(super) member: Arc<RaftMember>,
     pub(super) machine: Arc<ReplicaMachine>,
     pub(super) locks: Node,
     pub(super) listener: Listener,
@@ -49,9 +49,9 @@ pub(super) struct GroupService {
 }
 
 impl Deref for GroupService {
-    type Target = Member;
+    type Target = RaftMember;
 
-    fn deref(&self) -> &Member {
+    fn deref(&self) -> &RaftMember {
         &self.member
     }
 }
@@ -80,7 +80,7 @@ impl GroupService {
             }
             (Some(reason), _) if reason == NOT_FOUNDED => Err(GroupError::NotFounded),
             (Some(reason), _) => Err(GroupError::Waiting { reason }),
-            (_, Some(_)) if matches!(self.capacity(), Capacity::None(_)) => {
+            (_, Some(_)) if matches!(self.capacity(), LogCapacity::None(_)) => {
                 Err(GroupError::DiskFull)
             }
             (_, Some(Outage::Unavailable)) => Err(GroupError::NoLeader {
@@ -159,11 +159,11 @@ impl GroupService {
             sleep(POLL_INTERVAL).await;
             let Sizes { snapshot, growth } = self.machine.sizes().unwrap_or_default();
             let is_due = match self.capacity() {
-                Capacity::Plenty => growth > SLACK.max(2 * snapshot),
-                Capacity::Tight | Capacity::Low | Capacity::Scarce => {
+                LogCapacity::Plenty => growth > SLACK.max(2 * snapshot),
+                LogCapacity::Tight | LogCapacity::Low | LogCapacity::Scarce => {
                     growth > LOW_SLACK.max(snapshot / 8)
                 }
-                Capacity::None(_) => false,
+                LogCapacity::None(_) => false,
             };
             if is_due {
                 self.rewrite(term).await?;
@@ -196,7 +196,7 @@ impl GroupService {
 /// It has no timeout, since the replica applies its claim only with all its locks. Callers have
 /// timeouts of their own.
 async fn propose_all(
-    member: Arc<Member>,
+    member: Arc<RaftMember>,
     machine: Arc<ReplicaMachine>,
     term: u64,
 ) -> io::Result<!> {
@@ -213,7 +213,7 @@ async fn propose_all(
     }
 }
 
-impl Service for GroupService {
+impl RaftService for GroupService {
     fn may_found(&self) -> bool {
         allows_founding(&self.directory)
     }
@@ -241,7 +241,7 @@ impl Service for GroupService {
         Box::pin(async { _ = self.machine.call(LogReplica::deposed).await })
     }
 
-    fn on_capacity(&self, capacity: Capacity) -> bool {
+    fn on_capacity(&self, capacity: LogCapacity) -> bool {
         self.locks.server.set_disk_full(capacity.is_low());
         false
     }

@@ -21,7 +21,7 @@ use crate::manager::remote::never_wait_on_this_thread;
 use crate::node::network::{CALL_TIMEOUT, Listener, Network, deliver_clean_ups};
 use crate::node::{LogReplica, Node};
 use crate::raft::wire::Setting;
-use crate::raft::{Advice, OpenError, Options, POLL_INTERVAL, Running, Stored, Timeouts};
+use crate::raft::{Advice, OpenError, OpenedLog, POLL_INTERVAL, RaftOptions, Running, Timeouts};
 
 const ADVICE: Advice = Advice {
     behind: "this member has lost changes that it has acknowledged: its directory is an old copy. It has no vote until \
@@ -113,10 +113,10 @@ async fn open(
         if is_alone && database.last.is_none() && !allows_founding(&path) {
             return Err(GroupError::NotFounded);
         }
-        Ok(Stored::new(directory, database, observer)?)
+        Ok(OpenedLog::new(directory, database, observer)?)
     });
     let stored = stored.await.map_err(io::Error::from)??;
-    let options = Options {
+    let options = RaftOptions {
         name: node.name().to_owned(),
         peers: settings.peers,
         address: Some(settings.address),

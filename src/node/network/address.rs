@@ -19,7 +19,7 @@ pub(super) const MOST_ADDRESSES: usize = 4096;
 
 /// A socket that is yet to listen.
 #[derive(Debug)]
-pub(in crate::node) struct Bound {
+pub(in crate::node) struct BoundSocket {
     pub(super) socket: TcpSocket,
     /// The address for callers, with the port that the system has chosen.
     pub(in crate::node) address: String,
@@ -68,7 +68,7 @@ pub(super) fn bind(
     address: &str,
     instead: Option<SocketAddr>,
     security: &Security,
-) -> Result<Bound, NetworkError> {
+) -> Result<BoundSocket, NetworkError> {
     let address = address.trim();
     let (host, port) = split(address).ok_or_else(|| malformed(address))?;
     let failed = |cause| NetworkError::Bind {
@@ -95,7 +95,7 @@ pub(super) fn bind(
         }
         _ => address.to_owned(),
     };
-    Ok(Bound { socket, address })
+    Ok(BoundSocket { socket, address })
 }
 
 fn bind_one(address: SocketAddr) -> io::Result<TcpSocket> {
@@ -109,7 +109,7 @@ fn bind_one(address: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-impl Bound {
+impl BoundSocket {
     /// Fails if other machines could not call this listener by its address.
     pub(in crate::node) fn check_published(&self) -> Result<(), NetworkError> {
         let ip = split(&self.address).and_then(|(host, _)| host.parse::<IpAddr>().ok());

@@ -17,7 +17,7 @@ use crate::types::SlabMap;
 const MOST_CONNECTIONS: usize = 10_000;
 const MOST_HANDSHAKES: usize = 512;
 
-pub(super) struct Admission {
+pub(super) struct ConnectionLimits {
     connections: Arc<Semaphore>,
     most_handshakes: usize,
     handshakes: Mutex<Handshakes>,
@@ -31,8 +31,8 @@ struct Handshakes {
 }
 
 /// The place of one handshake.
-pub(super) struct Handshake {
-    admission: Arc<Admission>,
+pub(super) struct HandshakeSlot {
+    admission: Arc<ConnectionLimits>,
     number: u64,
     pub(super) displaced: CancellationToken,
     /// It has ended another one.
@@ -48,7 +48,7 @@ fn file_limit() -> usize {
     usize::MAX
 }
 
-impl Admission {
+impl ConnectionLimits {
     pub(super) fn new(max_connections: Option<usize>) -> Arc<Self> {
         let files = file_limit();
         let connections = max_connections.unwrap_or((files / 2).min(MOST_CONNECTIONS));
@@ -59,7 +59,7 @@ impl Admission {
         })
     }
 
-    pub(super) fn begin(self: &Arc<Self>, from: IpAddr) -> Handshake {
+    pub(super) fn begin(self: &Arc<Self>, from: IpAddr) -> HandshakeSlot {
         let mut handshakes = self.handshakes.lock();
         let loser = (handshakes.open.len() >= self.most_handshakes)
             .then(|| handshakes.take_loser())
@@ -72,7 +72,7 @@ impl Admission {
         if let Some(loser) = &loser {
             loser.cancel();
         }
-        Handshake {
+        HandshakeSlot {
             admission: Arc::clone(self),
             number,
             displaced,
@@ -99,7 +99,7 @@ impl Handshakes {
     }
 }
 
-impl Drop for Handshake {
+impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         self.admission.handshakes.lock().open.remove(&self.number);
     }

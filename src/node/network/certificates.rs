@@ -20,24 +20,24 @@ use tokio_rustls::rustls::{CertificateError, Error};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::error::NetworkError;
-use super::events::Events;
+use super::events::NetworkEvents;
 use crate::address::{split, without_zone};
-use crate::secret::files::{Content, Source, Watch};
+use crate::secret::files::{SecretContent, SecretSource, SecretWatch};
 use crate::secret::pem::{self, Unusable};
 use crate::secret::tls::{BETWEEN_NODES, client_builder, provider, server_builder};
 use crate::secret::validity::{Concern, Validity};
 
 pub(super) struct Certificates {
     /// The authorities, the own chain, and its key.
-    sources: [Source; 3],
-    current: ArcSwap<Loaded>,
+    sources: [SecretSource; 3],
+    current: ArcSwap<LoadedCertificates>,
     /// The addresses of the listeners that show the chain. Reloads take turns under this lock.
     listeners: Mutex<Vec<Weak<str>>>,
 }
 
 /// One version of the files.
-struct Loaded {
-    contents: [Content; 3],
+struct LoadedCertificates {
+    contents: [SecretContent; 3],
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     /// It is not empty.
@@ -48,8 +48,9 @@ struct Loaded {
 }
 
 impl Certificates {
-    pub(super) fn load(sources: [Source; 3]) -> Result<Self, NetworkError> {
-        let loaded = Loaded::parse(&sources, sources.each_ref().map(Source::read))?;
+    pub(super) fn load(sources: [SecretSource; 3]) -> Result<Self, NetworkError> {
+        let loaded =
+            LoadedCertificates::parse(&sources, sources.each_ref().map(SecretSource::read))?;
         Ok(Self {
             sources,
             current: ArcSwap::from_pointee(loaded),
@@ -87,12 +88,12 @@ impl Certificates {
     /// Reads the files now, since no task may have followed them for long. Blocks.
     pub(super) fn refresh(&self) {
         // The task that follows reports a bad file.
-        _ = self.offer(self.sources.each_ref().map(Source::read));
+        _ = self.offer(self.sources.each_ref().map(SecretSource::read));
     }
 
     /// Reloads the files, and reports on the certificate. It never returns.
-    pub(super) async fn follow(&self, events: &Events) {
-        let mut watch = Watch::new(self.sources.clone());
+    pub(super) async fn follow(&self, events: &NetworkEvents) {
+        let mut watch = SecretWatch::new(self.sources.clone());
         let mut reported = self.current.load_full();
         let mut last_concern = None;
         let mut last_refusal = None;
@@ -120,20 +121,21 @@ impl Certificates {
     }
 
     /// Takes these contents into use, unless they are worse.
-    fn offer(&self, contents: [Content; 3]) -> Result<(), NetworkError> {
+    fn offer(&self, contents: [SecretContent; 3]) -> Result<(), NetworkError> {
         let listeners = self.listeners.lock();
         let old = self.current.load_full();
         if old.contents == contents {
             return Ok(());
         }
-        let new = Loaded::parse(&self.sources, contents)?;
-        let require = |check: &dyn Fn(&Loaded) -> Result<(), String>| match check(&new) {
+        let new = LoadedCertificates::parse(&self.sources, contents)?;
+        let require = |check: &dyn Fn(&LoadedCertificates) -> Result<(), String>| match check(&new)
+        {
             Err(reason) if check(&old).is_ok() => Err(NetworkError::Tls {
                 reason: format!("the new certificate {reason}"),
             }),
             _ => Ok(()),
         };
-        require(&Loaded::check_client)?;
+        require(&LoadedCertificates::check_client)?;
         for address in listeners.iter().filter_map(Weak::upgrade) {
             require(&|loaded| loaded.check_listener(&address))?;
         }
@@ -142,8 +144,11 @@ impl Certificates {
     }
 }
 
-impl Loaded {
-    fn parse(sources: &[Source; 3], contents: [Content; 3]) -> Result<Self, NetworkError> {
+impl LoadedCertificates {
+    fn parse(
+        sources: &[SecretSource; 3],
+        contents: [SecretContent; 3],
+    ) -> Result<Self, NetworkError> {
         let roots = parse("authorities", &sources[0], &contents[0], pem::authorities)?;
         let chain = parse("own chain", &sources[1], &contents[1], pem::certificates)?;
         let key = parse("key", &sources[2], &contents[2], pem::key)?;
@@ -233,8 +238,8 @@ pub(super) fn server_name(host: &str) -> Option<ServerName<'static>> {
 /// No error has the path, which may be a key that was passed in its place.
 fn parse<T>(
     part: &str,
-    source: &Source,
-    content: &Content,
+    source: &SecretSource,
+    content: &SecretContent,
     parser: impl FnOnce(&[u8]) -> Result<T, Unusable>,
 ) -> Result<T, NetworkError> {
     let reason = match content.as_deref().map(parser) {

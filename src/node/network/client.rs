@@ -9,13 +9,13 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use super::dialer::{self, Dialer};
+use super::dialer::{self, NodeDialer};
 use super::error::NetworkError;
 use super::handshake::Greeted;
-use super::options::Options;
+use super::options::NetworkOptions;
 use super::peers::Peer;
 use super::pending::Pending;
-use super::threads::Threads;
+use super::threads::NetworkThreads;
 use crate::LockManager;
 use crate::node::pacing::backoff;
 use crate::node::{Node, NodeBuilder};
@@ -37,8 +37,8 @@ const SETTLING: Duration = Duration::from_millis(250);
 #[derive(Clone)]
 pub struct Client {
     node: Node,
-    dialer: Arc<Dialer>,
-    threads: Arc<Threads>,
+    dialer: Arc<NodeDialer>,
+    threads: Arc<NetworkThreads>,
     call_timeout: Duration,
 }
 
@@ -50,7 +50,7 @@ fn build(node: NodeBuilder) -> Result<Node, NetworkError> {
 impl Client {
     /// Without a builder, the first listener gives the node's options.
     pub(super) fn start(
-        options: &Options,
+        options: &NetworkOptions,
         node: Option<NodeBuilder>,
         addresses: Result<Vec<Arc<str>>, NetworkError>,
     ) -> Pending<Self> {
@@ -62,7 +62,7 @@ impl Client {
                 return Err(NetworkError::BadOption { reason });
             }
             let node = node.map(build).transpose()?;
-            let threads = Threads::start(options.threads.unwrap_or(1))?;
+            let threads = NetworkThreads::start(options.threads.unwrap_or(1))?;
             let connecting = Self::connect(options.clone(), Arc::clone(&threads), node, addresses);
             Ok(threads.run(connecting))
         };
@@ -70,8 +70,8 @@ impl Client {
     }
 
     async fn connect(
-        options: Options,
-        threads: Arc<Threads>,
+        options: NetworkOptions,
+        threads: Arc<NetworkThreads>,
         node: Option<Node>,
         addresses: Vec<Arc<str>>,
     ) -> Result<Self, NetworkError> {
@@ -85,7 +85,7 @@ impl Client {
         };
         let greeted = greeted.check(node.fingerprint(), &address)?;
         let call_timeout = options.call_timeout.unwrap_or(greeted.welcome.call_timeout);
-        let dialer = Dialer::new(&options.security, &threads, &node);
+        let dialer = NodeDialer::new(&options.security, &threads, &node);
         dialer.start_with(address, greeted);
         dialer.give(addresses.clone());
         dialer.settle(SETTLING).await;
@@ -165,7 +165,7 @@ async fn serve_last_guards(locks: LockManager, call_timeout: Duration) -> Result
 
 /// Tries all addresses at once, until one works, each has refused for good, or the time is up.
 async fn greet_any(
-    options: &Options,
+    options: &NetworkOptions,
     node: Option<&Node>,
     addresses: &[Arc<str>],
 ) -> Result<(Arc<str>, Greeted), NetworkError> {

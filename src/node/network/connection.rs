@@ -5,9 +5,9 @@
 //!
 //! # Who reads, and who writes
 //!
-//! One task owns the [`Connection`], and reads. Any thread writes through the [`Outlet`], so a
-//! message changes no thread on its way out. Both use the stream under one lock, for one call that
-//! does not block. The node is never called under that lock.
+//! One task owns the [`FramedConnection`], and reads. Any thread writes through the
+//! [`FrameSender`], so a message changes no thread on its way out. Both use the stream under one
+//! lock, for one call that does not block. The node is never called under that lock.
 //!
 //! | writing | a message | next |
 //! |---|---|---|
@@ -38,8 +38,8 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
-use super::queue::{Budget, Dropped, LONGEST_FRAME, PREFIX, Queue};
-use crate::secret::tls::stream::Stream;
+use super::queue::{Dropped, FrameQueue, LONGEST_FRAME, PREFIX, QueueBudget};
+use crate::secret::tls::stream::PeerStream;
 
 const TICK: Duration = Duration::from_secs(1);
 /// So many ticks may pass without a whole frame, or while the socket takes no byte.
@@ -49,24 +49,24 @@ const BATCH_BYTES: usize = 64 << 10;
 const BATCH_FRAMES: usize = 16;
 
 /// The reading side, and the owner of the socket. Dropping it cuts the connection.
-pub(super) struct Connection {
-    socket: Socket,
-    frames: FramedRead<Socket, LengthDelimitedCodec>,
+pub(super) struct FramedConnection {
+    socket: SharedSocket,
+    frames: FramedRead<SharedSocket, LengthDelimitedCodec>,
     ticks: Interval,
     /// The ticks since the last frame.
     silent_ticks: u32,
 }
 
 /// The writing side. Dropping it closes this direction, after the messages that wait.
-pub(super) struct Outlet(Socket);
+pub(super) struct FrameSender(SharedSocket);
 
 #[derive(Clone)]
-struct Socket(Arc<Mutex<Shared>>);
+struct SharedSocket(Arc<Mutex<SocketState>>);
 
-struct Shared {
+struct SocketState {
     /// `None` once the connection is dropped.
-    stream: Option<Box<dyn Stream>>,
-    queue: Queue,
+    stream: Option<Box<dyn PeerStream>>,
+    queue: FrameQueue,
     writing: Writing,
     /// The outlet was dropped.
     is_finished: bool,
@@ -85,7 +85,7 @@ enum Writing {
 }
 
 /// Why a batch of frames ends.
-enum Batch {
+enum BatchEnd {
     NoMoreYet,
     Full,
     PeerHasClosed,
@@ -99,12 +99,12 @@ pub(super) async fn in_time<T>(operation: impl Future<Output = io::Result<T>>) -
 }
 
 /// The handshake. Its caller sets the timeout.
-impl Connection {
+impl FramedConnection {
     /// It reads frames of up to `longest` bytes, until it is [opened](Self::open).
-    pub(super) fn new(stream: Box<dyn Stream>, longest: usize) -> Self {
-        let socket = Socket(Arc::new(Mutex::new(Shared {
+    pub(super) fn new(stream: Box<dyn PeerStream>, longest: usize) -> Self {
+        let socket = SharedSocket(Arc::new(Mutex::new(SocketState {
             stream: Some(stream),
-            queue: Budget::default().queue(),
+            queue: QueueBudget::default().queue(),
             writing: Writing::Idle,
             is_finished: false,
             is_busy: false,
@@ -137,15 +137,15 @@ impl Connection {
     }
 
     /// Ends the handshake. The messages that wait count against that budget.
-    pub(super) fn open(&mut self, budget: &Budget) -> Outlet {
+    pub(super) fn open(&mut self, budget: &QueueBudget) -> FrameSender {
         let codec = self.frames.decoder_mut();
         codec.set_max_frame_length(LONGEST_FRAME);
         self.socket.0.lock().queue = budget.queue();
-        Outlet(self.socket.clone())
+        FrameSender(self.socket.clone())
     }
 }
 
-impl Connection {
+impl FramedConnection {
     /// Passes on the frames of each read, until the peer has closed its side. Meanwhile it writes
     /// the messages that wait, and heartbeats.
     pub(super) async fn read_all(&mut self, mut take: impl FnMut(&[BytesMut])) -> io::Result<()> {
@@ -157,9 +157,9 @@ impl Connection {
                 frames.clear();
             }
             match batch? {
-                Batch::NoMoreYet => {}
-                Batch::Full => tokio::task::yield_now().await,
-                Batch::PeerHasClosed => return Ok(()),
+                BatchEnd::NoMoreYet => {}
+                BatchEnd::Full => tokio::task::yield_now().await,
+                BatchEnd::PeerHasClosed => return Ok(()),
             }
         }
     }
@@ -173,7 +173,7 @@ impl Connection {
         &mut self,
         context: &mut Context<'_>,
         frames: &mut Vec<BytesMut>,
-    ) -> Poll<io::Result<Batch>> {
+    ) -> Poll<io::Result<BatchEnd>> {
         while self.ticks.poll_tick(context).is_ready() {
             self.silent_ticks += 1;
             let stalled_ticks = self.socket.0.lock().tick();
@@ -186,9 +186,9 @@ impl Connection {
         while bytes < BATCH_BYTES && frames.len() < BATCH_FRAMES {
             let frame = match self.frames.poll_next_unpin(context)? {
                 Poll::Ready(Some(frame)) => frame,
-                Poll::Ready(None) => return Poll::Ready(Ok(Batch::PeerHasClosed)),
+                Poll::Ready(None) => return Poll::Ready(Ok(BatchEnd::PeerHasClosed)),
                 Poll::Pending if frames.is_empty() => return Poll::Pending,
-                Poll::Pending => return Poll::Ready(Ok(Batch::NoMoreYet)),
+                Poll::Pending => return Poll::Ready(Ok(BatchEnd::NoMoreYet)),
             };
             self.silent_ticks = 0;
             bytes += PREFIX + frame.len();
@@ -196,11 +196,11 @@ impl Connection {
                 frames.push(frame);
             }
         }
-        Poll::Ready(Ok(Batch::Full))
+        Poll::Ready(Ok(BatchEnd::Full))
     }
 }
 
-impl Drop for Connection {
+impl Drop for FramedConnection {
     fn drop(&mut self) {
         let mut shared = self.socket.0.lock();
         shared.writing = Writing::Closed;
@@ -209,7 +209,7 @@ impl Drop for Connection {
     }
 }
 
-impl Outlet {
+impl FrameSender {
     /// Writes a message, or leaves it in the queue. It never waits for the peer.
     pub(super) fn send(&self, message: &[u8]) -> Result<(), Dropped> {
         let mut shared = self.0.0.lock();
@@ -232,7 +232,7 @@ impl Outlet {
     }
 }
 
-impl Drop for Outlet {
+impl Drop for FrameSender {
     fn drop(&mut self) {
         let mut shared = self.0.0.lock();
         shared.is_finished = true;
@@ -240,7 +240,7 @@ impl Drop for Outlet {
     }
 }
 
-impl Shared {
+impl SocketState {
     /// Adds a heartbeat if one is due. Returns the ticks for which the socket has taken nothing.
     fn tick(&mut self) -> u32 {
         match self.writing {
@@ -288,7 +288,7 @@ impl Shared {
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for SharedSocket {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

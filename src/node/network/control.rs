@@ -43,17 +43,17 @@ const MOST_CLAIMED: usize = LONGEST_FRAME / 2;
 const MOST_FOUNDED: usize = LONGEST_FRAME / 8;
 
 #[derive(Debug)]
-pub(super) enum Control {
+pub(super) enum ControlFrame {
     Hello { label: String },
-    Refusal(Refusal),
+    Refusal(HelloRefusal),
     Welcome(Welcome),
-    News(News),
+    News(ListenerNews),
     Monitoring { origin: u64 },
     Heartbeat { is_troubled: bool },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum HelloRefusal {
     Protocol,
     Full,
 }
@@ -75,7 +75,7 @@ pub(super) struct Welcome {
 
 /// What a listener knows now.
 #[derive(Debug, Default)]
-pub(super) struct News {
+pub(super) struct ListenerNews {
     /// It takes no more calls, and answers those that it has.
     pub(super) is_closing: bool,
     pub(super) addresses: Vec<Arc<str>>,
@@ -203,7 +203,7 @@ fn condense<'s, T: PartialEq>(
     SpanMap::of_sorted(entries).unwrap_or_default()
 }
 
-impl News {
+impl ListenerNews {
     pub(super) fn write(&self) -> Vec<u8> {
         let mut out = begin(3);
         out.put([self.is_closing.into()]);
@@ -266,9 +266,9 @@ pub(super) fn hello(label: &str) -> Vec<u8> {
     out.finish()
 }
 
-pub(super) fn refusal(refusal: Refusal) -> Vec<u8> {
+pub(super) fn refusal(refusal: HelloRefusal) -> Vec<u8> {
     let mut out = begin(1);
-    out.put([u8::from(refusal == Refusal::Full)]);
+    out.put([u8::from(refusal == HelloRefusal::Full)]);
     out.finish()
 }
 
@@ -289,22 +289,22 @@ pub(super) fn is_control(frame: &[u8]) -> bool {
 }
 
 /// `None` if the frame is damaged, or is none that this version knows.
-pub(super) fn read(frame: &[u8]) -> Option<Control> {
+pub(super) fn read(frame: &[u8]) -> Option<ControlFrame> {
     let mut reader = open(FRAME, frame).ok()?;
     Some(match reader.take()? {
-        [0] => Control::Hello {
+        [0] => ControlFrame::Hello {
             label: text(&mut reader)?.to_owned(),
         },
-        [1] => Control::Refusal(match reader.take()? {
-            [1] => Refusal::Full,
-            _ => Refusal::Protocol,
+        [1] => ControlFrame::Refusal(match reader.take()? {
+            [1] => HelloRefusal::Full,
+            _ => HelloRefusal::Protocol,
         }),
-        [2] => Control::Welcome(Welcome::read(&mut reader)?),
-        [3] => Control::News(News::read(&mut reader)?),
-        [4] => Control::Monitoring {
+        [2] => ControlFrame::Welcome(Welcome::read(&mut reader)?),
+        [3] => ControlFrame::News(ListenerNews::read(&mut reader)?),
+        [4] => ControlFrame::Monitoring {
             origin: reader.number()?,
         },
-        [5] => Control::Heartbeat {
+        [5] => ControlFrame::Heartbeat {
             is_troubled: reader.take()? != [0],
         },
         _ => return None,
@@ -323,12 +323,12 @@ pub fn fuzz_control(bytes: &[u8]) {
         out.put([byte]);
     }
     let write = |control| match control {
-        Control::Hello { label } => hello(&label),
-        Control::Refusal(reason) => refusal(reason),
-        Control::Welcome(welcome) => welcome.write(),
-        Control::Monitoring { origin } => monitoring(origin),
-        Control::Heartbeat { is_troubled } => heartbeat(is_troubled),
-        Control::News(news) => {
+        ControlFrame::Hello { label } => hello(&label),
+        ControlFrame::Refusal(reason) => refusal(reason),
+        ControlFrame::Welcome(welcome) => welcome.write(),
+        ControlFrame::Monitoring { origin } => monitoring(origin),
+        ControlFrame::Heartbeat { is_troubled } => heartbeat(is_troubled),
+        ControlFrame::News(news) => {
             _ = news.claims.find(bytes);
             news.write()
         }

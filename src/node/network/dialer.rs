@@ -2,7 +2,7 @@
 //!
 //! Each address has a task that dials it, and each connection has one that reads. `peers.rs` has
 //! their states. All changes are made under the lock of `peers`, which then publishes a new
-//! [`Table`]. A call reads only that. The node is never called under the lock.
+//! [`CallTable`]. A call reads only that. The node is never called under the lock.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -17,17 +17,17 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::batching::Batching;
-use super::connection::{Connection, Outlet};
-use super::control::{self, Control, News};
+use super::connection::{FrameSender, FramedConnection};
+use super::control::{self, ControlFrame, ListenerNews};
 use super::error::NetworkError;
-use super::events::Events;
+use super::events::NetworkEvents;
 use super::handshake::{Greeted, closing};
 use super::lineage::Lineage;
-use super::peers::{Peer, Peers, State};
-use super::queue::{Budget, Dropped};
+use super::peers::{AddressState, Peer, Peers};
+use super::queue::{Dropped, QueueBudget};
 use super::security::Security;
-use super::table::{Table, Target};
-use super::threads::Threads;
+use super::table::{CallTable, CallTarget};
+use super::threads::NetworkThreads;
 use crate::engine::Engine;
 use crate::node::log::{Directory, Founders};
 use crate::node::pacing::{backoff, jitter};
@@ -45,7 +45,7 @@ const LONGEST_DOUBT: Duration = Duration::from_secs(30);
 /// Between two looks at the node's clean-ups.
 const CLEAN_UP_POLL: Duration = Duration::from_millis(2);
 
-pub(super) struct Dialer {
+pub(super) struct NodeDialer {
     security: Security,
     runtime: Handle,
     origin: u64,
@@ -55,10 +55,10 @@ pub(super) struct Dialer {
     logs: Arc<Directory>,
     /// The node, while it listens.
     own_node: ArcSwapOption<Node>,
-    events: Events,
-    budget: Budget,
+    events: NetworkEvents,
+    budget: QueueBudget,
     peers: Mutex<Peers>,
-    table: ArcSwap<Table>,
+    table: ArcSwap<CallTable>,
     turn: AtomicUsize,
     /// Tells of each change of `peers`.
     changes: watch::Sender<()>,
@@ -68,20 +68,20 @@ pub(super) struct Dialer {
 }
 
 /// One connection to a node. A later one may have taken its place.
-struct Line {
+struct DialedConnection {
     origin: u64,
-    outlet: Weak<Outlet>,
+    outlet: Weak<FrameSender>,
 }
 
-impl Line {
-    fn target<'p>(&self, peers: &'p mut Peers) -> Option<&'p mut Target> {
+impl DialedConnection {
+    fn target<'p>(&self, peers: &'p mut Peers) -> Option<&'p mut CallTarget> {
         let target = peers.nodes.get_mut(&self.origin)?;
         (Arc::as_ptr(target.outlet.as_ref()?) == self.outlet.as_ptr()).then_some(target)
     }
 }
 
-impl Dialer {
-    pub(super) fn new(security: &Security, threads: &Threads, node: &Node) -> Arc<Self> {
+impl NodeDialer {
+    pub(super) fn new(security: &Security, threads: &NetworkThreads, node: &Node) -> Arc<Self> {
         let dialer = Arc::new(Self {
             security: security.clone(),
             runtime: threads.handle().clone(),
@@ -91,8 +91,8 @@ impl Dialer {
             batching: Batching::new(CallSender::of(node)),
             logs: Arc::clone(&node.logs),
             own_node: ArcSwapOption::empty(),
-            events: Events::of(node),
-            budget: Budget::default(),
+            events: NetworkEvents::of(node),
+            budget: QueueBudget::default(),
             peers: Mutex::default(),
             table: ArcSwap::default(),
             turn: AtomicUsize::new(0),
@@ -101,7 +101,7 @@ impl Dialer {
             stopped: CancellationToken::new(),
         });
         if let Some(certificates) = security.certificates().cloned() {
-            let events = Events::of(node);
+            let events = NetworkEvents::of(node);
             dialer.spawn(async move { certificates.follow(&events).await });
         }
         dialer
@@ -111,7 +111,7 @@ impl Dialer {
     pub(super) fn carry_calls(
         self: &Arc<Self>,
         node: &Node,
-        threads: &Arc<Threads>,
+        threads: &Arc<NetworkThreads>,
         call_timeout: Duration,
     ) {
         let watched = Arc::downgrade(self);
@@ -147,7 +147,7 @@ impl Dialer {
         }
     }
 
-    fn deliver(&self, target: &Target, call: &Forwarded) {
+    fn deliver(&self, target: &CallTarget, call: &Forwarded) {
         if let Some(outlet) = &target.outlet {
             self.batching.note_frame();
             if let Err(reason) = outlet.send(call.bytes()) {
@@ -176,18 +176,18 @@ impl Dialer {
         if let Some(certificates) = self.security.certificates() {
             certificates.add_listener(address);
         }
-        let own = Target {
+        let own = CallTarget {
             name: Arc::clone(address),
             news: Arc::default(),
             outlet: None,
         };
         self.update(|peers| {
-            peers.set(address, State::LeadsTo(self.origin));
+            peers.set(address, AddressState::LeadsTo(self.origin));
             peers.nodes.insert(self.origin, own);
         });
     }
 
-    pub(super) fn set_own_news(self: &Arc<Self>, news: Arc<News>) {
+    pub(super) fn set_own_news(self: &Arc<Self>, news: Arc<ListenerNews>) {
         self.update(|peers| {
             peers.known_logs.follow_own(&news.founders);
             if let Some(own) = peers.nodes.get_mut(&self.origin) {
@@ -226,7 +226,7 @@ impl Dialer {
 
     /// Waits until each known address has been tried once, or for that time.
     pub(super) async fn settle(&self, limit: Duration) {
-        let is_tried = |state: &State| !matches!(state, State::Connecting);
+        let is_tried = |state: &AddressState| !matches!(state, AddressState::Connecting);
         let settled = self.wait_for(|peers| peers.states.values().all(is_tried).then_some(()));
         _ = timeout(limit, settled).await;
     }
@@ -250,7 +250,7 @@ impl Dialer {
         let mut new = peers.wanted();
         new.retain(|address| !peers.states.contains_key(address));
         for address in &new {
-            peers.set(address, State::Connecting);
+            peers.set(address, AddressState::Connecting);
         }
         self.table.store(Arc::new(peers.table()));
         drop(peers);
@@ -264,7 +264,7 @@ impl Dialer {
     /// Begins with a handshake that is over already.
     pub(super) fn start_with(self: &Arc<Self>, address: Arc<str>, greeted: Greeted) {
         self.set_lineage(greeted.welcome.lineage);
-        self.update(|peers| peers.set(&address, State::Connecting));
+        self.update(|peers| peers.set(&address, AddressState::Connecting));
         self.spawn(Arc::clone(self).keep_connected(address, Some(greeted)));
     }
 
@@ -319,7 +319,7 @@ impl Dialer {
     /// Waits until an address that leads to a node is down, and returns why.
     async fn follow(self: &Arc<Self>, address: &Arc<str>) -> NetworkError {
         let down = self.wait_for(|peers| match peers.states.get(address)? {
-            State::Down(error) => Some(error.clone()),
+            AddressState::Down(error) => Some(error.clone()),
             _ => None,
         });
         tokio::select! {
@@ -361,17 +361,17 @@ impl Dialer {
             self.hear_of_logs(address, &news)?;
         }
         let outlet = Arc::new(connection.open(&self.budget));
-        let line = Line {
+        let line = DialedConnection {
             origin,
             outlet: Arc::downgrade(&outlet),
         };
-        let target = Target {
+        let target = CallTarget {
             name: welcome.address,
             news,
             outlet: Some(outlet),
         };
         let is_new = self.update(|peers| {
-            peers.set(address, State::LeadsTo(origin));
+            peers.set(address, AddressState::LeadsTo(origin));
             let is_new = origin != self.origin && !peers.nodes.contains_key(&origin);
             if is_new {
                 peers.nodes.insert(origin, target);
@@ -387,7 +387,7 @@ impl Dialer {
     }
 
     /// Tells the node's replicas of a listener's logs. Fails if no call may go there.
-    fn hear_of_logs(&self, address: &str, news: &News) -> Result<(), NetworkError> {
+    fn hear_of_logs(&self, address: &str, news: &ListenerNews) -> Result<(), NetworkError> {
         self.logs.hear(address, &news.founders);
         let followed = self.peers.lock().known_logs.follow(&news.founders);
         followed.map_err(|log| NetworkError::RivalLog {
@@ -401,7 +401,7 @@ impl Dialer {
     fn is_news(&self, address: &Arc<str>, error: &NetworkError, failures: u32) -> bool {
         let peers = self.peers.lock();
         if error.is_lasting() {
-            return !matches!(peers.states.get(address), Some(State::Down(last)) if last.is_lasting());
+            return !matches!(peers.states.get(address), Some(AddressState::Down(last)) if last.is_lasting());
         }
         let is_closed = matches!(error, NetworkError::Closed { .. });
         failures == 0 && !is_closed && peers.former.as_ref() != Some(address)
@@ -411,7 +411,7 @@ impl Dialer {
     fn note_failure(self: &Arc<Self>, address: &Arc<str>, error: NetworkError) -> bool {
         let is_rival = matches!(error, NetworkError::RivalLog { .. });
         let (is_wanted, is_needed) = self.update(|peers| {
-            peers.set(address, State::Down(error));
+            peers.set(address, AddressState::Down(error));
             let is_wanted = peers.wanted().contains(address);
             let is_needed = is_wanted || peers.connected().next().is_none();
             if !is_needed {
@@ -428,7 +428,12 @@ impl Dialer {
 
     /// Passes on what comes over a connection, until that ends. After its node is removed, the
     /// listener still answers the calls that it has.
-    async fn read(self: Arc<Self>, address: Arc<str>, line: Line, mut connection: Connection) {
+    async fn read(
+        self: Arc<Self>,
+        address: Arc<str>,
+        line: DialedConnection,
+        mut connection: FramedConnection,
+    ) {
         self.events.connected(&address);
         scopeguard::defer! { self.events.disconnected(); }
         let reading = connection.read_all(|frames| {
@@ -438,7 +443,7 @@ impl Dialer {
                     if self.answers.answer(frame).is_err() {
                         self.events.bad_message();
                     }
-                } else if let Some(Control::News(news)) = control::read(frame) {
+                } else if let Some(ControlFrame::News(news)) = control::read(frame) {
                     self.take_news(&line, news);
                 }
             }
@@ -449,7 +454,7 @@ impl Dialer {
     }
 
     /// The outlet is dropped, so this side of the connection is closed.
-    fn disconnect(self: &Arc<Self>, line: &Line, error: &NetworkError) {
+    fn disconnect(self: &Arc<Self>, line: &DialedConnection, error: &NetworkError) {
         self.update(|peers| {
             if line.target(peers).is_some() {
                 peers.disconnect(line.origin, error);
@@ -457,7 +462,7 @@ impl Dialer {
         });
     }
 
-    fn take_news(self: &Arc<Self>, line: &Line, news: News) {
+    fn take_news(self: &Arc<Self>, line: &DialedConnection, news: ListenerNews) {
         let addresses = self.peers.lock().addresses_of(line.origin);
         for address in addresses {
             let refusal = self.hear_of_logs(&address, &news).err();

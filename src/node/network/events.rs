@@ -9,12 +9,12 @@ pub(super) use crate::node::telemetry::ConnectionRefusal;
 use crate::node::telemetry::{ConnectionProbe, Unsent};
 
 /// The node's label for its peers, and its probe. The caller of a report holds no lock.
-pub(super) struct Events {
+pub(super) struct NetworkEvents {
     pub(super) label: Arc<str>,
     probe: ConnectionProbe,
 }
 
-impl Events {
+impl NetworkEvents {
     pub(super) fn of(node: &Node) -> Self {
         Self {
             label: node.label().into(),
@@ -36,7 +36,7 @@ impl Events {
     }
 }
 
-impl Deref for Events {
+impl Deref for NetworkEvents {
     type Target = ConnectionProbe;
 
     fn deref(&self) -> &ConnectionProbe {

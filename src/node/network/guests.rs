@@ -11,9 +11,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 use super::connection::in_time;
-use super::{Network, NetworkError, Security, Threads, address};
-use crate::raft::wire::{Handshake, PREAMBLE, Shaken};
-use crate::secret::tls::stream::Stream;
+use super::{Network, NetworkError, NetworkThreads, Security, address};
+use crate::raft::wire::{PREAMBLE, PeerHandshake, Shaken};
+use crate::secret::tls::stream::PeerStream;
 
 /// Serves a connection with that first byte. It drops the last argument once the peer has passed
 /// its check. Until then, the connection counts as a handshake.
@@ -27,7 +27,7 @@ pub(super) async fn first_byte(socket: &TcpStream) -> io::Result<Option<u8>> {
     Ok((first[0] >= PREAMBLE[0]).then_some(first[0]))
 }
 
-impl Handshake for Security {
+impl PeerHandshake for Security {
     fn connect<'a>(&'a self, address: &'a str, socket: TcpStream) -> Shaken<'a> {
         let host = address::split(address).map_or(address, |(host, _)| host);
         Box::pin(Self::connect(self, host, socket))
@@ -43,7 +43,7 @@ impl Handshake for Security {
 }
 
 impl Network {
-    pub(in crate::node) fn handshake(&self) -> Arc<dyn Handshake> {
+    pub(in crate::node) fn handshake(&self) -> Arc<dyn PeerHandshake> {
         Arc::new(self.0.security.clone())
     }
 
@@ -52,9 +52,9 @@ impl Network {
     }
 
     /// The thread of a tool.
-    pub(in crate::node) fn start_thread(&self) -> Result<Arc<Threads>, NetworkError> {
+    pub(in crate::node) fn start_thread(&self) -> Result<Arc<NetworkThreads>, NetworkError> {
         self.0.check()?;
-        Threads::start(1)
+        NetworkThreads::start(1)
     }
 
     /// Connects as a guest, which begins with that preamble.
@@ -62,7 +62,7 @@ impl Network {
         &self,
         address: &str,
         preamble: &[u8],
-    ) -> io::Result<Box<dyn Stream>> {
+    ) -> io::Result<Box<dyn PeerStream>> {
         let (host, port) = address::split(address).ok_or(io::ErrorKind::InvalidInput)?;
         let mut socket = address::connect(host, port, 0).await?;
         socket.write_all(preamble).await?;

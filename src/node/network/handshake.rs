@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::address;
-use super::connection::{Connection, in_time};
-use super::control::{self, Control, News, Refusal, Welcome};
+use super::connection::{FramedConnection, in_time};
+use super::control::{self, ControlFrame, HelloRefusal, ListenerNews, Welcome};
 use super::error::NetworkError;
 use super::queue::LONGEST_FRAME;
 use super::security::Security;
@@ -14,9 +14,9 @@ use crate::address::lookup;
 
 /// A connection whose listener has let this node in.
 pub(super) struct Greeted {
-    pub(super) connection: Connection,
+    pub(super) connection: FramedConnection,
     pub(super) welcome: Welcome,
-    pub(super) news: Arc<News>,
+    pub(super) news: Arc<ListenerNews>,
 }
 
 impl Greeted {
@@ -32,8 +32,8 @@ impl Greeted {
         match opened {
             Ok(Ok(greeted)) if greeted.news.is_closing => Err(closing(&address)),
             Ok(Ok(greeted)) => Ok(greeted),
-            Ok(Err(Refusal::Full)) => Err(NetworkError::Full { address }),
-            Ok(Err(Refusal::Protocol)) => Err(NetworkError::Protocol { address }),
+            Ok(Err(HelloRefusal::Full)) => Err(NetworkError::Full { address }),
+            Ok(Err(HelloRefusal::Protocol)) => Err(NetworkError::Protocol { address }),
             Err(cause) if cause.kind() == io::ErrorKind::InvalidData => {
                 let cause = Arc::new(cause);
                 Err(NetworkError::Refused { address, cause })
@@ -64,7 +64,7 @@ async fn look_up_and_shake_hands(
     address: &str,
     label: &str,
     attempt: u32,
-) -> io::Result<Result<Greeted, Refusal>> {
+) -> io::Result<Result<Greeted, HelloRefusal>> {
     let (host, port) = address::split(address).ok_or(io::ErrorKind::InvalidInput)?;
     // The first lookup of a name may take longer than a handshake.
     lookup::resolve(host, port, Duration::ZERO).await?;
@@ -77,19 +77,19 @@ async fn shake_hands(
     port: u16,
     label: &str,
     attempt: u32,
-) -> io::Result<Result<Greeted, Refusal>> {
+) -> io::Result<Result<Greeted, HelloRefusal>> {
     let socket = address::connect(host, port, attempt).await?;
     let stream = security.connect(host, socket).await?;
-    let mut connection = Connection::new(stream, LONGEST_FRAME);
+    let mut connection = FramedConnection::new(stream, LONGEST_FRAME);
     connection.send(&control::hello(label)).await?;
     let first = connection.expect().await;
     let welcome = match control::read(&first.map_err(|error| security.explain(error))?) {
-        Some(Control::Welcome(welcome)) => welcome,
-        Some(Control::Refusal(refusal)) => return Ok(Err(refusal)),
-        _ => return Ok(Err(Refusal::Protocol)),
+        Some(ControlFrame::Welcome(welcome)) => welcome,
+        Some(ControlFrame::Refusal(refusal)) => return Ok(Err(refusal)),
+        _ => return Ok(Err(HelloRefusal::Protocol)),
     };
-    let Some(Control::News(news)) = control::read(&connection.expect().await?) else {
-        return Ok(Err(Refusal::Protocol));
+    let Some(ControlFrame::News(news)) = control::read(&connection.expect().await?) else {
+        return Ok(Err(HelloRefusal::Protocol));
     };
     Ok(Ok(Greeted {
         connection,

@@ -13,12 +13,12 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::admission::{Admission, Handshake};
-use super::connection::{Connection, Outlet, in_time};
-use super::control::{self, Control, LONGEST_HELLO, Refusal};
-use super::events::{ConnectionRefusal, Events};
+use super::admission::{ConnectionLimits, HandshakeSlot};
+use super::connection::{FrameSender, FramedConnection, in_time};
+use super::control::{self, ControlFrame, HelloRefusal, LONGEST_HELLO};
+use super::events::{ConnectionRefusal, NetworkEvents};
 use super::monitor::Audience;
-use super::queue::{Budget, Dropped};
+use super::queue::{Dropped, QueueBudget};
 use super::security::Security;
 use crate::node::{Node, transport};
 
@@ -28,12 +28,12 @@ const NEWS_PAUSE: Duration = Duration::from_millis(100);
 pub(super) const DRAIN: Duration = Duration::from_secs(2);
 
 /// What the connections of a listener share.
-pub(super) struct Service {
+pub(super) struct InboundContext {
     pub(super) node: Node,
     pub(super) security: Security,
-    pub(super) admission: Arc<Admission>,
-    pub(super) budget: Budget,
-    pub(super) events: Arc<Events>,
+    pub(super) admission: Arc<ConnectionLimits>,
+    pub(super) budget: QueueBudget,
+    pub(super) events: Arc<NetworkEvents>,
     pub(super) audience: Arc<Audience>,
     /// Set before the first connection is accepted.
     pub(super) welcome: OnceLock<Bytes>,
@@ -43,8 +43,13 @@ pub(super) struct Service {
     pub(super) news: watch::Sender<Bytes>,
 }
 
-impl Service {
-    pub(super) async fn serve(&self, socket: TcpStream, from: SocketAddr, handshake: Handshake) {
+impl InboundContext {
+    pub(super) async fn serve(
+        &self,
+        socket: TcpStream,
+        from: SocketAddr,
+        handshake: HandshakeSlot,
+    ) {
         #[cfg(feature = "group")]
         if let Some(guests) = self.guests.get() {
             let displaced = handshake.displaced.clone();
@@ -80,17 +85,18 @@ impl Service {
     }
 
     /// Checks the peer, and returns its label.
-    async fn greet(&self, socket: TcpStream) -> io::Result<(Connection, String)> {
-        let mut connection = Connection::new(self.security.accept(socket).await?, LONGEST_HELLO);
+    async fn greet(&self, socket: TcpStream) -> io::Result<(FramedConnection, String)> {
+        let mut connection =
+            FramedConnection::new(self.security.accept(socket).await?, LONGEST_HELLO);
         let hello = match connection.expect().await {
             Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
             frame => frame.ok().and_then(|frame| control::read(&frame)),
         };
-        if let Some(Control::Hello { label }) = hello {
+        if let Some(ControlFrame::Hello { label }) = hello {
             return Ok((connection, label));
         }
         // A peer that expects TLS can tell this from a node that is down.
-        let refusal = control::refusal(Refusal::Protocol);
+        let refusal = control::refusal(HelloRefusal::Protocol);
         _ = connection.send(&refusal).await;
         Err(io::ErrorKind::InvalidData.into())
     }
@@ -98,12 +104,12 @@ impl Service {
     /// Serves a peer that has passed the check. Returns why this side has ended the connection.
     async fn run(
         &self,
-        mut connection: Connection,
+        mut connection: FramedConnection,
         from: SocketAddr,
         label: &str,
     ) -> Option<ConnectionRefusal> {
         let Some(_place) = self.admission.admit() else {
-            let refusal = control::refusal(Refusal::Full);
+            let refusal = control::refusal(HelloRefusal::Full);
             _ = in_time(connection.send(&refusal)).await;
             return Some(ConnectionRefusal::Full);
         };
@@ -113,7 +119,7 @@ impl Service {
         reason(&ended.err()?, ConnectionRefusal::Oversized)
     }
 
-    async fn exchange(&self, mut connection: Connection) -> io::Result<()> {
+    async fn exchange(&self, mut connection: FramedConnection) -> io::Result<()> {
         let mut news = self.news.subscribe();
         let welcome = self.welcome.get().ok_or(io::ErrorKind::NotConnected)?;
         let first_news = news.borrow_and_update().clone();
@@ -133,7 +139,7 @@ impl Service {
         let reading = connection.read_all(|frames| {
             // A monitor sends nothing else.
             if control::is_control(&frames[0])
-                && let Some(Control::Monitoring { origin }) = control::read(&frames[0])
+                && let Some(ControlFrame::Monitoring { origin }) = control::read(&frames[0])
             {
                 return self.audience.note(origin, &heartbeats);
             }
@@ -153,7 +159,7 @@ impl Service {
 }
 
 /// Sends the latest news after each change, for as long as the listener lives.
-async fn send_news(outlet: Arc<Outlet>, news: &mut watch::Receiver<Bytes>) {
+async fn send_news(outlet: Arc<FrameSender>, news: &mut watch::Receiver<Bytes>) {
     while news.changed().await.is_ok() {
         let frame = news.borrow_and_update().clone();
         if outlet.send(&frame).is_err() {

@@ -23,20 +23,20 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::address::{self, Bound};
-use super::admission::Admission;
-use super::control::{self, News, Welcome};
-use super::dialer::{self, Dialer};
+use super::address::{self, BoundSocket};
+use super::admission::ConnectionLimits;
+use super::control::{self, ListenerNews, Welcome};
+use super::dialer::{self, NodeDialer};
 use super::error::NetworkError;
-use super::events::Events;
-use super::inbound::{DRAIN, Service};
+use super::events::NetworkEvents;
+use super::inbound::{DRAIN, InboundContext};
 use super::lineage::Lineage;
 use super::monitor::{Endpoint, Monitor};
-use super::options::Options;
+use super::options::NetworkOptions;
 use super::peers::Peer;
 use super::pending::Pending;
-use super::queue::Budget;
-use super::threads::Threads;
+use super::queue::QueueBudget;
+use super::threads::NetworkThreads;
 use crate::node::{Forwarded, Node};
 
 const MOST_THREADS: usize = 4;
@@ -58,17 +58,17 @@ const WARNING_PAUSE: Duration = Duration::from_secs(1);
 /// for as long as the node lives.
 #[must_use = "dropping a listener closes it"]
 pub struct Listener {
-    shared: Arc<Shared>,
-    threads: Arc<Threads>,
+    shared: Arc<ListenerState>,
+    threads: Arc<NetworkThreads>,
     call_timeout: Duration,
     local_address: SocketAddr,
 }
 
 /// What a listener shares with its tasks.
-struct Shared {
+struct ListenerState {
     address: Arc<str>,
-    service: Service,
-    dialer: Arc<Dialer>,
+    service: InboundContext,
+    dialer: Arc<NodeDialer>,
     /// Under a lock, so that the port is free when a drop returns.
     socket: Mutex<Option<TcpListener>>,
     /// News is made and published under this lock, so that none overtakes a later one.
@@ -86,34 +86,34 @@ struct Notice {
 
 impl Listener {
     pub(super) fn start(
-        options: &Options,
+        options: &NetworkOptions,
         node: &Node,
-        bound: Bound,
+        bound: BoundSocket,
         call_timeout: Duration,
     ) -> Result<Self, NetworkError> {
         node.keep_names(true);
         let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
-        let threads = Threads::start(options.threads.unwrap_or(cpus.min(MOST_THREADS)))?;
+        let threads = NetworkThreads::start(options.threads.unwrap_or(cpus.min(MOST_THREADS)))?;
         let address: Arc<str> = bound.address.as_str().into();
         let (socket, local_address) = {
             let _runtime = threads.handle().enter();
             bound.listen()?
         };
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ListenerState {
             address,
-            service: Service {
+            service: InboundContext {
                 node: node.clone(),
                 security: options.security.clone(),
-                admission: Admission::new(options.max_connections),
-                budget: Budget::default(),
-                events: Arc::new(Events::of(node)),
+                admission: ConnectionLimits::new(options.max_connections),
+                budget: QueueBudget::default(),
+                events: Arc::new(NetworkEvents::of(node)),
                 audience: Arc::default(),
                 welcome: OnceLock::new(),
                 #[cfg(feature = "group")]
                 guests: OnceLock::new(),
                 news: watch::Sender::new(Bytes::new()),
             },
-            dialer: Dialer::new(&options.security, &threads, node),
+            dialer: NodeDialer::new(&options.security, &threads, node),
             socket: Mutex::new(Some(socket)),
             notice: Mutex::default(),
             closed: CancellationToken::new(),
@@ -157,7 +157,7 @@ impl Listener {
     }
 
     #[cfg(feature = "group")]
-    pub(in crate::node) fn threads(&self) -> &Arc<Threads> {
+    pub(in crate::node) fn threads(&self) -> &Arc<NetworkThreads> {
         &self.threads
     }
 
@@ -280,13 +280,13 @@ impl Listener {
     }
 
     pub(in crate::node) fn carry_calls(&self) {
-        let Shared {
+        let ListenerState {
             dialer, service, ..
         } = &*self.shared;
         dialer.carry_calls(&service.node, &self.threads, self.call_timeout);
     }
 
-    /// See [`Dialer::batch_calls`].
+    /// See [`NodeDialer::batch_calls`].
     pub(in crate::node) fn batch_calls(&self) {
         self.shared.dialer.batch_calls(&self.shared.service.node);
     }
@@ -295,13 +295,13 @@ impl Listener {
         self.call_timeout
     }
 
-    /// See [`Dialer::send`].
+    /// See [`NodeDialer::send`].
     pub(in crate::node) fn send(&self, call: &Forwarded) {
         self.shared.dialer.send(call);
     }
 }
 
-impl Shared {
+impl ListenerState {
     async fn accept_all(self: &Arc<Self>) {
         let accept = || {
             poll_fn(|context| match &*self.socket.lock() {
@@ -362,7 +362,7 @@ impl Shared {
     fn publish(&self, change: impl FnOnce(&mut Notice)) -> usize {
         let mut notice = self.notice.lock();
         change(&mut notice);
-        let news = News {
+        let news = ListenerNews {
             is_closing: notice.is_closing,
             addresses: notice.addresses.clone(),
             claims: control::claims_of(&self.service.node),

@@ -24,13 +24,13 @@ use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::connection::Outlet;
-use super::control::{self, Control};
+use super::connection::FrameSender;
+use super::control::{self, ControlFrame};
 use super::error::NetworkError;
 use super::handshake::Greeted;
-use super::queue::Budget;
+use super::queue::QueueBudget;
 use super::security::Security;
-use super::threads::Threads;
+use super::threads::NetworkThreads;
 use crate::node::pacing::backoff;
 use crate::types::SlabMap;
 
@@ -90,13 +90,13 @@ struct AudienceState {
 }
 
 struct Subscriber {
-    outlet: Weak<Outlet>,
+    outlet: Weak<FrameSender>,
     silent_ticks: u32,
 }
 
 impl Audience {
     /// Takes a `Monitoring` frame that has come over the connection of that outlet.
-    pub(super) fn note(&self, origin: u64, outlet: &Weak<Outlet>) {
+    pub(super) fn note(&self, origin: u64, outlet: &Weak<FrameSender>) {
         let subscriber = Subscriber {
             outlet: outlet.clone(),
             silent_ticks: 0,
@@ -153,22 +153,22 @@ impl Audience {
 
 /// The side that listens for heartbeats. Dropping it ends its thread.
 pub(in crate::node) struct Monitor {
-    shared: Arc<Shared>,
-    threads: Arc<Threads>,
+    shared: Arc<MonitorState>,
+    threads: Arc<NetworkThreads>,
 }
 
-struct Shared {
+struct MonitorState {
     security: Security,
     label: Arc<str>,
     origin: u64,
     audience: Arc<Audience>,
     /// By their origins. The member is not called under this lock.
-    targets: Mutex<SlabMap<u64, Target>>,
+    targets: Mutex<SlabMap<u64, MonitoredPeer>>,
     /// That of the listener.
     closed: CancellationToken,
 }
 
-struct Target {
+struct MonitoredPeer {
     hearing: Hearing,
     /// Until it counts as silent.
     ticks_left: u32,
@@ -183,7 +183,7 @@ impl Monitor {
         audience: &Arc<Audience>,
         closed: &CancellationToken,
     ) -> Result<Self, NetworkError> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(MonitorState {
             security: security.clone(),
             label: Arc::clone(label),
             origin,
@@ -191,7 +191,7 @@ impl Monitor {
             targets: Mutex::default(),
             closed: closed.clone(),
         });
-        let threads = Threads::start(1)?;
+        let threads = NetworkThreads::start(1)?;
         let ticking = Arc::clone(&shared).tick();
         threads
             .handle()
@@ -214,7 +214,7 @@ impl Monitor {
                 self.threads
                     .handle()
                     .spawn(ended.clone().run_until_cancelled_owned(task));
-                Target {
+                MonitoredPeer {
                     hearing: Hearing::Unknown,
                     ticks_left: SILENT_TICKS,
                     _task: ended.drop_guard(),
@@ -238,7 +238,7 @@ impl Monitor {
     }
 }
 
-impl Shared {
+impl MonitorState {
     async fn tick(self: Arc<Self>) {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -304,13 +304,14 @@ impl Shared {
         let origin = greeted.welcome.origin;
         let mut connection = greeted.connection;
         let monitoring = control::monitoring(self.origin);
-        let mut outlet = Some(connection.open(&Budget::default()));
-        let answer = |outlet: &Option<Outlet>| _ = outlet.as_ref().map(|own| own.send(&monitoring));
+        let mut outlet = Some(connection.open(&QueueBudget::default()));
+        let answer =
+            |outlet: &Option<FrameSender>| _ = outlet.as_ref().map(|own| own.send(&monitoring));
         answer(&outlet);
         let reading = connection.read_all(|frames| {
             for frame in frames {
                 match control::read(frame) {
-                    Some(Control::Heartbeat { is_troubled }) => {
+                    Some(ControlFrame::Heartbeat { is_troubled }) => {
                         answer(&outlet);
                         let hearing = if is_troubled {
                             Hearing::Troubled
@@ -319,7 +320,7 @@ impl Shared {
                         };
                         self.set(origin, hearing);
                     }
-                    Some(Control::News(news)) if news.is_closing => outlet = None,
+                    Some(ControlFrame::News(news)) if news.is_closing => outlet = None,
                     _ => {}
                 }
             }

@@ -10,7 +10,7 @@ use super::security::Security;
 pub(in crate::node) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
-pub(super) struct Options {
+pub(super) struct NetworkOptions {
     pub(super) security: Security,
     pub(super) bind: Option<SocketAddr>,
     pub(super) call_timeout: Option<Duration>,
@@ -19,7 +19,7 @@ pub(super) struct Options {
     pub(super) threads: Option<usize>,
 }
 
-impl Options {
+impl NetworkOptions {
     pub(super) fn new(security: Security) -> Self {
         Self {
             security,

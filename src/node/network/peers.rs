@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use super::error::NetworkError;
 use super::lineage::{KnownLogs, Lineage};
-use super::table::{Table, Target};
+use super::table::{CallTable, CallTarget};
 use crate::types::SlabMap;
 
 /// A listener that a node connects to.
@@ -39,9 +39,9 @@ pub struct Peer {
 
 #[derive(Default)]
 pub(super) struct Peers {
-    pub(super) states: SlabMap<Arc<str>, State>,
+    pub(super) states: SlabMap<Arc<str>, AddressState>,
     /// By their origins. This node is among them while it listens.
-    pub(super) nodes: SlabMap<u64, Target>,
+    pub(super) nodes: SlabMap<u64, CallTarget>,
     pub(super) given: Vec<Arc<str>>,
     pub(super) lineage: Lineage,
     pub(super) known_logs: KnownLogs,
@@ -49,7 +49,7 @@ pub(super) struct Peers {
     pub(super) former: Option<Arc<str>>,
 }
 
-pub(super) enum State {
+pub(super) enum AddressState {
     Connecting,
     /// With the origin of the node.
     LeadsTo(u64),
@@ -58,7 +58,7 @@ pub(super) enum State {
 
 impl Peers {
     /// The other nodes.
-    pub(super) fn connected(&self) -> impl Iterator<Item = &Target> {
+    pub(super) fn connected(&self) -> impl Iterator<Item = &CallTarget> {
         self.nodes.values().filter(|node| node.outlet.is_some())
     }
 
@@ -67,14 +67,14 @@ impl Peers {
         self.given.iter().chain(learned).cloned().collect()
     }
 
-    pub(super) fn table(&self) -> Table {
-        Table(self.nodes.values().cloned().collect())
+    pub(super) fn table(&self) -> CallTable {
+        CallTable(self.nodes.values().cloned().collect())
     }
 
     pub(super) fn addresses_of(&self, origin: u64) -> Vec<Arc<str>> {
         let states = self.states.iter();
         states
-            .filter(|(_, state)| matches!(state, State::LeadsTo(node) if *node == origin))
+            .filter(|(_, state)| matches!(state, AddressState::LeadsTo(node) if *node == origin))
             .map(|(address, _)| Arc::clone(address))
             .collect()
     }
@@ -83,13 +83,14 @@ impl Peers {
     pub(super) fn disconnect(&mut self, origin: u64, error: &NetworkError) {
         self.nodes.remove(&origin);
         for address in self.addresses_of(origin) {
-            self.states.insert(address, State::Down(error.clone()));
+            self.states
+                .insert(address, AddressState::Down(error.clone()));
         }
     }
 
     /// Changes the state of an address. Its former node is removed if no other one leads there.
-    pub(super) fn set(&mut self, address: &Arc<str>, state: State) {
-        if let Some(State::LeadsTo(former)) = self.states.insert(Arc::clone(address), state)
+    pub(super) fn set(&mut self, address: &Arc<str>, state: AddressState) {
+        if let Some(AddressState::LeadsTo(former)) = self.states.insert(Arc::clone(address), state)
             && self.addresses_of(former).is_empty()
         {
             self.nodes.remove(&former);
@@ -101,8 +102,8 @@ impl Peers {
     /// Members list each other by their own addresses, so any other name is proof. Other listeners
     /// may have several names, and only two listed ones for one node are suspect. A load balancer
     /// is in no list.
-    pub(super) fn doubt(&self, address: &Arc<str>) -> Option<&Target> {
-        let &State::LeadsTo(origin) = self.states.get(address)? else {
+    pub(super) fn doubt(&self, address: &Arc<str>) -> Option<&CallTarget> {
+        let &AddressState::LeadsTo(origin) = self.states.get(address)? else {
             return None;
         };
         let node = self.nodes.get(&origin);
@@ -130,13 +131,13 @@ impl Peers {
                     address: address.to_string(),
                     member: other.name.to_string(),
                 }),
-                (State::LeadsTo(origin), _) if *origin == own => return None,
-                (State::Down(error), _) => Some(error.clone()),
+                (AddressState::LeadsTo(origin), _) if *origin == own => return None,
+                (AddressState::Down(error), _) => Some(error.clone()),
                 _ => None,
             };
             Some(Peer {
                 address: address.to_string(),
-                is_connected: matches!(state, State::LeadsTo(_)) && error.is_none(),
+                is_connected: matches!(state, AddressState::LeadsTo(_)) && error.is_none(),
                 error,
             })
         });

@@ -19,15 +19,15 @@ const MOST_IN_ALL: usize = 128 << 20;
 
 /// The bytes in some queues.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Budget(Arc<AtomicUsize>);
+pub(super) struct QueueBudget(Arc<AtomicUsize>);
 
 /// Frames, one behind the other.
 #[derive(Debug)]
-pub(super) struct Queue {
+pub(super) struct FrameQueue {
     buffer: Vec<u8>,
     /// The bytes before this are written.
     start: usize,
-    budget: Budget,
+    budget: QueueBudget,
 }
 
 /// Why a message was not queued.
@@ -38,9 +38,9 @@ pub(super) enum Dropped {
     NotConnected,
 }
 
-impl Budget {
-    pub(super) fn queue(&self) -> Queue {
-        Queue {
+impl QueueBudget {
+    pub(super) fn queue(&self) -> FrameQueue {
+        FrameQueue {
             buffer: vec![],
             start: 0,
             budget: self.clone(),
@@ -48,7 +48,7 @@ impl Budget {
     }
 }
 
-impl Queue {
+impl FrameQueue {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.buffer[self.start..]
     }

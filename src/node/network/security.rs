@@ -10,9 +10,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, rustls};
 
 use super::certificates::{Certificates, refused, server_name};
 use super::error::NetworkError;
-use crate::secret::files::Source;
+use crate::secret::files::SecretSource;
 use crate::secret::tls::shared_secret;
-use crate::secret::tls::stream::{Stream, boxed};
+use crate::secret::tls::stream::{PeerStream, boxed};
 use crate::secret::{is_guessable, trim};
 
 const SHORTEST_SECRET: usize = 16;
@@ -23,10 +23,10 @@ const SALT: &str = "tenure network";
 ///
 /// There are no roles: each peer that passes may take, list and end any lock.
 #[derive(Clone)]
-pub struct Security(Kind);
+pub struct Security(SecurityMode);
 
 #[derive(Clone)]
-enum Kind {
+enum SecurityMode {
     Loopback,
     Open,
     Secret {
@@ -76,7 +76,7 @@ impl Security {
             return Err(NetworkError::BadOption { reason });
         }
         let (acceptor, connector) = shared_secret::configure(SALT, &secrets).map_err(refused)?;
-        Ok(Self(Kind::Secret {
+        Ok(Self(SecurityMode::Secret {
             acceptor,
             connector,
             is_guessable: secrets.into_iter().any(is_guessable),
@@ -102,7 +102,9 @@ impl Security {
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
     ) -> Result<Self, NetworkError> {
-        Self::load([authorities.as_ref(), certificate.as_ref(), key.as_ref()].map(Source::file))
+        Self::load(
+            [authorities.as_ref(), certificate.as_ref(), key.as_ref()].map(SecretSource::file),
+        )
     }
 
     /// Like [`tls_files`](Self::tls_files), with PEM texts in place of files. A new certificate
@@ -116,31 +118,33 @@ impl Security {
         certificate: impl AsRef<[u8]>,
         key: impl AsRef<[u8]>,
     ) -> Result<Self, NetworkError> {
-        Self::load([authorities.as_ref(), certificate.as_ref(), key.as_ref()].map(Source::fixed))
+        Self::load(
+            [authorities.as_ref(), certificate.as_ref(), key.as_ref()].map(SecretSource::fixed),
+        )
     }
 
     /// No check and no encryption, for tests and one machine. A listener accepts only a loopback
     /// address, which each user of the machine can reach.
     #[must_use]
     pub fn none() -> Self {
-        Self(Kind::Loopback)
+        Self(SecurityMode::Loopback)
     }
 
     /// No check and no encryption, on any address. **Any program that reaches a listener can take
     /// and end all locks.** It is for a network that checks its peers itself, like a service mesh.
     #[must_use]
     pub fn open_to_anyone() -> Self {
-        Self(Kind::Open)
+        Self(SecurityMode::Open)
     }
 
-    fn load(sources: [Source; 3]) -> Result<Self, NetworkError> {
+    fn load(sources: [SecretSource; 3]) -> Result<Self, NetworkError> {
         let certificates = Certificates::load(sources)?;
-        Ok(Self(Kind::Certificates(Arc::new(certificates))))
+        Ok(Self(SecurityMode::Certificates(Arc::new(certificates))))
     }
 
     pub(super) fn certificates(&self) -> Option<&Arc<Certificates>> {
         match &self.0 {
-            Kind::Certificates(certificates) => Some(certificates),
+            SecurityMode::Certificates(certificates) => Some(certificates),
             _ => None,
         }
     }
@@ -156,10 +160,10 @@ impl Security {
     pub(super) fn check_exposure(&self, address: SocketAddr) -> Result<(), NetworkError> {
         match self.0 {
             _ if address.ip().to_canonical().is_loopback() => Ok(()),
-            Kind::Loopback => Err(NetworkError::Exposed {
+            SecurityMode::Loopback => Err(NetworkError::Exposed {
                 address: address.to_string(),
             }),
-            Kind::Secret {
+            SecurityMode::Secret {
                 is_guessable: true, ..
             } => Err(NetworkError::BadOption {
                 reason: "anyone can guess the secret, which is a placeholder, a sample or a \
@@ -169,12 +173,12 @@ impl Security {
         }
     }
 
-    pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<Box<dyn Stream>> {
+    pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<Box<dyn PeerStream>> {
         socket.set_nodelay(true)?;
         Ok(match &self.0 {
-            Kind::Loopback | Kind::Open => Box::new(socket),
-            Kind::Secret { acceptor, .. } => boxed(acceptor.accept(socket).await?),
-            Kind::Certificates(own) => boxed(own.acceptor().accept(socket).await?),
+            SecurityMode::Loopback | SecurityMode::Open => Box::new(socket),
+            SecurityMode::Secret { acceptor, .. } => boxed(acceptor.accept(socket).await?),
+            SecurityMode::Certificates(own) => boxed(own.acceptor().accept(socket).await?),
         })
     }
 
@@ -183,12 +187,14 @@ impl Security {
         &self,
         host: &str,
         socket: TcpStream,
-    ) -> io::Result<Box<dyn Stream>> {
+    ) -> io::Result<Box<dyn PeerStream>> {
         socket.set_nodelay(true)?;
         let (connector, name) = match &self.0 {
-            Kind::Loopback | Kind::Open => return Ok(Box::new(socket)),
-            Kind::Secret { connector, .. } => (connector.clone(), socket.peer_addr()?.ip().into()),
-            Kind::Certificates(own) => {
+            SecurityMode::Loopback | SecurityMode::Open => return Ok(Box::new(socket)),
+            SecurityMode::Secret { connector, .. } => {
+                (connector.clone(), socket.peer_addr()?.ip().into())
+            }
+            SecurityMode::Certificates(own) => {
                 let name = server_name(host);
                 let name = name.ok_or_else(|| refusal("no certificate can name that host"))?;
                 (own.connector(), name)
@@ -203,11 +209,13 @@ impl Security {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
         match (&self.0, cause) {
             // The user has no certificate that could be wrong.
-            (Kind::Secret { .. }, Some(rustls::Error::InvalidCertificate(_))) => {
+            (SecurityMode::Secret { .. }, Some(rustls::Error::InvalidCertificate(_))) => {
                 refusal("it has another secret")
             }
             // An alert of TLS reads as the length of a huge frame.
-            (Kind::Loopback | Kind::Open, _) if error.kind() == io::ErrorKind::InvalidData => {
+            (SecurityMode::Loopback | SecurityMode::Open, _)
+                if error.kind() == io::ErrorKind::InvalidData =>
+            {
                 refusal("it expects a secret or a certificate, or is another kind of server")
             }
             _ => error,
@@ -223,10 +231,10 @@ fn refusal(cause: &'static str) -> io::Error {
 impl fmt::Debug for Security {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
-            Kind::Loopback => "Security::none",
-            Kind::Open => "Security::open_to_anyone",
-            Kind::Secret { .. } => "Security::secret",
-            Kind::Certificates(..) => "Security::tls",
+            SecurityMode::Loopback => "Security::none",
+            SecurityMode::Open => "Security::open_to_anyone",
+            SecurityMode::Secret { .. } => "Security::secret",
+            SecurityMode::Certificates(..) => "Security::tls",
         })
     }
 }

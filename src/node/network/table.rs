@@ -6,26 +6,26 @@
 
 use std::sync::Arc;
 
-use super::connection::Outlet;
-use super::control::News;
+use super::connection::FrameSender;
+use super::control::ListenerNews;
 use crate::routing::Span;
 
 /// The nodes that can be called now. It never changes.
 #[derive(Default)]
-pub(super) struct Table(pub(super) Vec<Target>);
+pub(super) struct CallTable(pub(super) Vec<CallTarget>);
 
 #[derive(Clone)]
-pub(super) struct Target {
+pub(super) struct CallTarget {
     /// The address that its listener was given.
     pub(super) name: Arc<str>,
-    pub(super) news: Arc<News>,
+    pub(super) news: Arc<ListenerNews>,
     /// `None` for the node itself.
-    pub(super) outlet: Option<Arc<Outlet>>,
+    pub(super) outlet: Option<Arc<FrameSender>>,
 }
 
-impl Table {
+impl CallTable {
     /// Takes a search for each node.
-    pub(super) fn claimant(&self, position: &[u8]) -> Option<&Target> {
+    pub(super) fn claimant(&self, position: &[u8]) -> Option<&CallTarget> {
         let claims = self.0.iter().filter_map(|target| {
             let (_, epoch) = target.news.claims.find(position)?;
             Some((target, *epoch))
@@ -48,7 +48,7 @@ impl Table {
         places
     }
 
-    pub(super) fn in_turn(&self, turn: usize) -> Option<&Target> {
+    pub(super) fn in_turn(&self, turn: usize) -> Option<&CallTarget> {
         self.0.get(turn.checked_rem(self.0.len())?)
     }
 }

@@ -12,11 +12,11 @@ use crate::runtime::PrivateRuntime;
 
 /// Dropping it ends all tasks, without waiting. So a task that never ends must not own it.
 #[derive(Debug)]
-pub(in crate::node) struct Threads {
+pub(in crate::node) struct NetworkThreads {
     runtime: PrivateRuntime,
 }
 
-impl Threads {
+impl NetworkThreads {
     pub(super) fn start(count: usize) -> Result<Arc<Self>, NetworkError> {
         // They run wakers. If one waited for a call, it would hold up the answer.
         let runtime =

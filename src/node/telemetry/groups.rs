@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::recorder::Recorder;
 use super::series::{Series, is_of_group};
-use crate::raft::{Member, Task};
+use crate::raft::{RaftMember, RaftTask};
 use crate::sync::wake::catch_panic;
 
 /// Reports for one member. It has a recorder of its own, so other nodes lack its series. Its
@@ -17,13 +17,13 @@ impl GroupProbe {
         Self(Recorder::register(label, is_of_group))
     }
 
-    pub(in crate::node) fn failed(&self, task: Task) {
+    pub(in crate::node) fn failed(&self, task: RaftTask) {
         let series = match task {
-            Task::Commit => Series::CommitFailed,
-            Task::Disk => Series::DiskFailed,
-            Task::HandOver => Series::HandOverFailed,
-            Task::Peer => Series::PeerFailed,
-            Task::Restore => Series::RestoreFound,
+            RaftTask::Commit => Series::CommitFailed,
+            RaftTask::Disk => Series::DiskFailed,
+            RaftTask::HandOver => Series::HandOverFailed,
+            RaftTask::Peer => Series::PeerFailed,
+            RaftTask::Restore => Series::RestoreFound,
         };
         catch_panic(|| self.0.add(series, 1));
     }
@@ -32,7 +32,7 @@ impl GroupProbe {
         catch_panic(|| self.0.record(Series::SyncTime, time));
     }
 
-    pub(in crate::node) fn sample(&self, member: &Member) {
+    pub(in crate::node) fn sample(&self, member: &RaftMember) {
         let [is_leader, has_leader, term, voters, online, lag] =
             member.gauges().map(|(_, _, value)| value);
         let gauges = [

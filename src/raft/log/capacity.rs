@@ -1,7 +1,7 @@
 //! Which changes a log can still store.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Capacity {
+pub(crate) enum LogCapacity {
     Plenty,
     /// All changes, but the log is rewritten early: the disk was full a moment ago, or a minority
     /// of the disks is.
@@ -14,7 +14,7 @@ pub(crate) enum Capacity {
     None(&'static str),
 }
 
-impl Capacity {
+impl LogCapacity {
     /// Whether new locks are refused.
     pub(crate) fn is_low(self) -> bool {
         !matches!(self, Self::Plenty | Self::Tight)

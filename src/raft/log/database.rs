@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, ffi};
 
-use super::directory::{Directory, Format, about, create_file, in_use};
-use super::entry::{Content, Entry, Position, State, index_after, seal, unseal};
-use super::runs::{Runs, Synced};
+use super::directory::{DataDirectory, Format, about, create_file, in_use};
+use super::entry::{EntryContent, LogMetadata, LogPosition, RaftEntry, index_after, seal, unseal};
+use super::runs::{RunHistory, Synced};
 use super::sync_point::{SyncPoint, boot, uptime};
 
 pub(super) const ENTRIES: &str = "entries.db";
@@ -45,32 +45,32 @@ const DELETE_CHUNK: usize = 256 << 10;
 const FULL_DISK_PACE: usize = 16;
 
 #[derive(Debug)]
-pub(crate) enum Write {
-    Append(Vec<Entry>),
-    TruncateAfter(Option<Position>),
-    State(State),
-    Runs(Runs),
+pub(crate) enum LogWrite {
+    Append(Vec<RaftEntry>),
+    TruncateAfter(Option<LogPosition>),
+    State(LogMetadata),
+    Runs(RunHistory),
 }
 
-impl Write {
+impl LogWrite {
     pub(super) fn size(&self) -> usize {
         match self {
-            Self::Append(entries) => entries.iter().map(Entry::size).sum(),
+            Self::Append(entries) => entries.iter().map(RaftEntry::size).sum(),
             Self::TruncateAfter(_) | Self::State(_) | Self::Runs(_) => 0,
         }
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Database {
+pub(crate) struct LogDatabase {
     connection: Connection,
     folder: PathBuf,
     pub(super) format: Format,
-    pub(crate) state: State,
+    pub(crate) state: LogMetadata,
     /// The runs as they were at the start.
-    pub(crate) runs: Runs,
+    pub(crate) runs: RunHistory,
     /// The position of the last entry, even if that is purged.
-    pub(crate) last: Option<Position>,
+    pub(crate) last: Option<LogPosition>,
     /// The entries before this index are deleted.
     deleted: u64,
     /// The disk is nearly full, so the space of purged entries is needed.
@@ -82,10 +82,10 @@ pub(crate) struct Database {
 
 /// The result of checking a log at a start.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct CheckedLog {
     /// `None` if there is damage.
-    pub(crate) database: Option<Database>,
-    pub(crate) state: Option<State>,
+    pub(crate) database: Option<LogDatabase>,
+    pub(crate) state: Option<LogMetadata>,
     pub(crate) sync_point: Option<SyncPoint>,
     pub(crate) damage: Vec<String>,
 }
@@ -136,10 +136,10 @@ fn signed(index: u64) -> i64 {
     i64::try_from(index).unwrap_or(i64::MAX)
 }
 
-impl Database {
+impl LogDatabase {
     /// Replaces the directory's log by one that has these batches.
     pub(crate) fn install(
-        directory: &Directory,
+        directory: &DataDirectory,
         batches: impl Iterator<Item = Vec<u8>>,
     ) -> io::Result<()> {
         directory.replace_log(|folder| {
@@ -151,17 +151,17 @@ impl Database {
                 connection,
                 folder,
                 directory.format,
-                State::default(),
+                LogMetadata::default(),
                 None,
                 SyncPoint::default(),
             )?;
             // The recovery wait begins with the next start.
             database.boot = [0; 20];
-            database.write(&[&Write::State(State::default())])?;
+            database.write(&[&LogWrite::State(LogMetadata::default())])?;
             for (batch, index) in batches.zip(0..) {
-                let position = Position { term: 0, index };
-                let content = Content::Batch(batch.into());
-                database.write(&[&Write::Append(vec![Entry { position, content }])])?;
+                let position = LogPosition { term: 0, index };
+                let content = EntryContent::Batch(batch.into());
+                database.write(&[&LogWrite::Append(vec![RaftEntry { position, content }])])?;
                 database.checkpoint()?;
             }
             database.close()
@@ -172,8 +172,8 @@ impl Database {
         connection: Connection,
         folder: &Path,
         format: Format,
-        state: State,
-        last: Option<Position>,
+        state: LogMetadata,
+        last: Option<LogPosition>,
         sync_point: SyncPoint,
     ) -> io::Result<Self> {
         connection
@@ -190,7 +190,7 @@ impl Database {
             folder: folder.to_owned(),
             format,
             state,
-            runs: Runs::default(),
+            runs: RunHistory::default(),
             last,
             deleted: 0,
             is_disk_low: false,
@@ -203,14 +203,14 @@ impl Database {
     /// Checks the whole log. `apply` gets the entries that recovery needs, in order, as far as they
     /// can be read.
     pub(crate) fn open(
-        directory: &Directory,
-        mut apply: impl FnMut(&State, &Entry) -> io::Result<()>,
-    ) -> io::Result<Found> {
+        directory: &DataDirectory,
+        mut apply: impl FnMut(&LogMetadata, &RaftEntry) -> io::Result<()>,
+    ) -> io::Result<CheckedLog> {
         let folder = &directory.log();
-        let mut found = Found {
+        let mut found = CheckedLog {
             sync_point: SyncPoint::read(&folder.join(SYNC_POINT))
                 .map_err(about(&folder.join(SYNC_POINT)))?,
-            ..Found::default()
+            ..CheckedLog::default()
         };
         if found.sync_point.is_none() {
             found.report(&folder.join(SYNC_POINT), "is damaged");
@@ -329,7 +329,7 @@ impl Database {
     }
 
     /// Makes all these writes durable, or none. It also deletes some purged entries.
-    pub(super) fn write(&mut self, writes: &[&Write]) -> io::Result<()> {
+    pub(super) fn write(&mut self, writes: &[&LogWrite]) -> io::Result<()> {
         let mut state = self.state.clone();
         let mut last = self.last;
         let mut sync_point = self.sync_point;
@@ -338,7 +338,7 @@ impl Database {
             let mut size = 0;
             for write in writes {
                 match write {
-                    Write::Append(entries) => {
+                    LogWrite::Append(entries) => {
                         let mut insert =
                             transaction.prepare_cached("INSERT INTO entries VALUES (?1, ?2)")?;
                         for entry in entries {
@@ -355,19 +355,19 @@ impl Database {
                             }
                         }
                     }
-                    Write::TruncateAfter(position) => {
+                    LogWrite::TruncateAfter(position) => {
                         let from = index_after(*position);
                         transaction
                             .execute("DELETE FROM entries WHERE position >= ?1", [signed(from)])?;
                         last = *position;
                         state.version += 1;
                     }
-                    Write::Runs(runs) => {
+                    LogWrite::Runs(runs) => {
                         transaction.execute_batch(RUNS_TABLE)?;
                         transaction.execute("INSERT INTO runs VALUES (?1)", [seal(0, runs)])?;
                     }
-                    Write::State(new) => {
-                        state = State {
+                    LogWrite::State(new) => {
+                        state = LogMetadata {
                             version: state.version + 1,
                             ..new.clone()
                         }
@@ -425,7 +425,7 @@ impl Database {
 
     /// The entries of the range that are not purged. It stops after the entry that reaches `size`
     /// bytes.
-    pub(super) fn read(&self, range: Range<u64>, mut size: usize) -> io::Result<Vec<Entry>> {
+    pub(super) fn read(&self, range: Range<u64>, mut size: usize) -> io::Result<Vec<RaftEntry>> {
         let mut entries = vec![];
         let range = range.start.max(self.state.first())..range.end;
         select(&self.connection, &self.folder, range, |index, bytes| {
@@ -434,7 +434,7 @@ impl Database {
                     "entry {index} is damaged"
                 )))
             };
-            let entry = Entry::from_bytes(index, bytes).ok_or_else(damaged)?;
+            let entry = RaftEntry::from_bytes(index, bytes).ok_or_else(damaged)?;
             size = size.saturating_sub(entry.size());
             entries.push(entry);
             Ok(size > 0)
@@ -482,7 +482,7 @@ fn select(
     Ok(())
 }
 
-impl Found {
+impl CheckedLog {
     fn report(&mut self, file: &Path, fault: &str) {
         let fault = if file.exists() { fault } else { "is missing" };
         if self.damage.len() < 10 {
@@ -525,7 +525,7 @@ impl Found {
         }
     }
 
-    fn read_runs(&mut self, connection: &Connection, folder: &Path) -> io::Result<Runs> {
+    fn read_runs(&mut self, connection: &Connection, folder: &Path) -> io::Result<RunHistory> {
         let read = || {
             if !connection.table_exists(None, "runs")? {
                 return Ok(None);
@@ -535,11 +535,11 @@ impl Found {
             row.optional()
         };
         let Some(bytes) = self.tolerate(read().map_err(convert(folder)))?.flatten() else {
-            return Ok(Runs::default());
+            return Ok(RunHistory::default());
         };
         Ok(unseal(0, &bytes).unwrap_or_else(|| {
             self.locate(folder, &bytes);
-            Runs::default()
+            RunHistory::default()
         }))
     }
 
@@ -547,9 +547,9 @@ impl Found {
         &mut self,
         connection: &Connection,
         folder: &Path,
-        state: &State,
-        last: &mut Option<Position>,
-        apply: &mut impl FnMut(&State, &Entry) -> io::Result<()>,
+        state: &LogMetadata,
+        last: &mut Option<LogPosition>,
+        apply: &mut impl FnMut(&LogMetadata, &RaftEntry) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut next = state.first();
         select(connection, folder, next..u64::MAX, |index, bytes| {
@@ -557,7 +557,7 @@ impl Found {
                 self.report(&folder.join(ENTRIES), &format!("lacks entry {next}"));
             }
             next = index.wrapping_add(1);
-            match Entry::from_bytes(index, bytes) {
+            match RaftEntry::from_bytes(index, bytes) {
                 Some(entry) => {
                     *last = Some(entry.position);
                     if index >= state.start() {

@@ -15,12 +15,12 @@ pub(crate) const TOKENS: &str = "tokens";
 
 /// The kind of program whose batches a log has. Neither can read those of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Owner {
+pub(crate) enum DirectoryOwner {
     LockServer,
     GroupMember,
 }
 
-impl Owner {
+impl DirectoryOwner {
     /// The content of the file [`TOKENS`].
     fn line(self) -> &'static [u8] {
         match self {
@@ -33,23 +33,23 @@ impl Owner {
 /// What a log has to know about its owner.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Format {
-    pub(crate) owner: Owner,
+    pub(crate) owner: DirectoryOwner,
     /// Reads what the sync point keeps of a batch.
-    pub(crate) stamp: fn(&[u8]) -> Option<Stamp>,
+    pub(crate) stamp: fn(&[u8]) -> Option<OwnerStamp>,
     /// The error of all calls while nothing can be stored.
     pub(crate) refusal: &'static str,
 }
 
 /// The owner's time in milliseconds, and its last token.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stamp {
+pub(crate) struct OwnerStamp {
     pub(crate) time: u64,
     pub(crate) last_token: u64,
 }
 
 /// A directory that no other process uses.
 #[derive(Debug)]
-pub(crate) struct Directory {
+pub(crate) struct DataDirectory {
     /// Absolute, since the program may change its working directory.
     pub(crate) path: PathBuf,
     pub(super) format: Format,
@@ -58,7 +58,7 @@ pub(crate) struct Directory {
     process: u32,
 }
 
-impl Drop for Directory {
+impl Drop for DataDirectory {
     /// Closing the file is not enough: a child process that another thread is just starting has a
     /// copy of it.
     fn drop(&mut self) {
@@ -72,7 +72,7 @@ impl Drop for Directory {
     }
 }
 
-impl Directory {
+impl DataDirectory {
     /// Creates the directory if there is none.
     pub(crate) fn lock(path: &Path, format: Format) -> io::Result<Self> {
         create_directory(path)?;
@@ -100,9 +100,12 @@ impl Directory {
         let Ok(line) = fs::read(self.path.join(TOKENS)) else {
             return Ok(());
         };
-        let why = match (self.format.owner, line == Owner::GroupMember.line()) {
-            (Owner::LockServer, true) => "a member of a `Group` has used this directory",
-            (Owner::GroupMember, false) => {
+        let why = match (
+            self.format.owner,
+            line == DirectoryOwner::GroupMember.line(),
+        ) {
+            (DirectoryOwner::LockServer, true) => "a member of a `Group` has used this directory",
+            (DirectoryOwner::GroupMember, false) => {
                 "a lock server or a later version has used this directory"
             }
             _ => return Ok(()),

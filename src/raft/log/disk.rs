@@ -2,7 +2,7 @@
 //!
 //! Releases add to the log, and only a rewrite shortens it. That needs space for a second copy of
 //! all locks. So new locks are granted only while the *spare* space, which is the reserve and the
-//! free pages of the database, is enough for that and for [`MARGIN`] more. The [`Capacity`] is:
+//! free pages of the database, is enough for that and for [`MARGIN`] more. The [`LogCapacity`] is:
 //!
 //! - `Plenty` while the reserve can grow with the locks.
 //! - `Low` when it can't. A write that finds the disk full gets a part of the reserve. The log is
@@ -24,11 +24,11 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use super::capacity::Capacity;
-use super::database::space::Space;
-use super::database::{Database, WAL, WRITE_FAILED, Write};
+use super::capacity::LogCapacity;
+use super::database::space::DatabaseSpace;
+use super::database::{LogDatabase, LogWrite, WAL, WRITE_FAILED};
 use super::reserve::Reserve;
-use crate::raft::observer::{Observer, Task};
+use crate::raft::observer::{RaftObserver, RaftTask};
 
 /// Space for the commits that are under way when the disk fills, and for the growth of `SQLite`'s
 /// log.
@@ -82,16 +82,16 @@ impl Gauges {
     }
 }
 
-fn size_of_all(writes: &[&Write]) -> u64 {
+fn size_of_all(writes: &[&LogWrite]) -> u64 {
     writes.iter().map(|write| write.size() as u64).sum()
 }
 
-pub(super) struct Disk {
-    pub(super) database: Database,
+pub(super) struct LogDisk {
+    pub(super) database: LogDatabase,
     reserve: Reserve,
-    capacity: watch::Sender<Capacity>,
+    capacity: watch::Sender<LogCapacity>,
     gauges: Arc<Gauges>,
-    observer: Arc<dyn Observer>,
+    observer: Arc<dyn RaftObserver>,
     /// The bytes that were written since the last review.
     written: u64,
     is_shrinking: bool,
@@ -102,13 +102,13 @@ pub(super) struct Disk {
     last_low: Option<Instant>,
 }
 
-impl Disk {
+impl LogDisk {
     /// Writes the reserve.
     pub(super) fn open(
-        database: Database,
-        capacity: watch::Sender<Capacity>,
+        database: LogDatabase,
+        capacity: watch::Sender<LogCapacity>,
         gauges: Arc<Gauges>,
-        observer: Arc<dyn Observer>,
+        observer: Arc<dyn RaftObserver>,
     ) -> io::Result<Self> {
         let mut disk = Self {
             reserve: Reserve::of(database.folder()),
@@ -132,7 +132,7 @@ impl Disk {
     }
 
     fn has_plenty(&self) -> bool {
-        *self.capacity.borrow() == Capacity::Plenty
+        *self.capacity.borrow() == LogCapacity::Plenty
     }
 
     /// How long [`maintain`](Self::maintain) can wait.
@@ -145,28 +145,28 @@ impl Disk {
     }
 
     /// Makes all these writes durable. It waits while the disk is full.
-    pub(super) fn commit(&mut self, writes: &[&Write]) -> io::Result<()> {
+    pub(super) fn commit(&mut self, writes: &[&LogWrite]) -> io::Result<()> {
         self.database.is_disk_low = !self.has_plenty();
         while let Some(error) = self.write(writes)? {
             if self.gauges.is_closing.load(Ordering::Relaxed) {
                 return Err(error);
             }
-            if self.set_capacity(Capacity::None(self.database.format.refusal)) {
+            if self.set_capacity(LogCapacity::None(self.database.format.refusal)) {
                 self.warn(&error);
             }
             thread::sleep(RETRY_INTERVAL);
             // Purged entries may be what fills the disk.
             self.write(&[])?;
         }
-        if matches!(*self.capacity.borrow(), Capacity::None(_)) {
-            self.set_capacity(Capacity::Scarce);
+        if matches!(*self.capacity.borrow(), LogCapacity::None(_)) {
+            self.set_capacity(LogCapacity::Scarce);
         }
         self.written += COMMIT_COST + size_of_all(writes);
         Ok(())
     }
 
     /// `Some` if the disk is full, and the reserve is used up.
-    fn write(&mut self, writes: &[&Write]) -> io::Result<Option<io::Error>> {
+    fn write(&mut self, writes: &[&LogWrite]) -> io::Result<Option<io::Error>> {
         match self.database.write(writes) {
             Err(error) if self.is_full(&error) => {
                 // Then `SQLite`'s log begins again, and needs space for this transaction only. It
@@ -187,7 +187,7 @@ impl Disk {
     /// that is not enough.
     fn with_reserve(
         &mut self,
-        change: impl Fn(&mut Database) -> io::Result<()>,
+        change: impl Fn(&mut LogDatabase) -> io::Result<()>,
     ) -> io::Result<Option<io::Error>> {
         let before = self.reserve.size();
         loop {
@@ -244,7 +244,7 @@ impl Disk {
 
     /// Takes a step towards a file without the free pages that a rewrite does not need. False if
     /// none is due.
-    fn shrink(&mut self, space: Space) -> io::Result<bool> {
+    fn shrink(&mut self, space: DatabaseSpace) -> io::Result<bool> {
         let lacks_reserve = self.is_low() && self.reserve.size() < MARGIN;
         let needed = self.gauges.needed.load(Ordering::Relaxed);
         // On a full disk, another program may take the space that the file frees. So it keeps
@@ -281,7 +281,7 @@ impl Disk {
     }
 
     /// Brings the reserve closer to its size, by `step` at most, and publishes the capacity.
-    fn keep_reserve(&mut self, space: Space, step: u64) {
+    fn keep_reserve(&mut self, space: DatabaseSpace, step: u64) {
         let needed = self.gauges.needed.load(Ordering::Relaxed);
         // The free pages of a file that can't shrink are all that it can offer.
         let usable = if space.can_shrink {
@@ -326,27 +326,27 @@ impl Disk {
                 .last_low
                 .is_some_and(|last_low| last_low.elapsed() < TIGHT_FOR);
             if is_tight {
-                Capacity::Tight
+                LogCapacity::Tight
             } else {
-                Capacity::Plenty
+                LogCapacity::Plenty
             }
         } else if left + SMALL_STEP < needed / 4 * 3 {
             // On a full disk, a rewrite takes about three quarters of `needed`.
-            Capacity::Scarce
+            LogCapacity::Scarce
         } else {
-            Capacity::Low
+            LogCapacity::Low
         });
     }
 
     /// Returns whether the capacity has changed.
-    fn set_capacity(&self, capacity: Capacity) -> bool {
+    fn set_capacity(&self, capacity: LogCapacity) -> bool {
         self.capacity
             .send_if_modified(|current| std::mem::replace(current, capacity) != capacity)
     }
 
     fn warn(&self, cause: &io::Error) {
         self.observer.fail(
-            Task::Disk,
+            RaftTask::Disk,
             &format_args!("no new locks are granted until the disk has room: {cause}"),
         );
     }

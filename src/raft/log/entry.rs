@@ -12,32 +12,32 @@ use serde::{Deserialize, Serialize};
 
 /// A single server has Raft term 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Position {
+pub(crate) struct LogPosition {
     pub(crate) term: u64,
     pub(crate) index: u64,
 }
 
 /// The index of the entry after `last`, or of the first entry.
-pub(crate) fn index_after(last: Option<Position>) -> u64 {
+pub(crate) fn index_after(last: Option<LogPosition>) -> u64 {
     last.map_or(0, |last| last.index + 1)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub(crate) position: Position,
-    pub(crate) content: Content,
+pub(crate) struct RaftEntry {
+    pub(crate) position: LogPosition,
+    pub(crate) content: EntryContent,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Content {
+pub(crate) enum EntryContent {
     /// The first entry of a leader.
     Blank,
     Batch(Bytes),
-    Members(Members),
+    Members(LoggedMembers),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Members {
+pub(crate) struct LoggedMembers {
     /// Two sets during a change, and else one.
     pub(crate) voters: Vec<BTreeSet<u64>>,
     pub(crate) addresses: BTreeMap<u64, String>,
@@ -45,14 +45,14 @@ pub(crate) struct Members {
 
 /// All that the log stores beside its entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct State {
+pub(crate) struct LogMetadata {
     /// Rises with each change of the state, and with each truncation.
     pub(crate) version: u64,
     pub(crate) group: Option<GroupState>,
     pub(crate) vote: Option<Vote>,
-    pub(crate) base: Option<Base>,
+    pub(crate) base: Option<LogBase>,
     /// The entries up to this one are deleted, or will be.
-    pub(crate) purged: Option<Position>,
+    pub(crate) purged: Option<LogPosition>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,13 +74,13 @@ pub(crate) struct Vote {
 
 /// The entry before a complete rewrite. Recovery applies the entries after it to an empty table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Base {
-    pub(crate) position: Position,
+pub(crate) struct LogBase {
+    pub(crate) position: LogPosition,
     /// The members at that position, and the entry that has them.
-    pub(crate) members: (Option<Position>, Members),
+    pub(crate) members: (Option<LogPosition>, LoggedMembers),
 }
 
-impl State {
+impl LogMetadata {
     /// The index of the first entry that the log has.
     pub(crate) fn first(&self) -> u64 {
         index_after(self.purged)
@@ -92,7 +92,7 @@ impl State {
     }
 }
 
-impl Entry {
+impl RaftEntry {
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         seal(self.position.index, &(self.position.term, &self.content))
     }
@@ -100,15 +100,15 @@ impl Entry {
     pub(crate) fn from_bytes(index: u64, bytes: &[u8]) -> Option<Self> {
         let (term, content) = unseal(index, bytes)?;
         Some(Self {
-            position: Position { term, index },
+            position: LogPosition { term, index },
             content,
         })
     }
 
     pub(crate) fn batch(&self) -> Option<&[u8]> {
         match &self.content {
-            Content::Batch(batch) => Some(batch),
-            Content::Blank | Content::Members(_) => None,
+            EntryContent::Batch(batch) => Some(batch),
+            EntryContent::Blank | EntryContent::Members(_) => None,
         }
     }
 

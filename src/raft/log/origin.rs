@@ -5,7 +5,7 @@
 //!   of only the changed files replaces it too.
 //! - **Files that are overwritten in place** keep those times. So each start and each shutdown
 //!   creates the file `run` anew, with its own time of creation. An older content does not match.
-//! - **A copy of the last run, which has crashed**, has the right `run`. But the [`Witness`] is
+//! - **A copy of the last run, which has crashed**, has the right `run`. But the [`SyncWitness`] is
 //!   then ahead of the log, or is not the file that `run` names.
 //!
 //! `chown`, `chmod`, `touch` and hard links change none of this. Nor does a snapshot of a whole
@@ -25,11 +25,11 @@ use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
-use super::database::{Database, ENTRIES, SYNC_POINT};
+use super::database::{ENTRIES, LogDatabase, SYNC_POINT};
 use super::directory::{about, create_file, sync_directory};
 use super::entry::{seal, unseal};
 use super::sync_point::SyncPoint;
-use super::witness::Witness;
+use super::witness::SyncWitness;
 
 const ORIGIN: &str = "origin";
 const RUN: &str = "run";
@@ -38,7 +38,7 @@ const SKIP: &str = "skip";
 
 /// The folder of a log.
 #[derive(Clone, Debug)]
-pub(crate) struct Origin {
+pub(crate) struct LogOrigin {
     folder: PathBuf,
     /// The [`identity`] of this run's witness.
     witness: Option<u128>,
@@ -46,7 +46,7 @@ pub(crate) struct Origin {
 
 /// The content of the file `run`. The identity of the witness follows, except in a file of 0.3.
 #[derive(Serialize, Deserialize)]
-struct Run {
+struct RunFile {
     identity: u128,
     permissions: [u32; 3],
     origin_status: StatusTime,
@@ -55,7 +55,7 @@ struct Run {
 }
 
 /// What has happened to the files since the last run.
-enum Finding {
+enum OriginFinding {
     Original,
     /// Nothing shows a restore, and nothing rules it out.
     Unproven,
@@ -83,7 +83,7 @@ fn identity(file: &Metadata) -> io::Result<u128> {
     }
 }
 
-fn identity_of_witness(witness: &Witness) -> Option<u128> {
+fn identity_of_witness(witness: &SyncWitness) -> Option<u128> {
     identity(&witness.metadata().ok()?).ok()
 }
 
@@ -109,13 +109,14 @@ fn permissions(_: &Metadata) -> [u32; 3] {
     [0; 3]
 }
 
-impl Origin {
+impl LogOrigin {
     /// Begins a run. Call it before the log is written. A directory without an intact `origin`
     /// becomes the original. A full disk may have no room for a witness.
-    pub(super) fn open(database: &Database) -> io::Result<(Self, Option<Witness>)> {
+    pub(super) fn open(database: &LogDatabase) -> io::Result<(Self, Option<SyncWitness>)> {
         let folder = database.folder();
         let mut origin = Self::inspect(folder, Some(database))?;
-        let witness = Witness::reset(Witness::find(folder)?, folder, database.synced()).ok();
+        let witness =
+            SyncWitness::reset(SyncWitness::find(folder)?, folder, database.synced()).ok();
         origin.witness = witness.as_ref().and_then(identity_of_witness);
         if origin.claim().is_some() {
             origin.write_run(None);
@@ -127,7 +128,7 @@ impl Origin {
 
     /// Finds out what has happened to the files since the last run, and stores that. There is no
     /// `database` if it is damaged.
-    pub(crate) fn inspect(folder: &Path, database: Option<&Database>) -> io::Result<Self> {
+    pub(crate) fn inspect(folder: &Path, database: Option<&LogDatabase>) -> io::Result<Self> {
         let mut origin = Self {
             folder: folder.to_owned(),
             witness: None,
@@ -135,7 +136,7 @@ impl Origin {
         if origin.claim().is_none() {
             return Ok(origin);
         }
-        let witness = Witness::find(folder)?;
+        let witness = SyncWitness::find(folder)?;
         origin.witness = witness.as_ref().and_then(identity_of_witness);
         let reached = match database {
             Some(database) => Some(database.synced()),
@@ -143,13 +144,13 @@ impl Origin {
                 .map(|sync_point| (sync_point.version, sync_point.next)),
         };
         let finding = match witness.zip(reached) {
-            Some((witness, reached)) if witness.synced > reached => Finding::Overwritten,
-            _ => origin.examine_run().unwrap_or(Finding::Original),
+            Some((witness, reached)) if witness.synced > reached => OriginFinding::Overwritten,
+            _ => origin.examine_run().unwrap_or(OriginFinding::Original),
         };
         match finding {
-            Finding::Original => {}
-            Finding::Unproven => origin.set_must_skip_tokens(true)?,
-            Finding::Overwritten => {
+            OriginFinding::Original => {}
+            OriginFinding::Unproven => origin.set_must_skip_tokens(true)?,
+            OriginFinding::Overwritten => {
                 // In place, which needs no space on a full disk. Then it matches no files.
                 let path = folder.join(ORIGIN);
                 let spoil = |mut file: File| file.write_all(b"-").and_then(|()| file.sync_all());
@@ -186,21 +187,21 @@ impl Origin {
             .is_some_and(|claim| self.creation().is_ok_and(|creation| creation != claim))
     }
 
-    fn examine_run(&self) -> io::Result<Finding> {
+    fn examine_run(&self) -> io::Result<OriginFinding> {
         let bytes = fs::read(self.folder.join(RUN))?;
         let without_witness = || Some((unseal(0, &bytes)?, None));
         let Some((run, witness)) =
-            unseal::<(Run, Option<u128>)>(0, &bytes).or_else(without_witness)
+            unseal::<(RunFile, Option<u128>)>(0, &bytes).or_else(without_witness)
         else {
-            return Ok(Finding::Original);
+            return Ok(OriginFinding::Original);
         };
         let file = self.metadata(RUN)?;
         let has_shut_down = run.last_sync_point == Some(fs::read(self.folder.join(SYNC_POINT))?);
         let is_witnessed = witness.is_some() && run.last_sync_point.is_none();
         if run.identity != identity(&file)? || is_witnessed && witness != self.witness {
-            return Ok(Finding::Overwritten);
+            return Ok(OriginFinding::Overwritten);
         } else if (has_shut_down || is_witnessed) && file.created().is_ok() {
-            return Ok(Finding::Original);
+            return Ok(OriginFinding::Original);
         }
         let (origin_status, _) = last_change(&self.metadata(ORIGIN)?);
         let (run_status, was_run_written) = last_change(&file);
@@ -210,11 +211,11 @@ impl Origin {
             was_run_written && !was_sync_point_written && sync_point_status > run_status;
         let is_touched = origin_status != run.origin_status || is_sync_point_restored;
         Ok(if is_touched && permissions(&file) == run.permissions {
-            Finding::Overwritten
+            OriginFinding::Overwritten
         } else if is_touched || !has_shut_down {
-            Finding::Unproven
+            OriginFinding::Unproven
         } else {
-            Finding::Original
+            OriginFinding::Original
         })
     }
 
@@ -223,7 +224,7 @@ impl Origin {
         let path = self.folder.join(RUN);
         let _ = fs::remove_file(&path);
         let _ = create_file(&path).and_then(|mut file| {
-            let run = Run {
+            let run = RunFile {
                 identity: identity(&file.metadata()?)?,
                 permissions: permissions(&file.metadata()?),
                 origin_status: last_change(&self.metadata(ORIGIN)?).0,

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use super::directory::{about, create_file};
 use super::entry::{seal, unseal};
-use super::runs::Progress;
+use super::runs::RunProgress;
 
 /// The progress of other nodes, by their IDs.
-pub(crate) type Known = BTreeMap<u64, Progress>;
+pub(crate) type KnownProgress = BTreeMap<u64, RunProgress>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct PeersFile(PathBuf);
@@ -23,20 +23,20 @@ impl PeersFile {
         Self(folder.join("peers"))
     }
 
-    pub(crate) fn read(&self) -> Known {
+    pub(crate) fn read(&self) -> KnownProgress {
         let Ok(bytes) = fs::read(&self.0) else {
-            return Known::new();
+            return KnownProgress::new();
         };
         unseal(0, &bytes).unwrap_or_else(|| {
             let path = self.0.display();
             tracing::warn!(
                 "{path} is torn, so this node can't tell if a peer was restored meanwhile"
             );
-            Known::new()
+            KnownProgress::new()
         })
     }
 
-    pub(crate) fn write(&self, known: &Known, must_sync: bool) -> io::Result<()> {
+    pub(crate) fn write(&self, known: &KnownProgress, must_sync: bool) -> io::Result<()> {
         let bytes = seal(0, known);
         let file = OpenOptions::new().write(true).open(&self.0);
         let write = || {

@@ -13,7 +13,7 @@ pub(crate) type Synced = (u64, u64);
 
 /// The run of a node, and how far its log is synced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub(crate) struct RunProgress {
     pub(crate) run: u64,
     /// Random. Two runs that began with copies of one directory have the same number, and differ in
     /// this.
@@ -21,22 +21,22 @@ pub(crate) struct Progress {
     pub(crate) synced: Synced,
 }
 
-impl Progress {
+impl RunProgress {
     pub(crate) fn is_of_same_run(&self, other: &Self) -> bool {
         (self.run, self.id) == (other.run, other.id)
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Runs {
+pub(crate) struct RunHistory {
     /// The latest runs, each with its end. The last one is the present run.
-    runs: Vec<Progress>,
+    runs: Vec<RunProgress>,
     /// A peer has shown that the directory is an old copy.
     pub(crate) is_behind: bool,
 }
 
-impl Runs {
-    pub(crate) fn present(&self) -> Progress {
+impl RunHistory {
+    pub(crate) fn present(&self) -> RunProgress {
         self.runs.last().copied().unwrap_or_default()
     }
 
@@ -51,21 +51,21 @@ impl Runs {
         self.advance(synced);
         let run = self.present().run.saturating_add(1);
         self.runs.drain(..self.runs.len().saturating_sub(KEPT));
-        self.runs.push(Progress { run, id, synced });
+        self.runs.push(RunProgress { run, id, synced });
     }
 
     /// Begins a run that includes all that any run up to the number `last` has done.
     pub(crate) fn begin_after(&mut self, last: u64, id: u64, synced: Synced) {
         let run = last.max(self.present().run).saturating_add(1);
         *self = Self {
-            runs: vec![Progress { run, id, synced }],
+            runs: vec![RunProgress { run, id, synced }],
             is_behind: false,
         };
     }
 
     /// False if the node has once reached the progress `known`, and this directory has not.
-    pub(crate) fn include(&self, known: &Progress) -> bool {
-        let reaches = |run: &Progress| run.is_of_same_run(known) && run.synced >= known.synced;
+    pub(crate) fn include(&self, known: &RunProgress) -> bool {
+        let reaches = |run: &RunProgress| run.is_of_same_run(known) && run.synced >= known.synced;
         self.runs.first().is_some_and(|first| known.run < first.run)
             || self.runs.iter().any(reaches)
     }

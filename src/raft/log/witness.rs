@@ -16,7 +16,7 @@ use super::runs::Synced;
 const PREFIX: &str = "witness-";
 
 #[derive(Debug)]
-pub(super) struct Witness {
+pub(super) struct SyncWitness {
     path: PathBuf,
     pub(super) synced: Synced,
 }
@@ -31,7 +31,7 @@ fn parse(name: &str) -> Option<Synced> {
     Some((version.parse().ok()?, next.parse().ok()?))
 }
 
-impl Witness {
+impl SyncWitness {
     /// The latest witness of a folder. Deletes earlier ones, which a restore has added.
     pub(super) fn find(folder: &Path) -> io::Result<Option<Self>> {
         let mut all = vec![];
@@ -81,15 +81,15 @@ impl Witness {
 
 #[cfg(test)]
 mod tests {
-    use super::Witness;
+    use super::SyncWitness;
 
     #[test]
     fn each_commit_is_witnessed_however_soon_it_follows() {
         let folder = tempfile::tempdir().unwrap();
-        let mut witness = Witness::reset(None, folder.path(), (1, 0)).unwrap();
+        let mut witness = SyncWitness::reset(None, folder.path(), (1, 0)).unwrap();
         for next in 1..100 {
             witness.advance((1, next));
-            let found = Witness::find(folder.path()).unwrap().unwrap();
+            let found = SyncWitness::find(folder.path()).unwrap().unwrap();
             assert_eq!(found.synced, (1, next));
         }
     }

@@ -12,27 +12,31 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-use super::capacity::Capacity;
-use super::database::{Database, Write};
-use super::directory::Directory;
-use super::disk::{Disk, Gauges};
-use super::entry::{Entry, State};
-use super::origin::Origin;
+use super::capacity::LogCapacity;
+use super::database::{LogDatabase, LogWrite};
+use super::directory::DataDirectory;
+use super::disk::{Gauges, LogDisk};
+use super::entry::{LogMetadata, RaftEntry};
+use super::origin::LogOrigin;
 use super::peers::PeersFile;
 use super::runs::Synced;
-use super::witness::Witness;
-use crate::raft::observer::Observer;
+use super::witness::SyncWitness;
+use crate::raft::observer::RaftObserver;
 
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+type WriteCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-enum Request {
-    Write(Write, Done),
-    Read(Range<u64>, usize, oneshot::Sender<io::Result<Vec<Entry>>>),
+enum WriterRequest {
+    Write(LogWrite, WriteCallback),
+    Read(
+        Range<u64>,
+        usize,
+        oneshot::Sender<io::Result<Vec<RaftEntry>>>,
+    ),
     Close,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct WriterStatus {
     synced: Mutex<Synced>,
     /// When the present write began.
     busy_since: Mutex<Option<Instant>>,
@@ -42,16 +46,16 @@ struct Shared {
 
 /// The open log. The directory is in use until it is closed or dropped.
 #[derive(Debug)]
-pub(crate) struct Log {
-    requests: mpsc::Sender<Request>,
+pub(crate) struct RaftLog {
+    requests: mpsc::Sender<WriterRequest>,
     /// The state with all submitted changes. It is locked during a submission, so that they are
     /// written in order.
-    state: Mutex<State>,
+    state: Mutex<LogMetadata>,
     /// The channel closes when the thread ends.
-    pub(crate) capacity: watch::Receiver<Capacity>,
-    pub(crate) origin: Origin,
+    pub(crate) capacity: watch::Receiver<LogCapacity>,
+    pub(crate) origin: LogOrigin,
     pub(crate) peers: PeersFile,
-    shared: Arc<Shared>,
+    shared: Arc<WriterStatus>,
     gauges: Arc<Gauges>,
     thread: Mutex<Option<thread::JoinHandle<io::Result<()>>>>,
 }
@@ -60,29 +64,29 @@ fn stopped() -> io::Error {
     io::Error::other("the log is closed")
 }
 
-impl Log {
+impl RaftLog {
     /// Blocks while it writes the reserve. `needed` is the first value of
     /// [`reserve_space`](Self::reserve_space).
     pub(crate) fn start(
-        directory: Directory,
-        database: Database,
+        directory: DataDirectory,
+        database: LogDatabase,
         needed: Option<usize>,
-        observer: Arc<dyn Observer>,
+        observer: Arc<dyn RaftObserver>,
     ) -> io::Result<Self> {
         let (requests, queue) = mpsc::channel();
-        let (sender, capacity) = watch::channel(Capacity::Plenty);
+        let (sender, capacity) = watch::channel(LogCapacity::Plenty);
         let stored = database.state.clone();
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<WriterStatus>::default();
         *shared.synced.lock() = database.synced();
         let folder = directory.log();
         let gauges = Arc::<Gauges>::default();
         if let Some(needed) = needed {
             gauges.set_needed(needed);
         }
-        let (origin, witness) = Origin::open(&database)?;
+        let (origin, witness) = LogOrigin::open(&database)?;
         let run = origin.clone();
-        let mut writer = Writer {
-            disk: Disk::open(database, sender, Arc::clone(&gauges), Arc::clone(&observer))?,
+        let mut writer = LogWriter {
+            disk: LogDisk::open(database, sender, Arc::clone(&gauges), Arc::clone(&observer))?,
             witness,
             shared: Arc::clone(&shared),
             observer,
@@ -110,29 +114,35 @@ impl Log {
 
     /// Calls `done` on the log's thread when the write is durable, or has failed. A log that has
     /// ended drops it.
-    pub(crate) fn submit(&self, write: Write, done: impl FnOnce(io::Result<()>) + Send + 'static) {
-        let _ = self.requests.send(Request::Write(write, Box::new(done)));
+    pub(crate) fn submit(
+        &self,
+        write: LogWrite,
+        done: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) {
+        let _ = self
+            .requests
+            .send(WriterRequest::Write(write, Box::new(done)));
     }
 
     /// The write is queued at once, and goes on if the future is dropped.
-    pub(crate) fn write(&self, write: Write) -> impl Future<Output = io::Result<()>> + use<> {
+    pub(crate) fn write(&self, write: LogWrite) -> impl Future<Output = io::Result<()>> + use<> {
         let (sender, result) = oneshot::channel();
         self.submit(write, |result| _ = sender.send(result));
         async { result.await.map_err(|_| stopped())? }
     }
 
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> LogMetadata {
         self.state.lock().clone()
     }
 
     /// Changes the state, as [`write`](Self::write) does.
-    pub(crate) fn update<F: FnOnce(&mut State)>(
+    pub(crate) fn update<F: FnOnce(&mut LogMetadata)>(
         &self,
         change: F,
     ) -> impl Future<Output = io::Result<()>> + use<F> {
         let mut state = self.state.lock();
         change(&mut state);
-        self.write(Write::State(state.clone()))
+        self.write(LogWrite::State(state.clone()))
     }
 
     /// The first entries of the range that are not purged, up to about `size` bytes. It sees all
@@ -141,9 +151,9 @@ impl Log {
         &self,
         range: Range<u64>,
         size: usize,
-    ) -> impl Future<Output = io::Result<Vec<Entry>>> + use<> {
+    ) -> impl Future<Output = io::Result<Vec<RaftEntry>>> + use<> {
         let (sender, result) = oneshot::channel();
-        let _ = self.requests.send(Request::Read(range, size, sender));
+        let _ = self.requests.send(WriterRequest::Read(range, size, sender));
         async { result.await.map_err(|_| stopped())? }
     }
 
@@ -186,7 +196,7 @@ impl Log {
     /// ended the thread.
     pub(crate) fn close(&self) -> io::Result<()> {
         self.gauges.is_closing.store(true, Ordering::Relaxed);
-        let _ = self.requests.send(Request::Close);
+        let _ = self.requests.send(WriterRequest::Close);
         // A callback on the log's own thread may drop the last handle.
         let thread = self
             .thread
@@ -199,21 +209,21 @@ impl Log {
     }
 }
 
-impl Drop for Log {
+impl Drop for RaftLog {
     fn drop(&mut self) {
         let _ = self.close();
     }
 }
 
-struct Writer {
-    disk: Disk,
-    witness: Option<Witness>,
-    shared: Arc<Shared>,
-    observer: Arc<dyn Observer>,
+struct LogWriter {
+    disk: LogDisk,
+    witness: Option<SyncWitness>,
+    shared: Arc<WriterStatus>,
+    observer: Arc<dyn RaftObserver>,
 }
 
-impl Writer {
-    fn run(&mut self, queue: &mpsc::Receiver<Request>) -> io::Result<()> {
+impl LogWriter {
+    fn run(&mut self, queue: &mpsc::Receiver<WriterRequest>) -> io::Result<()> {
         loop {
             let mut next = match queue.recv_timeout(self.disk.pause()) {
                 Ok(request) => Some(request),
@@ -222,8 +232,8 @@ impl Writer {
             };
             let is_idle = next.is_none();
             let mut writes = vec![];
-            while let Some(Request::Write(write, done)) =
-                next.take_if(|request| matches!(request, Request::Write(..)))
+            while let Some(WriterRequest::Write(write, done)) =
+                next.take_if(|request| matches!(request, WriterRequest::Write(..)))
             {
                 writes.push((write, done));
                 next = queue.try_recv().ok();
@@ -242,18 +252,18 @@ impl Writer {
                 result?;
             }
             match next {
-                Some(Request::Read(range, size, reply)) => {
+                Some(WriterRequest::Read(range, size, reply)) => {
                     let entries = self.disk.database.read(range, size)?;
                     _ = reply.send(Ok(entries));
                 }
-                Some(Request::Close) => return Ok(()),
-                Some(Request::Write(..)) | None => {}
+                Some(WriterRequest::Close) => return Ok(()),
+                Some(WriterRequest::Write(..)) | None => {}
             }
             self.while_busy(|writer| writer.disk.maintain(is_idle))?;
         }
     }
 
-    fn commit(&mut self, writes: &[&Write]) -> io::Result<()> {
+    fn commit(&mut self, writes: &[&LogWrite]) -> io::Result<()> {
         let start = Instant::now();
         self.while_busy(|writer| {
             writer.disk.commit(writes)?;

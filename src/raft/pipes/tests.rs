@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{Event, HEAD, Pipe, Pipes, WINDOW};
+use super::{HEAD, Pipe, PipeEvent, Pipes, WINDOW};
 
 /// The side that opens pipes, and their other ends.
 fn connect(tasks: &mut JoinSet<()>) -> (Arc<Pipes>, mpsc::UnboundedReceiver<Pipe>) {
@@ -17,7 +17,7 @@ fn connect(tasks: &mut JoinSet<()>) -> (Arc<Pipes>, mpsc::UnboundedReceiver<Pipe
         let accepted = accepted.clone();
         tasks.spawn(async move {
             let on_event = |event| {
-                if let Event::Opened(pipe, _) = event {
+                if let PipeEvent::Opened(pipe, _) = event {
                     let _ = accepted.send(pipe);
                 }
             };

@@ -3,19 +3,22 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::type_config::alias::VoteOf;
 
 use super::super::types::Types;
-use super::{Account, Answer, Call, Known, Members, Rejoin, Runs, Standing, Vote};
+use super::{
+    Freshness, KnownProgress, LoggedMembers, RaftCall, RaftReport, Rejoin, RejoinAnswer,
+    RunHistory, Vote,
+};
 
 /// A follower in `term`, whose log ends at `index` of term 1.
-fn account(voters: &[&[u64]], term: u64, index: u64) -> Account {
-    let members = Members {
+fn account(voters: &[&[u64]], term: u64, index: u64) -> RaftReport {
+    let members = LoggedMembers {
         voters: voters
             .iter()
             .map(|set| set.iter().copied().collect())
             .collect(),
-        ..Members::default()
+        ..LoggedMembers::default()
     };
-    Account {
-        standing: Standing::Sure,
+    RaftReport {
+        standing: Freshness::Sure,
         vote: Some(Vote {
             term,
             node: 2,
@@ -26,32 +29,35 @@ fn account(voters: &[&[u64]], term: u64, index: u64) -> Account {
     }
 }
 
-fn answer(account: Account) -> Answer {
-    Answer {
+fn answer(account: RaftReport) -> RejoinAnswer {
+    RejoinAnswer {
         account,
-        runs: Runs::default(),
-        known: Known::new(),
+        runs: RunHistory::default(),
+        known: KnownProgress::new(),
     }
 }
 
 #[test]
 fn an_answer_does_not_count_if_another_node_has_seen_more_progress_of_its_sender() {
     for (seen, is_enough) in [(10, true), (11, false)] {
-        let (voters, mut rejoin, mut runs) =
-            (&[&[1, 2, 3, 4, 5][..]], Rejoin::default(), Runs::default());
+        let (voters, mut rejoin, mut runs) = (
+            &[&[1, 2, 3, 4, 5][..]],
+            Rejoin::default(),
+            RunHistory::default(),
+        );
         runs.begin(7, (1, seen));
         let known = [(2, runs.present())].into();
         runs.begin(8, (1, 10));
         rejoin.note(
             2,
-            Answer {
+            RejoinAnswer {
                 runs,
                 ..answer(account(voters, 1, 9))
             },
         );
         rejoin.note(
             3,
-            Answer {
+            RejoinAnswer {
                 known,
                 ..answer(account(voters, 1, 9))
             },
@@ -90,9 +96,9 @@ fn the_answers_must_intersect_every_majority_of_the_latest_members_in_a_node_tha
         let (mut rejoin, mut own) = (Rejoin::default(), account(&[&[1]], 1, 3));
         for (letter, node) in standings.chars().zip(1..) {
             let standing = match letter {
-                'S' => Standing::Sure,
-                'C' => Standing::Copied,
-                'B' => Standing::Behind,
+                'S' => Freshness::Sure,
+                'C' => Freshness::Copied,
+                'B' => Freshness::Behind,
                 _ => continue,
             };
             if node == 1 {
@@ -100,7 +106,7 @@ fn the_answers_must_intersect_every_majority_of_the_latest_members_in_a_node_tha
             } else {
                 rejoin.note(
                     node,
-                    answer(Account {
+                    answer(RaftReport {
                         standing,
                         ..account(voters, 1, 9)
                     }),
@@ -115,7 +121,7 @@ fn the_answers_must_intersect_every_majority_of_the_latest_members_in_a_node_tha
 #[test]
 fn no_leader_or_candidate_below_the_floor_is_supported() {
     let append = |term| {
-        Call::Append(AppendEntriesRequest {
+        RaftCall::Append(AppendEntriesRequest {
             vote: VoteOf::<Types>::new_committed(term, 2),
             prev_log_id: None,
             entries: vec![],
@@ -124,7 +130,7 @@ fn no_leader_or_candidate_below_the_floor_is_supported() {
     };
     let vote = |term, index| {
         let last = Some(LogId::new_term_index(1, index));
-        Call::Vote(VoteRequest::new(VoteOf::<Types>::new(term, 3), last).into())
+        RaftCall::Vote(VoteRequest::new(VoteOf::<Types>::new(term, 3), last).into())
     };
     let (voters, mut rejoin) = (&[&[1, 2, 3][..]], Rejoin::default());
     assert!(!rejoin.permits(&append(9)) && !rejoin.permits(&vote(9, 99)));

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::client::{Client, Witness, pause, tokens};
+use super::client::{CheckedClient, SharedHistory, pause, tokens};
 use super::{Failure, Options};
 use crate::reservation::{Reservation, ReservationError};
 
@@ -26,7 +26,7 @@ pub fn without_authority_it_is_for_ever<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("without_authority_it_is_for_ever", options);
+    let witness = SharedHistory::new("without_authority_it_is_for_ever", options);
     let mut client = witness.open(&open)?;
     for _ in 0..2 {
         if let Err(error) = client.campaign(Duration::ZERO)? {
@@ -56,7 +56,7 @@ pub fn a_second_client_is_refused<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("a_second_client_is_refused", options);
+    let witness = SharedHistory::new("a_second_client_is_refused", options);
     for _ in 0..options.rounds.max(1) {
         let mut first = witness.open(&open)?;
         first.must_reserve(tokens(3))?;
@@ -87,7 +87,7 @@ pub fn a_contender_is_handed_nothing<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("a_contender_is_handed_nothing", options);
+    let witness = SharedHistory::new("a_contender_is_handed_nothing", options);
     while_held(&witness, &open, || {
         let mut contender = witness.open(&open)?;
         let before = contender.reserve(tokens(2))?.is_ok();
@@ -129,7 +129,7 @@ pub fn patience_is_kept_to<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("patience_is_kept_to", options);
+    let witness = SharedHistory::new("patience_is_kept_to", options);
     while_held(&witness, &open, || {
         let mut contender = witness.open(&open)?;
         for timeout in [0, 20, 200].map(Duration::from_millis) {
@@ -173,7 +173,7 @@ pub fn authority_passes_on_after_resigning<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("authority_passes_on_after_resigning", options);
+    let witness = SharedHistory::new("authority_passes_on_after_resigning", options);
     let term = witness.term()?;
     for waiting in [false, true] {
         let mut late = 0;
@@ -192,7 +192,7 @@ pub fn authority_passes_on_after_resigning<R: Reservation>(
 
 /// Whether a successor wins before the term of the client that resigns would have been over.
 fn passes_on<R: Reservation>(
-    witness: &Witness<'_>,
+    witness: &SharedHistory<'_>,
     open: &(impl Fn() -> Result<R, ReservationError> + Sync),
     waiting: bool,
 ) -> Result<bool, Failure> {
@@ -213,7 +213,8 @@ fn passes_on<R: Reservation>(
         join(witness, successor)
     })?;
     let in_time = until.is_some_and(|until| Instant::now() < until);
-    // `Client` checks that the first gets no term and no block, while the second has authority.
+    // `CheckedClient` checks that the first gets no term and no block, while the second has
+    // authority.
     let _ = first.keep_alive()?;
     let _ = first.reserve(tokens(2))?;
     second.must_reserve(tokens(3))?;
@@ -239,7 +240,7 @@ pub fn a_kept_authority_stays<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("a_kept_authority_stays", options);
+    let witness = SharedHistory::new("a_kept_authority_stays", options);
     let term = witness.term()?;
     while_held(&witness, &open, || {
         let mut contender = witness.open(&open)?;
@@ -277,7 +278,7 @@ pub fn authority_passes_on_after_its_term<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("authority_passes_on_after_its_term", options);
+    let witness = SharedHistory::new("authority_passes_on_after_its_term", options);
     let term = witness.term()?;
     for kept in [false, true] {
         let mut first = witness.open(&open)?;
@@ -286,10 +287,11 @@ pub fn authority_passes_on_after_its_term<R: Reservation>(
         first.must_reserve(tokens(3))?;
         if kept {
             thread::sleep(term / 2);
-            // `Client` checks that it is refused only if the term was over, which is no failure.
+            // `CheckedClient` checks that it is refused only if the term was over, which is no
+            // failure.
             let _ = first.keep_alive()?;
         }
-        // `Client` checks that this is not before the end of the first one's term.
+        // `CheckedClient` checks that this is not before the end of the first one's term.
         second.win()?;
         second.must_reserve(tokens(3))?;
         second.resign();
@@ -316,7 +318,7 @@ pub fn after_a_loss_nothing_is_handed_out<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("after_a_loss_nothing_is_handed_out", options);
+    let witness = SharedHistory::new("after_a_loss_nothing_is_handed_out", options);
     witness.term()?;
     let mut first = witness.open(&open)?;
     let mut second = witness.open(&open)?;
@@ -351,7 +353,7 @@ const TRIES: usize = 5;
 /// Runs `body` while a client has authority and keeps it alive. A failure that `body` returns
 /// counts only if the client had the authority all the time; if not, all is done again.
 fn while_held<R: Reservation>(
-    witness: &Witness<'_>,
+    witness: &SharedHistory<'_>,
     open: &(impl Fn() -> Result<R, ReservationError> + Sync),
     body: impl Fn() -> Result<Option<Failure>, Failure>,
 ) -> Result<(), Failure> {
@@ -386,7 +388,7 @@ fn while_held<R: Reservation>(
 
 /// Keeps the authority alive until it is over; whether it was never lost meanwhile.
 fn keep<R: Reservation>(
-    holder: &mut Client<'_, '_, R>,
+    holder: &mut CheckedClient<'_, '_, R>,
     term: Duration,
     over: &AtomicBool,
 ) -> Result<bool, Failure> {
@@ -407,7 +409,7 @@ fn keep<R: Reservation>(
 }
 
 /// Checks the error for a shard that another client has.
-fn held(witness: &Witness<'_>, error: &ReservationError) -> Result<(), Failure> {
+fn held(witness: &SharedHistory<'_>, error: &ReservationError) -> Result<(), Failure> {
     match error {
         ReservationError::Held { holder } if !holder.is_empty() => Ok(()),
         error => Err(witness.failure(format!(
@@ -417,7 +419,7 @@ fn held(witness: &Witness<'_>, error: &ReservationError) -> Result<(), Failure> 
 }
 
 fn join<T>(
-    witness: &Witness<'_>,
+    witness: &SharedHistory<'_>,
     thread: thread::ScopedJoinHandle<'_, Result<T, Failure>>,
 ) -> Result<T, Failure> {
     thread

@@ -4,8 +4,8 @@ use std::num::NonZeroU64;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::client::{Client, Witness, pause, tokens};
-use super::{Clients, Failure, Options};
+use super::client::{CheckedClient, SharedHistory, pause, tokens};
+use super::{ClientsPerShard, Failure, Options};
 use crate::reservation::{Reservation, ReservationError};
 use crate::types::FencingToken;
 
@@ -27,7 +27,7 @@ pub fn blocks_are_as_asked_for<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("blocks_are_as_asked_for", options);
+    let witness = SharedHistory::new("blocks_are_as_asked_for", options);
     let mut client = witness.open(&open)?;
     client.win()?;
     for count in [1, 1, 2, 3, 10, 1000, 1 << 16, 1, 1 << 32, 1 << 40, 1] {
@@ -59,11 +59,11 @@ pub fn blocks_rise_through_crashes<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("blocks_rise_through_crashes", options);
+    let witness = SharedHistory::new("blocks_rise_through_crashes", options);
     let crashes = match options.clients {
-        Clients::Shared | Clients::OneAtATime => usize::MAX,
-        Clients::Elected { .. } if options.real_time => ELECTED_CRASHES,
-        Clients::Elected { .. } => 0,
+        ClientsPerShard::Shared | ClientsPerShard::OneAtATime => usize::MAX,
+        ClientsPerShard::Elected { .. } if options.real_time => ELECTED_CRASHES,
+        ClientsPerShard::Elected { .. } => 0,
     };
     for round in 0..options.rounds.max(2) {
         let mut client = witness.open(&open)?;
@@ -101,7 +101,7 @@ pub fn blocks_of_many_clients_never_overlap<R: Reservation>(
     options: &Options,
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
-    let witness = Witness::new("blocks_of_many_clients_never_overlap", options);
+    let witness = SharedHistory::new("blocks_of_many_clients_never_overlap", options);
     thread::scope(|scope| {
         let many = || (0..options.rounds).try_for_each(|_| one_of_many(&witness, &open));
         let threads: Vec<_> = (0..options.threads).map(|_| scope.spawn(many)).collect();
@@ -119,7 +119,7 @@ pub fn blocks_of_many_clients_never_overlap<R: Reservation>(
 }
 
 fn one_of_many<R: Reservation>(
-    witness: &Witness<'_>,
+    witness: &SharedHistory<'_>,
     open: &impl Fn() -> Result<R, ReservationError>,
 ) -> Result<(), Failure> {
     let Some(mut client) = in_turn(witness, open)? else {
@@ -128,7 +128,7 @@ fn one_of_many<R: Reservation>(
     for count in [1, 5, 2] {
         match client.reserve(tokens(count))? {
             Ok(_) => thread::yield_now(),
-            // This thread has slept through its term: `Client` has checked that it was over.
+            // This thread has slept through its term: `CheckedClient` has checked that it was over.
             Err(ReservationError::Lost) => break,
             Err(error) => return Err(witness.failure(format!("no tokens: {error}"))),
         }
@@ -139,15 +139,15 @@ fn one_of_many<R: Reservation>(
 
 /// A client that has the shard, if it could be had in time.
 fn in_turn<'w, 'a, R: Reservation>(
-    witness: &'w Witness<'a>,
+    witness: &'w SharedHistory<'a>,
     open: &impl Fn() -> Result<R, ReservationError>,
-) -> Result<Option<Client<'w, 'a, R>>, Failure> {
+) -> Result<Option<CheckedClient<'w, 'a, R>>, Failure> {
     let started = Instant::now();
     let mut client = loop {
         match witness.try_open(open) {
             Ok(client) => break client,
             Err(ReservationError::Held { .. })
-                if witness.options.clients == Clients::OneAtATime =>
+                if witness.options.clients == ClientsPerShard::OneAtATime =>
             {
                 if started.elapsed() > TURN {
                     return Ok(None);
@@ -194,7 +194,7 @@ pub fn the_last_token_is_the_end<R: Reservation>(
     open: impl Fn() -> Result<R, ReservationError> + Sync,
 ) -> Result<(), Failure> {
     const MOST: u64 = FencingToken::MAX.get();
-    let witness = Witness::new("the_last_token_is_the_end", options);
+    let witness = SharedHistory::new("the_last_token_is_the_end", options);
     let mut client = witness.open(&open)?;
     client.win()?;
     let mut last = client.must_reserve(tokens(1))?.last().get();
@@ -230,8 +230,8 @@ pub fn the_last_token_is_the_end<R: Reservation>(
 }
 
 fn exhausted<R: Reservation>(
-    witness: &Witness<'_>,
-    client: &mut Client<'_, '_, R>,
+    witness: &SharedHistory<'_>,
+    client: &mut CheckedClient<'_, '_, R>,
     count: NonZeroU64,
     last: u64,
 ) -> Result<(), Failure> {

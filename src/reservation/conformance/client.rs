@@ -20,38 +20,38 @@ use crate::reservation::{Block, Reservation, ReservationError};
 
 /// The answers that all clients of a check have had.
 #[derive(Debug)]
-pub(super) struct Witness<'a> {
+pub(super) struct SharedHistory<'a> {
     pub(super) options: &'a Options,
     check: &'static str,
-    history: Mutex<History>,
+    history: Mutex<AnswerHistory>,
 }
 
 #[derive(Debug, Default)]
-struct History {
+struct AnswerHistory {
     clients: u64,
     /// The last token of each block, by the first.
     blocks: BTreeMap<u64, u64>,
-    owner: Option<Owner>,
+    owner: Option<LastAuthority>,
     /// How many owners have begun to resign, or were dropped.
     resigned: u64,
 }
 
 /// The last client that was given authority.
 #[derive(Clone, Copy, Debug)]
-struct Owner {
+struct LastAuthority {
     client: u64,
     until: Instant,
 }
 
-impl History {
+impl AnswerHistory {
     /// The client that has authority now, if it is not the given one.
-    fn rival(&self, client: u64) -> Option<Owner> {
-        let live = |owner: &Owner| owner.client != client && Instant::now() < owner.until;
+    fn rival(&self, client: u64) -> Option<LastAuthority> {
+        let live = |owner: &LastAuthority| owner.client != client && Instant::now() < owner.until;
         self.owner.filter(live)
     }
 }
 
-impl<'a> Witness<'a> {
+impl<'a> SharedHistory<'a> {
     pub(super) fn new(check: &'static str, options: &'a Options) -> Self {
         Self {
             options,
@@ -83,7 +83,7 @@ impl<'a> Witness<'a> {
     pub(super) fn open<R: Reservation>(
         &self,
         open: impl Fn() -> Result<R, ReservationError>,
-    ) -> Result<Client<'_, 'a, R>, Failure> {
+    ) -> Result<CheckedClient<'_, 'a, R>, Failure> {
         self.try_open(open)
             .map_err(|error| self.failure(format!("a client could not be opened: {error}")))
     }
@@ -92,11 +92,11 @@ impl<'a> Witness<'a> {
     pub(super) fn try_open<R: Reservation>(
         &self,
         open: impl Fn() -> Result<R, ReservationError>,
-    ) -> Result<Client<'_, 'a, R>, ReservationError> {
+    ) -> Result<CheckedClient<'_, 'a, R>, ReservationError> {
         let reservation = open()?;
         let mut history = self.history.lock();
         history.clients += 1;
-        Ok(Client {
+        Ok(CheckedClient {
             witness: self,
             number: history.clients,
             until: None,
@@ -135,8 +135,8 @@ impl<'a> Witness<'a> {
 
 /// A client, and the end of its authority.
 #[derive(Debug)]
-pub(super) struct Client<'w, 'a, R> {
-    witness: &'w Witness<'a>,
+pub(super) struct CheckedClient<'w, 'a, R> {
+    witness: &'w SharedHistory<'a>,
     number: u64,
     /// The end of its term, as `keep_alive` has said.
     until: Option<Instant>,
@@ -144,15 +144,15 @@ pub(super) struct Client<'w, 'a, R> {
 }
 
 /// An answer of the backend. The outer error is a promise that it broke.
-pub(super) type Answer<T> = Result<Result<T, ReservationError>, Failure>;
+pub(super) type CheckedAnswer<T> = Result<Result<T, ReservationError>, Failure>;
 
-impl<R: Reservation> Client<'_, '_, R> {
+impl<R: Reservation> CheckedClient<'_, '_, R> {
     pub(super) fn until(&self) -> Option<Instant> {
         self.until
     }
 
     /// Campaigns, and asks for how long it has won, as a manager does.
-    pub(super) fn campaign(&mut self, timeout: Duration) -> Answer<()> {
+    pub(super) fn campaign(&mut self, timeout: Duration) -> CheckedAnswer<()> {
         self.until = None;
         match self.reservation.campaign(timeout) {
             Ok(()) => self.keep_alive(),
@@ -180,7 +180,7 @@ impl<R: Reservation> Client<'_, '_, R> {
         }
     }
 
-    pub(super) fn keep_alive(&mut self) -> Answer<()> {
+    pub(super) fn keep_alive(&mut self) -> CheckedAnswer<()> {
         let began = Instant::now();
         let answer = match self.reservation.keep_alive() {
             Ok(term) => term,
@@ -203,7 +203,7 @@ impl<R: Reservation> Client<'_, '_, R> {
         }
     }
 
-    fn record_term(&mut self, until: Instant) -> Answer<()> {
+    fn record_term(&mut self, until: Instant) -> CheckedAnswer<()> {
         let mut history = self.witness.history.lock();
         self.until = Some(until);
         // This thread may have slept through its whole term. Then another client may have
@@ -215,7 +215,7 @@ impl<R: Reservation> Client<'_, '_, R> {
                     rival.until.saturating_duration_since(Instant::now())
                 )));
             }
-            history.owner = Some(Owner {
+            history.owner = Some(LastAuthority {
                 client: self.number,
                 until,
             });
@@ -224,7 +224,7 @@ impl<R: Reservation> Client<'_, '_, R> {
     }
 
     /// Reserves, with or without authority.
-    pub(super) fn reserve(&mut self, tokens: NonZeroU64) -> Answer<Block> {
+    pub(super) fn reserve(&mut self, tokens: NonZeroU64) -> CheckedAnswer<Block> {
         let (highest, rival, resigned) = {
             let history = self.witness.history.lock();
             let highest = history.blocks.last_key_value().map_or(0, |(_, last)| *last);
@@ -260,7 +260,7 @@ impl<R: Reservation> Client<'_, '_, R> {
     }
 
     /// Reserves, keeping its authority alive and winning it again if it has run out meanwhile.
-    pub(super) fn reserve_kept(&mut self, tokens: NonZeroU64) -> Answer<Block> {
+    pub(super) fn reserve_kept(&mut self, tokens: NonZeroU64) -> CheckedAnswer<Block> {
         loop {
             if let Some(term) = self.witness.options.term()
                 && self
@@ -281,7 +281,7 @@ impl<R: Reservation> Client<'_, '_, R> {
     }
 
     /// Checks an error: the backend must not answer `Lost` before the end of the term.
-    fn refused<T>(&mut self, error: ReservationError) -> Answer<T> {
+    fn refused<T>(&mut self, error: ReservationError) -> CheckedAnswer<T> {
         if error == ReservationError::Lost
             && let Some(until) = self.until.take()
         {
@@ -301,7 +301,7 @@ impl<R: Reservation> Client<'_, '_, R> {
     }
 }
 
-impl<R> Client<'_, '_, R> {
+impl<R> CheckedClient<'_, '_, R> {
     /// From here on, others may have authority.
     fn step_down(&mut self) {
         self.until = None;
@@ -316,7 +316,7 @@ impl<R> Client<'_, '_, R> {
     }
 }
 
-impl<R> Drop for Client<'_, '_, R> {
+impl<R> Drop for CheckedClient<'_, '_, R> {
     /// A backend may give its authority up when it is dropped, which happens right after this.
     fn drop(&mut self) {
         self.step_down();

@@ -13,7 +13,7 @@
 //! tokens are skipped.
 //!
 //! Every step may be cancelled where it waits, and be the last one for a long time (the process may
-//! be paused). So each answer is stored in [`State`] before the next wait.
+//! be paused). So each answer is stored in [`EtcdAnswers`] before the next wait.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -24,26 +24,26 @@ use etcd_client::{
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::reservation::remote::etcd::{Connection, is_not_found, missing_header};
-use crate::reservation::remote::retry::{Fault, PAUSE, Reconnect, Retry, unavailable};
-use crate::reservation::remote::{Candidate, Remote, deadline_after};
+use crate::reservation::remote::etcd::{EtcdConnection, is_not_found, missing_header};
+use crate::reservation::remote::retry::{Fault, PAUSE, Reconnect, Retrying, unavailable};
+use crate::reservation::remote::{CandidateOptions, RemoteCandidate, deadline_after};
 use crate::reservation::{Block, ReservationError};
 
 /// How often the high-water mark is read anew for one block. Only a program that writes the key by
 /// itself makes all rounds fail.
 const ROUNDS: u32 = 8;
 
-pub(super) struct StoreClient {
-    pub(super) connection: Connection,
+pub(super) struct EtcdCandidate {
+    pub(super) connection: EtcdConnection,
     pub(super) leader: String,
     pub(super) mark: String,
-    pub(super) candidate: Candidate,
-    pub(super) state: State,
+    pub(super) candidate: CandidateOptions,
+    pub(super) state: EtcdAnswers,
 }
 
 /// The last answers of etcd.
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct EtcdAnswers {
     /// Granted, and not known to be revoked.
     lease: Option<i64>,
     /// The create revision of our leader key, until an answer shows that the key is gone.
@@ -60,19 +60,19 @@ struct HighWaterMark {
     revision: i64,
 }
 
-struct Leader {
+struct LeaderKey {
     name: String,
     create_revision: i64,
     lease: i64,
 }
 
-impl Retry for StoreClient {
+impl Retrying for EtcdCandidate {
     fn connection(&mut self) -> &mut impl Reconnect {
         &mut self.connection
     }
 }
 
-impl Remote for StoreClient {
+impl RemoteCandidate for EtcdCandidate {
     async fn check(&mut self) -> Result<(), Fault> {
         self.read().await.map(drop)
     }
@@ -165,15 +165,15 @@ impl Remote for StoreClient {
     }
 }
 
-impl StoreClient {
-    async fn read_leader(&mut self) -> Result<(Option<Leader>, i64), Fault> {
+impl EtcdCandidate {
+    async fn read_leader(&mut self) -> Result<(Option<LeaderKey>, i64), Fault> {
         let mut client = self.connection.client().await?;
         let got = client.get(self.leader.as_str(), None).await?;
         let revision = got.header().ok_or_else(missing_header)?.revision();
         Ok((leader_in(&got), revision))
     }
 
-    async fn read(&mut self) -> Result<(Option<Leader>, HighWaterMark), Fault> {
+    async fn read(&mut self) -> Result<(Option<LeaderKey>, HighWaterMark), Fault> {
         let both = Txn::new().and_then(self.both());
         let answer = self.connection.client().await?.txn(both).await?;
         self.both_in(&answer)
@@ -186,7 +186,10 @@ impl StoreClient {
         ]
     }
 
-    fn both_in(&mut self, answer: &TxnResponse) -> Result<(Option<Leader>, HighWaterMark), Fault> {
+    fn both_in(
+        &mut self,
+        answer: &TxnResponse,
+    ) -> Result<(Option<LeaderKey>, HighWaterMark), Fault> {
         let [TxnOpResponse::Get(leader), TxnOpResponse::Get(mark)] = &answer.op_responses()[..]
         else {
             return Err(Fault::Transient(
@@ -287,7 +290,7 @@ impl StoreClient {
         Err(Fault::Transient("etcd ended the watch".to_owned()))
     }
 
-    fn check_leader(&mut self, leader: Option<&Leader>, leadership: i64) -> Result<(), Fault> {
+    fn check_leader(&mut self, leader: Option<&LeaderKey>, leadership: i64) -> Result<(), Fault> {
         if leader.is_some_and(|leader| leader.create_revision == leadership) {
             return Ok(());
         }
@@ -296,8 +299,8 @@ impl StoreClient {
     }
 }
 
-fn leader_in(got: &GetResponse) -> Option<Leader> {
-    got.kvs().first().map(|stored| Leader {
+fn leader_in(got: &GetResponse) -> Option<LeaderKey> {
+    got.kvs().first().map(|stored| LeaderKey {
         name: String::from_utf8_lossy(stored.value()).into_owned(),
         create_revision: stored.create_revision(),
         lease: stored.lease(),

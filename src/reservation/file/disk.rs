@@ -1,4 +1,5 @@
-//! How a file is replaced atomically and durably: [`Disk::write_new`], then [`Disk::put_in_place`].
+//! How a file is replaced atomically and durably: [`FileSteps::write_new`], then
+//! [`FileSteps::put_in_place`].
 //!
 //! There is one whole file at any moment, the old one or the new one, whichever process is killed
 //! and whenever the machine fails. Each step is one system call, so that tests can stop between any
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 use super::format::LONGEST;
 
 /// The steps. Each is atomic for a process that is killed, except for `write`.
-pub(crate) trait Disk {
+pub(crate) trait FileSteps {
     /// A file that is written to.
     type File;
 
@@ -74,7 +75,7 @@ pub(crate) trait Disk {
 #[derive(Debug)]
 pub(crate) struct System;
 
-impl Disk for System {
+impl FileSteps for System {
     type File = fs::File;
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {

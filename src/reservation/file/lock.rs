@@ -23,14 +23,14 @@ const PARENT_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The lock on a file, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Lock {
+pub(crate) struct FileLock {
     file: fs::File,
     path: PathBuf,
     is_used: bool,
     process: Process,
 }
 
-impl Lock {
+impl FileLock {
     /// Locks it, or names the process that has locked it.
     pub(crate) fn acquire(path: PathBuf) -> Result<Self, ReservationError> {
         let file = open(&path).map_err(|error| failed("lock", &path, &error))?;
@@ -127,7 +127,7 @@ impl Lock {
     }
 }
 
-impl Drop for Lock {
+impl Drop for FileLock {
     /// Closing the file is not enough: a process that another thread is just starting has a copy of
     /// it, until it runs its own program. A forked child leaves the lock alone, since it belongs to
     /// the parent.

@@ -15,13 +15,13 @@ use std::io;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
-use super::disk::{Disk, about, beside};
+use super::disk::{FileSteps, about, beside};
 use super::format;
 use crate::reservation::{Block, ReservationError};
 
 /// The high-water mark in a file that no other program writes to.
 #[derive(Debug)]
-pub(super) struct Store<D> {
+pub(super) struct MarkFile<D> {
     disk: D,
     path: PathBuf,
     /// The high-water mark that is known to be durable.
@@ -30,7 +30,7 @@ pub(super) struct Store<D> {
     highest: u64,
 }
 
-impl<D: Disk> Store<D> {
+impl<D: FileSteps> MarkFile<D> {
     /// Opens it. If there is no file, it begins with the high-water mark `first`, or fails with the
     /// reason why there should be one.
     pub(super) fn open(

@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use self::model::{Done, Fault, Model};
-use super::store::Store;
+use super::store::MarkFile;
 use crate::reservation::{Block, ReservationError};
 
 fn path() -> PathBuf {
@@ -32,18 +32,22 @@ impl Shard {
         }
     }
 
-    fn open(&mut self) -> Result<Store<Model>, ReservationError> {
+    fn open(&mut self) -> Result<MarkFile<Model>, ReservationError> {
         let first = if self.is_used {
             Err("was there")
         } else {
             Ok(0)
         };
-        let store = Store::open(self.disk.clone(), path(), first)?;
+        let store = MarkFile::open(self.disk.clone(), path(), first)?;
         self.is_used = true;
         Ok(store)
     }
 
-    fn reserve(&mut self, store: &mut Store<Model>, tokens: u64) -> Result<(), ReservationError> {
+    fn reserve(
+        &mut self,
+        store: &mut MarkFile<Model>,
+        tokens: u64,
+    ) -> Result<(), ReservationError> {
         let block = store.reserve(NonZeroU64::new(tokens).unwrap())?;
         assert!(block.first().get() > self.highest, "{block:?} in {self:?}");
         assert_eq!(length(block), tokens);
@@ -52,7 +56,7 @@ impl Shard {
     }
 
     /// The error of a reservation of ten tokens that fails at that step.
-    fn reserve_failing(&mut self, store: &mut Store<Model>, step: usize, done: Done) -> String {
+    fn reserve_failing(&mut self, store: &mut MarkFile<Model>, step: usize, done: Done) -> String {
         let dies = false;
         self.disk.fail(Some(Fault { step, done, dies }));
         self.reserve(store, 10).unwrap_err().to_string()

@@ -8,7 +8,7 @@
 use crate::reservation::remote::postgres::commit::{DURABLE, confirmed};
 
 /// The statements for one table.
-pub(super) struct Statements {
+pub(super) struct ReservationSql {
     /// No parameters.
     pub(super) create_table: String,
     /// `$1` shard.
@@ -29,7 +29,7 @@ pub(super) struct Statements {
     pub(super) resign: String,
 }
 
-impl Statements {
+impl ReservationSql {
     /// `table` is quoted already.
     pub(super) fn of(table: &str) -> Self {
         Self {

@@ -15,11 +15,11 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::types::Type;
 
-use super::statements::Statements;
-use crate::reservation::remote::postgres::request::{Column, Row};
-use crate::reservation::remote::postgres::{CHANNEL, Connection, text};
-use crate::reservation::remote::retry::{Fault, Reconnect, Retry, unavailable};
-use crate::reservation::remote::{Candidate, Remote, deadline_after};
+use super::statements::ReservationSql;
+use crate::reservation::remote::postgres::request::{Column, TextRow};
+use crate::reservation::remote::postgres::{CHANNEL, PostgresConnection, text};
+use crate::reservation::remote::retry::{Fault, Reconnect, Retrying, unavailable};
+use crate::reservation::remote::{CandidateOptions, RemoteCandidate, deadline_after};
 use crate::reservation::{Block, ReservationError};
 use crate::types::HashSeed;
 
@@ -34,16 +34,16 @@ const EXPIRY_SLACK: Duration = Duration::from_millis(2);
 /// a few times at most.
 const ROUNDS: u32 = 16;
 
-pub(super) struct StoreClient {
-    pub(super) connection: Connection,
-    pub(super) statements: Statements,
-    pub(super) candidate: Candidate,
-    pub(super) state: State,
+pub(super) struct PostgresCandidate {
+    pub(super) connection: PostgresConnection,
+    pub(super) statements: ReservationSql,
+    pub(super) candidate: CandidateOptions,
+    pub(super) state: PostgresAnswers,
 }
 
 /// The last answers of the server.
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct PostgresAnswers {
     /// That of the last campaign. It may be in the row even if no answer said that the campaign was
     /// won.
     incarnation: String,
@@ -59,20 +59,20 @@ pub(super) struct State {
     highest: i64,
 }
 
-struct Seen {
+struct SeenRow {
     mark: i64,
     holder: String,
     incarnation: String,
     left: Duration,
 }
 
-impl Retry for StoreClient {
+impl Retrying for PostgresCandidate {
     fn connection(&mut self) -> &mut impl Reconnect {
         &mut self.connection
     }
 }
 
-impl Remote for StoreClient {
+impl RemoteCandidate for PostgresCandidate {
     /// Creates the table unless there is one, and reads the row if there is one.
     async fn check(&mut self) -> Result<(), Fault> {
         self.connection.require_fsync().await?;
@@ -204,7 +204,7 @@ impl Remote for StoreClient {
     }
 }
 
-impl StoreClient {
+impl PostgresCandidate {
     async fn create_row(&mut self) -> Result<(), Fault> {
         if self.state.highest > 0 {
             return Err(self.corrupt(&format!(
@@ -252,7 +252,7 @@ impl StoreClient {
     }
 
     /// Reads the row, and checks its high-water mark.
-    async fn read_row(&mut self) -> Result<Option<Seen>, Fault> {
+    async fn read_row(&mut self) -> Result<Option<SeenRow>, Fault> {
         let shard = [text(&self.candidate.shard)];
         let found = self
             .connection
@@ -263,7 +263,7 @@ impl StoreClient {
         };
         let mark = self.checked_mark(&row)?;
         let left: f64 = self.column(&row, 3)?;
-        Ok(Some(Seen {
+        Ok(Some(SeenRow {
             mark,
             holder: self.column(&row, 1)?,
             incarnation: self.column(&row, 2)?,
@@ -271,19 +271,19 @@ impl StoreClient {
         }))
     }
 
-    fn only(&self, mut rows: Vec<Row>) -> Result<Option<Row>, Fault> {
+    fn only(&self, mut rows: Vec<TextRow>) -> Result<Option<TextRow>, Fault> {
         if rows.len() > 1 {
             return Err(self.corrupt("is there more than once"));
         }
         Ok(rows.pop())
     }
 
-    fn column<T: Column>(&self, row: &Row, index: usize) -> Result<T, Fault> {
+    fn column<T: Column>(&self, row: &TextRow, index: usize) -> Result<T, Fault> {
         row.get(index)
             .ok_or_else(|| self.corrupt("has a value of another type"))
     }
 
-    fn checked_mark(&self, row: &Row) -> Result<i64, Fault> {
+    fn checked_mark(&self, row: &TextRow) -> Result<i64, Fault> {
         let (mark, highest): (i64, _) = (self.column(row, 0)?, self.state.highest);
         if mark < highest {
             return Err(self.corrupt(&format!("has the mark {mark}, and had {highest}")));
@@ -292,7 +292,7 @@ impl StoreClient {
     }
 
     /// For a row that a statement has written or locked.
-    fn keep_mark(&mut self, row: &Row) -> Result<i64, Fault> {
+    fn keep_mark(&mut self, row: &TextRow) -> Result<i64, Fault> {
         self.state.highest = self.checked_mark(row)?;
         Ok(self.state.highest)
     }

@@ -18,6 +18,6 @@ fn what_is_printed_names_the_shard_and_no_password() {
 
 #[test]
 fn the_statement_to_run_by_hand_is_the_one_that_is_run() {
-    let run = Statements::of(TABLE).create_table;
+    let run = ReservationSql::of(TABLE).create_table;
     assert_eq!(run, Postgres::CREATE_TABLE);
 }

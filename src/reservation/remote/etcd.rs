@@ -18,8 +18,8 @@ use etcd_client::{
 use tokio::time::Instant;
 
 use self::channel::WithOwnLookup;
-pub(crate) use self::history::History;
-use super::password::Password;
+pub(crate) use self::history::Compactor;
+use super::password::StorePassword;
 use super::rest::{TCP_KEEPALIVE, has_rested, replacement};
 use super::retry::{Fault, Reconnect, unavailable, with_causes};
 use crate::redact::redact;
@@ -34,17 +34,17 @@ const UNIMPLEMENTED: i32 = 12;
 
 /// The servers of a cluster, and how to log in to them.
 #[derive(Clone)]
-pub(crate) struct Servers {
+pub(crate) struct EtcdServers {
     pub(crate) endpoints: Vec<String>,
     /// The caller's own, in place of the defaults. The fields below are added to either.
     pub(crate) options: Option<ConnectOptions>,
     /// A name and a password.
-    pub(crate) user: Option<(String, Password)>,
+    pub(crate) user: Option<(String, StorePassword)>,
     #[cfg(feature = "etcd-tls")]
     pub(crate) tls: Option<super::Tls>,
 }
 
-impl Servers {
+impl EtcdServers {
     pub(crate) fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
         Self {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -92,19 +92,19 @@ impl Servers {
 }
 
 /// The endpoints, without passwords.
-impl fmt::Debug for Servers {
+impl fmt::Debug for EtcdServers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let endpoints = self.endpoints.iter().map(|endpoint| redact(endpoint));
         f.debug_list().entries(endpoints).finish()
     }
 }
 
-pub(crate) struct Connection {
-    pub(crate) servers: Servers,
+pub(crate) struct EtcdConnection {
+    pub(crate) servers: EtcdServers,
     pub(crate) timeout: Duration,
     /// A watch of the owner, which ends with the connection.
     pub(crate) watch: Option<WatchStream>,
-    pub(crate) history: History,
+    pub(crate) history: Compactor,
     /// The index of the server that is asked.
     server: usize,
     client: Option<Client>,
@@ -113,14 +113,14 @@ pub(crate) struct Connection {
     stream: Option<(LeaseKeeper, LeaseKeepAliveStream)>,
 }
 
-impl Connection {
-    /// Connects to nothing yet. The servers have passed [`Servers::checked`].
-    pub(crate) fn new(servers: Servers, timeout: Duration) -> Self {
+impl EtcdConnection {
+    /// Connects to nothing yet. The servers have passed [`EtcdServers::checked`].
+    pub(crate) fn new(servers: EtcdServers, timeout: Duration) -> Self {
         Self {
             servers,
             timeout,
             watch: None,
-            history: History::default(),
+            history: Compactor::default(),
             server: 0,
             client: None,
             last_used: Instant::now(),
@@ -208,7 +208,7 @@ impl Connection {
     }
 }
 
-impl Reconnect for Connection {
+impl Reconnect for EtcdConnection {
     fn timeout(&self) -> Duration {
         self.timeout
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use super::retry::{Fault, unavailable};
-use crate::secret::files::{self, Source};
+use crate::secret::files::{self, SecretSource};
 use crate::secret::lines;
 
 /// Each wrong one costs a login. A file with more lines was named by mistake.
@@ -17,13 +17,13 @@ const MOST_PASSWORDS: usize = 4;
 
 /// Its clones share what they have read.
 #[derive(Clone)]
-pub(crate) struct Password {
-    file: Option<Source>,
+pub(crate) struct StorePassword {
+    file: Option<SecretSource>,
     /// Of the last good file. The one that has worked last comes first.
     known: Arc<ArcSwap<Vec<String>>>,
 }
 
-impl Password {
+impl StorePassword {
     #[cfg(feature = "etcd")]
     pub(crate) fn fixed(password: String) -> Self {
         Self {
@@ -34,7 +34,7 @@ impl Password {
 
     pub(crate) fn file(path: &Path) -> Self {
         Self {
-            file: Some(Source::file(path)),
+            file: Some(SecretSource::file(path)),
             known: Arc::default(),
         }
     }
@@ -66,7 +66,7 @@ impl Password {
     }
 }
 
-fn read(file: &Source) -> Result<Vec<String>, String> {
+fn read(file: &SecretSource) -> Result<Vec<String>, String> {
     let text = files::text(file.read()?).map_err(|error| error.to_string())?;
     let passwords: Vec<_> = lines(&text).map(str::to_owned).collect();
     if !(1..=MOST_PASSWORDS).contains(&passwords.len()) {

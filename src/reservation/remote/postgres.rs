@@ -16,11 +16,11 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
 use self::commit::{DURABLE, is_fsync_off};
-pub(crate) use self::dial::Servers;
-use self::dial::{Cause, Link};
-use self::literal::{Literal, Parameter};
+pub(crate) use self::dial::PostgresServers;
+use self::dial::{Cause, PostgresLink};
+use self::literal::{Literal, LiteralParameter};
 use self::prepared::Prepared;
-use self::request::{Row, Sender};
+use self::request::{SqlSender, TextRow};
 use super::rest::{has_rested, replacement};
 use super::retry::{Fault, Reconnect, unavailable, with_causes};
 use super::{ConnectError, check_name};
@@ -39,7 +39,7 @@ const IS_OWN_SESSION: &str = "
 const LONGEST_IDENTIFIER: usize = 63;
 
 /// The use of a connection.
-pub(crate) struct Purpose {
+pub(crate) struct ConnectionPurpose {
     /// The name of its table, or a pattern for several. Errors show it.
     pub(crate) table: String,
     /// The remedy if it is missing, or the role lacks a privilege.
@@ -50,10 +50,10 @@ pub(crate) struct Purpose {
     pub(crate) allows_standby: bool,
 }
 
-impl Purpose {
+impl ConnectionPurpose {
     /// Classifies an error as transient or final.
     pub(crate) fn fault(&self, error: &Error) -> Fault {
-        let Purpose { table, advice, .. } = self;
+        let ConnectionPurpose { table, advice, .. } = self;
         match error.as_db_error() {
             Some(_) if is_fsync_off(error) => Fault::Final(ReservationError::Storage {
                 reason: "PostgreSQL does not sync its writes: set `fsync = on`".to_owned(),
@@ -64,13 +64,13 @@ impl Purpose {
     }
 }
 
-pub(crate) struct Connection {
-    servers: Servers,
-    pub(crate) purpose: Purpose,
+pub(crate) struct PostgresConnection {
+    servers: PostgresServers,
+    pub(crate) purpose: ConnectionPurpose,
     pub(crate) timeout: Duration,
     /// The first timeout: the connection outlives the call that has made it.
     statement_timeout: Duration,
-    link: Option<Link>,
+    link: Option<PostgresLink>,
     last_used: Instant,
     /// `None` until [`listen`](Self::listen) is called on this link.
     notifications: Option<Notifications>,
@@ -84,7 +84,7 @@ enum Notifications {
     Unavailable,
 }
 
-impl Reconnect for Connection {
+impl Reconnect for PostgresConnection {
     fn timeout(&self) -> Duration {
         self.timeout
     }
@@ -102,9 +102,13 @@ impl Reconnect for Connection {
     }
 }
 
-impl Connection {
+impl PostgresConnection {
     /// Connects to nothing yet.
-    pub(crate) fn new(servers: Servers, purpose: Purpose, timeout: Duration) -> Self {
+    pub(crate) fn new(
+        servers: PostgresServers,
+        purpose: ConnectionPurpose,
+        timeout: Duration,
+    ) -> Self {
         Self {
             servers,
             purpose,
@@ -118,7 +122,7 @@ impl Connection {
     }
 
     /// Connects unless there is a connection that works.
-    pub(crate) async fn sender(&mut self) -> Result<Sender, Fault> {
+    pub(crate) async fn sender(&mut self) -> Result<SqlSender, Fault> {
         let open = self.link.as_ref().filter(|link| !link.client.is_closed());
         // A ping would wait behind a request that is under way, which a new link would end.
         let is_in_use = open.is_some_and(|link| Arc::strong_count(&link.client) > 1);
@@ -135,19 +139,19 @@ impl Connection {
             }
         };
         self.last_used = Instant::now();
-        Ok(Sender {
+        Ok(SqlSender {
             client,
             statement_timeout: self.statement_timeout,
         })
     }
 
-    fn use_link(&mut self, link: Link) -> Arc<Client> {
+    fn use_link(&mut self, link: PostgresLink) -> Arc<Client> {
         self.disconnect();
         Arc::clone(&self.link.insert(link).client)
     }
 
-    async fn dial(&self) -> Result<Link, Fault> {
-        let Purpose {
+    async fn dial(&self) -> Result<PostgresLink, Fault> {
+        let ConnectionPurpose {
             topic,
             allows_standby,
             ..
@@ -156,18 +160,18 @@ impl Connection {
         dialed.await.map_err(|failures| self.no_server(failures))
     }
 
-    /// As [`Sender::query`].
+    /// As [`SqlSender::query`].
     pub(crate) async fn query(
         &mut self,
         statements: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Fault> {
+        parameters: &[LiteralParameter<'_>],
+    ) -> Result<Vec<TextRow>, Fault> {
         let rows = self.sender().await?.query(statements, parameters).await;
         rows.map_err(|error| self.fault(&error))
     }
 
     /// If no server has accepted the login and one has refused it, another attempt fails as well.
-    fn no_server(&self, failures: Vec<dial::Failure>) -> Fault {
+    fn no_server(&self, failures: Vec<dial::DialFailure>) -> Fault {
         let mut reasons = Vec::new();
         let mut last = None;
         for (server, cause) in failures {
@@ -226,7 +230,7 @@ impl Connection {
         self.notifications == Some(Notifications::Unavailable)
     }
 
-    async fn is_own_session(&self, sender: &Sender) -> Result<bool, Error> {
+    async fn is_own_session(&self, sender: &SqlSender) -> Result<bool, Error> {
         let name = self.servers.application_name();
         Ok(!sender
             .query(IS_OWN_SESSION, &[text(&name)])
@@ -314,7 +318,7 @@ pub(crate) fn quoted(table: &str) -> Result<String, ConnectError> {
     Ok(parts.join("."))
 }
 
-pub(crate) fn text(value: &impl Literal) -> Parameter<'_> {
+pub(crate) fn text(value: &impl Literal) -> LiteralParameter<'_> {
     (value, Type::TEXT)
 }
 

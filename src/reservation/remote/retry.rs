@@ -77,7 +77,7 @@ pub(crate) trait Reconnect {
 ///
 /// An attempt may be cancelled at any `await`, and it may retry one that the server carried out
 /// without its answer arriving: neither may do harm.
-pub(crate) trait Retry: Sized {
+pub(crate) trait Retrying: Sized {
     fn connection(&mut self) -> &mut impl Reconnect;
 
     /// [`attempts`](Self::attempts), with the error of a reservation.

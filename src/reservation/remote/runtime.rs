@@ -4,7 +4,7 @@
 //! thread maintains connections between calls too, so that a backend notices a server that went
 //! away before it asks again.
 //!
-//! The store of a cluster has [`Local`] ones, which have no thread.
+//! The store of a cluster has [`CallerRuntime`] ones, which have no thread.
 
 use std::future::Future;
 use std::io;
@@ -31,9 +31,9 @@ where
 /// A runtime that runs on the thread that waits for it, and only meanwhile. It is built at its
 /// first use.
 #[derive(Default)]
-pub(crate) struct Local(Option<PrivateRuntime>);
+pub(crate) struct CallerRuntime(Option<PrivateRuntime>);
 
-impl Local {
+impl CallerRuntime {
     /// Runs the future that `make` returns to its end.
     pub(crate) fn block_on<T, F>(
         &mut self,

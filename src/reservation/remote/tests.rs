@@ -8,7 +8,7 @@ struct Counter {
 }
 
 struct CounterOptions {
-    candidate: Candidate,
+    candidate: CandidateOptions,
 }
 
 impl CounterOptions {
@@ -28,7 +28,7 @@ impl CounterOptions {
 backend!(Counter, CounterOptions { term, timeout });
 
 struct StoreClient {
-    candidate: Candidate,
+    candidate: CandidateOptions,
     mark: u64,
     attempts: u32,
     connections: u32,
@@ -44,13 +44,13 @@ impl Reconnect for StoreClient {
     }
 }
 
-impl Retry for StoreClient {
+impl Retrying for StoreClient {
     fn connection(&mut self) -> &mut impl Reconnect {
         self
     }
 }
 
-impl Remote for StoreClient {
+impl RemoteCandidate for StoreClient {
     async fn check(&mut self) -> Result<(), Fault> {
         self.attempts += 1;
         match self.attempts % 3 {
@@ -83,7 +83,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_hours(24);
 
 fn options() -> CounterOptions {
-    let candidate = Candidate::new("orders/7");
+    let candidate = CandidateOptions::new("orders/7");
     CounterOptions { candidate }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use tokio_rustls::rustls::{self, ClientConfig};
 
-use crate::secret::files::{Content, Source};
+use crate::secret::files::{SecretContent, SecretSource};
 use crate::secret::pem;
 use crate::secret::tls::{WITH_OTHER_PROGRAMS, client_builder};
 
@@ -33,12 +33,12 @@ use crate::secret::tls::{WITH_OTHER_PROGRAMS, client_builder};
 #[derive(Clone)]
 pub struct Tls {
     /// The authorities. With an identity, its chain and its key follow.
-    sources: Arc<[Source]>,
-    last_good: Arc<ArcSwap<Loaded>>,
+    sources: Arc<[SecretSource]>,
+    last_good: Arc<ArcSwap<LoadedTls>>,
 }
 
 /// One version of the sources.
-struct Loaded {
+struct LoadedTls {
     /// In the order of the sources.
     texts: Vec<Vec<u8>>,
     /// The same, parsed.
@@ -54,7 +54,7 @@ impl Tls {
     /// [`TlsError::File`] if it can't be read, and [`TlsError::Authorities`] if it has no usable
     /// certificate.
     pub fn from_file(authorities: impl AsRef<Path>) -> Result<Self, TlsError> {
-        Self::load([Source::file(authorities.as_ref())].into())
+        Self::load([SecretSource::file(authorities.as_ref())].into())
     }
 
     /// Trusts the certificate authorities in that PEM text.
@@ -63,7 +63,7 @@ impl Tls {
     ///
     /// [`TlsError::Authorities`] if the text has no usable certificate.
     pub fn new(authorities: impl AsRef<[u8]>) -> Result<Self, TlsError> {
-        Self::load([Source::fixed(authorities.as_ref())].into())
+        Self::load([SecretSource::fixed(authorities.as_ref())].into())
     }
 
     /// Shows a certificate chain to the servers. The chain and its private key are in these PEM
@@ -77,7 +77,7 @@ impl Tls {
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
     ) -> Result<Self, TlsError> {
-        self.with_identity([certificate.as_ref(), key.as_ref()].map(Source::file))
+        self.with_identity([certificate.as_ref(), key.as_ref()].map(SecretSource::file))
     }
 
     /// Shows that certificate chain to the servers. The chain and its private key are PEM texts.
@@ -91,15 +91,15 @@ impl Tls {
         certificate: impl AsRef<[u8]>,
         key: impl AsRef<[u8]>,
     ) -> Result<Self, TlsError> {
-        self.with_identity([certificate.as_ref(), key.as_ref()].map(Source::fixed))
+        self.with_identity([certificate.as_ref(), key.as_ref()].map(SecretSource::fixed))
     }
 
-    fn with_identity(self, [certificate, key]: [Source; 2]) -> Result<Self, TlsError> {
+    fn with_identity(self, [certificate, key]: [SecretSource; 2]) -> Result<Self, TlsError> {
         Self::load([self.sources[0].clone(), certificate, key].into())
     }
 
-    fn load(sources: Arc<[Source]>) -> Result<Self, TlsError> {
-        let loaded = Loaded::parse(read(&sources)?)?;
+    fn load(sources: Arc<[SecretSource]>) -> Result<Self, TlsError> {
+        let loaded = LoadedTls::parse(read(&sources)?)?;
         Ok(Self {
             sources,
             last_good: Arc::new(ArcSwap::from_pointee(loaded)),
@@ -107,10 +107,10 @@ impl Tls {
     }
 
     /// Reads the files.
-    fn current(&self) -> Arc<Loaded> {
+    fn current(&self) -> Arc<LoadedTls> {
         let reloaded = read(&self.sources).and_then(|texts| {
             if texts != self.last_good.load().texts {
-                self.last_good.store(Arc::new(Loaded::parse(texts)?));
+                self.last_good.store(Arc::new(LoadedTls::parse(texts)?));
             }
             Ok(())
         });
@@ -141,15 +141,16 @@ impl Tls {
     }
 }
 
-fn read(sources: &[Source]) -> Result<Vec<Vec<u8>>, TlsError> {
-    let contents = sources.iter().map(Source::read);
-    let named =
-        |(content, what): (Content, _)| content.map_err(|reason| TlsError::File { what, reason });
+fn read(sources: &[SecretSource]) -> Result<Vec<Vec<u8>>, TlsError> {
+    let contents = sources.iter().map(SecretSource::read);
+    let named = |(content, what): (SecretContent, _)| {
+        content.map_err(|reason| TlsError::File { what, reason })
+    };
     let uses = ["authorities", "certificate", "key"];
     contents.zip(uses).map(named).collect()
 }
 
-impl Loaded {
+impl LoadedTls {
     fn parse(texts: Vec<Vec<u8>>) -> Result<Self, TlsError> {
         let roots = pem::authorities(&texts[0]).or(Err(TlsError::Authorities))?;
         let refused = |error: rustls::Error| TlsError::Refused {

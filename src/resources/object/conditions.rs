@@ -23,7 +23,7 @@ const CONTENT: &[u8] = b"1";
 
 /// A store's answer to a put with a condition that does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answer {
+enum ProbeAnswer {
     /// Put all the same.
     Done,
     /// Refused for its condition.
@@ -37,7 +37,7 @@ enum Answer {
     Failed,
 }
 
-impl Answer {
+impl ProbeAnswer {
     fn of<T>(answer: &Result<T, Error>) -> Self {
         match answer {
             Ok(_) => Self::Done,
@@ -66,7 +66,7 @@ pub(super) async fn verify<E>(
     store: &(impl ObjectStore + ?Sized),
     data: &Path,
 ) -> Result<(), ResourceError<E>> {
-    let identity = Identity::of(store);
+    let identity = StoreIdentity::of(store);
     if identity.is_verified() {
         return Ok(());
     }
@@ -74,34 +74,34 @@ pub(super) async fn verify<E>(
     parts.pop();
     let probe = Path::from_iter(parts).join(NAME);
     match ask(store, &probe).await {
-        Answer::Done => Err(ResourceError::ConditionIgnored),
+        ProbeAnswer::Done => Err(ResourceError::ConditionIgnored),
         answer => {
-            identity.remember(answer != Answer::Failed);
+            identity.remember(answer != ProbeAnswer::Failed);
             Ok(())
         }
     }
 }
 
 /// Tries puts that must not be done over the object at `probe`; the answer is `Done` if one is.
-async fn ask(store: &(impl ObjectStore + ?Sized), probe: &Path) -> Answer {
+async fn ask(store: &(impl ObjectStore + ?Sized), probe: &Path) -> ProbeAnswer {
     // The first round may find no object, and leaves one. The second finds it.
     for _ in 0..2 {
         match put(store, probe, PutMode::Update(no_version())).await {
-            Answer::Refused | Answer::Missing => {}
+            ProbeAnswer::Refused | ProbeAnswer::Missing => {}
             answer => return answer,
         }
         match put(store, probe, PutMode::Create).await {
-            Answer::Done => {}
-            Answer::Missing => return Answer::Failed,
+            ProbeAnswer::Done => {}
+            ProbeAnswer::Missing => return ProbeAnswer::Failed,
             answer => return answer,
         }
     }
-    Answer::Done
+    ProbeAnswer::Done
 }
 
-async fn put(store: &(impl ObjectStore + ?Sized), probe: &Path, mode: PutMode) -> Answer {
+async fn put(store: &(impl ObjectStore + ?Sized), probe: &Path, mode: PutMode) -> ProbeAnswer {
     let payload = PutPayload::from_static(CONTENT);
-    Answer::of(&store.put_opts(probe, payload, mode.into()).await)
+    ProbeAnswer::of(&store.put_opts(probe, payload, mode.into()).await)
 }
 
 /// A version that no object has, in the form that S3, Azure (`e_tag`) and Google (`version`)
@@ -138,12 +138,12 @@ struct Verified {
 /// A reference has no more than an address, and that is given to another store when this one is
 /// dropped. The `Debug` text distinguishes them: that of a cloud's store has its endpoint and
 /// bucket.
-struct Identity {
+struct StoreIdentity {
     key: (usize, String),
     digest: u64,
 }
 
-impl Identity {
+impl StoreIdentity {
     fn of(store: &(impl ObjectStore + ?Sized)) -> Self {
         let mut prefix = PrefixHasher {
             hasher: DefaultHasher::new(),

@@ -5,19 +5,19 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 /// A connection after its handshake.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {
+pub(crate) trait PeerStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {
     #[cfg(any(feature = "group", feature = "server"))]
     fn socket(&mut self) -> &mut TcpStream;
 }
 
-impl Stream for TcpStream {
+impl PeerStream for TcpStream {
     #[cfg(any(feature = "group", feature = "server"))]
     fn socket(&mut self) -> &mut TcpStream {
         self
     }
 }
 
-impl Stream for TlsStream<TcpStream> {
+impl PeerStream for TlsStream<TcpStream> {
     #[cfg(any(feature = "group", feature = "server"))]
     fn socket(&mut self) -> &mut TcpStream {
         self.get_mut().0
@@ -25,6 +25,6 @@ impl Stream for TlsStream<TcpStream> {
 }
 
 /// Either side of a TLS connection.
-pub(crate) fn boxed(stream: impl Into<TlsStream<TcpStream>>) -> Box<dyn Stream> {
+pub(crate) fn boxed(stream: impl Into<TlsStream<TcpStream>>) -> Box<dyn PeerStream> {
     Box::new(stream.into())
 }

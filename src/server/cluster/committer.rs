@@ -29,19 +29,19 @@ const MAX_SWAPS: usize = 512;
 const MAX_BYTES: usize = 1 << 20;
 
 /// A swap of a shard's head, which may also write a part of its log.
-pub(super) struct Write {
+pub(super) struct HeadSwap {
     pub(super) name: String,
     pub(super) old: Option<Vec<u8>>,
     pub(super) new: Vec<u8>,
     pub(super) part: Option<(String, Vec<u8>)>,
 }
 
-type Queued = (Write, oneshot::Sender<io::Result<bool>>);
+type QueuedSwap = (HeadSwap, oneshot::Sender<io::Result<bool>>);
 
 pub(super) struct Committer {
     pub(super) registry: Arc<Registry>,
     /// Holds at most one swap of each shard, apart from those whose callers were dropped.
-    queue: mpsc::UnboundedSender<Queued>,
+    queue: mpsc::UnboundedSender<QueuedSwap>,
     /// Each removal is a commit too, so only one may be ahead of the swaps.
     removal: Mutex<()>,
     _task: JoinSet<()>,
@@ -62,7 +62,7 @@ impl Committer {
     }
 
     /// As [`Registry::swap`].
-    pub(super) async fn swap(&self, write: Write) -> io::Result<bool> {
+    pub(super) async fn swap(&self, write: HeadSwap) -> io::Result<bool> {
         let (sender, outcome) = oneshot::channel();
         let _ = self.queue.send((write, sender));
         outcome.await.map_err(io::Error::other)?
@@ -76,7 +76,7 @@ impl Committer {
 
 async fn run(
     registry: Arc<Registry>,
-    mut queue: mpsc::UnboundedReceiver<Queued>,
+    mut queue: mpsc::UnboundedReceiver<QueuedSwap>,
     concurrency: usize,
 ) {
     let mut requests = FuturesUnordered::new();
@@ -98,8 +98,8 @@ async fn run(
 }
 
 /// The swaps of the next request.
-fn gather(first: Queued, queue: &mut mpsc::UnboundedReceiver<Queued>) -> Vec<Queued> {
-    let size = |(write, _): &Queued| write.part.as_ref().map_or(0, |(_, bytes)| bytes.len());
+fn gather(first: QueuedSwap, queue: &mut mpsc::UnboundedReceiver<QueuedSwap>) -> Vec<QueuedSwap> {
+    let size = |(write, _): &QueuedSwap| write.part.as_ref().map_or(0, |(_, bytes)| bytes.len());
     let mut bytes = size(&first);
     let mut all = vec![first];
     while all.len() < MAX_SWAPS
@@ -115,7 +115,7 @@ fn gather(first: Queued, queue: &mut mpsc::UnboundedReceiver<Queued>) -> Vec<Que
     all
 }
 
-async fn commit(registry: &Registry, all: Vec<Queued>) -> Result<(), Arc<StoreError>> {
+async fn commit(registry: &Registry, all: Vec<QueuedSwap>) -> Result<(), Arc<StoreError>> {
     let swaps = all.iter().map(|(write, _)| Swap {
         name: &write.name,
         old: write.old.as_deref(),

@@ -11,8 +11,8 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 use super::committer::Committer;
-use super::journal::{Journal, JournalError};
-use super::member::{Member, ROLLED_BACK};
+use super::journal::{JournalError, ShardLog};
+use super::member::{ROLLED_BACK, ServerMember};
 use super::options::{ClusterConfig, ClusterOptions};
 use super::store::AnyStore;
 use super::{shard, upgrade};
@@ -20,9 +20,9 @@ use crate::node::cluster::{Changes, Cluster, ClusterError, Registry, StoreError}
 use crate::node::{Node, Routing, ShardState};
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
-use crate::server::keyspace::{Shards, random};
+use crate::server::keyspace::{SharedKeyspaces, random};
 use crate::server::lifecycle::Lifecycle;
-use crate::server::stats::Task;
+use crate::server::stats::BackgroundTask;
 use crate::server::topology::SLOTS;
 
 /// The suffix of the stored number of shards. A node of format 1 can't parse it, and does not
@@ -91,11 +91,11 @@ pub(crate) async fn join(
     options: ClusterConfig,
     config: &Config,
     listen: SocketAddr,
-    shards: Arc<Shards>,
+    shards: Arc<SharedKeyspaces>,
     lifecycle: Lifecycle,
 ) -> Result<
     (
-        Arc<Member>,
+        Arc<ServerMember>,
         impl Future<Output = Result<(), ServerError>> + use<>,
     ),
     ServerError,
@@ -109,7 +109,7 @@ pub(crate) async fn join(
     let id = setting(&registry, &format!("{}/server-id", options.name), &proposed).await?;
     let cluster = join_store(&registry, &options, config, (&address, count)).await?;
     let serving = (0..count).map(|_| false.into()).collect();
-    let member = Arc::new(Member {
+    let member = Arc::new(ServerMember {
         config: options,
         id,
         cluster,
@@ -283,7 +283,7 @@ async fn join_store(
     joined.map_err(cluster_error)
 }
 
-async fn run(member: Arc<Member>, lifecycle: Lifecycle) -> Result<(), ServerError> {
+async fn run(member: Arc<ServerMember>, lifecycle: Lifecycle) -> Result<(), ServerError> {
     let mut openings = Openings::new(&member);
     let leave = async {
         let _ = lifecycle.leave.await;
@@ -314,22 +314,22 @@ async fn run(member: Arc<Member>, lifecycle: Lifecycle) -> Result<(), ServerErro
     }
 }
 
-type Ended = (usize, Journal, Result<(), JournalError>);
+type EndedShard = (usize, ShardLog, Result<(), JournalError>);
 
 /// Runs one task for each shard that is open on the library's node.
 struct Openings<'m> {
-    member: &'m Arc<Member>,
+    member: &'m Arc<ServerMember>,
     /// `None` while a task has it.
-    journals: Vec<Option<Journal>>,
-    tasks: JoinSet<Ended>,
+    journals: Vec<Option<ShardLog>>,
+    tasks: JoinSet<EndedShard>,
 }
 
 impl<'m> Openings<'m> {
-    fn new(member: &'m Arc<Member>) -> Self {
+    fn new(member: &'m Arc<ServerMember>) -> Self {
         let concurrency = member.config.store.concurrency();
         let committer = Arc::new(Committer::new(Arc::clone(&member.registry), concurrency));
         let journal = |shard| {
-            Some(Journal::new(
+            Some(ShardLog::new(
                 Arc::clone(&committer),
                 &member.config.name,
                 shard,
@@ -353,7 +353,7 @@ impl<'m> Openings<'m> {
                 .last_error()
                 .filter(|error| !reported.as_ref().is_some_and(|old| Arc::ptr_eq(error, old)))
             {
-                member.shards.stats.fail(Task::Store, &error);
+                member.shards.stats.fail(BackgroundTask::Store, &error);
                 reported = Some(error);
             }
             self.open_shards();
@@ -389,7 +389,7 @@ impl<'m> Openings<'m> {
         }
     }
 
-    fn end(&mut self, (number, journal, ended): Ended) -> Result<(), String> {
+    fn end(&mut self, (number, journal, ended): EndedShard) -> Result<(), String> {
         self.journals[number] = Some(journal);
         match ended {
             // The next node has not waited for the seal, so this node's lease had ended.
@@ -400,7 +400,7 @@ impl<'m> Openings<'m> {
             }
             Err(JournalError::Store(error)) => {
                 self.member.shards.stats.fail(
-                    Task::Store,
+                    BackgroundTask::Store,
                     format_args!("shard {number} can't be opened or sealed: {error}"),
                 );
                 Err(error.to_string())

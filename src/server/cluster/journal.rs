@@ -2,7 +2,7 @@
 //!
 //! Its records are below `CLUSTER/journal/SHARD/`:
 //!
-//! - `head`: a [`Head`], in postcard.
+//! - `head`: a [`ShardLogHead`], in postcard.
 //! - A number in 16 hexadecimal digits: a CRC-32, a byte that is 1 if the next part continues this
 //!   one, and a part of a batch.
 //!
@@ -17,9 +17,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::committer::{Committer, Write};
+use super::committer::{Committer, HeadSwap};
 use crate::node::cluster::StoreError;
-use crate::server::table::{Header, Table};
+use crate::server::table::{BatchHeader, ServerTable};
 
 /// The bytes of one part: etcd takes 1.5 MB.
 const MAX_PART: usize = 1 << 20;
@@ -27,7 +27,7 @@ const MAX_PART: usize = 1 << 20;
 const READ_BATCH: usize = 64;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Head {
+pub(super) struct ShardLogHead {
     /// The random ID of the node that has opened the shard last.
     pub(super) writer: u64,
     /// That node serves the shard no more, and the log has all its locks.
@@ -59,11 +59,11 @@ impl From<StoreError> for JournalError {
     }
 }
 
-pub(super) struct Journal {
+pub(super) struct ShardLog {
     committer: Arc<Committer>,
     prefix: String,
     /// The head that was last read or written. `None` if the store had none.
-    pub(super) head: Option<Head>,
+    pub(super) head: Option<ShardLogHead>,
     /// The `next` of the last head that was written. The store never has a lower one, unless it has
     /// lost writes.
     committed: Option<u64>,
@@ -71,7 +71,7 @@ pub(super) struct Journal {
     rewrite: u64,
 }
 
-fn encode(head: Head) -> Vec<u8> {
+fn encode(head: ShardLogHead) -> Vec<u8> {
     postcard::to_vec(&head).expect("numbers serialize")
 }
 
@@ -85,7 +85,7 @@ fn damaged(name: &str) -> io::Error {
     )
 }
 
-impl Journal {
+impl ShardLog {
     pub(super) fn new(committer: Arc<Committer>, cluster: &str, shard: usize) -> Self {
         Self {
             committer,
@@ -100,10 +100,10 @@ impl Journal {
         format!("{}{number:016x}", self.prefix)
     }
 
-    async fn stored_head(&self) -> Result<Option<Head>, JournalError> {
+    async fn stored_head(&self) -> Result<Option<ShardLogHead>, JournalError> {
         let name = format!("{}head", self.prefix);
         let bytes = self.committer.registry.get(&name).await?;
-        let head: Option<Head> = bytes
+        let head: Option<ShardLogHead> = bytes
             .map(|bytes| postcard::from_bytes(&bytes).map_err(|_| damaged(&name)))
             .transpose()?;
         if head.map(|head| head.next) < self.committed {
@@ -112,13 +112,13 @@ impl Journal {
         Ok(head)
     }
 
-    pub(super) async fn read_head(&mut self) -> Result<Head, JournalError> {
+    pub(super) async fn read_head(&mut self) -> Result<ShardLogHead, JournalError> {
         self.head = self.stored_head().await?;
         Ok(self.head.unwrap_or_default())
     }
 
     /// Replaces the head that was last read or written.
-    async fn swap(&mut self, new: Head) -> Result<(), JournalError> {
+    async fn swap(&mut self, new: ShardLogHead) -> Result<(), JournalError> {
         if self.try_swap(self.head, new, None).await? {
             return Ok(());
         }
@@ -127,7 +127,7 @@ impl Journal {
 
     /// Handles a failed swap. If an earlier try has stored `new` without an acknowledgement, it is
     /// written again.
-    async fn confirm(&mut self, new: Head) -> Result<(), JournalError> {
+    async fn confirm(&mut self, new: ShardLogHead) -> Result<(), JournalError> {
         let stored = self.stored_head().await?;
         if stored != Some(new) && stored != self.head {
             return Err(JournalError::Replaced);
@@ -142,11 +142,11 @@ impl Journal {
     /// False if the store has another head than `old`. It may also write a part.
     async fn try_swap(
         &mut self,
-        old: Option<Head>,
-        new: Head,
+        old: Option<ShardLogHead>,
+        new: ShardLogHead,
         part: Option<(String, Vec<u8>)>,
     ) -> io::Result<bool> {
-        let write = Write {
+        let write = HeadSwap {
             name: format!("{}head", self.prefix),
             old: old.map(encode),
             new: encode(new),
@@ -162,7 +162,7 @@ impl Journal {
 
     /// Makes the writes of all earlier writers fail.
     pub(super) async fn fence(&mut self, writer: u64) -> Result<(), JournalError> {
-        self.swap(Head {
+        self.swap(ShardLogHead {
             writer,
             is_sealed: false,
             ..self.head.unwrap_or_default()
@@ -171,7 +171,7 @@ impl Journal {
     }
 
     pub(super) async fn seal(&mut self) -> Result<(), JournalError> {
-        self.swap(Head {
+        self.swap(ShardLogHead {
             is_sealed: true,
             ..self.head.unwrap_or_default()
         })
@@ -179,7 +179,7 @@ impl Journal {
     }
 
     /// Applies the log to an empty table.
-    pub(super) async fn load(&self, table: &mut Table) -> io::Result<()> {
+    pub(super) async fn load(&self, table: &mut ServerTable) -> io::Result<()> {
         let head = self.head.unwrap_or_default();
         let mut numbers = head.base.unwrap_or(head.next)..head.next;
         let mut batch = vec![];
@@ -217,13 +217,13 @@ impl Journal {
 
     /// The batch counts once its last part is written, which moves the head.
     pub(super) async fn append(&mut self, batch: &[u8]) -> Result<(), JournalError> {
-        let (header, _) = Header::read(batch).map_err(io::Error::from)?;
+        let (header, _) = BatchHeader::read(batch).map_err(io::Error::from)?;
         let old = self.head.unwrap_or_default();
         if header.begins_rewrite {
             self.rewrite = old.next;
         }
         let next = old.next + batch.len().div_ceil(MAX_PART) as u64;
-        let new = Head {
+        let new = ShardLogHead {
             next,
             base: if header.ends_rewrite {
                 Some(self.rewrite)

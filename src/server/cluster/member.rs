@@ -8,20 +8,20 @@ use tokio::sync::watch;
 
 use super::options::ClusterConfig;
 use crate::node::cluster::{Cluster, ClusterError, Registry, Status};
-use crate::server::keyspace::Shards;
-use crate::server::router::{self, Route};
+use crate::server::keyspace::SharedKeyspaces;
+use crate::server::router::{self, CommandRoute};
 use crate::server::topology::{self, Topology, host_and_port};
 
 pub(super) const ROLLED_BACK: &str = "the cluster's store has lost data, so locks and tokens would be granted twice: stop all \
     nodes, wait for the longest TTL, found the cluster on an empty store, and start them with tokens-above";
 
-pub(crate) struct Member {
+pub(crate) struct ServerMember {
     pub(super) config: ClusterConfig,
     /// Distinguishes two clusters of one name.
     pub(super) id: String,
     pub(super) cluster: Cluster,
     pub(super) registry: Arc<Registry>,
-    pub(super) shards: Arc<Shards>,
+    pub(super) shards: Arc<SharedKeyspaces>,
     /// For each shard, whether its keyspace is open here.
     pub(super) serving: Box<[AtomicBool]>,
     /// Notified when the routes change.
@@ -31,7 +31,7 @@ pub(crate) struct Member {
     pub(super) has_left: AtomicBool,
 }
 
-impl Member {
+impl ServerMember {
     pub(super) fn has_stopped(&self) -> bool {
         self.refusal.get().is_some() || self.has_left.load(Ordering::Relaxed)
     }
@@ -55,7 +55,7 @@ impl Member {
     }
 }
 
-impl router::Cluster for Member {
+impl router::ClusterRouting for ServerMember {
     fn id(&self) -> &str {
         &self.id
     }
@@ -66,11 +66,11 @@ impl router::Cluster for Member {
 
     fn redirect(
         &self,
-        Route {
+        CommandRoute {
             shard,
             slot,
             requested,
-        }: Route,
+        }: CommandRoute,
     ) -> String {
         let owner = self
             .cluster
@@ -117,7 +117,7 @@ impl router::Cluster for Member {
                 .filter(has)
                 .map(|(number, _)| number)
                 .collect();
-            topology::Member {
+            topology::TopologyNode {
                 address,
                 shards,
                 is_myself,
@@ -145,9 +145,9 @@ impl router::Cluster for Member {
     }
 }
 
-impl fmt::Debug for Member {
+impl fmt::Debug for ServerMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Member")
+        f.debug_struct("ServerMember")
             .field("cluster", &self.cluster)
             .finish_non_exhaustive()
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::store::{Password, StoreConfig, StoreOptions};
+use super::store::{PasswordOption, StoreConfig, StoreOptions};
 use crate::server::credentials::trimmed;
 use crate::server::error::ServerError;
 use crate::server::syntax::{Address, Host, check_cluster_name, check_token_bound, parse_announce};
@@ -51,7 +51,7 @@ impl ClusterOptions {
     /// Logs in to the store as that user. For PostgreSQL, it replaces the user and the password of
     /// the URL. A byte order mark and white space around either are ignored.
     pub fn store_user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.store.user = Some((trimmed(name), Password::Text(trimmed(password))));
+        self.store.user = Some((trimmed(name), PasswordOption::Text(trimmed(password))));
         self
     }
 
@@ -64,7 +64,7 @@ impl ClusterOptions {
         name: impl Into<String>,
         file: impl Into<PathBuf>,
     ) -> Self {
-        self.store.user = Some((trimmed(name), Password::File(file.into())));
+        self.store.user = Some((trimmed(name), PasswordOption::File(file.into())));
         self
     }
 

@@ -26,17 +26,19 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::journal::{Journal, JournalError};
-use super::member::Member;
+use super::journal::{JournalError, ShardLog};
+use super::member::ServerMember;
 use super::upgrade;
 use crate::FencingToken;
-use crate::server::keyspace::{Capacity, Clock, Keyspace, Policy, Sink, random, serve};
-use crate::server::stats::Task;
-use crate::server::table::{Header, STRIPES, Table};
+use crate::server::keyspace::{
+    Keyspace, KeyspaceClock, LogCapacity, LogPolicy, Sink, random, serve,
+};
+use crate::server::stats::BackgroundTask;
+use crate::server::table::{BatchHeader, STRIPES, ServerTable};
 
 /// The key of the lease, in the shard's slot.
 const LEASE: u64 = 0;
-const POLICY: Policy = Policy {
+const POLICY: LogPolicy = LogPolicy {
     confirms_reads: false,
     slack: 256 << 10,
     resumes_rewrites: false,
@@ -44,13 +46,14 @@ const POLICY: Policy = Policy {
 /// The first and the longest pause between two reads of an unsealed head. The pause doubles.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const NO_STORE: Capacity = Capacity::None("CLUSTERDOWN the cluster's store does not take writes");
+const NO_STORE: LogCapacity =
+    LogCapacity::None("CLUSTERDOWN the cluster's store does not take writes");
 
 /// Serves the shard while it is this node's. An error means that it was not sealed.
 pub(super) async fn run(
-    member: &Arc<Member>,
+    member: &Arc<ServerMember>,
     number: usize,
-    journal: &mut Journal,
+    journal: &mut ShardLog,
 ) -> Result<(), JournalError> {
     let Some((table, writer, former)) = load(member, number, journal).await? else {
         return Ok(());
@@ -73,7 +76,7 @@ pub(super) async fn run(
     let mut keyspace = shards.keyspace(
         table,
         Some(POLICY),
-        Clock(Box::new(move || {
+        KeyspaceClock(Box::new(move || {
             Duration::from_nanos(clock.precise_now().as_nanos())
         })),
     );
@@ -86,7 +89,7 @@ pub(super) async fn run(
     shards.open(number, keyspace);
     member.serving[number].store(true, Ordering::Relaxed);
 
-    let mut appender = Appender {
+    let mut appender = StoreAppender {
         member,
         number,
         journal,
@@ -110,10 +113,10 @@ pub(super) async fn run(
 /// Steps 1 to 3. Returns the table, the new writer ID and the token of the lease that was seen.
 /// `None` if the shard has moved away.
 async fn load(
-    member: &Member,
+    member: &ServerMember,
     number: usize,
-    journal: &mut Journal,
-) -> Result<Option<(Table, u64, Option<FencingToken>)>, JournalError> {
+    journal: &mut ShardLog,
+) -> Result<Option<(ServerTable, u64, Option<FencingToken>)>, JournalError> {
     let node = member.cluster.node();
     let writer = random();
     let mut pause = POLL_INTERVALS.0;
@@ -137,7 +140,7 @@ async fn load(
         sleep(pause).await;
         pause = POLL_INTERVALS.1.min(2 * pause);
     };
-    let mut table = Table::new((STRIPES / member.serving.len()).max(16));
+    let mut table = ServerTable::new((STRIPES / member.serving.len()).max(16));
     if journal.head.is_some_and(|head| head.base.is_some()) {
         journal.load(&mut table).await?;
     } else {
@@ -151,7 +154,7 @@ async fn load(
 }
 
 /// Renews the lease and advances the horizon until a renewal fails. Then closes the keyspace.
-async fn keep_lease(member: &Member, number: usize, token: FencingToken) {
+async fn keep_lease(member: &ServerMember, number: usize, token: FencingToken) {
     let shard = member.cluster.node().shard(number as u32);
     let term = member.config.term;
     let mut changes = member.changes.subscribe();
@@ -169,14 +172,14 @@ async fn keep_lease(member: &Member, number: usize, token: FencingToken) {
     member.shards.with(number, Keyspace::close);
 }
 
-struct Appender<'a> {
-    member: &'a Arc<Member>,
+struct StoreAppender<'a> {
+    member: &'a Arc<ServerMember>,
     number: usize,
-    journal: &'a mut Journal,
+    journal: &'a mut ShardLog,
     failure: Option<JournalError>,
 }
 
-impl Appender<'_> {
+impl StoreAppender<'_> {
     /// Appends a batch, or seals the head. It retries for the length of an authority lease, and new
     /// commands get an error meanwhile.
     async fn retry(&mut self, batch: Option<&[u8]>) -> Result<(), JournalError> {
@@ -193,17 +196,17 @@ impl Appender<'_> {
                     // The first try may only have found an old connection closed.
                     if std::mem::replace(&mut has_failed, true) {
                         shards.set_capacity(self.number, NO_STORE);
-                        shards.stats.failures(Task::Commit).add(1);
+                        shards.stats.failures(BackgroundTask::Commit).add(1);
                         sleep(RETRY_INTERVAL).await;
                     } else {
                         shards.stats.fail(
-                            Task::Commit,
+                            BackgroundTask::Commit,
                             format_args!("shard {} can't be written: {error}", self.number),
                         );
                     }
                 }
                 Ok(()) if has_failed => {
-                    shards.set_capacity(self.number, Capacity::Plenty);
+                    shards.set_capacity(self.number, LogCapacity::Plenty);
                     return Ok(());
                 }
                 written => return written,
@@ -212,20 +215,20 @@ impl Appender<'_> {
     }
 }
 
-impl Sink for Appender<'_> {
+impl Sink for StoreAppender<'_> {
     async fn commit(&mut self, batch: Vec<u8>) -> io::Result<()> {
         self.failure = self.retry(Some(&batch)).await.err();
         if self.failure.is_some() {
             return Err(io::ErrorKind::Other.into());
         }
-        if Header::read(&batch)?.0.ends_rewrite {
+        if BatchHeader::read(&batch)?.0.ends_rewrite {
             let removal = self.journal.remove_garbage();
             let stats = Arc::clone(&self.member.shards.stats);
             // After a failure, the next rewrite removes these parts too.
             tokio::spawn(async move {
                 removal.await.map_err(|error| {
                     stats.fail(
-                        Task::Store,
+                        BackgroundTask::Store,
                         format_args!("old records stay in the store: {error}"),
                     );
                 })

@@ -22,14 +22,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct StoreOptions {
     pub(super) url: String,
     /// A name and a password.
-    pub(super) user: Option<(String, Password)>,
+    pub(super) user: Option<(String, PasswordOption)>,
     pub(super) authorities: Option<PathBuf>,
     /// A certificate chain and its key.
     pub(super) identity: Option<(PathBuf, PathBuf)>,
 }
 
 #[derive(Clone)]
-pub(super) enum Password {
+pub(super) enum PasswordOption {
     Text(String),
     File(PathBuf),
 }
@@ -39,7 +39,7 @@ pub(super) enum Password {
 pub(super) struct StoreConfig {
     /// For `PostgreSQL`, it includes the user, and a password that is in no file.
     url: StoreUrl,
-    user: Option<(String, Password)>,
+    user: Option<(String, PasswordOption)>,
     tls: Option<Tls>,
 }
 
@@ -56,12 +56,12 @@ impl StoreOptions {
         let mut url: StoreUrl = self.url.parse().map_err(invalid("store"))?;
         if let Some((name, password)) = &self.user {
             check_user_name(name).map_err(invalid("store-user"))?;
-            if let Password::Text(password) = password {
+            if let PasswordOption::Text(password) = password {
                 check_password(password).map_err(invalid("store-password"))?;
             }
             if let StoreUrl::Postgres(config) = &mut url {
                 config.user(name);
-                if let Password::Text(password) = password {
+                if let PasswordOption::Text(password) = password {
                     config.password(password);
                 }
             }
@@ -151,15 +151,17 @@ impl StoreConfig {
             StoreUrl::Etcd { servers, .. } => {
                 let store = Etcd::new(self.endpoints(servers), &name)?;
                 let store = match &self.user {
-                    Some((name, Password::Text(text))) => store.user(name, text),
-                    Some((name, Password::File(file))) => store.user_with_password_file(name, file),
+                    Some((name, PasswordOption::Text(text))) => store.user(name, text),
+                    Some((name, PasswordOption::File(file))) => {
+                        store.user_with_password_file(name, file)
+                    }
                     None => store,
                 };
                 AnyStore::Etcd(self.tls.iter().fold(store, Etcd::tls))
             }
             StoreUrl::Postgres(config) => {
                 let mut store = Postgres::new((**config).clone(), &name)?;
-                if let Some((_, Password::File(file))) = &self.user {
+                if let Some((_, PasswordOption::File(file))) = &self.user {
                     store = store.password_file(file);
                 }
                 AnyStore::Postgres(self.tls.iter().fold(store, Postgres::tls))
@@ -174,8 +176,8 @@ impl StoreConfig {
             StoreUrl::Etcd { servers, .. } => {
                 let options = reservation::Etcd::options(self.endpoints(servers), name).term(term);
                 let options = match &self.user {
-                    Some((name, Password::Text(text))) => options.user(name, text),
-                    Some((name, Password::File(file))) => {
+                    Some((name, PasswordOption::Text(text))) => options.user(name, text),
+                    Some((name, PasswordOption::File(file))) => {
                         options.user_with_password_file(name, file)
                     }
                     None => options,
@@ -186,7 +188,7 @@ impl StoreConfig {
             StoreUrl::Postgres(config) => {
                 let mut options =
                     reservation::Postgres::options((**config).clone(), name).term(term);
-                if let Some((_, Password::File(file))) = &self.user {
+                if let Some((_, PasswordOption::File(file))) = &self.user {
                     options = options.password_file(file);
                 }
                 let options = self

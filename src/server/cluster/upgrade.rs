@@ -14,12 +14,12 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 
 use super::journal::JournalError;
-use super::member::Member;
+use super::member::ServerMember;
 use super::options::ClusterConfig;
 use crate::node::cluster::{Registry, StoreError};
-use crate::server::legacy::format::{Saved, decode};
+use crate::server::legacy::format::{LegacyLock, decode};
 use crate::server::legacy::restore;
-use crate::server::table::Table;
+use crate::server::table::ServerTable;
 
 /// False if a node of format 1 is running. If one has crashed, this takes half of the option
 /// `term`.
@@ -38,9 +38,9 @@ pub(super) async fn check_stopped(
 
 /// Puts the locks and tokens that format 1 has left of a shard into an empty table.
 pub(super) async fn load(
-    member: &Member,
+    member: &ServerMember,
     shard: usize,
-    table: &mut Table,
+    table: &mut ServerTable,
 ) -> Result<(), JournalError> {
     let registry = &member.registry;
     let cluster = &member.config.name;
@@ -78,7 +78,7 @@ pub(super) async fn load(
         let Some(bytes) = registry.get(&name).await? else {
             break;
         };
-        let locks = decode::<Vec<Saved>>(&bytes).ok_or_else(|| {
+        let locks = decode::<Vec<LegacyLock>>(&bytes).ok_or_else(|| {
             io::Error::other(format!(
                 "{name} in the store is damaged, and clients may hold its locks. Stop the clients that hold locks without a \
                  TTL, wait for the longest TTL, and only then remove it"

@@ -9,35 +9,37 @@ use super::arguments::upper;
 use super::error::CommandError;
 use super::shard_wait::ShardWait;
 use super::subscriptions::Subscriptions;
-use crate::server::budget::Account;
-use crate::server::clients::{Activity, Profile, Usage};
-use crate::server::group::Request;
-use crate::server::keyspace::{Access, LockError, Tickets, View, Wait, Want, Watch, max_changes};
-use crate::server::node::Node;
-use crate::server::refusals::Limit;
+use crate::server::budget::MemoryAccount;
+use crate::server::clients::{Activity, ClientUsage, Profile};
+use crate::server::group::ForwardedRequest;
+use crate::server::keyspace::{
+    ClientWait, DbView, KeyspaceAccess, LockError, NameWatch, Tickets, Want, max_changes,
+};
+use crate::server::node::ServerNode;
+use crate::server::refusals::RefusingLimit;
 use crate::server::resp::{self, Replies};
 use crate::server::scheduler::Share;
 
 pub(super) type CommandResult = Result<(), CommandError>;
 /// Writes the reply, or returns an error, which replaces any partial reply.
-pub(super) type Handler = fn(&mut Call<'_>) -> CommandResult;
+pub(super) type Handler = fn(&mut CommandCall<'_>) -> CommandResult;
 
-pub(super) type Flags = u8;
+pub(super) type CommandFlags = u8;
 /// Allowed before the client has authenticated.
-pub(super) const NO_AUTH: Flags = 1;
+pub(super) const NO_AUTH: CommandFlags = 1;
 /// Runs at once between `MULTI` and `EXEC`.
-pub(super) const NO_QUEUE: Flags = 1 << 1;
+pub(super) const NO_QUEUE: CommandFlags = 1 << 1;
 /// The command needs the locks, or a group's leader, even if it names no key.
-pub(super) const USES_LOCKS: Flags = 1 << 2;
+pub(super) const USES_LOCKS: CommandFlags = 1 << 2;
 /// `COMMAND` reports it as blocking.
-pub(super) const BLOCKING: Flags = 1 << 3;
+pub(super) const BLOCKING: CommandFlags = 1 << 3;
 /// It may change the locks, so a read-only script may not run it.
-pub(super) const WRITE: Flags = 1 << 4;
-pub(super) const NO_SCRIPT: Flags = 1 << 5;
+pub(super) const WRITE: CommandFlags = 1 << 4;
+pub(super) const NO_SCRIPT: CommandFlags = 1 << 5;
 /// A subscriber may send it in RESP2, too.
-pub(super) const SUBSCRIBER: Flags = 1 << 6;
+pub(super) const SUBSCRIBER: CommandFlags = 1 << 6;
 /// Its keys are shard channels. They matter only in a cluster.
-pub(super) const CHANNELS: Flags = 1 << 7;
+pub(super) const CHANNELS: CommandFlags = 1 << 7;
 
 /// `MGET` and `EXEC` stop at a reply of this size, however large the budget of clients is.
 const MAX_REPLY: usize = 64 << 20;
@@ -54,7 +56,7 @@ const EXCERPT: usize = 128;
 
 /// Which arguments of a command are keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Keys {
+pub(super) enum KeySpec {
     None,
     First,
     FirstTwo,
@@ -69,21 +71,21 @@ pub(super) enum Keys {
 
 /// A row of the table.
 #[derive(Debug)]
-pub(super) struct Command {
+pub(super) struct CommandSpec {
     /// A subcommand's name has the form `SCRIPT|LOAD`.
     pub(super) name: &'static str,
     /// The name as a number, for a fast lookup.
     pub(super) key: u128,
     /// The number of words, the name included. A negative number is a minimum, as in Redis.
     pub(super) arity: isize,
-    pub(super) keys: Keys,
-    pub(super) flags: Flags,
+    pub(super) keys: KeySpec,
+    pub(super) flags: CommandFlags,
     /// With subcommands, it runs for `HELP` and if there is no argument.
     pub(super) handler: Handler,
-    pub(super) subcommands: &'static [Command],
+    pub(super) subcommands: &'static [CommandSpec],
 }
 
-impl Command {
+impl CommandSpec {
     pub(super) const fn with(self, subcommands: &'static [Self]) -> Self {
         Self {
             subcommands,
@@ -91,12 +93,12 @@ impl Command {
         }
     }
 
-    pub(super) fn has(&self, flag: Flags) -> bool {
+    pub(super) fn has(&self, flag: CommandFlags) -> bool {
         self.flags & flag != 0
     }
 
     pub(super) fn uses_locks(&self) -> bool {
-        self.keys != Keys::None && !self.has(CHANNELS) || self.has(USES_LOCKS)
+        self.keys != KeySpec::None && !self.has(CHANNELS) || self.has(USES_LOCKS)
     }
 
     /// Whether the undo of a script takes back all that it does.
@@ -107,11 +109,11 @@ impl Command {
     /// Whether operators, monitors and the clients of Sentinel use it.
     fn is_about_nodes(&self) -> bool {
         let names = ["SENTINEL", "TENURE.GROUP", "INFO", "ROLE"];
-        self.keys == Keys::None && names.iter().any(|name| self.name.starts_with(name))
+        self.keys == KeySpec::None && names.iter().any(|name| self.name.starts_with(name))
     }
 
     pub(super) fn may_run_lua(&self) -> bool {
-        self.keys == Keys::Counted || matches!(self.name, "EXEC" | "SCRIPT|LOAD")
+        self.keys == KeySpec::Counted || matches!(self.name, "EXEC" | "SCRIPT|LOAD")
     }
 
     pub(super) fn named(table: &'static [Self], name: &[u8]) -> Option<&'static Self> {
@@ -163,19 +165,19 @@ impl Command {
         args: &'a [W],
     ) -> impl Iterator<Item = &'a [u8]> + use<'a, W> {
         let keys = match self.keys {
-            Keys::None => &[],
-            Keys::First => &args[..1],
-            Keys::FirstTwo => &args[..2],
-            Keys::All | Keys::Pairs => args,
-            Keys::AllButLast => &args[..args.len() - 1],
-            Keys::Counted | Keys::FirstAndCounted => {
+            KeySpec::None => &[],
+            KeySpec::First => &args[..1],
+            KeySpec::FirstTwo => &args[..2],
+            KeySpec::All | KeySpec::Pairs => args,
+            KeySpec::AllButLast => &args[..args.len() - 1],
+            KeySpec::Counted | KeySpec::FirstAndCounted => {
                 let count = resp::integer(args[1].as_ref());
                 let keys = count.and_then(|count| args[2..].get(..usize::try_from(count).ok()?));
                 keys.unwrap_or_default()
             }
         };
-        let first = &args[..usize::from(self.keys == Keys::FirstAndCounted)];
-        let step = 1 + usize::from(self.keys == Keys::Pairs);
+        let first = &args[..usize::from(self.keys == KeySpec::FirstAndCounted)];
+        let step = 1 + usize::from(self.keys == KeySpec::Pairs);
         first
             .iter()
             .chain(keys.iter().step_by(step))
@@ -201,14 +203,14 @@ fn unknown(words: &[&[u8]]) -> CommandError {
 }
 
 /// One execution of a command.
-pub(super) struct Call<'a> {
-    pub(super) node: &'a Arc<Node>,
-    pub(super) access: &'a Access<'a>,
+pub(super) struct CommandCall<'a> {
+    pub(super) node: &'a Arc<ServerNode>,
+    pub(super) access: &'a KeyspaceAccess<'a>,
     /// The shard that has the command's keys. If there are any, it is served.
     pub(super) shard: usize,
-    pub(super) client: &'a mut Client,
-    pub(super) table: &'static [Command],
-    pub(super) command: &'static Command,
+    pub(super) client: &'a mut ClientContext,
+    pub(super) table: &'static [CommandSpec],
+    pub(super) command: &'static CommandSpec,
     /// The words after the name of the command. The name of a subcommand is the first.
     pub(super) args: &'a [&'a [u8]],
     pub(super) replies: &'a mut Replies,
@@ -216,11 +218,11 @@ pub(super) struct Call<'a> {
     pub(super) is_queued: bool,
     /// Set for a command of a script that may take long.
     pub(super) deadline: Option<Instant>,
-    pub(super) next: Next,
+    pub(super) next: AfterCommand,
 }
 
-impl<'a> Call<'a> {
-    pub(super) fn execute(mut self) -> Next {
+impl<'a> CommandCall<'a> {
+    pub(super) fn execute(mut self) -> AfterCommand {
         let before = self.replies.bytes.len();
         if let Err(CommandError(text)) = (self.command.handler)(&mut self) {
             self.replies.bytes.truncate(before);
@@ -247,7 +249,7 @@ impl<'a> Call<'a> {
         if size > self.max_reply() {
             return Err(CommandError::at_limit(
                 self.node,
-                Limit::Reply,
+                RefusingLimit::Reply,
                 REPLY_TOO_LARGE,
             ));
         }
@@ -255,11 +257,11 @@ impl<'a> Call<'a> {
     }
 
     /// A second account of the client, for a reply that a task builds.
-    pub(super) fn account_for_reply(&self) -> Account {
+    pub(super) fn account_for_reply(&self) -> MemoryAccount {
         let profile = &self.client.profile;
         let inbox = Arc::clone(&profile.inbox);
         // No client has this ID.
-        Account::new(Arc::clone(&self.node.budget), !profile.id, inbox)
+        MemoryAccount::new(Arc::clone(&self.node.budget), !profile.id, inbox)
     }
 
     /// Fails for an application, if the server has an operator's password.
@@ -282,7 +284,7 @@ impl<'a> Call<'a> {
         {
             return Err(CommandError::at_limit(
                 self.node,
-                Limit::Script,
+                RefusingLimit::Script,
                 SCRIPT_TIMEOUT,
             ));
         }
@@ -290,8 +292,8 @@ impl<'a> Call<'a> {
     }
 
     /// The client's database in the shard of the keys. A handler has one view at a time.
-    pub(super) fn view(&self) -> View<'a> {
-        View::new(
+    pub(super) fn view(&self) -> DbView<'a> {
+        DbView::new(
             self.access
                 .keyspace(self.shard)
                 .expect("dispatch has checked it"),
@@ -302,7 +304,7 @@ impl<'a> Call<'a> {
     /// Makes the connection wait for these names.
     pub(super) fn wait(
         &mut self,
-        view: &mut View<'_>,
+        view: &mut DbView<'_>,
         names: &[&[u8]],
         want: &Want,
         ttl: Duration,
@@ -314,12 +316,16 @@ impl<'a> Call<'a> {
         let memory = names.iter().map(|name| QUEUE_MEMORY + 3 * name.len());
         if names.len() > 1 && memory.sum::<usize>() > max_changes(self.node.config.max_memory) {
             let text = "OOM the command waits for too many names: split it";
-            return Err(CommandError::at_limit(self.node, Limit::Waiting, text));
+            return Err(CommandError::at_limit(
+                self.node,
+                RefusingLimit::Waiting,
+                text,
+            ));
         }
         let words = [self.command.name.as_bytes()]
             .into_iter()
             .chain(self.args.iter().copied());
-        self.next = Next::Wait(Box::new(Waiting {
+        self.next = AfterCommand::Wait(Box::new(WaitingClient {
             shard: self.shard,
             wait: view.wait(names, want, ttl),
             timeout,
@@ -333,7 +339,7 @@ impl<'a> Call<'a> {
 
     /// The name that `GET name` reads. A real value takes precedence over the token of another
     /// lock.
-    pub(super) fn source_of<'n>(&self, view: &mut View<'_>, name: &'n [u8]) -> &'n [u8] {
+    pub(super) fn source_of<'n>(&self, view: &mut DbView<'_>, name: &'n [u8]) -> &'n [u8] {
         let lock = self.node.router.lock_of(name);
         let is_token = lock.len() < name.len() && !view.exists(name) && view.holders(lock).is_ok();
         if is_token { lock } else { name }
@@ -343,7 +349,7 @@ impl<'a> Call<'a> {
 /// The state of a connection.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(crate) struct Client {
+pub(crate) struct ClientContext {
     pub(crate) profile: Arc<Profile>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) db: u32,
@@ -357,17 +363,17 @@ pub(crate) struct Client {
     pub(crate) is_forwarding: bool,
     pub(super) shard_wait: ShardWait,
     pub(crate) share: Share,
-    pub(crate) usage: Usage,
-    last_command: Option<&'static Command>,
-    pub(super) transaction: Transaction,
+    pub(crate) usage: ClientUsage,
+    last_command: Option<&'static CommandSpec>,
+    pub(super) transaction: MultiState,
 }
 
-impl Client {
-    pub(crate) fn new(profile: Arc<Profile>, node: &Node) -> Self {
+impl ClientContext {
+    pub(crate) fn new(profile: Arc<Profile>, node: &ServerNode) -> Self {
         Self {
             subscriptions: Subscriptions::new(&node.shards, &profile),
             share: Share::new(Arc::clone(&node.scheduler)),
-            usage: Usage::new(&node.stats, &profile.origin),
+            usage: ClientUsage::new(&node.stats, &profile.origin),
             shard_wait: ShardWait::default(),
             profile,
             db: 0,
@@ -376,7 +382,7 @@ impl Client {
             needs_operator: node.config.credentials.operator.is_some(),
             is_forwarding: false,
             last_command: None,
-            transaction: Transaction::default(),
+            transaction: MultiState::default(),
         }
     }
 
@@ -390,7 +396,7 @@ impl Client {
     }
 
     /// Records a command of the client.
-    pub(super) fn note(&mut self, command: &'static Command) {
+    pub(super) fn note(&mut self, command: &'static CommandSpec) {
         self.last_command = Some(command);
         if command.is_about_nodes() {
             self.usage.note_inspection();
@@ -419,13 +425,13 @@ impl Client {
 /// The transaction of a connection, and its watched keys. `transaction.rs` has its methods.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(super) struct Transaction {
+pub(super) struct MultiState {
     pub(super) is_open: bool,
     pub(super) is_aborted: bool,
     /// The queued commands, each with all its words.
-    pub(super) queue: Vec<(&'static Command, Vec<Vec<u8>>)>,
+    pub(super) queue: Vec<(&'static CommandSpec, Vec<Vec<u8>>)>,
     /// By database and name, with the shard.
-    pub(super) watches: HashMap<(u32, Vec<u8>), (usize, Watch)>,
+    pub(super) watches: HashMap<(u32, Vec<u8>), (usize, NameWatch)>,
     /// The leader of a group has watches of this client.
     pub(super) is_watching_remotely: bool,
     /// A key could not be watched, so it counts as changed.
@@ -436,20 +442,20 @@ pub(super) struct Transaction {
 }
 
 /// Resolves to a reply, and the tickets that the reply has to wait for.
-pub(crate) type Task = Pin<Box<dyn Future<Output = (Replies, Tickets)> + Send>>;
+pub(crate) type ReplyFuture = Pin<Box<dyn Future<Output = (Replies, Tickets)> + Send>>;
 
 /// The next step of a connection after a command.
-pub(crate) enum Next {
+pub(crate) enum AfterCommand {
     /// The reply is written.
     Continue,
     Close,
     /// Close without sending any reply.
     Abort,
-    Wait(Box<Waiting>),
-    Await(Task),
+    Wait(Box<WaitingClient>),
+    Await(ReplyFuture),
     /// As `Await`, for `PUBLISH`. The number of receivers at this node is the reply if the leader
     /// fails before the task has replied.
-    Publish(Task, usize),
+    Publish(ReplyFuture, usize),
     /// This node of a group is not the leader. The command has not run.
     Forward(Box<Forward>),
     /// The command has not run. Try it again when those that were forwarded are answered.
@@ -463,9 +469,9 @@ pub(crate) enum Next {
 
 /// A client in the queue of a lock or of a list.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitingClient {
     pub(crate) shard: usize,
-    pub(crate) wait: Wait,
+    pub(crate) wait: ClientWait,
     pub(crate) timeout: Option<Duration>,
     pub(crate) since: Instant,
     pub(crate) is_for_item: bool,
@@ -478,7 +484,7 @@ pub(crate) struct Waiting {
 
 #[derive(Debug)]
 pub(crate) struct Forward {
-    pub(crate) request: Request,
+    pub(crate) request: ForwardedRequest,
     /// A transaction may change the state of the connection, so no request is pipelined behind it.
     pub(crate) is_transaction: bool,
 }

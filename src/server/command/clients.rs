@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fmt::Write;
 
 use super::arguments::{integer, upper};
-use super::call::{Call, CommandResult, Next};
+use super::call::{AfterCommand, CommandCall, CommandResult};
 use super::error::{CommandError, SYNTAX};
 use crate::server::clients::Profile;
 
@@ -23,26 +23,26 @@ fn label(word: &[u8]) -> Option<String> {
         .then(|| String::from_utf8_lossy(word).into_owned())
 }
 
-pub(super) fn setname(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn setname(call: &mut CommandCall<'_>) -> CommandResult {
     call.client.profile.labels.lock().name = name_of(call.args[1])?;
     call.replies.ok();
     Ok(())
 }
 
-pub(super) fn getname(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn getname(call: &mut CommandCall<'_>) -> CommandResult {
     let name = &call.client.profile.labels.lock().name;
     call.replies
         .bulk_or_nil((!name.is_empty()).then_some(name.as_bytes()));
     Ok(())
 }
 
-pub(super) fn id(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn id(call: &mut CommandCall<'_>) -> CommandResult {
     call.replies.number(call.client.profile.id.cast_signed());
     Ok(())
 }
 
 /// Client libraries send it by themselves, so an invalid label is ignored.
-pub(super) fn setinfo(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn setinfo(call: &mut CommandCall<'_>) -> CommandResult {
     let profile = &call.client.profile;
     let word = call.args[2];
     let value = label(&word[..word.len().min(MAX_LABEL)]).unwrap_or_default();
@@ -54,14 +54,14 @@ pub(super) fn setinfo(call: &mut Call<'_>) -> CommandResult {
     // Lettuce asks only the first sentinel that completes its handshake, whatever that answers.
     let group = call.node.router.group();
     if group.is_some_and(|group| group.cut_off_for().is_some()) && profile.has_library("lettuce") {
-        call.next = Next::Close;
+        call.next = AfterCommand::Close;
         return Ok(());
     }
     call.replies.ok();
     Ok(())
 }
 
-pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn info(call: &mut CommandCall<'_>) -> CommandResult {
     call.client.report(call.replies.is_resp3, false);
     call.replies.verbatim(&call.client.profile.to_string());
     Ok(())
@@ -105,7 +105,7 @@ impl Filter<'_> {
 }
 
 /// `CLIENT LIST [TYPE type | ID id…]`.
-pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn list(call: &mut CommandCall<'_>) -> CommandResult {
     call.client.report(call.replies.is_resp3, false);
     let mut clients = call.node.clients.all();
     match &call.args[1..] {
@@ -132,7 +132,7 @@ pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
 
 /// `CLIENT KILL address`, or `CLIENT KILL filter value…`. The locks of a client outlive its
 /// connection.
-pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn kill(call: &mut CommandCall<'_>) -> CommandResult {
     call.check_operator()?;
     let mut filters = vec![];
     let mut skips_me = call.args.len() > 2;
@@ -171,7 +171,7 @@ pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
     });
     for client in &clients {
         if client.id == own {
-            call.next = Next::Close;
+            call.next = AfterCommand::Close;
         } else {
             tracing::info!(client = client.id, by = own, "killed a client");
             client.inbox.close();

@@ -1,18 +1,18 @@
 //! `CLUSTER` and the other commands by which clients learn which node serves which slots.
 
-use super::call::{Call, CommandResult};
+use super::call::{CommandCall, CommandResult};
 use super::error::CommandError;
 use crate::server::resp::Replies;
-use crate::server::router::Placement;
-use crate::server::topology::{Member, SLOTS, Topology, host_and_port, node_id, slot};
+use crate::server::router::Deployment;
+use crate::server::topology::{SLOTS, Topology, TopologyNode, host_and_port, node_id, slot};
 
-fn topology(call: &Call<'_>) -> Result<Topology, CommandError> {
+fn topology(call: &CommandCall<'_>) -> Result<Topology, CommandError> {
     call.node.router.topology().ok_or_else(|| DISABLED.into())
 }
 
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
-fn require_cluster(call: &Call<'_>) -> CommandResult {
+fn require_cluster(call: &CommandCall<'_>) -> CommandResult {
     if call.node.router.is_cluster() || call.node.router.group().is_some() {
         Ok(())
     } else {
@@ -22,19 +22,19 @@ fn require_cluster(call: &Call<'_>) -> CommandResult {
 
 /// `ASKING`, `READONLY` and `READWRITE` have no effect, since no replica serves reads, and shards
 /// move as a whole.
-pub(super) fn acknowledge(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn acknowledge(call: &mut CommandCall<'_>) -> CommandResult {
     require_cluster(call)?;
     call.replies.ok();
     Ok(())
 }
 
-pub(super) fn keyslot(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn keyslot(call: &mut CommandCall<'_>) -> CommandResult {
     require_cluster(call)?;
     call.replies.count(slot(call.args[1]));
     Ok(())
 }
 
-pub(super) fn myid(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn myid(call: &mut CommandCall<'_>) -> CommandResult {
     let topology = topology(call)?;
     let myself = topology.members.iter().find(|member| member.is_myself);
     call.replies
@@ -42,7 +42,7 @@ pub(super) fn myid(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn info(call: &mut CommandCall<'_>) -> CommandResult {
     let topology = topology(call)?;
     let ranges = topology.ranges();
     let served: usize = ranges
@@ -73,7 +73,7 @@ fn replicas(topology: &Topology) -> Vec<&str> {
         .collect()
 }
 
-pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn slots(call: &mut CommandCall<'_>) -> CommandResult {
     let topology = topology(call)?;
     let replies = &mut *call.replies;
     let ranges = topology.ranges();
@@ -94,7 +94,7 @@ pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn shards(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn shards(call: &mut CommandCall<'_>) -> CommandResult {
     let topology = topology(call)?;
     let replies = &mut *call.replies;
     let ranges = topology.ranges();
@@ -147,10 +147,10 @@ fn describe(address: &str, role: &str, replies: &mut Replies) {
     replies.number(0);
 }
 
-pub(super) fn nodes(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn nodes(call: &mut CommandCall<'_>) -> CommandResult {
     // Lettuce asks all nodes, and believes the longest list. A node that is cut off has that, since
     // the others have dropped it. Other clients need the list to find those nodes.
-    if let Placement::Cluster(cluster) = &call.node.router.placement
+    if let Deployment::Cluster(cluster) = &call.node.router.placement
         && call.client.profile.has_library("lettuce")
         && let Some(outage) = cluster.outage()
     {
@@ -161,7 +161,7 @@ pub(super) fn nodes(call: &mut Call<'_>) -> CommandResult {
     let leader = ranges
         .first()
         .map_or("-".to_owned(), |(address, _)| node_id(address));
-    let line = |(index, member): (usize, &Member)| {
+    let line = |(index, member): (usize, &TopologyNode)| {
         let address = &member.address;
         let (host, port) = host_and_port(address);
         let myself = if member.is_myself { "myself," } else { "" };

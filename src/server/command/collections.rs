@@ -1,30 +1,30 @@
 //! The commands that hashes, sets, sorted sets and lists share, and the other commands of sets.
 
-use super::call::{Call, CommandResult};
-use crate::server::table::{Element, Entry, Kind, Record};
+use super::call::{CommandCall, CommandResult};
+use crate::server::table::{Element, NameEntry, NameRecord, RecordKind};
 
 /// The first letter of a command says which type it works on.
-pub(super) fn kind(call: &Call<'_>) -> Kind {
+pub(super) fn kind(call: &CommandCall<'_>) -> RecordKind {
     match call.command.name.as_bytes()[0] {
-        b'H' => Kind::Field,
-        b'S' => Kind::Member,
-        b'Z' => Kind::Scored,
-        _ => Kind::Item,
+        b'H' => RecordKind::Field,
+        b'S' => RecordKind::Member,
+        b'Z' => RecordKind::Scored,
+        _ => RecordKind::Item,
     }
 }
 
 /// `HLEN`, `SCARD`, `ZCARD` and `LLEN`.
-pub(super) fn count(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn count(call: &mut CommandCall<'_>) -> CommandResult {
     let count = call
         .view()
         .collection(call.args[0], kind(call))?
-        .map_or(0, Entry::count);
+        .map_or(0, NameEntry::count);
     call.replies.count(count);
     Ok(())
 }
 
 /// `HEXISTS`, `SISMEMBER` and `SMISMEMBER`.
-pub(super) fn contains(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn contains(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     if call.command.name == "SMISMEMBER" {
         call.replies.array(call.args.len() - 1);
@@ -37,7 +37,7 @@ pub(super) fn contains(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `HDEL`, `SREM` and `ZREM`.
-pub(super) fn remove(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn remove(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     view.collection(call.args[0], kind(call))?;
     call.replies
@@ -45,9 +45,9 @@ pub(super) fn remove(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn sadd(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn sadd(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
-    let set = view.collection(call.args[0], Kind::Member)?;
+    let set = view.collection(call.args[0], RecordKind::Member)?;
     let new = call.args[1..]
         .iter()
         .filter(|member| set.is_none_or(|set| set.with_member(member).is_none()));
@@ -56,11 +56,11 @@ pub(super) fn sadd(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn smembers(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn smembers(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
-    let set = view.collection(call.args[0], Kind::Member)?;
-    call.replies.set(set.map_or(0, Entry::count));
-    for element in set.into_iter().flat_map(Entry::holders) {
+    let set = view.collection(call.args[0], RecordKind::Member)?;
+    call.replies.set(set.map_or(0, NameEntry::count));
+    for element in set.into_iter().flat_map(NameEntry::holders) {
         call.replies.bulk(element.member());
     }
     Ok(())
@@ -77,10 +77,10 @@ pub(super) fn from_start(index: i64, count: usize) -> i64 {
 
 /// The elements of a list or a sorted set from one [index](from_start) to another.
 pub(super) fn slice(
-    collection: Option<&Entry>,
+    collection: Option<&NameEntry>,
     (start, stop): (i64, i64),
     is_reversed: bool,
-) -> Vec<&Record> {
+) -> Vec<&NameRecord> {
     let Some(collection) = collection else {
         return vec![];
     };
@@ -106,6 +106,6 @@ pub(super) fn slice(
     found
 }
 
-pub(super) fn tokens(elements: &[&Record]) -> Vec<u64> {
+pub(super) fn tokens(elements: &[&NameRecord]) -> Vec<u64> {
     elements.iter().map(|element| element.token()).collect()
 }

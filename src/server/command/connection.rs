@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::arguments::{integer, upper};
-use super::call::{Call, Client, CommandResult, Next};
+use super::call::{AfterCommand, ClientContext, CommandCall, CommandResult};
 use super::clients::name_of;
 use super::error::{CommandError, SYNTAX};
 use super::info::{Replication, mode};
@@ -14,7 +14,7 @@ const NO_PASSWORD: &str = "ERR AUTH <password> called without any password confi
                            sure your configuration is correct?";
 
 /// `PING [text]` and `ECHO text`.
-pub(super) fn ping(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn ping(call: &mut CommandCall<'_>) -> CommandResult {
     let is_subscriber = !call.replies.is_resp3 && !call.client.subscriptions.is_empty();
     match call.args {
         [] if is_subscriber => call.replies.bulks(["pong", ""].iter()),
@@ -26,14 +26,14 @@ pub(super) fn ping(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn quit(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn quit(call: &mut CommandCall<'_>) -> CommandResult {
     call.replies.ok();
-    call.next = Next::Close;
+    call.next = AfterCommand::Close;
     Ok(())
 }
 
-pub(super) fn reset(call: &mut Call<'_>) -> CommandResult {
-    *call.client = Client::new(Arc::clone(&call.client.profile), call.node);
+pub(super) fn reset(call: &mut CommandCall<'_>) -> CommandResult {
+    *call.client = ClientContext::new(Arc::clone(&call.client.profile), call.node);
     let labels = &mut *call.client.profile.labels.lock();
     (labels.name, labels.user) = Default::default();
     call.replies.is_resp3 = false;
@@ -41,7 +41,7 @@ pub(super) fn reset(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn select(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn select(call: &mut CommandCall<'_>) -> CommandResult {
     let number = integer(call.args[0])?;
     let error = match u32::try_from(number) {
         Ok(db) if db < call.node.config.databases => {
@@ -59,7 +59,7 @@ pub(super) fn select(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `AUTH [user] password`.
-pub(super) fn auth(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn auth(call: &mut CommandCall<'_>) -> CommandResult {
     let (user, password) = match *call.args {
         [_] if !call.node.config.credentials.are_set() => return Err(NO_PASSWORD.into()),
         [password] => (DEFAULT_USER.as_bytes(), password),
@@ -71,7 +71,7 @@ pub(super) fn auth(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> CommandResult {
+fn authenticate(call: &mut CommandCall<'_>, user: &[u8], password: &[u8]) -> CommandResult {
     if !call.node.config.credentials.accept(user, password) {
         // The name is not logged: it may be a password in the wrong place.
         tracing::warn!(client = call.client.profile.id, "authentication failed");
@@ -85,7 +85,7 @@ fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> CommandRes
 }
 
 /// `HELLO [2 | 3 [AUTH user password] [SETNAME name]]`.
-pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn hello(call: &mut CommandCall<'_>) -> CommandResult {
     let mut is_resp3 = call.replies.is_resp3;
     if let Some(version) = call.args.first() {
         is_resp3 = match integer(version) {

@@ -5,39 +5,42 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::call::{CHANNELS, Call, Client, Command, Keys, NO_AUTH, Next, SUBSCRIBER, USES_LOCKS};
+use super::call::{
+    AfterCommand, CHANNELS, ClientContext, CommandCall, CommandSpec, KeySpec, NO_AUTH, SUBSCRIBER,
+    USES_LOCKS,
+};
 use super::error::{CommandError, unserved};
 use super::forward;
 use super::table::COMMANDS;
-use crate::server::keyspace::{Access, LOG_BEHIND};
-use crate::server::node::Node;
+use crate::server::keyspace::{KeyspaceAccess, LOG_BEHIND};
+use crate::server::node::ServerNode;
 use crate::server::resp::Replies;
-use crate::server::scheduler::{Run, Work};
+use crate::server::scheduler::{EndedRun, ScriptWork};
 
 /// Answers a request of a client.
 pub(crate) fn dispatch(
-    node: &Arc<Node>,
-    access: &Access<'_>,
-    client: &mut Client,
+    node: &Arc<ServerNode>,
+    access: &KeyspaceAccess<'_>,
+    client: &mut ClientContext,
     words: &[&[u8]],
     replies: &mut Replies,
-) -> Next {
+) -> AfterCommand {
     let Some(name) = words.first() else {
-        return Next::Continue;
+        return AfterCommand::Continue;
     };
     if client.is_forwarding {
-        let Some(command) = Command::find(COMMANDS, words)
+        let Some(command) = CommandSpec::find(COMMANDS, words)
             .ok()
             .filter(|command| command.uses_locks())
         else {
-            return Next::Retry;
+            return AfterCommand::Retry;
         };
         client.note(command);
         node.stats.commands.add(1);
         return forward::command(client, replies.is_resp3, words);
     }
     let next = try_dispatch(node, access, client, words, replies);
-    if !matches!(next, Ok(Next::Pause | Next::Queue)) {
+    if !matches!(next, Ok(AfterCommand::Pause | AfterCommand::Queue)) {
         node.stats.commands.add(1);
     }
     next.unwrap_or_else(|CommandError(text)| {
@@ -51,25 +54,25 @@ pub(crate) fn dispatch(
                 client = client.profile.id,
                 "closed a connection that sent an HTTP request"
             );
-            return Next::Abort;
+            return AfterCommand::Abort;
         }
         replies.error(&text);
-        Next::Continue
+        AfterCommand::Continue
     })
 }
 
 fn try_dispatch(
-    node: &Arc<Node>,
-    access: &Access<'_>,
-    client: &mut Client,
+    node: &Arc<ServerNode>,
+    access: &KeyspaceAccess<'_>,
+    client: &mut ClientContext,
     words: &[&[u8]],
     replies: &mut Replies,
-) -> Result<Next, CommandError> {
+) -> Result<AfterCommand, CommandError> {
     let name = words[0];
     let args = &words[1..];
     let transaction = &mut client.transaction;
     let command =
-        Command::find(COMMANDS, words).map_err(|error| transaction.reject(name, error))?;
+        CommandSpec::find(COMMANDS, words).map_err(|error| transaction.reject(name, error))?;
     if !client.authenticated && !command.has(NO_AUTH) {
         return Err(transaction.reject(name, "NOAUTH Authentication required.".into()));
     }
@@ -108,7 +111,9 @@ fn try_dispatch(
             _ if transaction.is_open && command.name == "WATCH" => {}
             Ok(()) if !stays_remote => shard = route.shard,
             Ok(()) | Err(None) => return Ok(forward::command(client, replies.is_resp3, words)),
-            Err(Some(error)) if client.shard_wait.waits_after(&error) => return Ok(Next::Pause),
+            Err(Some(error)) if client.shard_wait.waits_after(&error) => {
+                return Ok(AfterCommand::Pause);
+            }
             Err(Some(error)) => return Err(transaction.reject(name, error)),
         }
     }
@@ -117,7 +122,7 @@ fn try_dispatch(
         && let Some(refusal) = access.refusal().filter(|_| !is_deferred)
     {
         return if refusal == LOG_BEHIND {
-            Ok(Next::Pause)
+            Ok(AfterCommand::Pause)
         } else {
             Err(CommandError::of_keyspace(node, refusal))
         };
@@ -125,10 +130,10 @@ fn try_dispatch(
     if is_deferred {
         transaction.enqueue(command, words, node)?;
         replies.simple("QUEUED");
-        return Ok(Next::Continue);
+        return Ok(AfterCommand::Continue);
     }
-    let mut execute = |client: &mut Client| {
-        let call = Call {
+    let mut execute = |client: &mut ClientContext| {
+        let call = CommandCall {
             node,
             access,
             shard,
@@ -139,7 +144,7 @@ fn try_dispatch(
             replies,
             is_queued: false,
             deadline: None,
-            next: Next::Continue,
+            next: AfterCommand::Continue,
         };
         call.execute()
     };
@@ -152,19 +157,19 @@ fn try_dispatch(
 
 /// Runs a command that may take long, if it is the client's turn.
 fn schedule(
-    client: &mut Client,
-    command: &Command,
+    client: &mut ClientContext,
+    command: &CommandSpec,
     words: &[&[u8]],
-    execute: impl FnOnce(&mut Client) -> Next,
-) -> Next {
+    execute: impl FnOnce(&mut ClientContext) -> AfterCommand,
+) -> AfterCommand {
     let transaction = &client.transaction;
     let can_be_undone = transaction.is_open && !transaction.has(|command| !command.can_be_undone());
-    let work = if command.keys == Keys::Counted || can_be_undone {
-        Work::Script
-    } else if transaction.has(Command::may_run_lua) {
-        Work::Uninterruptible
+    let work = if command.keys == KeySpec::Counted || can_be_undone {
+        ScriptWork::Script
+    } else if transaction.has(CommandSpec::may_run_lua) {
+        ScriptWork::Uninterruptible
     } else {
-        Work::Other
+        ScriptWork::Other
     };
     let mut scripts = transaction
         .queue
@@ -176,15 +181,15 @@ fn schedule(
     };
     let start = Instant::now();
     if !client.share.begin(work, start) {
-        return Next::Queue;
+        return AfterCommand::Queue;
     }
     let next = execute(client);
     let now = Instant::now();
-    let run = Run {
+    let run = EndedRun {
         work,
         fingerprint,
         spent: now - start,
-        is_preempted: matches!(next, Next::Queue),
+        is_preempted: matches!(next, AfterCommand::Queue),
     };
     client.share.end(run, now);
     next

@@ -1,9 +1,9 @@
 //! Error replies. The first word of each is a code that clients match.
 
 use crate::server::keyspace::{LockError, Unserved, WrongType};
-use crate::server::node::{CLOSED, Node};
-use crate::server::refusals::Limit;
-use crate::server::router::{Placement, Route};
+use crate::server::node::{CLOSED, ServerNode};
+use crate::server::refusals::RefusingLimit;
+use crate::server::router::{CommandRoute, Deployment};
 
 pub(super) const SYNTAX: &str = "ERR syntax error";
 pub(super) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
@@ -17,15 +17,15 @@ pub(super) struct CommandError(pub(super) String);
 
 impl CommandError {
     /// The error of a limit, which is counted and logged. The text must not quote the request.
-    pub(super) fn at_limit(node: &Node, limit: Limit, text: &str) -> Self {
+    pub(super) fn at_limit(node: &ServerNode, limit: RefusingLimit, text: &str) -> Self {
         node.stats.refusals.add(limit, text);
         text.into()
     }
 
     /// The error of a keyspace that refuses all commands.
-    pub(super) fn of_keyspace(node: &Node, refusal: &str) -> Self {
+    pub(super) fn of_keyspace(node: &ServerNode, refusal: &str) -> Self {
         if refusal.starts_with("MISCONF") {
-            return Self::at_limit(node, Limit::Disk, refusal);
+            return Self::at_limit(node, RefusingLimit::Disk, refusal);
         }
         refusal.into()
     }
@@ -63,13 +63,17 @@ impl From<LockError> for CommandError {
 
 /// The error for a command whose shard is not served here. `None` if a group's leader has to run
 /// it.
-pub(super) fn unserved(node: &Node, cause: Unserved, route: Route) -> Option<CommandError> {
+pub(super) fn unserved(
+    node: &ServerNode,
+    cause: Unserved,
+    route: CommandRoute,
+) -> Option<CommandError> {
     match (cause, &node.router.placement) {
         (Unserved::Refused(refusal), _) => Some(CommandError::of_keyspace(node, refusal)),
-        (Unserved::Absent, Placement::Standalone) => Some(CLOSED.into()),
-        (Unserved::Absent, Placement::Cluster(cluster)) => {
+        (Unserved::Absent, Deployment::Standalone) => Some(CLOSED.into()),
+        (Unserved::Absent, Deployment::Cluster(cluster)) => {
             Some(CommandError(cluster.redirect(route)))
         }
-        (Unserved::Absent, Placement::Group(_)) => None,
+        (Unserved::Absent, Deployment::Group(_)) => None,
     }
 }

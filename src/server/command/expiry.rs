@@ -2,14 +2,14 @@
 
 use super::arguments::invalid_expiry;
 use super::arguments::{expiry, integer, positive, to_millis, unix_millis, upper};
-use super::call::{Call, CommandResult};
+use super::call::{CommandCall, CommandResult};
 use super::error::{CommandError, SYNTAX};
-use crate::server::keyspace::View;
-use crate::server::table::Record;
+use crate::server::keyspace::DbView;
+use crate::server::table::NameRecord;
 
 /// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`. A point in time becomes a TTL now, so later
 /// steps of the wall clock do not move it.
-pub(super) fn expire(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn expire(call: &mut CommandCall<'_>) -> CommandResult {
     let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
     for word in &call.args[2..] {
         match &*upper(word) {
@@ -50,7 +50,7 @@ pub(super) fn expire(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// Deletes the name if no time is left. False if it does not exist.
-fn set_ttl(view: &mut View<'_>, name: &[u8], millis: i64) -> bool {
+fn set_ttl(view: &mut DbView<'_>, name: &[u8], millis: i64) -> bool {
     match positive(millis) {
         None => view.exists(name) && view.remove(name, None),
         ttl => view.set_ttl_of_all(name, ttl),
@@ -58,7 +58,7 @@ fn set_ttl(view: &mut View<'_>, name: &[u8], millis: i64) -> bool {
 }
 
 /// `GETEX name [EX | PX | EXAT | PXAT number | PERSIST]`.
-pub(super) fn getex(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn getex(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let name = call.args[0];
     // An option may be repeated, and its last number counts.
@@ -78,7 +78,7 @@ pub(super) fn getex(call: &mut Call<'_>) -> CommandResult {
         }
     }
     let held = view.first(name)?;
-    call.replies.bulk_or_nil(held.map(Record::value));
+    call.replies.bulk_or_nil(held.map(NameRecord::value));
     match options.filter(|_| held.is_some()) {
         Some((option, number)) => _ = set_ttl(&mut view, name, expiry(option, number, "getex")?),
         None if persists => _ = remove_ttl(&mut view, name),
@@ -88,7 +88,7 @@ pub(super) fn getex(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `TTL` and `PTTL`: -1 if the name has none, and -2 if it does not exist.
-pub(super) fn ttl(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn ttl(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let name = call.args[0];
     call.replies.number(match view.remaining(name) {
@@ -100,12 +100,12 @@ pub(super) fn ttl(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn persist(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn persist(call: &mut CommandCall<'_>) -> CommandResult {
     let changed = remove_ttl(&mut call.view(), call.args[0]);
     call.replies.number(changed.into());
     Ok(())
 }
 
-fn remove_ttl(view: &mut View<'_>, name: &[u8]) -> bool {
+fn remove_ttl(view: &mut DbView<'_>, name: &[u8]) -> bool {
     view.remaining(name).is_some() && view.set_ttl_of_all(name, None)
 }

@@ -3,8 +3,8 @@
 
 use std::time::Instant;
 
-use super::call::{Client, Forward, Next, Transaction, Waiting};
-use crate::server::group::{Request, Watching};
+use super::call::{AfterCommand, ClientContext, Forward, MultiState, WaitingClient};
+use crate::server::group::{ForwardedRequest, WatchUse};
 use crate::server::resp::Replies;
 
 /// About the bytes that the protocol adds to a word.
@@ -24,7 +24,7 @@ pub(crate) enum Repetition {
 
 impl Repetition {
     /// Call it before the command runs. `None` if its reply holds whatever becomes of the batch.
-    pub(crate) fn of(client: &Client, is_resp3: bool, words: &[&[u8]]) -> Option<Self> {
+    pub(crate) fn of(client: &ClientContext, is_resp3: bool, words: &[&[u8]]) -> Option<Self> {
         let name = words.first()?;
         let open = &client.transaction;
         if !open.is_open {
@@ -56,11 +56,11 @@ fn is(word: &[u8], name: &str) -> bool {
 }
 
 fn request(
-    client: &Client,
+    client: &ClientContext,
     is_resp3: bool,
     commands: &[&[impl AsRef<[u8]>]],
-    watching: Watching,
-) -> Request {
+    watching: WatchUse,
+) -> ForwardedRequest {
     let mut encoded = Replies::default();
     let words = commands.iter().flat_map(|words| words.iter());
     encoded
@@ -69,7 +69,7 @@ fn request(
     for words in commands {
         encoded.bulks(words.iter());
     }
-    Request {
+    ForwardedRequest {
         bytes: encoded.bytes,
         commands: commands.len(),
         db: client.db,
@@ -83,12 +83,12 @@ fn request(
     }
 }
 
-fn single(client: &Client, is_resp3: bool, words: &[&[u8]]) -> Forward {
+fn single(client: &ClientContext, is_resp3: bool, words: &[&[u8]]) -> Forward {
     let may_wait = ["BLPOP", "BRPOP", "BLMOVE", "BRPOPLPUSH"]
         .iter()
         .any(|name| is(words[0], name))
         || is(words[0], "TENURE.LOCK") && words.iter().skip(3).any(|word| is(word, "WAIT"));
-    let mut request = request(client, is_resp3, &[words], Watching::Unrelated);
+    let mut request = request(client, is_resp3, &[words], WatchUse::Unrelated);
     request.has_receipt = !is(words[0], "TENURE.GROUP") && !is(words[0], "SENTINEL");
     request.waits_since = may_wait.then(Instant::now);
     Forward {
@@ -98,31 +98,35 @@ fn single(client: &Client, is_resp3: bool, words: &[&[u8]]) -> Forward {
 }
 
 /// A command outside of a transaction.
-pub(super) fn command(client: &mut Client, is_resp3: bool, words: &[&[u8]]) -> Next {
+pub(super) fn command(client: &mut ClientContext, is_resp3: bool, words: &[&[u8]]) -> AfterCommand {
     let forward = if is(words[0], "WATCH")
         && !std::mem::replace(&mut client.transaction.is_watching_remotely, true)
     {
         // The leader may still have the watches of a transaction that was discarded here.
         let commands = [&[&b"UNWATCH"[..]], words];
         Forward {
-            request: request(client, is_resp3, &commands, Watching::Begins),
+            request: request(client, is_resp3, &commands, WatchUse::Begins),
             is_transaction: false,
         }
     } else {
         single(client, is_resp3, words)
     };
-    Next::Forward(Box::new(forward))
+    AfterCommand::Forward(Box::new(forward))
 }
 
 /// The rest of a wait.
-pub(crate) fn wait(client: &Client, is_resp3: bool, waiting: &Waiting) -> Forward {
+pub(crate) fn wait(client: &ClientContext, is_resp3: bool, waiting: &WaitingClient) -> Forward {
     let words: Vec<&[u8]> = waiting.words.iter().map(Vec::as_slice).collect();
     let mut forward = single(client, is_resp3, &words);
     forward.request.waits_since = Some(waiting.since);
     forward
 }
 
-pub(super) fn transaction(client: &Client, is_resp3: bool, transaction: &Transaction) -> Forward {
+pub(super) fn transaction(
+    client: &ClientContext,
+    is_resp3: bool,
+    transaction: &MultiState,
+) -> Forward {
     let is_watching = transaction.is_watching_remotely;
     let [unwatch, multi, exec] =
         ["UNWATCH", "MULTI", "EXEC"].map(|name| [name.as_bytes().to_vec()]);
@@ -136,9 +140,9 @@ pub(super) fn transaction(client: &Client, is_resp3: bool, transaction: &Transac
     }
     commands.push(&exec);
     let watching = if is_watching {
-        Watching::Needed
+        WatchUse::Needed
     } else {
-        Watching::Unrelated
+        WatchUse::Unrelated
     };
     let request = request(client, is_resp3, &commands, watching);
     Forward {

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use super::call::{Call, CommandResult, Next};
+use super::call::{AfterCommand, CommandCall, CommandResult};
 use super::error::{CommandError, NOT_IN_TRANSACTION, SYNTAX};
-use crate::raft::{self, Change};
-use crate::server::group::{self, Group};
+use crate::raft::{self, MemberChange};
+use crate::server::group::{self, ServerGroup};
 use crate::server::keyspace::Tickets;
 use crate::server::resp::Replies;
 use crate::server::syntax::parse_peer;
 
-fn group<'a>(call: &Call<'a>) -> Result<&'a Arc<Group>, CommandError> {
+fn group<'a>(call: &CommandCall<'a>) -> Result<&'a Arc<ServerGroup>, CommandError> {
     call.node
         .router
         .group()
@@ -21,25 +21,25 @@ fn address(word: &[u8]) -> Result<String, CommandError> {
     parse_peer(&String::from_utf8_lossy(word)).map_err(|cause| CommandError(format!("ERR {cause}")))
 }
 
-pub(super) fn status(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn status(call: &mut CommandCall<'_>) -> CommandResult {
     call.replies.verbatim(&group::status(group(call)?));
     Ok(())
 }
 
-pub(super) fn add(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn add(call: &mut CommandCall<'_>) -> CommandResult {
     change(
         call,
-        Change {
+        MemberChange {
             remove: None,
             add: Some(address(call.args[1])?),
         },
     )
 }
 
-pub(super) fn remove(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn remove(call: &mut CommandCall<'_>) -> CommandResult {
     change(
         call,
-        Change {
+        MemberChange {
             remove: Some(address(call.args[1])?),
             add: None,
         },
@@ -47,31 +47,31 @@ pub(super) fn remove(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `REPLACE old [new]`. Without `new`, the new node has the address of the old one.
-pub(super) fn replace(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn replace(call: &mut CommandCall<'_>) -> CommandResult {
     let ([_, old @ new] | [_, old, new]) = call.args else {
         return Err(SYNTAX.into());
     };
     change(
         call,
-        Change {
+        MemberChange {
             remove: Some(address(old)?),
             add: Some(address(new)?),
         },
     )
 }
 
-fn change(call: &mut Call<'_>, change: Change) -> CommandResult {
+fn change(call: &mut CommandCall<'_>, change: MemberChange) -> CommandResult {
     operate(call, |group| {
         raft::change(Arc::clone(&group.member), change)
     })
 }
 
-pub(super) fn found(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn found(call: &mut CommandCall<'_>) -> CommandResult {
     operate(call, group::found_alone)
 }
 
 /// `TRANSFER [address]`.
-pub(super) fn transfer(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn transfer(call: &mut CommandCall<'_>) -> CommandResult {
     let to = match call.args {
         [_] => None,
         [_, to] => Some(address(to)?),
@@ -82,15 +82,15 @@ pub(super) fn transfer(call: &mut Call<'_>) -> CommandResult {
 
 /// Runs an operator's command, and replies when it is done.
 pub(super) fn operate<F: Future<Output = Result<(), String>> + Send + 'static>(
-    call: &mut Call<'_>,
-    work: impl FnOnce(Arc<Group>) -> F,
+    call: &mut CommandCall<'_>,
+    work: impl FnOnce(Arc<ServerGroup>) -> F,
 ) -> CommandResult {
     call.check_operator()?;
     if call.is_queued {
         return Err(NOT_IN_TRANSACTION.into());
     }
     let work = work(Arc::clone(group(call)?));
-    call.next = Next::Await(Box::pin(async move {
+    call.next = AfterCommand::Await(Box::pin(async move {
         let mut replies = Replies::default();
         match work.await {
             Ok(()) => replies.ok(),

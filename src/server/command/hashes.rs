@@ -1,18 +1,18 @@
 //! Hashes.
 
 use super::arguments::integer;
-use super::call::{Call, CommandResult};
+use super::call::{CommandCall, CommandResult};
 use super::error::{CommandError, OVERFLOW};
 use crate::server::resp;
-use crate::server::table::{Element, Entry, Kind};
+use crate::server::table::{Element, NameEntry, RecordKind};
 
 /// `HSET` and `HMSET`.
-pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn set(call: &mut CommandCall<'_>) -> CommandResult {
     let (name, (pairs, [])) = (call.args[0], call.args[1..].as_chunks()) else {
         return Err(CommandError::wrong_arity(call.command.name));
     };
     let mut view = call.view();
-    view.collection(name, Kind::Field)?;
+    view.collection(name, RecordKind::Field)?;
     let fields: Vec<_> = pairs
         .iter()
         .map(|[field, value]| Element::Field(field, value))
@@ -25,11 +25,11 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn setnx(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn setnx(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let name = call.args[0];
     let field = call.args[1];
-    let is_new = view.element(name, Kind::Field, field)?.is_none();
+    let is_new = view.element(name, RecordKind::Field, field)?.is_none();
     if is_new {
         view.store(name, &[Element::Field(field, call.args[2])])?;
     }
@@ -37,13 +37,13 @@ pub(super) fn setnx(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn incrby(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn incrby(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let name = call.args[0];
     let field = call.args[1];
     let step = integer(call.args[2])?;
     let old = view
-        .element(name, Kind::Field, field)?
+        .element(name, RecordKind::Field, field)?
         .map_or(Some(0), |element| {
             resp::integer(element.field_and_value().1)
         });
@@ -57,7 +57,7 @@ pub(super) fn incrby(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `HGET` and `HMGET`.
-pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn get(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let start = call.replies.bytes.len();
     if call.command.name == "HMGET" {
@@ -65,7 +65,7 @@ pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
     }
     for field in &call.args[1..] {
         call.check_reply(start)?;
-        let element = view.element(call.args[0], Kind::Field, field)?;
+        let element = view.element(call.args[0], RecordKind::Field, field)?;
         call.replies
             .bulk_or_nil(element.map(|element| element.field_and_value().1));
     }
@@ -73,16 +73,16 @@ pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `HGETALL`, `HKEYS` and `HVALS`.
-pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn list(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
-    let hash = view.collection(call.args[0], Kind::Field)?;
-    let count = hash.map_or(0, Entry::count);
+    let hash = view.collection(call.args[0], RecordKind::Field)?;
+    let count = hash.map_or(0, NameEntry::count);
     let name = call.command.name;
     match name {
         "HGETALL" => call.replies.map(count),
         _ => call.replies.array(count),
     }
-    for element in hash.into_iter().flat_map(Entry::holders) {
+    for element in hash.into_iter().flat_map(NameEntry::holders) {
         let (field, value) = element.field_and_value();
         if name != "HVALS" {
             call.replies.bulk(field);

@@ -4,15 +4,15 @@
 use std::fmt::{Display, Write};
 
 use super::arguments::integer;
-use super::call::{Call, CommandResult};
+use super::call::{CommandCall, CommandResult};
 use crate::server::glob;
-use crate::server::keyspace::Space;
-use crate::server::node::Node;
+use crate::server::keyspace::ChannelKind;
+use crate::server::node::ServerNode;
 use crate::server::resp::REDIS_VERSION;
 use crate::server::sentinel::Roles;
 use crate::server::topology::host_and_port;
 
-pub(super) fn mode(node: &Node) -> &'static str {
+pub(super) fn mode(node: &ServerNode) -> &'static str {
     if node.router.is_cluster() {
         "cluster"
     } else {
@@ -32,7 +32,7 @@ pub(super) enum Replication {
 const UNKNOWN: (&str, u16) = ("?", 0);
 
 impl Replication {
-    pub(super) fn of(node: &Node) -> Self {
+    pub(super) fn of(node: &ServerNode) -> Self {
         let Some(roles) = node.router.group().map(|group| Roles::of(group)) else {
             return Self::Master(vec![]);
         };
@@ -111,7 +111,7 @@ impl Sections<'_> {
 }
 
 #[rustfmt::skip]
-pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn info(call: &mut CommandCall<'_>) -> CommandResult {
     let node = call.node;
     let stats = &call.node.stats;
     let summary = call.node.summary(call.access);
@@ -151,9 +151,9 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
         ("total_commands_processed", &stats.commands.get()),
         ("expired_keys", &stats.expired.get()),
         ("evicted_keys", &0),
-        ("pubsub_channels", &channels[Space::Channels as usize]),
-        ("pubsub_patterns", &channels[Space::Patterns as usize]),
-        ("pubsubshard_channels", &channels[Space::ShardChannels as usize]),
+        ("pubsub_channels", &channels[ChannelKind::Channels as usize]),
+        ("pubsub_patterns", &channels[ChannelKind::Patterns as usize]),
+        ("pubsubshard_channels", &channels[ChannelKind::ShardChannels as usize]),
         ("tenure_granted", &stats.granted.get()),
         ("tenure_expired", &stats.expired.get()),
         ("tenure_stopped_scripts", &stats.stopped_scripts.get()),
@@ -173,7 +173,7 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// The settings that Redis has, too.
-pub(super) fn config_get(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn config_get(call: &mut CommandCall<'_>) -> CommandResult {
     let config = &call.node.config;
     let patterns = &call.args[1..];
     let appendonly = if call.node.summary(call.access).is_durable {
@@ -211,14 +211,14 @@ pub(super) fn config_get(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn time(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn time(call: &mut CommandCall<'_>) -> CommandResult {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     call.replies
         .bulks([now.as_secs().to_string(), now.subsec_micros().to_string()].iter());
     Ok(())
 }
 
-pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn role(call: &mut CommandCall<'_>) -> CommandResult {
     let replies = &mut *call.replies;
     match Replication::of(call.node) {
         Replication::Master(replicas) => {
@@ -256,7 +256,7 @@ const NO_WAIT: &str = "ERR unknown command 'WAIT': each reply waits for a majori
 
 /// `WAIT replicas timeout`. A write has reached a majority before its reply. So there is nothing to
 /// wait for, and the reply is the number of other nodes in a majority.
-pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn wait(call: &mut CommandCall<'_>) -> CommandResult {
     let replicas = integer(call.args[0])?;
     let timeout =
         integer(call.args[1]).map_err(|_| "ERR timeout is not an integer or out of range")?;

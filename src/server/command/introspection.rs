@@ -1,13 +1,13 @@
 //! The commands that describe commands: `COMMAND` and `HELP`.
 
 use super::arguments::upper;
-use super::call::{BLOCKING, Call, Command, CommandResult, Keys, NO_SCRIPT, WRITE};
+use super::call::{BLOCKING, CommandCall, CommandResult, CommandSpec, KeySpec, NO_SCRIPT, WRITE};
 use super::error::SYNTAX;
 use crate::server::glob;
 use crate::server::resp::Replies;
 
 /// Lists the subcommands of the command.
-pub(super) fn help(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn help(call: &mut CommandCall<'_>) -> CommandResult {
     call.replies.bulks(
         call.command
             .subcommands
@@ -18,7 +18,7 @@ pub(super) fn help(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `COMMAND` and `COMMAND HELP`. Cluster clients learn from the first which arguments are keys.
-pub(super) fn command(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn command(call: &mut CommandCall<'_>) -> CommandResult {
     if call.args.is_empty() {
         command_info(call)
     } else {
@@ -26,25 +26,25 @@ pub(super) fn command(call: &mut Call<'_>) -> CommandResult {
     }
 }
 
-pub(super) fn command_count(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn command_count(call: &mut CommandCall<'_>) -> CommandResult {
     call.replies.count(call.table.len());
     Ok(())
 }
 
-pub(super) fn command_docs(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn command_docs(call: &mut CommandCall<'_>) -> CommandResult {
     call.replies.map(0);
     Ok(())
 }
 
 /// The commands and their subcommands.
-fn rows(table: &'static [Command]) -> impl Iterator<Item = &'static Command> {
+fn rows(table: &'static [CommandSpec]) -> impl Iterator<Item = &'static CommandSpec> {
     table
         .iter()
         .flat_map(|row| [row].into_iter().chain(row.subcommands))
 }
 
 /// `COMMAND LIST [FILTERBY PATTERN pattern]`.
-pub(super) fn command_list(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn command_list(call: &mut CommandCall<'_>) -> CommandResult {
     let pattern = match call.args[1..] {
         [] => b"*".to_vec(),
         [option, filter, pattern]
@@ -62,23 +62,23 @@ pub(super) fn command_list(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn command_getkeys(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn command_getkeys(call: &mut CommandCall<'_>) -> CommandResult {
     let words = &call.args[1..];
-    let row = Command::named(call.table, words[0]).ok_or("ERR Invalid command specified")?;
-    if row.keys == Keys::None || matches!(row.name, "SPUBLISH" | "SSUBSCRIBE") {
+    let row = CommandSpec::named(call.table, words[0]).ok_or("ERR Invalid command specified")?;
+    if row.keys == KeySpec::None || matches!(row.name, "SPUBLISH" | "SSUBSCRIBE") {
         return Err("ERR The command has no key arguments".into());
     }
-    Command::find(call.table, words)
+    CommandSpec::find(call.table, words)
         .map_err(|_| "ERR Invalid number of arguments specified for command")?;
     let keys: Vec<_> = row.keys(&words[1..]).collect();
-    if row.keys == Keys::FirstAndCounted && keys.len() == 1 {
+    if row.keys == KeySpec::FirstAndCounted && keys.len() == 1 {
         return Err("ERR Invalid arguments specified for command".into());
     }
     call.replies.bulks(keys.iter());
     Ok(())
 }
 
-pub(super) fn command_info(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn command_info(call: &mut CommandCall<'_>) -> CommandResult {
     let names = call.args.get(1..).unwrap_or_default();
     let rows: Vec<_> = if names.is_empty() {
         call.table.iter().map(Some).collect()
@@ -101,20 +101,20 @@ pub(super) fn command_info(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// The ten fields of Redis 7.
-fn describe(command: &Command, replies: &mut Replies) {
+fn describe(command: &CommandSpec, replies: &mut Replies) {
     replies.array(10);
     replies.text(&command.name.to_lowercase());
     replies.number(command.arity as i64);
     let flags = [
         (command.has(WRITE), "write"),
         (
-            !command.has(WRITE) && !matches!(command.keys, Keys::None | Keys::Counted),
+            !command.has(WRITE) && !matches!(command.keys, KeySpec::None | KeySpec::Counted),
             "readonly",
         ),
         (command.has(NO_SCRIPT), "noscript"),
         (command.has(BLOCKING), "blocking"),
         (
-            matches!(command.keys, Keys::Counted | Keys::FirstAndCounted),
+            matches!(command.keys, KeySpec::Counted | KeySpec::FirstAndCounted),
             "movablekeys",
         ),
     ];
@@ -125,13 +125,13 @@ fn describe(command: &Command, replies: &mut Replies) {
         .for_each(|(_, name)| replies.simple(name));
     let first_last_step = match command.keys {
         // Any node runs it, but a client has to send it where it has subscribed.
-        Keys::None if command.name == "SUNSUBSCRIBE" => [1, -1, 1],
-        Keys::None | Keys::Counted => [0, 0, 0],
-        Keys::First | Keys::FirstAndCounted => [1, 1, 1],
-        Keys::FirstTwo => [1, 2, 1],
-        Keys::Pairs => [1, -1, 2],
-        Keys::All => [1, -1, 1],
-        Keys::AllButLast => [1, -2, 1],
+        KeySpec::None if command.name == "SUNSUBSCRIBE" => [1, -1, 1],
+        KeySpec::None | KeySpec::Counted => [0, 0, 0],
+        KeySpec::First | KeySpec::FirstAndCounted => [1, 1, 1],
+        KeySpec::FirstTwo => [1, 2, 1],
+        KeySpec::Pairs => [1, -1, 2],
+        KeySpec::All => [1, -1, 1],
+        KeySpec::AllButLast => [1, -2, 1],
     };
     for number in first_last_step {
         replies.number(number);

@@ -1,11 +1,11 @@
 //! The commands for names of any type, and for whole databases.
 
 use super::arguments::is_flush_mode;
-use super::call::{Call, CommandResult};
+use super::call::{CommandCall, CommandResult};
 use super::error::SYNTAX;
-use crate::server::table::Kind;
+use crate::server::table::RecordKind;
 
-pub(super) fn del(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn del(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     call.replies.count(
         call.args
@@ -17,7 +17,7 @@ pub(super) fn del(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `DELEX name [IFEQ value]`.
-pub(super) fn delex(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn delex(call: &mut CommandCall<'_>) -> CommandResult {
     let value = match call.args[1..] {
         [] => None,
         [condition, value] if condition.eq_ignore_ascii_case(b"IFEQ") => Some(value),
@@ -28,31 +28,31 @@ pub(super) fn delex(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn exists(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn exists(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     call.replies
         .count(call.args.iter().filter(|name| view.exists(name)).count());
     Ok(())
 }
 
-pub(super) fn key_type(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn key_type(call: &mut CommandCall<'_>) -> CommandResult {
     let kind = call.view().kind(call.args[0]);
     call.replies.simple(kind.map_or("none", type_of));
     Ok(())
 }
 
-pub(super) fn type_of(kind: Kind) -> &'static str {
+pub(super) fn type_of(kind: RecordKind) -> &'static str {
     match kind {
-        Kind::Item => "list",
-        Kind::Member => "set",
-        Kind::Field => "hash",
-        Kind::Scored => "zset",
+        RecordKind::Item => "list",
+        RecordKind::Member => "set",
+        RecordKind::Field => "hash",
+        RecordKind::Scored => "zset",
         _ => "string",
     }
 }
 
 /// As in Redis, it may count locks for a moment after very many have expired at once.
-pub(super) fn dbsize(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn dbsize(call: &mut CommandCall<'_>) -> CommandResult {
     let count = call.access.keyspaces().map(|mut keyspace| {
         keyspace.sweep();
         keyspace.table().names(call.client.db.into())
@@ -61,15 +61,15 @@ pub(super) fn dbsize(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn flushdb(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn flushdb(call: &mut CommandCall<'_>) -> CommandResult {
     flush(call, Some(call.client.db))
 }
 
-pub(super) fn flushall(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn flushall(call: &mut CommandCall<'_>) -> CommandResult {
     flush(call, None)
 }
 
-fn flush(call: &mut Call<'_>, db: Option<u32>) -> CommandResult {
+fn flush(call: &mut CommandCall<'_>, db: Option<u32>) -> CommandResult {
     if !is_flush_mode(call.args) {
         return Err(SYNTAX.into());
     }

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use super::arguments::{self, lenient_integer, lock_ttl, upper};
-use super::call::{Call, CommandResult};
+use super::call::{CommandCall, CommandResult};
 use super::error::{CommandError, NOT_AN_INTEGER, SYNTAX};
 use crate::server::keyspace::{LockError, Want};
-use crate::server::table::Kind;
+use crate::server::table::RecordKind;
 
 /// `TENURE.LOCK name value PX ms [WAIT ms] [SHARED | PERMITS n]`: the token, or nil.
-pub(super) fn lock(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn lock(call: &mut CommandCall<'_>) -> CommandResult {
     let name = call.args[0];
     let value = call.args[1];
     let mut ttl = None;
     let mut timeout = None;
-    let mut mode = Kind::Exclusive;
+    let mut mode = RecordKind::Exclusive;
     let mut words = call.args[2..].iter();
     while let Some(word) = words.next() {
         let mut number = || words.next().copied().ok_or(SYNTAX);
@@ -25,19 +25,19 @@ pub(super) fn lock(call: &mut Call<'_>) -> CommandResult {
                     u64::try_from(lenient_integer(number()?)?).map_err(|_| NOT_AN_INTEGER)?;
                 timeout = Some(Duration::from_millis(millis));
             }
-            b"SHARED" if !matches!(mode, Kind::Permit(_)) => mode = Kind::Shared,
-            b"PERMITS" if mode != Kind::Shared => {
+            b"SHARED" if !matches!(mode, RecordKind::Permit(_)) => mode = RecordKind::Shared,
+            b"PERMITS" if mode != RecordKind::Shared => {
                 let of = u32::try_from(lenient_integer(number()?)?).map_err(|_| NOT_AN_INTEGER)?;
-                mode = Kind::Permit(of);
+                mode = RecordKind::Permit(of);
             }
             _ => return Err(SYNTAX.into()),
         }
     }
     let ttl = ttl.ok_or(SYNTAX)?;
-    if let Kind::Permit(of) = mode
-        && !(1..=Kind::MAX_PERMITS).contains(&of)
+    if let RecordKind::Permit(of) = mode
+        && !(1..=RecordKind::MAX_PERMITS).contains(&of)
     {
-        let max = Kind::MAX_PERMITS;
+        let max = RecordKind::MAX_PERMITS;
         return Err(CommandError(format!(
             "ERR a semaphore can't have {of} permits: choose from 1 to {max}"
         )));
@@ -55,8 +55,8 @@ pub(super) fn lock(call: &mut Call<'_>) -> CommandResult {
         call.replies.number(token.cast_signed());
         return Ok(());
     }
-    if let Kind::Permit(wanted) = mode
-        && let Some(Kind::Permit(held)) = view.kind(name)
+    if let RecordKind::Permit(wanted) = mode
+        && let Some(RecordKind::Permit(held)) = view.kind(name)
         && held != wanted
     {
         return Err(CommandError(format!(
@@ -86,14 +86,14 @@ pub(super) fn lock(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `TENURE.UNLOCK name value`, and `DELIFEQ`.
-pub(super) fn unlock(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn unlock(call: &mut CommandCall<'_>) -> CommandResult {
     let released = call.view().remove(call.args[0], Some(call.args[1]));
     call.replies.number(released.into());
     Ok(())
 }
 
 /// `TENURE.RENEW name value PX ms [TOKEN t [ATLEAST n]]`.
-pub(super) fn renew(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn renew(call: &mut CommandCall<'_>) -> CommandResult {
     let name = call.args[0];
     let value = call.args[1];
     if !call.args[2].eq_ignore_ascii_case(b"PX") {
@@ -126,7 +126,7 @@ pub(super) fn renew(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `TENURE.TOKEN name value`: the token of a holder, a field or a member; or nil.
-pub(super) fn token(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn token(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     match view
         .entry(call.args[0])

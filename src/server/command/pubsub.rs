@@ -2,53 +2,56 @@
 
 use std::sync::Arc;
 
-use super::call::{Call, CommandResult, Next};
+use super::call::{AfterCommand, CommandCall, CommandResult};
 use super::error::{CommandError, NOT_IN_TRANSACTION, SLOW_PATTERN};
 use super::subscriptions::Subscriptions;
 use crate::server::group;
-use crate::server::keyspace::{Counts, LockError, Query, Space, Tickets, max_batch};
-use crate::server::refusals::Limit;
+use crate::server::keyspace::{
+    ChannelKind, LockError, SubscriberCounts, SubscriberQuery, Tickets, max_batch,
+};
+use crate::server::refusals::RefusingLimit;
 use crate::server::resp::Replies;
-use crate::server::table::Message;
+use crate::server::table::ChannelMessage;
 
 const NO_COUNT: &str =
     "ERR a node of a cluster knows its own subscribers only: use a group to count all";
 const TOO_MANY_NAMES: &str = "OOM the names of the channels take more than 32 MiB: give a pattern";
 
 /// The command's prefix says in which space it works.
-fn space(call: &Call<'_>) -> Space {
+fn space(call: &CommandCall<'_>) -> ChannelKind {
     match call.command.name {
-        "PSUBSCRIBE" | "PUNSUBSCRIBE" => Space::Patterns,
+        "PSUBSCRIBE" | "PUNSUBSCRIBE" => ChannelKind::Patterns,
         "SSUBSCRIBE"
         | "SUNSUBSCRIBE"
         | "SPUBLISH"
         | "PUBSUB|SHARDCHANNELS"
-        | "PUBSUB|SHARDNUMSUB" => Space::ShardChannels,
-        _ => Space::Channels,
+        | "PUBSUB|SHARDNUMSUB" => ChannelKind::ShardChannels,
+        _ => ChannelKind::Channels,
     }
 }
 
 /// A group's leader runs transactions, and has no subscriptions of another node's clients.
-fn check_local(call: &Call<'_>) -> CommandResult {
+fn check_local(call: &CommandCall<'_>) -> CommandResult {
     if call.is_queued && call.node.router.group().is_some() {
         return Err(NOT_IN_TRANSACTION.into());
     }
     Ok(())
 }
 
-fn confirm(call: &mut Call<'_>, name: Option<&[u8]>) {
+fn confirm(call: &mut CommandCall<'_>, name: Option<&[u8]>) {
     let [channels, patterns, shard_channels] = call.client.subscriptions.counts();
     call.replies.push(3);
     call.replies.text(&call.command.name.to_lowercase());
     call.replies.bulk_or_nil(name);
-    call.replies.count(if space(call) == Space::ShardChannels {
-        shard_channels
-    } else {
-        channels + patterns
-    });
+    call.replies
+        .count(if space(call) == ChannelKind::ShardChannels {
+            shard_channels
+        } else {
+            channels + patterns
+        });
 }
 
-pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn subscribe(call: &mut CommandCall<'_>) -> CommandResult {
     check_local(call)?;
     call.client.usage.note_subscription();
     if let Some(error) = call.node.router.group().and_then(|group| group.isolation()) {
@@ -58,7 +61,7 @@ pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
     }
     let space = space(call);
     let limit = call.node.config.max_memory;
-    if call.is_queued && space == Space::ShardChannels {
+    if call.is_queued && space == ChannelKind::ShardChannels {
         return Err("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client".into());
     }
     let memory: u64 = call
@@ -78,7 +81,7 @@ pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn unsubscribe(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn unsubscribe(call: &mut CommandCall<'_>) -> CommandResult {
     check_local(call)?;
     let space = space(call);
     let names = match call.args {
@@ -95,11 +98,11 @@ pub(super) fn unsubscribe(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn publish(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn publish(call: &mut CommandCall<'_>) -> CommandResult {
     let space = space(call);
     let channel = call.args[0];
-    let message = Message {
-        is_sharded: space == Space::ShardChannels,
+    let message = ChannelMessage {
+        is_sharded: space == ChannelKind::ShardChannels,
         channel: channel.to_vec(),
         text: call.args[1].to_vec(),
         is_of_script: call.access.is_in_script(),
@@ -120,7 +123,7 @@ pub(super) fn publish(call: &mut Call<'_>) -> CommandResult {
     } else {
         ask(
             call,
-            Query::Receivers(space, channel.to_vec()),
+            SubscriberQuery::Receivers(space, channel.to_vec()),
             tickets,
             |counts, replies| replies.count(counts.values().sum()),
         )
@@ -130,10 +133,10 @@ pub(super) fn publish(call: &mut Call<'_>) -> CommandResult {
 /// Replies with the subscribers of all nodes of a group. A transaction or a script can't wait, and
 /// counts those of this node.
 fn ask(
-    call: &mut Call<'_>,
-    query: Query,
+    call: &mut CommandCall<'_>,
+    query: SubscriberQuery,
     tickets: Tickets,
-    reply: impl FnOnce(Counts, &mut Replies) + Send + 'static,
+    reply: impl FnOnce(SubscriberCounts, &mut Replies) + Send + 'static,
 ) -> CommandResult {
     let mut counts = call
         .node
@@ -141,7 +144,7 @@ fn ask(
         .channels
         .answer(&query)
         .map_err(|limit| match limit {
-            Limit::Pattern => CommandError::at_limit(call.node, limit, SLOW_PATTERN),
+            RefusingLimit::Pattern => CommandError::at_limit(call.node, limit, SLOW_PATTERN),
             _ => CommandError::at_limit(call.node, limit, TOO_MANY_NAMES),
         })?;
     let Some(group) = call
@@ -154,7 +157,7 @@ fn ask(
         reply(counts, call.replies);
         return Ok(());
     };
-    let receivers = matches!(query, Query::Receivers(..)).then(|| counts.values().sum());
+    let receivers = matches!(query, SubscriberQuery::Receivers(..)).then(|| counts.values().sum());
     let mut account = call.account_for_reply();
     account.set(
         counts
@@ -172,14 +175,14 @@ fn ask(
         (replies, tickets)
     });
     call.next = match receivers {
-        Some(count) => Next::Publish(task, count),
-        None => Next::Await(task),
+        Some(count) => AfterCommand::Publish(task, count),
+        None => AfterCommand::Await(task),
     };
     Ok(())
 }
 
 /// `PUBSUB CHANNELS [pattern]` and `SHARDCHANNELS`.
-pub(super) fn channels(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn channels(call: &mut CommandCall<'_>) -> CommandResult {
     let pattern = match call.args {
         [_] => b"*".to_vec(),
         [_, pattern] => pattern.to_vec(),
@@ -193,7 +196,7 @@ pub(super) fn channels(call: &mut Call<'_>) -> CommandResult {
     };
     ask(
         call,
-        Query::Matching(space(call), pattern),
+        SubscriberQuery::Matching(space(call), pattern),
         Tickets::new(),
         |counts, replies| replies.bulks(counts.keys()),
     )
@@ -203,14 +206,14 @@ pub(super) fn channels(call: &mut Call<'_>) -> CommandResult {
 ///
 /// Some libraries grant a lock to the only subscriber of a channel. With the count of one node,
 /// each node would have a holder.
-pub(super) fn numsub(call: &mut Call<'_>) -> CommandResult {
-    if space(call) == Space::Channels && call.node.router.is_cluster() {
+pub(super) fn numsub(call: &mut CommandCall<'_>) -> CommandResult {
+    if space(call) == ChannelKind::Channels && call.node.router.is_cluster() {
         return Err(NO_COUNT.into());
     }
     let names: Vec<_> = call.args[1..].iter().map(|name| name.to_vec()).collect();
     ask(
         call,
-        Query::Named(space(call), names.clone()),
+        SubscriberQuery::Named(space(call), names.clone()),
         Tickets::new(),
         move |counts, replies| {
             replies.array(2 * names.len());
@@ -222,10 +225,10 @@ pub(super) fn numsub(call: &mut Call<'_>) -> CommandResult {
     )
 }
 
-pub(super) fn numpat(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn numpat(call: &mut CommandCall<'_>) -> CommandResult {
     ask(
         call,
-        Query::Matching(Space::Patterns, b"*".to_vec()),
+        SubscriberQuery::Matching(ChannelKind::Patterns, b"*".to_vec()),
         Tickets::new(),
         |counts, replies| replies.count(counts.len()),
     )

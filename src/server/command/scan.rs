@@ -6,17 +6,17 @@ use std::time::Instant;
 use tokio::task::yield_now;
 
 use super::arguments::{integer, upper};
-use super::call::{Call, CommandResult, Next, SCRIPT_TIMEOUT};
+use super::call::{AfterCommand, CommandCall, CommandResult, SCRIPT_TIMEOUT};
 use super::collections;
 use super::error::{CommandError, SLOW_PATTERN, SYNTAX};
 use super::keys::type_of;
-use crate::server::budget::{Account, trim};
-use crate::server::glob::Budget;
+use crate::server::budget::{MemoryAccount, trim};
+use crate::server::glob::GlobBudget;
 use crate::server::keyspace::{Keyspace, Tickets};
-use crate::server::node::{CLOSED, Node};
-use crate::server::refusals::Limit;
+use crate::server::node::{CLOSED, ServerNode};
+use crate::server::refusals::RefusingLimit;
 use crate::server::resp::{self, Replies};
-use crate::server::table::{Cursor, Entry, Kind};
+use crate::server::table::{NameEntry, RecordKind, ScanCursor};
 
 /// The names that `KEYS` reads between two other commands, and the most that a page of `SCAN` aims
 /// at.
@@ -30,12 +30,12 @@ const TOO_LARGE: &str =
 
 /// The results of a command so far, encoded as replies.
 #[derive(Default)]
-struct Search {
+struct ScanResults {
     pattern: Option<Vec<u8>>,
     /// The deadline of the script that runs the command, if any.
     deadline: Option<Instant>,
     /// Ends the search, and is its reply.
-    error: Option<(Limit, &'static str)>,
+    error: Option<(RefusingLimit, &'static str)>,
     found: Replies,
     count: usize,
     /// The bytes of the results. Beyond `room` they are only measured, and beyond `limit` the
@@ -45,8 +45,8 @@ struct Search {
     limit: usize,
 }
 
-impl Search {
-    fn new(call: &Call<'_>, pattern: Option<&[u8]>) -> Self {
+impl ScanResults {
+    fn new(call: &CommandCall<'_>, pattern: Option<&[u8]>) -> Self {
         Self {
             pattern: pattern.map(<[u8]>::to_vec),
             deadline: call.deadline,
@@ -61,12 +61,12 @@ impl Search {
             .deadline
             .is_some_and(|deadline| Instant::now() > deadline)
         {
-            self.error = Some((Limit::Script, SCRIPT_TIMEOUT));
+            self.error = Some((RefusingLimit::Script, SCRIPT_TIMEOUT));
         }
         self.error.is_none()
             && self.pattern.as_ref().is_none_or(|pattern| {
-                Budget::new().matches(pattern, name).unwrap_or_else(|| {
-                    self.error = Some((Limit::Pattern, SLOW_PATTERN));
+                GlobBudget::new().matches(pattern, name).unwrap_or_else(|| {
+                    self.error = Some((RefusingLimit::Pattern, SLOW_PATTERN));
                     false
                 })
             })
@@ -85,7 +85,7 @@ impl Search {
             self.found.bytes.clear();
         }
         if self.size > self.limit {
-            self.error = Some((Limit::Reply, TOO_LARGE));
+            self.error = Some((RefusingLimit::Reply, TOO_LARGE));
         }
     }
 
@@ -98,7 +98,7 @@ impl Search {
     }
 
     /// Adds the next names that match. False if the scan is over.
-    fn add_next_names(&mut self, keyspace: &Keyspace, cursor: &mut Cursor) -> bool {
+    fn add_next_names(&mut self, keyspace: &Keyspace, cursor: &mut ScanCursor) -> bool {
         let has_more = keyspace.scan(cursor, SCAN_BATCH, |entry| {
             if self.matches(entry.name()) {
                 self.add(entry.name());
@@ -107,7 +107,7 @@ impl Search {
         has_more && self.error.is_none()
     }
 
-    fn reply(self, node: &Node, replies: &mut Replies) -> CommandResult {
+    fn reply(self, node: &ServerNode, replies: &mut Replies) -> CommandResult {
         if let Some((limit, text)) = self.error {
             return Err(CommandError::at_limit(node, limit, text));
         }
@@ -116,7 +116,7 @@ impl Search {
         Ok(())
     }
 
-    fn reply_page(self, next: u64, call: &mut Call<'_>) -> CommandResult {
+    fn reply_page(self, next: u64, call: &mut CommandCall<'_>) -> CommandResult {
         if self.error.is_none() {
             call.replies.array(2);
             call.replies.text(&next.to_string());
@@ -127,18 +127,18 @@ impl Search {
 
 /// Outside of a transaction, other commands run between its steps. It then finds each name that
 /// exists during the whole scan.
-pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
-    let start = Cursor::at(call.client.db.into());
-    let mut search = Search::new(call, Some(call.args[0]));
+pub(super) fn keys(call: &mut CommandCall<'_>) -> CommandResult {
+    let start = ScanCursor::at(call.client.db.into());
+    let mut search = ScanResults::new(call, Some(call.args[0]));
     if !call.is_queued {
-        let walk = Walk {
+        let walk = KeysWalk {
             node: Arc::clone(call.node),
             shards: call.access.served().collect(),
             start,
             search,
             account: call.account_for_reply(),
         };
-        call.next = Next::Await(Box::pin(walk.reply()));
+        call.next = AfterCommand::Await(Box::pin(walk.reply()));
         return Ok(());
     }
     for keyspace in call.access.keyspaces() {
@@ -149,16 +149,16 @@ pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// A `KEYS` that runs in steps.
-struct Walk {
-    node: Arc<Node>,
+struct KeysWalk {
+    node: Arc<ServerNode>,
     /// The number and the writer of each keyspace.
     shards: Vec<(usize, u64)>,
-    start: Cursor,
-    search: Search,
-    account: Account,
+    start: ScanCursor,
+    search: ScanResults,
+    account: MemoryAccount,
 }
 
-impl Walk {
+impl KeysWalk {
     async fn reply(mut self) -> (Replies, Tickets) {
         let mut replies = Replies::default();
         let Some(tickets) = self.find().await else {
@@ -204,7 +204,7 @@ impl Walk {
         &mut self,
         number: usize,
         writer: u64,
-        cursor: &mut Cursor,
+        cursor: &mut ScanCursor,
         tickets: &mut Tickets,
     ) -> Option<bool> {
         let access = self.node.shards.access();
@@ -241,13 +241,13 @@ fn cursor(word: &[u8]) -> Result<u64, CommandError> {
 }
 
 /// `[MATCH pattern] [COUNT count] [TYPE type]`.
-struct Options<'w> {
+struct ScanOptions<'w> {
     pattern: Option<&'w [u8]>,
     count: usize,
     kind: Option<&'w [u8]>,
 }
 
-impl<'w> Options<'w> {
+impl<'w> ScanOptions<'w> {
     fn parse(words: &[&'w [u8]], takes_type: bool) -> Result<Self, CommandError> {
         let mut options = Self {
             pattern: None,
@@ -277,15 +277,15 @@ impl<'w> Options<'w> {
 /// client can hold. Another keyspace orders its names differently, so its scan begins again. A name
 /// may then come twice, as in Redis.
 fn page(
-    call: &Call<'_>,
+    call: &CommandCall<'_>,
     cursor: u64,
     count: usize,
-    mut found: impl FnMut(&Keyspace, &Entry),
+    mut found: impl FnMut(&Keyspace, &NameEntry),
 ) -> u64 {
     let position = |shard: usize, writer: u64| (writer & 0xf_ffff) << 30 | (shard as u64) << 16;
     let first = (cursor >> 16 & 0x3fff) as usize;
     for (shard, writer) in call.access.served().filter(|&(shard, _)| shard >= first) {
-        let mut walk = Cursor::at(call.client.db.into());
+        let mut walk = ScanCursor::at(call.client.db.into());
         let start = position(shard, writer);
         if cursor & !0xffff == start {
             walk.stripe = (cursor & 0xffff) as usize;
@@ -300,10 +300,10 @@ fn page(
     0
 }
 
-pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn scan(call: &mut CommandCall<'_>) -> CommandResult {
     let cursor = cursor(call.args[0])?;
-    let options = Options::parse(&call.args[1..], true)?;
-    let mut search = Search::new(call, options.pattern);
+    let options = ScanOptions::parse(&call.args[1..], true)?;
+    let mut search = ScanResults::new(call, options.pattern);
     let next = page(call, cursor, options.count, |_, entry| {
         let has_type = |kind: &[u8]| kind.eq_ignore_ascii_case(type_of(entry.kind()).as_bytes());
         if options.kind.is_none_or(has_type) && search.matches(entry.name()) {
@@ -315,24 +315,24 @@ pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
 
 /// `HSCAN`, `SSCAN` and `ZSCAN`. All elements are on one page, as those of a small collection are
 /// in Redis.
-pub(super) fn scan_elements(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn scan_elements(call: &mut CommandCall<'_>) -> CommandResult {
     cursor(call.args[1])?;
     let mut view = call.view();
     let kind = collections::kind(call);
     let Some(collection) = view.collection(call.args[0], kind)? else {
-        return Search::default().reply_page(0, call);
+        return ScanResults::default().reply_page(0, call);
     };
-    let mut search = Search::new(call, Options::parse(&call.args[2..], false)?.pattern);
+    let mut search = ScanResults::new(call, ScanOptions::parse(&call.args[2..], false)?.pattern);
     let elements: Box<dyn Iterator<Item = _>> = match kind {
-        Kind::Scored => collection.ordered(),
+        RecordKind::Scored => collection.ordered(),
         _ => Box::new(collection.holders()),
     };
     for element in elements {
         if search.matches(element.member()) {
             search.add(element.member());
             match kind {
-                Kind::Field => search.add(element.field_and_value().1),
-                Kind::Scored => search.add(resp::double(element.score()).as_bytes()),
+                RecordKind::Field => search.add(element.field_and_value().1),
+                RecordKind::Scored => search.add(resp::double(element.score()).as_bytes()),
                 _ => {}
             }
         }
@@ -342,12 +342,12 @@ pub(super) fn scan_elements(call: &mut Call<'_>) -> CommandResult {
 
 /// `TENURE.LOCKS cursor [MATCH pattern] [COUNT count]`: as `SCAN`, with the kind, the waiters and
 /// the holders of each name.
-pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn locks(call: &mut CommandCall<'_>) -> CommandResult {
     let cursor = cursor(call.args[0])?;
-    let options = Options::parse(&call.args[1..], false)?;
-    let mut search = Search::new(call, options.pattern);
+    let options = ScanOptions::parse(&call.args[1..], false)?;
+    let mut search = ScanResults::new(call, options.pattern);
     let db = call.client.db.into();
-    let mut describe = |keyspace: &Keyspace, name: &[u8], entry: Option<&Entry>| {
+    let mut describe = |keyspace: &Keyspace, name: &[u8], entry: Option<&NameEntry>| {
         if !search.matches(name) {
             return;
         }
@@ -358,11 +358,11 @@ pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
         search.add_with(|found| {
             found.array(4);
             found.bulk(name);
-            found.text(match entry.map(Entry::kind) {
+            found.text(match entry.map(NameEntry::kind) {
                 None => "none",
-                Some(Kind::Exclusive) => "exclusive",
-                Some(Kind::Shared) => "shared",
-                Some(Kind::Permit(_)) => "permit",
+                Some(RecordKind::Exclusive) => "exclusive",
+                Some(RecordKind::Shared) => "shared",
+                Some(RecordKind::Permit(_)) => "permit",
                 Some(kind) => type_of(kind),
             });
             found.count(keyspace.waiting(db, name));

@@ -13,12 +13,14 @@
 use std::time::{Duration, Instant};
 
 use super::arguments::{integer, is_flush_mode};
-use super::call::{Call, Command, CommandResult, NO_SCRIPT, Next, SCRIPT_TIMEOUT, WRITE};
+use super::call::{
+    AfterCommand, CommandCall, CommandResult, CommandSpec, NO_SCRIPT, SCRIPT_TIMEOUT, WRITE,
+};
 use super::error::CommandError;
-use crate::server::keyspace::{Keyspace, LockError, View, max_batch};
-use crate::server::lua::{self, Host, Interpreter, Outcome, Sha};
-use crate::server::node::Node;
-use crate::server::refusals::Limit;
+use crate::server::keyspace::{DbView, Keyspace, LockError, max_batch};
+use crate::server::lua::{self, Interpreter, LuaHost, ScriptOutcome, Sha};
+use crate::server::node::ServerNode;
+use crate::server::refusals::RefusingLimit;
 use crate::server::resp::Replies;
 
 const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
@@ -36,7 +38,7 @@ const UNPROTECTED: &str = "ERR RSemaphore is refused, since a retried release wo
                            clients have Redisson 3.45.1 or later";
 
 /// `EVAL text numkeys key… argument…`, and `EVAL_RO`.
-pub(super) fn eval(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn eval(call: &mut CommandCall<'_>) -> CommandResult {
     let count = key_count(call)?;
     let mut interpreter = call.node.interpreter.lock();
     let sha = compile(call.node, &mut interpreter, call.args[0])?;
@@ -44,7 +46,7 @@ pub(super) fn eval(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `EVALSHA sha1 numkeys key… argument…`, and `EVALSHA_RO`.
-pub(super) fn evalsha(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn evalsha(call: &mut CommandCall<'_>) -> CommandResult {
     let sha = sha_of(call.args[0]).ok_or(UNKNOWN)?;
     let count = key_count(call)?;
     let mut interpreter = call.node.interpreter.lock();
@@ -59,10 +61,14 @@ pub(super) fn evalsha(call: &mut Call<'_>) -> CommandResult {
     run(call, &mut interpreter, &sha, count)
 }
 
-fn compile(node: &Node, interpreter: &mut Interpreter, source: &[u8]) -> Result<Sha, CommandError> {
+fn compile(
+    node: &ServerNode,
+    interpreter: &mut Interpreter,
+    source: &[u8],
+) -> Result<Sha, CommandError> {
     interpreter.load(source).map_err(|text| {
         if lua::is_limit(&text) {
-            node.stats.refusals.add(Limit::Script, &text);
+            node.stats.refusals.add(RefusingLimit::Script, &text);
         }
         CommandError(text)
     })
@@ -76,12 +82,12 @@ fn sha_of(word: &[u8]) -> Option<Sha> {
 
 /// Works on the keyspace that stores scripts. A cluster has none: its clients load them at each
 /// node.
-fn with_store<T>(call: &Call<'_>, work: impl FnOnce(&mut Keyspace) -> T) -> Option<T> {
+fn with_store<T>(call: &CommandCall<'_>, work: impl FnOnce(&mut Keyspace) -> T) -> Option<T> {
     let keyspace = (!call.node.router.is_cluster()).then(|| call.access.keyspace(0).ok());
     keyspace.flatten().map(|mut keyspace| work(&mut keyspace))
 }
 
-fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
+fn key_count(call: &CommandCall<'_>) -> Result<usize, CommandError> {
     let count = usize::try_from(integer(call.args[1])?)
         .map_err(|_| "ERR Number of keys can't be negative")?;
     if count > call.args.len() - 2 {
@@ -91,7 +97,7 @@ fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
 }
 
 fn run(
-    call: &mut Call<'_>,
+    call: &mut CommandCall<'_>,
     interpreter: &mut Interpreter,
     sha: &Sha,
     count: usize,
@@ -103,7 +109,7 @@ fn run(
         // It is logged too, since Redisson 3.27 hides the text behind an exception of its own.
         return Err(CommandError::at_limit(
             call.node,
-            Limit::Script,
+            RefusingLimit::Script,
             UNPROTECTED,
         ));
     } else if flags.no_cluster && call.node.router.is_cluster() {
@@ -121,7 +127,7 @@ fn run(
     if flags.allow_oom {
         access.open_reserve();
     }
-    let mut script = Script {
+    let mut script = ScriptHost {
         call,
         is_read_only: is_read_only || flags.no_writes,
         has_keys: count > 0,
@@ -132,7 +138,7 @@ fn run(
     let start = replies.bytes.len();
     let outcome = interpreter.run(sha, keys, args, &mut script, &mut replies);
     let may_have_rounded = interpreter.expect_token(access.last_token(shard));
-    if outcome == Outcome::Preempted || may_have_rounded {
+    if outcome == ScriptOutcome::Preempted || may_have_rounded {
         access.end_script(false);
         replies.bytes.truncate(start);
         call.client.db = db;
@@ -141,17 +147,17 @@ fn run(
             access.published.set(published);
             return run(call, interpreter, sha, count);
         }
-        call.next = Next::Queue;
+        call.next = AfterCommand::Queue;
         return Ok(());
-    } else if outcome == Outcome::Stopped && !script.is_refused {
+    } else if outcome == ScriptOutcome::Stopped && !script.is_refused {
         // The reply is an error of the interpreter, and has nothing of the script.
         let why = String::from_utf8_lossy(replies.bytes[start + 1..].trim_ascii_end());
-        call.node.stats.refusals.add(Limit::Script, why);
+        call.node.stats.refusals.add(RefusingLimit::Script, why);
     }
     let refusal = access
         .script_refusal()
-        .filter(|_| outcome != Outcome::Stopped && !flags.allow_oom);
-    let is_stopped = outcome == Outcome::Stopped || refusal.is_some();
+        .filter(|_| outcome != ScriptOutcome::Stopped && !flags.allow_oom);
+    let is_stopped = outcome == ScriptOutcome::Stopped || refusal.is_some();
     access.end_script(!is_stopped);
     call.node.stats.stopped_scripts.add(is_stopped.into());
     call.client.db = db;
@@ -163,8 +169,8 @@ fn run(
 
 /// A running script.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-struct Script<'s, 'c> {
-    call: &'s mut Call<'c>,
+struct ScriptHost<'s, 'c> {
+    call: &'s mut CommandCall<'c>,
     is_read_only: bool,
     has_keys: bool,
     /// The script has seen a blocked name as free, although a client may hold it.
@@ -175,7 +181,7 @@ struct Script<'s, 'c> {
     deadline: Option<Instant>,
 }
 
-impl Host for Script<'_, '_> {
+impl LuaHost for ScriptHost<'_, '_> {
     fn quantum(&self) -> Option<Duration> {
         self.call.client.share.quantum
     }
@@ -200,7 +206,7 @@ impl Host for Script<'_, '_> {
     }
 }
 
-impl Script<'_, '_> {
+impl ScriptHost<'_, '_> {
     fn execute(&mut self, words: &[&[u8]], replies: &mut Replies) -> CommandResult {
         let command = self.find(words)?;
         let args = &words[1..];
@@ -214,7 +220,7 @@ impl Script<'_, '_> {
         if let Ok(keyspace) = access.keyspace(shard)
             && keyspace.has_blocked()
         {
-            let mut view = View::new(keyspace, self.call.client.db);
+            let mut view = DbView::new(keyspace, self.call.client.db);
             self.has_seen_blocked |= command.keys(args).any(|key| view.is_blocked(key));
         }
         if command.name.ends_with("PUBLISH") {
@@ -222,13 +228,17 @@ impl Script<'_, '_> {
                 .published
                 .set(access.published.get() + 128 + args[0].len() + args[1].len());
             if access.published.get() > max_batch(node.config.max_memory) {
-                return Err(CommandError::at_limit(node, Limit::Script, TOO_LARGE));
+                return Err(CommandError::at_limit(
+                    node,
+                    RefusingLimit::Script,
+                    TOO_LARGE,
+                ));
             }
         } else if command.name.ends_with("SCAN") || matches!(command.name, "KEYS" | "ZINTERSTORE") {
             self.deadline
                 .get_or_insert_with(|| Instant::now() + node.config.script_time);
         }
-        (command.handler)(&mut Call {
+        (command.handler)(&mut CommandCall {
             node,
             access,
             shard,
@@ -239,22 +249,26 @@ impl Script<'_, '_> {
             replies,
             is_queued: true,
             deadline: self.deadline,
-            next: Next::Continue,
+            next: AfterCommand::Continue,
         })?;
         if command.has(WRITE) {
             access.open_reserve();
             if access.is_script_too_large() {
-                return Err(CommandError::at_limit(node, Limit::Script, TOO_LARGE));
+                return Err(CommandError::at_limit(
+                    node,
+                    RefusingLimit::Script,
+                    TOO_LARGE,
+                ));
             }
         }
         Ok(())
     }
 
     /// The row of a command that this script may run.
-    fn find(&self, words: &[&[u8]]) -> Result<&'static Command, CommandError> {
+    fn find(&self, words: &[&[u8]]) -> Result<&'static CommandSpec, CommandError> {
         let table = self.call.table;
         let max = self.call.node.config.max_argument;
-        let command = Command::find(table, words).map_err(|CommandError(text)| {
+        let command = CommandSpec::find(table, words).map_err(|CommandError(text)| {
             if text.starts_with("ERR wrong number") {
                 "ERR Wrong number of args calling Redis command from script"
             } else {
@@ -271,7 +285,7 @@ impl Script<'_, '_> {
             );
             Err(CommandError::at_limit(
                 self.call.node,
-                Limit::Argument,
+                RefusingLimit::Argument,
                 &text,
             ))
         } else {
@@ -298,14 +312,14 @@ impl Script<'_, '_> {
     }
 }
 
-pub(super) fn load(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn load(call: &mut CommandCall<'_>) -> CommandResult {
     let sha = compile(call.node, &mut call.node.interpreter.lock(), call.args[1])?;
     with_store(call, |keyspace| keyspace.store_script(&sha, call.args[1]));
     call.replies.bulk(&sha);
     Ok(())
 }
 
-pub(super) fn exists(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn exists(call: &mut CommandCall<'_>) -> CommandResult {
     call.replies.array(call.args.len() - 1);
     for word in &call.args[1..] {
         let exists = sha_of(word).is_some_and(|sha| {
@@ -317,7 +331,7 @@ pub(super) fn exists(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn flush(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn flush(call: &mut CommandCall<'_>) -> CommandResult {
     if !is_flush_mode(&call.args[1..]) {
         return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
     }
@@ -328,7 +342,7 @@ pub(super) fn flush(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `FUNCTION FLUSH`. There are no functions, but Redis's test suite does not start without it.
-pub(super) fn flush_functions(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn flush_functions(call: &mut CommandCall<'_>) -> CommandResult {
     if !is_flush_mode(&call.args[1..]) {
         return Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into());
     }
@@ -337,6 +351,6 @@ pub(super) fn flush_functions(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// No command runs concurrently with a script. The time limit stops one that does not end.
-pub(super) fn kill(_: &mut Call<'_>) -> CommandResult {
+pub(super) fn kill(_: &mut CommandCall<'_>) -> CommandResult {
     Err("NOTBUSY No scripts in execution right now.".into())
 }

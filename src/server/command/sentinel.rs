@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::call::{Call, CommandResult, Next};
+use super::call::{AfterCommand, CommandCall, CommandResult};
 use super::error::CommandError;
-use crate::server::group::{Group, fail_over};
+use crate::server::group::{ServerGroup, fail_over};
 use crate::server::keyspace::Tickets;
 use crate::server::resp::Replies;
 use crate::server::sentinel::Roles;
@@ -24,21 +24,21 @@ const NO_LEADER: &str =
 /// How long a query waits for the end of an election. Clients give up on a sentinel after 2 or 3 s.
 const ELECTION_WAIT: Duration = Duration::from_secs(1);
 
-fn group<'a>(call: &Call<'a>) -> Result<&'a Arc<Group>, CommandError> {
+fn group<'a>(call: &CommandCall<'a>) -> Result<&'a Arc<ServerGroup>, CommandError> {
     call.node.router.group().ok_or_else(|| NO_GROUP.into())
 }
 
 /// The group, if the argument is its name.
-fn named<'a>(call: &Call<'a>) -> Result<&'a Arc<Group>, CommandError> {
+fn named<'a>(call: &CommandCall<'a>) -> Result<&'a Arc<ServerGroup>, CommandError> {
     let group = Some(group(call)?).filter(|group| group.name.as_bytes() == call.args[1]);
     group.ok_or_else(|| "ERR No such master with that name".into())
 }
 
 /// Writes the reply at once, or after a short wait if there is no master.
 fn answer(
-    call: &mut Call<'_>,
-    group: &Arc<Group>,
-    write: impl FnOnce(&Group, &Roles, &mut Replies) + Send + 'static,
+    call: &mut CommandCall<'_>,
+    group: &Arc<ServerGroup>,
+    write: impl FnOnce(&ServerGroup, &Roles, &mut Replies) + Send + 'static,
 ) -> CommandResult {
     let roles = Roles::of(group);
     if roles.named.is_some() || call.is_queued {
@@ -48,7 +48,7 @@ fn answer(
     let group = Arc::clone(group);
     let mut replies = Replies::default();
     replies.is_resp3 = call.replies.is_resp3;
-    call.next = Next::Await(Box::pin(async move {
+    call.next = AfterCommand::Await(Box::pin(async move {
         let mut master = group.master.subscribe();
         let _ = timeout(ELECTION_WAIT, master.wait_for(Option::is_some)).await;
         write(&group, &Roles::of(&group), &mut replies);
@@ -59,8 +59,8 @@ fn answer(
 
 /// As [`answer`], for a query that fails without a master. `write` gets the master's address.
 fn answer_with_master(
-    call: &mut Call<'_>,
-    write: fn(&Group, &Roles, &str, &mut Replies),
+    call: &mut CommandCall<'_>,
+    write: fn(&ServerGroup, &Roles, &str, &mut Replies),
 ) -> CommandResult {
     answer(
         call,
@@ -102,7 +102,7 @@ fn describe(
     }
 }
 
-fn describe_master(group: &Group, roles: &Roles, master: &str, replies: &mut Replies) {
+fn describe_master(group: &ServerGroup, roles: &Roles, master: &str, replies: &mut Replies) {
     let term = group
         .leader
         .borrow()
@@ -118,7 +118,7 @@ fn describe_master(group: &Group, roles: &Roles, master: &str, replies: &mut Rep
     describe(&group.name, (master, true), "master", &more, replies);
 }
 
-pub(super) fn master_address(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn master_address(call: &mut CommandCall<'_>) -> CommandResult {
     if group(call)?.name.as_bytes() != call.args[1] {
         call.replies.nil_array();
         return Ok(());
@@ -129,12 +129,12 @@ pub(super) fn master_address(call: &mut Call<'_>) -> CommandResult {
     })
 }
 
-pub(super) fn master(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn master(call: &mut CommandCall<'_>) -> CommandResult {
     answer_with_master(call, describe_master)
 }
 
 /// The list is empty without a master, so that a client asks the next node.
-pub(super) fn masters(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn masters(call: &mut CommandCall<'_>) -> CommandResult {
     answer(call, group(call)?, |group, roles, replies| {
         replies.array(roles.master().iter().len());
         if let Some(master) = roles.master() {
@@ -144,7 +144,7 @@ pub(super) fn masters(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `REPLICAS name` and `SLAVES name`.
-pub(super) fn replicas(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn replicas(call: &mut CommandCall<'_>) -> CommandResult {
     answer_with_master(call, |_, roles, master, replies| {
         let (host, port) = host_and_port(master);
         replies.array(roles.replicas().count());
@@ -163,8 +163,8 @@ pub(super) fn replicas(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// It needs no master: while that hangs, clients have to learn that they should not ask it.
-pub(super) fn sentinels(call: &mut Call<'_>) -> CommandResult {
-    let write = |group: &Group, roles: &Roles, replies: &mut Replies| {
+pub(super) fn sentinels(call: &mut CommandCall<'_>) -> CommandResult {
+    let write = |group: &ServerGroup, roles: &Roles, replies: &mut Replies| {
         if !group.reaches_leader() || roles.online() < roles.quorum {
             return replies.error(NO_LEADER);
         }
@@ -181,13 +181,13 @@ pub(super) fn sentinels(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn myid(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn myid(call: &mut CommandCall<'_>) -> CommandResult {
     let address = Roles::of(group(call)?).myself.unwrap_or_default();
     call.replies.text(&node_id(&address));
     Ok(())
 }
 
-pub(super) fn check_quorum(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn check_quorum(call: &mut CommandCall<'_>) -> CommandResult {
     answer(call, named(call)?, |_, roles, replies| {
         if roles.master().is_some() {
             let online = roles.online();
@@ -202,7 +202,7 @@ pub(super) fn check_quorum(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `FAILOVER name`.
-pub(super) fn failover(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn failover(call: &mut CommandCall<'_>) -> CommandResult {
     named(call)?;
     super::group::operate(call, fail_over)
 }

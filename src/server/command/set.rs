@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::arguments::{self, positive, upper};
-use super::call::{Call, CommandResult};
+use super::call::{CommandCall, CommandResult};
 use super::error::{CommandError, SYNTAX, WRONG_TYPE};
 use crate::server::keyspace::{LockError, WrongType};
-use crate::server::table::{Entry, Kind};
+use crate::server::table::{NameEntry, RecordKind};
 
-pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn set(call: &mut CommandCall<'_>) -> CommandResult {
     let name = call.args[0];
     let value = call.args[1];
     let options = SetOptions::parse(&call.args[2..])?;
@@ -16,14 +16,14 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
     let mut old = None;
     let is_set = if options.if_free && !options.get && options.ttl != Some(Duration::ZERO) {
         // The fast path: most clients send this form.
-        is_granted(view.grant(name, value, options.ttl, Kind::Exclusive))?
+        is_granted(view.grant(name, value, options.ttl, RecordKind::Exclusive))?
     } else {
         let (held, exists) = match view.holders(name) {
             Ok(held) => (held, held.is_some()),
             Err(WrongType) if options.get => return Err(WRONG_TYPE.into()),
             Err(WrongType) => (None, true),
         };
-        let before = held.map(Entry::first);
+        let before = held.map(NameEntry::first);
         if options.get {
             old = before.map(|held| held.value().to_vec());
         }
@@ -44,7 +44,9 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
                     view.remove(name, None);
                     view.touch(name);
                 }
-                ttl if options.if_free => _ = view.grant(name, value, ttl, Kind::Exclusive)?,
+                ttl if options.if_free => {
+                    _ = view.grant(name, value, ttl, RecordKind::Exclusive)?
+                }
                 _ if options.keeps_ttl => view.overwrite(name, value)?,
                 ttl => view.replace(&[[name, value]], ttl)?,
             }

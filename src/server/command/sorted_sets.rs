@@ -6,11 +6,11 @@ use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
 use super::arguments::{count, float, integer, lenient_float, upper};
-use super::call::{Call, CommandResult};
+use super::call::{CommandCall, CommandResult};
 use super::collections::{slice, tokens};
 use super::error::{CommandError, SYNTAX, WRONG_TYPE};
 use crate::server::resp::Replies;
-use crate::server::table::{Element, Entry, Kind, Record, rank_of};
+use crate::server::table::{Element, NameEntry, NameRecord, RecordKind, rank_of};
 
 const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 const LIMIT_BY_INDEX: &str =
@@ -66,7 +66,7 @@ impl Add {
 }
 
 /// `ZADD` and `ZINCRBY`.
-pub(super) fn add(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn add(call: &mut CommandCall<'_>) -> CommandResult {
     let name = call.args[0];
     let mut words = &call.args[1..];
     let mut options = Add::parse(&mut words);
@@ -84,7 +84,7 @@ pub(super) fn add(call: &mut Call<'_>) -> CommandResult {
     let scores: Option<Vec<_>> = pairs.iter().map(|[score, _]| float(score)).collect();
     let scores = scores.ok_or(NOT_A_FLOAT)?;
     let mut view = call.view();
-    let set = view.collection(name, Kind::Scored)?;
+    let set = view.collection(name, RecordKind::Scored)?;
     // A member may be given twice.
     let mut changes = vec![];
     let mut latest = HashMap::new();
@@ -119,15 +119,15 @@ fn reply_score(score: Option<f64>, replies: &mut Replies) {
 }
 
 /// `ZSCORE` and `ZMSCORE`.
-pub(super) fn score(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn score(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     if call.command.name == "ZMSCORE" {
         call.replies.array(call.args.len() - 1);
     }
     for member in &call.args[1..] {
         reply_score(
-            view.element(call.args[0], Kind::Scored, member)?
-                .map(Record::score),
+            view.element(call.args[0], RecordKind::Scored, member)?
+                .map(NameRecord::score),
             call.replies,
         );
     }
@@ -135,13 +135,13 @@ pub(super) fn score(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `ZRANK` and `ZREVRANK`.
-pub(super) fn rank(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn rank(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let set = view
-        .collection(call.args[0], Kind::Scored)?
+        .collection(call.args[0], RecordKind::Scored)?
         .filter(|set| set.with_member(call.args[1]).is_some());
-    let mut all = set.into_iter().flat_map(Entry::ordered);
-    let is_wanted = |element: &Record| element.member() == call.args[1];
+    let mut all = set.into_iter().flat_map(NameEntry::ordered);
+    let is_wanted = |element: &NameRecord| element.member() == call.args[1];
     let rank = match call.command.name {
         "ZRANK" => all.position(is_wanted),
         _ => all.rev().position(is_wanted),
@@ -171,26 +171,29 @@ fn ranks(min: &[u8], max: &[u8]) -> Result<RangeInclusive<u64>, CommandError> {
 }
 
 fn within(
-    set: Option<&Entry>,
+    set: Option<&NameEntry>,
     ranks: RangeInclusive<u64>,
-) -> impl DoubleEndedIterator<Item = &Record> {
+) -> impl DoubleEndedIterator<Item = &NameRecord> {
     set.map(|set| set.ranked(ranks)).into_iter().flatten()
 }
 
-pub(super) fn count_scores(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn count_scores(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let ranks = ranks(call.args[1], call.args[2])?;
     call.replies
-        .count(within(view.collection(call.args[0], Kind::Scored)?, ranks).count());
+        .count(within(view.collection(call.args[0], RecordKind::Scored)?, ranks).count());
     Ok(())
 }
 
 /// Whether a member is on the `inner` side of a bound of `BYLEX`.
-fn member_bound(word: &[u8], inner: Ordering) -> Result<impl Fn(&Record) -> bool, CommandError> {
+fn member_bound(
+    word: &[u8],
+    inner: Ordering,
+) -> Result<impl Fn(&NameRecord) -> bool, CommandError> {
     if !matches!(word, b"-" | b"+" | [b'(' | b'[', ..]) {
         return Err("ERR min or max not valid string range item".into());
     }
-    Ok(move |element: &Record| match word[0] {
+    Ok(move |element: &NameRecord| match word[0] {
         b'-' => inner.is_gt(),
         b'+' => inner.is_lt(),
         b'(' => element.member().cmp(&word[1..]) == inner,
@@ -208,10 +211,10 @@ enum By {
 
 /// The elements that `LIMIT offset count` selects.
 fn limited<'e>(
-    all: impl DoubleEndedIterator<Item = &'e Record>,
+    all: impl DoubleEndedIterator<Item = &'e NameRecord>,
     limit: [i64; 2],
     is_reversed: bool,
-) -> Vec<&'e Record> {
+) -> Vec<&'e NameRecord> {
     let [offset, count] = limit.map(|number| usize::try_from(number).unwrap_or(usize::MAX));
     if is_reversed {
         all.rev().skip(offset).take(count).collect()
@@ -221,7 +224,7 @@ fn limited<'e>(
 }
 
 /// `ZRANGE`, `ZREVRANGE`, `ZRANGEBYSCORE` and `ZREVRANGEBYSCORE`.
-pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn range(call: &mut CommandCall<'_>) -> CommandResult {
     let command = call.command.name;
     let mut words = call.args[3..].iter();
     let mut by = if command.ends_with("SCORE") {
@@ -258,12 +261,16 @@ pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
         By::Index if limit[1] != -1 => return Err(LIMIT_BY_INDEX.into()),
         By::Index => {
             let range = (integer(start)?, integer(stop)?);
-            slice(view.collection(name, Kind::Scored)?, range, is_reversed)
+            slice(
+                view.collection(name, RecordKind::Scored)?,
+                range,
+                is_reversed,
+            )
         }
         By::Score => {
             let ranks = ranks(min, max)?;
             limited(
-                within(view.collection(name, Kind::Scored)?, ranks),
+                within(view.collection(name, RecordKind::Scored)?, ranks),
                 limit,
                 is_reversed,
             )
@@ -272,7 +279,7 @@ pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
         By::Member => {
             let is_above = member_bound(min, Ordering::Greater)?;
             let is_below = member_bound(max, Ordering::Less)?;
-            let all = within(view.collection(name, Kind::Scored)?, 0..=u64::MAX);
+            let all = within(view.collection(name, RecordKind::Scored)?, 0..=u64::MAX);
             limited(
                 all.filter(|element| is_above(element) && is_below(element)),
                 limit,
@@ -289,7 +296,7 @@ pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-fn reply_with_scores(elements: &[&Record], has_pairs: bool, replies: &mut Replies) {
+fn reply_with_scores(elements: &[&NameRecord], has_pairs: bool, replies: &mut Replies) {
     replies.array(if has_pairs {
         elements.len()
     } else {
@@ -305,19 +312,23 @@ fn reply_with_scores(elements: &[&Record], has_pairs: bool, replies: &mut Replie
 }
 
 /// `ZREMRANGEBYSCORE` and `ZREMRANGEBYRANK`.
-pub(super) fn remove_range(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn remove_range(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let name = call.args[0];
     let start = call.args[1];
     let stop = call.args[2];
     let found = if call.command.name.ends_with("SCORE") {
         let ranks = ranks(start, stop)?;
-        within(view.collection(name, Kind::Scored)?, ranks)
-            .map(Record::token)
+        within(view.collection(name, RecordKind::Scored)?, ranks)
+            .map(NameRecord::token)
             .collect()
     } else {
         let range = (integer(start)?, integer(stop)?);
-        tokens(&slice(view.collection(name, Kind::Scored)?, range, false))
+        tokens(&slice(
+            view.collection(name, RecordKind::Scored)?,
+            range,
+            false,
+        ))
     };
     view.remove_elements(name, &found);
     call.replies.count(found.len());
@@ -325,7 +336,7 @@ pub(super) fn remove_range(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `ZPOPMIN name [count]` and `ZPOPMAX`.
-pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn pop(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let name = call.args[0];
     let count = match call.args[1..] {
@@ -333,7 +344,7 @@ pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
         [word] => count(word)?,
         _ => return Err(SYNTAX.into()),
     };
-    let all = within(view.collection(name, Kind::Scored)?, 0..=u64::MAX);
+    let all = within(view.collection(name, RecordKind::Scored)?, 0..=u64::MAX);
     let found: Vec<_> = match call.command.name {
         "ZPOPMIN" => all.take(count).collect(),
         _ => all.rev().take(count).collect(),
@@ -350,7 +361,7 @@ pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
 
 /// `ZINTERSTORE destination count name… [WEIGHTS weight…] [AGGREGATE how]`. Fair semaphores drop
 /// expired holders with it, so the members that stay in the destination keep their tokens.
-pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn intersect(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let destination = call.args[0];
     let count = usize::try_from(integer(call.args[1])?)
@@ -358,24 +369,26 @@ pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
         .filter(|count| *count > 0);
     let count = count.ok_or("ERR at least 1 input key is needed for 'zinterstore' command")?;
     let (names, options) = call.args[2..].split_at_checked(count).ok_or(SYNTAX)?;
-    if names
-        .iter()
-        .any(|name| !matches!(view.kind(name), None | Some(Kind::Scored | Kind::Member)))
-    {
+    if names.iter().any(|name| {
+        !matches!(
+            view.kind(name),
+            None | Some(RecordKind::Scored | RecordKind::Member)
+        )
+    }) {
         return Err(WRONG_TYPE.into());
     }
     let (weights, aggregate) = intersection_options(options, count)?;
-    let weighted = |element: &Record, weight| match element.kind() {
-        Kind::Scored => element.score() * weight,
+    let weighted = |element: &NameRecord, weight| match element.kind() {
+        RecordKind::Scored => element.score() * weight,
         _ => weight,
     };
     // The smallest first, as in Redis: the order decides how a sum is rounded.
     let mut sources: Vec<_> = names.iter().zip(weights).collect();
-    sources.sort_by_cached_key(|(name, _)| view.entry(name).map_or(0, Entry::count));
+    sources.sort_by_cached_key(|(name, _)| view.entry(name).map_or(0, NameEntry::count));
     let first = view
         .entry(sources[0].0)
         .into_iter()
-        .flat_map(Entry::holders);
+        .flat_map(NameEntry::holders);
     let mut found: Vec<_> = first
         .map(|element| {
             (
@@ -398,7 +411,7 @@ pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
         .iter()
         .map(|(member, score)| Element::Scored(member, *score))
         .collect();
-    view.assign(destination, Kind::Scored, &elements)?;
+    view.assign(destination, RecordKind::Scored, &elements)?;
     call.replies.count(found.len());
     Ok(())
 }

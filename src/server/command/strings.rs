@@ -2,19 +2,19 @@
 //! the holder.
 
 use super::arguments::{integer, milliseconds_in};
-use super::call::{Call, CommandResult};
+use super::call::{CommandCall, CommandResult};
 use super::error::{CommandError, NOT_AN_INTEGER, OVERFLOW};
 use super::set::is_granted;
-use crate::server::keyspace::{View, WrongType};
+use crate::server::keyspace::{DbView, WrongType};
 use crate::server::resp;
-use crate::server::table::{Kind, Record};
+use crate::server::table::{NameRecord, RecordKind};
 
-pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn get(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     Ok(reply_value(call, &mut view, call.args[0])?)
 }
 
-pub(super) fn mget(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn mget(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let start = call.replies.bytes.len();
     call.replies.array(call.args.len());
@@ -28,43 +28,48 @@ pub(super) fn mget(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// Replies with the value of a name, or with the token that it stands for.
-fn reply_value(call: &mut Call<'_>, view: &mut View<'_>, name: &[u8]) -> Result<(), WrongType> {
+fn reply_value(
+    call: &mut CommandCall<'_>,
+    view: &mut DbView<'_>,
+    name: &[u8],
+) -> Result<(), WrongType> {
     let lock = call.source_of(view, name);
     match view.first(lock)? {
         Some(held) if lock.len() < name.len() => call.replies.text(&held.token().to_string()),
-        held => call.replies.bulk_or_nil(held.map(Record::value)),
+        held => call.replies.bulk_or_nil(held.map(NameRecord::value)),
     }
     Ok(())
 }
 
-pub(super) fn getdel(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn getdel(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let held = view.first(call.args[0])?;
-    call.replies.bulk_or_nil(held.map(Record::value));
+    call.replies.bulk_or_nil(held.map(NameRecord::value));
     if held.is_some() {
         view.remove(call.args[0], None);
     }
     Ok(())
 }
 
-pub(super) fn getset(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn getset(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     call.replies
-        .bulk_or_nil(view.first(call.args[0])?.map(Record::value));
+        .bulk_or_nil(view.first(call.args[0])?.map(NameRecord::value));
     Ok(view.replace(&[[call.args[0], call.args[1]]], None)?)
 }
 
-pub(super) fn setnx(call: &mut Call<'_>) -> CommandResult {
-    let is_set = is_granted(
-        call.view()
-            .grant(call.args[0], call.args[1], None, Kind::Exclusive),
-    )?;
+pub(super) fn setnx(call: &mut CommandCall<'_>) -> CommandResult {
+    let is_set =
+        is_granted(
+            call.view()
+                .grant(call.args[0], call.args[1], None, RecordKind::Exclusive),
+        )?;
     call.replies.number(is_set.into());
     Ok(())
 }
 
 /// `SETEX` and `PSETEX`.
-pub(super) fn setex(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn setex(call: &mut CommandCall<'_>) -> CommandResult {
     let unit = if call.command.name == "SETEX" {
         1000
     } else {
@@ -78,7 +83,7 @@ pub(super) fn setex(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `MSET` and `MSETNX`.
-pub(super) fn mset(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn mset(call: &mut CommandCall<'_>) -> CommandResult {
     let (mut view, (pairs, [])) = (call.view(), call.args.as_chunks()) else {
         return Err(CommandError::wrong_arity(call.command.name));
     };
@@ -97,7 +102,7 @@ pub(super) fn mset(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn strlen(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn strlen(call: &mut CommandCall<'_>) -> CommandResult {
     let length = call
         .view()
         .first(call.args[0])?
@@ -106,11 +111,11 @@ pub(super) fn strlen(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn getrange(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn getrange(call: &mut CommandCall<'_>) -> CommandResult {
     let mut view = call.view();
     let start = integer(call.args[1])?;
     let stop = integer(call.args[2])?;
-    let value = view.first(call.args[0])?.map_or(&[][..], Record::value);
+    let value = view.first(call.args[0])?.map_or(&[][..], NameRecord::value);
     let index = |index: i64| {
         let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
         if index < 0 {
@@ -128,7 +133,7 @@ pub(super) fn getrange(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `INCR`, `DECR`, `INCRBY` and `DECRBY`.
-pub(super) fn incr(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn incr(call: &mut CommandCall<'_>) -> CommandResult {
     let mut step = call.args.get(1).map_or(Ok(1), |word| integer(word))?;
     if call.command.name.starts_with("DECR") {
         step = step.checked_neg().ok_or("ERR decrement would overflow")?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::server::clients::Profile;
-use crate::server::keyspace::{Delivery, Shards, Space};
+use crate::server::keyspace::{ChannelDelivery, ChannelKind, SharedKeyspaces};
 use crate::server::resp::Replies;
 
 /// The memory of a subscription beside the two copies of its name.
@@ -13,13 +13,13 @@ const OVERHEAD: usize = 400;
 /// The subscriptions end when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
-    shards: Arc<Shards>,
+    shards: Arc<SharedKeyspaces>,
     profile: Arc<Profile>,
     names: [BTreeSet<Vec<u8>>; 3],
 }
 
 impl Subscriptions {
-    pub(super) fn new(shards: &Arc<Shards>, profile: &Arc<Profile>) -> Self {
+    pub(super) fn new(shards: &Arc<SharedKeyspaces>, profile: &Arc<Profile>) -> Self {
         Self {
             shards: Arc::clone(shards),
             profile: Arc::clone(profile),
@@ -40,11 +40,11 @@ impl Subscriptions {
         self.counts() == [0; 3]
     }
 
-    pub(super) fn names(&self, space: Space) -> Vec<Vec<u8>> {
+    pub(super) fn names(&self, space: ChannelKind) -> Vec<Vec<u8>> {
         self.names[space as usize].iter().cloned().collect()
     }
 
-    pub(super) fn add(&mut self, space: Space, name: &[u8]) {
+    pub(super) fn add(&mut self, space: ChannelKind, name: &[u8]) {
         if self.names[space as usize].insert(name.to_vec()) {
             self.shards
                 .channels
@@ -53,7 +53,7 @@ impl Subscriptions {
         }
     }
 
-    pub(super) fn remove(&mut self, space: Space, name: &[u8]) {
+    pub(super) fn remove(&mut self, space: ChannelKind, name: &[u8]) {
         if self.names[space as usize].remove(name) {
             self.shards
                 .channels
@@ -64,14 +64,14 @@ impl Subscriptions {
 
     /// Writes a message, unless its subscription has ended meanwhile: the client would take it for
     /// a reply.
-    pub(crate) fn write(&self, delivery: &Delivery, replies: &mut Replies) {
+    pub(crate) fn write(&self, delivery: &ChannelDelivery, replies: &mut Replies) {
         let (space, name) = delivery.subscription();
         if !self.names[space as usize].contains(name) {
             return;
         }
-        replies.push(3 + usize::from(space == Space::Patterns));
+        replies.push(3 + usize::from(space == ChannelKind::Patterns));
         replies.text(["message", "pmessage", "smessage"][space as usize]);
-        if space == Space::Patterns {
+        if space == ChannelKind::Patterns {
             replies.bulk(name);
         }
         replies.bulk(&delivery.message.channel);
@@ -81,7 +81,11 @@ impl Subscriptions {
 
 impl Drop for Subscriptions {
     fn drop(&mut self) {
-        for space in [Space::Channels, Space::Patterns, Space::ShardChannels] {
+        for space in [
+            ChannelKind::Channels,
+            ChannelKind::Patterns,
+            ChannelKind::ShardChannels,
+        ] {
             for name in self.names(space) {
                 self.remove(space, &name);
             }

@@ -13,13 +13,15 @@
 use std::mem::take;
 use std::time::Instant;
 
-use super::call::{Call, Command, CommandResult, NO_QUEUE, Next, REPLY_TOO_LARGE, Transaction};
+use super::call::{
+    AfterCommand, CommandCall, CommandResult, CommandSpec, MultiState, NO_QUEUE, REPLY_TOO_LARGE,
+};
 use super::error::{CommandError, unserved};
 use super::forward;
-use crate::server::keyspace::{Access, LockError, View, max_batch};
-use crate::server::node::Node;
-use crate::server::refusals::Limit;
-use crate::server::router::Route;
+use crate::server::keyspace::{DbView, KeyspaceAccess, LockError, max_batch};
+use crate::server::node::ServerNode;
+use crate::server::refusals::RefusingLimit;
+use crate::server::router::CommandRoute;
 
 /// The approximate memory for a word, beside its bytes.
 const OVERHEAD: usize = 64;
@@ -27,22 +29,22 @@ const OVERHEAD: usize = 64;
 const SCRIPT_LIMITS: u32 = 5;
 const TOO_SLOW: &str = "ERR the transaction has taken too long to run this script: split it, or raise script-time-limit";
 
-impl Transaction {
+impl MultiState {
     /// Whether the command waits for `EXEC`.
-    pub(super) fn defers(&self, command: &Command) -> bool {
+    pub(super) fn defers(&self, command: &CommandSpec) -> bool {
         self.is_open && !command.has(NO_QUEUE)
     }
 
     /// Whether such a command is queued.
-    pub(super) fn has(&self, is_wanted: impl Fn(&Command) -> bool) -> bool {
+    pub(super) fn has(&self, is_wanted: impl Fn(&CommandSpec) -> bool) -> bool {
         self.queue.iter().any(|(command, _)| is_wanted(command))
     }
 
     pub(super) fn enqueue(
         &mut self,
-        command: &'static Command,
+        command: &'static CommandSpec,
         words: &[&[u8]],
-        node: &Node,
+        node: &ServerNode,
     ) -> Result<(), CommandError> {
         if !self.is_aborted {
             self.queued_bytes += self
@@ -61,7 +63,7 @@ impl Transaction {
 
     /// The size of these words, if they fit: the queued commands and the watched keys may take as
     /// many bytes as a batch.
-    fn measure(&self, words: &[&[u8]], node: &Node) -> Result<usize, CommandError> {
+    fn measure(&self, words: &[&[u8]], node: &ServerNode) -> Result<usize, CommandError> {
         let bytes = words
             .iter()
             .fold(OVERHEAD, |sum, word| sum + OVERHEAD + word.len());
@@ -71,7 +73,11 @@ impl Transaction {
                 "OOM the transaction takes more than {} MiB: split it",
                 limit >> 20
             );
-            return Err(CommandError::at_limit(node, Limit::Transaction, &text));
+            return Err(CommandError::at_limit(
+                node,
+                RefusingLimit::Transaction,
+                &text,
+            ));
         }
         Ok(bytes)
     }
@@ -91,7 +97,7 @@ impl Transaction {
     }
 }
 
-pub(super) fn multi(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn multi(call: &mut CommandCall<'_>) -> CommandResult {
     if call.client.transaction.is_open {
         return Err("ERR MULTI calls can not be nested".into());
     }
@@ -100,20 +106,20 @@ pub(super) fn multi(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn discard(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn discard(call: &mut CommandCall<'_>) -> CommandResult {
     if !call.client.transaction.is_open {
         return Err("ERR DISCARD without MULTI".into());
     }
     unwatch(call)
 }
 
-pub(super) fn unwatch(call: &mut Call<'_>) -> CommandResult {
-    call.client.transaction = Transaction::default();
+pub(super) fn unwatch(call: &mut CommandCall<'_>) -> CommandResult {
+    call.client.transaction = MultiState::default();
     call.replies.ok();
     Ok(())
 }
 
-pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn watch(call: &mut CommandCall<'_>) -> CommandResult {
     if call.client.transaction.is_open {
         return Err("ERR WATCH inside MULTI is not allowed".into());
     }
@@ -137,7 +143,7 @@ pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
+pub(super) fn exec(call: &mut CommandCall<'_>) -> CommandResult {
     let node = call.node;
     let access = call.access;
     let client = &mut *call.client;
@@ -162,7 +168,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
     }) {
         Some(Err(Some(error))) if client.shard_wait.waits_after(&error) => {
             client.transaction = transaction;
-            call.next = Next::Pause;
+            call.next = AfterCommand::Pause;
             return Ok(());
         }
         Some(Err(Some(error))) => return Err(error),
@@ -175,7 +181,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
     }
     if !is_served || transaction.is_watching_remotely {
         let forward = forward::transaction(client, replies.is_resp3, &transaction);
-        call.next = Next::Forward(Box::new(forward));
+        call.next = AfterCommand::Forward(Box::new(forward));
         return Ok(());
     }
     let db = client.db;
@@ -189,13 +195,17 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         call.replies.bytes.truncate(start);
         call.client.db = db;
         call.client.transaction = transaction;
-        call.next = Next::Queue;
+        call.next = AfterCommand::Queue;
     }
     Ok(())
 }
 
 /// False if it is preempted.
-fn run_queue(call: &mut Call<'_>, transaction: &Transaction, route: Option<Route>) -> bool {
+fn run_queue(
+    call: &mut CommandCall<'_>,
+    transaction: &MultiState,
+    route: Option<CommandRoute>,
+) -> bool {
     let node = call.node;
     let access = call.access;
     let table = call.table;
@@ -225,13 +235,13 @@ fn run_queue(call: &mut Call<'_>, transaction: &Transaction, route: Option<Route
             (command.may_run_lua() && Instant::now() > deadline).then_some(TOO_SLOW)
         };
         if let Some(refusal) = refusal {
-            node.stats.refusals.add(Limit::Transaction, refusal);
+            node.stats.refusals.add(RefusingLimit::Transaction, refusal);
             replies.error(refusal);
             continue;
         }
         let args: Vec<&[u8]> = words[1..].iter().map(Vec::as_slice).collect();
         let shard = route.map_or(0, |route| route.shard);
-        let queued = Call {
+        let queued = CommandCall {
             node,
             access,
             shard,
@@ -242,9 +252,9 @@ fn run_queue(call: &mut Call<'_>, transaction: &Transaction, route: Option<Route
             replies,
             is_queued: true,
             deadline: None,
-            next: Next::Continue,
+            next: AfterCommand::Continue,
         };
-        if matches!(queued.execute(), Next::Queue) {
+        if matches!(queued.execute(), AfterCommand::Queue) {
             return false;
         }
     }
@@ -253,7 +263,7 @@ fn run_queue(call: &mut Call<'_>, transaction: &Transaction, route: Option<Route
 
 /// Whether all keys that are watched here are as they were. One whose shard has gone counts as
 /// changed.
-fn is_unchanged(transaction: &Transaction, access: &Access<'_>) -> Result<bool, LockError> {
+fn is_unchanged(transaction: &MultiState, access: &KeyspaceAccess<'_>) -> Result<bool, LockError> {
     // Local watches can't be checked atomically with those at the leader.
     if transaction.is_dirty || transaction.is_watching_remotely && !transaction.watches.is_empty() {
         return Ok(false);
@@ -263,7 +273,7 @@ fn is_unchanged(transaction: &Transaction, access: &Access<'_>) -> Result<bool, 
             return Ok(false);
         };
         // This also drops the name's locks that have expired.
-        let is_blocked = View::new(keyspace, *db).is_blocked(name);
+        let is_blocked = DbView::new(keyspace, *db).is_blocked(name);
         if watch.has_changed() {
             return Ok(false);
         }

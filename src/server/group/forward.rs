@@ -28,15 +28,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::node::Group;
+use super::node::ServerGroup;
 use super::outcomes::Tunnel;
-use super::tunnels::{NOT_SERVING, Opening, Task};
-use super::upstream::{Request, Upstream, Watching, flush};
-use crate::raft::Leader;
+use super::tunnels::{NOT_SERVING, TunnelOpening, TunnelTask};
+use super::upstream::{ForwardedRequest, Upstream, WatchUse, flush};
+use crate::raft::KnownLeader;
 use crate::raft::pipes::{Pipe, Pipes, WINDOW};
 use crate::raft::wire::encode;
 use crate::raft::within;
-use crate::server::frames::Frame;
+use crate::server::frames::ReplyFrame;
 use crate::server::resp::Replies;
 use crate::server::stats;
 
@@ -53,15 +53,15 @@ const LEAVING: &str = "TRYAGAIN this node is shutting down: use another one";
 
 /// The outcome of a request.
 #[derive(Debug)]
-pub(crate) enum Answer {
-    Reply(Frame),
+pub(crate) enum ForwardOutcome {
+    Reply(ReplyFrame),
     /// It has not run, since no leader has taken it. With the error reply.
     Refusal(String),
 }
 
 /// The state that a forwarder shares with its relay. One task uses both.
 #[derive(Debug, Default)]
-struct Shared {
+struct RelayState {
     buffered: AtomicUsize,
     is_input_over: AtomicBool,
 }
@@ -69,20 +69,20 @@ struct Shared {
 /// It works only while it is polled, so a client that does not read holds up its pipe. Dropping it
 /// ends a wait at the leader.
 pub(crate) struct Forwarder {
-    requests: mpsc::UnboundedSender<Request>,
-    answers: mpsc::UnboundedReceiver<Answer>,
+    requests: mpsc::UnboundedSender<ForwardedRequest>,
+    answers: mpsc::UnboundedReceiver<ForwardOutcome>,
     /// `None` once an outcome is unknown.
     relay: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    shared: Arc<Shared>,
+    shared: Arc<RelayState>,
 }
 
 impl Forwarder {
     /// `client` is the client's address, for the leader's log messages. If it `resends` unanswered
     /// commands by itself, it needs no early refusal.
-    pub(crate) fn new(group: Arc<Group>, client: &str, resends: bool) -> Self {
+    pub(crate) fn new(group: Arc<ServerGroup>, client: &str, resends: bool) -> Self {
         let (requests, incoming) = mpsc::unbounded_channel();
         let (outgoing, answers) = mpsc::unbounded_channel();
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<RelayState>::default();
         let mut relay = Relay {
             leader: group.leader.subscribe(),
             group,
@@ -99,7 +99,11 @@ impl Forwarder {
                 let cause = format_args!(
                     "disconnected a client, since the outcome of its command is unknown: {error}"
                 );
-                relay.group.shards.stats.fail(stats::Task::Forward, cause);
+                relay
+                    .group
+                    .shards
+                    .stats
+                    .fail(stats::BackgroundTask::Forward, cause);
             }
         };
         Self {
@@ -111,7 +115,7 @@ impl Forwarder {
     }
 
     /// The caller limits the requests without an answer.
-    pub(crate) fn send(&self, request: Request) {
+    pub(crate) fn send(&self, request: ForwardedRequest) {
         let _ = self.requests.send(request);
     }
 
@@ -121,7 +125,7 @@ impl Forwarder {
     }
 
     /// The answers come in the order of the requests. `None` if the outcome of the next is unknown.
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Answer>> {
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<ForwardOutcome>> {
         if self.answers.is_empty() {
             self.relay
                 .take_if(|relay| relay.as_mut().poll(context).is_ready());
@@ -145,15 +149,15 @@ impl fmt::Debug for Forwarder {
 }
 
 struct Relay {
-    group: Arc<Group>,
-    leader: watch::Receiver<Option<Leader>>,
+    group: Arc<ServerGroup>,
+    leader: watch::Receiver<Option<KnownLeader>>,
     client: Box<str>,
     resends: bool,
-    incoming: mpsc::UnboundedReceiver<Request>,
-    outgoing: mpsc::UnboundedSender<Answer>,
-    shared: Arc<Shared>,
+    incoming: mpsc::UnboundedReceiver<ForwardedRequest>,
+    outgoing: mpsc::UnboundedSender<ForwardOutcome>,
+    shared: Arc<RelayState>,
     /// The requests without an answer.
-    queue: VecDeque<Request>,
+    queue: VecDeque<ForwardedRequest>,
     attempts: Attempts,
 }
 
@@ -168,8 +172,8 @@ struct Attempts {
 }
 
 /// A pipe to a leader.
-struct Route {
-    leader: Leader,
+struct LeaderPipe {
+    leader: KnownLeader,
     stream: Pipe,
     tunnel: Tunnel,
     pipes: Arc<Pipes>,
@@ -252,7 +256,7 @@ impl Relay {
         if self.queue[0].is_in_doubt {
             self.answer_here();
         } else {
-            self.pass_on(Answer::Refusal(error.to_owned()));
+            self.pass_on(ForwardOutcome::Refusal(error.to_owned()));
         }
     }
 
@@ -271,25 +275,25 @@ impl Relay {
             replies.nil_array();
         }
         let reply = replies.bytes[..].into();
-        self.answer(Frame {
+        self.answer(ReplyFrame {
             reply,
             db,
             is_resp3,
         });
     }
 
-    fn answer(&mut self, frame: Frame) {
-        self.pass_on(Answer::Reply(frame));
+    fn answer(&mut self, frame: ReplyFrame) {
+        self.pass_on(ForwardOutcome::Reply(frame));
     }
 
-    fn pass_on(&mut self, answer: Answer) {
+    fn pass_on(&mut self, answer: ForwardOutcome) {
         self.queue.pop_front();
         self.attempts = Attempts::default();
         let _ = self.outgoing.send(answer);
     }
 
     /// `None` if the client had better not wait.
-    async fn connect(&mut self) -> Option<Route> {
+    async fn connect(&mut self) -> Option<LeaderPipe> {
         let group = Arc::clone(&self.group);
         loop {
             let leader = self.leader.borrow_and_update().clone();
@@ -316,7 +320,7 @@ impl Relay {
     }
 
     /// Returns `Ok` once it is certain that the remaining requests have had no effect.
-    async fn relay(&mut self, route: Route) -> io::Result<()> {
+    async fn relay(&mut self, route: LeaderPipe) -> io::Result<()> {
         let group = Arc::clone(&self.group);
         let leader = &route.leader;
         let tunnel = &route.tunnel;
@@ -333,7 +337,7 @@ impl Relay {
             if is_led {
                 self.send_queued(&mut upstream, has_left);
             }
-            let is_wait = |request: &Request| request.waits_since.is_some();
+            let is_wait = |request: &ForwardedRequest| request.waits_since.is_some();
             let must_withdraw = has_left && self.queue.front().is_some_and(is_wait);
             if (must_withdraw || !is_led) && upstream.is_idle() {
                 return Ok(());
@@ -401,7 +405,7 @@ impl Relay {
         Ok(())
     }
 
-    fn is_led_by(&self, leader: &Leader) -> bool {
+    fn is_led_by(&self, leader: &KnownLeader) -> bool {
         let current = self.leader.borrow();
         current.as_ref().is_some_and(|current| current.is(leader))
     }
@@ -411,7 +415,7 @@ impl Relay {
             if has_left && request.waits_since.is_some() {
                 return;
             }
-            let lacks_watches = request.watching == Watching::Needed && !upstream.has_watches;
+            let lacks_watches = request.watching == WatchUse::Needed && !upstream.has_watches;
             if !lacks_watches && !request.is_in_doubt {
                 upstream.send(request);
             } else if upstream.is_idle() {
@@ -424,7 +428,7 @@ impl Relay {
 }
 
 /// Returns when this node shuts down, and has handed over.
-async fn left(group: &Group) {
+async fn left(group: &ServerGroup) {
     let _ = group
         .has_left
         .subscribe()
@@ -434,31 +438,31 @@ async fn left(group: &Group) {
 
 /// Returns when this node shuts down, and stops looking for a leader. It keeps that time in
 /// `deadline`.
-async fn given_up(group: &Group, deadline: &mut Option<Instant>) {
+async fn given_up(group: &ServerGroup, deadline: &mut Option<Instant>) {
     left(group).await;
     if group.follows() {
         sleep_until(*deadline.get_or_insert_with(|| Instant::now() + LAST_ATTEMPTS)).await;
     }
 }
 
-fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> {
+fn open(group: &ServerGroup, leader: KnownLeader, client: &str) -> io::Result<LeaderPipe> {
     let pipes = group.pipes_to(&leader)?;
     let term = leader.term;
-    let task = Task::Serve(client.into());
+    let task = TunnelTask::Serve(client.into());
     let tunnel = group.outcomes.begin_tunnel(term);
-    Ok(Route {
+    Ok(LeaderPipe {
         leader,
-        stream: pipes.open(tunnel.number, &encode(&Opening { term, task })),
+        stream: pipes.open(tunnel.number, &encode(&TunnelOpening { term, task })),
         tunnel,
         pipes,
     })
 }
 
 /// Returns true when the tunnel is settled, or false when the leader has been away for too long.
-async fn replaced(group: &Group, leader: &Leader, tunnel: &Tunnel) -> bool {
+async fn replaced(group: &ServerGroup, leader: &KnownLeader, tunnel: &Tunnel) -> bool {
     let mut view = group.leader.subscribe();
     let is_same =
-        |current: &Option<Leader>| current.as_ref().is_some_and(|current| current.is(leader));
+        |current: &Option<KnownLeader>| current.as_ref().is_some_and(|current| current.is(leader));
     let limit = || 2 * group.timing.failover();
     let away = async {
         while view.wait_for(|current| !is_same(current)).await.is_ok() {
@@ -476,10 +480,10 @@ async fn replaced(group: &Group, leader: &Leader, tunnel: &Tunnel) -> bool {
 }
 
 /// Returns when the tunnel is settled. Its pipe has closed, and the leader may still be there.
-async fn settle(group: &Group, leader: &Leader, tunnel: &Tunnel) {
+async fn settle(group: &ServerGroup, leader: &KnownLeader, tunnel: &Tunnel) {
     let term = tunnel.term;
-    let task = Task::Settle(tunnel.number);
-    let opening = encode(&Opening { term, task });
+    let task = TunnelTask::Settle(tunnel.number);
+    let opening = encode(&TunnelOpening { term, task });
     let ask = async {
         loop {
             group.wait_for_pipes(leader).await;

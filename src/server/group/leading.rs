@@ -3,14 +3,14 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use super::node::Group;
-use crate::server::keyspace::{Clock, Policy, Sink, serve};
+use super::node::ServerGroup;
+use crate::server::keyspace::{KeyspaceClock, LogPolicy, Sink, serve};
 use crate::server::recovery::SKIPS_TOKENS;
 use crate::server::standalone::SLACK;
 
 /// Commits the batches of one Raft term.
 struct Proposer<'g> {
-    group: &'g Group,
+    group: &'g ServerGroup,
     term: u64,
 }
 
@@ -42,16 +42,16 @@ impl Sink for Proposer<'_> {
 }
 
 /// Returns true if the keyspace was closed.
-pub(super) async fn lead(group: &Group, term: u64) -> io::Result<bool> {
+pub(super) async fn lead(group: &ServerGroup, term: u64) -> io::Result<bool> {
     let shards = &*group.shards;
-    let policy = Policy {
+    let policy = LogPolicy {
         confirms_reads: true,
         slack: SLACK,
         resumes_rewrites: true,
     };
     let Some(mut keyspace) = group
         .machine
-        .lend(|table| shards.keyspace(table, Some(policy), Clock::system()))
+        .lend(|table| shards.keyspace(table, Some(policy), KeyspaceClock::system()))
     else {
         return Ok(false);
     };

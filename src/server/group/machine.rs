@@ -6,7 +6,7 @@
 //! - *Lent*: batches are skipped, since the leader has their effects already. A batch of another
 //!   writer makes the table stale. It comes back unless it is stale or has effects that did not
 //!   commit: then it is missing.
-//! - *Missing*: batches are skipped. [`Machine::rebuild`] reads the table from the log.
+//! - *Missing*: batches are skipped. [`TableMachine::rebuild`] reads the table from the log.
 
 use std::io;
 use std::sync::Arc;
@@ -16,27 +16,27 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::yield_now;
 
-use super::outcomes::Outcomes;
-use super::proposal::Proposal;
-use crate::raft::log::{Position, index_after};
-use crate::raft::{self, READ_SIZE, Rewrite, Store};
+use super::outcomes::LoggedOutcomes;
+use super::proposal::LastProposal;
+use crate::raft::log::{LogPosition, index_after};
+use crate::raft::{self, READ_SIZE, RaftStore, Rewrite};
 use crate::server::keyspace::{Channels, Keyspace};
-use crate::server::table::{Header, STRIPES, Table, Usage};
+use crate::server::table::{BatchHeader, DbUsage, STRIPES, ServerTable};
 
 #[derive(Debug)]
-pub(super) struct Machine {
-    store: Store,
-    state: Mutex<State>,
+pub(super) struct TableMachine {
+    store: RaftStore,
+    state: Mutex<TableMachineState>,
     channels: Arc<Channels>,
-    pub(super) outcomes: Arc<Outcomes>,
-    pub(super) proposal: Proposal,
+    pub(super) outcomes: Arc<LoggedOutcomes>,
+    pub(super) proposal: LastProposal,
     /// The term and the index of the last entry at the start. The messages up to it are older than
     /// any subscription. An index would not do: a later leader may replace these entries.
     last_old: Option<(u64, u64)>,
 }
 
 #[derive(Debug)]
-struct State {
+struct TableMachineState {
     table: TableState,
     /// The index of the next entry.
     next: u64,
@@ -47,19 +47,19 @@ struct State {
 
 #[derive(Debug)]
 enum TableState {
-    Here(Table),
+    Here(ServerTable),
     Lent {
         writer: u64,
     },
     /// With an empty table that has the memory of the last one.
-    Missing(Option<Table>),
+    Missing(Option<ServerTable>),
 }
 
-impl Machine {
-    pub(super) fn new(store: Store, channels: Arc<Channels>) -> Self {
+impl TableMachine {
+    pub(super) fn new(store: RaftStore, channels: Arc<Channels>) -> Self {
         let first = store.log.state().start();
-        let state = State {
-            table: TableState::Here(Table::new(STRIPES)),
+        let state = TableMachineState {
+            table: TableState::Here(ServerTable::new(STRIPES)),
             next: first,
             rewrite: None,
             first,
@@ -68,14 +68,14 @@ impl Machine {
             last_old: store.last().map(|last| (last.term, last.index)),
             store,
             channels,
-            outcomes: Arc::new(Outcomes::new()),
-            proposal: Proposal::default(),
+            outcomes: Arc::new(LoggedOutcomes::new()),
+            proposal: LastProposal::default(),
             state: Mutex::new(state),
         }
     }
 
     /// Makes a keyspace of the table, unless that is missing.
-    pub(super) fn lend(&self, open: impl FnOnce(Table) -> Keyspace) -> Option<Keyspace> {
+    pub(super) fn lend(&self, open: impl FnOnce(ServerTable) -> Keyspace) -> Option<Keyspace> {
         let mut state = self.state.lock();
         let TableState::Here(table) =
             std::mem::replace(&mut state.table, TableState::Missing(None))
@@ -104,7 +104,7 @@ impl Machine {
     }
 
     /// The number of locks, their memory and their databases, if the table is here.
-    pub(super) fn held(&self) -> (usize, usize, Vec<Usage>) {
+    pub(super) fn held(&self) -> (usize, usize, Vec<DbUsage>) {
         match &self.state.lock().table {
             TableState::Here(table) => (
                 table.held_and_blocked().0,
@@ -117,7 +117,7 @@ impl Machine {
 
     /// Reads the table from the log, if it is missing. Entries are applied meanwhile.
     pub(super) async fn rebuild(&self) -> io::Result<()> {
-        let mut table = Table::new(STRIPES);
+        let mut table = ServerTable::new(STRIPES);
         let mut next = 0;
         loop {
             let end = {
@@ -151,7 +151,7 @@ impl Machine {
         }
     }
 
-    fn apply_now(&self, at: Position, batch: &[u8]) -> io::Result<Rewrite> {
+    fn apply_now(&self, at: LogPosition, batch: &[u8]) -> io::Result<Rewrite> {
         let mut state = self.state.lock();
         let mut rewrite = Rewrite::default();
         if !batch.is_empty() {
@@ -168,9 +168,9 @@ impl Machine {
     }
 }
 
-impl State {
+impl TableMachineState {
     fn apply(&mut self, index: u64, batch: &[u8]) -> io::Result<Rewrite> {
-        let (header, _) = Header::read(batch)?;
+        let (header, _) = BatchHeader::read(batch)?;
         match &mut self.table {
             TableState::Here(table) => {
                 table.apply(batch)?;
@@ -195,12 +195,12 @@ impl State {
     }
 }
 
-impl raft::Machine for Machine {
-    fn apply(&self, at: Position, batch: Bytes) -> BoxFuture<'_, io::Result<Rewrite>> {
+impl raft::RaftMachine for TableMachine {
+    fn apply(&self, at: LogPosition, batch: Bytes) -> BoxFuture<'_, io::Result<Rewrite>> {
         Box::pin(async move { self.apply_now(at, &batch) })
     }
 
-    fn install(&self, base: Option<Position>) {
+    fn install(&self, base: Option<LogPosition>) {
         self.channels.close_all();
         let mut state = self.state.lock();
         state.first = index_after(base);

@@ -4,8 +4,8 @@
 //! that are on their way. So the master does not follow the leader while it has clients: it
 //! forwards their commands. All nodes have to name the same one, since clients ask them in turn.
 //!
-//! Only a leader makes a [`Naming`], and each node keeps the latest that it hears of. The leader
-//! names itself if the master:
+//! Only a leader makes a [`MasterNaming`], and each node keeps the latest that it hears of. The
+//! leader names itself if the master:
 //!
 //! - has no client that has used locks;
 //! - has ended, or is no member any more;
@@ -28,7 +28,7 @@ const MAX_STEP: Duration = Duration::from_millis(250);
 
 /// Later namings are greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Naming {
+pub(super) struct MasterNaming {
     /// The Raft term of the leader that has made it.
     term: u64,
     serial: u64,
@@ -39,7 +39,7 @@ pub(super) struct Naming {
 
 /// What the clients of a node do with locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Load {
+pub(super) enum LockLoad {
     Nothing,
     Paused,
     Busy,
@@ -47,16 +47,16 @@ pub(super) enum Load {
 
 /// A part of a node's answer to a ping.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Standing {
-    pub(super) naming: Option<Naming>,
+pub(super) struct MasterStanding {
+    pub(super) naming: Option<MasterNaming>,
     pub(super) can_serve: bool,
-    pub(super) load: Load,
+    pub(super) load: LockLoad,
 }
 
 /// The last report of another node. It stays while that node is offline.
 #[derive(Debug)]
-struct Reported {
-    standing: Standing,
+struct ReportedStanding {
+    standing: MasterStanding,
     /// When it has last been able to serve.
     served: Instant,
 }
@@ -73,23 +73,24 @@ struct Sample {
 /// What one node knows about the master.
 #[derive(Debug, Default)]
 pub(super) struct Masters {
-    pub(super) naming: Option<Naming>,
-    reports: HashMap<u64, Reported>,
+    pub(super) naming: Option<MasterNaming>,
+    reports: HashMap<u64, ReportedStanding>,
     sample: Option<Sample>,
 }
 
 impl Masters {
-    pub(super) fn merge(&mut self, naming: Option<Naming>) {
+    pub(super) fn merge(&mut self, naming: Option<MasterNaming>) {
         self.naming = self.naming.max(naming);
     }
 
-    pub(super) fn note(&mut self, node: u64, standing: Standing) {
+    pub(super) fn note(&mut self, node: u64, standing: MasterStanding) {
         self.merge(standing.naming);
         let served = match self.reports.get(&node) {
             Some(before) if !standing.can_serve => before.served,
             _ => Instant::now(),
         };
-        self.reports.insert(node, Reported { standing, served });
+        self.reports
+            .insert(node, ReportedStanding { standing, served });
     }
 
     /// The node's process has ended, and its clients' connections with it.
@@ -103,7 +104,7 @@ impl Masters {
     }
 
     /// The load of this node, which has so many users of locks, and has had so many commands.
-    pub(super) fn own_load(&mut self, users: u64, commands: u64, can_serve: bool) -> Load {
+    pub(super) fn own_load(&mut self, users: u64, commands: u64, can_serve: bool) -> LockLoad {
         let at = Instant::now();
         let idle = match self.sample {
             Some(last) if can_serve && last.commands == commands => {
@@ -113,30 +114,30 @@ impl Masters {
         };
         self.sample = Some(Sample { at, commands, idle });
         if users == 0 {
-            Load::Nothing
+            LockLoad::Nothing
         } else if idle > PAUSE {
-            Load::Paused
+            LockLoad::Paused
         } else {
-            Load::Busy
+            LockLoad::Busy
         }
     }
 
     /// Whether the node of that naming stays the master, although another one leads.
-    pub(super) fn stays(&self, naming: Naming, timeout: Duration) -> bool {
+    pub(super) fn stays(&self, naming: MasterNaming, timeout: Duration) -> bool {
         let Some(report) = self.reports.get(&naming.node) else {
             return false;
         };
         let is_needed = match report.standing.load {
-            Load::Nothing => false,
-            Load::Paused => !naming.must_yield,
-            Load::Busy => true,
+            LockLoad::Nothing => false,
+            LockLoad::Paused => !naming.must_yield,
+            LockLoad::Busy => true,
         };
         is_needed && report.served.elapsed() < timeout
     }
 
     /// Makes a naming as the leader of that Raft term. `None` if a later leader has made one.
-    pub(super) fn name(&mut self, term: u64, node: u64, must_yield: bool) -> Option<Naming> {
-        let naming = Naming {
+    pub(super) fn name(&mut self, term: u64, node: u64, must_yield: bool) -> Option<MasterNaming> {
+        let naming = MasterNaming {
             term,
             serial: self.naming.map_or(0, |last| last.serial + 1),
             node,

@@ -12,23 +12,23 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::machine::Machine;
+use super::machine::TableMachine;
 use super::master::Masters;
-use super::outcomes::Outcomes;
+use super::outcomes::LoggedOutcomes;
 use crate::raft::pipes::{Pipe, Pipes};
 use crate::raft::wire::encode;
-use crate::raft::{self, Leader, Outage};
-use crate::server::keyspace::Shards;
-use crate::server::table::Usage;
-use crate::server::topology::{Member, Topology};
+use crate::raft::{self, KnownLeader, Outage};
+use crate::server::keyspace::SharedKeyspaces;
+use crate::server::table::DbUsage;
+use crate::server::topology::{Topology, TopologyNode};
 
 const CATCHING_UP: &str = "LOADING this node is catching up";
 
-pub(crate) struct Group {
-    pub(crate) member: Arc<raft::Member>,
-    pub(super) machine: Arc<Machine>,
-    pub(super) shards: Arc<Shards>,
-    pub(super) outcomes: Arc<Outcomes>,
+pub(crate) struct ServerGroup {
+    pub(crate) member: Arc<raft::RaftMember>,
+    pub(super) machine: Arc<TableMachine>,
+    pub(super) shards: Arc<SharedKeyspaces>,
+    pub(super) outcomes: Arc<LoggedOutcomes>,
     /// The pipes from this node to itself.
     pub(super) loopback: Arc<Pipes>,
     /// The pipes that other nodes or this one have opened, each with its encoded purpose.
@@ -39,7 +39,7 @@ pub(crate) struct Group {
     /// The [master](super::master). `None` while clients can be sent to none.
     pub(crate) master: watch::Sender<Option<u64>>,
     pub(super) masters: Mutex<Masters>,
-    pub(super) view: Mutex<View>,
+    pub(super) view: Mutex<GroupView>,
     /// This node has lacked entries for longer than a failover takes, and so lacks messages.
     pub(super) is_far_behind: AtomicBool,
     /// The writer ID of the keyspace that is open. It changes only while `serving` is `None`, which
@@ -51,7 +51,7 @@ pub(crate) struct Group {
 
 /// The result of the last review (`view.rs`).
 #[derive(Clone, Copy)]
-pub(super) struct View {
+pub(super) struct GroupView {
     pub(super) reviewed: Instant,
     /// For how long the node has reached no leader, and has lacked entries.
     pub(super) cut_off_for: Duration,
@@ -59,16 +59,20 @@ pub(super) struct View {
     pub(super) last_master: Option<u64>,
 }
 
-impl Deref for Group {
-    type Target = raft::Member;
+impl Deref for ServerGroup {
+    type Target = raft::RaftMember;
 
-    fn deref(&self) -> &raft::Member {
+    fn deref(&self) -> &raft::RaftMember {
         &self.member
     }
 }
 
-impl Group {
-    pub(super) fn new(member: raft::Member, machine: Arc<Machine>, shards: Arc<Shards>) -> Self {
+impl ServerGroup {
+    pub(super) fn new(
+        member: raft::RaftMember,
+        machine: Arc<TableMachine>,
+        shards: Arc<SharedKeyspaces>,
+    ) -> Self {
         let (opened, incoming) = mpsc::unbounded_channel();
         Self {
             member: Arc::new(member),
@@ -81,7 +85,7 @@ impl Group {
             silent: Mutex::default(),
             master: watch::Sender::default(),
             masters: Mutex::default(),
-            view: Mutex::new(View {
+            view: Mutex::new(GroupView {
                 reviewed: Instant::now(),
                 cut_off_for: Duration::ZERO,
                 behind_for: Duration::ZERO,
@@ -98,13 +102,13 @@ impl Group {
         Some(format!("{:016x}", self.founder()?))
     }
 
-    pub(super) async fn wait_for_pipes(&self, leader: &Leader) {
+    pub(super) async fn wait_for_pipes(&self, leader: &KnownLeader) {
         if leader.node != self.node {
             self.contacts.wait_until(leader.node, true).await;
         }
     }
 
-    pub(super) fn pipes_to(&self, leader: &Leader) -> io::Result<Arc<Pipes>> {
+    pub(super) fn pipes_to(&self, leader: &KnownLeader) -> io::Result<Arc<Pipes>> {
         if leader.node == self.node {
             return Ok(Arc::clone(&self.loopback));
         }
@@ -184,17 +188,20 @@ impl Group {
     /// For clients: the master has all slots, and the other nodes are its replicas.
     pub(crate) fn topology(&self) -> Topology {
         let master = *self.master.borrow();
-        let members = self.addresses().into_iter().map(|(node, address)| Member {
-            address,
-            shards: if Some(node) == master {
-                vec![0]
-            } else {
-                vec![]
-            },
-            is_myself: node == self.node,
-            is_replica: Some(node) != master,
-            is_offline: Some(node) != master && !self.is_online(node),
-        });
+        let members = self
+            .addresses()
+            .into_iter()
+            .map(|(node, address)| TopologyNode {
+                address,
+                shards: if Some(node) == master {
+                    vec![0]
+                } else {
+                    vec![]
+                },
+                is_myself: node == self.node,
+                is_replica: Some(node) != master,
+                is_offline: Some(node) != master && !self.is_online(node),
+            });
         Topology {
             members: members.collect(),
             shards: 1,
@@ -202,14 +209,14 @@ impl Group {
     }
 
     /// The number, the memory and the databases of the locks that this node has as a follower.
-    pub(crate) fn held(&self) -> (usize, usize, Vec<Usage>) {
+    pub(crate) fn held(&self) -> (usize, usize, Vec<DbUsage>) {
         self.machine.held()
     }
 }
 
-impl fmt::Debug for Group {
+impl fmt::Debug for ServerGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Group")
+        f.debug_struct("ServerGroup")
             .field("name", &self.name)
             .field("node", &self.node)
             .finish_non_exhaustive()

@@ -8,9 +8,9 @@
 //! 3. A tunnel is *settled* once no further receipt of it can commit, and this node has applied
 //!    all that have:
 //!    - It has applied an entry of a later Raft term, since the terms of a log only rise.
-//!    - Or it has applied the tunnel's [last receipt](Receipt::last). The leader of the same Raft
-//!      term logs that on request, after the tunnel's pipe has closed. A new connection of a node
-//!      closes the pipes of its old one.
+//!    - Or it has applied the tunnel's [last receipt](ReplyReceipt::last). The leader of the same
+//!      Raft term logs that on request, after the tunnel's pipe has closed. A new connection of a
+//!      node closes the pipes of its old one.
 //! 4. Then a command with a receipt has run, and gets that reply. One without has had no effect,
 //!    and is sent again.
 //!
@@ -27,10 +27,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::server::keyspace::random;
-use crate::server::table::Receipt;
+use crate::server::table::ReplyReceipt;
 
 #[derive(Debug)]
-pub(super) struct Outcomes {
+pub(super) struct LoggedOutcomes {
     tunnels: Mutex<HashMap<u64, Arc<Mutex<Logged>>>>,
     /// It begins at a random value, so no other node or run has the same numbers.
     next_tunnel: AtomicU64,
@@ -49,7 +49,7 @@ struct Logged {
     has_gap: bool,
 }
 
-impl Outcomes {
+impl LoggedOutcomes {
     pub(super) fn new() -> Self {
         Self {
             tunnels: Mutex::default(),
@@ -81,7 +81,7 @@ impl Outcomes {
         let tunnels = self.tunnels.lock();
         let mut has_last = false;
         let batch = if tunnels.is_empty() { &[] } else { batch };
-        for receipt in Receipt::all_of(batch) {
+        for receipt in ReplyReceipt::all_of(batch) {
             let Some(mut logged) = tunnels.get(&receipt.tunnel).map(|logged| logged.lock()) else {
                 continue;
             };
@@ -110,7 +110,7 @@ impl Outcomes {
 
 #[derive(Debug)]
 pub(super) struct Tunnel {
-    outcomes: Arc<Outcomes>,
+    outcomes: Arc<LoggedOutcomes>,
     pub(super) number: u64,
     pub(super) term: u64,
     logged: Arc<Mutex<Logged>>,
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_leaves_unknown_only_the_outcomes_that_were_open() {
-        let outcomes = Arc::new(Outcomes::new());
+        let outcomes = Arc::new(LoggedOutcomes::new());
         let open = outcomes.begin_tunnel(1);
         let idle = outcomes.begin_tunnel(1);
         outcomes.skip_to(1);

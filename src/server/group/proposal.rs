@@ -10,9 +10,9 @@
 //! | an empty entry that it has proposed afterwards | is lost |
 //! | a snapshot, or none of these for too long | stays unknown |
 //!
-//! The event may come before or after the keyspace ends and hands in its [`Verdict`]. One mutex
-//! orders the two, and the second reports the fate. A connection then sends the replies that it has
-//! held back, or forwards their commands (`net/output.rs`).
+//! The event may come before or after the keyspace ends and hands in its [`FateReporter`]. One
+//! mutex orders the two, and the second reports the fate. A connection then sends the replies that
+//! it has held back, or forwards their commands (`net/output.rs`).
 //!
 //! `tests/spin/clusters/proposal.pml` fails if a rule is left out.
 
@@ -22,18 +22,18 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::server::keyspace::{Fate, Verdict};
-use crate::server::table::Header;
+use crate::server::keyspace::{Fate, FateReporter};
+use crate::server::table::BatchHeader;
 
 #[derive(Debug, Default)]
-pub(super) struct Proposal {
-    state: Mutex<State>,
+pub(super) struct LastProposal {
+    state: Mutex<ProposalState>,
     /// The Raft term of the last entry that was applied. It is used under the mutex.
     applied_term: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-enum State {
+enum ProposalState {
     /// No effects are in flight.
     #[default]
     Idle,
@@ -41,17 +41,17 @@ enum State {
         term: u64,
         writer: u64,
         /// With the time at which it was handed in.
-        verdict: Option<(Verdict, Instant)>,
+        verdict: Option<(FateReporter, Instant)>,
     },
     Decided(Fate),
 }
 
 fn writer_of(batch: &[u8]) -> Option<u64> {
-    let (header, _) = Header::read(batch).ok()?;
+    let (header, _) = BatchHeader::read(batch).ok()?;
     Some(header.writer)
 }
 
-impl State {
+impl ProposalState {
     fn decide(&mut self, fate: Fate) {
         let Self::Open { verdict, .. } = self else {
             return;
@@ -66,13 +66,13 @@ impl State {
     }
 }
 
-impl Proposal {
+impl LastProposal {
     /// Call it before a batch is proposed. An empty one has no fate that matters.
     pub(super) fn begin(&self, term: u64, batch: &[u8]) {
         if let Some(writer) = writer_of(batch) {
             let mut state = self.state.lock();
-            debug_assert!(matches!(*state, State::Idle), "one batch at a time");
-            *state = State::Open {
+            debug_assert!(matches!(*state, ProposalState::Idle), "one batch at a time");
+            *state = ProposalState::Open {
                 term,
                 writer,
                 verdict: None,
@@ -88,14 +88,14 @@ impl Proposal {
     pub(super) fn end(&self) {
         let mut state = self.state.lock();
         state.decide(Fate::Lost);
-        *state = State::Idle;
+        *state = ProposalState::Idle;
     }
 
     /// Records a committed entry.
     pub(super) fn apply(&self, entry_term: u64, batch: &[u8]) {
         let mut state = self.state.lock();
         self.applied_term.store(entry_term, Ordering::Relaxed);
-        let State::Open { term, writer, .. } = *state else {
+        let ProposalState::Open { term, writer, .. } = *state else {
             return;
         };
         if writer_of(batch) == Some(writer) {
@@ -111,15 +111,15 @@ impl Proposal {
     }
 
     /// Takes the verdict of a keyspace that ends.
-    pub(super) fn hand_in(&self, due: Verdict) {
+    pub(super) fn hand_in(&self, due: FateReporter) {
         let mut state = self.state.lock();
         match &mut *state {
             // Only reads can be waiting, for a confirmation.
-            State::Idle => due.report(Fate::Lost),
-            State::Open { verdict, .. } => *verdict = Some((due, Instant::now())),
-            State::Decided(fate) => {
+            ProposalState::Idle => due.report(Fate::Lost),
+            ProposalState::Open { verdict, .. } => *verdict = Some((due, Instant::now())),
+            ProposalState::Decided(fate) => {
                 due.report(*fate);
-                *state = State::Idle;
+                *state = ProposalState::Idle;
             }
         }
     }
@@ -127,7 +127,7 @@ impl Proposal {
     /// Gives up a verdict that has waited for longer than `limit`. True if there was one.
     pub(super) fn expire(&self, limit: Duration) -> bool {
         let mut state = self.state.lock();
-        let is_late = matches!(&*state, State::Open { verdict: Some((_, since)), .. } if since.elapsed() > limit);
+        let is_late = matches!(&*state, ProposalState::Open { verdict: Some((_, since)), .. } if since.elapsed() > limit);
         if is_late {
             state.decide(Fate::Unknown);
         }

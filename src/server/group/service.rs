@@ -9,16 +9,16 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::leading::lead;
-use super::master::Standing;
-use super::node::Group;
+use super::master::MasterStanding;
+use super::node::ServerGroup;
 use super::view::{review_master, review_service};
-use crate::raft::log::Capacity;
+use crate::raft::log::LogCapacity;
 use crate::raft::pipes::Pipe;
 use crate::raft::wire::{decode, encode};
-use crate::raft::{self, Leader, Service};
+use crate::raft::{self, KnownLeader, RaftService};
 use crate::server::keyspace::Keyspace;
 
-impl Service for Group {
+impl RaftService for ServerGroup {
     /// A node alone may have lost the disk of a group that has grown since.
     fn may_found(&self) -> bool {
         self.peers.len() > 1
@@ -53,7 +53,7 @@ impl Service for Group {
         })
     }
 
-    fn on_capacity(&self, capacity: Capacity) -> bool {
+    fn on_capacity(&self, capacity: LogCapacity) -> bool {
         self.shards.set_capacity(0, capacity);
         let is_quiet = self
             .shards
@@ -61,7 +61,7 @@ impl Service for Group {
         is_quiet == Some(true)
     }
 
-    fn before_leader(&self, leader: Option<&Leader>, elected: Instant) {
+    fn before_leader(&self, leader: Option<&KnownLeader>, elected: Instant) {
         review_master(self, leader, elected);
     }
 
@@ -79,7 +79,7 @@ impl Service for Group {
         let stats = &self.shards.stats;
         let can_serve = self.can_serve();
         let mut masters = self.masters.lock();
-        encode(&Standing {
+        encode(&MasterStanding {
             naming: masters.naming,
             can_serve,
             load: masters.own_load(stats.lock_users.get(), stats.lock_commands.get(), can_serve),
@@ -119,7 +119,7 @@ impl Service for Group {
 }
 
 /// Hands over to the best successor. The master follows as soon as its clients pause.
-pub(crate) async fn fail_over(group: Arc<Group>) -> Result<(), String> {
+pub(crate) async fn fail_over(group: Arc<ServerGroup>) -> Result<(), String> {
     let naming = group.masters.lock().naming;
     let serving = *group.serving.borrow();
     if let (Some(naming), Some(term)) = (naming, serving) {
@@ -129,7 +129,7 @@ pub(crate) async fn fail_over(group: Arc<Group>) -> Result<(), String> {
 }
 
 /// Founds a group of one. The operator vouches that no other node has been in it.
-pub(crate) async fn found_alone(group: Arc<Group>) -> Result<(), String> {
+pub(crate) async fn found_alone(group: Arc<ServerGroup>) -> Result<(), String> {
     let [address] = &group.peers[..] else {
         return Err(
             "only a node with its own address alone in --peers is founded by hand".to_owned(),

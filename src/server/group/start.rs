@@ -7,16 +7,16 @@ use std::time::Duration;
 use tokio::io::duplex;
 use tokio::task::{JoinSet, spawn_blocking};
 
-use super::machine::Machine;
-use super::node::Group;
+use super::machine::TableMachine;
+use super::node::ServerGroup;
 use super::options::GroupConfig;
-use super::tls::Keys;
-use crate::raft::pipes::{Event, Pipes, WINDOW};
+use super::tls::GroupKeys;
+use crate::raft::pipes::{PipeEvent, Pipes, WINDOW};
 use crate::raft::wire::Setting;
-use crate::raft::{Advice, OpenError, Options, Running, Service, Stored};
+use crate::raft::{Advice, OpenError, OpenedLog, RaftOptions, RaftService, Running};
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
-use crate::server::keyspace::Shards;
+use crate::server::keyspace::SharedKeyspaces;
 use crate::server::lifecycle::Lifecycle;
 use crate::server::recovery;
 use crate::server::standalone::close_log;
@@ -67,25 +67,25 @@ fn settings(config: &Config) -> Vec<Setting> {
 pub(crate) async fn open(
     options: GroupConfig,
     config: &Config,
-    shards: Arc<Shards>,
+    shards: Arc<SharedKeyspaces>,
     lifecycle: Lifecycle,
 ) -> Result<
     (
-        Arc<Group>,
+        Arc<ServerGroup>,
         impl Future<Output = Result<(), ServerError>> + use<>,
     ),
     ServerError,
 > {
     let stats = Arc::clone(&shards.stats);
     let (options, stored, keys) = spawn_blocking(move || {
-        let keys = Keys::derive(&options.name, &options.secrets);
+        let keys = GroupKeys::derive(&options.name, &options.secrets);
         let keys = keys.map_err(|error| ServerError::new(ErrorKind::Tls, error.to_string()))?;
         let (directory, database) = recovery::open(&options.directory, |_, _| Ok(()))?;
-        Ok::<_, ServerError>((options, Stored::new(directory, database, stats)?, keys))
+        Ok::<_, ServerError>((options, OpenedLog::new(directory, database, stats)?, keys))
     })
     .await
     .map_err(ServerError::task)??;
-    let of_raft = Options {
+    let of_raft = RaftOptions {
         name: options.name,
         address: options
             .peers
@@ -102,12 +102,12 @@ pub(crate) async fn open(
         if store.last().is_some() {
             shards.channels.expect_resubscriptions(Duration::ZERO);
         }
-        Machine::new(store.clone(), Arc::clone(&shards.channels))
+        TableMachine::new(store.clone(), Arc::clone(&shards.channels))
     });
     let (member, machine, running) = started
         .await
         .map_err(|error| explain(error, &options.directory))?;
-    let group = Arc::new(Group::new(member, machine, shards));
+    let group = Arc::new(ServerGroup::new(member, machine, shards));
     Ok((Arc::clone(&group), run(group, running, lifecycle)))
 }
 
@@ -131,7 +131,11 @@ fn explain(error: OpenError, directory: &Path) -> ServerError {
     }
 }
 
-async fn run(group: Arc<Group>, running: Running, lifecycle: Lifecycle) -> Result<(), ServerError> {
+async fn run(
+    group: Arc<ServerGroup>,
+    running: Running,
+    lifecycle: Lifecycle,
+) -> Result<(), ServerError> {
     let Lifecycle { leave, left, stop } = lifecycle;
     let mut background = JoinSet::new();
     background.spawn_on(loop_back(Arc::clone(&group)), &group.raft_runtime);
@@ -154,14 +158,14 @@ async fn run(group: Arc<Group>, running: Running, lifecycle: Lifecycle) -> Resul
 }
 
 /// The commands that this node has forwarded go on in a pipe if it becomes the leader itself.
-async fn loop_back(group: Arc<Group>) {
+async fn loop_back(group: Arc<ServerGroup>) {
     let (near, far) = duplex(WINDOW);
     let accepted = Arc::default();
     let never = || Duration::from_secs(u32::MAX.into());
     tokio::join!(
         group.loopback.run(near, &group.runtime, never, drop),
         Pipes::run(&accepted, far, &group.runtime, never, |event| {
-            if let Event::Opened(pipe, purpose) = event {
+            if let PipeEvent::Opened(pipe, purpose) = event {
                 group.on_pipe(pipe, purpose);
             }
         })

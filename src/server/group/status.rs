@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
-use super::node::Group;
+use super::node::ServerGroup;
 
 /// In the form of `INFO`.
-pub(crate) fn status(group: &Group) -> String {
+pub(crate) fn status(group: &ServerGroup) -> String {
     let status = group.status();
     let mut text = format!(
         "group:{}\r\nrole:{}\r\nleader:{}\r\nterm:{}\r\nlast_entry:{}\r\napplied_entry:{}\r\nversion:{}\r\n\

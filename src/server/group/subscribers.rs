@@ -9,17 +9,20 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use super::node::Group;
+use super::node::ServerGroup;
 use crate::raft::wire::{decode, encode};
-use crate::server::keyspace::{Counts, Query};
+use crate::server::keyspace::{SubscriberCounts, SubscriberQuery};
 
 /// How long `PUBLISH` skips the count of a node that has failed to answer. That node still gets the
 /// messages.
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// A node that does not answer counts as one without subscribers.
-pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, usize)> {
-    let may_skip = matches!(query, Query::Receivers(..));
+pub(crate) async fn subscribers(
+    group: &ServerGroup,
+    query: SubscriberQuery,
+) -> Vec<(Vec<u8>, usize)> {
+    let may_skip = matches!(query, SubscriberQuery::Receivers(..));
     let is_silent = |node: &u64| {
         group
             .silent
@@ -37,7 +40,9 @@ pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, us
                 // subscriber.
                 let is_away = group.contacts.offline_for(node) > group.timing.contact();
                 if answer.is_ok() || may_skip || is_away {
-                    return answer.ok().and_then(|bytes| decode::<Counts>(&bytes).ok());
+                    return answer
+                        .ok()
+                        .and_then(|bytes| decode::<SubscriberCounts>(&bytes).ok());
                 }
             }
         };

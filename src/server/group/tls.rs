@@ -7,13 +7,13 @@ use tokio::net::TcpStream;
 use tokio_rustls::rustls::Error;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::raft::wire::{Handshake, Shaken};
+use crate::raft::wire::{PeerHandshake, Shaken};
 use crate::secret::tls::shared_secret::configure;
 use crate::secret::tls::stream::boxed;
 
-pub(super) struct Keys(TlsAcceptor, TlsConnector);
+pub(super) struct GroupKeys(TlsAcceptor, TlsConnector);
 
-impl Keys {
+impl GroupKeys {
     /// The first secret is this node's own.
     pub(super) fn derive(group: &str, secrets: &[String]) -> Result<Self, Error> {
         let (acceptor, connector) = configure(&format!("tenure group {group}"), secrets)?;
@@ -21,7 +21,7 @@ impl Keys {
     }
 }
 
-impl Handshake for Keys {
+impl PeerHandshake for GroupKeys {
     fn connect<'a>(&'a self, address: &'a str, socket: TcpStream) -> Shaken<'a> {
         // The key is checked, and no name. The name only finds the ticket that resumes a TLS
         // session.

@@ -8,27 +8,27 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
-use super::node::Group;
+use super::node::ServerGroup;
 use crate::raft::pipes::Pipe;
 use crate::raft::wire::decode;
 use crate::raft::within;
 use crate::server::frames::FRAME_HEAD;
 use crate::server::keyspace::Receipts;
-use crate::server::table::Receipt;
+use crate::server::table::ReplyReceipt;
 
 pub(super) const NOT_SERVING: &str =
     "it does not serve: a majority has to be connected and have room on its disks";
 
 /// Why a pipe is opened.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Opening {
+pub(super) struct TunnelOpening {
     /// The Raft term of the leader that it is for.
     pub(super) term: u64,
-    pub(super) task: Task,
+    pub(super) task: TunnelTask,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Task {
+pub(super) enum TunnelTask {
     /// Run the commands of the client with this address.
     Serve(Box<str>),
     /// Log the last receipt of this tunnel, whose pipe has closed.
@@ -40,34 +40,34 @@ pub(super) enum Task {
 pub(crate) struct Opened(Pipe, BytesMut);
 
 /// Cancel safe.
-pub(crate) async fn next_pipe(group: &Group) -> Option<Opened> {
+pub(crate) async fn next_pipe(group: &ServerGroup) -> Option<Opened> {
     let (pipe, purpose) = group.incoming.lock().await.recv().await?;
     Some(Opened(pipe, purpose))
 }
 
 impl Opened {
     /// Returns the pipe if it has the commands of a client, with the client's address.
-    pub(crate) async fn accept(self, group: &Group) -> Option<(Pipe, Box<str>, Receipts)> {
+    pub(crate) async fn accept(self, group: &ServerGroup) -> Option<(Pipe, Box<str>, Receipts)> {
         let mut pipe = self.0;
-        let Opening { term, task } = decode(&self.1).ok()?;
+        let TunnelOpening { term, task } = decode(&self.1).ok()?;
         let writer = wait_until_serving(group, term).await;
         match (task, writer) {
-            (Task::Serve(client), Some(writer)) => {
+            (TunnelTask::Serve(client), Some(writer)) => {
                 let receipts = Receipts::new(pipe.number, writer, Arc::clone(&pipe.is_open));
                 return Some((pipe, client, receipts));
             }
             // The empty frame.
-            (Task::Serve(_), None) => _ = pipe.write_all(&[0; FRAME_HEAD]).await,
-            (Task::Settle(tunnel), Some(writer)) => {
+            (TunnelTask::Serve(_), None) => _ = pipe.write_all(&[0; FRAME_HEAD]).await,
+            (TunnelTask::Settle(tunnel), Some(writer)) => {
                 let access = group.shards.access();
                 for mut keyspace in access
                     .inspect()
                     .filter(|keyspace| keyspace.writer == writer)
                 {
-                    keyspace.log_receipt(&Receipt::last(tunnel));
+                    keyspace.log_receipt(&ReplyReceipt::last(tunnel));
                 }
             }
-            (Task::Settle(_), None) => {}
+            (TunnelTask::Settle(_), None) => {}
         }
         None
     }
@@ -75,7 +75,7 @@ impl Opened {
 
 /// The writer ID of the keyspace of that Raft term. It waits while this node begins to serve, or
 /// hands over.
-async fn wait_until_serving(group: &Group, term: u64) -> Option<u64> {
+async fn wait_until_serving(group: &ServerGroup, term: u64) -> Option<u64> {
     let mut leader = group.leader.subscribe();
     let mut serving = group.serving.subscribe();
     let decided = async {

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::outcomes::Tunnel;
-use crate::server::frames::{Frame, frame_size};
+use crate::server::frames::{ReplyFrame, frame_size};
 
 /// A line with this word and a number of milliseconds says how long the next command has waited
 /// already. It has no reply.
@@ -20,7 +20,7 @@ pub(crate) const NEXT: &str = "NEXT";
 
 /// How a request relates to the client's watches, which the leader has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Watching {
+pub(crate) enum WatchUse {
     Unrelated,
     /// The first `WATCH` of a transaction.
     Begins,
@@ -31,14 +31,14 @@ pub(crate) enum Watching {
 /// Commands that run together or not at all. The client gets the reply to the last one.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(crate) struct Request {
+pub(crate) struct ForwardedRequest {
     pub(crate) bytes: Vec<u8>,
     pub(crate) commands: usize,
     pub(crate) db: u32,
     pub(crate) is_resp3: bool,
     pub(crate) is_operator: bool,
     pub(crate) needs_operator: bool,
-    pub(crate) watching: Watching,
+    pub(crate) watching: WatchUse,
     /// For a command that may wait for another client: when the wait began.
     pub(crate) waits_since: Option<Instant>,
     /// False for a change of the members or the leader, whose effects are in no batch.
@@ -93,7 +93,7 @@ impl<'s> Upstream<'s> {
         self.input.capacity() + self.output.capacity()
     }
 
-    pub(super) fn send(&mut self, request: &Request) {
+    pub(super) fn send(&mut self, request: &ForwardedRequest) {
         let output = &mut self.output;
         let mut frames = request.commands;
         if self.frames.is_empty() {
@@ -117,14 +117,14 @@ impl<'s> Upstream<'s> {
         if let Some(since) = request.waits_since {
             let _ = write!(output, "{WAITED} {}\r\n", since.elapsed().as_millis());
         }
-        self.has_watches |= request.watching == Watching::Begins;
+        self.has_watches |= request.watching == WatchUse::Begins;
         output.extend_from_slice(&request.bytes);
         self.frames.push_back(frames);
     }
 
     /// Passes on the answers that are complete. False after an empty frame.
-    pub(super) fn take_answers(&mut self, mut answer: impl FnMut(Frame)) -> bool {
-        while let Some(frame) = Frame::take(&mut self.input) {
+    pub(super) fn take_answers(&mut self, mut answer: impl FnMut(ReplyFrame)) -> bool {
+        while let Some(frame) = ReplyFrame::take(&mut self.input) {
             self.received += 1;
             match self.frames.front_mut() {
                 Some(frames @ 2..) if !frame.reply.is_empty() => *frames -= 1,
@@ -147,10 +147,10 @@ impl<'s> Upstream<'s> {
 
     /// Passes on the answers that the log has, once the tunnel is settled. Returns the number of
     /// requests that are left, or `None` if an answer is lost.
-    pub(super) fn recover(mut self, mut answer: impl FnMut(Frame)) -> Option<usize> {
+    pub(super) fn recover(mut self, mut answer: impl FnMut(ReplyFrame)) -> Option<usize> {
         for (numbers, mut frames) in self.tunnel.receipts()? {
             for _ in 0..self.received.checked_sub(numbers.start)? {
-                Frame::take(&mut frames);
+                ReplyFrame::take(&mut frames);
             }
             self.input = frames;
             self.take_answers(&mut answer).then_some(())?;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::node::Group;
-use crate::raft::{Leader, POLL_INTERVAL};
-use crate::server::stats::Task;
+use super::node::ServerGroup;
+use crate::raft::{KnownLeader, POLL_INTERVAL};
+use crate::server::stats::BackgroundTask;
 
 /// Runs before the leader is published, so that no client sees a new one with an outdated master.
-pub(super) fn review_master(group: &Group, leader: Option<&Leader>, elected: Instant) {
+pub(super) fn review_master(group: &ServerGroup, leader: Option<&KnownLeader>, elected: Instant) {
     let master = leader.and_then(|leader| master(group, leader, elected));
     group
         .master
@@ -18,7 +18,7 @@ pub(super) fn review_master(group: &Group, leader: Option<&Leader>, elected: Ins
 }
 
 /// The master, if clients can be sent there now.
-fn master(group: &Group, leader: &Leader, elected: Instant) -> Option<u64> {
+fn master(group: &ServerGroup, leader: &KnownLeader, elected: Instant) -> Option<u64> {
     if leader.node == group.node && !master_stays(group, elected) {
         group.name_master(leader.term, group.node, false);
     }
@@ -35,7 +35,7 @@ fn master(group: &Group, leader: &Leader, elected: Instant) -> Option<u64> {
 }
 
 /// For the leader: whether the latest naming still holds.
-fn master_stays(group: &Group, elected: Instant) -> bool {
+fn master_stays(group: &ServerGroup, elected: Instant) -> bool {
     let masters = group.masters.lock();
     let Some(naming) = masters.naming else {
         return false;
@@ -50,7 +50,7 @@ fn master_stays(group: &Group, elected: Instant) -> bool {
 }
 
 /// Runs after the leader is published.
-pub(super) fn review_service(group: &Group) {
+pub(super) fn review_service(group: &ServerGroup) {
     let mut view = *group.view.lock();
     let master = *group.master.borrow();
     if let Some(master) = master
@@ -74,6 +74,6 @@ pub(super) fn review_service(group: &Group) {
     if group.machine.proposal.expire(2 * group.timing.failover()) {
         let cause =
             "disconnected the clients of its last batch, since no leader has told its outcome";
-        group.shards.stats.fail(Task::Commit, cause);
+        group.shards.stats.fail(BackgroundTask::Commit, cause);
     }
 }

@@ -8,9 +8,9 @@ use std::collections::HashSet;
 
 use super::error::{LockError, WrongType};
 use super::state::Keyspace;
-use super::view::{COUNTER_SIZE, View};
-use super::waiters::End;
-use crate::server::table::{Db, Element, Entry, Kind, Record, rank_of};
+use super::view::{COUNTER_SIZE, DbView};
+use super::waiters::ListEnd;
+use crate::server::table::{Db, Element, NameEntry, NameRecord, RecordKind, rank_of};
 
 /// The bytes of a record beside its name and value, as far as the limits count them.
 const RECORD_HEAD: usize = 24;
@@ -24,8 +24,8 @@ fn size_of_records(name: &[u8], elements: &[Element<'_>]) -> usize {
     sizes.fold(0, usize::saturating_add)
 }
 
-impl End {
-    fn of(self, list: &Entry) -> Option<&Record> {
+impl ListEnd {
+    fn of(self, list: &NameEntry) -> Option<&NameRecord> {
         match self {
             Self::Left => list.ordered().next(),
             Self::Right => list.ordered().next_back(),
@@ -96,12 +96,18 @@ impl Keyspace {
         Ok(added)
     }
 
-    fn push(&mut self, db: Db, name: &[u8], end: End, items: &[&[u8]]) -> Result<(), LockError> {
+    fn push(
+        &mut self,
+        db: Db,
+        name: &[u8],
+        end: ListEnd,
+        items: &[&[u8]],
+    ) -> Result<(), LockError> {
         let last = self.entry(db, name).and_then(|list| end.of(list));
-        let first = last.map_or(rank_of(0.0), Record::rank);
+        let first = last.map_or(rank_of(0.0), NameRecord::rank);
         let rank = |step| match end {
-            End::Left => first.wrapping_sub(step),
-            End::Right => first.wrapping_add(step),
+            ListEnd::Left => first.wrapping_sub(step),
+            ListEnd::Right => first.wrapping_add(step),
         };
         let items: Vec<_> = items
             .iter()
@@ -115,8 +121,8 @@ impl Keyspace {
     pub(super) fn shift(
         &mut self,
         db: Db,
-        (source, from): (&[u8], End),
-        (destination, to): (&[u8], End),
+        (source, from): (&[u8], ListEnd),
+        (destination, to): (&[u8], ListEnd),
     ) -> Result<Option<Vec<u8>>, LockError> {
         let first = self.entry(db, source).and_then(|list| from.of(list));
         let Some((item, token)) = first.map(|record| (record.member().to_vec(), record.token()))
@@ -125,7 +131,7 @@ impl Keyspace {
         };
         if self
             .entry(db, destination)
-            .is_some_and(|entry| entry.kind() != Kind::Item)
+            .is_some_and(|entry| entry.kind() != RecordKind::Item)
         {
             return Err(LockError::WrongType);
         }
@@ -136,7 +142,7 @@ impl Keyspace {
     }
 
     /// The name must be a list, or not exist.
-    pub(super) fn pop(&mut self, db: Db, name: &[u8], end: End) -> Option<Vec<u8>> {
+    pub(super) fn pop(&mut self, db: Db, name: &[u8], end: ListEnd) -> Option<Vec<u8>> {
         let record = end.of(self.entry(db, name)?)?;
         let item = record.member().to_vec();
         let token = record.token();
@@ -145,14 +151,14 @@ impl Keyspace {
     }
 }
 
-impl View<'_> {
+impl DbView<'_> {
     /// The collection whose elements are of that kind, if the name exists. The methods below rely
     /// on this check.
     pub(crate) fn collection(
         &mut self,
         name: &[u8],
-        kind: Kind,
-    ) -> Result<Option<&Entry>, WrongType> {
+        kind: RecordKind,
+    ) -> Result<Option<&NameEntry>, WrongType> {
         match self.entry(name) {
             Some(entry) if entry.kind() != kind => Err(WrongType),
             entry => Ok(entry),
@@ -162,9 +168,9 @@ impl View<'_> {
     pub(crate) fn element(
         &mut self,
         name: &[u8],
-        kind: Kind,
+        kind: RecordKind,
         member: &[u8],
-    ) -> Result<Option<&Record>, WrongType> {
+    ) -> Result<Option<&NameRecord>, WrongType> {
         Ok(self
             .collection(name, kind)?
             .and_then(|entry| entry.with_member(member)))
@@ -184,7 +190,7 @@ impl View<'_> {
     pub(crate) fn assign(
         &mut self,
         name: &[u8],
-        kind: Kind,
+        kind: RecordKind,
         elements: &[Element<'_>],
     ) -> Result<(), LockError> {
         if elements.is_empty() {
@@ -197,10 +203,10 @@ impl View<'_> {
         }
         self.store(name, elements)?;
         let kept: HashSet<_> = elements.iter().map(|element| element.member()).collect();
-        let all = self.entry(name).into_iter().flat_map(Entry::holders);
+        let all = self.entry(name).into_iter().flat_map(NameEntry::holders);
         let others: Vec<_> = all
             .filter(|record| !kept.contains(record.member()))
-            .map(Record::token)
+            .map(NameRecord::token)
             .collect();
         self.remove_elements(name, &others);
         self.set_ttl_of_all(name, None);
@@ -231,19 +237,24 @@ impl View<'_> {
     }
 
     /// Adds all these items to a list, or none.
-    pub(crate) fn push(&mut self, name: &[u8], end: End, items: &[&[u8]]) -> Result<(), LockError> {
+    pub(crate) fn push(
+        &mut self,
+        name: &[u8],
+        end: ListEnd,
+        items: &[&[u8]],
+    ) -> Result<(), LockError> {
         self.keyspace.push(self.db, name, end, items)
     }
 
-    pub(crate) fn pop(&mut self, name: &[u8], end: End) -> Option<Vec<u8>> {
+    pub(crate) fn pop(&mut self, name: &[u8], end: ListEnd) -> Option<Vec<u8>> {
         self.keyspace.pop(self.db, name, end)
     }
 
     /// Moves an item from the end of one list to that of another, and returns it.
     pub(crate) fn shift(
         &mut self,
-        source: (&[u8], End),
-        destination: (&[u8], End),
+        source: (&[u8], ListEnd),
+        destination: (&[u8], ListEnd),
     ) -> Result<Option<Vec<u8>>, LockError> {
         self.keyspace.shift(self.db, source, destination)
     }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use super::journal::Journal;
-use super::shards::Shards;
+use super::journal::PendingEffects;
+use super::shards::SharedKeyspaces;
 use super::state::Keyspace;
 
 /// The longest that a batch waits for more commands.
@@ -40,7 +40,11 @@ impl Sink for () {
 
 /// Runs until the keyspace is closed and its last batch has committed. The caller then takes it out
 /// of the shards, also after an error or a cancellation.
-pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) -> io::Result<()> {
+pub(crate) async fn serve(
+    shards: &SharedKeyspaces,
+    number: usize,
+    sink: &mut impl Sink,
+) -> io::Result<()> {
     let signals = shards.with(number, |keyspace| {
         (
             keyspace
@@ -98,10 +102,10 @@ pub(crate) async fn serve(shards: &Shards, number: usize, sink: &mut impl Sink) 
 
 /// Lets the clients that are ready get into the open batch, for as long as it grows. A sync takes
 /// as much CPU time as ten commands, so fewer batches are faster. It never waits for a client.
-async fn gather(shards: &Shards, number: usize, limit: Duration) {
+async fn gather(shards: &SharedKeyspaces, number: usize, limit: Duration) {
     let size = || {
         shards.with(number, |keyspace| {
-            keyspace.journal.as_ref().map(Journal::size)
+            keyspace.journal.as_ref().map(PendingEffects::size)
         })
     };
     let start = Instant::now();

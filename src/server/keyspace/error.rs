@@ -1,6 +1,6 @@
 //! Why the keyspace refuses an operation.
 
-use crate::server::refusals::{Limit, Refusals};
+use crate::server::refusals::{Refusals, RefusingLimit};
 
 /// The name's value is of another type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,11 +45,11 @@ impl LockError {
     /// Counts and logs the error, if it comes from a limit.
     pub(crate) fn report(self, refusals: &Refusals) -> Self {
         let limit = match self {
-            Self::Memory => Limit::Memory,
-            Self::TooManyHolders => Limit::Collection,
-            Self::TooLarge => Limit::Request,
-            Self::Disk => Limit::Disk,
-            Self::Waiters => Limit::Waiting,
+            Self::Memory => RefusingLimit::Memory,
+            Self::TooManyHolders => RefusingLimit::Collection,
+            Self::TooLarge => RefusingLimit::Request,
+            Self::Disk => RefusingLimit::Disk,
+            Self::Waiters => RefusingLimit::Waiting,
             _ => return self,
         };
         refusals.add(limit, self.reply());

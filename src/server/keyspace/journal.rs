@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::ticket::{Commits, Ticket, Verdict};
-use crate::raft::log::Capacity;
-use crate::server::table::{BatchWriter, Copied, Cursor, Header, Table};
+use super::ticket::{BatchCommits, CommitTicket, FateReporter};
+use crate::raft::log::LogCapacity;
+use crate::server::table::{BatchHeader, BatchWriter, Copied, ScanCursor, ServerTable};
 
 /// A rewrite adds this many bytes to a batch, or as many as clients have added if that is more.
 const REWRITE_CHUNK: usize = 64 << 10;
@@ -21,7 +21,7 @@ const LOW_PACE: usize = 7;
 
 /// How a keyspace uses its log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Policy {
+pub(crate) struct LogPolicy {
     /// Another server may have taken over unnoticed. So every command waits for a confirmation that
     /// began after it.
     pub(crate) confirms_reads: bool,
@@ -33,8 +33,8 @@ pub(crate) struct Policy {
 }
 
 #[derive(Debug)]
-pub(super) struct Journal {
-    pub(super) policy: Policy,
+pub(super) struct PendingEffects {
+    pub(super) policy: LogPolicy,
     batch: BatchWriter,
     /// The number of the open batch. At most one other is in flight.
     open: u64,
@@ -46,10 +46,10 @@ pub(super) struct Journal {
     /// The open batch has to be written, even if it has no effects.
     must_write: bool,
     must_confirm: bool,
-    rewrite: Option<Cursor>,
+    rewrite: Option<ScanCursor>,
     /// The records that an earlier keyspace has already logged for that rewrite.
     copied: Option<Copied>,
-    commits: Arc<Commits>,
+    commits: Arc<BatchCommits>,
     /// Wakes the committer when the open batch is needed.
     pub(super) work: Arc<Notify>,
 }
@@ -64,8 +64,8 @@ pub(super) struct Closed {
     pub(super) rewrite_space: usize,
 }
 
-impl Journal {
-    pub(super) fn new(policy: Policy, table: &mut Table) -> Self {
+impl PendingEffects {
+    pub(super) fn new(policy: LogPolicy, table: &mut ServerTable) -> Self {
         let copied = table.copied.take().filter(|_| policy.resumes_rewrites);
         Self {
             policy,
@@ -76,7 +76,7 @@ impl Journal {
             changes: 0,
             must_write: false,
             must_confirm: false,
-            rewrite: copied.is_some().then(Cursor::default),
+            rewrite: copied.is_some().then(ScanCursor::default),
             copied,
             commits: Arc::default(),
             work: Arc::default(),
@@ -99,23 +99,23 @@ impl Journal {
     }
 
     /// The ticket for a reply that depends on the present table, if it has to wait.
-    pub(super) fn ticket(&mut self) -> Option<Ticket> {
+    pub(super) fn ticket(&mut self) -> Option<CommitTicket> {
         if self.policy.confirms_reads {
             if !std::mem::replace(&mut self.must_confirm, true) {
                 self.work.notify_one();
             }
-            return Some(Ticket::new(&self.commits, self.open));
+            return Some(CommitTicket::new(&self.commits, self.open));
         }
-        (self.changed > self.committed).then(|| Ticket::new(&self.commits, self.changed))
+        (self.changed > self.committed).then(|| CommitTicket::new(&self.commits, self.changed))
     }
 
     pub(super) fn size(&self) -> usize {
         self.batch.size()
     }
 
-    pub(super) fn is_congested(&self, capacity: Capacity) -> bool {
+    pub(super) fn is_congested(&self, capacity: LogCapacity) -> bool {
         self.size()
-            > if capacity == Capacity::Plenty {
+            > if capacity == LogCapacity::Plenty {
                 BATCH
             } else {
                 LOW_BATCH
@@ -134,32 +134,32 @@ impl Journal {
     }
 
     /// Whether a rewrite should begin.
-    pub(super) fn needs_rewrite(&self, table: &Table, capacity: Capacity) -> bool {
+    pub(super) fn needs_rewrite(&self, table: &ServerTable, capacity: LogCapacity) -> bool {
         self.rewrite.is_none()
             && match capacity {
-                Capacity::Plenty => table.needs_rewrite(8, self.policy.slack),
-                Capacity::Tight | Capacity::Low => table.needs_rewrite(1, LOW_SLACK),
-                Capacity::Scarce | Capacity::None(_) => false,
+                LogCapacity::Plenty => table.needs_rewrite(8, self.policy.slack),
+                LogCapacity::Tight | LogCapacity::Low => table.needs_rewrite(1, LOW_SLACK),
+                LogCapacity::Scarce | LogCapacity::None(_) => false,
             }
     }
 
     /// Closes the open batch, if it is needed. With a `capacity`, it begins or continues a rewrite.
     pub(super) fn close(
         &mut self,
-        table: &mut Table,
-        mut header: Header,
-        capacity: Option<Capacity>,
+        table: &mut ServerTable,
+        mut header: BatchHeader,
+        capacity: Option<LogCapacity>,
     ) -> Option<Closed> {
         if let Some(capacity) = capacity {
             header.begins_rewrite = self.needs_rewrite(table, capacity);
             if header.begins_rewrite {
-                self.rewrite = Some(Cursor::default());
+                self.rewrite = Some(ScanCursor::default());
             }
             if let Some(cursor) = &mut self.rewrite {
                 // The effects that clients add meanwhile stay in the log. On a full disk, the next
                 // rewrite has to fit beside it.
                 let added = self.batch.size();
-                let ahead = if capacity == Capacity::Plenty {
+                let ahead = if capacity == LogCapacity::Plenty {
                     0
                 } else {
                     LOW_PACE * added.min(LOW_BATCH)
@@ -192,7 +192,7 @@ impl Journal {
         })
     }
 
-    pub(super) fn abandon(&self) -> Verdict {
+    pub(super) fn abandon(&self) -> FateReporter {
         self.commits.abandon(self.open)
     }
 
@@ -202,7 +202,7 @@ impl Journal {
     }
 }
 
-impl Drop for Journal {
+impl Drop for PendingEffects {
     fn drop(&mut self) {
         self.commits.end();
     }

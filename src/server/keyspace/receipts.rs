@@ -1,15 +1,15 @@
 //! The leader's side of a tunnel: it logs the replies that have to outlive it.
 //!
-//! A command that changes anything commits together with a [`Receipt`]. That has its reply, and
-//! those before it which the client's node may lack: a read can't be retried after a later write.
-//! `group/outcomes.rs` has the protocol.
+//! A command that changes anything commits together with a [`ReplyReceipt`]. That has its reply,
+//! and those before it which the client's node may lack: a read can't be retried after a later
+//! write. `group/outcomes.rs` has the protocol.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::server::frames::{FRAME_HEAD, frame_size, write_frame_head};
 use crate::server::resp::Replies;
-use crate::server::table::Receipt;
+use crate::server::table::ReplyReceipt;
 
 /// The bytes of replies in one receipt. If more are lost with a leader, their client is
 /// disconnected.
@@ -95,8 +95,8 @@ impl Receipts {
     }
 
     /// The receipt for the open batch.
-    pub(crate) fn receipt(&self) -> Receipt<'_> {
-        Receipt {
+    pub(crate) fn receipt(&self) -> ReplyReceipt<'_> {
+        ReplyReceipt {
             tunnel: self.tunnel,
             numbers: self.first..self.end,
             frames: &self.frames,

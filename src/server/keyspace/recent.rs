@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::server::table::Message;
+use crate::server::table::ChannelMessage;
 
 /// The time that clients have to subscribe again.
 const WINDOW: Duration = Duration::from_secs(30);
@@ -19,10 +19,10 @@ const UNSENT: Duration = Duration::from_secs(1);
 const GENERATION: usize = 2 << 20;
 
 #[derive(Debug, Default)]
-pub(super) struct Recent {
+pub(super) struct RecentMessages {
     /// Two generations of messages, each with the time at which it was last published.
-    young: BTreeMap<Message, Instant>,
-    old: BTreeMap<Message, Instant>,
+    young: BTreeMap<ChannelMessage, Instant>,
+    old: BTreeMap<ChannelMessage, Instant>,
     young_size: usize,
     gap: Option<Gap>,
 }
@@ -35,8 +35,8 @@ struct Gap {
     until: Instant,
 }
 
-impl Recent {
-    pub(super) fn add(&mut self, message: Message, now: Instant) {
+impl RecentMessages {
+    pub(super) fn add(&mut self, message: ChannelMessage, now: Instant) {
         if self.young_size > GENERATION {
             self.old = std::mem::take(&mut self.young);
             self.young_size = 0;
@@ -58,14 +58,19 @@ impl Recent {
     }
 
     /// The messages that a new subscriber of the channel may have missed, the oldest first.
-    pub(super) fn missed(&self, is_sharded: bool, channel: &[u8], now: Instant) -> Vec<&Message> {
+    pub(super) fn missed(
+        &self,
+        is_sharded: bool,
+        channel: &[u8],
+        now: Instant,
+    ) -> Vec<&ChannelMessage> {
         let Some(gap) = self.gap.filter(|gap| now < gap.until) else {
             return vec![];
         };
-        let first = Message {
+        let first = ChannelMessage {
             is_sharded,
             channel: channel.to_vec(),
-            ..Message::default()
+            ..ChannelMessage::default()
         };
         let mut missed = vec![];
         for generation in [&self.old, &self.young] {
@@ -84,11 +89,11 @@ impl Recent {
 mod tests {
     use super::*;
 
-    fn message(channel: &str, text: &str) -> Message {
-        Message {
+    fn message(channel: &str, text: &str) -> ChannelMessage {
+        ChannelMessage {
             channel: channel.into(),
             text: text.into(),
-            ..Message::default()
+            ..ChannelMessage::default()
         }
     }
 
@@ -96,7 +101,7 @@ mod tests {
     fn only_the_messages_of_a_gap_are_repeated_and_only_for_a_while() {
         let origin = Instant::now();
         let at = |seconds| origin + Duration::from_secs(seconds);
-        let mut recent = Recent::default();
+        let mut recent = RecentMessages::default();
         recent.add(message("a", "before"), at(0));
         for (second, text) in [(8, "0"), (9, "1"), (10, "0")] {
             recent.add(message("a", text), at(second));
@@ -114,7 +119,7 @@ mod tests {
 
     #[test]
     fn old_messages_make_room_for_new_ones() {
-        let mut recent = Recent::default();
+        let mut recent = RecentMessages::default();
         for number in 0..1000 {
             recent.add(
                 message(&number.to_string(), &"x".repeat(60_000)),

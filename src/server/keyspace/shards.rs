@@ -11,28 +11,28 @@ use smallvec::SmallVec;
 
 use super::channels::Channels;
 use super::error::LockError;
-use super::journal::Policy;
-use super::state::{Clock, Keyspace};
+use super::journal::LogPolicy;
+use super::state::{Keyspace, KeyspaceClock};
 use super::ticket::Tickets;
-use super::undo::Savepoint;
-use crate::raft::log::Capacity;
-use crate::server::stats::Stats;
-use crate::server::table::{Message, Table};
+use super::undo::ScriptSavepoint;
+use crate::raft::log::LogCapacity;
+use crate::server::stats::ServerStats;
+use crate::server::table::{ChannelMessage, ServerTable};
 
 type Keyspaces = Vec<Option<RefCell<Keyspace>>>;
 
 #[derive(Debug)]
-pub(crate) struct Shards {
+pub(crate) struct SharedKeyspaces {
     by_shard: Mutex<Keyspaces>,
-    pub(crate) stats: Arc<Stats>,
+    pub(crate) stats: Arc<ServerStats>,
     pub(crate) channels: Arc<Channels>,
     max_memory: usize,
     /// Whether each keyspace begins with tokens of at least the time.
     clock_tokens: bool,
 }
 
-impl Shards {
-    pub(crate) fn new(max_memory: usize, clock_tokens: bool, stats: Arc<Stats>) -> Self {
+impl SharedKeyspaces {
+    pub(crate) fn new(max_memory: usize, clock_tokens: bool, stats: Arc<ServerStats>) -> Self {
         Self {
             by_shard: Mutex::default(),
             stats,
@@ -43,7 +43,12 @@ impl Shards {
     }
 
     /// A keyspace for that table, which is not served yet. Without a policy, it has no log.
-    pub(crate) fn keyspace(&self, table: Table, policy: Option<Policy>, clock: Clock) -> Keyspace {
+    pub(crate) fn keyspace(
+        &self,
+        table: ServerTable,
+        policy: Option<LogPolicy>,
+        clock: KeyspaceClock,
+    ) -> Keyspace {
         Keyspace::new(
             table,
             policy,
@@ -79,13 +84,13 @@ impl Shards {
         ))
     }
 
-    pub(crate) fn set_capacity(&self, number: usize, capacity: Capacity) {
+    pub(crate) fn set_capacity(&self, number: usize, capacity: LogCapacity) {
         self.with(number, |keyspace| keyspace.set_capacity(capacity));
     }
 
     /// Begins a command.
-    pub(crate) fn access(&self) -> Access<'_> {
-        Access {
+    pub(crate) fn access(&self) -> KeyspaceAccess<'_> {
+        KeyspaceAccess {
             by_shard: self.by_shard.lock(),
             used: RefCell::default(),
             channels: &self.channels,
@@ -107,28 +112,28 @@ pub(crate) enum Unserved {
 }
 
 /// Exclusive access to all keyspaces, for one command or transaction.
-pub(crate) struct Access<'s> {
+pub(crate) struct KeyspaceAccess<'s> {
     by_shard: MutexGuard<'s, Keyspaces>,
     used: RefCell<SmallVec<usize, 1>>,
     channels: &'s Channels,
     /// For the subscribers of this node, when the command has ended.
-    messages: RefCell<Vec<Message>>,
+    messages: RefCell<Vec<ChannelMessage>>,
     /// The bytes that the scripts of this command or transaction have published, in a group too.
     pub(crate) published: Cell<usize>,
-    script: Cell<Option<Script>>,
+    script: Cell<Option<RunningScript>>,
     /// While a whole transaction can be undone: its savepoints so far, each with its shard.
-    trial: RefCell<Option<Vec<(usize, Savepoint)>>>,
+    trial: RefCell<Option<Vec<(usize, ScriptSavepoint)>>>,
 }
 
 /// The running script.
 #[derive(Clone, Copy)]
-struct Script {
+struct RunningScript {
     /// The number of messages before it.
     messages: usize,
     has_written: bool,
 }
 
-impl Access<'_> {
+impl KeyspaceAccess<'_> {
     /// The keyspace of a shard, if it is served. It then stays so during this access. The reply
     /// will depend on it.
     pub(crate) fn keyspace(&self, number: usize) -> Result<RefMut<'_, Keyspace>, Unserved> {
@@ -166,7 +171,7 @@ impl Access<'_> {
         if self.trial.borrow().is_some() {
             self.end_savepoints(true);
         }
-        self.script.set(Some(Script {
+        self.script.set(Some(RunningScript {
             messages: self.messages.borrow().len(),
             has_written: false,
         }));
@@ -178,10 +183,11 @@ impl Access<'_> {
 
     /// Lets the script use the reserves of memory and disk, so that it is not refused half-way.
     pub(crate) fn open_reserve(&self) {
-        self.script.set(self.script.get().map(|script| Script {
-            has_written: true,
-            ..script
-        }));
+        self.script
+            .set(self.script.get().map(|script| RunningScript {
+                has_written: true,
+                ..script
+            }));
     }
 
     /// Whether the changes of the script are more than a batch may have.
@@ -233,7 +239,7 @@ impl Access<'_> {
 
     /// Sends a message to the subscribers of this node. They get it when all that this command has
     /// seen has committed.
-    pub(crate) fn publish(&self, message: Message) {
+    pub(crate) fn publish(&self, message: ChannelMessage) {
         self.messages.borrow_mut().push(message);
     }
 
@@ -291,7 +297,7 @@ impl Access<'_> {
     }
 }
 
-impl Drop for Access<'_> {
+impl Drop for KeyspaceAccess<'_> {
     /// Undoes a script that has panicked. Its savepoint must not stay, or a later undo would take
     /// back other clients' changes.
     fn drop(&mut self) {

@@ -6,17 +6,17 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 
 use super::error::LockError;
-use super::journal::{Closed, Journal, Policy};
-use super::ticket::{Ticket, Verdict};
-use super::undo::{Savepoint, Undo};
-use super::waiters::{QueueKey, Waiters};
-use super::watch::Watches;
-use crate::raft::log::Capacity;
+use super::journal::{Closed, LogPolicy, PendingEffects};
+use super::ticket::{CommitTicket, FateReporter};
+use super::undo::{ScriptSavepoint, Undo};
+use super::waiters::{NameQueues, QueueKey};
+use super::watch::NameWatches;
+use crate::raft::log::LogCapacity;
 use crate::raft::random;
-use crate::server::stats::Stats;
+use crate::server::stats::ServerStats;
 use crate::server::table::{
-    BLOCKED, Db, Entry, Header, Kind, MAX_TOKEN, Message, NEVER, Receipt, Record, SCRIPTS, Table,
-    above_lost_tokens, millis_up, token_of_time,
+    BLOCKED, BatchHeader, ChannelMessage, Db, MAX_TOKEN, NEVER, NameEntry, NameRecord, RecordKind,
+    ReplyReceipt, SCRIPTS, ServerTable, above_lost_tokens, millis_up, token_of_time,
 };
 
 /// While locks with a TTL are held, the time is committed this often, in milliseconds. Else a
@@ -57,16 +57,16 @@ pub(crate) fn max_changes(max_memory: usize) -> usize {
 pub(crate) const LOG_BEHIND: &str = "TRYAGAIN the log is behind";
 
 /// A monotonic clock.
-pub(crate) struct Clock(pub(crate) Box<dyn Fn() -> Duration + Send + Sync>);
+pub(crate) struct KeyspaceClock(pub(crate) Box<dyn Fn() -> Duration + Send + Sync>);
 
-impl Clock {
+impl KeyspaceClock {
     pub(crate) fn system() -> Self {
         let start = Instant::now();
         Self(Box::new(move || start.elapsed()))
     }
 }
 
-impl std::fmt::Debug for Clock {
+impl std::fmt::Debug for KeyspaceClock {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Clock")
     }
@@ -74,19 +74,19 @@ impl std::fmt::Debug for Clock {
 
 #[derive(Debug)]
 pub(crate) struct Keyspace {
-    pub(super) table: Table,
+    pub(super) table: ServerTable,
     /// `None` for a server in memory.
-    pub(super) journal: Option<Journal>,
-    pub(super) waiters: Waiters,
+    pub(super) journal: Option<PendingEffects>,
+    pub(super) waiters: NameQueues,
     /// The queues that the present command may have unblocked.
     pub(super) unblocked: Vec<QueueKey>,
     are_all_unblocked: bool,
-    pub(super) watches: Watches,
+    pub(super) watches: NameWatches,
     /// `Some` while a script runs.
-    savepoint: Option<Savepoint>,
-    pub(super) stats: Arc<Stats>,
+    savepoint: Option<ScriptSavepoint>,
+    pub(super) stats: Arc<ServerStats>,
     pub(crate) writer: u64,
-    clock: Clock,
+    clock: KeyspaceClock,
     /// A reading of the clock, and the table's time then.
     origin: (Duration, Duration),
     /// The table's time. It stands still during a command, or a transaction.
@@ -97,7 +97,7 @@ pub(crate) struct Keyspace {
     committed_token: u64,
     /// The end of a cluster node's lease on this shard. Locks that end by then are not logged.
     horizon: Option<u64>,
-    capacity: Capacity,
+    capacity: LogCapacity,
     pub(super) is_closed: bool,
     max_memory: usize,
     /// This table's part of the sum in `stats`.
@@ -112,19 +112,19 @@ pub(crate) struct Keyspace {
 impl Keyspace {
     /// Serves the table from its last committed time on.
     pub(super) fn new(
-        mut table: Table,
-        policy: Option<Policy>,
-        clock: Clock,
+        mut table: ServerTable,
+        policy: Option<LogPolicy>,
+        clock: KeyspaceClock,
         max_memory: usize,
-        stats: Arc<Stats>,
+        stats: Arc<ServerStats>,
     ) -> Self {
         let now = Duration::from_millis(table.header.time);
         let mut keyspace = Self {
-            journal: policy.map(|policy| Journal::new(policy, &mut table)),
-            waiters: Waiters::default(),
+            journal: policy.map(|policy| PendingEffects::new(policy, &mut table)),
+            waiters: NameQueues::default(),
             unblocked: vec![],
             are_all_unblocked: false,
-            watches: Watches::default(),
+            watches: NameWatches::default(),
             savepoint: None,
             stats,
             writer: random(),
@@ -135,7 +135,7 @@ impl Keyspace {
             last_token: table.header.last_token,
             committed_token: 0,
             horizon: None,
-            capacity: Capacity::Plenty,
+            capacity: LogCapacity::Plenty,
             is_closed: false,
             max_memory,
             memory: 0,
@@ -150,20 +150,20 @@ impl Keyspace {
 
     /// Gives up the open batch. Call it just before [`end`](Self::end), if the fate of the batch in
     /// flight can still be found out.
-    pub(crate) fn abandon(&self) -> Option<Verdict> {
-        self.journal.as_ref().map(Journal::abandon)
+    pub(crate) fn abandon(&self) -> Option<FateReporter> {
+        self.journal.as_ref().map(PendingEffects::abandon)
     }
 
     /// Returns the table, and whether it equals the one that the log gives.
-    pub(crate) fn end(mut self) -> (Table, bool) {
-        let is_settled = self.journal.as_ref().is_none_or(Journal::is_settled);
+    pub(crate) fn end(mut self) -> (ServerTable, bool) {
+        let is_settled = self.journal.as_ref().is_none_or(PendingEffects::is_settled);
         (
-            std::mem::replace(&mut self.table, Table::new(1)),
+            std::mem::replace(&mut self.table, ServerTable::new(1)),
             is_settled,
         )
     }
 
-    pub(crate) fn table(&self) -> &Table {
+    pub(crate) fn table(&self) -> &ServerTable {
         &self.table
     }
 
@@ -171,12 +171,12 @@ impl Keyspace {
         self.journal.is_some()
     }
 
-    pub(crate) fn capacity(&self) -> Capacity {
+    pub(crate) fn capacity(&self) -> LogCapacity {
         self.capacity
     }
 
     /// Also wakes the committer of an idle keyspace, if a rewrite is due at this capacity.
-    pub(super) fn set_capacity(&mut self, capacity: Capacity) {
+    pub(super) fn set_capacity(&mut self, capacity: LogCapacity) {
         self.capacity = capacity;
         let journal = self.journal.as_ref();
         if let Some(journal) =
@@ -195,7 +195,7 @@ impl Keyspace {
     /// The error for all commands, if there is one.
     pub(crate) fn refusal(&self) -> Option<&'static str> {
         match self.capacity {
-            Capacity::None(refusal) => Some(refusal),
+            LogCapacity::None(refusal) => Some(refusal),
             _ => self.is_overloaded().then_some(LOG_BEHIND),
         }
     }
@@ -278,9 +278,9 @@ impl Keyspace {
     }
 
     /// The savepoint of the running script. The first call begins it.
-    pub(super) fn savepoint(&mut self) -> &mut Savepoint {
+    pub(super) fn savepoint(&mut self) -> &mut ScriptSavepoint {
         self.savepoint
-            .get_or_insert_with(|| Savepoint::new(self.journal.as_ref(), self.last_token))
+            .get_or_insert_with(|| ScriptSavepoint::new(self.journal.as_ref(), self.last_token))
     }
 
     pub(super) fn has_changed_too_much(&self) -> bool {
@@ -294,12 +294,12 @@ impl Keyspace {
         self.savepoint.as_ref()?.refusal()
     }
 
-    pub(super) fn take_savepoint(&mut self) -> Option<Savepoint> {
+    pub(super) fn take_savepoint(&mut self) -> Option<ScriptSavepoint> {
         self.savepoint.take()
     }
 
     /// Keeps the changes of a savepoint, or undoes them. Later ones have to be undone first.
-    pub(super) fn end_savepoint(&mut self, savepoint: Savepoint, is_kept: bool) {
+    pub(super) fn end_savepoint(&mut self, savepoint: ScriptSavepoint, is_kept: bool) {
         if is_kept {
             savepoint.keep();
         } else {
@@ -307,7 +307,7 @@ impl Keyspace {
         }
     }
 
-    pub(crate) fn ticket(&mut self) -> Option<Ticket> {
+    pub(crate) fn ticket(&mut self) -> Option<CommitTicket> {
         self.journal.as_mut()?.ticket()
     }
 
@@ -325,7 +325,7 @@ impl Keyspace {
     }
 
     /// The holders of a name. Those that have expired are dropped first.
-    pub(super) fn entry(&mut self, db: Db, name: &[u8]) -> Option<&Entry> {
+    pub(super) fn entry(&mut self, db: Db, name: &[u8]) -> Option<&NameEntry> {
         if self.millis() >= self.alarm {
             self.expire_all(db, name);
         }
@@ -335,15 +335,15 @@ impl Keyspace {
     }
 
     fn expire_all(&mut self, db: Db, name: &[u8]) {
-        while let Some(record) = self.table.get(db, name).map(Entry::earliest)
+        while let Some(record) = self.table.get(db, name).map(NameEntry::earliest)
             && record.deadline() <= self.millis()
         {
             self.expire(db, name, record.token(), record.kind());
         }
     }
 
-    fn expire(&mut self, db: Db, name: &[u8], token: u64, kind: Kind) {
-        if kind == Kind::Expiry {
+    fn expire(&mut self, db: Db, name: &[u8], token: u64, kind: RecordKind) {
+        if kind == RecordKind::Expiry {
             self.delete(db, name);
         } else {
             self.remove(db, name, token);
@@ -422,11 +422,11 @@ impl Keyspace {
         db: Db,
         name: &[u8],
         value: &[u8],
-        kind: Kind,
+        kind: RecordKind,
         deadline: u64,
     ) -> u64 {
         let token = self.next_token();
-        self.put(db, Record::new(name, value, kind, token, deadline));
+        self.put(db, NameRecord::new(name, value, kind, token, deadline));
         token
     }
 
@@ -447,7 +447,7 @@ impl Keyspace {
         }
         if minimum > self.last_token {
             self.last_token = minimum;
-            self.journal.as_mut().map(Journal::change);
+            self.journal.as_mut().map(PendingEffects::change);
         }
         Ok(())
     }
@@ -456,17 +456,17 @@ impl Keyspace {
     /// committed.
     pub(crate) fn skip_lost_tokens(&mut self) {
         self.last_token = above_lost_tokens(self.last_token, SystemTime::now());
-        self.journal.as_mut().map(Journal::change);
+        self.journal.as_mut().map(PendingEffects::change);
     }
 
     /// Raises the tokens to the time, in case the log was restored unnoticed.
     pub(super) fn raise_tokens_to_clock(&mut self) {
         self.last_token = self.last_token.max(token_of_time(SystemTime::now()));
-        self.journal.as_mut().map(Journal::change);
+        self.journal.as_mut().map(PendingEffects::change);
     }
 
     /// Adds a record, or replaces the one with its token.
-    pub(super) fn put(&mut self, db: Db, mut record: Record) {
+    pub(super) fn put(&mut self, db: Db, mut record: NameRecord) {
         let is_short = self
             .horizon
             .is_some_and(|horizon| record.deadline() <= horizon && record.kind().is_lock())
@@ -477,7 +477,7 @@ impl Keyspace {
                 .table
                 .get(db, record.name())
                 .and_then(|entry| entry.with_member(record.value()));
-            old.is_some_and(Record::is_logged)
+            old.is_some_and(NameRecord::is_logged)
         };
         record.set_logged(!is_short || was_logged());
         if let Some(journal) = self.journal.as_mut().filter(|_| record.is_logged()) {
@@ -526,7 +526,7 @@ impl Keyspace {
         if let Some(journal) = self
             .journal
             .as_mut()
-            .filter(|_| entry.iter().any(Record::is_logged))
+            .filter(|_| entry.iter().any(NameRecord::is_logged))
         {
             journal.change().delete(db, name);
         }
@@ -537,13 +537,13 @@ impl Keyspace {
     }
 
     /// Logs a message, for the subscribers at all nodes of a group.
-    pub(crate) fn publish(&mut self, message: &Message) {
+    pub(crate) fn publish(&mut self, message: &ChannelMessage) {
         if let Some(journal) = &mut self.journal {
             journal.change().publish(message);
         }
     }
 
-    pub(crate) fn log_receipt(&mut self, receipt: &Receipt<'_>) {
+    pub(crate) fn log_receipt(&mut self, receipt: &ReplyReceipt<'_>) {
         if let Some(journal) = &mut self.journal {
             journal.change().receipt(receipt);
         }
@@ -617,7 +617,10 @@ impl Keyspace {
             && self.table.size(SCRIPTS) + source.len() <= max_batch(self.max_memory)
             && self.admit(source.len()).is_ok()
         {
-            self.put(SCRIPTS, Record::new(sha, source, Kind::Exclusive, 0, NEVER));
+            self.put(
+                SCRIPTS,
+                NameRecord::new(sha, source, RecordKind::Exclusive, 0, NEVER),
+            );
         }
     }
 
@@ -629,7 +632,7 @@ impl Keyspace {
     pub(crate) fn sweep(&mut self) -> bool {
         for _ in 0..SWEEP_BATCH {
             // A larger batch would use up the reserve of a full disk.
-            if self.capacity != Capacity::Plenty && self.is_congested() {
+            if self.capacity != LogCapacity::Plenty && self.is_congested() {
                 break;
             }
             let Some((db, record)) = self
@@ -649,18 +652,18 @@ impl Keyspace {
 
     /// Does the work that is due. Returns the time until there is more.
     pub(super) fn maintain(&mut self) -> Duration {
-        if !self.begin() || matches!(self.capacity, Capacity::None(_)) || self.is_congested() {
+        if !self.begin() || matches!(self.capacity, LogCapacity::None(_)) || self.is_congested() {
             return SWEEP_INTERVAL;
         }
         let has_more = self.sweep();
         if self.was_recovering && self.recovery_wait().is_zero() {
             self.was_recovering = false;
             self.are_all_unblocked = true;
-            self.journal.as_mut().map(Journal::write_soon);
+            self.journal.as_mut().map(PendingEffects::write_soon);
         }
         self.finish();
         if self.is_tick_due() {
-            self.journal.as_mut().map(Journal::write_soon);
+            self.journal.as_mut().map(PendingEffects::write_soon);
         }
         let earliest = self
             .table
@@ -697,12 +700,12 @@ impl Keyspace {
     /// Closes the open batch, if it is needed.
     pub(super) fn next_batch(&mut self) -> Option<(Closed, u64)> {
         self.begin();
-        let header = Header {
+        let header = BatchHeader {
             writer: self.writer,
             time: self.millis(),
             last_token: self.last_token,
             recovery_end: self.table.header.recovery_end,
-            ..Header::default()
+            ..BatchHeader::default()
         };
         let journal = self.journal.as_mut()?;
         let capacity = (!self.is_closed).then_some(self.capacity);
@@ -713,7 +716,7 @@ impl Keyspace {
     /// The log has the batches up to that number, and the last of them has that token.
     pub(super) fn committed(&mut self, number: u64, last_token: u64) {
         self.committed_token = last_token;
-        if self.capacity != Capacity::Plenty {
+        if self.capacity != LogCapacity::Plenty {
             // The sweep may be waiting for this.
             self.timer.notify_one();
         }

@@ -10,11 +10,14 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::server::table::{Cursor, Element, Entry, Header, Kind, Message, Record, Table};
+use crate::server::table::{
+    BatchHeader, ChannelMessage, Element, NameEntry, NameRecord, RecordKind, ScanCursor,
+    ServerTable,
+};
 
 /// A keyspace, and a log that is cut at each complete rewrite.
 struct Fixture {
-    shards: Shards,
+    shards: SharedKeyspaces,
     millis: Arc<AtomicU64>,
     log: Vec<Vec<u8>>,
     rewrite: usize,
@@ -23,23 +26,23 @@ struct Fixture {
 impl Fixture {
     /// It rewrites its log whenever it can.
     fn new(confirms_reads: bool) -> Self {
-        Self::with_policy(Policy {
+        Self::with_policy(LogPolicy {
             confirms_reads,
             slack: 0,
             resumes_rewrites: true,
         })
     }
 
-    fn with_policy(policy: Policy) -> Self {
+    fn with_policy(policy: LogPolicy) -> Self {
         let (shards, millis) = (
-            Shards::new(usize::MAX, false, Arc::default()),
+            SharedKeyspaces::new(usize::MAX, false, Arc::default()),
             Arc::new(AtomicU64::new(0)),
         );
         let time = Arc::clone(&millis);
-        let clock = Clock(Box::new(move || {
+        let clock = KeyspaceClock(Box::new(move || {
             Duration::from_millis(time.load(Ordering::Relaxed))
         }));
-        shards.open(0, shards.keyspace(Table::new(4), Some(policy), clock));
+        shards.open(0, shards.keyspace(ServerTable::new(4), Some(policy), clock));
         Self {
             shards,
             millis,
@@ -48,9 +51,12 @@ impl Fixture {
         }
     }
 
-    fn run<T>(&self, db: u32, command: impl FnOnce(&mut View<'_>) -> T) -> (T, Tickets) {
+    fn run<T>(&self, db: u32, command: impl FnOnce(&mut DbView<'_>) -> T) -> (T, Tickets) {
         let access = self.shards.access();
-        let result = command(&mut View::new(access.keyspace(0).expect("it is open"), db));
+        let result = command(&mut DbView::new(
+            access.keyspace(0).expect("it is open"),
+            db,
+        ));
         (result, access.finish().0)
     }
 
@@ -60,7 +66,7 @@ impl Fixture {
                 name,
                 value,
                 Some(Duration::from_millis(ttl)),
-                Kind::Exclusive,
+                RecordKind::Exclusive,
             )
         })
     }
@@ -73,7 +79,7 @@ impl Fixture {
             return;
         };
         if let Some(bytes) = batch.bytes {
-            let (header, _) = Header::read(&bytes).expect("a batch");
+            let (header, _) = BatchHeader::read(&bytes).expect("a batch");
             if header.begins_rewrite {
                 self.rewrite = self.log.len();
             }
@@ -86,8 +92,8 @@ impl Fixture {
             .with(0, |keyspace| keyspace.committed(batch.number, last_token));
     }
 
-    fn recover(&self) -> Table {
-        let mut table = Table::new(1);
+    fn recover(&self) -> ServerTable {
+        let mut table = ServerTable::new(1);
         self.log
             .iter()
             .for_each(|batch| table.apply(batch).expect("a batch"));
@@ -113,7 +119,7 @@ fn the_next_keyspace_ends_a_rewrite_and_copies_no_lock_twice() {
             fixture
                 .log
                 .last()
-                .map(|batch| Header::read(batch).expect("a batch").0)
+                .map(|batch| BatchHeader::read(batch).expect("a batch").0)
         };
         while !header(&fixture).is_some_and(|header| header.begins_rewrite) {
             fixture.run(0, |view| {
@@ -128,7 +134,7 @@ fn the_next_keyspace_ends_a_rewrite_and_copies_no_lock_twice() {
         let mut changes = 0;
         while !header(&fixture).is_some_and(|header| header.ends_rewrite) {
             // A crash after each batch.
-            let mut table = Table::new(64);
+            let mut table = ServerTable::new(64);
             fixture
                 .log
                 .iter()
@@ -138,7 +144,7 @@ fn the_next_keyspace_ends_a_rewrite_and_copies_no_lock_twice() {
                 0,
                 fixture
                     .shards
-                    .keyspace(table, policy, Clock(Box::new(|| Duration::ZERO))),
+                    .keyspace(table, policy, KeyspaceClock(Box::new(|| Duration::ZERO))),
             );
             fixture.run(0, |view| view.remove(&[random.u8(..100)], None));
             drop(fixture.lock(&[100 + changes], &value, 60_000));
@@ -155,11 +161,11 @@ fn the_next_keyspace_ends_a_rewrite_and_copies_no_lock_twice() {
     }
 }
 
-fn records(table: &Table) -> BTreeMap<(u64, u64, Vec<u8>), (u64, Record)> {
-    let mut cursor = Cursor::default();
+fn records(table: &ServerTable) -> BTreeMap<(u64, u64, Vec<u8>), (u64, NameRecord)> {
+    let mut cursor = ScanCursor::default();
     let stripes = std::iter::from_fn(|| table.step(&mut cursor));
     let all = stripes.flat_map(|(db, stripe)| {
-        stripe.iter().flat_map(Entry::iter).map(move |record| {
+        stripe.iter().flat_map(NameEntry::iter).map(move |record| {
             (
                 (record.token(), db, record.name().to_vec()),
                 (db, record.clone()),
@@ -186,10 +192,10 @@ proptest! {
         for (step, db, name, value, millis) in steps {
             // Large values, so that a rewrite takes several batches.
             let (name, value, ttl) = (&[name][..], &vec![value; 30_000][..], Duration::from_millis(millis));
-            let kind = [Kind::Exclusive, Kind::Shared, Kind::Permit(2)][millis as usize % 3];
+            let kind = [RecordKind::Exclusive, RecordKind::Shared, RecordKind::Permit(2)][millis as usize % 3];
             match step {
                 0..=2 => {
-                    let grant = |view: &mut View<'_>| view.holder(name, value).is_ok_and(|holder| holder.is_none()).then(|| view.grant(name, value, Some(ttl), kind));
+                    let grant = |view: &mut DbView<'_>| view.holder(name, value).is_ok_and(|holder| holder.is_none()).then(|| view.grant(name, value, Some(ttl), kind));
                     if let Some(Ok(token)) = fixture.run(db, grant).0 {
                         prop_assert!(token > std::mem::replace(&mut last_token, token), "I2");
                     }
@@ -208,7 +214,7 @@ proptest! {
                     prop_assert!(recovered.header.last_token >= last_token, "I2");
                     for (db, record) in live.values() {
                         let holders = recovered.get(*db, record.name()).expect("it has this one");
-                        let limit = match record.kind() { Kind::Shared => 3, Kind::Permit(of) => of as usize, _ => 1 };
+                        let limit = match record.kind() { RecordKind::Shared => 3, RecordKind::Permit(of) => of as usize, _ => 1 };
                         prop_assert!(holders.count() <= limit && holders.first().kind() == record.kind(), "I1");
                     }
                 }
@@ -230,7 +236,7 @@ proptest! {
                 if step == 8 && member == 0 {
                     keyspace.clear(None);
                 }
-                change(&mut View::new(keyspace, 0), step, name, member);
+                change(&mut DbView::new(keyspace, 0), step, name, member);
             }
             access.end_script(fate > 1);
             access.finish();
@@ -248,7 +254,7 @@ proptest! {
 
 /// A name's number says which type it has. The members are large, so that a rewrite takes several
 /// batches.
-fn change(view: &mut View<'_>, step: u8, name: u8, member: u8) {
+fn change(view: &mut DbView<'_>, step: u8, name: u8, member: u8) {
     let members = [member, member + 1, member + 2].map(|byte| vec![byte; 3000]);
     let (kind, name, members) = (name % 4, &[name][..], members.each_ref().map(Vec::as_slice));
     let elements = members.map(|member| match kind {
@@ -260,12 +266,12 @@ fn change(view: &mut View<'_>, step: u8, name: u8, member: u8) {
         (0..4, 3) => view
             .push(
                 name,
-                [End::Left, End::Right][usize::from(step % 2)],
+                [ListEnd::Left, ListEnd::Right][usize::from(step % 2)],
                 &members,
             )
             .expect("there is capacity"),
         (0..4, _) => _ = view.store(name, &elements).expect("there is capacity"),
-        (4 | 5, 3) => _ = view.pop(name, End::Left),
+        (4 | 5, 3) => _ = view.pop(name, ListEnd::Left),
         (4 | 5, _) => _ = view.remove_members(name, &members),
         (6 | 7, _) => {
             _ = view.set_ttl_of_all(
@@ -279,21 +285,21 @@ fn change(view: &mut View<'_>, step: u8, name: u8, member: u8) {
 
 #[test]
 fn a_subscriber_gets_a_message_only_after_the_release_before_it_has_committed() {
-    let (mut fixture, inbox) = (Fixture::new(false), Arc::<Inbox>::default());
+    let (mut fixture, inbox) = (Fixture::new(false), Arc::<ClientInbox>::default());
     fixture
         .shards
         .channels
-        .subscribe(Space::Channels, b"news", 1, &inbox);
+        .subscribe(ChannelKind::Channels, b"news", 1, &inbox);
     assert_eq!(fixture.lock(b"job", b"a", 10).0, Ok(1));
     fixture.commit(|_| ());
     let access = fixture.shards.access();
-    access.publish(Message {
+    access.publish(ChannelMessage {
         is_of_script: false,
         is_sharded: false,
         channel: b"news".to_vec(),
         text: vec![],
     });
-    View::new(access.keyspace(0).expect("it is open"), 0).remove(b"job", None);
+    DbView::new(access.keyspace(0).expect("it is open"), 0).remove(b"job", None);
     access.finish();
     let mut delivery = inbox.take().pop().expect("a message");
     assert_eq!(poll(&mut delivery.tickets), Poll::Pending);
@@ -361,7 +367,7 @@ fn a_renewal_counts_from_its_arrival_however_long_a_commit_takes() {
 
 #[test]
 fn the_time_is_committed_only_while_a_lock_has_a_ttl() {
-    let mut fixture = Fixture::with_policy(Policy {
+    let mut fixture = Fixture::with_policy(LogPolicy {
         confirms_reads: false,
         slack: 1 << 20,
         resumes_rewrites: true,

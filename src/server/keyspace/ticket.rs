@@ -4,7 +4,7 @@
 //! either the poll sees the commit, or the commit finds the waker.
 //!
 //! When a keyspace ends, the fate of its other batches is unknown, unless the caller takes a
-//! [`Verdict`]. Then the open batch is lost, and the tickets of the one in flight wait on.
+//! [`FateReporter`]. Then the open batch is lost, and the tickets of the one in flight wait on.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 /// One for each shard that a command has used.
-pub(crate) type Tickets = SmallVec<Ticket, 1>;
+pub(crate) type Tickets = SmallVec<CommitTicket, 1>;
 
 /// What has become of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,10 +27,10 @@ pub(crate) enum Fate {
 
 /// How far the batches of one keyspace have committed.
 #[derive(Debug, Default)]
-pub(super) struct Commits(Mutex<Progress>);
+pub(super) struct BatchCommits(Mutex<CommitProgress>);
 
 #[derive(Debug, Default)]
-struct Progress {
+struct CommitProgress {
     committed: u64,
     /// The batches from this one on were never sent.
     first_lost: Option<u64>,
@@ -40,7 +40,7 @@ struct Progress {
     wakers: Vec<(u64, Waker)>,
 }
 
-impl Progress {
+impl CommitProgress {
     fn fate(&self, batch: u64) -> Option<Fate> {
         if batch <= self.committed {
             Some(Fate::Committed)
@@ -52,7 +52,7 @@ impl Progress {
     }
 }
 
-impl Commits {
+impl BatchCommits {
     pub(super) fn advance(&self, batch: u64) {
         self.update(|progress| progress.committed = batch);
     }
@@ -67,15 +67,15 @@ impl Commits {
     }
 
     /// Gives up the batch `open`, and leaves the one before it to the caller.
-    pub(super) fn abandon(self: &Arc<Self>, open: u64) -> Verdict {
+    pub(super) fn abandon(self: &Arc<Self>, open: u64) -> FateReporter {
         self.update(|progress| progress.first_lost = Some(open));
-        Verdict {
+        FateReporter {
             commits: Arc::clone(self),
             fate: Fate::Unknown,
         }
     }
 
-    fn update(&self, change: impl FnOnce(&mut Progress)) {
+    fn update(&self, change: impl FnOnce(&mut CommitProgress)) {
         let mut progress = self.0.lock();
         change(&mut progress);
         let mut wakers = std::mem::take(&mut progress.wakers);
@@ -93,18 +93,18 @@ impl Commits {
 /// The duty to report the fate of the batch that was in flight when its keyspace ended. Dropping
 /// it reports [`Fate::Unknown`].
 #[derive(Debug)]
-pub(crate) struct Verdict {
-    commits: Arc<Commits>,
+pub(crate) struct FateReporter {
+    commits: Arc<BatchCommits>,
     fate: Fate,
 }
 
-impl Verdict {
+impl FateReporter {
     pub(crate) fn report(mut self, fate: Fate) {
         self.fate = fate;
     }
 }
 
-impl Drop for Verdict {
+impl Drop for FateReporter {
     fn drop(&mut self) {
         self.commits
             .update(|progress| progress.rest = Some(self.fate));
@@ -112,21 +112,21 @@ impl Drop for Verdict {
 }
 
 #[derive(Debug)]
-pub(crate) struct Ticket {
-    commits: Arc<Commits>,
+pub(crate) struct CommitTicket {
+    commits: Arc<BatchCommits>,
     batch: u64,
     is_registered: bool,
 }
 
-impl Clone for Ticket {
+impl Clone for CommitTicket {
     /// The clone is for another task, so it registers its own waker.
     fn clone(&self) -> Self {
         Self::new(&self.commits, self.batch)
     }
 }
 
-impl Ticket {
-    pub(super) fn new(commits: &Arc<Commits>, batch: u64) -> Self {
+impl CommitTicket {
+    pub(super) fn new(commits: &Arc<BatchCommits>, batch: u64) -> Self {
         Self {
             commits: Arc::clone(commits),
             batch,

@@ -7,22 +7,22 @@
 use smallvec::SmallVec;
 
 use super::error::LockError;
-use super::journal::Journal;
-use super::watch::Watch;
-use crate::server::table::{Database, Db, Entry, Kind, Record, Table};
+use super::journal::PendingEffects;
+use super::watch::NameWatch;
+use crate::server::table::{Db, DbTable, NameEntry, NameRecord, RecordKind, ServerTable};
 
 /// How to take back one change.
 #[derive(Debug)]
 pub(super) enum Undo {
     /// With the name and the token.
     Remove(SmallVec<u8, 64>, u64),
-    Put(Record),
-    Restore(Entry),
-    Refill(Database),
+    Put(NameRecord),
+    Restore(NameEntry),
+    Refill(DbTable),
 }
 
 #[derive(Debug)]
-pub(super) struct Savepoint {
+pub(super) struct ScriptSavepoint {
     /// The size of the open batch at the beginning.
     batch: usize,
     steps: Vec<(Db, Undo)>,
@@ -30,7 +30,7 @@ pub(super) struct Savepoint {
     pub(super) size: usize,
     pub(super) added: usize,
     /// The watches of the changed names. They are set only if the changes stay.
-    pub(super) touched: Vec<Watch>,
+    pub(super) touched: Vec<NameWatch>,
     pub(super) has_reserve: bool,
     /// The error that the script would have got without the reserve.
     pub(super) overdraft: Option<LockError>,
@@ -38,10 +38,10 @@ pub(super) struct Savepoint {
     last_token: u64,
 }
 
-impl Savepoint {
-    pub(super) fn new(journal: Option<&Journal>, last_token: u64) -> Self {
+impl ScriptSavepoint {
+    pub(super) fn new(journal: Option<&PendingEffects>, last_token: u64) -> Self {
         Self {
-            batch: journal.map_or(0, Journal::size),
+            batch: journal.map_or(0, PendingEffects::size),
             steps: vec![],
             size: 0,
             added: 0,
@@ -65,8 +65,9 @@ impl Savepoint {
     /// The refusal for a script that has used the reserve although it has released or renewed
     /// nothing.
     pub(super) fn refusal(&self) -> Option<LockError> {
-        let is_holder =
-            |record: &Record| record.kind() != Kind::Expiry && record.token() <= self.last_token;
+        let is_holder = |record: &NameRecord| {
+            record.kind() != RecordKind::Expiry && record.token() <= self.last_token
+        };
         let is_of_holder = |(_, undo): &(Db, Undo)| match undo {
             Undo::Remove(..) => false,
             Undo::Put(record) => is_holder(record),
@@ -78,7 +79,7 @@ impl Savepoint {
     }
 
     pub(super) fn keep(self) {
-        self.touched.iter().for_each(Watch::set);
+        self.touched.iter().for_each(NameWatch::set);
         for (_, undo) in self.steps {
             if let Undo::Refill(database) = undo {
                 database.discard();
@@ -86,7 +87,7 @@ impl Savepoint {
         }
     }
 
-    pub(super) fn undo(self, table: &mut Table, journal: Option<&mut Journal>) {
+    pub(super) fn undo(self, table: &mut ServerTable, journal: Option<&mut PendingEffects>) {
         if let Some(journal) = journal {
             journal.truncate(self.batch);
         }

@@ -11,9 +11,11 @@ use tokio::sync::oneshot;
 
 use super::error::{LockError, WrongType};
 use super::state::Keyspace;
-use super::waiters::{Grant, QueueKey, Recipient, Served, Wait, Want};
-use super::watch::Watch;
-use crate::server::table::{BLOCKED, Cursor, Db, EXPIRY_TOKEN, Entry, Kind, NEVER, Record};
+use super::waiters::{ClientWait, QueueKey, Recipient, ServedWait, WaitGrant, Want};
+use super::watch::NameWatch;
+use crate::server::table::{
+    BLOCKED, Db, EXPIRY_TOKEN, NEVER, NameEntry, NameRecord, RecordKind, ScanCursor,
+};
 
 /// The longest value of a counter.
 pub(super) const COUNTER_SIZE: usize = 20;
@@ -36,12 +38,14 @@ impl Keyspace {
     }
 
     /// Fails unless the holders of the name are compatible with a new one of that kind.
-    fn check_free(&mut self, db: Db, name: &[u8], kind: Kind) -> Result<(), LockError> {
+    fn check_free(&mut self, db: Db, name: &[u8], kind: RecordKind) -> Result<(), LockError> {
         let fits = self
             .entry(db, name)
             .is_none_or(|entry| match (entry.kind(), kind) {
-                (Kind::Shared, Kind::Shared) => true,
-                (Kind::Permit(held), Kind::Permit(of)) => held == of && entry.count() < of as usize,
+                (RecordKind::Shared, RecordKind::Shared) => true,
+                (RecordKind::Permit(held), RecordKind::Permit(of)) => {
+                    held == of && entry.count() < of as usize
+                }
                 _ => false,
             });
         if !fits {
@@ -68,7 +72,7 @@ impl Keyspace {
             let is_due = match (&want, &own) {
                 (Want::Item(..), _) => self
                     .entry(db, name)
-                    .is_some_and(|entry| entry.kind() == Kind::Item),
+                    .is_some_and(|entry| entry.kind() == RecordKind::Item),
                 (Want::Lock { kind, .. }, Some(own)) => own.kind().covers(*kind),
                 (Want::Lock { kind, .. }, None) => self.check_free(db, name, *kind).is_ok(),
             };
@@ -79,18 +83,18 @@ impl Keyspace {
             let outcome = match (want, own) {
                 (Want::Item(from, Some((list, to))), _) => self
                     .shift(db, (name, from), (&list, to))
-                    .map(|item| Grant::Moved(item.unwrap_or_default())),
-                (Want::Item(end, None), _) => Ok(Grant::Item {
+                    .map(|item| WaitGrant::Moved(item.unwrap_or_default())),
+                (Want::Item(end, None), _) => Ok(WaitGrant::Item {
                     list: name.to_vec(),
                     item: self.pop(db, name, end).unwrap_or_default(),
                 }),
                 (Want::Lock { .. }, Some(own)) => {
                     self.put(db, own.with_deadline(deadline.max(own.deadline())));
-                    Ok(Grant::Token(own.token()))
+                    Ok(WaitGrant::Token(own.token()))
                 }
                 (Want::Lock { value, kind }, None) => self
                     .admit_to(db, name, name.len() + value.len(), 1)
-                    .map(|()| Grant::Token(self.insert(db, name, &value, kind, deadline))),
+                    .map(|()| WaitGrant::Token(self.insert(db, name, &value, kind, deadline))),
             };
             for recipient in waiter.recipients() {
                 if let Some(receipts) = outcome
@@ -100,7 +104,7 @@ impl Keyspace {
                 {
                     self.log_receipt(&receipts.receipt());
                 }
-                let _ = recipient.served.send(Served {
+                let _ = recipient.served.send(ServedWait {
                     outcome: outcome.clone(),
                     ticket: self.ticket(),
                 });
@@ -110,7 +114,7 @@ impl Keyspace {
 
     /// Ends a wait whose channel is closed. The error says whether another client or the recovery
     /// has prevented the grant. `None` if the wait was one of an earlier keyspace.
-    pub(crate) fn cancel(&mut self, wait: &mut Wait) -> Option<LockError> {
+    pub(crate) fn cancel(&mut self, wait: &mut ClientWait) -> Option<LockError> {
         if wait.writer != self.writer {
             return None;
         }
@@ -129,9 +133,9 @@ impl Keyspace {
     /// is over.
     pub(crate) fn scan<'k>(
         &'k self,
-        cursor: &mut Cursor,
+        cursor: &mut ScanCursor,
         count: usize,
-        mut found: impl FnMut(&'k Entry),
+        mut found: impl FnMut(&'k NameEntry),
     ) -> bool {
         let db = cursor.db;
         let mut seen = 0;
@@ -157,8 +161,8 @@ impl Keyspace {
     /// The holders of an entry that have not expired, each with its remaining time.
     pub(crate) fn unexpired<'e>(
         &self,
-        entry: &'e Entry,
-    ) -> impl Iterator<Item = (&'e Record, Option<i64>)> {
+        entry: &'e NameEntry,
+    ) -> impl Iterator<Item = (&'e NameRecord, Option<i64>)> {
         let end = entry.deadline();
         let unexpired = entry
             .holders()
@@ -191,12 +195,12 @@ impl Keyspace {
 
 /// One database of a keyspace, during a command. No lock expires meanwhile.
 #[derive(Debug)]
-pub(crate) struct View<'s> {
+pub(crate) struct DbView<'s> {
     pub(super) keyspace: RefMut<'s, Keyspace>,
     pub(super) db: Db,
 }
 
-impl<'s> View<'s> {
+impl<'s> DbView<'s> {
     pub(crate) fn new(keyspace: RefMut<'s, Keyspace>, db: u32) -> Self {
         Self {
             keyspace,
@@ -204,11 +208,11 @@ impl<'s> View<'s> {
         }
     }
 
-    pub(crate) fn entry(&mut self, name: &[u8]) -> Option<&Entry> {
+    pub(crate) fn entry(&mut self, name: &[u8]) -> Option<&NameEntry> {
         self.keyspace.entry(self.db, name)
     }
 
-    pub(crate) fn kind(&mut self, name: &[u8]) -> Option<Kind> {
+    pub(crate) fn kind(&mut self, name: &[u8]) -> Option<RecordKind> {
         Some(self.entry(name)?.kind())
     }
 
@@ -221,7 +225,7 @@ impl<'s> View<'s> {
     }
 
     /// The holders of the lock, if it has any.
-    pub(crate) fn holders(&mut self, name: &[u8]) -> Result<Option<&Entry>, WrongType> {
+    pub(crate) fn holders(&mut self, name: &[u8]) -> Result<Option<&NameEntry>, WrongType> {
         match self.entry(name) {
             Some(entry) if !entry.kind().is_lock() => Err(WrongType),
             entry => Ok(entry),
@@ -229,15 +233,15 @@ impl<'s> View<'s> {
     }
 
     /// The first holder, which is the one that Redis commands see.
-    pub(crate) fn first(&mut self, name: &[u8]) -> Result<Option<&Record>, WrongType> {
-        Ok(self.holders(name)?.map(Entry::first))
+    pub(crate) fn first(&mut self, name: &[u8]) -> Result<Option<&NameRecord>, WrongType> {
+        Ok(self.holders(name)?.map(NameEntry::first))
     }
 
     pub(crate) fn holder(
         &mut self,
         name: &[u8],
         value: &[u8],
-    ) -> Result<Option<&Record>, WrongType> {
+    ) -> Result<Option<&NameRecord>, WrongType> {
         Ok(self
             .holders(name)?
             .and_then(|entry| entry.with_member(value)))
@@ -261,7 +265,7 @@ impl<'s> View<'s> {
         name: &[u8],
         value: &[u8],
         ttl: Option<Duration>,
-        kind: Kind,
+        kind: RecordKind,
     ) -> Result<u64, LockError> {
         let keyspace = &mut *self.keyspace;
         let db = self.db;
@@ -271,7 +275,7 @@ impl<'s> View<'s> {
             return Err(LockError::Held);
         }
         match kind {
-            Kind::Exclusive => keyspace.admit(size)?,
+            RecordKind::Exclusive => keyspace.admit(size)?,
             _ => keyspace.admit_to(db, name, size, 1)?,
         }
         let deadline = keyspace.deadline(ttl);
@@ -305,7 +309,7 @@ impl<'s> View<'s> {
             } else {
                 self.remove(name, None);
                 self.keyspace
-                    .insert(self.db, name, value, Kind::Exclusive, deadline);
+                    .insert(self.db, name, value, RecordKind::Exclusive, deadline);
             }
         }
         Ok(())
@@ -329,7 +333,7 @@ impl<'s> View<'s> {
         self.keyspace.admit_tokens()?;
         self.remove(name, None);
         self.keyspace
-            .insert(self.db, name, value, Kind::Exclusive, deadline);
+            .insert(self.db, name, value, RecordKind::Exclusive, deadline);
         Ok(())
     }
 
@@ -360,7 +364,7 @@ impl<'s> View<'s> {
         let held = entry
             .with_member(value)
             .filter(|record| record.kind().is_lock());
-        held.map(Record::token)
+        held.map(NameRecord::token)
             .is_some_and(|token| self.keyspace.remove(db, name, token))
     }
 
@@ -395,7 +399,7 @@ impl<'s> View<'s> {
         } else if ttl.is_some() {
             self.keyspace.put(
                 self.db,
-                Record::new(name, b"", Kind::Expiry, EXPIRY_TOKEN, deadline),
+                NameRecord::new(name, b"", RecordKind::Expiry, EXPIRY_TOKEN, deadline),
             );
         } else {
             self.keyspace.remove(self.db, name, EXPIRY_TOKEN);
@@ -425,7 +429,7 @@ impl<'s> View<'s> {
     }
 
     /// Queues the client for these names.
-    pub(crate) fn wait(&mut self, names: &[&[u8]], want: &Want, ttl: Duration) -> Wait {
+    pub(crate) fn wait(&mut self, names: &[&[u8]], want: &Want, ttl: Duration) -> ClientWait {
         let (sender, served) = oneshot::channel();
         let recipient = Recipient {
             served: sender,
@@ -441,7 +445,7 @@ impl<'s> View<'s> {
             let key = (self.db, name.to_vec(), matches!(want, Want::Item(..)));
             (key.clone(), keyspace.waiters.push(key, want, ttl, &sender))
         });
-        Wait {
+        ClientWait {
             served,
             positions: positions.collect(),
             writer: keyspace.writer,
@@ -449,7 +453,7 @@ impl<'s> View<'s> {
         }
     }
 
-    pub(crate) fn watch(&mut self, name: &[u8]) -> Watch {
+    pub(crate) fn watch(&mut self, name: &[u8]) -> NameWatch {
         self.entry(name);
         self.keyspace.watches.watch(self.db, name)
     }

@@ -14,37 +14,37 @@ use tokio::sync::oneshot;
 
 use super::error::LockError;
 use super::receipts::Receipts;
-use super::ticket::Ticket;
+use super::ticket::CommitTicket;
 use crate::server::resp::Replies;
-use crate::server::table::{Db, Kind};
+use crate::server::table::{Db, RecordKind};
 
 /// The lock or item that a client waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Want {
     Lock {
         value: Vec<u8>,
-        kind: Kind,
+        kind: RecordKind,
     },
     /// With the list and the end to which it moves, if any.
-    Item(End, Option<(Vec<u8>, End)>),
+    Item(ListEnd, Option<(Vec<u8>, ListEnd)>),
 }
 
 /// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum End {
+pub(crate) enum ListEnd {
     Left,
     Right,
 }
 
 /// The result of a successful wait.
 #[derive(Clone, Debug)]
-pub(crate) enum Grant {
+pub(crate) enum WaitGrant {
     Token(u64),
     Moved(Vec<u8>),
     Item { list: Vec<u8>, item: Vec<u8> },
 }
 
-impl Grant {
+impl WaitGrant {
     pub(crate) fn write(&self, replies: &mut Replies) {
         match self {
             Self::Item { list, item } => replies.bulks([list, item].iter()),
@@ -56,23 +56,23 @@ impl Grant {
 
 /// The end of a wait, for the client.
 #[derive(Debug)]
-pub(crate) struct Served {
-    pub(crate) outcome: Result<Grant, LockError>,
-    pub(crate) ticket: Option<Ticket>,
+pub(crate) struct ServedWait {
+    pub(crate) outcome: Result<WaitGrant, LockError>,
+    pub(crate) ticket: Option<CommitTicket>,
 }
 
 /// A client's side of a wait. The channel closes without a value if the keyspace closes: nothing
 /// was granted then.
 #[derive(Debug)]
-pub(crate) struct Wait {
-    pub(crate) served: oneshot::Receiver<Served>,
+pub(crate) struct ClientWait {
+    pub(crate) served: oneshot::Receiver<ServedWait>,
     /// The writer ID of the keyspace, and the positions in its queues.
     pub(super) writer: u64,
     pub(super) positions: Vec<(QueueKey, u64)>,
     pub(super) sender: Weak<Mutex<Option<Recipient>>>,
 }
 
-impl Wait {
+impl ClientWait {
     /// For a client of another node, with the state of its connection: the grant commits with a
     /// receipt. Call it before the command ends.
     pub(crate) fn log_grant(&self, receipts: &Receipts, db: u32, is_resp3: bool) {
@@ -87,7 +87,7 @@ impl Wait {
 /// The queue's side of a wait.
 #[derive(Debug)]
 pub(super) struct Recipient {
-    pub(super) served: oneshot::Sender<Served>,
+    pub(super) served: oneshot::Sender<ServedWait>,
     pub(super) remote: Option<Box<(Receipts, u32, bool)>>,
 }
 
@@ -97,7 +97,7 @@ impl Recipient {
     }
 
     /// For a client of another node: its receipts, with the reply for that grant.
-    pub(super) fn receipts(&self, grant: &Grant) -> Option<Receipts> {
+    pub(super) fn receipts(&self, grant: &WaitGrant) -> Option<Receipts> {
         let (receipts, db, is_resp3) = self.remote.as_deref()?;
         Some(receipts.with(*db, *is_resp3, |replies| grant.write(replies)))
     }
@@ -107,16 +107,16 @@ impl Recipient {
 pub(super) type QueueKey = (Db, Vec<u8>, bool);
 
 /// A client that waits for several names has the same sender in each queue.
-pub(super) type Sender = Arc<Mutex<Option<Recipient>>>;
+pub(super) type WaitSender = Arc<Mutex<Option<Recipient>>>;
 
 #[derive(Debug)]
-pub(super) struct Waiter {
+pub(super) struct QueuedClient {
     pub(super) want: Want,
     pub(super) ttl: Duration,
-    senders: Vec<Sender>,
+    senders: Vec<WaitSender>,
 }
 
-impl Waiter {
+impl QueuedClient {
     /// Drops the clients that are gone or served. False if none is left.
     fn has_clients(&mut self) -> bool {
         self.senders
@@ -132,19 +132,19 @@ impl Waiter {
 }
 
 #[derive(Debug, Default)]
-struct Queue {
-    waiters: BTreeMap<u64, Waiter>,
+struct NameQueue {
+    waiters: BTreeMap<u64, QueuedClient>,
     /// The positions of the waiters for a lock, by their requests.
     positions: HashMap<Want, u64>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Waiters {
-    queues: HashMap<QueueKey, Queue>,
+pub(super) struct NameQueues {
+    queues: HashMap<QueueKey, NameQueue>,
     next_position: u64,
 }
 
-impl Waiters {
+impl NameQueues {
     pub(super) fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
@@ -167,7 +167,7 @@ impl Waiters {
         key: QueueKey,
         want: &Want,
         ttl: Duration,
-        sender: &Sender,
+        sender: &WaitSender,
     ) -> u64 {
         let queue = self.queues.entry(key).or_default();
         self.next_position += 1;
@@ -178,7 +178,7 @@ impl Waiters {
                 .entry(want.clone())
                 .or_insert(self.next_position),
         };
-        let new = || Waiter {
+        let new = || QueuedClient {
             want: want.clone(),
             ttl,
             senders: vec![],
@@ -200,7 +200,7 @@ impl Waiters {
         }
     }
 
-    pub(super) fn remove(&mut self, key: &QueueKey, position: u64) -> Option<Waiter> {
+    pub(super) fn remove(&mut self, key: &QueueKey, position: u64) -> Option<QueuedClient> {
         let queue = self.queues.get_mut(key)?;
         let waiter = queue.waiters.remove(&position)?;
         queue.positions.remove(&waiter.want);

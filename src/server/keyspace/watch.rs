@@ -9,9 +9,9 @@ use crate::server::table::Db;
 
 /// A flag that is set by the next change of its name, or by the end of its keyspace.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Watch(Arc<AtomicBool>);
+pub(crate) struct NameWatch(Arc<AtomicBool>);
 
-impl Watch {
+impl NameWatch {
     pub(crate) fn has_changed(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -22,8 +22,8 @@ impl Watch {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Watches {
-    names: HashMap<(Db, Vec<u8>), Watch>,
+pub(super) struct NameWatches {
+    names: HashMap<(Db, Vec<u8>), NameWatch>,
     /// The bytes of names that may be added before the next sweep.
     allowance: usize,
 }
@@ -32,8 +32,8 @@ pub(super) struct Watches {
 const OVERHEAD: usize = 80;
 const SLACK: usize = 64 << 10;
 
-impl Watches {
-    pub(super) fn watch(&mut self, db: Db, name: &[u8]) -> Watch {
+impl NameWatches {
+    pub(super) fn watch(&mut self, db: Db, name: &[u8]) -> NameWatch {
         // Drop the watches that no client has any more, before they take more than the others.
         if self.allowance < name.len() + OVERHEAD {
             self.names
@@ -48,12 +48,12 @@ impl Watches {
         self.allowance = self.allowance.saturating_sub(name.len() + OVERHEAD);
         let watch = self.names.entry((db, name.to_vec())).or_default();
         if watch.has_changed() {
-            *watch = Watch::default();
+            *watch = NameWatch::default();
         }
         watch.clone()
     }
 
-    pub(super) fn get(&self, db: Db, name: &[u8]) -> Option<Watch> {
+    pub(super) fn get(&self, db: Db, name: &[u8]) -> Option<NameWatch> {
         if self.names.is_empty() {
             return None;
         }
@@ -71,7 +71,7 @@ impl Watches {
     pub(super) fn matching(
         &self,
         is_changed: impl Fn(Db, &[u8]) -> bool,
-    ) -> impl Iterator<Item = Watch> {
+    ) -> impl Iterator<Item = NameWatch> {
         let changed = self
             .names
             .iter()
@@ -80,8 +80,8 @@ impl Watches {
     }
 }
 
-impl Drop for Watches {
+impl Drop for NameWatches {
     fn drop(&mut self) {
-        self.names.values().for_each(Watch::set);
+        self.names.values().for_each(NameWatch::set);
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::format::{Change, Locks, Manifest, Replay, Snapshot};
+use super::format::{LegacyChange, LegacyJournal, LegacyLocks, LegacySnapshot, Manifest};
 use crate::raft::log::{TOKENS, about};
 use crate::reservation::{File, ReservationError};
 
@@ -16,19 +16,19 @@ const JOURNAL: &str = "endless-";
 
 /// The content of a data directory, as far as it can be read.
 #[derive(Debug, Default)]
-pub(crate) struct Contents {
+pub(crate) struct LegacyContents {
     /// No server has granted a lock in it.
     pub(crate) is_new: bool,
-    pub(crate) locks: Locks,
+    pub(crate) locks: LegacyLocks,
     /// No command has run after the snapshot of `locks`.
     pub(crate) is_final: bool,
     /// In the order in which they were made.
-    pub(crate) changes: Vec<Change>,
+    pub(crate) changes: Vec<LegacyChange>,
     /// No lock may be granted for this time.
     pub(crate) recovery_wait: Duration,
     /// Tokens were reserved up to this one at least.
     pub(crate) tokens: u64,
-    pub(crate) damage: Vec<Damage>,
+    pub(crate) damage: Vec<DamagedFile>,
     /// The highest number that a journal has had.
     journal: u64,
     /// Locks out a running server of format 1, which does not lock the directory.
@@ -37,21 +37,21 @@ pub(crate) struct Contents {
 
 /// A file that is damaged or missing.
 #[derive(Debug)]
-pub(crate) struct Damage {
-    pub(crate) lost: Lost,
+pub(crate) struct DamagedFile {
+    pub(crate) lost: LostData,
     pub(crate) text: String,
 }
 
 /// The information that is lost with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lost {
+pub(crate) enum LostData {
     Tokens,
     Locks,
     /// At most, which locks with a TTL clients may hold.
     Ttls,
 }
 
-impl Contents {
+impl LegacyContents {
     pub(crate) fn read(path: &Path) -> io::Result<Self> {
         // Opening the tokens would replace a missing lock file, and the next start would find
         // nothing wrong.
@@ -67,7 +67,7 @@ impl Contents {
             None if reserved.is_none() => contents.lose_tokens(path),
             opened => contents.reservation = opened.transpose().map_err(io::Error::other)?,
         }
-        if !contents.has_lost(Lost::Tokens) {
+        if !contents.has_lost(LostData::Tokens) {
             contents.tokens = contents.tokens.max(reserved.unwrap_or(0));
         }
         Ok(contents)
@@ -89,17 +89,21 @@ impl Contents {
             return Ok(contents);
         }
 
-        let (snapshot, format) = match snapshot.as_deref().map(Snapshot::read) {
+        let (snapshot, format) = match snapshot.as_deref().map(LegacySnapshot::read) {
             Some(Some(read)) => read,
             // Format 1 has no snapshot for its first seconds. Only that format has a journal 0.
-            None if journals.first() == Some(&0) => (Snapshot::default(), 1),
+            None if journals.first() == Some(&0) => (LegacySnapshot::default(), 1),
             unread => {
-                contents.add_damage(Lost::Locks, &path.join(SNAPSHOT), state(unread.is_some()));
+                contents.add_damage(
+                    LostData::Locks,
+                    &path.join(SNAPSHOT),
+                    state(unread.is_some()),
+                );
                 let journal = journals.first().copied().unwrap_or(0);
                 (
-                    Snapshot {
+                    LegacySnapshot {
                         journal,
-                        ..Snapshot::default()
+                        ..LegacySnapshot::default()
                     },
                     1,
                 )
@@ -112,7 +116,11 @@ impl Contents {
                 Manifest::default()
             }
             unread => {
-                contents.add_damage(Lost::Ttls, &path.join(MANIFEST), state(unread.is_some()));
+                contents.add_damage(
+                    LostData::Ttls,
+                    &path.join(MANIFEST),
+                    state(unread.is_some()),
+                );
                 Manifest::default()
             }
         };
@@ -121,7 +129,7 @@ impl Contents {
         if let Some(number) = (snapshot.journal..=contents.journal)
             .find(|number| journals.binary_search(number).is_err())
         {
-            contents.add_damage(Lost::Locks, &journal_path(path, number), "is missing");
+            contents.add_damage(LostData::Locks, &journal_path(path, number), "is missing");
         }
         let mut of_format_1 = 0;
         for number in journals
@@ -129,14 +137,14 @@ impl Contents {
             .filter(|number| *number >= snapshot.journal)
         {
             let file = journal_path(path, number);
-            let journal = Replay::read(&read(&file)?.unwrap_or_default());
+            let journal = LegacyJournal::read(&read(&file)?.unwrap_or_default());
             of_format_1 += usize::from(!journal.has_header);
             if let Some(offset) = (format > 1 && !journal.has_header)
                 .then_some(0)
                 .or(journal.damage)
             {
                 contents.add_damage(
-                    Lost::Locks,
+                    LostData::Locks,
                     &file,
                     &format!("is damaged at offset {offset}"),
                 );
@@ -146,13 +154,13 @@ impl Contents {
 
         if reserved.is_some_and(|reserved| reserved < snapshot.tokens) {
             contents.add_damage(
-                Lost::Tokens,
+                LostData::Tokens,
                 &path.join(TOKENS),
                 "is damaged or an old copy",
             );
         }
         if !path.join(TOKENS_LOCK).try_exists()? {
-            contents.add_damage(Lost::Ttls, &path.join(TOKENS_LOCK), "is missing");
+            contents.add_damage(LostData::Ttls, &path.join(TOKENS_LOCK), "is missing");
         }
         // Format 1 does not say how its server has ended. But it shows that no lock was granted
         // after the snapshot, so none of these can have had another holder.
@@ -165,20 +173,20 @@ impl Contents {
         Ok(contents)
     }
 
-    fn add_damage(&mut self, lost: Lost, file: &Path, what: &str) {
+    fn add_damage(&mut self, lost: LostData, file: &Path, what: &str) {
         let text = format!("{} {what}", file.display());
-        self.damage.push(Damage { lost, text });
+        self.damage.push(DamagedFile { lost, text });
     }
 
     /// Records that the file of tokens does not open.
     fn lose_tokens(&mut self, path: &Path) {
-        if !self.has_lost(Lost::Tokens) {
+        if !self.has_lost(LostData::Tokens) {
             let file = path.join(TOKENS);
-            self.add_damage(Lost::Tokens, &file, state(file.exists()));
+            self.add_damage(LostData::Tokens, &file, state(file.exists()));
         }
     }
 
-    pub(crate) fn has_lost(&self, lost: Lost) -> bool {
+    pub(crate) fn has_lost(&self, lost: LostData) -> bool {
         self.damage.iter().any(|damage| damage.lost == lost)
     }
 }

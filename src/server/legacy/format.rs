@@ -5,9 +5,9 @@
 //!
 //! | file | format 2 | format 1 |
 //! |---|---|---|
-//! | `locks` | a record of a [`Snapshot`] | a record of its journal's number and its held locks |
+//! | `locks` | a record of a [`LegacySnapshot`] | a record of its journal's number and locks |
 //! | `longest` | a record of a [`Manifest`] | the longest TTL in decimal |
-//! | `endless-N` | a header, then frames of several changes | a frame for each [`Change`] |
+//! | `endless-N` | a header, then frames of several changes | a frame for each [`LegacyChange`] |
 //!
 //! The header of a journal is a record of its synced length. An error within that length is damage,
 //! and one beyond it is a write that a crash has cut off.
@@ -23,7 +23,7 @@ const HEADER: usize = PREFIX + 8;
 
 /// A lock, as it is saved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Saved {
+pub(crate) struct LegacyLock {
     pub(crate) db: u32,
     pub(crate) name: Vec<u8>,
     pub(crate) value: Vec<u8>,
@@ -42,8 +42,8 @@ pub(crate) enum SavedMode {
 
 /// A change of a lock without a TTL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Change {
-    Taken(Saved),
+pub(crate) enum LegacyChange {
+    Taken(LegacyLock),
     Gone {
         db: u32,
         name: Vec<u8>,
@@ -53,30 +53,30 @@ pub(crate) enum Change {
 
 /// All locks of a server.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Locks {
-    pub(crate) held: Vec<Saved>,
+pub(crate) struct LegacyLocks {
+    pub(crate) held: Vec<LegacyLock>,
     /// Their holders may have lost them before a crash.
-    pub(crate) unconfirmed: Vec<Saved>,
+    pub(crate) unconfirmed: Vec<LegacyLock>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Snapshot {
+pub(crate) struct LegacySnapshot {
     /// The number of the journal that goes on from here.
     pub(crate) journal: u64,
     /// The highest reserved token. A file of tokens with a lower one is an old copy.
     pub(crate) tokens: u64,
     /// It was made at a graceful shutdown: no command has run after it.
     pub(crate) is_final: bool,
-    pub(crate) locks: Locks,
+    pub(crate) locks: LegacyLocks,
 }
 
-impl Snapshot {
+impl LegacySnapshot {
     /// Also returns the number of its format.
     pub(crate) fn read(bytes: &[u8]) -> Option<(Self, u8)> {
         if let Some((journal, held)) = decode(bytes) {
-            let locks = Locks {
+            let locks = LegacyLocks {
                 held,
-                ..Locks::default()
+                ..LegacyLocks::default()
             };
             return Some((
                 Self {
@@ -134,15 +134,15 @@ fn checksum(format: u8, bytes: &[u8]) -> [u8; 20] {
 
 /// The content of a journal.
 #[derive(Debug)]
-pub(crate) struct Replay {
+pub(crate) struct LegacyJournal {
     pub(crate) has_header: bool,
     /// All that can be read, also behind damage.
-    pub(crate) changes: Vec<Change>,
+    pub(crate) changes: Vec<LegacyChange>,
     /// The offset of the first damaged or missing record.
     pub(crate) damage: Option<usize>,
 }
 
-impl Replay {
+impl LegacyJournal {
     pub(crate) fn read(bytes: &[u8]) -> Self {
         let synced = bytes
             .get(..HEADER)
@@ -173,7 +173,7 @@ impl Replay {
 }
 
 /// The changes of the first frame, and its length.
-fn unframe(bytes: &[u8]) -> Option<(Vec<Change>, usize)> {
+fn unframe(bytes: &[u8]) -> Option<(Vec<LegacyChange>, usize)> {
     let (length, rest) = bytes.split_first_chunk()?;
     let record = rest.get(..u32::from_le_bytes(*length) as usize)?;
     let changes = decode_as(2, record).or_else(|| Some(vec![decode(record)?]))?;
@@ -186,7 +186,7 @@ fn is_cut_off(bytes: &[u8]) -> bool {
     let Some((length, record @ [format, ..])) = bytes.split_first_chunk() else {
         return true;
     };
-    let value = postcard::from_bytes::<Change>(record.get(PREFIX..).unwrap_or_default());
+    let value = postcard::from_bytes::<LegacyChange>(record.get(PREFIX..).unwrap_or_default());
     record.len() < u32::from_le_bytes(*length) as usize
         && *format == 1
         && matches!(value, Err(DeserializerError::Decode(DecodeError::Pop(_))))

@@ -9,13 +9,15 @@
 use std::collections::HashMap;
 use std::mem::{discriminant, take};
 
-use super::contents::{Contents, Lost};
-use super::format::{Change, Locks, Saved, SavedMode};
-use crate::server::table::{BLOCKED, Db, Kind, NEVER, Record, STRIPES, Table, millis_up};
+use super::contents::{LegacyContents, LostData};
+use super::format::{LegacyChange, LegacyLock, LegacyLocks, SavedMode};
+use crate::server::table::{
+    BLOCKED, Db, NEVER, NameRecord, RecordKind, STRIPES, ServerTable, millis_up,
+};
 
 /// The old formats have no tokens of locks. So each lock gets a new one, above `contents.tokens`.
-pub(crate) fn to_table(contents: &mut Contents) -> Table {
-    let mut table = Table::new(STRIPES);
+pub(crate) fn to_table(contents: &mut LegacyContents) -> ServerTable {
+    let mut table = ServerTable::new(STRIPES);
     let locks = recover(contents);
     table.header.last_token = contents.tokens;
     table.header.recovery_end = millis_up(contents.recovery_wait);
@@ -27,23 +29,23 @@ pub(crate) fn to_table(contents: &mut Contents) -> Table {
 }
 
 /// Adds locks with their remaining times, and with the table's next tokens.
-pub(crate) fn restore(table: &mut Table, locks: &[Saved]) {
+pub(crate) fn restore(table: &mut ServerTable, locks: &[LegacyLock]) {
     for lock in locks {
         put(table, 0, lock);
     }
 }
 
-fn put(table: &mut Table, flag: Db, lock: &Saved) {
+fn put(table: &mut ServerTable, flag: Db, lock: &LegacyLock) {
     let kind = match lock.mode {
-        SavedMode::Exclusive => Kind::Exclusive,
-        SavedMode::Shared => Kind::Shared,
-        SavedMode::Permit(of) => Kind::Permit(of),
+        SavedMode::Exclusive => RecordKind::Exclusive,
+        SavedMode::Shared => RecordKind::Shared,
+        SavedMode::Permit(of) => RecordKind::Permit(of),
     };
     let deadline = lock.left.map_or(NEVER, |left| {
         table.header.time.saturating_add(left).min(NEVER - 1)
     });
     table.header.last_token += 1;
-    let record = Record::new(
+    let record = NameRecord::new(
         &lock.name,
         &lock.value,
         kind,
@@ -54,9 +56,9 @@ fn put(table: &mut Table, flag: Db, lock: &Saved) {
 }
 
 /// Applies the journal to the snapshot, and sorts the locks by the rules above.
-fn recover(contents: &mut Contents) -> Locks {
-    let is_intact = !contents.has_lost(Lost::Locks);
-    let Locks { held, unconfirmed } = take(&mut contents.locks);
+fn recover(contents: &mut LegacyContents) -> LegacyLocks {
+    let is_intact = !contents.has_lost(LostData::Locks);
+    let LegacyLocks { held, unconfirmed } = take(&mut contents.locks);
     let held = held.into_iter().map(|lock| {
         (
             is_intact && (contents.is_final || lock.left.is_none()),
@@ -64,7 +66,7 @@ fn recover(contents: &mut Contents) -> Locks {
         )
     });
     // The locks of each name, and whether each is confirmed.
-    let mut names = HashMap::<_, Vec<(bool, Saved)>>::new();
+    let mut names = HashMap::<_, Vec<(bool, LegacyLock)>>::new();
     for (is_confirmed, lock) in held.chain(unconfirmed.into_iter().map(|lock| (false, lock))) {
         let locks = names
             .entry((lock.db, lock.name.clone()))
@@ -73,7 +75,7 @@ fn recover(contents: &mut Contents) -> Locks {
     }
     for change in take(&mut contents.changes) {
         match change {
-            Change::Taken(new) => {
+            LegacyChange::Taken(new) => {
                 let locks = names.entry((new.db, new.name.clone())).or_default();
                 let shares = |mode| {
                     mode != SavedMode::Exclusive && discriminant(&mode) == discriminant(&new.mode)
@@ -81,14 +83,14 @@ fn recover(contents: &mut Contents) -> Locks {
                 locks.retain(|(_, old)| old.value != new.value && shares(old.mode));
                 locks.push((is_intact, new));
             }
-            Change::Gone { db, name, value } => {
+            LegacyChange::Gone { db, name, value } => {
                 // The change may have given it a TTL, and the snapshot may have seen that already.
                 let locks = names.entry((db, name)).or_default();
                 locks.retain(|(_, old)| old.value != value || old.left.is_some());
             }
         }
     }
-    let mut locks = Locks::default();
+    let mut locks = LegacyLocks::default();
     for (is_confirmed, lock) in names.into_values().flatten() {
         if is_confirmed {
             locks.held.push(lock);
@@ -108,16 +110,18 @@ mod tests {
         let db = 0;
         let name = b"name".to_vec();
         let value = b"value".to_vec();
-        let lock = Saved {
+        let lock = LegacyLock {
             db,
             name: name.clone(),
             value: value.clone(),
             left: Some(60_000),
             mode: SavedMode::Exclusive,
         };
-        let mut contents = Contents::default();
+        let mut contents = LegacyContents::default();
         contents.locks.held.push(lock.clone());
-        contents.changes.push(Change::Gone { db, name, value });
+        contents
+            .changes
+            .push(LegacyChange::Gone { db, name, value });
         assert_eq!(recover(&mut contents).unconfirmed, [lock]);
     }
 }

@@ -2,14 +2,14 @@
 
 use mlua::{Lua, Result};
 
-use super::native::{Call, define};
+use super::native::{LuaCall, define};
 
-type Operation = fn(u32, u32) -> u32;
+type BitOperation = fn(u32, u32) -> u32;
 
 pub(super) fn install(lua: &Lua) -> Result<()> {
     let bit = lua.create_table()?;
     // With the number of operands, where `None` is one or more.
-    let operations: [(&str, Option<usize>, Operation); 8] = [
+    let operations: [(&str, Option<usize>, BitOperation); 8] = [
         ("band", None, |a, b| a & b),
         ("bor", None, |a, b| a | b),
         ("bxor", None, |a, b| a ^ b),
@@ -40,13 +40,13 @@ pub(super) fn install(lua: &Lua) -> Result<()> {
 }
 
 /// An argument, rounded to an integer, modulo 2^32.
-fn bits(call: &Call<'_>, at: usize) -> Result<u32> {
+fn bits(call: &LuaCall<'_>, at: usize) -> Result<u32> {
     // In this sum the unit is the lowest bit of the mantissa, and the sign is fixed.
     Ok((call.number(at)? + 1.5 * 2f64.powi(52)).to_bits() as u32)
 }
 
 /// A negative number of digits asks for upper case.
-fn to_hex(call: &Call<'_>) -> Result<String> {
+fn to_hex(call: &LuaCall<'_>) -> Result<String> {
     let all = format!("{:08x}", bits(call, 0)?);
     let digits = if call.args.len() > 1 {
         bits(call, 1)?.cast_signed()

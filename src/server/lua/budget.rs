@@ -10,8 +10,8 @@
 //!
 //! **Memory.** The allocator refuses to go over the limit while Lua code runs. With that limit set,
 //! `mlua` wraps each of its operations in a protected call, which is slow. So the limit is lifted
-//! while Rust code runs, and that code has to call [`Budget::reserve`] or [`Budget::check`] as it
-//! allocates.
+//! while Rust code runs, and that code has to call [`RunBudget::reserve`] or [`RunBudget::check`]
+//! as it allocates.
 //!
 //! **Stopping.** A stop is a Lua error, and the budget records it. Every function that catches
 //! errors checks the budget, and so raises the error again.
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use mlua::{Error, HookTriggers, Lua, Result, VmState};
 
-use super::interface::Limits;
+use super::interface::ScriptLimits;
 
 /// The most bytes in the reply of a script.
 pub(super) const MAX_REPLY: usize = 64 << 20;
@@ -55,8 +55,8 @@ pub(super) enum Stop {
     Host(&'static str),
 }
 
-pub(super) struct Budget {
-    limits: Limits,
+pub(super) struct RunBudget {
+    limits: ScriptLimits,
     /// Finds this budget, and checks it.
     hook: fn(&Lua) -> Result<()>,
     stop: Cell<Option<Stop>>,
@@ -77,8 +77,8 @@ pub(super) struct Budget {
     max_period: Cell<u32>,
 }
 
-impl Budget {
-    pub(super) fn new(limits: Limits, hook: fn(&Lua) -> Result<()>) -> Self {
+impl RunBudget {
+    pub(super) fn new(limits: ScriptLimits, hook: fn(&Lua) -> Result<()>) -> Self {
         Self {
             limits,
             hook,
@@ -245,7 +245,7 @@ impl Budget {
 
     /// Why a compilation was stopped.
     pub(super) fn explain_compilation(&self, stop: Stop) -> String {
-        let Limits { time, memory, .. } = self.limits;
+        let ScriptLimits { time, memory, .. } = self.limits;
         let (need, option) = match stop {
             Stop::Time => (format!("{time:?}"), "--script-time-limit"),
             _ => (format!("{memory} bytes of memory"), "--script-memory"),

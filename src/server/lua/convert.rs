@@ -5,13 +5,13 @@ use std::io::Write;
 use bstr::BStr;
 use mlua::{BString, Either, Error, Lua, LuaString, Result, Table, Value};
 
-use super::budget::{Budget, MAX_REPLY, Stop};
-use super::native::{Call, Run, as_number};
+use super::budget::{MAX_REPLY, RunBudget, Stop};
+use super::native::{LuaCall, LuaRun, as_number};
 use super::settings::MAX_DEPTH;
 use crate::server::resp::{self, Replies, format_number};
 
 /// Makes `KEYS` or `ARGV`.
-pub(super) fn words_to_lua(lua: &Lua, budget: &Budget, words: &[&[u8]]) -> Result<Table> {
+pub(super) fn words_to_lua(lua: &Lua, budget: &RunBudget, words: &[&[u8]]) -> Result<Table> {
     if words.len() <= 64 && words.iter().all(|word| word.len() <= 512) {
         // `mlua` pushes a `str` without making a handle for it, at half the cost.
         return lua.create_sequence_from(words.iter().map(|word| {
@@ -35,7 +35,7 @@ pub(super) fn tagged(lua: &Lua, field: &LuaString, value: impl mlua::IntoLua) ->
 }
 
 /// `{err = text}`. A text of one word has no error code, and gets `ERR`.
-pub(super) fn error_to_lua(call: &Call<'_>, text: &[u8]) -> Result<Value> {
+pub(super) fn error_to_lua(call: &LuaCall<'_>, text: &[u8]) -> Result<Value> {
     let (code, message) = match memchr::memchr(b' ', text) {
         Some(space) => (&text[..space], &text[space + 1..]),
         None => (&b"ERR"[..], text),
@@ -45,7 +45,7 @@ pub(super) fn error_to_lua(call: &Call<'_>, text: &[u8]) -> Result<Value> {
 }
 
 /// Converts the reply at the start of `input`, and moves `input` past it.
-pub(super) fn reply_to_lua(call: &Call<'_>, input: &mut &[u8]) -> Result<Value> {
+pub(super) fn reply_to_lua(call: &LuaCall<'_>, input: &mut &[u8]) -> Result<Value> {
     let lua = call.lua;
     let fields = &call.run.fields;
     let malformed = || malformed(call);
@@ -101,7 +101,7 @@ pub(super) fn reply_to_lua(call: &Call<'_>, input: &mut &[u8]) -> Result<Value> 
 }
 
 #[cold]
-fn malformed(call: &Call<'_>) -> Error {
+fn malformed(call: &LuaCall<'_>) -> Error {
     let text = "ERR The script was stopped and had no effect: a command gave a malformed reply.";
     call.run.budget.stop(Stop::Host(text))
 }
@@ -116,12 +116,12 @@ fn take<'a>(input: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
 /// Appends the value that a script has returned. No metamethod runs.
 pub(super) fn write_reply(
     lua: &Lua,
-    run: &Run,
+    run: &LuaRun,
     value: &Value,
     replies: &mut Replies,
 ) -> Result<()> {
     let end = replies.bytes.len() + MAX_REPLY;
-    let mut writer = Writer {
+    let mut writer = RespWriter {
         lua,
         run,
         replies,
@@ -131,9 +131,9 @@ pub(super) fn write_reply(
     writer.value(value, 0)
 }
 
-struct Writer<'a> {
+struct RespWriter<'a> {
     lua: &'a Lua,
-    run: &'a Run,
+    run: &'a LuaRun,
     replies: &'a mut Replies,
     /// The length that `replies` must not exceed.
     end: usize,
@@ -141,7 +141,7 @@ struct Writer<'a> {
     values: usize,
 }
 
-impl Writer<'_> {
+impl RespWriter<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<()> {
         match *value {
             Value::String(ref text) => self.replies.bulk(&text.as_bytes()),

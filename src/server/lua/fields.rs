@@ -3,7 +3,7 @@
 use mlua::{Lua, LuaString, Result};
 
 /// The keys that give a table a RESP type. They are made once, since short scripts use them.
-pub(super) struct Fields {
+pub(super) struct RespFields {
     pub(super) err: LuaString,
     pub(super) ok: LuaString,
     pub(super) double: LuaString,
@@ -13,7 +13,7 @@ pub(super) struct Fields {
     pub(super) set: LuaString,
 }
 
-impl Fields {
+impl RespFields {
     pub(super) fn new(lua: &Lua) -> Result<Self> {
         Ok(Self {
             err: lua.create_string("err")?,

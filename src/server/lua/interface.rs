@@ -16,7 +16,7 @@ pub(crate) fn sha(source: &[u8]) -> Sha {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct ScriptLimits {
     /// The CPU time of one run, or of one compilation.
     pub(crate) time: Duration,
     /// A run with many arguments or elements gets up to this many times as much.
@@ -27,7 +27,7 @@ pub(crate) struct Limits {
     pub(crate) cache: usize,
 }
 
-impl Default for Limits {
+impl Default for ScriptLimits {
     fn default() -> Self {
         Self {
             time: Duration::from_millis(200),
@@ -41,7 +41,7 @@ impl Default for Limits {
 /// The flags in the first line of a script: `#!lua flags=…`.
 #[derive(Clone, Copy, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(crate) struct Flags {
+pub(crate) struct ScriptFlags {
     pub(crate) has_shebang: bool,
     pub(crate) no_writes: bool,
     pub(crate) allow_oom: bool,
@@ -49,13 +49,13 @@ pub(crate) struct Flags {
 }
 
 /// Runs the commands of a script.
-pub(crate) trait Host {
+pub(crate) trait LuaHost {
     /// Appends one reply, which may be an error. `words` is never empty.
     ///
     /// `Err` stops the script like a limit, with that error reply.
     fn call(&mut self, words: &[&[u8]], replies: &mut Replies) -> Result<(), &'static str>;
 
-    /// The CPU time after which the run is [preempted](Outcome::Preempted).
+    /// The CPU time after which the run is [preempted](ScriptOutcome::Preempted).
     fn quantum(&self) -> Option<Duration> {
         None
     }
@@ -63,7 +63,7 @@ pub(crate) trait Host {
 
 /// How a run has ended. In each case it has appended one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum ScriptOutcome {
     Returned,
     /// The script has raised an error. Its effects stay, as in Redis.
     Failed,

@@ -3,9 +3,9 @@
 use mlua::{Error, Lua, Result, Table, Value};
 
 use super::digits::PRECISION;
-use super::native::{Call, as_number, define, type_name};
-use super::settings::{MAX_DEPTH, Settings};
-use super::strings::Output;
+use super::native::{LuaCall, as_number, define, type_name};
+use super::settings::{JsonSettings, MAX_DEPTH};
+use super::strings::StringBuilder;
 use crate::server::resp::format_number;
 
 /// An array with holes may have this many elements, or twice the number of its values.
@@ -16,14 +16,14 @@ pub(super) fn install(lua: &Lua) -> Result<()> {
     cjson.raw_set("null", Value::NULL)?;
     define(lua, &cjson, "encode", |call| {
         expect_one_argument(call)?;
-        let mut output = Output::new(call);
+        let mut output = StringBuilder::new(call);
         encode(call, call.value(0), 0, &mut output)?;
         output.finish()
     })?;
     define(lua, &cjson, "decode", |call| {
         expect_one_argument(call)?;
         let text = call.string(0)?;
-        let mut decoder = Decoder {
+        let mut decoder = JsonDecoder {
             call,
             text: &text,
             at: 0,
@@ -61,7 +61,7 @@ pub(super) fn install(lua: &Lua) -> Result<()> {
     lua.globals().raw_set("cjson", cjson)
 }
 
-fn expect_one_argument(call: &Call<'_>) -> Result<()> {
+fn expect_one_argument(call: &LuaCall<'_>) -> Result<()> {
     match call.args.len() {
         1 => Ok(()),
         _ => Err(call.bad_argument(0, "expected 1 argument")),
@@ -69,7 +69,11 @@ fn expect_one_argument(call: &Call<'_>) -> Result<()> {
 }
 
 /// Changes a setting if there is an argument, and returns it.
-fn set_number(call: &Call<'_>, max: i32, field: fn(&mut Settings) -> &mut usize) -> Result<usize> {
+fn set_number(
+    call: &LuaCall<'_>,
+    max: i32,
+    field: fn(&mut JsonSettings) -> &mut usize,
+) -> Result<usize> {
     let mut settings = call.run.json.get();
     if !call.value(0).is_nil() {
         let number = call.integer(0)?;
@@ -82,7 +86,12 @@ fn set_number(call: &Call<'_>, max: i32, field: fn(&mut Settings) -> &mut usize)
     Ok(*field(&mut settings))
 }
 
-fn encode(call: &Call<'_>, value: &Value, depth: usize, output: &mut Output<'_>) -> Result<()> {
+fn encode(
+    call: &LuaCall<'_>,
+    value: &Value,
+    depth: usize,
+    output: &mut StringBuilder<'_>,
+) -> Result<()> {
     let settings = call.run.json.get();
     let refuse = |reason| call.error(&format!("Cannot serialise {}: {reason}", type_name(value)));
     match (value, as_number(value)) {
@@ -106,7 +115,7 @@ fn encode(call: &Call<'_>, value: &Value, depth: usize, output: &mut Output<'_>)
     }
 }
 
-fn encode_string(text: &[u8], output: &mut Output<'_>) -> Result<()> {
+fn encode_string(text: &[u8], output: &mut StringBuilder<'_>) -> Result<()> {
     let is_special = |byte: &u8| byte.is_ascii_control() || b"\"\\/".contains(byte);
     output.push(b"\"")?;
     for piece in text.split_inclusive(is_special) {
@@ -136,10 +145,10 @@ const ESCAPES: [(u8, u8); 8] = [
 ];
 
 fn encode_table(
-    call: &Call<'_>,
+    call: &LuaCall<'_>,
     table: &Table,
     depth: usize,
-    output: &mut Output<'_>,
+    output: &mut StringBuilder<'_>,
 ) -> Result<()> {
     let length = array_length(call, table)?;
     if length > 0 {
@@ -171,7 +180,7 @@ fn encode_table(
 }
 
 /// The highest key if all keys are positive integers, otherwise 0.
-fn array_length(call: &Call<'_>, table: &Table) -> Result<usize> {
+fn array_length(call: &LuaCall<'_>, table: &Table) -> Result<usize> {
     let mut length = 0;
     let mut count = 0_usize;
     call.check()?;
@@ -199,8 +208,8 @@ enum Token {
     Invalid(&'static str),
 }
 
-struct Decoder<'a> {
-    call: &'a Call<'a>,
+struct JsonDecoder<'a> {
+    call: &'a LuaCall<'a>,
     text: &'a [u8],
     at: usize,
     /// The offset of the latest token, or of the mistake in it.
@@ -208,7 +217,7 @@ struct Decoder<'a> {
     tokens: usize,
 }
 
-impl Decoder<'_> {
+impl JsonDecoder<'_> {
     fn value(&mut self, first: Token, depth: usize) -> Result<Value> {
         let (close, separator) = match first {
             Token::Scalar(value) => return Ok(value),
@@ -274,7 +283,7 @@ impl Decoder<'_> {
     }
 
     fn string(&mut self) -> Result<Token> {
-        let mut output = Output::new(self.call);
+        let mut output = StringBuilder::new(self.call);
         self.at += 1;
         let mistake = loop {
             let rest = &self.text[self.at..];

@@ -4,8 +4,8 @@
 //! cost more than a short script.
 //!
 //! `mlua` raises the error of a Rust function as a userdata, but scripts expect a string or a
-//! table. So a function leaves that value in [`Run::raised`], and all code that catches errors gets
-//! it from [`Call::caught`].
+//! table. So a function leaves that value in [`LuaRun::raised`], and all code that catches errors
+//! gets it from [`LuaCall::caught`].
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -16,15 +16,15 @@ use mlua::{
 };
 use scoped_tls_hkt::scoped_thread_local;
 
-use super::budget::{Budget, Stop};
+use super::budget::{RunBudget, Stop};
 use super::digits::Digits;
-use super::fields::Fields;
-use super::interface::Limits;
+use super::fields::RespFields;
+use super::interface::ScriptLimits;
 use super::random::Random;
-use super::settings::Settings;
+use super::settings::JsonSettings;
 use crate::server::resp::Replies;
 
-scoped_thread_local!(pub(super) static RUN: Run);
+scoped_thread_local!(pub(super) static RUN: LuaRun);
 
 /// The chunk name of `sandbox.lua` and `digits.lua`.
 pub(super) const SANDBOX: &str = "=sandbox";
@@ -34,14 +34,14 @@ pub(super) const OUT_OF_MEMORY: &str = "not enough memory";
 const MAX_CALLBACKS: u8 = 16;
 
 /// The state of the current run. The next run reuses it.
-pub(super) struct Run {
-    pub(super) budget: Budget,
+pub(super) struct LuaRun {
+    pub(super) budget: RunBudget,
     pub(super) digits: Digits,
-    pub(super) fields: Fields,
+    pub(super) fields: RespFields,
     /// The reply of the latest command, in the protocol that the script has chosen.
     pub(super) reply: RefCell<Replies>,
     pub(super) random: Random,
-    pub(super) json: Cell<Settings>,
+    pub(super) json: Cell<JsonSettings>,
     /// A panic of the host. It must not pass through Lua, where the script could catch it.
     pub(super) panic: Cell<Option<Box<dyn Any + Send>>>,
     /// The value of the error that a Rust function is raising.
@@ -51,12 +51,12 @@ pub(super) struct Run {
     pcall: Function,
 }
 
-impl Run {
-    pub(super) fn new(lua: &Lua, limits: Limits, digits: Digits) -> Result<Self> {
+impl LuaRun {
+    pub(super) fn new(lua: &Lua, limits: ScriptLimits, digits: Digits) -> Result<Self> {
         Ok(Self {
-            budget: Budget::new(limits, |lua| RUN.with(|run| run.budget.check(lua))),
+            budget: RunBudget::new(limits, |lua| RUN.with(|run| run.budget.check(lua))),
             digits,
-            fields: Fields::new(lua)?,
+            fields: RespFields::new(lua)?,
             reply: RefCell::default(),
             random: Random::new(),
             json: Cell::default(),
@@ -82,12 +82,12 @@ impl Run {
 /// Makes a Lua function. It checks the budget after `body`.
 pub(super) fn function<R: IntoLuaMulti>(
     lua: &Lua,
-    body: impl Fn(&Call<'_>) -> Result<R> + MaybeSend + 'static,
+    body: impl Fn(&LuaCall<'_>) -> Result<R> + MaybeSend + 'static,
 ) -> Result<Function> {
     lua.create_function(move |lua, args: MultiValue| {
         RUN.with(|run| {
-            Budget::lift(lua)?;
-            let result = body(&Call { lua, run, args });
+            RunBudget::lift(lua)?;
+            let result = body(&LuaCall { lua, run, args });
             run.budget.enforce(lua)?;
             run.budget.check(lua)?;
             result
@@ -100,13 +100,13 @@ pub(super) fn define<R: IntoLuaMulti>(
     lua: &Lua,
     table: &Table,
     name: &str,
-    body: impl Fn(&Call<'_>) -> Result<R> + MaybeSend + 'static,
+    body: impl Fn(&LuaCall<'_>) -> Result<R> + MaybeSend + 'static,
 ) -> Result<()> {
     table.raw_set(name, function(lua, body)?)
 }
 
 /// A line of a script.
-pub(super) struct Position {
+pub(super) struct ScriptLine {
     /// As in `@user_script`.
     pub(super) source: String,
     pub(super) line: usize,
@@ -115,13 +115,13 @@ pub(super) struct Position {
 }
 
 /// One call of a [`function`]. Arguments count from 0.
-pub(super) struct Call<'a> {
+pub(super) struct LuaCall<'a> {
     pub(super) lua: &'a Lua,
-    pub(super) run: &'a Run,
+    pub(super) run: &'a LuaRun,
     pub(super) args: MultiValue,
 }
 
-impl Call<'_> {
+impl LuaCall<'_> {
     pub(super) fn check(&self) -> Result<()> {
         self.run.budget.check(self.lua)
     }
@@ -176,7 +176,7 @@ impl Call<'_> {
 
     /// Calls a function of the script, and returns its first result.
     pub(super) fn call_back(&self, function: &Value, args: Vec<Value>) -> Result<Value> {
-        let Run {
+        let LuaRun {
             budget,
             callbacks,
             pcall,
@@ -189,7 +189,7 @@ impl Call<'_> {
         callbacks.set(callbacks.get() + 1);
         let result = pcall.call::<(bool, Value)>((function, MultiValue::from(args)));
         callbacks.set(callbacks.get() - 1);
-        Budget::lift(self.lua)?;
+        RunBudget::lift(self.lua)?;
         match result? {
             (true, value) => self.check().map(|()| value),
             (false, error) => Err(self.raise(self.caught(&error)?)),
@@ -233,13 +233,13 @@ impl Call<'_> {
     }
 
     /// The innermost line of the script on the stack. A tail call can have removed it.
-    pub(super) fn position(&self) -> Option<Position> {
+    pub(super) fn position(&self) -> Option<ScriptLine> {
         (1..16).find_map(|level| {
             self.lua.inspect_stack(level, |frame| {
                 let line = frame.current_line()?;
                 let names = frame.source();
                 let source = names.source.filter(|source| source != SANDBOX)?;
-                Some(Position {
+                Some(ScriptLine {
                     source: source.chars().take(256).collect(),
                     line,
                     prefix: format!("{}:{line}: ", names.short_src?),

@@ -16,7 +16,7 @@ const STEPS_PER_CHECK: usize = 8192;
 
 /// Why a search has no result.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Failure {
+pub(super) enum MatchError {
     /// The pattern is wrong. The text is Lua's.
     Pattern(&'static str),
     /// The caller's check has ended the search.
@@ -34,9 +34,9 @@ pub(super) enum Capture {
 
 /// A set of bytes.
 #[derive(Clone, Copy, Default)]
-struct Set([u64; 4]);
+struct ByteSet([u64; 4]);
 
-impl Set {
+impl ByteSet {
     fn contains(&self, byte: u8) -> bool {
         (self.0[usize::from(byte / 64)] >> (byte % 64)) & 1 == 1
     }
@@ -74,61 +74,61 @@ impl Set {
 }
 
 #[derive(Clone, Copy)]
-enum Item {
+enum PatternItem {
     /// From `min` to `max` bytes of the set, as many as possible.
     Greedy {
-        set: Set,
+        set: ByteSet,
         min: usize,
         max: usize,
     },
     /// Bytes of the set, as few as possible.
-    Lazy(Set),
+    Lazy(ByteSet),
     Open(usize),
     Close(usize),
     Position(usize),
     /// The text of an earlier capture.
     Again(usize),
     Balanced(u8, u8),
-    Frontier(Set),
+    Frontier(ByteSet),
     End,
     /// Lua reports a mistake only when a match gets that far.
     Mistake(&'static str),
 }
 
 #[derive(Default)]
-struct Parser<'a> {
+struct PatternParser<'a> {
     rest: &'a [u8],
     captures: usize,
     open: Vec<usize>,
 }
 
-impl Parser<'_> {
-    fn item(&mut self) -> Result<Item, &'static str> {
+impl PatternParser<'_> {
+    fn item(&mut self) -> Result<PatternItem, &'static str> {
         let (item, rest) = match self.rest {
             [b'(', ..] if self.captures == MAX_CAPTURES => return Err("too many captures"),
-            [b'(', b')', rest @ ..] => (Item::Position(self.new_capture()), rest),
+            [b'(', b')', rest @ ..] => (PatternItem::Position(self.new_capture()), rest),
             [b'(', rest @ ..] => {
                 self.open.push(self.captures);
-                (Item::Open(self.new_capture()), rest)
+                (PatternItem::Open(self.new_capture()), rest)
             }
             [b')', rest @ ..] => (
-                Item::Close(self.open.pop().ok_or("invalid pattern capture")?),
+                PatternItem::Close(self.open.pop().ok_or("invalid pattern capture")?),
                 rest,
             ),
-            [b'$', rest @ ..] if rest.is_empty() => (Item::End, rest),
-            [b'%', b'b', open, close, rest @ ..] => (Item::Balanced(*open, *close), rest),
+            [b'$', rest @ ..] if rest.is_empty() => (PatternItem::End, rest),
+            [b'%', b'b', open, close, rest @ ..] => (PatternItem::Balanced(*open, *close), rest),
             [b'%', b'b', ..] => return Err("unbalanced pattern"),
             [b'%', b'f', rest @ ..] => {
                 let rest = rest.strip_prefix(b"[");
                 let (set, rest) = brackets(rest.ok_or("missing '[' after '%f' in pattern")?)?;
-                (Item::Frontier(set), rest)
+                (PatternItem::Frontier(set), rest)
             }
             [b'%', digit @ b'0'..=b'9', rest @ ..] => {
                 let index = usize::from(digit.wrapping_sub(b'1'));
                 if index >= self.captures || self.open.contains(&index) {
                     return Err("invalid capture index");
                 }
-                (Item::Again(index), rest)
+                (PatternItem::Again(index), rest)
             }
             rest => repetition(rest)?,
         };
@@ -143,8 +143,8 @@ impl Parser<'_> {
 }
 
 /// Reads a set and its quantifier.
-fn repetition(pattern: &[u8]) -> Result<(Item, &[u8]), &'static str> {
-    let empty = Set::default();
+fn repetition(pattern: &[u8]) -> Result<(PatternItem, &[u8]), &'static str> {
+    let empty = ByteSet::default();
     let (set, rest) = match pattern {
         [] | [b'%'] => return Err("malformed pattern (ends with '%')"),
         [b'%', letter, rest @ ..] => (empty.with_class(*letter), rest),
@@ -153,17 +153,17 @@ fn repetition(pattern: &[u8]) -> Result<(Item, &[u8]), &'static str> {
         [byte, rest @ ..] => (empty.with([*byte]), rest),
     };
     let (min, max, rest) = match rest {
-        [b'-', rest @ ..] => return Ok((Item::Lazy(set), rest)),
+        [b'-', rest @ ..] => return Ok((PatternItem::Lazy(set), rest)),
         [b'?', rest @ ..] => (0, 1, rest),
         [b'*', rest @ ..] => (0, usize::MAX, rest),
         [b'+', rest @ ..] => (1, usize::MAX, rest),
         _ => (1, 1, rest),
     };
-    Ok((Item::Greedy { set, min, max }, rest))
+    Ok((PatternItem::Greedy { set, min, max }, rest))
 }
 
 /// Reads a set, after its `[`.
-fn brackets(pattern: &[u8]) -> Result<(Set, &[u8]), &'static str> {
+fn brackets(pattern: &[u8]) -> Result<(ByteSet, &[u8]), &'static str> {
     let is_inverted = pattern.starts_with(b"^");
     let pattern = &pattern[usize::from(is_inverted)..];
     let mut end = 0;
@@ -175,7 +175,7 @@ fn brackets(pattern: &[u8]) -> Result<(Set, &[u8]), &'static str> {
             Some(_) => 1,
         };
     }
-    let mut set = Set::default();
+    let mut set = ByteSet::default();
     let mut members = &pattern[..end];
     loop {
         (set, members) = match members {
@@ -190,7 +190,7 @@ fn brackets(pattern: &[u8]) -> Result<(Set, &[u8]), &'static str> {
 }
 
 /// An item that has matched up to `end`, and may match in another way.
-struct Choice {
+struct BacktrackPoint {
     item: usize,
     /// The lowest `end` of a greedy item.
     shortest: usize,
@@ -200,8 +200,8 @@ struct Choice {
 /// Searches one text for one pattern.
 pub(super) struct Matcher<'a> {
     text: &'a [u8],
-    items: Vec<Item>,
-    choices: Vec<Choice>,
+    items: Vec<PatternItem>,
+    choices: Vec<BacktrackPoint>,
     /// The captures of the latest match.
     pub(super) captures: Vec<Capture>,
     steps: usize,
@@ -211,16 +211,16 @@ pub(super) struct Matcher<'a> {
 impl<'a> Matcher<'a> {
     /// `^` has no special meaning here. The search calls `may_go_on` every few thousand steps.
     pub(super) fn new(text: &'a [u8], pattern: &[u8], may_go_on: &'a dyn Fn() -> bool) -> Self {
-        let mut parser = Parser {
+        let mut parser = PatternParser {
             rest: until_zero(pattern),
-            ..Parser::default()
+            ..PatternParser::default()
         };
         let mut items = vec![];
         if parser.rest.len() > MAX_LENGTH {
-            items.push(Item::Mistake("pattern too complex"));
+            items.push(PatternItem::Mistake("pattern too complex"));
         }
-        while !parser.rest.is_empty() && !matches!(items.last(), Some(Item::Mistake(_))) {
-            items.push(parser.item().unwrap_or_else(Item::Mistake));
+        while !parser.rest.is_empty() && !matches!(items.last(), Some(PatternItem::Mistake(_))) {
+            items.push(parser.item().unwrap_or_else(PatternItem::Mistake));
         }
         Self {
             text,
@@ -233,7 +233,10 @@ impl<'a> Matcher<'a> {
     }
 
     /// The first match that starts within `starts`.
-    pub(super) fn find(&mut self, starts: Range<usize>) -> Result<Option<Range<usize>>, Failure> {
+    pub(super) fn find(
+        &mut self,
+        starts: Range<usize>,
+    ) -> Result<Option<Range<usize>>, MatchError> {
         for start in starts {
             if let Some(end) = self.match_at(start)? {
                 return Ok(Some(start..end));
@@ -242,7 +245,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    fn match_at(&mut self, start: usize) -> Result<Option<usize>, Failure> {
+    fn match_at(&mut self, start: usize) -> Result<Option<usize>, MatchError> {
         self.choices.clear();
         let mut item = 0;
         let mut at = start;
@@ -251,7 +254,7 @@ impl<'a> Matcher<'a> {
             if self.steps >= STEPS_PER_CHECK {
                 self.steps = 0;
                 if !(self.may_go_on)() {
-                    return Err(Failure::Interrupted);
+                    return Err(MatchError::Interrupted);
                 }
             }
             if item == self.items.len() {
@@ -267,10 +270,10 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches one item in its preferred way, and returns where that ends.
-    fn step(&mut self, item: usize, at: usize) -> Result<Option<usize>, Failure> {
+    fn step(&mut self, item: usize, at: usize) -> Result<Option<usize>, MatchError> {
         let rest = &self.text[at..];
         let length = match self.items[item] {
-            Item::Greedy { ref set, min, max } => {
+            PatternItem::Greedy { ref set, min, max } => {
                 let members = rest
                     .iter()
                     .take(max)
@@ -280,7 +283,7 @@ impl<'a> Matcher<'a> {
                 if count > min {
                     let shortest = at + min;
                     let end = at + count;
-                    self.choices.push(Choice {
+                    self.choices.push(BacktrackPoint {
                         item,
                         shortest,
                         end,
@@ -288,25 +291,25 @@ impl<'a> Matcher<'a> {
                 }
                 (count >= min).then_some(count)
             }
-            Item::Lazy(_) => {
+            PatternItem::Lazy(_) => {
                 let shortest = at;
                 let end = at;
-                self.choices.push(Choice {
+                self.choices.push(BacktrackPoint {
                     item,
                     shortest,
                     end,
                 });
                 Some(0)
             }
-            Item::Open(index) => self.capture(index, Capture::Unfinished(at)),
-            Item::Position(index) => self.capture(index, Capture::Position(at)),
-            Item::Close(index) => {
+            PatternItem::Open(index) => self.capture(index, Capture::Unfinished(at)),
+            PatternItem::Position(index) => self.capture(index, Capture::Position(at)),
+            PatternItem::Close(index) => {
                 let (Capture::Unfinished(start)
                 | Capture::Text(start, _)
                 | Capture::Position(start)) = self.captures[index];
                 self.capture(index, Capture::Text(start, at))
             }
-            Item::Again(index) => match self.captures[index] {
+            PatternItem::Again(index) => match self.captures[index] {
                 Capture::Text(start, end) => {
                     self.steps += end - start;
                     rest.starts_with(&self.text[start..end])
@@ -314,7 +317,7 @@ impl<'a> Matcher<'a> {
                 }
                 _ => None,
             },
-            Item::Balanced(open, close) if rest.first() == Some(&open) => {
+            PatternItem::Balanced(open, close) if rest.first() == Some(&open) => {
                 let mut depth = 1_usize;
                 let last = rest[1..].iter().position(|&byte| {
                     if byte == close {
@@ -327,13 +330,13 @@ impl<'a> Matcher<'a> {
                 self.steps += last.unwrap_or(rest.len());
                 last.map(|last| last + 2)
             }
-            Item::Balanced(..) => None,
-            Item::Frontier(ref set) => {
+            PatternItem::Balanced(..) => None,
+            PatternItem::Frontier(ref set) => {
                 let has = |byte: Option<&u8>| set.contains(byte.copied().unwrap_or(0));
                 (!has(self.text[..at].last()) && has(rest.first())).then_some(0)
             }
-            Item::End => rest.is_empty().then_some(0),
-            Item::Mistake(text) => return Err(Failure::Pattern(text)),
+            PatternItem::End => rest.is_empty().then_some(0),
+            PatternItem::Mistake(text) => return Err(MatchError::Pattern(text)),
         };
         Ok(length.map(|length| at + length))
     }
@@ -350,8 +353,10 @@ impl<'a> Matcher<'a> {
             let choice = self.choices.last_mut()?;
             let next = self.text.get(choice.end);
             match &self.items[choice.item] {
-                Item::Lazy(set) if next.is_some_and(|&byte| set.contains(byte)) => choice.end += 1,
-                Item::Greedy { .. } if choice.end > choice.shortest => choice.end -= 1,
+                PatternItem::Lazy(set) if next.is_some_and(|&byte| set.contains(byte)) => {
+                    choice.end += 1
+                }
+                PatternItem::Greedy { .. } if choice.end > choice.shortest => choice.end -= 1,
                 _ => {
                     self.choices.pop();
                     continue;

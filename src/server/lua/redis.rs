@@ -8,11 +8,11 @@ use smallvec::SmallVec;
 
 use super::budget::Stop;
 use super::convert::{error_to_lua, reply_to_lua, tagged, until_zero};
-use super::interface::{Host, sha};
-use super::native::{Call, as_number, define};
+use super::interface::{LuaHost, sha};
+use super::native::{LuaCall, as_number, define};
 use crate::server::resp::{REDIS_VERSION, format_number};
 
-scoped_thread_local!(pub(super) static mut HOST: for<'a> &'a mut dyn Host);
+scoped_thread_local!(pub(super) static mut HOST: for<'a> &'a mut dyn LuaHost);
 
 /// The most bytes of one message in the log.
 const MAX_LOG: usize = 1024;
@@ -68,25 +68,25 @@ pub(super) fn install(lua: &Lua) -> Result<()> {
 }
 
 /// An argument of a command.
-enum Word {
+enum RedisArgument {
     String(BorrowedBytes),
     Number(String),
 }
 
 /// Runs a command. The inner error is its error reply.
-fn command(call: &Call<'_>) -> Result<std::result::Result<Value, Value>> {
+fn command(call: &LuaCall<'_>) -> Result<std::result::Result<Value, Value>> {
     if call.args.is_empty() {
         let text = b"ERR Please specify at least one argument for this redis lib call";
         return error_to_lua(call, text).map(Err);
     }
-    let mut owners = SmallVec::<Word, 8>::new();
+    let mut owners = SmallVec::<RedisArgument, 8>::new();
     for value in &call.args {
         owners.push(match (value, as_number(value)) {
-            (Value::String(text), _) => Word::String(text.as_bytes()),
+            (Value::String(text), _) => RedisArgument::String(text.as_bytes()),
             (Value::Integer(integer), _) if integer.unsigned_abs() < 1 << 53 => {
-                Word::Number(integer.to_string())
+                RedisArgument::Number(integer.to_string())
             }
-            (_, Some(number)) => Word::Number(format_number(number, 17)),
+            (_, Some(number)) => RedisArgument::Number(format_number(number, 17)),
             _ => {
                 let text = b"ERR Lua redis lib command arguments must be strings or integers";
                 return error_to_lua(call, text).map(Err);
@@ -94,8 +94,8 @@ fn command(call: &Call<'_>) -> Result<std::result::Result<Value, Value>> {
         });
     }
     let words = owners.iter().map(|word| match word {
-        Word::String(bytes) => &**bytes,
-        Word::Number(text) => text.as_bytes(),
+        RedisArgument::String(bytes) => &**bytes,
+        RedisArgument::Number(text) => text.as_bytes(),
     });
     let words: SmallVec<&[u8], 8> = words.collect();
     // One long string can be passed thousands of times, and the host may copy each.
@@ -123,25 +123,25 @@ fn command(call: &Call<'_>) -> Result<std::result::Result<Value, Value>> {
 }
 
 /// Raises `{err = "ERR …"}`.
-fn fail(call: &Call<'_>, message: &str) -> Error {
+fn fail(call: &LuaCall<'_>, message: &str) -> Error {
     match error_to_lua(call, format!("ERR {message}").as_bytes()) {
         Ok(table) => call.raise(table),
         Err(error) => error,
     }
 }
 
-fn only_string(call: &Call<'_>) -> Option<BorrowedBytes> {
+fn only_string(call: &LuaCall<'_>) -> Option<BorrowedBytes> {
     let text = call.value(0).as_string().filter(|_| call.args.len() == 1);
     text.map(mlua::LuaString::as_bytes)
 }
 
 /// The first argument as an integer, if it is a number.
-fn first_integer(call: &Call<'_>) -> Result<Option<i64>> {
+fn first_integer(call: &LuaCall<'_>) -> Result<Option<i64>> {
     let number = call.lua.coerce_number(call.value(0).clone())?;
     Ok(number.map(|number| number as i64))
 }
 
-fn sha1hex(call: &Call<'_>) -> Result<Value> {
+fn sha1hex(call: &LuaCall<'_>) -> Result<Value> {
     if call.args.len() != 1 {
         return Err(fail(call, "wrong number of arguments"));
     }
@@ -150,7 +150,7 @@ fn sha1hex(call: &Call<'_>) -> Result<Value> {
     call.new_string(&sha(bytes.as_deref().unwrap_or_default()))
 }
 
-fn log(call: &Call<'_>) -> Result<()> {
+fn log(call: &LuaCall<'_>) -> Result<()> {
     if call.args.len() < 2 {
         return Err(fail(call, "redis.log() requires two arguments or more."));
     }
@@ -173,7 +173,7 @@ fn log(call: &Call<'_>) -> Result<()> {
     Ok(())
 }
 
-fn set_protocol(call: &Call<'_>) -> Result<()> {
+fn set_protocol(call: &LuaCall<'_>) -> Result<()> {
     if call.args.len() != 1 {
         return Err(fail(call, "redis.setresp() requires one argument."));
     }
@@ -185,7 +185,7 @@ fn set_protocol(call: &Call<'_>) -> Result<()> {
 }
 
 /// Only checks its argument: the server logs every effect.
-fn set_replication(call: &Call<'_>) -> Result<()> {
+fn set_replication(call: &LuaCall<'_>) -> Result<()> {
     if call.args.len() != 1 {
         return Err(fail(call, "redis.set_repl() requires two arguments."));
     }
@@ -198,7 +198,7 @@ fn set_replication(call: &Call<'_>) -> Result<()> {
     }
 }
 
-fn random(call: &Call<'_>) -> Result<f64> {
+fn random(call: &LuaCall<'_>) -> Result<f64> {
     let fraction = call.run.random.next();
     let bound = |at| Ok::<_, Error>(f64::from(call.integer(at)? as i32));
     let (low, high) = match call.args.len() {

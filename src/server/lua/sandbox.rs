@@ -6,11 +6,11 @@ use mlua::{
     BString, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Table, Value,
 };
 
-use super::budget::{Budget, Stop};
+use super::budget::{RunBudget, Stop};
 use super::concat::{CONVERTER, convert_operands};
 use super::digits::{Digits, LONG};
-use super::interface::{Host, Limits, Outcome, Sha};
-use super::native::{self, Call, OUT_OF_MEMORY, RUN, Run, SANDBOX, define};
+use super::interface::{LuaHost, ScriptLimits, ScriptOutcome, Sha};
+use super::native::{self, LuaCall, LuaRun, OUT_OF_MEMORY, RUN, SANDBOX, define};
 use super::redis::HOST;
 use super::{bit, convert, json, redis, strings};
 use crate::server::resp::Replies;
@@ -37,7 +37,7 @@ impl Compiled {
 }
 
 pub(super) struct Sandbox {
-    run: Run,
+    run: LuaRun,
     /// The table behind the read-only `_G`.
     globals: Table,
     /// "KEYS" and "ARGV".
@@ -50,10 +50,10 @@ pub(super) struct Sandbox {
 }
 
 impl Sandbox {
-    pub(super) fn new(limits: Limits, digits: Digits) -> Result<Self> {
+    pub(super) fn new(limits: ScriptLimits, digits: Digits) -> Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let run = Run::new(&lua, limits, digits)?;
+        let run = LuaRun::new(&lua, limits, digits)?;
         let xpcall = lua.globals().get("xpcall")?;
 
         let helpers = helpers(&lua)?;
@@ -98,7 +98,7 @@ impl Sandbox {
             let text = lua.create_string(source)?;
             run.budget.enforce(lua)?;
             let result = self.compile.call((text, "@user_script"));
-            Budget::lift(lua)?;
+            RunBudget::lift(lua)?;
             Ok(match result? {
                 (Some::<Function>(function), _) => Ok(Compiled {
                     source_size: source.len(),
@@ -123,9 +123,9 @@ impl Sandbox {
         script: &Compiled,
         sha: &Sha,
         inputs: [&[&[u8]]; 2],
-        host: &mut dyn Host,
+        host: &mut dyn LuaHost,
         replies: &mut Replies,
-    ) -> Outcome {
+    ) -> ScriptOutcome {
         let start = replies.bytes.len();
         self.run.budget.quantum.set(host.quantum());
         let result = RUN.set(&self.run, || {
@@ -138,8 +138,8 @@ impl Sandbox {
             let stop = self.stop_for(&error);
             replies.error(&self.run.budget.explain_run(stop));
             match stop {
-                Stop::Quantum => Outcome::Preempted,
-                _ => Outcome::Stopped,
+                Stop::Quantum => ScriptOutcome::Preempted,
+                _ => ScriptOutcome::Stopped,
             }
         });
         self.clean_up();
@@ -155,7 +155,7 @@ impl Sandbox {
         sha: &Sha,
         inputs: [&[&[u8]]; 2],
         replies: &mut Replies,
-    ) -> Result<Outcome> {
+    ) -> Result<ScriptOutcome> {
         let Self { lua, run, .. } = self;
         run.budget.start(lua, script.code_size, script.has_concat)?;
         run.budget.expect_items(inputs[0].len() + inputs[1].len());
@@ -166,13 +166,13 @@ impl Sandbox {
 
         run.budget.enforce(lua)?;
         let result = self.xpcall.call((&script.function, &self.on_error));
-        Budget::lift(lua)?;
+        RunBudget::lift(lua)?;
         let (has_returned, value): (bool, Value) = result?;
         // The last instructions may have been the long ones.
         run.budget.check(lua)?;
         if has_returned {
             convert::write_reply(lua, run, &value, replies)?;
-            return Ok(Outcome::Returned);
+            return Ok(ScriptOutcome::Returned);
         }
 
         let text = match value {
@@ -190,7 +190,7 @@ impl Sandbox {
             _ => "ERR stack overflow".into(),
         };
         convert::write_line(b'-', &text, &mut replies.bytes);
-        Ok(Outcome::Failed)
+        Ok(ScriptOutcome::Failed)
     }
 
     /// An error that is not the script's own comes from a limit.
@@ -225,7 +225,7 @@ fn install_all_digits(lua: &Lua, helpers: &Table, globals: &Table) -> Result<()>
     let setup = lua.load(include_str!("digits.lua")).set_name(SANDBOX);
     globals.raw_set(CONVERTER, setup.call::<Function>(LONG.into_inner())?)?;
     define(lua, helpers, "convert_operands", |call| {
-        let mut output = strings::Output::new(call);
+        let mut output = strings::StringBuilder::new(call);
         convert_operands(&call.string(0)?, |piece| output.push(piece))?;
         output.finish()
     })
@@ -254,7 +254,7 @@ fn helpers(lua: &Lua) -> Result<Table> {
 
 /// Handles an error that the script has not caught, while its stack still exists. Returns the text
 /// and the position.
-fn on_error(call: &Call<'_>) -> Result<Table> {
+fn on_error(call: &LuaCall<'_>) -> Result<Table> {
     let string = |value| call.coerce_string(value);
     let text = match call.caught(call.value(0))? {
         Value::Table(table) => match string(table.raw_get(&call.run.fields.err)?)? {

@@ -8,7 +8,7 @@ pub(super) const MAX_DEPTH: usize = 64;
 
 /// The settings of `cjson`, for one run.
 #[derive(Clone, Copy)]
-pub(super) struct Settings {
+pub(super) struct JsonSettings {
     pub(super) encode_depth: usize,
     pub(super) decode_depth: usize,
     pub(super) precision: usize,
@@ -16,7 +16,7 @@ pub(super) struct Settings {
     pub(super) has_invalid_numbers: bool,
 }
 
-impl Default for Settings {
+impl Default for JsonSettings {
     fn default() -> Self {
         Self {
             encode_depth: MAX_DEPTH,

@@ -1,11 +1,11 @@
 //! The optional first line of a script: `#!lua flags=no-writes,allow-oom`.
 
-use super::interface::Flags;
+use super::interface::ScriptFlags;
 
 /// Returns the flags and the Lua code. The code keeps the line break, so that line numbers are
 /// those of the source.
-pub(super) fn split(source: &[u8]) -> Result<(Flags, &[u8]), String> {
-    let mut flags = Flags::default();
+pub(super) fn split(source: &[u8]) -> Result<(ScriptFlags, &[u8]), String> {
+    let mut flags = ScriptFlags::default();
     if !source.starts_with(b"#!") {
         return Ok((flags, source));
     }

@@ -6,8 +6,8 @@ use std::ops::Range;
 use mlua::{Error, IntoLua, Lua, MultiValue, Result, Table, Value};
 
 use super::convert::until_zero;
-use super::native::{Call, SANDBOX, define, type_name};
-use super::pattern::{Capture, Failure, Matcher};
+use super::native::{LuaCall, SANDBOX, define, type_name};
+use super::pattern::{Capture, MatchError, Matcher};
 
 pub(super) fn install(lua: &Lua, helpers: &Table) -> Result<()> {
     let string: Table = lua.globals().get("string")?;
@@ -21,7 +21,7 @@ pub(super) fn install(lua: &Lua, helpers: &Table) -> Result<()> {
     define(lua, helpers, "gmatch", next_match)
 }
 
-fn repeat(call: &Call<'_>) -> Result<Value> {
+fn repeat(call: &LuaCall<'_>) -> Result<Value> {
     let text = call.string(0)?;
     let count = usize::try_from(call.integer(1)?).unwrap_or(0);
     call.reserve(text.len().saturating_mul(count))?;
@@ -29,24 +29,24 @@ fn repeat(call: &Call<'_>) -> Result<Value> {
 }
 
 /// A matcher whose results and errors are those of Lua.
-struct Search<'a> {
-    call: &'a Call<'a>,
+struct LuaMatcher<'a> {
+    call: &'a LuaCall<'a>,
     text: &'a [u8],
     matcher: Matcher<'a>,
     is_anchored: bool,
 }
 
-impl Search<'_> {
+impl LuaMatcher<'_> {
     fn with<R>(
-        call: &Call<'_>,
+        call: &LuaCall<'_>,
         text: &[u8],
         pattern: &[u8],
         may_anchor: bool,
-        body: impl FnOnce(&mut Search<'_>) -> Result<R>,
+        body: impl FnOnce(&mut LuaMatcher<'_>) -> Result<R>,
     ) -> Result<R> {
         let is_anchored = may_anchor && pattern.starts_with(b"^");
         let may_go_on = || call.check().is_ok();
-        body(&mut Search {
+        body(&mut LuaMatcher {
             call,
             text,
             matcher: Matcher::new(text, &pattern[usize::from(is_anchored)..], &may_go_on),
@@ -62,8 +62,8 @@ impl Search<'_> {
         };
         let found = self.matcher.find(from..last + 1);
         found.map_err(|failure| match failure {
-            Failure::Pattern(text) => self.call.error(text),
-            Failure::Interrupted => Error::runtime("the script was stopped"),
+            MatchError::Pattern(text) => self.call.error(text),
+            MatchError::Interrupted => Error::runtime("the script was stopped"),
         })
     }
 
@@ -85,7 +85,12 @@ impl Search<'_> {
     }
 
     /// Appends the replacement of `gsub` for a match, if that is a string with `%1` and the like.
-    fn expand(&self, template: &[u8], whole: &Range<usize>, output: &mut Output<'_>) -> Result<()> {
+    fn expand(
+        &self,
+        template: &[u8],
+        whole: &Range<usize>,
+        output: &mut StringBuilder<'_>,
+    ) -> Result<()> {
         let mut rest = template;
         while let Some(at) = memchr::memchr(b'%', rest) {
             output.push(&rest[..at])?;
@@ -103,7 +108,7 @@ impl Search<'_> {
 }
 
 /// `string.find` if it has to return the bounds, otherwise `string.match`.
-fn find(call: &Call<'_>, has_bounds: bool) -> Result<MultiValue> {
+fn find(call: &LuaCall<'_>, has_bounds: bool) -> Result<MultiValue> {
     let text = call.string(0)?;
     let pattern = call.string(1)?;
     let position = call.integer_or(2, 1)?;
@@ -121,7 +126,7 @@ fn find(call: &Call<'_>, has_bounds: bool) -> Result<MultiValue> {
         let start = memchr::memmem::find(&text[from..], &pattern).map(|at| from + at);
         return start.map_or_else(nothing, |start| bounds(&(start..start + pattern.len())));
     }
-    Search::with(call, &text, &pattern, true, |search| {
+    LuaMatcher::with(call, &text, &pattern, true, |search| {
         match search.find(from)? {
             Some(found) if has_bounds => {
                 let mut results = bounds(&found)?;
@@ -140,13 +145,13 @@ fn is_true(value: &Value) -> bool {
 
 /// One step of `string.gmatch`: returns the next offset and the captures. Without an offset it
 /// checks the arguments.
-fn next_match(call: &Call<'_>) -> Result<MultiValue> {
+fn next_match(call: &LuaCall<'_>) -> Result<MultiValue> {
     let text = call.string(0)?;
     let pattern = call.string(1)?;
     let Ok(from) = usize::try_from(call.integer_or(2, -1)?) else {
         return Ok(MultiValue::new());
     };
-    Search::with(call, &text, &pattern, false, |search| {
+    LuaMatcher::with(call, &text, &pattern, false, |search| {
         let Some(found) = search.find(from)? else {
             return Ok(MultiValue::new());
         };
@@ -157,7 +162,7 @@ fn next_match(call: &Call<'_>) -> Result<MultiValue> {
 }
 
 /// `string.gsub`.
-fn substitute(call: &Call<'_>, look_up: &Value) -> Result<(Value, i64)> {
+fn substitute(call: &LuaCall<'_>, look_up: &Value) -> Result<(Value, i64)> {
     let text = call.string(0)?;
     let pattern = call.string(1)?;
     let replacement = call.value(2);
@@ -167,8 +172,8 @@ fn substitute(call: &Call<'_>, look_up: &Value) -> Result<(Value, i64)> {
         "function" | "table" => None,
         _ => return Err(call.bad_argument(2, "string/function/table expected")),
     };
-    Search::with(call, &text, &pattern, true, |search| {
-        let mut output = Output::new(call);
+    LuaMatcher::with(call, &text, &pattern, true, |search| {
+        let mut output = StringBuilder::new(call);
         let mut count = 0;
         let mut copied = 0;
         let mut from = 0;
@@ -202,15 +207,15 @@ fn substitute(call: &Call<'_>, look_up: &Value) -> Result<(Value, i64)> {
 }
 
 /// A string that is being built, within the budget.
-pub(super) struct Output<'a> {
-    call: &'a Call<'a>,
+pub(super) struct StringBuilder<'a> {
+    call: &'a LuaCall<'a>,
     bytes: Vec<u8>,
     /// The bytes since the last check. A push counts even if it is empty.
     unchecked: usize,
 }
 
-impl<'a> Output<'a> {
-    pub(super) fn new(call: &'a Call<'a>) -> Self {
+impl<'a> StringBuilder<'a> {
+    pub(super) fn new(call: &'a LuaCall<'a>) -> Self {
         Self {
             call,
             bytes: vec![],

@@ -3,14 +3,14 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use super::{Host, Interpreter, Limits, Outcome, sha};
+use super::{Interpreter, LuaHost, ScriptLimits, ScriptOutcome, sha};
 use crate::server::resp::Replies;
 
 /// Has the commands `reply <bytes>`, `protocol`, `count …`, `stop` and `panic`. It echoes all
 /// others.
 struct Echo;
 
-impl Host for Echo {
+impl LuaHost for Echo {
     fn call(&mut self, words: &[&[u8]], replies: &mut Replies) -> Result<(), &'static str> {
         match words {
             [b"reply", bytes] => replies.bytes.extend_from_slice(bytes),
@@ -26,15 +26,15 @@ impl Host for Echo {
 
 /// An interpreter whose time limit no test reaches.
 fn without_time_limit() -> Interpreter {
-    Interpreter::new(Limits {
+    Interpreter::new(ScriptLimits {
         time: Duration::MAX,
         memory: 4 << 20,
-        ..Limits::default()
+        ..ScriptLimits::default()
     })
 }
 
 /// The reply has spaces for line breaks, and `SHA` for the script's digest.
-fn run_as(lua: &mut Interpreter, source: &str, is_resp3: bool) -> (Outcome, String) {
+fn run_as(lua: &mut Interpreter, source: &str, is_resp3: bool) -> (ScriptOutcome, String) {
     let sha = lua.load(source.as_bytes()).unwrap();
     let bytes = b"earlier".to_vec();
     let mut replies = Replies { bytes, is_resp3 };
@@ -44,7 +44,7 @@ fn run_as(lua: &mut Interpreter, source: &str, is_resp3: bool) -> (Outcome, Stri
     (outcome, text.replace("\r\n", " ").trim_end().to_owned())
 }
 
-fn run(lua: &mut Interpreter, source: &str) -> (Outcome, String) {
+fn run(lua: &mut Interpreter, source: &str) -> (ScriptOutcome, String) {
     run_as(lua, source, false)
 }
 
@@ -73,12 +73,15 @@ fn assert_replies(is_resp3: bool, cases: &str) {
 fn assert_stopped(mut lua: Interpreter, reason: &str, scripts: &str) {
     for source in lines(scripts) {
         let (outcome, reply) = run(&mut lua, source);
-        assert_eq!(outcome, Outcome::Stopped, "{source}: {reply}");
+        assert_eq!(outcome, ScriptOutcome::Stopped, "{source}: {reply}");
         assert!(
             reply.starts_with("-ERR ") && reply.contains(reason),
             "{source}: {reply}"
         );
-        assert_eq!(run(&mut lua, "return 1"), (Outcome::Returned, ":1".into()));
+        assert_eq!(
+            run(&mut lua, "return 1"),
+            (ScriptOutcome::Returned, ":1".into())
+        );
     }
 }
 
@@ -152,7 +155,7 @@ fn errors_have_the_texts_of_redis() {
     ",
     );
     let (outcome, reply) = run(&mut without_time_limit(), "#!lua\n\nreturn redis.call()");
-    assert_eq!(outcome, Outcome::Failed);
+    assert_eq!(outcome, ScriptOutcome::Failed);
     assert!(reply.ends_with("on @user_script:3."), "{reply}");
     assert_eq!(
         without_time_limit().load(b"return +").unwrap_err(),
@@ -245,7 +248,7 @@ fn a_script_cannot_change_what_the_next_one_sees() {
         assert_eq!(run(&mut lua, source).1, ":2");
     }
     let source = "collectgarbage('stop') for i = 1, 100 do local s = ('x'):rep(1e3) for j = 1, 100 do local t = s .. i .. j end end";
-    assert_eq!(run(&mut lua, source).0, Outcome::Returned);
+    assert_eq!(run(&mut lua, source).0, ScriptOutcome::Returned);
 }
 
 #[test]
@@ -273,10 +276,10 @@ fn there_are_no_files_processes_or_bytecode() {
 
 #[test]
 fn nothing_escapes_the_time_limit() {
-    let lua = Interpreter::new(Limits {
+    let lua = Interpreter::new(ScriptLimits {
         time: Duration::from_millis(20),
         memory: 1 << 30,
-        ..Limits::default()
+        ..ScriptLimits::default()
     });
     assert_stopped(
         lua,
@@ -303,10 +306,10 @@ fn nothing_escapes_the_time_limit() {
 
 #[test]
 fn the_time_limit_grows_with_the_arguments_and_the_longest_reply_up_to_a_bound() {
-    let mut lua = Interpreter::new(Limits {
+    let mut lua = Interpreter::new(ScriptLimits {
         time: Duration::from_millis(50),
         max_extension: 5,
-        ..Limits::default()
+        ..ScriptLimits::default()
     });
     for (source, count, limit) in [
         ("while true do end", 1500, "150ms"),
@@ -335,9 +338,9 @@ fn the_time_limit_grows_with_the_arguments_and_the_longest_reply_up_to_a_bound()
 
 #[test]
 fn a_slow_compilation_is_stopped() {
-    let mut lua = Interpreter::new(Limits {
+    let mut lua = Interpreter::new(ScriptLimits {
         time: Duration::from_millis(20),
-        ..Limits::default()
+        ..ScriptLimits::default()
     });
     let source = format!("local a return a{}", " or a".repeat(1_000_000));
     let error = lua.load(source.as_bytes()).unwrap_err();
@@ -399,7 +402,7 @@ fn deep_recursion_fits_into_half_the_stack_of_a_worker() {
     let body = || {
         let mut lua = without_time_limit();
         for source in lines(scripts) {
-            assert_eq!(run(&mut lua, source).0, Outcome::Failed, "{source}");
+            assert_eq!(run(&mut lua, source).0, ScriptOutcome::Failed, "{source}");
         }
         let (_, reply) = run(&mut lua, "local t = {} t[1] = t return t");
         assert!(reply.ends_with("*1 -ERR reached lua stack limit"));
@@ -409,9 +412,9 @@ fn deep_recursion_fits_into_half_the_stack_of_a_worker() {
 
 #[test]
 fn the_cache_evicts_the_least_recently_used_scripts() {
-    let mut lua = Interpreter::new(Limits {
+    let mut lua = Interpreter::new(ScriptLimits {
         cache: 10_000,
-        ..Limits::default()
+        ..ScriptLimits::default()
     });
     assert_eq!(lua.memory(), 0);
     let busy = lua.load(b"return 'busy'").unwrap();
@@ -419,7 +422,7 @@ fn the_cache_evicts_the_least_recently_used_scripts() {
         let latest = lua.load(format!("return {number}").as_bytes()).unwrap();
         for sha in [latest, busy] {
             let outcome = lua.run(&sha, &[], &[], &mut Echo, &mut Replies::default());
-            assert_eq!(outcome, Outcome::Returned);
+            assert_eq!(outcome, ScriptOutcome::Returned);
         }
     }
     assert!(lua.flags(&sha(b"return 0")).is_none());
@@ -427,7 +430,7 @@ fn the_cache_evicts_the_least_recently_used_scripts() {
     let elsewhere = || lua.run(&busy, &[], &[], &mut Echo, &mut Replies::default());
     assert_eq!(
         std::thread::scope(|scope| scope.spawn(elsewhere).join().unwrap()),
-        Outcome::Returned,
+        ScriptOutcome::Returned,
         "on another thread"
     );
     lua.flush();

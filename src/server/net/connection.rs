@@ -15,9 +15,9 @@ use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::state::ConnectionState;
-use crate::server::clients::Origin;
-use crate::server::node::Node;
-use crate::server::refusals::Limit;
+use crate::server::clients::ClientOrigin;
+use crate::server::node::ServerNode;
+use crate::server::refusals::RefusingLimit;
 
 /// Becomes true when the server shuts down.
 pub(crate) type Shutdown = watch::Receiver<bool>;
@@ -58,12 +58,12 @@ fn poll_read(
 pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     cork: fn(&S),
-    node: &Arc<Node>,
+    node: &Arc<ServerNode>,
     mut shutdown: Shutdown,
-    origin: Origin,
+    origin: ClientOrigin,
 ) {
     let idle_timeout = Some(node.config.idle_timeout).filter(|timeout| !timeout.is_zero());
-    let mut connection = Connection {
+    let mut connection = ClientSocket {
         stream,
         cork,
         state: ConnectionState::new(node, origin),
@@ -98,7 +98,7 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<(
     Ok(())
 }
 
-struct Connection<'n, S> {
+struct ClientSocket<'n, S> {
     stream: S,
     cork: fn(&S),
     state: ConnectionState<'n>,
@@ -110,7 +110,7 @@ struct Connection<'n, S> {
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<'_, S> {
     fn take_turn(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let was_disconnecting = self.state.disconnect.is_on();
         self.state.begin_turn(context);
@@ -197,7 +197,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             .poll(context);
         if expired.is_ready() && output.is_full() {
             self.state.report(
-                Limit::Reply,
+                RefusingLimit::Reply,
                 "closed a connection that does not read its replies",
             );
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));

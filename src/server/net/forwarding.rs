@@ -7,9 +7,9 @@ use std::time::Instant;
 
 use super::output::LostCommand;
 use crate::server::budget::trim;
-use crate::server::command::{Client, Forward};
+use crate::server::command::{ClientContext, Forward};
 use crate::server::disconnect::resends;
-use crate::server::group::{Answer, Forwarder, Group, Request};
+use crate::server::group::{ForwardOutcome, ForwardedRequest, Forwarder, ServerGroup};
 
 /// The requests, and their bytes, that a client may have sent to the leader.
 const MAX_REQUESTS: usize = 256;
@@ -29,7 +29,7 @@ pub(super) struct Unanswered {
 pub(super) struct Forwarding {
     forwarder: Option<Forwarder>,
     sent: VecDeque<Unanswered>,
-    unsent: VecDeque<(Request, Unanswered)>,
+    unsent: VecDeque<(ForwardedRequest, Unanswered)>,
     /// The bytes of the sent commands, and of all.
     sent_size: usize,
     size: usize,
@@ -75,11 +75,15 @@ impl Forwarding {
             .as_ref()
             .map_or(0, |forwarder| forwarder.memory(is_polled));
         let slots = self.sent.capacity() * size_of::<Unanswered>()
-            + self.unsent.len() * size_of::<(Request, Unanswered)>();
+            + self.unsent.len() * size_of::<(ForwardedRequest, Unanswered)>();
         self.size + slots + buffers
     }
 
-    fn admit(&mut self, forward: Forward, sequel: Option<Vec<u8>>) -> (Request, Unanswered) {
+    fn admit(
+        &mut self,
+        forward: Forward,
+        sequel: Option<Vec<u8>>,
+    ) -> (ForwardedRequest, Unanswered) {
         let mut request = forward.request;
         trim(&mut request.bytes);
         let unanswered = Unanswered {
@@ -108,7 +112,7 @@ impl Forwarding {
     }
 
     /// Sends the commands, as far as the limits allow.
-    pub(super) fn send(&mut self, group: &Arc<Group>, client: &Client) {
+    pub(super) fn send(&mut self, group: &Arc<ServerGroup>, client: &ClientContext) {
         while self.can_send()
             && let Some((request, unanswered)) = self.unsent.pop_front()
         {
@@ -137,7 +141,10 @@ impl Forwarding {
     }
 
     /// The first command that was sent, with its answer. `None` if its outcome is unknown.
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<(Unanswered, Answer)>> {
+    pub(super) fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<(Unanswered, ForwardOutcome)>> {
         let Some(forwarder) = self.forwarder.as_mut().filter(|_| !self.sent.is_empty()) else {
             return Poll::Pending;
         };

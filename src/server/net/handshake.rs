@@ -13,23 +13,23 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::server::budget::Account;
-use crate::server::keyspace::{Inbox, random};
-use crate::server::node::Node;
+use crate::server::budget::MemoryAccount;
+use crate::server::keyspace::{ClientInbox, random};
+use crate::server::node::ServerNode;
 
 pub(super) async fn handshake(
     tls: &TlsAcceptor,
     stream: TcpStream,
-    node: &Node,
+    node: &ServerNode,
     peer: SocketAddr,
-) -> io::Result<TlsStream<Counted>> {
-    let inbox = Arc::<Inbox>::default();
-    let mut account = Account::new(
+) -> io::Result<TlsStream<CountedSocket>> {
+    let inbox = Arc::<ClientInbox>::default();
+    let mut account = MemoryAccount::new(
         Arc::clone(&node.budget),
         random(),
-        Arc::<Inbox>::clone(&inbox),
+        Arc::<ClientInbox>::clone(&inbox),
     );
-    let mut accept = tls.accept(Counted { stream, read: 0 });
+    let mut accept = tls.accept(CountedSocket { stream, read: 0 });
     poll_fn(|context| {
         inbox.register(context.waker());
         if let Poll::Ready(accepted) = Pin::new(&mut accept).poll(context) {
@@ -47,12 +47,12 @@ pub(super) async fn handshake(
 }
 
 /// A socket, and the bytes that were read from it.
-pub(super) struct Counted {
+pub(super) struct CountedSocket {
     pub(super) stream: TcpStream,
     read: usize,
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for CountedSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -65,7 +65,7 @@ impl AsyncRead for Counted {
     }
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for CountedSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

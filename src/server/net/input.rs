@@ -12,8 +12,8 @@ use std::mem::take;
 use std::ops::Range;
 
 use crate::server::budget::trim;
-use crate::server::node::{Node, max_request};
-use crate::server::resp::{Limits, Parser};
+use crate::server::node::{ServerNode, max_request};
+use crate::server::resp::{CommandLimits, RespParser};
 
 /// How far a connection reads ahead, unless the budget is tight.
 const READ_AHEAD: usize = 1 << 20;
@@ -21,16 +21,16 @@ const READ_AHEAD: usize = 1 << 20;
 const PIECE: usize = 16 << 10;
 /// Before authentication, an argument has the limit of Redis, and a command may be as large as
 /// `HELLO` with all its options.
-const UNAUTHENTICATED: Limits = Limits {
+const UNAUTHENTICATED: CommandLimits = CommandLimits {
     argument: 16 << 10,
     command: 64 << 10,
 };
 
 /// A queue of bytes. All pieces but the last are full.
 #[derive(Default)]
-struct Pieces(VecDeque<Vec<u8>>);
+struct ByteQueue(VecDeque<Vec<u8>>);
 
-impl Pieces {
+impl ByteQueue {
     fn len(&self) -> usize {
         let last = self.0.back();
         last.map_or(0, |last| (self.0.len() - 1) * PIECE + last.len())
@@ -53,9 +53,9 @@ impl Pieces {
 #[derive(Default)]
 struct Aside {
     /// The part of the next command that the parser has skipped.
-    skipped: Pieces,
+    skipped: ByteQueue,
     /// The bytes that were read ahead.
-    later: Pieces,
+    later: ByteQueue,
 }
 
 impl Aside {
@@ -65,13 +65,13 @@ impl Aside {
 }
 
 pub(super) struct Input<'n> {
-    node: &'n Node,
+    node: &'n ServerNode,
     /// The bytes at the parser, and how many of them the next command needs at least.
     bytes: Vec<u8>,
     pub(super) needed: usize,
     aside: Option<Box<Aside>>,
     /// Keeps its state while the next command is incomplete.
-    parser: Parser,
+    parser: RespParser,
     /// The size limit of a request.
     max_request: usize,
     /// The memory of the bytes and the parser, while they are lent out.
@@ -79,27 +79,27 @@ pub(super) struct Input<'n> {
 }
 
 impl<'n> Input<'n> {
-    pub(super) fn new(node: &'n Node) -> Self {
+    pub(super) fn new(node: &'n ServerNode) -> Self {
         Self {
             node,
             bytes: vec![],
             needed: 1,
             aside: None,
-            parser: Parser::default(),
+            parser: RespParser::default(),
             max_request: max_request(&node.config),
             lent: 0,
         }
     }
 
-    pub(super) fn limits(&self, is_authenticated: bool) -> Limits {
+    pub(super) fn limits(&self, is_authenticated: bool) -> CommandLimits {
         let argument = self.node.config.max_argument;
         if is_authenticated {
-            Limits {
+            CommandLimits {
                 argument,
                 command: self.max_request,
             }
         } else {
-            Limits {
+            CommandLimits {
                 argument: argument.min(UNAUTHENTICATED.argument),
                 ..UNAUTHENTICATED
             }
@@ -163,14 +163,14 @@ impl<'n> Input<'n> {
     }
 
     /// Lends out the bytes and the parser, for the commands that run.
-    pub(super) fn take(&mut self) -> (Vec<u8>, Parser) {
+    pub(super) fn take(&mut self) -> (Vec<u8>, RespParser) {
         self.lent = self.contiguous_memory();
         (take(&mut self.bytes), take(&mut self.parser))
     }
 
     /// Puts the skipped part of a command back into the lent bytes, to be parsed again.
     #[cold]
-    pub(super) fn join(&mut self, bytes: &mut Vec<u8>, parser: &mut Parser) {
+    pub(super) fn join(&mut self, bytes: &mut Vec<u8>, parser: &mut RespParser) {
         let skipped = take(&mut self.aside.get_or_insert_default().skipped);
         let mut whole = Vec::with_capacity(bytes.len() + skipped.len());
         whole.push(bytes[0]);
@@ -185,7 +185,12 @@ impl<'n> Input<'n> {
 
     /// Takes them back, without the first `done` bytes. An idle client holds no buffer. True if
     /// more bytes have come to the parser.
-    pub(super) fn put_back(&mut self, mut bytes: Vec<u8>, done: usize, mut parser: Parser) -> bool {
+    pub(super) fn put_back(
+        &mut self,
+        mut bytes: Vec<u8>,
+        done: usize,
+        mut parser: RespParser,
+    ) -> bool {
         self.lent = 0;
         if done < bytes.len() {
             if done > 0 {

@@ -15,15 +15,15 @@ use super::connection::{Shutdown, serve};
 use super::handshake::handshake;
 use super::tls;
 #[cfg(unix)]
-use super::unix::Socket;
+use super::unix::SocketFile;
 use crate::raft::{self, wire::PREAMBLE};
-use crate::server::clients::Origin;
+use crate::server::clients::ClientOrigin;
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
 use crate::server::group::{self, Opened};
-use crate::server::node::Node;
-use crate::server::refusals::Limit;
-use crate::server::stats::{Stats, Task};
+use crate::server::node::ServerNode;
+use crate::server::refusals::RefusingLimit;
+use crate::server::stats::{BackgroundTask, ServerStats};
 
 /// The idle time after which TCP keepalive probes begin.
 const KEEPALIVE: Duration = Duration::from_secs(60);
@@ -39,13 +39,13 @@ const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// Counts as a client until it is dropped. It is taken before any handshake, so that those can't
 /// use up the descriptors.
-struct Admission {
-    stats: Arc<Stats>,
+struct ClientSlot {
+    stats: Arc<ServerStats>,
     is_spare: bool,
 }
 
-impl Admission {
-    fn new(node: &Node, spare: u64) -> Option<Self> {
+impl ClientSlot {
+    fn new(node: &ServerNode, spare: u64) -> Option<Self> {
         let others = node.stats.clients.add(1);
         let admission = Self {
             stats: Arc::clone(&node.stats),
@@ -55,17 +55,18 @@ impl Admission {
     }
 }
 
-impl Drop for Admission {
+impl Drop for ClientSlot {
     fn drop(&mut self) {
         self.stats.clients.subtract(1);
     }
 }
 
-fn refuse(stream: &SockRef<'_>, node: &Node) {
-    node.stats.failures(Task::Accept).add(1);
-    node.stats
-        .refusals
-        .add(Limit::Clients, "too many clients: raise max-clients");
+fn refuse(stream: &SockRef<'_>, node: &ServerNode) {
+    node.stats.failures(BackgroundTask::Accept).add(1);
+    node.stats.refusals.add(
+        RefusingLimit::Clients,
+        "too many clients: raise max-clients",
+    );
     let _ = stream.send(TOO_MANY);
 }
 
@@ -91,7 +92,7 @@ pub(crate) struct Listeners {
     tcp: TcpListener,
     tls: Option<TlsAcceptor>,
     #[cfg(unix)]
-    unix: Option<Socket>,
+    unix: Option<SocketFile>,
 }
 
 /// A new connection.
@@ -107,7 +108,7 @@ impl Listeners {
     /// Also returns the TCP address.
     pub(crate) async fn bind(
         config: &Config,
-        stats: &Arc<Stats>,
+        stats: &Arc<ServerStats>,
     ) -> Result<(Self, SocketAddr), ServerError> {
         let tls = config
             .tls
@@ -119,7 +120,7 @@ impl Listeners {
         let unix = config
             .unix_socket
             .as_ref()
-            .map(|(path, mode)| Socket::bind(path, *mode))
+            .map(|(path, mode)| SocketFile::bind(path, *mode))
             .transpose()?;
         Ok((
             Self {
@@ -135,7 +136,7 @@ impl Listeners {
     /// Serves each client in a task of `connections`, until the future is dropped.
     pub(crate) async fn accept(
         &self,
-        node: &Arc<Node>,
+        node: &Arc<ServerNode>,
         shutdown: Shutdown,
         connections: &mut JoinSet<()>,
     ) -> ! {
@@ -150,7 +151,7 @@ impl Listeners {
             match accepted {
                 Ok(Accepted::Tcp(stream, peer)) => {
                     let spare = node.router.group().map_or(0, |_| SPARE_CONNECTIONS);
-                    match Admission::new(&node, spare) {
+                    match ClientSlot::new(&node, spare) {
                         Some(admission) => {
                             _ = connections.spawn(serve_tcp(
                                 stream,
@@ -165,7 +166,7 @@ impl Listeners {
                     }
                 }
                 #[cfg(unix)]
-                Ok(Accepted::Unix(stream)) => match Admission::new(&node, 0) {
+                Ok(Accepted::Unix(stream)) => match ClientSlot::new(&node, 0) {
                     Some(admission) => {
                         connections.spawn(async move {
                             let path = node
@@ -175,7 +176,7 @@ impl Listeners {
                                 .map(|(path, _)| path.as_os_str().as_encoded_bytes());
                             let address = format!("{}:0", path.unwrap_or_default().escape_ascii())
                                 .replace(' ', "\\x20");
-                            let origin = Origin::Client {
+                            let origin = ClientOrigin::Client {
                                 remote: address[..].into(),
                                 local: address.into(),
                             };
@@ -188,8 +189,10 @@ impl Listeners {
                 Ok(Accepted::Pipe(pipe)) => _ = connections.spawn(serve_pipe(pipe, node, shutdown)),
                 Err(error) => {
                     // Most likely there are no file descriptors, until some clients disconnect.
-                    node.stats
-                        .fail(Task::Accept, format_args!("accept failed: {error}"));
+                    node.stats.fail(
+                        BackgroundTask::Accept,
+                        format_args!("accept failed: {error}"),
+                    );
                     sleep(BACKOFF).await;
                 }
             }
@@ -212,7 +215,7 @@ impl Listeners {
     }
 }
 
-async fn serve_pipe(pipe: Opened, node: Arc<Node>, mut shutdown: Shutdown) {
+async fn serve_pipe(pipe: Opened, node: Arc<ServerNode>, mut shutdown: Shutdown) {
     let accepted = tokio::select! {
         accepted = async { pipe.accept(node.router.group()?).await } => accepted,
         _ = shutdown.wait_for(|is_due| *is_due) => None,
@@ -224,7 +227,7 @@ async fn serve_pipe(pipe: Opened, node: Arc<Node>, mut shutdown: Shutdown) {
             |_| {},
             &node,
             shutdown,
-            Origin::Peer { remote, receipts },
+            ClientOrigin::Peer { remote, receipts },
         )
         .await;
     }
@@ -243,9 +246,9 @@ async fn serve_tcp(
     stream: TcpStream,
     peer: SocketAddr,
     tls: Option<TlsAcceptor>,
-    node: Arc<Node>,
+    node: Arc<ServerNode>,
     mut shutdown: Shutdown,
-    admission: Admission,
+    admission: ClientSlot,
 ) {
     // A reply is sent as a whole.
     let _ = stream.set_nodelay(true);
@@ -280,7 +283,7 @@ async fn serve_tcp(
         }
     }
     let local = stream.local_addr().unwrap_or(node.config.listen);
-    let origin = Origin::Client {
+    let origin = ClientOrigin::Client {
         remote: peer.to_string().into(),
         local: local.to_string().into(),
     };

@@ -12,9 +12,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::connection::Shutdown;
-use crate::server::node::Node;
-use crate::server::refusals::Limit;
-use crate::server::stats::{Histogram, Task};
+use crate::server::node::ServerNode;
+use crate::server::refusals::RefusingLimit;
+use crate::server::stats::{BackgroundTask, Histogram};
 
 /// No request for the metrics is longer.
 const MAX_REQUEST: usize = 8 * 1024;
@@ -24,7 +24,11 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONNECTIONS: usize = 16;
 
 /// Serves the metrics until the shutdown.
-pub(crate) async fn serve_metrics(listener: TcpListener, node: Arc<Node>, mut shutdown: Shutdown) {
+pub(crate) async fn serve_metrics(
+    listener: TcpListener,
+    node: Arc<ServerNode>,
+    mut shutdown: Shutdown,
+) {
     if let Ok(address) = listener.local_addr() {
         tracing::info!("metrics are at http://{address}/metrics");
     }
@@ -44,7 +48,7 @@ pub(crate) async fn serve_metrics(listener: TcpListener, node: Arc<Node>, mut sh
             // No file descriptors, most likely.
             Err(error) => {
                 node.stats.fail(
-                    Task::Accept,
+                    BackgroundTask::Accept,
                     format_args!("accept failed for the metrics: {error}"),
                 );
                 tokio::time::sleep(TIMEOUT / 50).await;
@@ -53,7 +57,7 @@ pub(crate) async fn serve_metrics(listener: TcpListener, node: Arc<Node>, mut sh
     }
 }
 
-async fn respond(mut stream: TcpStream, node: &Node) -> io::Result<()> {
+async fn respond(mut stream: TcpStream, node: &ServerNode) -> io::Result<()> {
     let mut request = vec![];
     while memchr::memmem::find(&request, b"\r\n\r\n").is_none() && request.len() < MAX_REQUEST {
         if stream.read_buf(&mut request).await? == 0 {
@@ -91,7 +95,7 @@ async fn respond(mut stream: TcpStream, node: &Node) -> io::Result<()> {
 }
 
 #[rustfmt::skip]
-fn text(node: &Node) -> String {
+fn text(node: &ServerNode) -> String {
     let stats = &node.stats;
     let summary = node.summary(&node.shards.access());
     let gauges = [
@@ -130,11 +134,11 @@ fn text(node: &Node) -> String {
     describe(&mut text, "tenure_build_info", "gauge", "Always 1. The label has the version.");
     let _ = writeln!(text, "tenure_build_info{{version=\"{}\"}} 1", env!("CARGO_PKG_VERSION"));
     describe(&mut text, "tenure_failures_total", "counter", "Failures in the background. The log has their causes.");
-    for (task, label) in Task::ALL {
+    for (task, label) in BackgroundTask::ALL {
         let _ = writeln!(text, "tenure_failures_total{{task=\"{label}\"}} {}", stats.failures(task).get());
     }
     describe(&mut text, "tenure_refusals_total", "counter", "Requests and connections that a limit has refused. The log has the errors.");
-    for (limit, label) in Limit::ALL {
+    for (limit, label) in RefusingLimit::ALL {
         let _ = writeln!(text, "tenure_refusals_total{{limit=\"{label}\"}} {}", stats.refusals.count(limit));
     }
     for (name, help, histogram) in histograms {

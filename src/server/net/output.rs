@@ -15,8 +15,8 @@ use tokio::io::AsyncWrite;
 
 use crate::server::budget::trim;
 use crate::server::command::{Forward, Repetition};
-use crate::server::keyspace::{Fate, Ticket, Tickets};
-use crate::server::node::Node;
+use crate::server::keyspace::{CommitTicket, Fate, Tickets};
+use crate::server::node::ServerNode;
 use crate::server::resp::Replies;
 
 /// A client may leave `MAX_BACKLOG` bytes unread, or `SMALL_BACKLOG` while the budget is tight.
@@ -28,9 +28,9 @@ const MAX_KEPT: usize = 1 << 20;
 const STREAM_BUFFER: usize = 64 << 10;
 
 /// The replies from `at` on wait for a commit.
-struct Hold {
+struct HeldReplies {
     at: usize,
-    ticket: Ticket,
+    ticket: CommitTicket,
     /// When the first of its commands ran, and how many there are.
     since: Instant,
     commands: u64,
@@ -49,19 +49,19 @@ pub(super) struct LostCommand {
 }
 
 /// Why held replies were dropped.
-pub(super) enum Loss {
+pub(super) enum ReplyLoss {
     /// These commands have had no effect.
     Commands(Vec<LostCommand>),
     /// The connection has to close.
     Replies,
 }
 
-pub(super) struct Output<'n> {
-    node: &'n Node,
+pub(super) struct ReplyQueue<'n> {
+    node: &'n ServerNode,
     pub(super) replies: Replies,
     sent: usize,
     is_flushed: bool,
-    holds: VecDeque<Hold>,
+    holds: VecDeque<HeldReplies>,
     provisional: VecDeque<Provisional>,
     /// The bytes of their commands.
     kept: usize,
@@ -72,8 +72,8 @@ pub(super) struct Output<'n> {
     capacity: usize,
 }
 
-impl<'n> Output<'n> {
-    pub(super) fn new(node: &'n Node) -> Self {
+impl<'n> ReplyQueue<'n> {
+    pub(super) fn new(node: &'n ServerNode) -> Self {
         Self {
             node,
             replies: Replies::default(),
@@ -107,7 +107,7 @@ impl<'n> Output<'n> {
 
     pub(super) fn memory(&self) -> usize {
         let stream = if self.is_flushed { 0 } else { STREAM_BUFFER };
-        let holds = self.holds.capacity() * size_of::<Hold>();
+        let holds = self.holds.capacity() * size_of::<HeldReplies>();
         let provisional = self.provisional.capacity() * size_of::<Provisional>() + self.kept;
         self.replies.bytes.capacity() + holds + provisional + stream
     }
@@ -171,7 +171,7 @@ impl<'n> Output<'n> {
             let commands = std::mem::take(&mut commands);
             match self.holds.back_mut() {
                 Some(last) if last.ticket.is_same(&ticket) => last.commands += commands,
-                _ => self.holds.push_back(Hold {
+                _ => self.holds.push_back(HeldReplies {
                     at,
                     ticket,
                     since,
@@ -187,7 +187,7 @@ impl<'n> Output<'n> {
         &mut self,
         context: &Context<'_>,
         can_retry: bool,
-    ) -> Result<(), Loss> {
+    ) -> Result<(), ReplyLoss> {
         while let Some(hold) = self.holds.front_mut() {
             let at = hold.at;
             match hold.ticket.poll(context) {
@@ -226,17 +226,17 @@ impl<'n> Output<'n> {
     }
 
     #[cold]
-    fn drop_from(&mut self, at: usize, is_retried: bool) -> Loss {
+    fn drop_from(&mut self, at: usize, is_retried: bool) -> ReplyLoss {
         let provisional = std::mem::take(&mut self.provisional);
         self.holds.clear();
         self.kept = 0;
         let sorted = is_retried.then(|| sort_out(&self.replies.bytes, at, provisional));
         self.replies.bytes.truncate(at);
         let Some((first, commands)) = sorted.flatten() else {
-            return Loss::Replies;
+            return ReplyLoss::Replies;
         };
         self.replies.append(first);
-        Loss::Commands(commands)
+        ReplyLoss::Commands(commands)
     }
 
     /// Sends the replies that are not held back. True if it has made progress.

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use crate::raft::pipes::WINDOW;
-use crate::server::command::{Client, Next};
+use crate::server::command::{AfterCommand, ClientContext};
 use crate::server::group::{NEXT, WAITED};
-use crate::server::keyspace::{Access, Receipts};
+use crate::server::keyspace::{KeyspaceAccess, Receipts};
 use crate::server::resp::integer;
 
-pub(super) struct Remote {
+pub(super) struct RemoteClient {
     receipts: Receipts,
     /// The time for which the next command has waited elsewhere.
     pub(super) waited: Duration,
@@ -17,7 +17,7 @@ pub(super) struct Remote {
     changes: u64,
 }
 
-impl Remote {
+impl RemoteClient {
     pub(super) fn new(receipts: Receipts) -> Self {
         Self {
             receipts,
@@ -33,7 +33,7 @@ impl Remote {
     }
 
     /// Handles a control line, which has no reply. False for a command.
-    pub(super) fn take_line(&mut self, words: &[&[u8]], client: &mut Client) -> bool {
+    pub(super) fn take_line(&mut self, words: &[&[u8]], client: &mut ClientContext) -> bool {
         let number = |word| integer(word).unwrap_or(0).unsigned_abs();
         match words {
             [word, millis] if *word == WAITED.as_bytes() => {
@@ -51,7 +51,7 @@ impl Remote {
 
     /// Call it before a command. False if the command must not run, since the tunnel may be
     /// settled by now.
-    pub(super) fn begin(&mut self, access: &Access<'_>) -> bool {
+    pub(super) fn begin(&mut self, access: &KeyspaceAccess<'_>) -> bool {
         access.inspect().next().is_some_and(|keyspace| {
             self.changes = keyspace.changes();
             self.receipts.may_run_in(keyspace.writer)
@@ -64,14 +64,20 @@ impl Remote {
 
     /// Call it after a command, in the same access. It makes the command's reply commit with its
     /// effects.
-    pub(super) fn end(&mut self, access: &Access<'_>, next: &Next, db: u32, is_resp3: bool) {
+    pub(super) fn end(
+        &mut self,
+        access: &KeyspaceAccess<'_>,
+        next: &AfterCommand,
+        db: u32,
+        is_resp3: bool,
+    ) {
         let Some(mut keyspace) = access.inspect().next() else {
             return;
         };
         let receipts = &mut self.receipts;
         match next {
-            Next::Wait(waiting) => waiting.wait.log_grant(receipts, db, is_resp3),
-            Next::Publish(_, count) => {
+            AfterCommand::Wait(waiting) => waiting.wait.log_grant(receipts, db, is_resp3),
+            AfterCommand::Publish(_, count) => {
                 let receipts = receipts.with(db, is_resp3, |replies| replies.count(*count));
                 keyspace.log_receipt(&receipts.receipt());
             }

@@ -16,20 +16,23 @@ use tokio::time::{Sleep, sleep};
 
 use super::forwarding::Forwarding;
 use super::input::Input;
-use super::output::{Loss, Output};
-use super::remote::Remote;
-use crate::server::budget::Account;
-use crate::server::clients::{Origin, Profile};
+use super::output::{ReplyLoss, ReplyQueue};
+use super::remote::RemoteClient;
+use crate::server::budget::MemoryAccount;
+use crate::server::clients::{ClientOrigin, Profile};
 use crate::server::command::{
-    Client, Forward, Next, Repetition, Task, Waiting, dispatch, forward_wait,
+    AfterCommand, ClientContext, Forward, Repetition, ReplyFuture, WaitingClient, dispatch,
+    forward_wait,
 };
 use crate::server::disconnect::Disconnect;
 use crate::server::frames::{FRAME_HEAD, write_frame_head};
-use crate::server::group::Answer;
-use crate::server::keyspace::{Access, Delivery, Inbox, LockError, Served, Tickets};
-use crate::server::node::{CLOSED, Node};
-use crate::server::refusals::Limit;
-use crate::server::resp::{Malformed, Parsed, Replies, unquote};
+use crate::server::group::ForwardOutcome;
+use crate::server::keyspace::{
+    ChannelDelivery, ClientInbox, KeyspaceAccess, LockError, ServedWait, Tickets,
+};
+use crate::server::node::{CLOSED, ServerNode};
+use crate::server::refusals::RefusingLimit;
+use crate::server::resp::{Parsed, ProtocolError, Replies, unquote};
 
 /// After running commands for this long, a connection lets the other tasks of its thread run.
 const TIME_SLICE: Duration = Duration::from_millis(5);
@@ -44,14 +47,14 @@ const BLOCKED_WORD: (usize, usize) = (3, 64);
 const DROPPED: &str = "OOM the buffers of all clients take too much memory, and this one's take most: retry, or raise client-memory";
 
 /// A command that the later ones wait for.
-enum Blocked {
-    Wait(Box<Waiting>, Option<Pin<Box<Sleep>>>),
-    Task(Task, Option<Box<Repetition>>),
+enum BlockingCommand {
+    Wait(Box<WaitingClient>, Option<Pin<Box<Sleep>>>),
+    Task(ReplyFuture, Option<Box<Repetition>>),
 }
 
 /// What has become of a command.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Progress {
+enum CommandProgress {
     /// It has to be tried again.
     Postponed,
     /// Its reply waits for something, or it has none.
@@ -61,12 +64,12 @@ enum Progress {
 
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct ConnectionState<'n> {
-    node: &'n Arc<Node>,
-    client: Client,
-    remote: Option<Box<Remote>>,
+    node: &'n Arc<ServerNode>,
+    client: ClientContext,
+    remote: Option<Box<RemoteClient>>,
     pub(super) input: Input<'n>,
-    pub(super) output: Output<'n>,
-    blocked: Option<Blocked>,
+    pub(super) output: ReplyQueue<'n>,
+    blocked: Option<BlockingCommand>,
     /// The memory of the words of the blocked command, if there is one.
     blocked_words: usize,
     forwarding: Forwarding,
@@ -86,23 +89,25 @@ pub(super) struct ConnectionState<'n> {
     pub(super) is_closing: bool,
     pub(super) disconnect: Disconnect,
     /// The last field, so that the memory is free before the budget has it back.
-    account: Account,
+    account: MemoryAccount,
 }
 
 impl<'n> ConnectionState<'n> {
-    pub(super) fn new(node: &'n Arc<Node>, origin: Origin) -> Self {
+    pub(super) fn new(node: &'n Arc<ServerNode>, origin: ClientOrigin) -> Self {
         let remote = match &origin {
-            Origin::Peer { receipts, .. } => Some(Box::new(Remote::new((**receipts).clone()))),
-            Origin::Client { .. } => None,
+            ClientOrigin::Peer { receipts, .. } => {
+                Some(Box::new(RemoteClient::new((**receipts).clone())))
+            }
+            ClientOrigin::Client { .. } => None,
         };
         let is_peer = remote.is_some();
         let id = node.stats.connections.add(1) + 1;
-        let inbox = Inbox::new(Arc::clone(&node.budget));
+        let inbox = ClientInbox::new(Arc::clone(&node.budget));
         let profile = Arc::new(Profile::new(id, origin, inbox));
-        let account = Account::new(
+        let account = MemoryAccount::new(
             Arc::clone(&node.budget),
             id,
-            Arc::<Inbox>::clone(&profile.inbox),
+            Arc::<ClientInbox>::clone(&profile.inbox),
         );
         if !is_peer {
             node.clients.add(&profile);
@@ -112,14 +117,14 @@ impl<'n> ConnectionState<'n> {
                 profile.inbox.request_disconnect();
             }
         }
-        let mut client = Client::new(profile, node);
+        let mut client = ClientContext::new(profile, node);
         client.authenticated |= is_peer;
         Self {
             node,
             client,
             remote,
             input: Input::new(node),
-            output: Output::new(node),
+            output: ReplyQueue::new(node),
             blocked: None,
             blocked_words: 0,
             forwarding: Forwarding::default(),
@@ -182,8 +187,8 @@ impl<'n> ConnectionState<'n> {
     pub(super) fn charge(&mut self) {
         let blocked = match &self.blocked {
             None => 0,
-            Some(Blocked::Wait(waiting, _)) => self.blocked_words + waiting.memory,
-            Some(Blocked::Task(..)) => self.blocked_words,
+            Some(BlockingCommand::Wait(waiting, _)) => self.blocked_words + waiting.memory,
+            Some(BlockingCommand::Task(..)) => self.blocked_words,
         };
         let mut unfinished = self.client.memory() + blocked;
         let mut flowing = self.output.memory()
@@ -219,7 +224,7 @@ impl<'n> ConnectionState<'n> {
     /// Whether the budget has dropped the client.
     pub(super) fn is_dropped(&self) -> bool {
         let refusal = self.client.profile.inbox.refusal.get();
-        matches!(refusal, Some((Limit::ClientMemory, _)))
+        matches!(refusal, Some((RefusingLimit::ClientMemory, _)))
     }
 
     /// Writes an error for a dropped client. False if it would be taken for the reply to a command
@@ -248,7 +253,7 @@ impl<'n> ConnectionState<'n> {
     }
 
     fn is_waiting(&self) -> bool {
-        matches!(self.blocked, Some(Blocked::Wait(..))) || self.forwarding.may_wait()
+        matches!(self.blocked, Some(BlockingCommand::Wait(..))) || self.forwarding.may_wait()
     }
 
     /// Whether the connection reads more input. During a wait it has to, or the client's disconnect
@@ -268,13 +273,13 @@ impl<'n> ConnectionState<'n> {
             }
         } else if self.is_waiting() && self.input.is_overflowing() {
             let why = "closed a connection that has sent too much while it waited: wait on a connection of its own";
-            self.report(Limit::Request, why);
+            self.report(RefusingLimit::Request, why);
             self.close();
         }
     }
 
     /// Counts and logs a refusal, with the client's address.
-    pub(super) fn report(&self, limit: Limit, why: impl Display) {
+    pub(super) fn report(&self, limit: RefusingLimit, why: impl Display) {
         let from = self.client.profile.addresses()[0];
         self.node
             .stats
@@ -283,7 +288,7 @@ impl<'n> ConnectionState<'n> {
     }
 
     /// Ends the connection with an error, since the start of its next command is unknown.
-    fn reject(&mut self, limit: Option<Limit>, error: &str) {
+    fn reject(&mut self, limit: Option<RefusingLimit>, error: &str) {
         if let Some(limit) = limit {
             self.report(limit, error);
         }
@@ -291,11 +296,15 @@ impl<'n> ConnectionState<'n> {
         self.is_closing = true;
     }
 
-    fn reject_malformed(&mut self, malformed: Malformed) {
+    fn reject_malformed(&mut self, malformed: ProtocolError) {
         let (limit, advice) = match malformed {
-            Malformed::Argument { .. } => (Limit::Argument, "shorten it, or raise max-argument"),
-            Malformed::Command { .. } => (Limit::Request, "split it"),
-            Malformed::Line => return self.reject(Some(Limit::Request), &malformed.to_string()),
+            ProtocolError::Argument { .. } => {
+                (RefusingLimit::Argument, "shorten it, or raise max-argument")
+            }
+            ProtocolError::Command { .. } => (RefusingLimit::Request, "split it"),
+            ProtocolError::Line => {
+                return self.reject(Some(RefusingLimit::Request), &malformed.to_string());
+            }
             _ => return self.reject(None, &malformed.to_string()),
         };
         let advice = if self.client.authenticated {
@@ -308,7 +317,7 @@ impl<'n> ConnectionState<'n> {
 
     /// Gives up the commands that have no reply yet.
     fn close(&mut self) {
-        if let Some(Blocked::Wait(mut waiting, _)) = self.blocked.take() {
+        if let Some(BlockingCommand::Wait(mut waiting, _)) = self.blocked.take() {
             self.end_wait(&mut waiting);
         }
         self.client.share.leave();
@@ -320,7 +329,7 @@ impl<'n> ConnectionState<'n> {
     pub(super) fn advance(&mut self, context: &mut Context<'_>, is_reading: bool) {
         if self.client.profile.inbox.is_closed() {
             if !self.is_dropped() {
-                self.proceed(Next::Abort, None);
+                self.proceed(AfterCommand::Abort, None);
             }
             return;
         }
@@ -339,8 +348,8 @@ impl<'n> ConnectionState<'n> {
                 .poll_commits(context, is_reading && self.can_forward())
             {
                 Ok(()) => {}
-                Err(Loss::Commands(commands)) => self.forwarding.repeat(commands),
-                Err(Loss::Replies) => self.close(),
+                Err(ReplyLoss::Commands(commands)) => self.forwarding.repeat(commands),
+                Err(ReplyLoss::Replies) => self.close(),
             }
             self.pause
                 .take_if(|pause| pause.as_mut().poll(context).is_ready());
@@ -370,7 +379,7 @@ impl<'n> ConnectionState<'n> {
         }
     }
 
-    fn write_message(&mut self, delivery: Delivery) {
+    fn write_message(&mut self, delivery: ChannelDelivery) {
         let at = self.output.end();
         self.client
             .subscriptions
@@ -424,8 +433,8 @@ impl<'n> ConnectionState<'n> {
                     let words: SmallVec<&[u8], 8> =
                         ranges.map(|range| &command[range.clone()]).collect();
                     let progress = self.run(&words, since);
-                    unheld += u64::from(progress == Progress::Answered);
-                    if progress != Progress::Postponed {
+                    unheld += u64::from(progress == CommandProgress::Answered);
+                    if progress != CommandProgress::Postponed {
                         self.disconnect.pipelined += 1;
                         done += length;
                         parser.reset();
@@ -447,13 +456,13 @@ impl<'n> ConnectionState<'n> {
         done > 0 || self.pause.is_some() || self.client.share.is_queued()
     }
 
-    fn run(&mut self, words: &[&[u8]], since: Instant) -> Progress {
+    fn run(&mut self, words: &[&[u8]], since: Instant) -> CommandProgress {
         if self
             .remote
             .as_mut()
             .is_some_and(|remote| remote.take_line(words, &mut self.client))
         {
-            return Progress::Taken;
+            return CommandProgress::Taken;
         }
         self.client.is_forwarding = !self.forwarding.is_empty();
         let access = self.node.shards.access();
@@ -463,9 +472,9 @@ impl<'n> ConnectionState<'n> {
             .is_some_and(|remote| !remote.begin(&access))
         {
             self.refuse_remote();
-            return Progress::Taken;
+            return CommandProgress::Taken;
         } else if !self.may_run_in(&access) {
-            return Progress::Postponed;
+            return CommandProgress::Postponed;
         }
         let is_resp3 = self.output.replies.is_resp3;
         let mut repetition = self
@@ -490,11 +499,13 @@ impl<'n> ConnectionState<'n> {
         self.charge_growth();
         let (tickets, is_congested) = access.finish();
         let progress = match next {
-            Next::Retry | Next::Pause | Next::Queue => Progress::Postponed,
-            _ if has_reply && !self.output.hold(at, tickets, since, repetition.take()) => {
-                Progress::Answered
+            AfterCommand::Retry | AfterCommand::Pause | AfterCommand::Queue => {
+                CommandProgress::Postponed
             }
-            _ => Progress::Taken,
+            _ if has_reply && !self.output.hold(at, tickets, since, repetition.take()) => {
+                CommandProgress::Answered
+            }
+            _ => CommandProgress::Taken,
         };
         self.awaits_commit = is_congested || self.output.keeps_much();
         self.proceed(next, repetition);
@@ -514,7 +525,7 @@ impl<'n> ConnectionState<'n> {
     }
 
     /// Checks what may have changed while the connection waited for the mutex of the shards.
-    fn may_run_in(&mut self, access: &Access<'_>) -> bool {
+    fn may_run_in(&mut self, access: &KeyspaceAccess<'_>) -> bool {
         if self.can_forward() {
             let writer = access.inspect().next().map(|keyspace| keyspace.writer);
             if writer != self.writer && self.output.is_held() {
@@ -527,19 +538,19 @@ impl<'n> ConnectionState<'n> {
         !self.must_yield
     }
 
-    fn proceed(&mut self, next: Next, repetition: Option<Repetition>) {
-        self.awaits_scheduler = matches!(next, Next::Queue);
+    fn proceed(&mut self, next: AfterCommand, repetition: Option<Repetition>) {
+        self.awaits_scheduler = matches!(next, AfterCommand::Queue);
         if !self.awaits_scheduler {
             self.client.share.leave();
         }
         match next {
-            Next::Continue | Next::Queue => {}
-            Next::Close => self.is_closing = true,
-            Next::Abort => {
-                self.output = Output::new(self.node);
+            AfterCommand::Continue | AfterCommand::Queue => {}
+            AfterCommand::Close => self.is_closing = true,
+            AfterCommand::Abort => {
+                self.output = ReplyQueue::new(self.node);
                 self.close();
             }
-            Next::Wait(waiting) => {
+            AfterCommand::Wait(waiting) => {
                 self.node.stats.waiting.add(1);
                 let waited = self
                     .remote
@@ -548,14 +559,14 @@ impl<'n> ConnectionState<'n> {
                 let timer = waiting
                     .timeout
                     .map(|timeout| Box::pin(sleep(timeout.saturating_sub(waited))));
-                self.blocked = Some(Blocked::Wait(waiting, timer));
+                self.blocked = Some(BlockingCommand::Wait(waiting, timer));
             }
-            Next::Await(task) | Next::Publish(task, _) => {
-                self.blocked = Some(Blocked::Task(task, repetition.map(Box::new)));
+            AfterCommand::Await(task) | AfterCommand::Publish(task, _) => {
+                self.blocked = Some(BlockingCommand::Task(task, repetition.map(Box::new)));
             }
-            Next::Forward(forward) => self.forward(*forward),
-            Next::Retry => self.awaits_answers = true,
-            Next::Pause => self.pause = Some(Box::pin(sleep(RETRY_INTERVAL))),
+            AfterCommand::Forward(forward) => self.forward(*forward),
+            AfterCommand::Retry => self.awaits_answers = true,
+            AfterCommand::Pause => self.pause = Some(Box::pin(sleep(RETRY_INTERVAL))),
         }
     }
 
@@ -602,7 +613,7 @@ impl<'n> ConnectionState<'n> {
             if u32::try_from(replies.bytes.len() - at).is_err() {
                 replies.bytes.truncate(at + FRAME_HEAD);
                 let error = "OOM the reply is too large to forward: ask the leader";
-                self.node.stats.refusals.add(Limit::Reply, error);
+                self.node.stats.refusals.add(RefusingLimit::Reply, error);
                 replies.error(error);
             }
             write_frame_head(&mut replies.bytes[at..], self.client.db, replies.is_resp3);
@@ -644,14 +655,14 @@ impl<'n> ConnectionState<'n> {
                     .record(command.since.elapsed(), 1);
             }
             match answer {
-                Answer::Reply(frame) => {
+                ForwardOutcome::Reply(frame) => {
                     if command.sequel.is_none() {
                         self.client.db = frame.db;
                         self.output.replies.is_resp3 = frame.is_resp3;
                     }
                     self.output.replies.append(frame.reply);
                 }
-                Answer::Refusal(error) => {
+                ForwardOutcome::Refusal(error) => {
                     let group = self.node.router.group();
                     if group.is_some_and(|group| {
                         self.disconnect.refuses_by_close(
@@ -680,7 +691,7 @@ impl<'n> ConnectionState<'n> {
             None => return false,
             // Earlier commands are being retried.
             Some(_) if !self.forwarding.is_empty() => return false,
-            Some(Blocked::Task(task, repetition)) => {
+            Some(BlockingCommand::Task(task, repetition)) => {
                 let Poll::Ready((reply, tickets)) = task.as_mut().poll(context) else {
                     return false;
                 };
@@ -689,7 +700,7 @@ impl<'n> ConnectionState<'n> {
                 self.reply(tickets, repetition, |replies| replies.append(reply.bytes));
                 return true;
             }
-            Some(Blocked::Wait(waiting, timer)) => {
+            Some(BlockingCommand::Wait(waiting, timer)) => {
                 match Pin::new(&mut waiting.wait.served).poll(context) {
                     Poll::Ready(served) => Some(served.ok()),
                     Poll::Pending
@@ -703,7 +714,7 @@ impl<'n> ConnectionState<'n> {
                 }
             }
         };
-        let Some(Blocked::Wait(mut waiting, _)) = self.blocked.take() else {
+        let Some(BlockingCommand::Wait(mut waiting, _)) = self.blocked.take() else {
             return false;
         };
         match served {
@@ -724,7 +735,7 @@ impl<'n> ConnectionState<'n> {
 
     /// Leaves the queue. Returns the outcome, which may be a grant that has just come, or `None` if
     /// the keyspace has closed.
-    fn end_wait(&self, waiting: &mut Waiting) -> Option<Served> {
+    fn end_wait(&self, waiting: &mut WaitingClient) -> Option<ServedWait> {
         self.node.stats.waiting.subtract(1);
         // Grants are made under this mutex, so none comes after the channel is closed.
         let access = self.node.shards.access();
@@ -735,13 +746,13 @@ impl<'n> ConnectionState<'n> {
             .and_then(|mut keyspace| keyspace.cancel(&mut waiting.wait));
         let ticket = access.finish().0.pop();
         let served = waiting.wait.served.try_recv().ok();
-        served.or(refusal.map(|refusal| Served {
+        served.or(refusal.map(|refusal| ServedWait {
             outcome: Err(refusal),
             ticket,
         }))
     }
 
-    fn answer_wait(&mut self, waiting: &Waiting, served: Served) {
+    fn answer_wait(&mut self, waiting: &WaitingClient, served: ServedWait) {
         let is_resp3 = self.output.replies.is_resp3;
         let rest = self
             .can_forward()
@@ -759,7 +770,7 @@ impl<'n> ConnectionState<'n> {
     }
 
     /// The keyspace has closed. In a group, the client goes on waiting at the next leader.
-    fn wait_elsewhere(&mut self, waiting: &Waiting) {
+    fn wait_elsewhere(&mut self, waiting: &WaitingClient) {
         if self.node.router.group().is_none() {
             return self.reply(Tickets::new(), None, |replies| replies.error(CLOSED));
         }

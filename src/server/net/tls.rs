@@ -12,19 +12,19 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
-use crate::secret::files::{Content, Source, Watch};
+use crate::secret::files::{SecretContent, SecretSource, SecretWatch};
 use crate::secret::pem::{self, Unusable};
 use crate::secret::tls::{WITH_OTHER_PROGRAMS, server_builder};
 use crate::secret::validity::{Concern, Validity};
 use crate::server::error::{ErrorKind, ServerError};
-use crate::server::stats::Stats;
+use crate::server::stats::ServerStats;
 
 /// Reads the certificate chain and the private key, and reloads them for as long as the acceptor
 /// exists.
 pub(super) fn acceptor(
     certificate: &Path,
     key: &Path,
-    stats: &Arc<Stats>,
+    stats: &Arc<ServerStats>,
 ) -> Result<TlsAcceptor, ServerError> {
     let mut files = Files::new(certificate, key);
     let (mut config, validity) = files.load()?;
@@ -55,9 +55,9 @@ async fn reload(
     mut files: Files,
     mut validity: Validity,
     latest: watch::Sender<Arc<dyn ResolvesServerCert>>,
-    stats: Arc<Stats>,
+    stats: Arc<ServerStats>,
 ) {
-    let mut watch = Watch::new(files.sources.clone());
+    let mut watch = SecretWatch::new(files.sources.clone());
     loop {
         let contents = tokio::select! {
             contents = watch.poll() => contents,
@@ -85,19 +85,19 @@ async fn reload(
 struct Files {
     /// As they were given.
     paths: [PathBuf; 2],
-    sources: [Source; 2],
+    sources: [SecretSource; 2],
     /// When they were last loaded or refused.
-    contents: [Content; 2],
+    contents: [SecretContent; 2],
     last_concern: Option<Concern>,
 }
 
 impl Files {
     /// Blocks.
     fn new(certificate: &Path, key: &Path) -> Self {
-        let sources = [certificate, key].map(Source::file);
+        let sources = [certificate, key].map(SecretSource::file);
         Self {
             paths: [certificate.into(), key.into()],
-            contents: sources.each_ref().map(Source::read),
+            contents: sources.each_ref().map(SecretSource::read),
             sources,
             last_concern: None,
         }
@@ -141,6 +141,9 @@ impl Files {
     }
 }
 
-fn parse<T>(content: &Content, parser: fn(&[u8]) -> Result<T, Unusable>) -> Result<T, String> {
+fn parse<T>(
+    content: &SecretContent,
+    parser: fn(&[u8]) -> Result<T, Unusable>,
+) -> Result<T, String> {
     parser(content.as_ref()?).map_err(|cause| format!("the file {cause}"))
 }

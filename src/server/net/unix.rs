@@ -16,18 +16,18 @@ use crate::server::error::{ErrorKind, ServerError};
 const BACKLOG: i32 = 4096;
 
 /// A listening socket. Its file is removed when it is dropped.
-pub(super) struct Socket {
+pub(super) struct SocketFile {
     listener: UnixListener,
     path: PathBuf,
 }
 
-impl Drop for Socket {
+impl Drop for SocketFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
     }
 }
 
-impl Socket {
+impl SocketFile {
     pub(super) fn bind(path: &Path, mode: Option<u32>) -> Result<Self, ServerError> {
         listen(path, mode).map_err(|error| {
             let cause = format!("can't listen on {}: {error}", path.display());
@@ -41,7 +41,7 @@ impl Socket {
 }
 
 /// Creates the socket, and replaces a stale one that a killed process has left.
-fn listen(path: &Path, mode: Option<u32>) -> io::Result<Socket> {
+fn listen(path: &Path, mode: Option<u32>) -> io::Result<SocketFile> {
     let is_stale = UnixStream::connect(path)
         .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
     let is_socket = || fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
@@ -56,7 +56,7 @@ fn listen(path: &Path, mode: Option<u32>) -> io::Result<Socket> {
     }
     socket.listen(BACKLOG)?;
     socket.set_nonblocking(true)?;
-    Ok(Socket {
+    Ok(SocketFile {
         listener: UnixListener::from_std(OwnedFd::from(socket).into())?,
         // The program may change its working directory before the file is removed.
         path: std::path::absolute(path)?,

@@ -1,6 +1,6 @@
 use super::*;
 
-const LIMITS: Limits = Limits {
+const LIMITS: CommandLimits = CommandLimits {
     argument: 10,
     command: 5 * ARGUMENT_OVERHEAD,
 };
@@ -8,8 +8,8 @@ const LIMITS: Limits = Limits {
 /// The words of a command, and its length.
 type Read<'i> = Option<(Vec<&'i [u8]>, usize)>;
 
-fn read(input: &[u8]) -> Result<Read<'_>, Malformed> {
-    let mut parser = Parser::default();
+fn read(input: &[u8]) -> Result<Read<'_>, ProtocolError> {
+    let mut parser = RespParser::default();
     let outcome = parser.parse(input, LIMITS)?;
     let words = || {
         parser
@@ -49,7 +49,7 @@ fn a_command_is_read_when_it_is_whole() {
 /// The bytes that have been read are overwritten, so a parser that reads them again fails.
 #[test]
 fn an_argument_is_read_once_however_the_command_is_cut() {
-    let mut parser = Parser::default();
+    let mut parser = RespParser::default();
     let first = parser.parse(b"*2\r\n$3\r\nGET\r\n$1\r", LIMITS);
     assert_eq!(first, Ok(Parsed::Incomplete(17)));
     let second = parser.parse(b"*............$1\r\na\r\n", LIMITS);
@@ -60,25 +60,28 @@ fn an_argument_is_read_once_however_the_command_is_cut() {
 #[test]
 fn malformed_input_is_refused_before_it_is_complete() {
     for (input, error) in [
-        ("*6\r\n", Malformed::Command { max: 160 }),
-        ("*9223372036854775807\r\n", Malformed::Command { max: 160 }),
-        ("*5\r\n$0\r\n", Malformed::Command { max: 160 }),
-        ("a b c d e\n", Malformed::Command { max: 160 }),
-        ("*1\r\n$11\r\n", Malformed::Argument { max: 10 }),
-        ("*1\r\n:1\r\n", Malformed::Expected { found: b':' }),
-        ("*1\r\n$-1\r\n", Malformed::Length),
-        ("*1\r\n$x\r\n", Malformed::Length),
-        ("*1\r\n$1\r\nab\r\n", Malformed::Length),
-        ("*99999999999999999999999", Malformed::Count),
-        ("*999999999999999999999\r\n", Malformed::Count),
-        ("*1\r\n$999999999999999999999\r\n", Malformed::Length),
-        ("*1\rx", Malformed::Count),
+        ("*6\r\n", ProtocolError::Command { max: 160 }),
+        (
+            "*9223372036854775807\r\n",
+            ProtocolError::Command { max: 160 },
+        ),
+        ("*5\r\n$0\r\n", ProtocolError::Command { max: 160 }),
+        ("a b c d e\n", ProtocolError::Command { max: 160 }),
+        ("*1\r\n$11\r\n", ProtocolError::Argument { max: 10 }),
+        ("*1\r\n:1\r\n", ProtocolError::Expected { found: b':' }),
+        ("*1\r\n$-1\r\n", ProtocolError::Length),
+        ("*1\r\n$x\r\n", ProtocolError::Length),
+        ("*1\r\n$1\r\nab\r\n", ProtocolError::Length),
+        ("*99999999999999999999999", ProtocolError::Count),
+        ("*999999999999999999999\r\n", ProtocolError::Count),
+        ("*1\r\n$999999999999999999999\r\n", ProtocolError::Length),
+        ("*1\rx", ProtocolError::Count),
     ] {
         assert_eq!(read(input.as_bytes()), Err(error), "{input:?}");
         assert!(error.to_string().starts_with("ERR "));
     }
     let long = vec![b'a'; MAX_LINE];
-    assert_eq!(read(&long), Err(Malformed::Line));
+    assert_eq!(read(&long), Err(ProtocolError::Line));
 }
 
 #[test]

@@ -23,7 +23,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use super::record::Record;
+use super::record::NameRecord;
 
 const FORMAT: u8 = 1;
 const HEADER: usize = 34;
@@ -38,7 +38,7 @@ const RECEIPT: (u64, [u8; 4]) = (2, [u8::MAX; 4]);
 const OF_SCRIPT: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Header {
+pub(crate) struct BatchHeader {
     /// The random ID of the keyspace that has made the batch.
     pub(crate) writer: u64,
     /// The table's time when the batch was closed, rounded down.
@@ -52,7 +52,7 @@ pub(crate) struct Header {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Effect<'b> {
-    Put(Record),
+    Put(NameRecord),
     Remove {
         name: &'b [u8],
         token: u64,
@@ -65,14 +65,14 @@ pub(crate) enum Effect<'b> {
 
 /// A message for the subscribers of a channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Message {
+pub(crate) struct ChannelMessage {
     pub(crate) is_sharded: bool,
     pub(crate) channel: Vec<u8>,
     pub(crate) text: Vec<u8>,
     pub(crate) is_of_script: bool,
 }
 
-impl Message {
+impl ChannelMessage {
     /// The messages of a batch, as far as it can be read.
     pub(crate) fn all_of(batch: &[u8]) -> impl Iterator<Item = Self> {
         let mut last_db = 0;
@@ -96,14 +96,14 @@ impl Message {
 
 /// Replies to a client of another node of a group. They commit with the effects of their commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Receipt<'b> {
+pub(crate) struct ReplyReceipt<'b> {
     pub(crate) tunnel: u64,
     /// The numbers of its frames, among all frames of the tunnel.
     pub(crate) numbers: Range<u64>,
     pub(crate) frames: &'b [u8],
 }
 
-impl<'b> Receipt<'b> {
+impl<'b> ReplyReceipt<'b> {
     /// The receipt which says that no command of the tunnel runs any more.
     pub(crate) fn last(tunnel: u64) -> Self {
         Self {
@@ -170,7 +170,7 @@ fn frame<'b>(bytes: &mut &'b [u8]) -> Result<(u8, u64, &'b [u8]), Damaged> {
     Ok((tag, db, bytes.split_off(..length).ok_or(Damaged)?))
 }
 
-impl Header {
+impl BatchHeader {
     /// Also returns the bytes of the effects.
     pub(crate) fn read(mut bytes: &[u8]) -> Result<(Self, &[u8]), Damaged> {
         let [FORMAT, flags] = take(&mut bytes)? else {
@@ -194,7 +194,7 @@ impl<'b> Effect<'b> {
     pub(crate) fn read(bytes: &mut &'b [u8]) -> Result<(u64, Self), Damaged> {
         let (tag, db, mut body) = frame(bytes)?;
         let effect = match tag {
-            PUT => Self::Put(Record::read(body).ok_or(Damaged)?),
+            PUT => Self::Put(NameRecord::read(body).ok_or(Damaged)?),
             REMOVE => Self::Remove {
                 token: u64::from_le_bytes(take(&mut body)?),
                 name: body,
@@ -229,12 +229,12 @@ impl BatchWriter {
         self.0.len() - HEADER
     }
 
-    pub(crate) fn put(&mut self, db: u64, record: &Record) {
+    pub(crate) fn put(&mut self, db: u64, record: &NameRecord) {
         debug_assert!(record.is_logged());
         self.effect(PUT, db, &[record.bytes()]);
     }
 
-    pub(crate) fn remove(&mut self, db: u64, record: &Record) {
+    pub(crate) fn remove(&mut self, db: u64, record: &NameRecord) {
         self.effect(REMOVE, db, &[&record.token().to_le_bytes(), record.name()]);
     }
 
@@ -246,7 +246,7 @@ impl BatchWriter {
         self.effect(DELETE, db, &[name]);
     }
 
-    pub(crate) fn publish(&mut self, message: &Message) {
+    pub(crate) fn publish(&mut self, message: &ChannelMessage) {
         if message.is_of_script {
             self.effect(PUBLISH, OF_SCRIPT, &[]);
         }
@@ -258,7 +258,7 @@ impl BatchWriter {
         );
     }
 
-    pub(crate) fn receipt(&mut self, receipt: &Receipt<'_>) {
+    pub(crate) fn receipt(&mut self, receipt: &ReplyReceipt<'_>) {
         let numbers = [receipt.tunnel, receipt.numbers.start, receipt.numbers.end];
         let numbers = numbers.map(u64::to_le_bytes);
         let parts = [&RECEIPT.1, numbers.as_flattened(), receipt.frames];
@@ -280,7 +280,7 @@ impl BatchWriter {
         }
     }
 
-    pub(crate) fn finish(mut self, header: Header) -> Vec<u8> {
+    pub(crate) fn finish(mut self, header: BatchHeader) -> Vec<u8> {
         self.0[0] = FORMAT;
         self.0[1] = u8::from(header.begins_rewrite) * BEGINS_REWRITE
             + u8::from(header.ends_rewrite) * ENDS_REWRITE;

@@ -8,7 +8,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 
-use super::record::Record;
+use super::record::NameRecord;
 
 /// A record is known by 128 bits of a keyed hash: a collision would leave it out of the log.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl Copied {
         }
     }
 
-    fn identity(&self, db: u64, record: &Record) -> u128 {
+    fn identity(&self, db: u64, record: &NameRecord) -> u128 {
         let mut hasher = self.hasher;
         hasher.write_u64(db);
         hasher.write_u64(record.token());
@@ -34,12 +34,12 @@ impl Copied {
         hasher.finish128().as_u128()
     }
 
-    pub(super) fn insert(&mut self, db: u64, record: &Record) {
+    pub(super) fn insert(&mut self, db: u64, record: &NameRecord) {
         self.records.insert(self.identity(db, record));
     }
 
     /// If so, the log also has every later change of the record.
-    pub(super) fn contains(&self, db: u64, record: &Record) -> bool {
+    pub(super) fn contains(&self, db: u64, record: &NameRecord) -> bool {
         self.records.contains(&self.identity(db, record))
     }
 }

@@ -5,38 +5,38 @@ use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
 
-use super::record::{EXPIRY_TOKEN, Kind, NEVER, Record};
+use super::record::{EXPIRY_TOKEN, NEVER, NameRecord, RecordKind};
 
 /// Up to this many records are searched one by one. Most collections of lock libraries have one
 /// element.
 const FEW: usize = 8;
 
-/// The memory of the first node of [`Many::by_token`].
+/// The memory of the first node of [`ManyRecords::by_token`].
 const NODE_MEMORY: usize = 320;
-/// The memory of an empty [`Index`], and of a record in it beside the copies of its member.
+/// The memory of an empty [`RecordIndex`], and of a record in it beside the copies of its member.
 const INDEX_MEMORY: (usize, usize) = (1024, 128);
 
 /// Has at least one record.
 #[derive(Debug)]
-pub(crate) enum Entry {
-    One(Record),
-    Many(Box<Many>),
+pub(crate) enum NameEntry {
+    One(NameRecord),
+    Many(Box<ManyRecords>),
 }
 
-// `Many` does not make an entry larger than a record.
-const _: () = assert!(size_of::<Entry>() == size_of::<Record>());
+// `ManyRecords` does not make an entry larger than a record.
+const _: () = assert!(size_of::<NameEntry>() == size_of::<NameRecord>());
 
 /// Each operation takes logarithmic time: thousands of readers may share a name.
 #[derive(Debug, Default)]
-pub(crate) struct Many {
-    by_token: BTreeMap<u64, Record>,
-    index: Option<Box<Index>>,
+pub(crate) struct ManyRecords {
+    by_token: BTreeMap<u64, NameRecord>,
+    index: Option<Box<RecordIndex>>,
     size: usize,
 }
 
 /// Each field maps to the tokens of records.
 #[derive(Debug, Default)]
-struct Index {
+struct RecordIndex {
     /// Without the items of a list, which may repeat.
     members: HashMap<Box<[u8]>, u64>,
     /// Only the records that have a deadline.
@@ -45,21 +45,21 @@ struct Index {
 }
 
 /// Equal scores are ordered by their members. The ranks of a list differ.
-fn rank_key(record: &Record) -> Option<(u64, Box<[u8]>, u64)> {
+fn rank_key(record: &NameRecord) -> Option<(u64, Box<[u8]>, u64)> {
     let member = match record.kind() {
-        Kind::Scored => record.member(),
-        Kind::Item => &[],
+        RecordKind::Scored => record.member(),
+        RecordKind::Item => &[],
         _ => return None,
     };
     Some((record.rank(), member.into(), record.token()))
 }
 
-fn has_member(record: &Record) -> bool {
-    !matches!(record.kind(), Kind::Item | Kind::Expiry)
+fn has_member(record: &NameRecord) -> bool {
+    !matches!(record.kind(), RecordKind::Item | RecordKind::Expiry)
 }
 
-impl Index {
-    fn add(&mut self, record: &Record) {
+impl RecordIndex {
+    fn add(&mut self, record: &NameRecord) {
         if has_member(record) {
             self.members.insert(record.member().into(), record.token());
         }
@@ -69,7 +69,7 @@ impl Index {
         self.ranks.extend(rank_key(record));
     }
 
-    fn remove(&mut self, record: &Record) {
+    fn remove(&mut self, record: &NameRecord) {
         if self.members.get(record.member()) == Some(&record.token()) {
             self.members.remove(record.member());
             if self.members.capacity() > 4 * self.members.len() + 32 {
@@ -83,8 +83,8 @@ impl Index {
     }
 }
 
-impl Many {
-    fn put(&mut self, record: Record) -> Option<Record> {
+impl ManyRecords {
+    fn put(&mut self, record: NameRecord) -> Option<NameRecord> {
         let old = self.remove(record.token());
         if self.index.is_none() && self.by_token.len() >= FEW {
             let index = self.index.insert(Box::default());
@@ -98,7 +98,7 @@ impl Many {
         old
     }
 
-    pub(super) fn remove(&mut self, token: u64) -> Option<Record> {
+    pub(super) fn remove(&mut self, token: u64) -> Option<NameRecord> {
         let old = self.by_token.remove(&token)?;
         if let Some(index) = &mut self.index {
             index.remove(&old);
@@ -108,9 +108,9 @@ impl Many {
     }
 }
 
-impl Entry {
+impl NameEntry {
     /// Any record. All have the name.
-    pub(super) fn any(&self) -> &Record {
+    pub(super) fn any(&self) -> &NameRecord {
         match self {
             Self::One(record) => record,
             Self::Many(many) => many.by_token.last_key_value().expect("it has a record").1,
@@ -121,17 +121,17 @@ impl Entry {
         self.any().name()
     }
 
-    pub(crate) fn kind(&self) -> Kind {
+    pub(crate) fn kind(&self) -> RecordKind {
         self.any().kind()
     }
 
     /// The holder that has had the name longest.
-    pub(crate) fn first(&self) -> &Record {
+    pub(crate) fn first(&self) -> &NameRecord {
         self.holders().next().unwrap_or_else(|| self.any())
     }
 
     /// All records, in the order of their tokens.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &NameRecord> {
         let (one, many) = match self {
             Self::One(record) => (Some(record), None),
             Self::Many(many) => (None, Some(many.by_token.values())),
@@ -140,8 +140,9 @@ impl Entry {
     }
 
     /// All records but that of a collection's TTL.
-    pub(crate) fn holders(&self) -> impl Iterator<Item = &Record> {
-        self.iter().filter(|record| record.kind() != Kind::Expiry)
+    pub(crate) fn holders(&self) -> impl Iterator<Item = &NameRecord> {
+        self.iter()
+            .filter(|record| record.kind() != RecordKind::Expiry)
     }
 
     pub(super) fn records(&self) -> usize {
@@ -167,28 +168,28 @@ impl Entry {
     /// An estimate of the memory that it takes beside its records.
     pub(super) fn overhead(&self) -> usize {
         let Self::Many(many) = self else { return 0 };
-        let copies = 1 + usize::from(self.kind() == Kind::Scored);
+        let copies = 1 + usize::from(self.kind() == RecordKind::Scored);
         let index = INDEX_MEMORY.0 + copies * (self.records() * INDEX_MEMORY.1 + many.size);
         NODE_MEMORY + many.index.as_ref().map_or(0, |_| index)
     }
 
-    fn indexed(&self) -> Option<(&Index, &BTreeMap<u64, Record>)> {
+    fn indexed(&self) -> Option<(&RecordIndex, &BTreeMap<u64, NameRecord>)> {
         match self {
             Self::One(_) => None,
             Self::Many(many) => Some((many.index.as_ref()?, &many.by_token)),
         }
     }
 
-    fn expiry(&self) -> Option<&Record> {
+    fn expiry(&self) -> Option<&NameRecord> {
         let record = match self {
             Self::One(record) => record,
             Self::Many(many) => many.by_token.get(&EXPIRY_TOKEN)?,
         };
-        (record.kind() == Kind::Expiry).then_some(record)
+        (record.kind() == RecordKind::Expiry).then_some(record)
     }
 
     /// The holder with that value, or the element with that field or member.
-    pub(crate) fn with_member(&self, member: &[u8]) -> Option<&Record> {
+    pub(crate) fn with_member(&self, member: &[u8]) -> Option<&NameRecord> {
         match self.indexed() {
             Some((index, records)) => records.get(index.members.get(member)?),
             None => self
@@ -198,7 +199,7 @@ impl Entry {
     }
 
     /// The record whose deadline comes first.
-    pub(crate) fn earliest(&self) -> &Record {
+    pub(crate) fn earliest(&self) -> &NameRecord {
         let found = match (self, self.indexed()) {
             (Self::One(record), _) => return record,
             (_, Some((index, records))) => {
@@ -215,7 +216,7 @@ impl Entry {
             (Some(expiry), _) => Some(expiry.deadline()),
             (None, Some((index, records))) if index.deadlines.len() < records.len() => None,
             (None, Some((index, _))) => index.deadlines.last().map(|&(deadline, _)| deadline),
-            (None, None) => self.iter().map(Record::deadline).max(),
+            (None, None) => self.iter().map(NameRecord::deadline).max(),
         };
         last.unwrap_or(NEVER)
     }
@@ -224,7 +225,7 @@ impl Entry {
     pub(crate) fn ranked(
         &self,
         ranks: RangeInclusive<u64>,
-    ) -> Box<dyn DoubleEndedIterator<Item = &Record> + '_> {
+    ) -> Box<dyn DoubleEndedIterator<Item = &NameRecord> + '_> {
         if let Some((index, records)) = self.indexed().filter(|_| !ranks.is_empty()) {
             let (first, last) = ranks.into_inner();
             // No element has the highest rank: it is not a number.
@@ -240,12 +241,12 @@ impl Entry {
     }
 
     /// All elements of a list or a sorted set, in order.
-    pub(crate) fn ordered(&self) -> Box<dyn DoubleEndedIterator<Item = &Record> + '_> {
+    pub(crate) fn ordered(&self) -> Box<dyn DoubleEndedIterator<Item = &NameRecord> + '_> {
         self.ranked(0..=u64::MAX)
     }
 
     /// Adds a record, or replaces the one with the same token and returns that.
-    pub(super) fn put(&mut self, record: Record) -> Option<Record> {
+    pub(super) fn put(&mut self, record: NameRecord) -> Option<NameRecord> {
         match self {
             Self::One(old) if old.token() == record.token() => Some(std::mem::replace(old, record)),
             Self::One(_) => {

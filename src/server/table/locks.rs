@@ -7,10 +7,10 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as Slot;
 
-use super::batch::{BatchWriter, Damaged, Effect, Header};
+use super::batch::{BatchHeader, BatchWriter, Damaged, Effect};
 use super::copied::Copied;
-use super::entry::Entry;
-use super::record::{NEVER, Record};
+use super::entry::NameEntry;
+use super::record::{NEVER, NameRecord};
 use super::remains::Remains;
 
 /// The number of a database. Clients select those below [`BLOCKED`].
@@ -34,13 +34,13 @@ const RECORD_MEMORY: usize = 80;
 const BATCH_COST: usize = 64;
 
 #[derive(Debug)]
-pub(crate) struct Table {
-    databases: BTreeMap<Db, Database>,
+pub(crate) struct ServerTable {
+    databases: BTreeMap<Db, DbTable>,
     /// Clients choose the names, so they must not be able to predict collisions.
     hasher: RandomState,
     stripes: usize,
     /// The header of the last batch.
-    pub(crate) header: Header,
+    pub(crate) header: BatchHeader,
     /// The size of the log that recovery needs, and of the part of it since the last rewrite began.
     logged: usize,
     rewritten: usize,
@@ -50,16 +50,16 @@ pub(crate) struct Table {
 }
 
 #[derive(Debug)]
-pub(crate) struct Database {
-    stripes: Box<[HashTable<Entry>]>,
+pub(crate) struct DbTable {
+    stripes: Box<[HashTable<NameEntry>]>,
     /// For each name with a TTL, its earliest deadline and its hash.
     deadlines: BTreeSet<(u64, u64)>,
-    totals: Totals,
+    totals: EntryTotals,
 }
 
 /// Sums over entries.
 #[derive(Clone, Copy, Debug, Default)]
-struct Totals {
+struct EntryTotals {
     names: usize,
     holders: usize,
     records: usize,
@@ -70,21 +70,21 @@ struct Totals {
 /// An entry's share in the totals and deadlines of its database, before or after a change.
 #[derive(Clone, Copy)]
 struct Footprint {
-    totals: Totals,
+    totals: EntryTotals,
     deadline: u64,
 }
 
 impl Footprint {
     fn none() -> Self {
         Self {
-            totals: Totals::default(),
+            totals: EntryTotals::default(),
             deadline: NEVER,
         }
     }
 
-    fn of(entry: &Entry) -> Self {
+    fn of(entry: &NameEntry) -> Self {
         Self {
-            totals: Totals {
+            totals: EntryTotals {
                 names: 1,
                 holders: entry.count(),
                 records: entry.records(),
@@ -98,7 +98,7 @@ impl Footprint {
 
 /// The names of a database, and how many of them have a TTL.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Usage {
+pub(crate) struct DbUsage {
     pub(crate) db: Db,
     pub(crate) names: usize,
     pub(crate) expiring: usize,
@@ -106,23 +106,23 @@ pub(crate) struct Usage {
 
 /// A position in a scan of the table. The table may change between two steps.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Cursor {
+pub(crate) struct ScanCursor {
     pub(crate) db: Db,
     pub(crate) stripe: usize,
 }
 
-impl Cursor {
+impl ScanCursor {
     pub(crate) fn at(db: Db) -> Self {
         Self { db, stripe: 0 }
     }
 }
 
-impl Database {
+impl DbTable {
     fn new(stripes: usize) -> Self {
         Self {
             stripes: (0..stripes).map(|_| HashTable::new()).collect(),
             deadlines: BTreeSet::new(),
-            totals: Totals::default(),
+            totals: EntryTotals::default(),
         }
     }
 
@@ -165,7 +165,7 @@ impl Database {
         }
     }
 
-    fn due(&self, hasher: &RandomState, (deadline, hash): (u64, u64)) -> Option<&Entry> {
+    fn due(&self, hasher: &RandomState, (deadline, hash): (u64, u64)) -> Option<&NameEntry> {
         self.stripes[self.stripe_of(hash)].find(hash, |entry| {
             let record = entry.earliest();
             record.deadline() == deadline && hasher.hash_one(record.name()) == hash
@@ -173,14 +173,14 @@ impl Database {
     }
 }
 
-impl Table {
+impl ServerTable {
     /// `stripes` is rounded up to a power of two.
     pub(crate) fn new(stripes: usize) -> Self {
         Self {
             databases: BTreeMap::new(),
             hasher: RandomState::default(),
             stripes: stripes.next_power_of_two(),
-            header: Header::default(),
+            header: BatchHeader::default(),
             logged: 0,
             rewritten: 0,
             copied: None,
@@ -218,20 +218,20 @@ impl Table {
     }
 
     /// The holders of a name, expired ones included.
-    pub(crate) fn get(&self, db: Db, name: &[u8]) -> Option<&Entry> {
+    pub(crate) fn get(&self, db: Db, name: &[u8]) -> Option<&NameEntry> {
         let database = self.databases.get(&db)?;
         let hash = self.hasher.hash_one(name);
         database.stripes[database.stripe_of(hash)].find(hash, |entry| entry.name() == name)
     }
 
     /// Adds a holder, or replaces the one with the same name and token and returns that.
-    pub(crate) fn put(&mut self, db: Db, record: Record) -> Option<Record> {
+    pub(crate) fn put(&mut self, db: Db, record: NameRecord) -> Option<NameRecord> {
         let hasher = &self.hasher;
         let stripes = self.stripes;
         let database = self
             .databases
             .entry(db)
-            .or_insert_with(|| Database::new(stripes));
+            .or_insert_with(|| DbTable::new(stripes));
         let hash = hasher.hash_one(record.name());
         let slot = database.stripes[database.stripe_of(hash)].entry(
             hash,
@@ -242,7 +242,7 @@ impl Table {
             Slot::Vacant(slot) => (
                 Footprint::none(),
                 None,
-                slot.insert(Entry::One(record)).into_mut(),
+                slot.insert(NameEntry::One(record)).into_mut(),
             ),
             Slot::Occupied(slot) => {
                 let entry = slot.into_mut();
@@ -254,13 +254,13 @@ impl Table {
         old
     }
 
-    pub(crate) fn remove(&mut self, db: Db, name: &[u8], token: u64) -> Option<Record> {
+    pub(crate) fn remove(&mut self, db: Db, name: &[u8], token: u64) -> Option<NameRecord> {
         let database = self.databases.get_mut(&db)?;
         let hash = self.hasher.hash_one(name);
         let entry = database.stripes[database.stripe_of(hash)]
             .find_mut(hash, |entry| entry.name() == name)?;
         let before = Footprint::of(entry);
-        if let (Entry::Many(many), 2..) = (&mut *entry, before.totals.records) {
+        if let (NameEntry::Many(many), 2..) = (&mut *entry, before.totals.records) {
             let old = many.remove(token)?;
             let after = Footprint::of(entry);
             database.account(hash, before, after);
@@ -269,13 +269,13 @@ impl Table {
             return None;
         }
         Some(match self.delete(db, name)? {
-            Entry::One(record) => record,
-            many @ Entry::Many(_) => many.any().clone(),
+            NameEntry::One(record) => record,
+            many @ NameEntry::Many(_) => many.any().clone(),
         })
     }
 
     /// Removes all records of a name.
-    pub(crate) fn delete(&mut self, db: Db, name: &[u8]) -> Option<Entry> {
+    pub(crate) fn delete(&mut self, db: Db, name: &[u8]) -> Option<NameEntry> {
         let database = self.databases.get_mut(&db)?;
         let hasher = &self.hasher;
         let hash = hasher.hash_one(name);
@@ -292,13 +292,13 @@ impl Table {
     }
 
     /// Takes back a [`delete`](Self::delete). The name is free.
-    pub(crate) fn reinsert(&mut self, db: Db, entry: Entry) {
+    pub(crate) fn reinsert(&mut self, db: Db, entry: NameEntry) {
         let hasher = &self.hasher;
         let stripes = self.stripes;
         let database = self
             .databases
             .entry(db)
-            .or_insert_with(|| Database::new(stripes));
+            .or_insert_with(|| DbTable::new(stripes));
         let hash = hasher.hash_one(entry.name());
         database.account(hash, Footprint::none(), Footprint::of(&entry));
         database.stripes[database.stripe_of(hash)]
@@ -306,22 +306,22 @@ impl Table {
     }
 
     /// Empties a database.
-    pub(crate) fn clear(&mut self, db: Db) -> Option<Database> {
+    pub(crate) fn clear(&mut self, db: Db) -> Option<DbTable> {
         self.databases.remove(&db)
     }
 
     /// Takes back a [`clear`](Self::clear).
-    pub(crate) fn restore(&mut self, db: Db, database: Database) {
+    pub(crate) fn restore(&mut self, db: Db, database: DbTable) {
         self.databases.insert(db, database);
     }
 
     /// The databases that have a name, without that of the scripts.
-    pub(crate) fn databases(&self) -> impl Iterator<Item = Usage> {
+    pub(crate) fn databases(&self) -> impl Iterator<Item = DbUsage> {
         let used = self
             .databases
             .iter()
             .filter(|(db, database)| database.totals.names > 0 && **db != SCRIPTS);
-        used.map(|(&db, database)| Usage {
+        used.map(|(&db, database)| DbUsage {
             db,
             names: database.totals.names,
             expiring: database.deadlines.len(),
@@ -367,7 +367,8 @@ impl Table {
 
     /// An estimate, in bytes.
     pub(crate) fn memory(&self) -> usize {
-        let of = |totals: Totals| totals.bytes + totals.records * RECORD_MEMORY + totals.overhead;
+        let of =
+            |totals: EntryTotals| totals.bytes + totals.records * RECORD_MEMORY + totals.overhead;
         self.databases
             .values()
             .map(|database| database.empty_memory() + of(database.totals))
@@ -375,7 +376,7 @@ impl Table {
     }
 
     /// The holder whose deadline comes first, if one has a TTL.
-    pub(crate) fn earliest(&self) -> Option<(Db, &Record)> {
+    pub(crate) fn earliest(&self) -> Option<(Db, &NameRecord)> {
         let firsts = self
             .databases
             .iter()
@@ -387,12 +388,12 @@ impl Table {
     /// The first deadline after `time`. Of a name with several holders, only the earliest counts.
     pub(crate) fn deadline_after(&self, time: u64) -> Option<u64> {
         let after =
-            |database: &Database| Some(database.deadlines.range((time, u64::MAX)..).next()?.0);
+            |database: &DbTable| Some(database.deadlines.range((time, u64::MAX)..).next()?.0);
         self.databases.values().filter_map(after).min()
     }
 
     /// The names of which a holder ends by `time`.
-    pub(crate) fn ending_by(&self, time: u64) -> impl Iterator<Item = (Db, &Entry)> {
+    pub(crate) fn ending_by(&self, time: u64) -> impl Iterator<Item = (Db, &NameEntry)> {
         self.databases.iter().flat_map(move |(db, database)| {
             let keys = database.deadlines.range(..=(time, u64::MAX));
             keys.filter_map(|key| Some((*db, database.due(&self.hasher, *key)?)))
@@ -401,12 +402,12 @@ impl Table {
 
     /// The next stripe of a scan, with its database. A name that exists during the whole scan comes
     /// exactly once.
-    pub(crate) fn step(&self, cursor: &mut Cursor) -> Option<(Db, &HashTable<Entry>)> {
+    pub(crate) fn step(&self, cursor: &mut ScanCursor) -> Option<(Db, &HashTable<NameEntry>)> {
         let (&db, database) = self.databases.range(cursor.db..).next()?;
         let stripe = if db == cursor.db { cursor.stripe } else { 0 };
         *cursor = match stripe + 1 {
-            next if next < self.stripes => Cursor { db, stripe: next },
-            _ => Cursor::at(db + 1),
+            next if next < self.stripes => ScanCursor { db, stripe: next },
+            _ => ScanCursor::at(db + 1),
         };
         Some((db, database.stripes.get(stripe)?))
     }
@@ -415,7 +416,7 @@ impl Table {
     /// were the last.
     pub(crate) fn rewrite(
         &self,
-        cursor: &mut Cursor,
+        cursor: &mut ScanCursor,
         copied: Option<&Copied>,
         batch: &mut BatchWriter,
         size: usize,
@@ -426,7 +427,7 @@ impl Table {
             let Some((db, stripe)) = self.step(cursor) else {
                 return true;
             };
-            for record in stripe.iter().flat_map(Entry::iter) {
+            for record in stripe.iter().flat_map(NameEntry::iter) {
                 if copied.is_some_and(|copied| copied.contains(db, record)) {
                     skipped += record.bytes().len();
                 } else if record.is_logged() {
@@ -439,7 +440,7 @@ impl Table {
 
     /// The bytes of a rewrite, at most.
     fn rewrite_size(&self) -> usize {
-        let live = |database: &Database| {
+        let live = |database: &DbTable| {
             database.totals.bytes + database.totals.records * BatchWriter::OVERHEAD
         };
         self.databases.values().map(live).sum()
@@ -461,7 +462,7 @@ impl Table {
     }
 
     /// Records a batch of `size` bytes whose effects the table has.
-    pub(crate) fn record_batch(&mut self, header: Header, size: usize) {
+    pub(crate) fn record_batch(&mut self, header: BatchHeader, size: usize) {
         if header.begins_rewrite {
             self.rewritten = 0;
         }
@@ -476,7 +477,7 @@ impl Table {
 
     /// Applies a committed batch. After an error, the table has a part of it.
     pub(crate) fn apply(&mut self, batch: &[u8]) -> Result<(), Damaged> {
-        let (header, mut effects) = Header::read(batch)?;
+        let (header, mut effects) = BatchHeader::read(batch)?;
         if header.ends_rewrite {
             self.copied = None;
         } else if header.begins_rewrite {
@@ -493,7 +494,7 @@ impl Table {
                     self.put(db, record);
                 }
                 (db, Effect::Remove { name, token }) => drop(self.remove(db, name, token)),
-                (db, Effect::Clear) => self.clear(db).into_iter().for_each(Database::discard),
+                (db, Effect::Clear) => self.clear(db).into_iter().for_each(DbTable::discard),
                 (db, Effect::Delete(name)) => drop(self.delete(db, name)),
                 (_, Effect::Publish) => {}
             }
@@ -504,13 +505,13 @@ impl Table {
 
     /// A whole rewrite, in batches of about a megabyte: the log of a new directory.
     pub(crate) fn to_batches(&self) -> impl Iterator<Item = Vec<u8>> {
-        let mut cursor = Some(Cursor::default());
+        let mut cursor = Some(ScanCursor::default());
         let mut is_first = true;
         std::iter::from_fn(move || {
             let mut batch = BatchWriter::default();
             let is_last = self.rewrite(cursor.as_mut()?, None, &mut batch, 1 << 20);
             cursor.take_if(|_| is_last);
-            Some(batch.finish(Header {
+            Some(batch.finish(BatchHeader {
                 begins_rewrite: std::mem::take(&mut is_first),
                 ends_rewrite: is_last,
                 ..self.header

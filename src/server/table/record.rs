@@ -39,7 +39,7 @@ const PERMIT: u32 = 1 << 30;
 
 /// The mode of a lock, or the type of an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Kind {
+pub(crate) enum RecordKind {
     Exclusive,
     Shared,
     /// One of at most this many holders.
@@ -56,7 +56,7 @@ pub(crate) enum Kind {
     Expiry,
 }
 
-impl Kind {
+impl RecordKind {
     pub(crate) const MAX_PERMITS: u32 = PERMIT - 1;
 
     pub(crate) fn is_lock(self) -> bool {
@@ -125,18 +125,18 @@ impl<'e> Element<'e> {
         }
     }
 
-    pub(crate) fn record(self, name: &[u8], token: u64) -> Record {
-        let record = |kind, parts: &[&[u8]]| Record::of_parts(name, parts, kind, token, NEVER);
+    pub(crate) fn record(self, name: &[u8], token: u64) -> NameRecord {
+        let record = |kind, parts: &[&[u8]]| NameRecord::of_parts(name, parts, kind, token, NEVER);
         match self {
-            Self::Member(member) => record(Kind::Member, &[member]),
+            Self::Member(member) => record(RecordKind::Member, &[member]),
             Self::Field(field, value) => record(
-                Kind::Field,
+                RecordKind::Field,
                 &[&(field.len() as u32).to_le_bytes(), field, value],
             ),
             Self::Scored(member, score) => {
-                record(Kind::Scored, &[&rank_of(score).to_le_bytes(), member])
+                record(RecordKind::Scored, &[&rank_of(score).to_le_bytes(), member])
             }
-            Self::Item(item, rank) => record(Kind::Item, &[&rank.to_le_bytes(), item]),
+            Self::Item(item, rank) => record(RecordKind::Item, &[&rank.to_le_bytes(), item]),
         }
     }
 }
@@ -155,15 +155,21 @@ pub(crate) fn rank_of(score: f64) -> u64 {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Record(Box<[u8]>);
+pub(crate) struct NameRecord(Box<[u8]>);
 
-impl Record {
+impl NameRecord {
     /// The name has less than 4 GiB.
-    pub(crate) fn new(name: &[u8], value: &[u8], kind: Kind, token: u64, deadline: u64) -> Self {
+    pub(crate) fn new(
+        name: &[u8],
+        value: &[u8],
+        kind: RecordKind,
+        token: u64,
+        deadline: u64,
+    ) -> Self {
         Self::of_parts(name, &[value], kind, token, deadline)
     }
 
-    fn of_parts(name: &[u8], value: &[&[u8]], kind: Kind, token: u64, deadline: u64) -> Self {
+    fn of_parts(name: &[u8], value: &[&[u8]], kind: RecordKind, token: u64, deadline: u64) -> Self {
         let length: usize = value.iter().map(|part| part.len()).sum();
         let mut bytes = Vec::with_capacity(NAME + name.len() + length);
         bytes.extend_from_slice(&token.to_le_bytes());
@@ -180,7 +186,7 @@ impl Record {
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let rest = bytes.len().checked_sub(NAME)?;
         let record = Self(bytes.into());
-        Kind::of(u32::from_le_bytes(record.field(KIND)))?;
+        RecordKind::of(u32::from_le_bytes(record.field(KIND)))?;
         (record.name_length() <= rest).then_some(record)
     }
 
@@ -204,8 +210,8 @@ impl Record {
         u64::from_le_bytes(self.field(DEADLINE))
     }
 
-    pub(crate) fn kind(&self) -> Kind {
-        Kind::of(u32::from_le_bytes(self.field(KIND)) & !UNLOGGED).expect("it was checked")
+    pub(crate) fn kind(&self) -> RecordKind {
+        RecordKind::of(u32::from_le_bytes(self.field(KIND)) & !UNLOGGED).expect("it was checked")
     }
 
     pub(crate) fn name(&self) -> &[u8] {
@@ -220,8 +226,8 @@ impl Record {
     /// member. For a list, the item.
     pub(crate) fn member(&self) -> &[u8] {
         match self.kind() {
-            Kind::Field => self.field_and_value().0,
-            Kind::Scored | Kind::Item => self.value().get(8..).unwrap_or_default(),
+            RecordKind::Field => self.field_and_value().0,
+            RecordKind::Scored | RecordKind::Item => self.value().get(8..).unwrap_or_default(),
             _ => self.value(),
         }
     }
@@ -266,9 +272,9 @@ impl Record {
     }
 }
 
-impl fmt::Debug for Record {
+impl fmt::Debug for NameRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Record")
+        f.debug_struct("NameRecord")
             .field("name", &self.name().escape_ascii().to_string())
             .field("kind", &self.kind())
             .field("token", &self.token())

@@ -6,17 +6,17 @@
 
 use std::fmt;
 
-use super::entry::Entry;
+use super::entry::NameEntry;
 
 pub(super) struct Remains {
     /// Each step frees the memory of one name.
-    entries: Box<dyn Iterator<Item = Entry> + Send + Sync>,
+    entries: Box<dyn Iterator<Item = NameEntry> + Send + Sync>,
     /// The number of records that were freed.
     freed: usize,
 }
 
 impl Remains {
-    pub(super) fn new(entries: impl Iterator<Item = Entry> + Send + Sync + 'static) -> Self {
+    pub(super) fn new(entries: impl Iterator<Item = NameEntry> + Send + Sync + 'static) -> Self {
         Self {
             entries: Box::new(entries),
             freed: 0,

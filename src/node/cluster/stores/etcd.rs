@@ -11,8 +11,8 @@ use self::requests::EtcdRequests;
 use super::pool::{Pool, TIMEOUT, check_cluster};
 use crate::node::cluster::{Changes, Registry, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
-use crate::reservation::remote::etcd::{Connection, Servers};
-use crate::reservation::remote::password::Password;
+use crate::reservation::remote::etcd::{EtcdConnection, EtcdServers};
+use crate::reservation::remote::password::StorePassword;
 
 /// The store of one cluster in etcd, under the keys `tenure-cluster/<cluster>/`.
 ///
@@ -57,7 +57,7 @@ use crate::reservation::remote::password::Password;
 /// # Ok::<(), tenure::reservation::ConnectError>(())
 /// ```
 pub struct Etcd {
-    servers: Servers,
+    servers: EtcdServers,
     cluster: String,
     timeout: Duration,
     pool: Box<Pool<EtcdRequests>>,
@@ -80,7 +80,7 @@ impl Etcd {
         cluster: &str,
     ) -> Result<Self, ConnectError> {
         check_cluster(cluster)?;
-        let servers = Servers::new(endpoints).checked()?;
+        let servers = EtcdServers::new(endpoints).checked()?;
         Ok(Self::of(servers, cluster.to_owned(), TIMEOUT))
     }
 
@@ -88,7 +88,7 @@ impl Etcd {
     /// never show the password.
     #[must_use]
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.servers.user = Some((name.into(), Password::fixed(password.into())));
+        self.servers.user = Some((name.into(), StorePassword::fixed(password.into())));
         Self::of(self.servers, self.cluster, self.timeout)
     }
 
@@ -103,7 +103,7 @@ impl Etcd {
         name: impl Into<String>,
         file: impl AsRef<Path>,
     ) -> Self {
-        self.servers.user = Some((name.into(), Password::file(file.as_ref())));
+        self.servers.user = Some((name.into(), StorePassword::file(file.as_ref())));
         Self::of(self.servers, self.cluster, self.timeout)
     }
 
@@ -127,11 +127,11 @@ impl Etcd {
     #[doc(hidden)]
     pub fn registry(&self) -> Registry {
         Registry::new(self.timeout, |timeout| {
-            Connection::new(self.servers.clone(), timeout)
+            EtcdConnection::new(self.servers.clone(), timeout)
         })
     }
 
-    fn of(servers: Servers, cluster: String, timeout: Duration) -> Self {
+    fn of(servers: EtcdServers, cluster: String, timeout: Duration) -> Self {
         let connection = |timeout| EtcdRequests::new(servers.clone(), &cluster, timeout);
         Self {
             pool: Box::new(Pool::new(timeout, connection)),

@@ -15,7 +15,7 @@ use self::sessions::SessionFiles;
 use self::streams::Streams;
 use crate::node::cluster::store::read_stream_ends;
 use crate::node::cluster::{Changes, SessionId, Store, StoreError};
-use crate::reservation::file::disk::{Disk, System, about, beside};
+use crate::reservation::file::disk::{FileSteps, System, about, beside};
 
 /// How often a waiting member reads the head of the log.
 const WAIT_POLL: Duration = Duration::from_millis(25);

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::node::cluster::{SessionId, StoreError};
-use crate::reservation::remote::retry::{Fault, Retry};
-use crate::reservation::remote::runtime::Local;
+use crate::reservation::remote::retry::{Fault, Retrying};
+use crate::reservation::remote::runtime::CallerRuntime;
 use crate::reservation::remote::{check_name, deadline_after};
 use crate::reservation::{ConnectError, ReservationError};
 
@@ -25,7 +25,7 @@ use crate::reservation::{ConnectError, ReservationError};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection to the store. Its methods make one attempt each.
-pub(super) trait PooledConnection: Retry + Send {
+pub(super) trait PooledConnection: Retrying + Send {
     /// Sets how long the next calls may take.
     fn set_timeout(&mut self, timeout: Duration);
 
@@ -42,14 +42,14 @@ pub(super) struct Pool<L> {
 /// A connection, and the runtime on which its calls block.
 struct PoolSlot<L> {
     connection: L,
-    runtime: Local,
+    runtime: CallerRuntime,
 }
 
 impl<L> PoolSlot<L> {
     fn new(connection: L) -> Mutex<Self> {
         Mutex::new(Self {
             connection,
-            runtime: Local::default(),
+            runtime: CallerRuntime::default(),
         })
     }
 }

@@ -14,7 +14,7 @@ use self::statements::StoreStatements;
 use super::pool::{Pool, TIMEOUT, check_cluster};
 use crate::node::cluster::{Changes, Registry, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
-use crate::reservation::remote::postgres::Servers;
+use crate::reservation::remote::postgres::PostgresServers;
 
 /// The store of one cluster in `PostgreSQL`. All clusters of a schema share five tables.
 ///
@@ -60,7 +60,7 @@ use crate::reservation::remote::postgres::Servers;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Postgres {
-    servers: Servers,
+    servers: PostgresServers,
     cluster: String,
     timeout: Duration,
     pool: Box<Pool<StoreStatements>>,
@@ -90,7 +90,7 @@ impl Postgres {
     /// cluster's name has 1 to 512 bytes without slashes and control characters.
     pub fn new(config: Config, cluster: &str) -> Result<Self, ConnectError> {
         check_cluster(cluster)?;
-        let servers = Servers::new(config).checked()?;
+        let servers = PostgresServers::new(config).checked()?;
         Ok(Self::of(servers, cluster.to_owned(), TIMEOUT))
     }
 
@@ -134,7 +134,7 @@ impl Postgres {
         })
     }
 
-    fn of(servers: Servers, cluster: String, timeout: Duration) -> Self {
+    fn of(servers: PostgresServers, cluster: String, timeout: Duration) -> Self {
         let connection = |timeout| StoreStatements::new(servers.clone(), &cluster, timeout);
         Self {
             pool: Box::new(Pool::new(timeout, connection)),

@@ -7,15 +7,15 @@ use fastrand::Rng;
 use super::{BatchHead, LogReplay, replica_of};
 use crate::node::group::requests::{AdminAnswer, AdminRequest};
 use crate::node::{Node, Routing};
-use crate::raft::log::Position;
+use crate::raft::log::LogPosition;
 use crate::raft::wire::{decode, encode};
 use crate::{FencingToken, LockManager, ManualClock};
 
 const KEYS: u64 = 12;
 
-fn at(index: usize) -> Position {
+fn at(index: usize) -> LogPosition {
     let index = index as u64;
-    Position { term: 1, index }
+    LogPosition { term: 1, index }
 }
 
 /// A member, and the entries that it has seen.

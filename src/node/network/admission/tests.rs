@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn a_flood_of_handshakes_ends_only_those_of_its_own_host_and_the_oldest_first() {
-    let admission = Admission::new(None);
+    let admission = ConnectionLimits::new(None);
     let client = admission.begin(IpAddr::from([127, 0, 0, 1]));
     let flood: Vec<_> = (0..2 * MOST_HANDSHAKES)
         .map(|_| admission.begin(IpAddr::from([127, 0, 0, 2])))

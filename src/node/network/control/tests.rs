@@ -15,12 +15,12 @@ fn nodes() -> [Node; 2] {
     [hashed, ranges]
 }
 
-fn news_of(node: &Node) -> News {
+fn news_of(node: &Node) -> ListenerNews {
     let founder = Founder {
         log: 7,
         identity: Some(u64::MAX),
     };
-    News {
+    ListenerNews {
         is_closing: false,
         addresses: vec!["db-1:7000".into(), "[::1]:7000".into()],
         claims: claims_of(node),
@@ -32,7 +32,7 @@ fn news_of(node: &Node) -> News {
 fn a_welcome_gives_the_options_of_its_cluster() {
     for node in nodes() {
         let written = Welcome::of(&node, "db-1:7000", Duration::MAX, Lineage(None)).write();
-        let Some(Control::Welcome(welcome)) = read(&written) else {
+        let Some(ControlFrame::Welcome(welcome)) = read(&written) else {
             panic!("it is not read");
         };
         let built = welcome.builder().build().unwrap();
@@ -42,7 +42,7 @@ fn a_welcome_gives_the_options_of_its_cluster() {
 
 #[test]
 fn neighbors_with_one_epoch_are_one_claim() {
-    let Some(Control::News(news)) = read(&news_of(&nodes()[0]).write()) else {
+    let Some(ControlFrame::News(news)) = read(&news_of(&nodes()[0]).write()) else {
         panic!("it is not read");
     };
     let claims: Vec<_> = news.claims.iter().cloned().collect();
@@ -66,7 +66,7 @@ fn news_of_very_long_spans_fits_a_frame() {
 #[test]
 fn changed_frames_are_refused_or_read_as_they_are_written() {
     let mut random = fastrand::Rng::with_seed(1);
-    let mut frames = vec![hello("billing"), refusal(Refusal::Full)];
+    let mut frames = vec![hello("billing"), refusal(HelloRefusal::Full)];
     for node in nodes() {
         frames.push(
             Welcome::of(&node, "db-1:7000", Duration::from_secs(1), Lineage(Some(5))).write(),

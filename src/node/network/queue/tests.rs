@@ -3,7 +3,7 @@ use super::*;
 const FRAME: usize = 1 << 20;
 
 /// Returns the bytes that the queue has taken.
-fn fill(queue: &mut Queue) -> usize {
+fn fill(queue: &mut FrameQueue) -> usize {
     let message = vec![0; FRAME - PREFIX];
     while queue.push(&message).is_ok() {
         assert!(queue.bytes().len() <= MOST_IN_ALL, "it has no limit");
@@ -13,7 +13,7 @@ fn fill(queue: &mut Queue) -> usize {
 
 #[test]
 fn slow_peers_share_one_budget_and_leave_room_for_a_quick_one() {
-    let budget = Budget::default();
+    let budget = QueueBudget::default();
     let mut slow: Vec<_> = (0..8).map(|_| budget.queue()).collect();
     let taken: Vec<_> = slow.iter_mut().map(fill).collect();
     assert_eq!(taken[..4], [MOST_IN_ONE; 4]);
@@ -28,7 +28,7 @@ fn slow_peers_share_one_budget_and_leave_room_for_a_quick_one() {
 
 #[test]
 fn a_cleared_queue_gives_its_bytes_and_its_memory_back() {
-    let budget = Budget::default();
+    let budget = QueueBudget::default();
     let mut queue = budget.queue();
     fill(&mut queue);
     queue.remove(3);
@@ -39,7 +39,7 @@ fn a_cleared_queue_gives_its_bytes_and_its_memory_back() {
 
 #[test]
 fn frames_that_are_written_in_pieces_keep_their_bytes() {
-    let mut queue = Budget::default().queue();
+    let mut queue = QueueBudget::default().queue();
     let (mut expected, mut written) = (vec![], vec![]);
     for length in 0..100 {
         let message = vec![length; length.into()];
@@ -54,7 +54,7 @@ fn frames_that_are_written_in_pieces_keep_their_bytes() {
 
 #[test]
 fn a_message_that_the_peer_would_refuse_is_not_sent() {
-    let mut queue = Budget::default().queue();
+    let mut queue = QueueBudget::default().queue();
     let too_long = vec![0; LONGEST_FRAME + 1];
     assert_eq!(queue.push(&too_long), Err(Dropped::TooLong));
     assert_eq!(queue.push(&too_long[1..]), Ok(()));

@@ -2,7 +2,7 @@
 
 use std::{fs, io};
 
-use super::{Database, ENTRIES, PAGE, SHRINKABLE, convert};
+use super::{ENTRIES, LogDatabase, PAGE, SHRINKABLE, convert};
 
 /// A file of an earlier version becomes shrinkable by a copy of its content. Commits wait for that,
 /// so it has to be small.
@@ -10,7 +10,7 @@ const MAX_CONVERSION: u64 = 4 << 20;
 
 /// In bytes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Space {
+pub(crate) struct DatabaseSpace {
     pub(crate) used: u64,
     /// Pages of the file that new entries will reuse.
     pub(crate) free: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Space {
     pub(crate) can_shrink: bool,
 }
 
-impl Database {
+impl LogDatabase {
     fn number(&self, pragma: &str) -> rusqlite::Result<u64> {
         let number = self
             .connection
@@ -33,7 +33,7 @@ impl Database {
         Ok(self.number("PRAGMA auto_vacuum")? != 0)
     }
 
-    pub(crate) fn space(&self) -> io::Result<Space> {
+    pub(crate) fn space(&self) -> io::Result<DatabaseSpace> {
         let length = fs::metadata(self.folder.join(ENTRIES)).map_or(0, |metadata| metadata.len());
         let read = || {
             let size = PAGE * self.number("PRAGMA page_count")?;
@@ -44,7 +44,7 @@ impl Database {
                 .connection
                 .query_row("PRAGMA wal_checkpoint(NOOP)", [], frames)?;
             let used = size.saturating_sub(free);
-            Ok(Space {
+            Ok(DatabaseSpace {
                 used,
                 free,
                 uncopied: PAGE * frames.max(0).cast_unsigned(),

@@ -1,7 +1,7 @@
-use super::{KEPT, Runs};
+use super::{KEPT, RunHistory};
 
 /// Restarts or writes at random, and returns whether the directory has changed.
-fn step(runs: &mut Runs, random: &mut fastrand::Rng) -> bool {
+fn step(runs: &mut RunHistory, random: &mut fastrand::Rng) -> bool {
     let (version, next) = runs.present().synced;
     match random.u8(..4) {
         0 => runs.begin(random.u64(..), (version, next)),
@@ -16,7 +16,7 @@ fn step(runs: &mut Runs, random: &mut fastrand::Rng) -> bool {
 #[test]
 fn a_directory_includes_its_own_past_and_an_old_copy_nothing_that_came_later() {
     for seed in 0..200 {
-        let (mut random, mut runs) = (fastrand::Rng::with_seed(seed), Runs::default());
+        let (mut random, mut runs) = (fastrand::Rng::with_seed(seed), RunHistory::default());
         runs.begin(1, (0, 0));
         let mut past = vec![runs.present()];
         for _ in 0..random.usize(..8 * KEPT) {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::reservation::conformance::{Clients, Options};
+use crate::reservation::conformance::{ClientsPerShard, Options};
 use crate::reservation::{Block, Reservation, ReservationError};
 use crate::types::FencingToken;
 
@@ -121,7 +121,7 @@ impl Shard {
 
     pub(super) fn open(self: &Arc<Self>) -> Result<Client, ReservationError> {
         let mut state = self.state.lock();
-        let exclusive = self.kind.clients == Clients::OneAtATime;
+        let exclusive = self.kind.clients == ClientsPerShard::OneAtATime;
         if exclusive && state.open > 0 && self.fault != Fault::OpensTwice {
             let holder = match self.fault {
                 Fault::HeldByNobody => String::new(),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::reservation::file::disk::Disk;
+use crate::reservation::file::disk::FileSteps;
 
 /// A failure of one step.
 #[derive(Clone, Copy, Debug)]
@@ -178,7 +178,7 @@ impl Model {
     }
 }
 
-impl Disk for Model {
+impl FileSteps for Model {
     type File = usize;
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {

@@ -46,11 +46,11 @@ const NEARLY_FULL: &str = "etcd is near its quota, and only root may compact its
 
 /// What one connection knows of the size of etcd's database. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct History(Arc<Mutex<State>>);
+pub(crate) struct Compactor(Arc<Mutex<CompactorState>>);
 
 #[derive(Default)]
-struct State {
-    mark: Option<Mark>,
+struct CompactorState {
+    mark: Option<RevisionMark>,
     /// The first write after that time looks.
     next_look: Option<Instant>,
     /// The bytes that may be written before the next look.
@@ -61,12 +61,12 @@ struct State {
 }
 
 #[derive(Clone, Copy)]
-struct Mark {
+struct RevisionMark {
     revision: i64,
     used: i64,
 }
 
-impl History {
+impl Compactor {
     /// Precedes each write, whose values have that many bytes. It waits only if writes are stopped.
     pub(crate) async fn before_write(&self, client: &Client, bytes: usize) -> Result<(), Fault> {
         let (is_due, is_stopped) = {
@@ -107,7 +107,7 @@ impl History {
     }
 }
 
-impl State {
+impl CompactorState {
     /// Returns whether the caller has to look.
     fn count_write(&mut self, bytes: usize) -> bool {
         self.allowance = self.allowance.saturating_sub(bytes + OVERHEAD);
@@ -127,7 +127,7 @@ impl State {
             0 => DEFAULT_QUOTA,
             quota => quota,
         };
-        let now = Mark {
+        let now = RevisionMark {
             revision: status.header()?.revision(),
             used: status.raft_used_db_size().clamp(0, quota),
         };

@@ -51,14 +51,17 @@ fn endpoints_get_their_scheme_and_port() {
         ("etcds://a, [::1]", ["https://a:2379", "https://[::1]:2379"]),
         ("http://a,HTTPS://b", ["http://a:80", "https://b:443"]),
     ] {
-        assert_eq!(Servers::new([given]).checked().unwrap().endpoints, meant);
+        assert_eq!(
+            EtcdServers::new([given]).checked().unwrap().endpoints,
+            meant
+        );
     }
 }
 
 #[test]
 fn one_server_after_the_other_is_asked_and_a_majority_of_them_in_time() {
     let limit = Duration::from_secs(3);
-    let mut connection = Connection::new(Servers::new(["a", "b", "c", "d", "e"]), limit);
+    let mut connection = EtcdConnection::new(EtcdServers::new(["a", "b", "c", "d", "e"]), limit);
     assert_eq!(connection.attempt_timeout(), Duration::from_secs(1));
     let mut next = || {
         connection.disconnect();

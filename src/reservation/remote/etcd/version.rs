@@ -11,7 +11,7 @@ use etcd_client::{Client, Error};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Connection, Servers, is_denied};
+use super::{EtcdConnection, EtcdServers, is_denied};
 use crate::reservation::remote::retry::{Fault, Reconnect, unavailable};
 use crate::reservation::{ConnectError, ReservationError};
 
@@ -21,7 +21,7 @@ const FIRST_FIXED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 /// The longest wait for the other servers, when one has answered.
 const WAIT_FOR_OTHERS: Duration = Duration::from_secs(1);
 
-impl Connection {
+impl EtcdConnection {
     /// Returns the error for a server that may end a renewed lease early. Any server may become the
     /// leader, so all are asked. Only the one of this connection has to answer.
     pub(crate) async fn old_server(&mut self) -> Result<Option<ConnectError>, Fault> {
@@ -39,7 +39,7 @@ impl Connection {
 
 /// Asks all servers concurrently. An error is a server that may end a renewed lease early, or one
 /// that does not answer in time.
-pub(crate) async fn ask(servers: Servers, limit: Duration) -> Vec<Result<(), ConnectError>> {
+pub(crate) async fn ask(servers: EtcdServers, limit: Duration) -> Vec<Result<(), ConnectError>> {
     let servers = Arc::new(servers);
     let mut asked = JoinSet::new();
     for server in servers.endpoints.clone() {

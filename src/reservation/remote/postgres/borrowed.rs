@@ -33,7 +33,7 @@ pub(crate) fn probed(statement: &str, parameter: &str) -> String {
 }
 
 /// What a call has to know before its first statement.
-pub(crate) struct Table<const N: usize> {
+pub(crate) struct TableFacts<const N: usize> {
     /// The types of the parameters for its keys, and for one column of values.
     pub(crate) keys: [Type; N],
     pub(crate) value: Type,
@@ -47,7 +47,7 @@ pub(crate) async fn describe<const N: usize>(
     table: &str,
     keys: [&str; N],
     value: &str,
-) -> Result<Table<N>, Error> {
+) -> Result<TableFacts<N>, Error> {
     // A field of `NULL` needs no privilege for its column.
     let field = |column: &str| format!("(NULL::{table}).{column}");
     let keys = keys.map(field).join(", ");
@@ -66,7 +66,7 @@ pub(crate) async fn describe<const N: usize>(
         Kind::Array(element) if array != plain => element.clone(),
         _ => plain,
     };
-    Ok(Table {
+    Ok(TableFacts {
         keys: std::array::from_fn(kind),
         value,
         is_replicated: row.try_get(N + 2)?,

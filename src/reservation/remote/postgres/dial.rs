@@ -23,21 +23,21 @@ use crate::address::{is_host, lookup};
 use crate::redact::redact;
 use crate::reservation::ConnectError;
 use crate::reservation::remote::LOOKUP_PATIENCE;
-use crate::reservation::remote::password::Password;
+use crate::reservation::remote::password::StorePassword;
 use crate::reservation::remote::rest::TCP_KEEPALIVE;
 use crate::reservation::remote::retry::Fault;
 
 const DEFAULT_PORT: u16 = 5432;
 
 /// A connection, and the task that reads from it.
-pub(super) struct Link {
+pub(super) struct PostgresLink {
     pub(super) client: Arc<Client>,
     /// Notified with each notification on the topic, and when the connection ends.
     pub(super) notify: Arc<Notify>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Link {
+impl Drop for PostgresLink {
     fn drop(&mut self) {
         // It would end by itself, but for a server that neither answers nor goes away.
         self.task.abort();
@@ -45,7 +45,7 @@ impl Drop for Link {
 }
 
 /// The address of a server, and why there is no connection to it.
-pub(super) type Failure = (String, Cause);
+pub(super) type DialFailure = (String, Cause);
 
 pub(super) enum Cause {
     Silent,
@@ -54,21 +54,21 @@ pub(super) enum Cause {
     Own(Fault),
 }
 
-type Linking = Pin<Box<dyn Future<Output = Result<Link, Error>> + Send>>;
+type Linking = Pin<Box<dyn Future<Output = Result<PostgresLink, Error>> + Send>>;
 
 /// Connects with a configuration, for a topic. It hides the type of the TLS.
 type Connector = Arc<dyn Fn(Config, String) -> Linking + Send + Sync>;
 
 /// A primary and its standbys, and how to log in to them.
 #[derive(Clone)]
-pub(crate) struct Servers {
+pub(crate) struct PostgresServers {
     config: Config,
     /// In place of that of the configuration.
-    password: Option<Password>,
+    password: Option<StorePassword>,
     connector: Connector,
 }
 
-impl Servers {
+impl PostgresServers {
     pub(crate) fn new(mut config: Config) -> Self {
         if config.get_application_name().is_none() {
             config.application_name("tenure");
@@ -114,7 +114,7 @@ impl Servers {
     }
 
     pub(crate) fn use_password_file(&mut self, path: &Path) {
-        self.password = Some(Password::file(path));
+        self.password = Some(StorePassword::file(path));
     }
 
     /// The hosts that are looked up, or are IP addresses.
@@ -158,7 +158,7 @@ impl Servers {
         topic: &str,
         allows_standby: bool,
         limit: Duration,
-    ) -> Result<Link, Vec<Failure>> {
+    ) -> Result<PostgresLink, Vec<DialFailure>> {
         let wanted = self.config.get_target_session_attrs();
         if allows_standby && wanted != TargetSessionAttrs::Any {
             return self.first_of(wanted, topic, limit).await;
@@ -179,7 +179,7 @@ impl Servers {
         kind: TargetSessionAttrs,
         topic: &str,
         limit: Duration,
-    ) -> Result<Link, Vec<Failure>> {
+    ) -> Result<PostgresLink, Vec<DialFailure>> {
         let hosts = by_host(&self.config);
         // Silent hosts leave a third of the limit for a second round, which dials all hosts within
         // a quarter.
@@ -190,7 +190,7 @@ impl Servers {
             } else {
                 limit
             };
-        let mut failures: Vec<Failure> = hosts
+        let mut failures: Vec<DialFailure> = hosts
             .iter()
             .map(|host| (address(host), Cause::Silent))
             .collect();
@@ -215,7 +215,7 @@ impl Servers {
     }
 
     /// Connects to one host, with the first password that it accepts.
-    async fn link(self, config: Config, topic: String) -> Result<Link, Cause> {
+    async fn link(self, config: Config, topic: String) -> Result<PostgresLink, Cause> {
         let mut config = resolved(config).await?;
         let Some(password) = &self.password else {
             return (self.connector)(config, topic).await.map_err(Cause::Client);
@@ -245,7 +245,7 @@ fn is_wrong_password(error: &Error) -> bool {
 }
 
 /// A wrong password is not tried twice.
-fn is_refused_login((_, cause): &Failure) -> bool {
+fn is_refused_login((_, cause): &DialFailure) -> bool {
     matches!(cause, Cause::Client(error)
         if error.code().is_some_and(|code| code.code().starts_with("28")))
 }
@@ -376,7 +376,7 @@ where
             let (client, connection) = config.connect(tls).await?;
             let notify = Arc::new(Notify::new());
             let task = tokio::spawn(read(connection, Arc::clone(&notify), topic));
-            Ok(Link {
+            Ok(PostgresLink {
                 client: Arc::new(client),
                 notify,
                 task,

@@ -6,7 +6,7 @@ use postgres_protocol::escape::escape_literal;
 use tokio_postgres::types::Type;
 
 /// A value, and the type that it has in the statement.
-pub(crate) type Parameter<'a> = (&'a dyn Literal, Type);
+pub(crate) type LiteralParameter<'a> = (&'a dyn Literal, Type);
 
 /// A value that can stand in a statement.
 pub(crate) trait Literal: Sync {
@@ -18,7 +18,7 @@ pub(crate) trait Literal: Sync {
 ///
 /// Quoted text is left alone: the name of a table may have a `$`. A number without a parameter
 /// stays too, and the server refuses it.
-pub(super) fn substitute(sql: &mut String, statements: &str, parameters: &[Parameter<'_>]) {
+pub(super) fn substitute(sql: &mut String, statements: &str, parameters: &[LiteralParameter<'_>]) {
     let mut rest = statements;
     while let Some(start) = rest.find(['$', '\'', '"']) {
         let (opener, after) = rest[start..].split_at(1);

@@ -6,9 +6,9 @@
 use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
 
-use super::Connection;
-use super::literal::Parameter;
-use super::request::{Row, Sender};
+use super::PostgresConnection;
+use super::literal::LiteralParameter;
+use super::request::{SqlSender, TextRow};
 use crate::reservation::remote::retry::Fault;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,15 +22,15 @@ pub(super) enum Prepared {
     Never,
 }
 
-impl Connection {
+impl PostgresConnection {
     /// Runs a statement that is prepared under that name, or else sends it whole. A connection has
     /// to pass the same one each time. Each of its scans needs an index.
     pub(crate) async fn query_prepared(
         &mut self,
         name: &str,
         statement: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Fault> {
+        parameters: &[LiteralParameter<'_>],
+    ) -> Result<Vec<TextRow>, Fault> {
         let sender = self.sender().await?;
         let rows = self.execute(&sender, name, statement, parameters).await;
         rows.map_err(|error| match error.code() {
@@ -44,11 +44,11 @@ impl Connection {
 
     async fn execute(
         &mut self,
-        sender: &Sender,
+        sender: &SqlSender,
         name: &str,
         statement: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Error> {
+        parameters: &[LiteralParameter<'_>],
+    ) -> Result<Vec<TextRow>, Error> {
         if self.prepared == Prepared::NotYet {
             self.prepared = if self.is_own_session(sender).await? {
                 let types: Vec<_> = parameters.iter().map(|(_, kind)| kind.name()).collect();

@@ -22,21 +22,21 @@ use std::time::Duration;
 
 use tokio_postgres::{Client, Error, SimpleQueryMessage, SimpleQueryRow};
 
-use super::literal::{Parameter, substitute};
+use super::literal::{LiteralParameter, substitute};
 
 /// Sends requests over one connection. Several may be under way at once.
-pub(crate) struct Sender {
+pub(crate) struct SqlSender {
     pub(crate) client: Arc<Client>,
     pub(super) statement_timeout: Duration,
 }
 
-impl Sender {
+impl SqlSender {
     /// Runs the statements, and returns the rows of the first one that is a query.
     pub(crate) async fn query(
         &self,
         statements: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Error> {
+        parameters: &[LiteralParameter<'_>],
+    ) -> Result<Vec<TextRow>, Error> {
         let answers = self.query_each(statements, parameters).await?;
         Ok(answers.into_iter().next().unwrap_or_default())
     }
@@ -45,8 +45,8 @@ impl Sender {
     pub(crate) async fn query_each(
         &self,
         statements: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Vec<Row>>, Error> {
+        parameters: &[LiteralParameter<'_>],
+    ) -> Result<Vec<Vec<TextRow>>, Error> {
         // `commit.rs` has the settings that make a commit durable.
         let mut sql = format!(
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = {}; \
@@ -54,11 +54,11 @@ impl Sender {
             self.statement_timeout.as_millis().min(i32::MAX as u128)
         );
         substitute(&mut sql, statements, parameters);
-        let mut answers = Vec::<Vec<Row>>::new();
+        let mut answers = Vec::<Vec<TextRow>>::new();
         for message in self.client.simple_query(&sql).await? {
             match (message, answers.last_mut()) {
                 (SimpleQueryMessage::RowDescription(_), _) => answers.push(Vec::new()),
-                (SimpleQueryMessage::Row(row), Some(rows)) => rows.push(Row(row)),
+                (SimpleQueryMessage::Row(row), Some(rows)) => rows.push(TextRow(row)),
                 _ => {}
             }
         }
@@ -66,9 +66,9 @@ impl Sender {
     }
 }
 
-pub(crate) struct Row(SimpleQueryRow);
+pub(crate) struct TextRow(SimpleQueryRow);
 
-impl Row {
+impl TextRow {
     /// `None` if there is no such column, or if its value is not of that type.
     pub(crate) fn get<T: Column>(&self, index: usize) -> Option<T> {
         T::parse(self.0.try_get(index).ok()?)

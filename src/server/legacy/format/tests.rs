@@ -6,7 +6,7 @@ fn encode_as(format: u8, value: &impl Serialize) -> Vec<u8> {
 }
 
 fn frames(format: u8) -> Vec<u8> {
-    let gone = |db| Change::Gone {
+    let gone = |db| LegacyChange::Gone {
         db,
         name: b"name".into(),
         value: b"\xff\0".into(),
@@ -35,11 +35,11 @@ fn journal(synced: usize) -> Vec<u8> {
 #[test]
 fn every_flipped_bit_of_a_journal_is_damage_and_costs_one_change_at_most() {
     for whole in [frames(1), journal(frames(2).len())] {
-        assert_eq!(Replay::read(&whole).damage, None);
+        assert_eq!(LegacyJournal::read(&whole).damage, None);
         for bit in 0..8 * whole.len() {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            let read = Replay::read(&bytes);
+            let read = LegacyJournal::read(&bytes);
             assert!(read.damage.is_some_and(|at| at <= bit / 8), "{bit}");
             assert!(read.changes.len() >= 2, "{bit}");
         }
@@ -55,7 +55,7 @@ fn a_change_may_be_cut_off_only_before_it_is_synced() {
         (journal(3 * one), true),
     ] {
         for cut in 1..one {
-            let read = Replay::read(&whole[..whole.len() - cut]);
+            let read = LegacyJournal::read(&whole[..whole.len() - cut]);
             assert_eq!(
                 (read.changes.len(), read.damage.is_some()),
                 (2, is_damage),

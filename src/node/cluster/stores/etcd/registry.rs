@@ -9,10 +9,10 @@ use tokio::task::JoinSet;
 use crate::node::cluster::stores::registry::{
     self, RegistryAttempt, RegistryRequest, RegistrySender, Swap, Values,
 };
-use crate::reservation::remote::etcd::{Connection, History, kv};
+use crate::reservation::remote::etcd::{Compactor, EtcdConnection, kv};
 use crate::reservation::remote::retry::{Fault, Reconnect};
 
-impl registry::RegistryConnection for Connection {
+impl registry::RegistryConnection for EtcdConnection {
     fn reconnect(&mut self) -> &mut dyn Reconnect {
         self
     }
@@ -28,7 +28,7 @@ impl registry::RegistryConnection for Connection {
 
 struct EtcdRegistrySender {
     client: Client,
-    history: History,
+    history: Compactor,
 }
 
 impl RegistrySender for EtcdRegistrySender {

@@ -26,11 +26,11 @@ use etcd_client::{
 
 use crate::node::cluster::store::{Changes, SessionId};
 use crate::node::cluster::stores::pool::{PooledConnection, Removed, foreign};
-use crate::reservation::remote::etcd::{Connection, Servers, is_not_found, missing_header};
-use crate::reservation::remote::retry::{Fault, Reconnect, Retry, unavailable};
+use crate::reservation::remote::etcd::{EtcdConnection, EtcdServers, is_not_found, missing_header};
+use crate::reservation::remote::retry::{Fault, Reconnect, Retrying, unavailable};
 
 pub(super) struct EtcdRequests {
-    connection: Connection,
+    connection: EtcdConnection,
     /// The beginning of all keys.
     root: String,
     /// The last index that the connection's watch has reported.
@@ -39,7 +39,7 @@ pub(super) struct EtcdRequests {
     removed: Removed,
 }
 
-impl Retry for EtcdRequests {
+impl Retrying for EtcdRequests {
     fn connection(&mut self) -> &mut impl Reconnect {
         &mut self.connection
     }
@@ -60,9 +60,9 @@ impl PooledConnection for EtcdRequests {
 }
 
 impl EtcdRequests {
-    pub(super) fn new(servers: Servers, cluster: &str, timeout: Duration) -> Self {
+    pub(super) fn new(servers: EtcdServers, cluster: &str, timeout: Duration) -> Self {
         Self {
-            connection: Connection::new(servers, timeout),
+            connection: EtcdConnection::new(servers, timeout),
             root: format!("tenure-cluster/{cluster}/"),
             watched: 0,
             has_checked_versions: false,

@@ -19,8 +19,8 @@ use super::{failed, if_found, sync_ancestors, sync_directory};
 use crate::node::bytes::{ByteReader, append_string};
 use crate::node::cluster::{Changes, StoreError};
 use crate::reservation::ReservationError;
-use crate::reservation::file::disk::{Disk, System, beside, directory_of};
-use crate::reservation::file::lock::Lock;
+use crate::reservation::file::disk::{FileSteps, System, beside, directory_of};
+use crate::reservation::file::lock::FileLock;
 
 const MAGIC: &[u8; 9] = b"tenureCF\x01";
 const HEAD: u64 = 17;
@@ -112,11 +112,11 @@ pub(super) fn append(
     Ok(())
 }
 
-fn lock(path: &Path) -> Result<Lock, StoreError> {
+fn lock(path: &Path) -> Result<FileLock, StoreError> {
     let path = beside(path, ".lock");
     let started = Instant::now();
     loop {
-        match Lock::acquire(path.clone()) {
+        match FileLock::acquire(path.clone()) {
             Ok(lock) => return Ok(lock),
             Err(ReservationError::Held { .. }) if started.elapsed() < LOCK_TIMEOUT => {
                 thread::sleep(LOCK_POLL);

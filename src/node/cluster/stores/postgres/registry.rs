@@ -12,9 +12,11 @@ use crate::node::cluster::stores::registry::{
     self, MOST_TIMEOUTS, RegistryAttempt, RegistryRequest, RegistrySender, Values,
 };
 use crate::reservation::remote::postgres::commit::DURABLE;
-use crate::reservation::remote::postgres::literal::Parameter;
-use crate::reservation::remote::postgres::request::{Row, Sender};
-use crate::reservation::remote::postgres::{Connection, Purpose, Servers, text};
+use crate::reservation::remote::postgres::literal::LiteralParameter;
+use crate::reservation::remote::postgres::request::{SqlSender, TextRow};
+use crate::reservation::remote::postgres::{
+    ConnectionPurpose, PostgresConnection, PostgresServers, text,
+};
 use crate::reservation::remote::retry::Reconnect;
 
 const TABLE: &str = "tenure_cluster";
@@ -45,14 +47,14 @@ const REMOVE: &str =
     r#"DELETE FROM tenure_cluster WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2"#;
 
 pub(super) struct RegistryTable {
-    connection: Connection,
+    connection: PostgresConnection,
     /// The client that has found or created the table. A server may come back without it.
     prepared: Weak<Client>,
 }
 
 impl RegistryTable {
-    pub(super) fn new(servers: Servers, timeout: Duration) -> Self {
-        let mut connection = Connection::new(servers, purpose(), timeout * MOST_TIMEOUTS);
+    pub(super) fn new(servers: PostgresServers, timeout: Duration) -> Self {
+        let mut connection = PostgresConnection::new(servers, purpose(), timeout * MOST_TIMEOUTS);
         // Only the server's limit for a statement has to cover the longest request.
         connection.timeout = timeout;
         Self {
@@ -62,8 +64,8 @@ impl RegistryTable {
     }
 }
 
-fn purpose() -> Purpose {
-    Purpose {
+fn purpose() -> ConnectionPurpose {
+    ConnectionPurpose {
         table: TABLE.to_owned(),
         advice: "start once with a role that may create tables, and grant SELECT, INSERT, UPDATE and DELETE on them",
         topic: String::new(),
@@ -88,7 +90,7 @@ impl registry::RegistryConnection for RegistryTable {
     }
 }
 
-impl RegistrySender for Sender {
+impl RegistrySender for SqlSender {
     fn send(self: Box<Self>, request: RegistryRequest<'_>) -> RegistryAttempt<'_, Values> {
         Box::pin(async move {
             let rows = match request {
@@ -103,7 +105,7 @@ impl RegistrySender for Sender {
                         swaps.iter().map(|swap| (swap.old, swap.new)).unzip();
                     let (other_names, other_values): (Vec<_>, Vec<_>) =
                         swaps.iter().map(|swap| swap.other.unzip()).unzip();
-                    let parameters: [Parameter<'_>; 5] = [
+                    let parameters: [LiteralParameter<'_>; 5] = [
                         (&names, Type::TEXT_ARRAY),
                         (&old, Type::BYTEA_ARRAY),
                         (&new, Type::BYTEA_ARRAY),
@@ -118,7 +120,7 @@ impl RegistrySender for Sender {
                 }
             };
             let rows = rows.map_err(|error| purpose().fault(&error))?;
-            let named = |row: &Row| Some((row.get(0)?, row.get(1)?));
+            let named = |row: &TextRow| Some((row.get(0)?, row.get(1)?));
             let values: Option<Values> = rows.iter().map(named).collect();
             values.ok_or_else(|| foreign("PostgreSQL: a row of `tenure_cluster`"))
         })

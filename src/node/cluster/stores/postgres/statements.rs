@@ -23,10 +23,12 @@ use tokio_postgres::types::Type;
 use crate::node::cluster::store::{Changes, SessionId};
 use crate::node::cluster::stores::pool::{PooledConnection, Removed, foreign};
 use crate::reservation::remote::postgres::commit::DURABLE;
-use crate::reservation::remote::postgres::literal::Parameter;
-use crate::reservation::remote::postgres::request::{Column, Row};
-use crate::reservation::remote::postgres::{CHANNEL, Connection, Purpose, Servers, text};
-use crate::reservation::remote::retry::{Fault, Reconnect, Retry};
+use crate::reservation::remote::postgres::literal::LiteralParameter;
+use crate::reservation::remote::postgres::request::{Column, TextRow};
+use crate::reservation::remote::postgres::{
+    CHANNEL, ConnectionPurpose, PostgresConnection, PostgresServers, text,
+};
+use crate::reservation::remote::retry::{Fault, Reconnect, Retrying};
 
 pub(super) const CREATE_TABLES: &str = include_str!("tables.sql");
 
@@ -99,7 +101,7 @@ const REMOVE_BLOBS: &str =
     "DELETE FROM tenure_cluster_blobs WHERE cluster = $1 AND session = $2 AND number <= $3";
 
 pub(super) struct StoreStatements {
-    connection: Connection,
+    connection: PostgresConnection,
     /// Tables that go missing later are an error, and are not made again.
     has_tables: bool,
     /// Whether the table of records was found or made; it is not made again either. A schema may
@@ -111,7 +113,7 @@ pub(super) struct StoreStatements {
     watched: Option<u64>,
 }
 
-impl Retry for StoreStatements {
+impl Retrying for StoreStatements {
     fn connection(&mut self) -> &mut impl Reconnect {
         &mut self.connection
     }
@@ -145,15 +147,15 @@ impl PooledConnection for StoreStatements {
 }
 
 impl StoreStatements {
-    pub(super) fn new(servers: Servers, cluster: &str, timeout: Duration) -> Self {
-        let purpose = Purpose {
+    pub(super) fn new(servers: PostgresServers, cluster: &str, timeout: Duration) -> Self {
+        let purpose = ConnectionPurpose {
             table: "tenure_cluster*".to_owned(),
             advice: "have the owner run `Postgres::CREATE_TABLES`, and grant SELECT, INSERT, UPDATE and DELETE",
             topic: cluster.to_owned(),
             allows_standby: false,
         };
         Self {
-            connection: Connection::new(servers, purpose, timeout),
+            connection: PostgresConnection::new(servers, purpose, timeout),
             has_tables: false,
             has_records: false,
             removed: Removed::default(),
@@ -277,8 +279,8 @@ impl StoreStatements {
     async fn query(
         &mut self,
         statement: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Fault> {
+        parameters: &[LiteralParameter<'_>],
+    ) -> Result<Vec<TextRow>, Fault> {
         let answers = self.send(statement, parameters).await?;
         let answers = answers.map_err(|error| self.connection.fault(&error))?;
         Ok(answers.into_iter().next().unwrap_or_default())
@@ -288,8 +290,8 @@ impl StoreStatements {
     async fn send(
         &mut self,
         statement: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Result<Vec<Vec<Row>>, Error>, Fault> {
+        parameters: &[LiteralParameter<'_>],
+    ) -> Result<Result<Vec<Vec<TextRow>>, Error>, Fault> {
         if !self.has_tables {
             // The last one that every cluster needs.
             self.connection
@@ -304,7 +306,7 @@ impl StoreStatements {
     }
 }
 
-fn int(number: &i64) -> Parameter<'_> {
+fn int(number: &i64) -> LiteralParameter<'_> {
     (number, Type::INT8)
 }
 
@@ -321,7 +323,7 @@ fn session_id(number: i64) -> Result<SessionId, Fault> {
     SessionId::new(unsigned(number)?).ok_or_else(foreign_row)
 }
 
-fn column<T: Column>(row: &Row, index: usize) -> Result<T, Fault> {
+fn column<T: Column>(row: &TextRow, index: usize) -> Result<T, Fault> {
     row.get(index).ok_or_else(foreign_row)
 }
 

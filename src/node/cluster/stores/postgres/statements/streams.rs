@@ -21,8 +21,8 @@ use std::sync::LazyLock;
 use tokio_postgres::types::Type;
 
 use super::{
-    CREATE_TABLES, Parameter, Row, StoreStatements, column, foreign_row, int, session_id, signed,
-    unsigned,
+    CREATE_TABLES, LiteralParameter, StoreStatements, TextRow, column, foreign_row, int,
+    session_id, signed, unsigned,
 };
 use crate::node::cluster::store::{SessionId, StoreError};
 use crate::node::cluster::stores::pool::Removed;
@@ -164,7 +164,7 @@ impl StoreStatements {
         let (sessions, known): (Vec<_>, Vec<_>) = (streams.iter())
             .map(|(session, known)| (signed(session.get()), signed(*known)))
             .unzip();
-        let parameters: [Parameter<'_>; 2] =
+        let parameters: [LiteralParameter<'_>; 2] =
             [(&sessions, Type::INT8_ARRAY), (&known, Type::INT8_ARRAY)];
         let rows = self.query_records(ENDS, &parameters).await?;
         // There are no rows if there is no table.
@@ -193,8 +193,8 @@ impl StoreStatements {
     async fn query_records(
         &mut self,
         statement: &str,
-        parameters: &[Parameter<'_>],
-    ) -> Result<Vec<Row>, Fault> {
+        parameters: &[LiteralParameter<'_>],
+    ) -> Result<Vec<TextRow>, Fault> {
         self.has_records = self.has_records || self.connection.has_table(TABLE).await?;
         if !self.has_records {
             return Ok(Vec::new());
