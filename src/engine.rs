@@ -9,7 +9,8 @@
 //! There are two kinds of handlers:
 //!
 //! - Some run *within* an operation, perhaps under a lock: `events()`, `shards()`, `terms()`, and a
-//!   locked key, queue or space. They borrow only the parts that they use, at most the [`Base`].
+//!   locked key, queue or space. They borrow only the parts that they use, at most the
+//!   [`EngineBase`].
 //! - The others *start* operations. They borrow the whole engine, because step 4 below may serve
 //!   any part.
 //!
@@ -117,51 +118,51 @@ use std::sync::{LazyLock, Weak};
 
 use crossbeam_utils::CachePadded;
 
-use self::authority::{Authority, AuthorityHandler};
-use self::base::Base;
-use self::capacity::Capacity;
+use self::authority::{AuthorityHandler, AuthorityState};
+use self::base::EngineBase;
+use self::capacity::LeaseCapacity;
+pub(crate) use self::deadlock::{DeadlockPolicy, Rival};
 use self::deadlock::{Detector, WaitHandler};
-pub(crate) use self::deadlock::{Policy, Rival};
 #[cfg(feature = "tokio")]
 pub(crate) use self::expiry::task;
-use self::expiry::{Alarms, ExpiryHandler, Timers};
+use self::expiry::{Alarms, ExpiryHandler, ExpiryTimers};
 pub(crate) use self::expiry::{block_on, driver};
 use self::grant::GrantHandler;
-pub(crate) use self::grant::{CHUNK, Conflict, Denied, Located, MAX_AT_LEAST};
+pub(crate) use self::grant::{CHUNK, Conflict, Denied, LocatedLease, MAX_AT_LEAST};
 use self::hooks::{HookSlot, PartHooks};
 use self::lease::LeaseHandler;
 pub(crate) use self::lease::{Interventions, KeyWatch, RaiseFailure, ReleaseFailure};
 #[cfg(feature = "histograms")]
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Scan};
-pub(crate) use self::queued::{Glance, Joining};
+pub(crate) use self::queued::{Glance, JoinRequest};
 use self::queued::{QueueHandler, QueuedKeys, RequestHandler};
-use self::registry::Registry;
-use self::seam::{Seam, Shards};
-pub(crate) use self::seen::Seen;
-use self::session::{SessionHandler, Sessions};
-pub(crate) use self::spaces::{Gone, Placement, SpaceCore, SpaceRequest};
+use self::registry::CounterRegistry;
+use self::seam::{EngineShards, Seam};
+pub(crate) use self::seen::SeenLease;
+use self::session::{LiveSessions, SessionHandler};
+pub(crate) use self::spaces::{RangePlacement, SpaceCore, SpaceLockMiss, SpaceRequest};
 use self::spaces::{SpaceHandler, Spaces};
 use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
 use self::transactions::Transactions;
-use crate::routing::Routes;
+use crate::routing::NodeRoutes;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Ordering, wake};
-use crate::table::{Layout, Local, Origin, Table, Wide};
+use crate::table::{Layout, Table, TableLocal, TokenOrigin, Wide};
 use crate::types::{HashSeed, Timestamp};
 
 /// Everything behind a manager.
 #[repr(C)]
 pub(crate) struct Engine<L: Layout = Wide> {
     /// It comes first, and the table first in it. So a fast path has one register for all three.
-    base: Base<L>,
+    base: EngineBase<L>,
     /// No other engine of this process has it.
     pub(crate) id: u64,
-    _identity: identity::Identity,
+    _identity: identity::EngineIdentity,
     me: Weak<Engine<L>>,
     alarms: Alarms<L>,
     pub(crate) queues: QueuedKeys,
-    pub(crate) sessions: Sessions,
+    pub(crate) sessions: LiveSessions,
     session_hooks: HookSlot<dyn PartHooks<L>>,
     pub(crate) transactions: Transactions<L>,
     spaces: Spaces,
@@ -179,7 +180,7 @@ pub(crate) struct Engine<L: Layout = Wide> {
     begins_at_date: bool,
     /// The number of buckets when the maps were last checked for memory to free.
     trimmed: AtomicU32,
-    pub(crate) threads: Registry,
+    pub(crate) threads: CounterRegistry,
     /// How far a counter may be raised at once.
     max_raise: u64,
 }
@@ -194,37 +195,37 @@ impl<L: Layout> fmt::Debug for Engine<L> {
 }
 
 impl<L: Layout> Deref for Engine<L> {
-    type Target = Base<L>;
+    type Target = EngineBase<L>;
 
     #[inline]
-    fn deref(&self) -> &Base<L> {
+    fn deref(&self) -> &EngineBase<L> {
         &self.base
     }
 }
 
 /// The settings that an engine is built from.
 #[derive(Debug)]
-pub(crate) struct Options {
+pub(crate) struct EngineOptions {
     pub(crate) seed: HashSeed,
     pub(crate) time: Timeline,
     pub(crate) buckets: usize,
     pub(crate) max_leases: Option<usize>,
     pub(crate) max_waiters_per_key: usize,
     pub(crate) max_waiters: usize,
-    pub(crate) deadlocks: Policy,
+    pub(crate) deadlocks: DeadlockPolicy,
     pub(crate) introspection: bool,
     pub(crate) keep_expired: bool,
     pub(crate) max_raise: u64,
     pub(crate) begins_at_date: bool,
-    pub(crate) origin: Origin,
+    pub(crate) origin: TokenOrigin,
     /// The seed of the table's own hash.
     pub(crate) table_seed: HashSeed,
     /// The shards, if the engine is a node's.
-    pub(crate) routes: Option<Routes>,
+    pub(crate) routes: Option<NodeRoutes>,
 }
 
 #[cfg(all(test, not(tenure_loom)))]
-impl Options {
+impl EngineOptions {
     /// With a fixed seed, and without limits.
     fn plain(time: Timeline, buckets: usize) -> Self {
         Self {
@@ -234,12 +235,12 @@ impl Options {
             max_leases: None,
             max_waiters_per_key: usize::MAX,
             max_waiters: usize::MAX,
-            deadlocks: Policy::default(),
+            deadlocks: DeadlockPolicy::default(),
             introspection: false,
             keep_expired: false,
             max_raise: u64::MAX,
             begins_at_date: false,
-            origin: Origin::default(),
+            origin: TokenOrigin::default(),
             table_seed: HashSeed::new(3),
             routes: None,
         }
@@ -249,7 +250,7 @@ impl Options {
 impl<L: Layout> Engine<L> {
     /// `None` if there is no memory for the table.
     #[inline(never)]
-    pub(crate) fn new(options: Options) -> Option<Arc<Self>> {
+    pub(crate) fn new(options: EngineOptions) -> Option<Arc<Self>> {
         let hasher = crate::types::BucketHasher::new(&options.table_seed);
         let table = Table::new(options.buckets, hasher)?
             .with_origin(options.origin)?
@@ -257,26 +258,26 @@ impl<L: Layout> Engine<L> {
             .with_names(options.introspection);
         let table = table.with_capacity_limit(options.max_leases.is_some());
         let role = match &*table.routes {
-            Some(_) => observe::Role::Node,
-            None => observe::Role::Manager,
+            Some(_) => observe::EngineKind::Node,
+            None => observe::EngineKind::Manager,
         };
-        let identity = identity::Identity::new()?;
+        let identity = identity::EngineIdentity::new()?;
         let id = identity.id();
         // The fast paths may skip tokens.
         let has_fast_paths = !options.origin.exact;
-        let base = Base {
+        let base = EngineBase {
             seed: options.seed,
-            timers: Timers::new(&options.time),
+            timers: ExpiryTimers::new(&options.time),
             time: options.time,
             table: table.keeping_expired(options.keep_expired),
             observers: Observers::new(options.introspection, has_fast_paths.then_some(id), role),
-            capacity: Capacity::new(options.max_leases, L::MAX_LEASES),
-            shards: Shards::new(),
+            capacity: LeaseCapacity::new(options.max_leases, L::MAX_LEASES),
+            shards: EngineShards::new(),
             seam: Seam::new(),
             detector: Detector::new(options.deadlocks),
             interventions: Interventions::default(),
             metrics: CachePadded::default(),
-            authority: Authority::default(),
+            authority: AuthorityState::default(),
             closed: AtomicBool::new(false),
         };
         Some(Arc::new_cyclic(|me| Self {
@@ -290,12 +291,12 @@ impl<L: Layout> Engine<L> {
             queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
             base,
             alarms: Alarms::default(),
-            sessions: Sessions::new(),
+            sessions: LiveSessions::new(),
             session_hooks: HookSlot::new(),
             transactions: Transactions::new(),
             spaces: Spaces::new(),
             space_hooks: HookSlot::new(),
-            threads: Registry::default(),
+            threads: CounterRegistry::default(),
             max_raise: options.max_raise,
             begins_at_date: options.begins_at_date,
             trimmed: AtomicU32::new(0),
@@ -548,7 +549,7 @@ impl<L: Layout> StateOwner for Engine<L> {
         self.id
     }
 
-    fn open(&self) -> Local {
+    fn open(&self) -> TableLocal {
         self.table.local(self.threads.add())
     }
 
@@ -585,9 +586,9 @@ impl<L: Layout> StateOwner for Engine<L> {
 }
 
 /// The stripes of a map, which are allocated at their first use. So a small table stays small.
-type Stripes<T, const N: usize> = LazyLock<Box<[T; N]>>;
+type LazyStripes<T, const N: usize> = LazyLock<Box<[T; N]>>;
 
-fn stripes<T: Default, const N: usize>() -> Stripes<T, N> {
+fn stripes<T: Default, const N: usize>() -> LazyStripes<T, N> {
     // The compiler unrolls the loop, and would copy the constructor for each element.
     #[inline(never)]
     fn element<T: Default>(_index: usize) -> T {

@@ -82,14 +82,14 @@ pub use self::upgrade::Upgrade;
 use crate::engine::authority::{self, KeeperThread};
 use crate::engine::driver::Driver;
 use crate::engine::seam::coordination::KeyOp;
-use crate::engine::{Engine, Located, Seen};
+use crate::engine::{Engine, LocatedLease, SeenLease};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::queue::PlainRequest;
 use crate::routing::ShardState;
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::process::Process;
-use crate::table::{Checks, Contents, Ended, Given, Name, Wanted};
+use crate::table::{CellContents, GateChecks, Given, GrantId, LeaseMiss, WantedDeadline};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, ToKey, Token};
 
 /// An embedded lock manager: grants leases on keys, each with a fencing token that only rises.
@@ -199,7 +199,7 @@ impl Drop for Life {
 impl Holder {
     /// Describes a lease that was seen at the clock reading `now`.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn of(engine: &Engine, seen: Seen, now: Timestamp) -> Self {
+    pub(crate) fn of(engine: &Engine, seen: SeenLease, now: Timestamp) -> Self {
         let plain = Self::plain(engine, &seen.contents, now);
         Self {
             mode: seen.mode,
@@ -211,7 +211,7 @@ impl Holder {
 
     /// The same for a lease of the table, which has no attributes.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn plain(engine: &Engine, lease: &Contents, now: Timestamp) -> Self {
+    fn plain(engine: &Engine, lease: &CellContents, now: Timestamp) -> Self {
         let mode = lease.mode.get();
         Self {
             mode,
@@ -226,7 +226,7 @@ impl Holder {
     }
 
     /// Describes a lease that was seen, with its deadline capped at the end of the authority lease.
-    pub(crate) fn within_term(engine: &Engine, seen: &Seen, now: Timestamp) -> Self {
+    pub(crate) fn within_term(engine: &Engine, seen: &SeenLease, now: Timestamp) -> Self {
         let mut seen = seen.clone();
         let lease = &mut seen.contents;
         lease.deadline = lease
@@ -331,7 +331,7 @@ impl LockManager {
             owner.into(),
             ttl,
             Token::NONE,
-            Checks::Ungated,
+            GateChecks::Ungated,
         )
     }
 
@@ -367,7 +367,7 @@ impl LockManager {
             owner.into(),
             ttl,
             at_least.to_token(),
-            Checks::Ungated,
+            GateChecks::Ungated,
         )
     }
 
@@ -381,7 +381,7 @@ impl LockManager {
         owner: OwnerId,
         ttl: Duration,
         at_least: Token,
-        checks: Checks<'_>,
+        checks: GateChecks<'_>,
     ) -> Result<Lease<'_>, AcquireError> {
         let plain = PlainRequest {
             key,
@@ -407,7 +407,7 @@ impl LockManager {
         &self,
         plain: &PlainRequest,
         named: &impl ToKey,
-    ) -> Result<Located<'_>, AcquireError> {
+    ) -> Result<LocatedLease<'_>, AcquireError> {
         self.engine.shards().with_name(
             plain.key,
             named,
@@ -425,7 +425,7 @@ impl LockManager {
         &self,
         plain: &PlainRequest,
         given: Given<'_>,
-    ) -> Result<Located<'_>, AcquireError> {
+    ) -> Result<LocatedLease<'_>, AcquireError> {
         let engine = &*self.engine;
         if let Some(coordinator) = engine.coordinator() {
             return Ok(engine.locate(coordinated::try_acquire(
@@ -501,7 +501,7 @@ impl LockManager {
     #[inline(never)]
     fn renew_slow(
         &self,
-        name: &Name,
+        name: &GrantId,
         deadline: Tick,
         now: Timestamp,
     ) -> Result<Timestamp, RenewError> {
@@ -537,7 +537,7 @@ impl LockManager {
     }
 
     #[inline(never)]
-    fn release_by_name(&self, name: &Name) -> Result<(), ReleaseError> {
+    fn release_by_name(&self, name: &GrantId) -> Result<(), ReleaseError> {
         let engine = &*self.engine;
         let token = FencingToken::granted(name.token);
         let _intervention = engine.leases().intervene(name);
@@ -598,8 +598,8 @@ impl LockManager {
                     .leases()
                     .validate(name, now)
                     .map_err(|ended| match ended {
-                        Ended::Expired | Ended::Queued => ValidateError::Expired { token },
-                        Ended::NeverGranted => ValidateError::NeverGranted { token },
+                        LeaseMiss::Expired | LeaseMiss::Queued => ValidateError::Expired { token },
+                        LeaseMiss::NeverGranted => ValidateError::NeverGranted { token },
                     })
             }),
         };
@@ -774,7 +774,7 @@ impl LockManager {
         key.to_key(&self.engine.seed)
     }
 
-    fn holder_of(&self, seen: &Seen, now: Timestamp) -> Holder {
+    fn holder_of(&self, seen: &SeenLease, now: Timestamp) -> Holder {
         Holder::within_term(&self.engine, seen, now)
     }
 
@@ -783,7 +783,7 @@ impl LockManager {
     /// The thread may have slept since the earlier reading. Meanwhile another thread that has also
     /// slept may have granted this lease, with a deadline that had already passed.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn still_live(&self, seen: Seen) -> Option<Holder> {
+    fn still_live(&self, seen: SeenLease) -> Option<Holder> {
         let now = self.now_before(seen.contents.deadline)?;
         Some(Holder::of(&self.engine, seen, now))
     }
@@ -796,7 +796,7 @@ impl LockManager {
     }
 
     /// Describes a lease for a list of all, if it is live and not wholly exported.
-    fn live(&self, seen: Seen, now: Timestamp) -> Option<Holder> {
+    fn live(&self, seen: SeenLease, now: Timestamp) -> Option<Holder> {
         let engine = &*self.engine;
         let lock = (seen.contents.key, seen.contents.token);
         let has_left = engine.time.is_distributed()

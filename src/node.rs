@@ -104,9 +104,9 @@ pub use crate::manager::{Durable, Flush};
 use crate::manager::{Lease, LockManager};
 use crate::queue::PlainRequest;
 pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
-use crate::routing::{Record, SlotGate};
+use crate::routing::{RoutedShard, SlotGate};
 use crate::snapshot::Holder;
-use crate::table::Checks;
+use crate::table::GateChecks;
 use crate::types::{Epoch, FencingToken, Key, OwnerId, Timestamp, ToKey, Token};
 
 /// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open
@@ -363,7 +363,7 @@ impl Node {
         map.find(position).map(|record| self.info(record))
     }
 
-    fn info(&self, record: &Record) -> ShardInfo {
+    fn info(&self, record: &RoutedShard) -> ShardInfo {
         ShardInfo {
             span: record.span.clone(),
             state: record.gate.state(),
@@ -430,8 +430,8 @@ impl Node {
             return Ok(Lease::new(self.locks.engine(), key, owner, &located));
         }
         let checks = match gate {
-            Some(gate) => Checks::Gate(gate),
-            None => Checks::Routed(self.handler().routes.routes),
+            Some(gate) => GateChecks::Gate(gate),
+            None => GateChecks::Routed(self.handler().routes.routes),
         };
         self.locks
             .acquire_now(key, named, owner, ttl, Token::NONE, checks)

@@ -3,10 +3,10 @@
 //! A key's *queue* holds the state of the key that the table cannot hold:
 //!
 //! - the acquisitions that wait for the key ([`Waiter`]);
-//! - leases ([`Holder`]): those that it has granted to a waiter or to one of many sharers, and
+//! - leases ([`QueuedLease`]): those that it has granted to a waiter or to one of many sharers, and
 //!   those that need more than a cell, because of their options, their session or further holds.
 //!   Some of them may be in [`Lanes`];
-//! - the signals of guards that watch for the end of a lease ([`Signal`]);
+//! - the signals of guards that watch for the end of a lease ([`EndSignal`]);
 //! - the end of the key's *lock-delay*: the tick until which the key is granted to no caller after
 //!   a lease. A minimum hold counts as one.
 //!
@@ -30,7 +30,8 @@
 //! 4. a list of sets (`engine/session/deferred.rs`);
 //! 5. one of these:
 //!    - the published part of a transaction ([`TransactionCore`]);
-//!    - a session's [`Book`](session_state::Book), and then the answer of a waiter or a signal;
+//!    - a session's [`SessionBook`](session_state::SessionBook), and then the answer of a waiter or
+//!      a signal;
 //!    - the list of event streams, and then a stream;
 //!    - the capacity queue (`engine/capacity.rs`);
 //!    - a shard of the map of sessions;
@@ -63,10 +64,12 @@ use std::task::Waker;
 use crossbeam_utils::CachePadded;
 
 pub(crate) use self::departures::{Departures, MOST_DEPARTURES};
-use self::holder::Watch;
-pub(crate) use self::holder::{GuardedHolds, Holder, LeaveOutcome, Numbered, Numbering, delayed};
-pub(crate) use self::holders::Holders;
-pub(crate) use self::holds::{AutoRenewal, Hold};
+use self::holder::HoldWatch;
+pub(crate) use self::holder::{
+    GuardedHolds, LeaveOutcome, Numbered, Numbering, QueuedLease, delayed,
+};
+pub(crate) use self::holders::QueuedLeases;
+pub(crate) use self::holds::{AutoRenewal, LeaseHold};
 pub(crate) use self::lanes::{Contention, Lanes, OpenLanes, Seat, Sharing};
 use self::map::QueueMap;
 pub(crate) use self::ranges::{
@@ -74,18 +77,19 @@ pub(crate) use self::ranges::{
 };
 use self::reentrants::Reentrants;
 pub(crate) use self::request::{
-    Acquired, LeaseOptions, Order, PlainRequest, Releasing, WaitPolicy, check_request,
+    Acquired, LeaseOptions, PlainRequest, RangeOrder, Releasing, WaitPolicy, check_request,
 };
 pub(crate) use self::session_state::SessionCore;
-pub(crate) use self::signal::Signal;
+pub(crate) use self::signal::EndSignal;
 pub(crate) use self::transaction::{
-    Age, HolderCache, Phase, Published, Rank, Standing, Steps, TransactionCore, Undone, Work,
+    Age, AgeRank, AskingTransaction, HolderCache, Published, Steps, TransactionCore,
+    TransactionPhase, Undone, VictimStanding,
 };
 pub(crate) use self::wait_list::{RankQuery, WaitList};
-pub(crate) use self::waiter::{Entered, Waiter};
+pub(crate) use self::waiter::{EnterResult, Waiter};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::table::{BY_TOKEN, Contents, InSession, Pin, table_can_hold};
+use crate::table::{BY_TOKEN, CellContents, Pin, SlotInSession, table_can_hold};
 use crate::types::{Attributes, Key, Loss, Mode, OwnerId, SharedSort, Tick, Token, Value};
 
 const STRIPES: usize = if MODELLED { 4 } else { 64 };
@@ -100,7 +104,7 @@ type SessionOfSet = OnceLock<Arc<SessionCore>>;
 /// Everything that an acquisition asks for.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(crate) struct Request {
+pub(crate) struct AcquireRequest {
     pub(crate) plain: PlainRequest,
     pub(crate) mode: Mode,
     pub(crate) reentrant: bool,
@@ -123,18 +127,20 @@ pub(crate) struct Request {
     /// The shortages that the acquisition waits for, besides the end of a lease.
     pub(crate) waits: WaitPolicy,
     /// Set if a transaction makes the request.
-    pub(crate) work: Option<Work>,
+    pub(crate) work: Option<AskingTransaction>,
 }
 
-impl Request {
+impl AcquireRequest {
     #[inline]
     pub(crate) fn is_placeholder(&self) -> bool {
         self.order().is_placeholder()
     }
 
     #[inline]
-    pub(crate) fn order(&self) -> Order {
-        self.work.as_ref().map_or(Order::InTurn, |work| work.order)
+    pub(crate) fn order(&self) -> RangeOrder {
+        self.work
+            .as_ref()
+            .map_or(RangeOrder::InTurn, |work| work.order)
     }
 
     #[inline]
@@ -170,7 +176,7 @@ impl Request {
         self.work.as_ref()?.core.as_ref()
     }
 
-    pub(crate) fn rank(&self) -> Option<Rank> {
+    pub(crate) fn rank(&self) -> Option<AgeRank> {
         Some((self.work.as_ref()?.age.given?, self.plain.owner))
     }
 
@@ -219,7 +225,11 @@ impl Request {
 }
 
 /// Adds a watch to a list. Watches are dropped now and then when their signal is gone.
-pub(crate) fn add_watch<T>(watches: &mut Vec<T>, watch: T, signal: impl Fn(&T) -> &Weak<Signal>) {
+pub(crate) fn add_watch<T>(
+    watches: &mut Vec<T>,
+    watch: T,
+    signal: impl Fn(&T) -> &Weak<EndSignal>,
+) {
     add_weak(watches, watch, |watch| signal(watch).strong_count() > 0);
 }
 
@@ -238,7 +248,7 @@ pub(crate) fn add_weak<T>(list: &mut Vec<T>, new: T, is_there: impl Fn(&T) -> bo
 
 /// The timer of a queue, and the tick that it is set to: [`Tick::ENDLESS`] until it is first set.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Timer {
+pub(crate) struct QueueTimer {
     pub(crate) cell: u32,
     pub(crate) set_to: Tick,
 }
@@ -268,11 +278,11 @@ impl Shortage {
 /// The queue of one key; see the head of this file.
 #[derive(Debug, Default)]
 pub(crate) struct KeyQueue {
-    pub(crate) holders: Holders,
+    pub(crate) holders: QueuedLeases,
     /// While lanes are open, the queue has no waiter, and `holders` lacks the leases in them.
     pub(crate) lanes: Option<OpenLanes>,
     /// Its only lease belongs to that set, and has that token (`engine/session/deferred/sets.rs`).
-    pub(crate) set: Option<(InSession, Token)>,
+    pub(crate) set: Option<(SlotInSession, Token)>,
     waiters: WaitList,
     /// The waiters from this number on may be of sets that have no session yet.
     new_sets: Option<u64>,
@@ -287,8 +297,8 @@ pub(crate) struct KeyQueue {
     pub(crate) delayed_until: Option<Tick>,
     /// The signals of guards that watch for the end of a plain lease, with its token. Those without
     /// a token wait for a grant.
-    watches: Vec<(Token, Watch)>,
-    pub(crate) timer: Option<Timer>,
+    watches: Vec<(Token, HoldWatch)>,
+    pub(crate) timer: Option<QueueTimer>,
     /// The resource that the first waiter lacks, if any.
     pub(crate) wants: Option<Shortage>,
     /// The number under which the first waiter is in the capacity queue.
@@ -298,7 +308,7 @@ pub(crate) struct KeyQueue {
     pub(crate) retry: Option<Tick>,
     reentrant: Reentrants,
     /// The key's last lease that has ended. Set only while the engine is observed.
-    pub(crate) last: Option<Contents>,
+    pub(crate) last: Option<CellContents>,
 }
 
 impl KeyQueue {
@@ -427,7 +437,7 @@ impl KeyQueue {
     }
 
     /// The lease that the request upgrades.
-    pub(crate) fn upgraded_by(&self, request: &Request) -> Option<&Holder> {
+    pub(crate) fn upgraded_by(&self, request: &AcquireRequest) -> Option<&QueuedLease> {
         self.holders.get(request.upgrade?)
     }
 
@@ -543,7 +553,7 @@ impl KeyQueue {
     /// can't enter any of them. False while the owner waits to upgrade one of them: the request may
     /// enter that lease afterwards.
     #[inline(never)]
-    pub(crate) fn is_barred_by_own(&self, request: &Request) -> bool {
+    pub(crate) fn is_barred_by_own(&self, request: &AcquireRequest) -> bool {
         let owner = request.plain.owner;
         for upgrader in self.upgraders.iter() {
             if upgrader.request.plain.owner == owner
@@ -570,7 +580,7 @@ impl KeyQueue {
     }
 
     /// The upgrader that blocks this upgrade and is blocked by it.
-    pub(crate) fn deadlocked_upgrader(&self, request: &Request) -> Option<&Arc<Waiter>> {
+    pub(crate) fn deadlocked_upgrader(&self, request: &AcquireRequest) -> Option<&Arc<Waiter>> {
         if !self.has_upgraders() {
             return None;
         }
@@ -600,7 +610,7 @@ impl KeyQueue {
     }
 
     /// Adds the signal of a guard that watches for the end of the table's lease.
-    pub(crate) fn watch(&mut self, token: Token, hold: u64, signal: &Arc<Signal>) {
+    pub(crate) fn watch(&mut self, token: Token, hold: u64, signal: &Arc<EndSignal>) {
         let watch = (token, (hold, Arc::downgrade(signal)));
         add_watch(&mut self.watches, watch, |(_, (_, signal))| signal);
     }
@@ -616,13 +626,13 @@ impl KeyQueue {
     #[inline(never)]
     fn signal_end_slow(&mut self, token: Token, loss: Loss, wakes: &mut Vec<Waker>) {
         for (_, signal) in &self.take_watches(token) {
-            Signal::set_if_watched(signal, loss, wakes);
+            EndSignal::set_if_watched(signal, loss, wakes);
         }
     }
 
     /// The signals of all leases of the key.
     #[inline(never)]
-    pub(crate) fn signals(&self) -> Vec<&Weak<Signal>> {
+    pub(crate) fn signals(&self) -> Vec<&Weak<EndSignal>> {
         let mut signals = vec![];
         for (_, (_, signal)) in &self.watches {
             signals.push(signal);
@@ -640,13 +650,13 @@ impl KeyQueue {
     }
 
     /// Takes out a signal that is no longer needed.
-    pub(crate) fn unwatch(&mut self, signal: &Arc<Signal>) {
+    pub(crate) fn unwatch(&mut self, signal: &Arc<EndSignal>) {
         let watch = Arc::downgrade(signal);
         self.watches.retain(|(_, (_, other))| !other.ptr_eq(&watch));
     }
 
     /// Puts back the signals from [`take_watches`](Self::take_watches).
-    pub(crate) fn return_watches(&mut self, token: Token, watches: Vec<Watch>) {
+    pub(crate) fn return_watches(&mut self, token: Token, watches: Vec<HoldWatch>) {
         for signal in watches {
             self.watches.push((token, signal));
         }
@@ -654,7 +664,7 @@ impl KeyQueue {
 
     /// Takes out the signals of the guards of that lease.
     #[inline(never)]
-    pub(crate) fn take_watches(&mut self, token: Token) -> Vec<Watch> {
+    pub(crate) fn take_watches(&mut self, token: Token) -> Vec<HoldWatch> {
         let mut signals = vec![];
         // A new list, so that the memory of a long one is freed.
         for (lease, signal) in std::mem::take(&mut self.watches) {
@@ -670,14 +680,14 @@ impl KeyQueue {
 
 /// The queues that share a lock.
 #[derive(Debug, Default)]
-pub(crate) struct Stripe {
+pub(crate) struct QueueStripe {
     pub(crate) queues: QueueMap,
     /// The first waiters of some of these queues may wait for the authority or for tokens.
     pub(crate) wants_authority: bool,
     closed: bool,
 }
 
-impl Stripe {
+impl QueueStripe {
     #[inline]
     pub(crate) fn is_closed(&self) -> bool {
         self.closed
@@ -716,23 +726,23 @@ impl Stripe {
 #[derive(Debug)]
 pub(crate) struct Queues {
     /// Allocated for the first queue, so that a table without contention stays small.
-    written: OnceLock<Box<Written>>,
+    written: OnceLock<Box<WrittenByWaits>>,
     pub(crate) lanes: Arc<Lanes>,
     limits: WaitLimits,
 }
 
 /// The parts that waits write. They share no cache line with each other, or with the engine.
 #[derive(Debug)]
-struct Written {
-    stripes: [CachePadded<Mutex<Stripe>>; STRIPES],
-    counts: CachePadded<Counts>,
+struct WrittenByWaits {
+    stripes: [CachePadded<Mutex<QueueStripe>>; STRIPES],
+    counts: CachePadded<WaiterCounts>,
 }
 
-impl Written {
+impl WrittenByWaits {
     fn new() -> Box<Self> {
         Box::new(Self {
             stripes: std::array::from_fn(|_| CachePadded::default()),
-            counts: CachePadded::new(Counts {
+            counts: CachePadded::new(WaiterCounts {
                 next_number: AtomicU64::new(FIRST_NUMBER),
                 waiting: AtomicUsize::new(0),
             }),
@@ -741,7 +751,7 @@ impl Written {
 }
 
 #[derive(Debug)]
-struct Counts {
+struct WaiterCounts {
     /// The number of the next waiter. One count for all keys, so numbers give the order of arrival
     /// across keys.
     next_number: AtomicU64,
@@ -768,7 +778,7 @@ impl Queues {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn written(&self) -> &Written {
+    fn written(&self) -> &WrittenByWaits {
         match self.written.get() {
             Some(written) => written,
             None => self.first_written(),
@@ -777,19 +787,19 @@ impl Queues {
 
     #[cold]
     #[inline(never)]
-    fn first_written(&self) -> &Written {
-        self.written.get_or_init(Written::new)
+    fn first_written(&self) -> &WrittenByWaits {
+        self.written.get_or_init(WrittenByWaits::new)
     }
 
     /// Locks the stripe of a key's queue.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn lock(&self, hash: u64) -> MutexGuard<'_, Stripe> {
+    pub(crate) fn lock(&self, hash: u64) -> MutexGuard<'_, QueueStripe> {
         // By the high bits of the hash: the low bits choose the key's bucket.
         self.written().stripes[(hash >> 58) as usize % STRIPES].lock()
     }
 
     /// All stripes. Lock only one at a time.
-    pub(crate) fn stripes(&self) -> impl Iterator<Item = &Mutex<Stripe>> {
+    pub(crate) fn stripes(&self) -> impl Iterator<Item = &Mutex<QueueStripe>> {
         self.written().stripes.iter().map(|stripe| &**stripe)
     }
 
@@ -937,11 +947,11 @@ impl Queues {
                 }
                 for holder in queue.holders.iter() {
                     for signal in holder.watches() {
-                        Signal::set_if_watched(signal, Loss::Closed, &mut wakers);
+                        EndSignal::set_if_watched(signal, Loss::Closed, &mut wakers);
                     }
                 }
                 for (_, (_, signal)) in &queue.watches {
-                    Signal::set_if_watched(signal, Loss::Closed, &mut wakers);
+                    EndSignal::set_if_watched(signal, Loss::Closed, &mut wakers);
                 }
             }
         }

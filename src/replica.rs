@@ -139,7 +139,7 @@ use crate::engine::{Engine, MAX_AT_LEAST};
 use crate::error::BuildError;
 use crate::manager::LockManager;
 use crate::snapshot::Holder;
-use crate::table::Origin;
+use crate::table::TokenOrigin;
 use crate::types::{HashSeed, Key, Timestamp, ToKey, Token};
 
 /// A lock manager as a deterministic state machine; see the [module](self).
@@ -232,7 +232,7 @@ impl Replica {
         let clock = ManualClock::new();
         let locks = builder(&clock, tick, max_leases)
             .key_seed(seed)
-            .origin(Origin {
+            .origin(TokenOrigin {
                 floor: Token::NONE,
                 exact: true,
             })
@@ -265,7 +265,7 @@ impl Replica {
         check(checkpoint, log)?;
         let clock = ManualClock::new();
         clock.set(now);
-        let origin = Origin {
+        let origin = TokenOrigin {
             floor: Token(log.last_applied),
             exact: true,
         };

@@ -48,14 +48,14 @@ pub use self::error::{NotServed, ShardError, ShardState};
 pub(crate) use self::gate::{Gate, NoToken, SlotGate};
 use self::index::SharedIndex;
 pub(crate) use self::index::{KnownGate, LastIndex};
-pub(crate) use self::map::{Record, ShardMap};
+pub(crate) use self::map::{RoutedShard, ShardMap};
 use self::quota::LockedCounts;
-pub(crate) use self::router::{KeyNames, Router};
+pub(crate) use self::router::{KeyNames, KeyRouter};
 pub(crate) use self::settled::LastSettled;
 pub use self::span::Span;
 pub(crate) use self::span_map::SpanMap;
 use crate::clock::limits::Drift;
-use crate::sync::changes::Changes;
+use crate::sync::changes::ChangeNotifier;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering, zeroed_words};
 use crate::types::{Epoch, Key, MAX_SLOTS, Tick, Token};
@@ -149,7 +149,7 @@ impl Routing {
 
 /// The shards of a node, as grants see them.
 #[derive(Debug)]
-pub(crate) struct Routes {
+pub(crate) struct NodeRoutes {
     pub(crate) routing: Routing,
     /// The low bits of a token, which count within a regular epoch.
     pub(crate) counter_bits: u32,
@@ -182,10 +182,10 @@ pub(crate) struct Routes {
     /// The last generation at which the node was settled.
     settled: AtomicU64,
     /// Those of `generation`.
-    pub(crate) changes: Changes,
+    pub(crate) changes: ChangeNotifier,
 }
 
-impl Routes {
+impl NodeRoutes {
     /// `None` if there is no memory for the slots.
     pub(crate) fn new(routing: Routing, epoch_bits: u32, limit: Option<usize>) -> Option<Self> {
         let slots = routing.slots() as usize;
@@ -212,7 +212,7 @@ impl Routes {
             limit,
             generation: AtomicU64::new(0),
             settled: AtomicU64::new(settled::NEVER),
-            changes: Changes::default(),
+            changes: ChangeNotifier::default(),
         })
     }
 
@@ -259,7 +259,8 @@ impl Routes {
     /// The gate for a grant at that position among ranges, by a search under the lock of the map.
     fn gate_in_map(&self, position: &[u8]) -> Gate {
         let map = self.map_fast();
-        map.find(position).map_or(Gate::UNKNOWN, Record::grant_gate)
+        map.find(position)
+            .map_or(Gate::UNKNOWN, RoutedShard::grant_gate)
     }
 
     #[inline]
@@ -330,7 +331,7 @@ impl Routes {
     }
 
     #[inline(never)]
-    fn publish(&self, record: &Record) {
+    fn publish(&self, record: &RoutedShard) {
         let gates = match self.routing {
             _ if self.indexes_shards => &self.slow_gates,
             Routing::Hashed { .. } => &self.hashed_gates,

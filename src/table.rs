@@ -31,7 +31,7 @@
 //! - A thread that wins a CAS has to finish the step: report an end, free a cell, register with the
 //!   wheel. A scope guard does that even after a panic (`sync/failpoint.rs`);
 //!   `ScopeGuard::into_inner` disarms it.
-//! - Only its own thread reads and writes a [`Local`], except for its counters.
+//! - Only its own thread reads and writes a [`TableLocal`], except for its counters.
 //!
 //! # Rules
 //!
@@ -142,35 +142,35 @@ mod token_limit;
 mod upgrade;
 
 use self::array::{Allowed, Array};
-pub(crate) use self::ask::{Ask, Checks, Given};
-use self::bucket::{BucketWord, Head};
-use self::cell::State;
-pub(crate) use self::cell::{Cell, Contents, Stamp, table_can_hold};
+pub(crate) use self::ask::{GateChecks, Given, GrantAsk};
+use self::bucket::{BucketWord, ChainHead};
+use self::cell::CellState;
+pub(crate) use self::cell::{Cell, CellContents, DeadlineStamp, table_can_hold};
 pub(crate) use self::deferred::Deferral;
 pub(crate) use self::fetch::{CHUNK, Turned};
-pub(crate) use self::grant::{ChainGrant, FEW, Granted, MOST_SHARERS, Refused};
+pub(crate) use self::grant::{ChainGrant, FEW, GrantRefusal, MOST_SHARERS, TableGrant};
 pub(crate) use self::growth::buckets_for;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 pub(crate) use self::layout::Narrow;
 pub(crate) use self::layout::{Layout, Wide};
 pub(crate) use self::loan::LENT_AT_ONCE;
 pub(crate) use self::local::{
-    Counters, Due, FirstRenewal, LastStamp, LeaseEnd, Local, Moved, UNKNOWN_TIME,
+    Due, FirstRenewal, LastStamp, LeaseEnd, Moved, TableLocal, ThreadCounters, UNKNOWN_TIME,
 };
-pub(crate) use self::lookup::{Collected, Found};
+pub(crate) use self::lookup::{Collected, FoundLease};
 pub(crate) use self::mark::{Marked, Seems, Unissued};
 pub(crate) use self::names::REPORTS_ENDS;
-pub(crate) use self::pins::{Held as HeldName, Pin};
-pub(crate) use self::raise::RaiseFailure;
-pub(crate) use self::release::Ended;
-pub(crate) use self::renew::{RenewalFailure, Wanted};
-pub(crate) use self::restore::Origin;
-pub(crate) use self::session::{InSession, Place, SessionLease};
+pub(crate) use self::pins::{HeldName, Pin};
+pub(crate) use self::raise::RaiseRefusal;
+pub(crate) use self::release::LeaseMiss;
+pub(crate) use self::renew::{RenewalFailure, WantedDeadline};
+pub(crate) use self::restore::TokenOrigin;
+pub(crate) use self::session::{GrantLocation, SessionLease, SlotInSession};
 use self::slab::Slab;
-pub(crate) use self::timer::Visit;
+pub(crate) use self::timer::WheelVisit;
 use self::token_limit::TokenLimit;
 pub(crate) use self::token_limit::{GROUPS_PER_CALL, MoveProgress};
-use crate::routing::Routes;
+use crate::routing::NodeRoutes;
 use crate::sync::cold_drop::ColdDrop;
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, SharedArc};
 use crate::types::{Attributes, BucketHasher, Mode, Token};
@@ -195,7 +195,7 @@ const WALK_CHECK: usize = 32;
 pub(crate) struct Handle {
     /// `[low bits of the key's hash, or code : 32 | head, or 0 : 32]`.
     ///
-    /// The [`Head`] names the cell, and has the hint that a release expects in the bucket
+    /// The [`ChainHead`] names the cell, and has the hint that a release expects in the bucket
     /// (rule G). Whole words keep results that carry a handle in registers.
     pub(crate) location: u64,
     /// See the table above.
@@ -204,7 +204,7 @@ pub(crate) struct Handle {
 
 impl Handle {
     #[inline]
-    pub(crate) fn new<L: Layout>(hash: u64, head: Head, state: State<L>) -> Self {
+    pub(crate) fn new<L: Layout>(hash: u64, head: ChainHead, state: CellState<L>) -> Self {
         debug_assert!(head.has_hint(), "a release relies on it");
         Self {
             location: hash << 32 | u64::from(head.0),
@@ -224,7 +224,7 @@ impl Handle {
 
     /// This handle, after its cell was seen in that state.
     #[inline]
-    fn with_state<L: Layout>(self, state: State<L>) -> Self {
+    fn with_state<L: Layout>(self, state: CellState<L>) -> Self {
         Self {
             state: state.0,
             ..self
@@ -290,8 +290,8 @@ impl Handle {
     }
 
     #[inline]
-    fn head(self) -> Head {
-        Head(self.location as u32)
+    fn head(self) -> ChainHead {
+        ChainHead(self.location as u32)
     }
 
     /// Whether no cell was behind that of the lease.
@@ -305,8 +305,8 @@ impl Handle {
     }
 
     #[inline]
-    pub(crate) fn state<L: Layout>(self) -> State<L> {
-        State::from_raw(self.state)
+    pub(crate) fn state<L: Layout>(self) -> CellState<L> {
+        CellState::from_raw(self.state)
     }
 }
 
@@ -327,7 +327,7 @@ pub(crate) const BY_TOKEN: u64 = u64::MAX;
 
 /// Identifies one grant, and carries the key's bucket hash.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Name {
+pub(crate) struct GrantId {
     pub(crate) key: crate::Key,
     pub(crate) hash: u64,
     pub(crate) token: Token,
@@ -335,7 +335,7 @@ pub(crate) struct Name {
     pub(crate) hold: u64,
 }
 
-impl Name {
+impl GrantId {
     /// Whether it may refer to a lease that has only its first hold. The guard of a later hold
     /// can find such a lease after a takeover has lost that hold. It must not release or change
     /// the first one.
@@ -346,7 +346,7 @@ impl Name {
 
     /// Whether it refers to that lease of its key in the table.
     #[inline]
-    fn refers_to(&self, lease: &Contents) -> bool {
+    fn refers_to(&self, lease: &CellContents) -> bool {
         lease.token == self.token && self.fits_plain()
     }
 }
@@ -376,20 +376,20 @@ pub(crate) struct Table<L: Layout> {
     /// Each grant gets exactly the token that it asks for (`restore.rs`).
     pub(crate) exact: bool,
     /// The leases that have expired since the last drain, if they are collected.
-    pub(crate) expired: Option<Mutex<Vec<(Contents, Attributes)>>>,
+    pub(crate) expired: Option<Mutex<Vec<(CellContents, Attributes)>>>,
     /// The shards, if this is the table of a node (rule N).
-    pub(crate) routes: ColdDrop<Option<Routes>>,
+    pub(crate) routes: ColdDrop<Option<NodeRoutes>>,
     /// The shards have a limit on their leases.
     pub(crate) counts_leases: bool,
     /// The engine has a limit on its leases (`loan.rs`).
     needs_slots: bool,
-    names: ColdDrop<Option<Box<names::Names<L>>>>,
+    names: ColdDrop<Option<Box<names::TableNames<L>>>>,
     told: ColdDrop<std::sync::OnceLock<Box<names::Told>>>,
     /// Whether there are `names` or `told`, in one load. It publishes nothing.
     wants_names: std::sync::atomic::AtomicBool,
     deferrals: deferred::Deferrals<L>,
     copied_keys: sweep::CopiedKeys,
-    changes: changes::Changes,
+    changes: changes::DirtyKeys,
     shard_index: ColdDrop<Option<Box<shard_index::ShardIndex>>>,
 }
 
@@ -424,15 +424,18 @@ impl<L: Layout> Table<L> {
             wants_names: false.into(),
             deferrals: deferred::Deferrals::new(),
             copied_keys: sweep::CopiedKeys::new(),
-            changes: changes::Changes::default(),
+            changes: changes::DirtyKeys::default(),
             shard_index: ColdDrop::default(),
         })
     }
 
     /// Creates a thread's state for this table.
-    pub(crate) fn local(&self, counters: Arc<Counters>) -> Local {
-        let mut local = Local::new(self.newest(), counters);
-        local.counter_mask = self.routes.as_ref().map_or(u64::MAX, Routes::counter_mask);
+    pub(crate) fn local(&self, counters: Arc<ThreadCounters>) -> TableLocal {
+        let mut local = TableLocal::new(self.newest(), counters);
+        local.counter_mask = self
+            .routes
+            .as_ref()
+            .map_or(u64::MAX, NodeRoutes::counter_mask);
         local.is_limited = self.needs_slots || self.counts_leases;
         local
     }
@@ -459,7 +462,7 @@ impl<L: Layout> Table<L> {
 
     /// Adds a lease to the expired ones, if they are collected.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn keep_expired(&self, lease: &Contents) {
+    pub(crate) fn keep_expired(&self, lease: &CellContents) {
         self.keep_expired_with(lease, Attributes::default);
     }
 
@@ -467,7 +470,7 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn keep_expired_with(
         &self,
-        lease: &Contents,
+        lease: &CellContents,
         attributes: impl FnOnce() -> Attributes,
     ) {
         // Of an exported lease, only the copy has expired.

@@ -49,8 +49,8 @@
 //! - Lists are pushed to by CAS and taken whole by a swap. No cell is popped alone, so there is no
 //!   ABA problem.
 //! - A list that an advance has taken belongs to that advance. If a panic of the callback stops it,
-//!   the rest of the list goes back. Cells that are still to be moved stay in `Backlog` from one
-//!   advance to the next.
+//!   the rest of the list goes back. Cells that are still to be moved stay in `WheelBacklog` from
+//!   one advance to the next.
 //!
 //! # Races
 //!
@@ -59,13 +59,13 @@
 //!
 //! - *A new deadline against a visit.* A grant or renewal publishes the deadline, fences, then
 //!   loads the word. An advance changes the word, fences, then visits the cell once more
-//!   (`Turn::revisit`). The side that sees the other registers the cell.
+//!   (`WheelTurn::revisit`). The side that sees the other registers the cell.
 //! - *A push against the position.* A registrar pushes the cell on the slot that it found ahead,
-//!   fences, then loads the position again (`Shard::link`). An advance stores the position, fences,
-//!   then takes the slots that it has passed. A registrar that finds its slot passed flags it
-//!   `overdue`, and each advance takes the flagged slots. Before the slot is flagged, the level may
-//!   wrap around: then the slot has been taken for another range, and its cells are on their way to
-//!   the level below. So an advance that takes a flagged slot also finishes that move.
+//!   fences, then loads the position again (`WheelShard::link`). An advance stores the position,
+//!   fences, then takes the slots that it has passed. A registrar that finds its slot passed flags
+//!   it `overdue`, and each advance takes the flagged slots. Before the slot is flagged, the level
+//!   may wrap around: then the slot has been taken for another range, and its cells are on their
+//!   way to the level below. So an advance that takes a flagged slot also finishes that move.
 //! - *A registration against the driver's sleep.* A registrar queues the cell, fences, then loads
 //!   `sleep_until`, and asks for a wake-up if that is later. The driver stores `sleep_until`,
 //!   fences, then asks once more what is due ([`Wheel::prepare_sleep`]). An advance by a thread
@@ -119,9 +119,9 @@ use crossbeam_utils::CachePadded;
 pub(crate) use self::advances::Advances;
 #[cfg(fuzzing)]
 pub use self::oracle::fuzz_wheel;
-use self::shard::{HORIZON_BITS, Shard, clamp};
-use self::turn::{Backlog, Tally, Turn};
-use self::word::Word;
+use self::shard::{HORIZON_BITS, WheelShard, clamp};
+use self::turn::{AdvanceTally, WheelBacklog, WheelTurn};
+use self::word::WheelWord;
 use crate::sync::{AtomicU64, Mutex, Ordering, fence};
 use crate::types::Tick;
 
@@ -167,14 +167,14 @@ pub(crate) struct Advanced {
 pub(crate) struct Wheel {
     /// The tick that the wheel started at. Inside, ticks count from there; none is from before.
     start: Tick,
-    shards: Box<[CachePadded<Shard>]>,
+    shards: Box<[CachePadded<WheelShard>]>,
     /// The tick that the driver sleeps until: 0 while it is awake, `u64::MAX` if only a wake-up
     /// ends its sleep.
     sleep_until: CachePadded<AtomicU64>,
     /// The greatest tick that any thread wanted the wheel turned to.
     wanted: CachePadded<AtomicU64>,
     /// Held by the thread that advances.
-    backlog: Mutex<Box<[Backlog]>>,
+    backlog: Mutex<Box<[WheelBacklog]>>,
 }
 
 impl Wheel {
@@ -185,11 +185,11 @@ impl Wheel {
         Self {
             start,
             shards: (0..shards)
-                .map(|_| CachePadded::new(Shard::new(shards.ilog2())))
+                .map(|_| CachePadded::new(WheelShard::new(shards.ilog2())))
                 .collect(),
             sleep_until: CachePadded::new(AtomicU64::new(0)),
             wanted: CachePadded::new(AtomicU64::new(0)),
-            backlog: Mutex::new((0..shards).map(|_| Backlog::default()).collect()),
+            backlog: Mutex::new((0..shards).map(|_| WheelBacklog::default()).collect()),
         }
     }
 
@@ -201,7 +201,7 @@ impl Wheel {
     pub(crate) fn covers(&self, word: u64, tick: Tick) -> bool {
         debug_assert!(tick >= self.start, "tick {tick} is before the wheel's time");
         debug_assert!(tick < Tick::ENDLESS, "an unlinked cell covers no tick");
-        Word(word).first_visit() <= tick.0.wrapping_sub(self.start.0)
+        WheelWord(word).first_visit() <= tick.0.wrapping_sub(self.start.0)
     }
 
     /// Whether the cell is linked at that tick or before: the cheap half of
@@ -215,13 +215,13 @@ impl Wheel {
     /// tick many times.
     #[inline]
     pub(crate) fn bound(&self, tick: Tick) -> u64 {
-        Word::bound(tick.0.wrapping_sub(self.start.0))
+        WheelWord::bound(tick.0.wrapping_sub(self.start.0))
     }
 
     /// Whether the cell is linked at the tick of that [`bound`](Self::bound) or before.
     #[inline]
     pub(crate) fn is_within(word: u64, bound: u64) -> bool {
-        Word(word).is_linked_by(bound)
+        WheelWord(word).is_linked_by(bound)
     }
 
     /// Makes sure that the cell is visited no later than `tick`, and returns whether the driver
@@ -236,17 +236,17 @@ impl Wheel {
 
     /// [Registers](Self::register) a cell for a tick that counts from the wheel's start.
     fn register_at(&self, cells: &impl Cells, cell: u32, tick: u64) -> bool {
-        // Partner: the fence in `Turn::revisit`, for callers that loaded the word without one.
+        // Partner: the fence in `WheelTurn::revisit`, for callers that loaded the word without one.
         fence(Ordering::SeqCst);
         let word = cells.wheel(cell);
         let Some(shard) = self.shard(cell) else {
             // So the cell is not registered again. It orders nothing.
-            word.store(Word::linked_at(0).0, Ordering::Relaxed);
+            word.store(WheelWord::linked_at(0).0, Ordering::Relaxed);
             return false;
         };
         // Acquire, here and on failure: a linked word brings the position that it was linked under,
         // so that the difference between its tick and ours fits the word.
-        let mut seen = Word(word.load(Ordering::Acquire));
+        let mut seen = WheelWord(word.load(Ordering::Acquire));
         loop {
             let position = shard.position.load(Ordering::Acquire);
             let tick = tick.max(position);
@@ -256,20 +256,20 @@ impl Wheel {
             let new = if seen.is_linked() {
                 seen.with_early(tick).with_queued()
             } else {
-                Word::linked_at(clamp(tick, position, cell)).in_place_of(seen)
+                WheelWord::linked_at(clamp(tick, position, cell)).in_place_of(seen)
             };
             // Publishes: the cell will be visited by `tick`. Of two registrars that find it
             // unlinked, the winner pushes it on a slot; of two that find it not `queued`, on the
             // early stack. If another registrar or an advance changes the word first, this fails,
             // and the next round sees whether the new word covers the tick. Partners: the acquires
-            // of this word in `Turn`, which then see the deadline that was published before.
+            // of this word in `WheelTurn`, which then see the deadline that was published before.
             match word.compare_exchange_weak(seen.0, new.0, Ordering::AcqRel, Ordering::Acquire) {
                 Ok(_) if seen.is_linked() => {
                     let visit = shard.register_early(cells, cell, tick, !seen.is_queued());
                     return self.asleep_at(visit);
                 }
                 Ok(_) => return self.asleep_at(shard.link(cells, cell, new.tick())),
-                Err(now) => seen = Word(now),
+                Err(now) => seen = WheelWord(now),
             }
         }
     }
@@ -336,18 +336,18 @@ impl Wheel {
 
     fn turn_to(
         &self,
-        backlog: &mut [Backlog],
+        backlog: &mut [WheelBacklog],
         cells: &impl Cells,
         now: u64,
         visit: &mut impl FnMut(u32, u64) -> Option<u64>,
     ) -> Advanced {
-        let mut tally = Tally {
+        let mut tally = AdvanceTally {
             visits: 0,
             earliest: u64::MAX,
             wake: false,
         };
         for (shard, backlog) in self.shards.iter().zip(backlog) {
-            let mut turn = Turn {
+            let mut turn = WheelTurn {
                 wheel: self,
                 shard,
                 cells,
@@ -413,7 +413,7 @@ impl Wheel {
         self.sleep_until.store(0, Ordering::Relaxed);
     }
 
-    fn shard(&self, cell: u32) -> Option<&Shard> {
+    fn shard(&self, cell: u32) -> Option<&WheelShard> {
         let index = (cell >> BLOCK_BITS) as usize & self.shards.len().wrapping_sub(1);
         self.shards.get(index).map(|shard| &**shard)
     }

@@ -111,18 +111,18 @@ const COARSEST: Duration = Duration::from_secs(1);
 /// ```
 #[derive(Clone)]
 pub struct CoarseClock {
-    shared: Arc<Shared>,
+    shared: Arc<TickerState>,
     ticker: Arc<Ticker>,
 }
 
 /// The state that readers and the ticker thread share. The thread holds this and not the
 /// [`Ticker`], which is dropped with the last clone of the clock.
-struct Shared {
+struct TickerState {
     /// On a cache line of its own: all threads read it, and it changes once a tick.
     word: CachePadded<TickWord>,
     real: Real,
     stalls: Stalls,
-    timers: Timers,
+    timers: TickerTimers,
     resolution: Duration,
     /// Readings in a row that found the ticker asleep. Approximate: a lost count only wakes the
     /// ticker later.
@@ -151,13 +151,13 @@ impl Real {
 
 /// The timers by which the ticker sleeps.
 #[derive(Clone, Copy)]
-struct Timers {
+struct TickerTimers {
     sleep: fn(Duration),
     /// The shortest sleep.
     tick: Duration,
 }
 
-impl Timers {
+impl TickerTimers {
     fn of_the_system() -> Self {
         static TICK: OnceLock<Duration> = OnceLock::new();
         Self {
@@ -229,7 +229,7 @@ fn tick_of_timers(sleep: impl Fn(Duration), clock: &impl Clock) -> Duration {
 
 /// Its drop, with the last clone of the clock, ends the thread.
 struct Ticker {
-    shared: Arc<Shared>,
+    shared: Arc<TickerState>,
     /// `None` if the thread could not be started. Then the word says ASLEEP for ever.
     thread: Option<Thread>,
     /// The clock that counts suspended time, with a thread of its own. All managers that need it
@@ -239,7 +239,7 @@ struct Ticker {
 
 /// A shared clock. Replaced after a fork. Not a lock, since another thread could hold it at the
 /// moment of the fork.
-type Slot = ArcSwapOption<(Process, CoarseClock)>;
+type SharedClockSlot = ArcSwapOption<(Process, CoarseClock)>;
 
 impl CoarseClock {
     /// Returns the shared clock of this process, with a resolution of one millisecond.
@@ -255,25 +255,25 @@ impl CoarseClock {
     /// ```
     #[must_use]
     pub fn shared() -> Self {
-        static SHARED: Slot = Slot::const_empty();
+        static SHARED: SharedClockSlot = SharedClockSlot::const_empty();
         Self::of_this_process(&SHARED, &|| Self::with_resolution(SHARED_RESOLUTION))
     }
 
     /// Returns the shared clock of managers with a term. It does not start the thread of the other
     /// shared clock.
     pub(crate) fn shared_counting_suspend() -> Self {
-        static SHARED: Slot = Slot::const_empty();
+        static SHARED: SharedClockSlot = SharedClockSlot::const_empty();
         Self::of_this_process(&SHARED, &|| {
             Self::ticking(
                 SHARED_RESOLUTION,
                 Real::counting_suspend(),
-                Timers::of_the_system(),
+                TickerTimers::of_the_system(),
             )
         })
     }
 
     #[inline(never)]
-    fn of_this_process(slot: &Slot, start: &dyn Fn() -> Self) -> Self {
+    fn of_this_process(slot: &SharedClockSlot, start: &dyn Fn() -> Self) -> Self {
         let this = Process::this();
         loop {
             let shared = slot.load();
@@ -305,7 +305,7 @@ impl CoarseClock {
         Self::ticking(
             resolution,
             Real::System(SystemClock::new()),
-            Timers::of_the_system(),
+            TickerTimers::of_the_system(),
         )
     }
 
@@ -326,7 +326,7 @@ impl CoarseClock {
             .clone()
     }
 
-    fn ticking(resolution: Duration, real: Real, timers: Timers) -> Self {
+    fn ticking(resolution: Duration, real: Real, timers: TickerTimers) -> Self {
         Self::start(resolution, real, timers, |shared| {
             let spawned = thread::Builder::new()
                 .name("tenure-clock".into())
@@ -346,7 +346,7 @@ impl CoarseClock {
 
     #[inline(never)]
     fn without_ticker(real: Real) -> Self {
-        let timers = Timers {
+        let timers = TickerTimers {
             sleep: sleep_or_stop,
             tick: Duration::ZERO,
         };
@@ -369,11 +369,11 @@ impl CoarseClock {
     fn start(
         resolution: Duration,
         real: Real,
-        timers: Timers,
-        spawn: impl FnOnce(Arc<Shared>) -> Option<Thread>,
+        timers: TickerTimers,
+        spawn: impl FnOnce(Arc<TickerState>) -> Option<Thread>,
     ) -> Self {
         let resolution = timers.resolution(resolution.clamp(FINEST, COARSEST));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TickerState {
             word: CachePadded::new(TickWord::new()),
             real,
             stalls: Stalls::new(resolution),
@@ -414,7 +414,7 @@ impl CoarseClock {
     }
 }
 
-impl Shared {
+impl TickerState {
     /// Reads the real clock. Returns the function that gives the word its time for that reading.
     fn read(&self) -> impl Fn(Option<u64>) -> u64 {
         let now = match &self.real {
@@ -469,7 +469,7 @@ impl Drop for Ticker {
 }
 
 /// The ticker thread. A park may end without a reason, so both loops check again.
-fn run(shared: &Shared) {
+fn run(shared: &TickerState) {
     let period = period(shared.resolution);
     loop {
         while !shared.word.is_asked_to_wake() {

@@ -48,11 +48,11 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 pub(super) use self::handler::AuthorityHandler;
 #[cfg(feature = "tokio")]
 pub(crate) use self::keeper::run_round_within;
-use self::keeper::{Hooks, KeeperHooks};
+use self::keeper::{InstalledKeeperHooks, KeeperHooks};
 pub(crate) use self::keeper::{Keeper, KeeperThread, end, maintain, run_round_in_waker};
 pub(super) use self::term::TermHandler;
 use super::hooks::HookSlot;
-use crate::queue::{Request, WaitPolicy};
+use crate::queue::{AcquireRequest, WaitPolicy};
 use crate::reservation::{self, Block, ReservationError, Standing};
 use crate::sync::facade::thread::Thread;
 use crate::sync::task::TaskSlot;
@@ -63,7 +63,7 @@ use crate::sync::{AtomicBool, AtomicU64, Ordering, facade};
 use crate::types::Tick;
 
 /// The state of an engine's reservation, if it has one.
-pub(crate) struct Authority {
+pub(crate) struct AuthorityState {
     hooks: HookSlot<dyn KeeperHooks>,
     /// There is a reservation. Never reset, so that a thread that only reads it needs no lock.
     exists: AtomicBool,
@@ -79,7 +79,7 @@ pub(crate) struct Authority {
     woken: AtomicBool,
     /// Half of the block is granted, and the next one is wanted.
     wants_block: AtomicBool,
-    state: Mutex<Status>,
+    state: Mutex<AuthorityStatus>,
     changed: Condvar,
     /// The authority is back, or there is another block. The acquisitions that wait for it have not
     /// been served yet.
@@ -98,7 +98,7 @@ pub(crate) struct Authority {
     ending: crate::sync::Mutex<()>,
 }
 
-impl Default for Authority {
+impl Default for AuthorityState {
     fn default() -> Self {
         Self {
             hooks: HookSlot::new(),
@@ -122,7 +122,7 @@ impl Default for Authority {
 }
 
 #[derive(Debug, Default)]
-struct Status {
+struct AuthorityStatus {
     is_open: bool,
     resigns: bool,
     block: Option<Block>,
@@ -131,7 +131,7 @@ struct Status {
     error: Option<ReservationError>,
 }
 
-impl Status {
+impl AuthorityStatus {
     fn standing(&self, remaining: Option<Duration>) -> Standing {
         let authority = match remaining {
             _ if self.resigns => reservation::Authority::Resigned,
@@ -165,10 +165,10 @@ impl Drop for Maintenance<'_> {
     }
 }
 
-impl Authority {
+impl AuthorityState {
     /// Takes on the reservation of an engine that is being built.
     pub(crate) fn install(&self, keeper: Keeper) {
-        self.hooks.install(&Hooks);
+        self.hooks.install(&InstalledKeeperHooks);
         *self.keeper.lock() = Some(keeper);
         self.exists.store(true, Ordering::Release);
     }
@@ -285,7 +285,7 @@ impl Authority {
     /// Whether a new acquisition waits for the authority, if the manager has none. While another
     /// manager has the authority, only an acquisition with [`WaitPolicy::Always`] waits: the others
     /// should ask the other manager.
-    pub(super) fn is_awaited_by(&self, request: &Request) -> bool {
+    pub(super) fn is_awaited_by(&self, request: &AcquireRequest) -> bool {
         let elsewhere = self.is_elsewhere.load(Ordering::Acquire);
         let waits = match request.waits {
             WaitPolicy::Always => true,

@@ -1,23 +1,23 @@
 //! The parts of an engine that may be used under the lock of a queue or a space.
 //!
-//! Nothing that [`Base`] reaches takes such a lock or starts an operation. So code that borrows
-//! only this can't break the order of locks (`queue.rs`), and can't run deferred work in the middle
-//! of a change.
+//! Nothing that [`EngineBase`] reaches takes such a lock or starts an operation. So code that
+//! borrows only this can't break the order of locks (`queue.rs`), and can't run deferred work in
+//! the middle of a change.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-use super::authority::{Authority, TermHandler};
-use super::capacity::Capacity;
+use super::authority::{AuthorityState, TermHandler};
+use super::capacity::LeaseCapacity;
 use super::deadlock::Detector;
-use super::expiry::Timers;
+use super::expiry::ExpiryTimers;
 use super::grant::Denied;
 use super::lease::Interventions;
 use super::observe::metrics::Metrics;
 use super::observe::{EventHandler, Observers};
-use super::seam::{Seam, ShardHandler, Shards};
+use super::seam::{EngineShards, Seam, ShardHandler};
 use super::thread_state::ThreadState;
 use super::ticks::Timeline;
 use crate::error::AcquireError;
@@ -25,7 +25,9 @@ use crate::events::Stream;
 use crate::queue::KeyQueue;
 use crate::routing::{NoToken, NotServed, ShardState};
 use crate::sync::{AtomicBool, Ordering};
-use crate::table::{Ask, BY_TOKEN, Found, Granted, Layout, MAX_TOKEN, Name, Refused, Table};
+use crate::table::{
+    BY_TOKEN, FoundLease, GrantAsk, GrantId, GrantRefusal, Layout, MAX_TOKEN, Table, TableGrant,
+};
 use crate::types::{HashSeed, Key, Tick, Timestamp, Token};
 
 /// A name stays for so long after its lease would have ended here. The move to the next node adds
@@ -34,24 +36,24 @@ const NAME_GRACE: Duration = Duration::from_secs(60);
 
 /// The table, and the parts that record or limit its changes.
 #[repr(C)]
-pub(crate) struct Base<L: Layout> {
+pub(crate) struct EngineBase<L: Layout> {
     pub(crate) table: Table<L>,
     pub(crate) seed: HashSeed,
     pub(crate) time: Timeline,
-    pub(crate) timers: Timers,
+    pub(crate) timers: ExpiryTimers,
     pub(crate) observers: Observers,
-    pub(crate) capacity: Capacity,
-    pub(crate) shards: Shards,
+    pub(crate) capacity: LeaseCapacity,
+    pub(crate) shards: EngineShards,
     pub(super) seam: Seam<L>,
     pub(crate) detector: Detector,
     pub(crate) interventions: Interventions,
-    pub(crate) authority: Authority,
+    pub(crate) authority: AuthorityState,
     pub(super) closed: AtomicBool,
     /// Written by every waiter, and so apart from what the fast paths read.
     pub(crate) metrics: CachePadded<Metrics>,
 }
 
-impl<L: Layout> Base<L> {
+impl<L: Layout> EngineBase<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn terms(&self) -> TermHandler<'_, L> {
         TermHandler::new(&self.authority, &self.table, &self.time)
@@ -59,8 +61,8 @@ impl<L: Layout> Base<L> {
 
     /// The name under which the table and the queues find a lease by its token.
     #[inline]
-    pub(crate) fn name(&self, key: Key, token: Token) -> Name {
-        Name {
+    pub(crate) fn name(&self, key: Key, token: Token) -> GrantId {
+        GrantId {
             key,
             hash: self.table.hash(key),
             token,
@@ -115,8 +117,8 @@ impl<L: Layout> Base<L> {
     pub(super) fn grant_and_schedule(
         &self,
         thread: &mut ThreadState,
-        ask: &Ask,
-    ) -> Result<Granted, Refused> {
+        ask: &GrantAsk,
+    ) -> Result<TableGrant, GrantRefusal> {
         let granted = self
             .shards()
             .within_limit(thread, ask, |thread| self.table.grant(thread, ask))?;
@@ -166,7 +168,7 @@ impl<L: Layout> Base<L> {
         key: Key,
         hash: u64,
         queue: Option<&KeyQueue>,
-    ) -> (Vec<Found<L>>, bool, Timestamp) {
+    ) -> (Vec<FoundLease<L>>, bool, Timestamp) {
         let mut now = thread.refresh_now(&self.time);
         loop {
             let before = thread.tick;
@@ -183,12 +185,12 @@ impl<L: Layout> Base<L> {
 
     /// The error for a refusal of the table. `capacity` is the limit to report if no slot or cell
     /// is free.
-    pub(super) fn denial(&self, refused: Refused, capacity: usize, now: Timestamp) -> Denied {
+    pub(super) fn denial(&self, refused: GrantRefusal, capacity: usize, now: Timestamp) -> Denied {
         Denied::Other(match refused {
-            Refused::Held(lease) => return Denied::held(&self.time, &lease, now),
+            GrantRefusal::Held(lease) => return Denied::held(&self.time, &lease, now),
             // The next round finds that the key needs a queue.
-            Refused::Crowded | Refused::InSession => return Denied::Again,
-            Refused::NoToken { wanted } => match self.table.last_allowed() {
+            GrantRefusal::Crowded | GrantRefusal::InSession => return Denied::Again,
+            GrantRefusal::NoToken { wanted } => match self.table.last_allowed() {
                 MAX_TOKEN => AcquireError::TokensExhausted { wanted: wanted.0 },
                 // The table is shut.
                 Token::NONE => self.terms().shut_error(wanted, now),
@@ -197,16 +199,18 @@ impl<L: Layout> Base<L> {
                     last: last.0,
                 },
             },
-            Refused::Gate(NoToken::NotServed(refusal)) => refusal.into(),
-            Refused::Gate(NoToken::Exhausted(epoch)) => {
+            GrantRefusal::Gate(NoToken::NotServed(refusal)) => refusal.into(),
+            GrantRefusal::Gate(NoToken::Exhausted(epoch)) => {
                 AcquireError::EpochExhausted { epoch: epoch.0 }
             }
-            Refused::Gate(NoToken::Lapsed) => AcquireError::AuthorityLost,
-            Refused::Gate(NoToken::Nameless) => AcquireError::Unroutable,
-            Refused::ShardFull(limit) => AcquireError::ShardFull { limit },
+            GrantRefusal::Gate(NoToken::Lapsed) => AcquireError::AuthorityLost,
+            GrantRefusal::Gate(NoToken::Nameless) => AcquireError::Unroutable,
+            GrantRefusal::ShardFull(limit) => AcquireError::ShardFull { limit },
             // `Marked` does not occur here: an acquisition by way of the queue passes the mark, and
             // all others have gone to the queue by now.
-            Refused::Marked | Refused::NoCell => AcquireError::CapacityExceeded { capacity },
+            GrantRefusal::Marked | GrantRefusal::NoCell => {
+                AcquireError::CapacityExceeded { capacity }
+            }
         })
     }
 }

@@ -71,7 +71,7 @@
 use std::collections::BTreeMap;
 
 use crate::sync::{Arc, AtomicI64, Mutex, Ordering};
-use crate::table::{Counters, LENT_AT_ONCE, Local};
+use crate::table::{LENT_AT_ONCE, TableLocal, ThreadCounters};
 use crate::types::Key;
 
 /// Added to `used` while the capacity queue is not empty. It is above any number of slots.
@@ -79,7 +79,7 @@ const QUEUED: i64 = 1 << 40;
 
 /// The limit on the number of leases, and the capacity queue. Without a limit nothing is counted.
 #[derive(Debug)]
-pub(crate) struct Capacity {
+pub(crate) struct LeaseCapacity {
     is_limited: bool,
     max: usize,
     used: AtomicI64,
@@ -92,7 +92,7 @@ struct SlotQueue {
     /// The keys of the waiters, by the number of the waiter.
     waiters: BTreeMap<u64, WantedKey>,
     /// The threads that have a loan.
-    borrowers: Vec<Arc<Counters>>,
+    borrowers: Vec<Arc<ThreadCounters>>,
 }
 
 /// The key of a waiter in the capacity queue.
@@ -104,11 +104,11 @@ pub(super) struct WantedKey {
 
 /// Whether this operation has a slot to spare: it has ended or reserved more leases than it has
 /// granted.
-fn has_spare(thread: &Local) -> bool {
+fn has_spare(thread: &TableLocal) -> bool {
     thread.counters.leases() - thread.accounted.get() - thread.reserved < 0
 }
 
-impl Capacity {
+impl LeaseCapacity {
     /// `of_table` is the number of leases that the table has cells for.
     pub(super) fn new(limit: Option<usize>, of_table: usize) -> Self {
         Self {
@@ -143,13 +143,13 @@ impl Capacity {
     /// Adds the grants and ends of the thread's operation to the number of slots that are taken.
     /// True if there are slots to hand on.
     #[inline]
-    pub(super) fn account(&self, thread: &mut Local) -> bool {
+    pub(super) fn account(&self, thread: &mut TableLocal) -> bool {
         self.is_limited && self.account_limited(thread)
     }
 
     #[cold]
     #[inline(never)]
-    fn account_limited(&self, thread: &mut Local) -> bool {
+    fn account_limited(&self, thread: &mut TableLocal) -> bool {
         let leases = thread.counters.leases();
         let change = leases - thread.accounted.replace(leases);
         let reserved = std::mem::take(&mut thread.reserved);
@@ -162,7 +162,7 @@ impl Capacity {
 
     /// Gives the thread a new loan in place of its old one, if there are free slots and no waiters.
     #[cold]
-    fn lend(&self, thread: &Arc<Counters>) {
+    fn lend(&self, thread: &Arc<ThreadCounters>) {
         if self.loan_size(self.used.load(Ordering::Relaxed)) == 0 {
             return;
         }
@@ -192,7 +192,7 @@ impl Capacity {
 
     /// False if the thread has no loan. The caller has locked the capacity queue. There is no
     /// waiter to hand the slots on to.
-    fn end_loan(&self, thread: &Counters) -> bool {
+    fn end_loan(&self, thread: &ThreadCounters) -> bool {
         let Some(left) = thread.loan.recall() else {
             return false;
         };
@@ -213,7 +213,7 @@ impl Capacity {
     }
 
     /// Ends the loan of a thread that makes no more operations.
-    pub(super) fn close(&self, thread: &Local) {
+    pub(super) fn close(&self, thread: &TableLocal) {
         if self.is_limited {
             let mut queue = self.queue.lock();
             if self.end_loan(&thread.counters) {
@@ -226,7 +226,7 @@ impl Capacity {
 
     /// Counts `by` more keys under a lock-delay. Each takes a slot: that of a lease which this
     /// operation has ended, if there is one.
-    pub(super) fn count_delayed(&self, thread: &mut Local, by: i64) {
+    pub(super) fn count_delayed(&self, thread: &mut TableLocal, by: i64) {
         if self.is_limited {
             *thread.accounted.get_mut() -= by;
             thread.vacated -= by;
@@ -234,13 +234,13 @@ impl Capacity {
     }
 
     /// Whether the operation has ended a lease of the key that it serves, and still has its slot.
-    pub(super) fn has_vacated(&self, thread: &Local) -> bool {
+    pub(super) fn has_vacated(&self, thread: &TableLocal) -> bool {
         self.is_limited && has_spare(thread) && thread.vacated > 0
     }
 
     /// Takes a slot for a new acquisition, unless the capacity queue has waiters: the operation's
     /// spare slot, or a free one.
-    pub(super) fn take_for_new(&self, thread: &mut Local) -> bool {
+    pub(super) fn take_for_new(&self, thread: &mut TableLocal) -> bool {
         if has_spare(thread) && !self.is_awaited() {
             return true;
         }
@@ -253,7 +253,7 @@ impl Capacity {
     /// the capacity queue.
     pub(super) fn take_for_waiter(
         &self,
-        thread: &mut Local,
+        thread: &mut TableLocal,
         number: u64,
         wanted: WantedKey,
         slot_ticket: &mut Option<u64>,

@@ -40,13 +40,13 @@ mod victim;
 
 use std::collections::VecDeque;
 
-pub(crate) use self::edges::{Obstacle, Rival};
+pub(crate) use self::edges::{BlockingTransaction, Rival};
 use self::owners::Owners;
-use self::search::{Found, Search};
-pub(crate) use self::victim::{Candidate, choose, choose_to_pass};
+use self::search::{CycleSearch, CycleSearchResult};
+pub(crate) use self::victim::{VictimCandidate, choose, choose_to_pass};
 use super::{Denied, Engine, report};
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{Entered, Request, WaitPolicy, Waiter, Work};
+use crate::queue::{AcquireRequest, AskingTransaction, EnterResult, WaitPolicy, Waiter};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, MODELLED, Mutex};
 use crate::table::Layout;
@@ -63,7 +63,7 @@ const SHORT_SEARCH: usize = if MODELLED { 1 } else { 16 };
 
 /// How a manager deals with deadlocks.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Policy {
+pub(crate) struct DeadlockPolicy {
     /// The longest chain of owners that an acquisition outside of a transaction follows; 0 for no
     /// detection.
     pub(crate) max_depth: usize,
@@ -74,7 +74,7 @@ pub(crate) struct Policy {
 /// The state of deadlock detection.
 #[derive(Debug)]
 pub(crate) struct Detector {
-    policy: Policy,
+    policy: DeadlockPolicy,
     owners: Mutex<Owners>,
     confirming: Mutex<()>,
     found: Mutex<VecDeque<Kept>>,
@@ -157,7 +157,7 @@ pub(super) enum BlockerQuery {
 }
 
 impl Detector {
-    pub(super) fn new(policy: Policy) -> Self {
+    pub(super) fn new(policy: DeadlockPolicy) -> Self {
         Self {
             policy,
             owners: Mutex::new(Owners::default()),
@@ -182,15 +182,16 @@ impl Detector {
         self.policy.prevention.is_some()
     }
 
-    /// The [weight](Work::weight) of a transaction with so many locks and that age. Under a rule of
-    /// prevention, a waiter that passes would fail those behind it, or be wounded by them.
+    /// The [weight](AskingTransaction::weight) of a transaction with so many locks and that age.
+    /// Under a rule of prevention, a waiter that passes would fail those behind it, or be wounded
+    /// by them.
     pub(crate) fn weight_of(&self, locks: usize, age: Option<u64>) -> Option<usize> {
         (age.is_none() || !self.prevents()).then_some(locks)
     }
 
     /// Whether a cycle of two with this request is left to the search, which may choose the other
     /// waiter as its victim.
-    pub(super) fn chooses_for(&self, request: &Request) -> bool {
+    pub(super) fn chooses_for(&self, request: &AcquireRequest) -> bool {
         request.work.is_some() || self.policy.max_depth >= 2 && self.goes_by_age()
     }
 
@@ -214,7 +215,7 @@ impl Detector {
         let has_local = !cycle.iter().all(is_reported);
         let mut candidates = vec![];
         for waiter in cycle {
-            let mut candidate = Candidate::of(waiter);
+            let mut candidate = VictimCandidate::of(waiter);
             // Times of the cluster are below all numbers. Only a restart makes it count as so old.
             if has_local && is_reported(waiter) && !candidate.standing.was_restarted {
                 candidate.standing.begun = waiter.number();
@@ -224,7 +225,7 @@ impl Detector {
             let may_fail = self.is_on() || is_transaction;
             candidates.push(may_fail.then_some(candidate));
         }
-        let wanted = Candidate::of(&cycle[0]).standing.rule;
+        let wanted = VictimCandidate::of(&cycle[0]).standing.rule;
         choose(self.rule_for(wanted), &candidates)
     }
 
@@ -274,18 +275,18 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     /// Called when a waiter has joined its queue. Takes it out again if it may not wait, or would
     /// wait for ever.
     #[inline]
-    pub(super) fn begin(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
+    pub(super) fn begin(self, waiter: Arc<Waiter>) -> Result<EnterResult, Denied> {
         // No cycle leads to a waiter at the end of a queue, unless it has a lease.
         if !self.engine.detector.is_on() && waiter.request.work.as_ref().is_none_or(has_nothing) {
             if self.set_of(&waiter).is_some() {
                 self.break_cycles_of_set(&waiter);
             }
-            return Ok(Entered::Waiting(waiter));
+            return Ok(EnterResult::Waiting(waiter));
         }
         self.begin_slow(waiter)
     }
 
-    fn begin_slow(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
+    fn begin_slow(self, waiter: Arc<Waiter>) -> Result<EnterResult, Denied> {
         let engine = self.engine;
         let postponed = postpone();
         if engine.detector.is_on() {
@@ -304,7 +305,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         drop(postponed);
         match waiter.take_error() {
             Some(error) => Err(Denied::Other(error)),
-            None => Ok(Entered::Waiting(waiter)),
+            None => Ok(EnterResult::Waiting(waiter)),
         }
     }
 
@@ -345,7 +346,9 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         let _confirming = self.confirming();
         // A cycle that the next search finds again existed as a whole between the two.
         let mut last = vec![];
-        while let Found::Cycle(waiters) = Search::new(self, waiter).find_cycle(usize::MAX) {
+        while let CycleSearchResult::Cycle(waiters) =
+            CycleSearch::new(self, waiter).find_cycle(usize::MAX)
+        {
             let numbers: Vec<u64> = waiters.iter().map(|member| member.number()).collect();
             if numbers == last {
                 self.break_cycle(&waiters);
@@ -369,10 +372,10 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
             Some(locks) => SHORT_SEARCH + locks,
             None => usize::MAX,
         };
-        match Search::new(self, waiter).find_cycle(edges) {
-            Found::Nothing => false,
-            Found::Cycle(_) => true,
-            Found::TooFar => self.has_awaited_lock(waiter),
+        match CycleSearch::new(self, waiter).find_cycle(edges) {
+            CycleSearchResult::Nothing => false,
+            CycleSearchResult::Cycle(_) => true,
+            CycleSearchResult::TooFar => self.has_awaited_lock(waiter),
         }
     }
 
@@ -418,8 +421,8 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     pub(crate) fn break_knot(self, waiter: &Arc<Waiter>) {
         let _postponed = postpone();
         let _confirming = self.confirming();
-        if let Some(waiters) = Search::new(self, waiter).find_knot()
-            && let Some(again) = Search::new(self, waiter).find_knot()
+        if let Some(waiters) = CycleSearch::new(self, waiter).find_knot()
+            && let Some(again) = CycleSearch::new(self, waiter).find_knot()
             && again
                 .iter()
                 .map(Arc::as_ptr)
@@ -527,7 +530,7 @@ fn cycle_of(waiters: &[Arc<Waiter>]) -> Cycle {
 
 /// Whether a transaction has neither a lock nor an earlier position in the queue.
 #[inline]
-fn has_nothing(work: &Work) -> bool {
+fn has_nothing(work: &AskingTransaction) -> bool {
     work.core.is_none() && work.position.is_none()
 }
 

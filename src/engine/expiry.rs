@@ -1,6 +1,6 @@
 //! Expiry: the timing wheel, and the threads that turn it.
 //!
-//! [`Timers`] registers cells with the wheel, and wakes the thread that turns it. That is the
+//! [`ExpiryTimers`] registers cells with the wheel, and wakes the thread that turns it. That is the
 //! driver (`driver.rs`), a task (`task.rs`) or a blocked thread (`block_on.rs`). `advance.rs` has
 //! one turn.
 
@@ -19,7 +19,7 @@ use scopeguard::{ScopeGuard, guard};
 
 pub(super) use self::advance::ExpiryHandler;
 pub(super) use self::alarms::Alarms;
-use self::block_on::Blocked;
+use self::block_on::BlockedThreads;
 use super::ticks::Timeline;
 use crate::sync::facade::thread::{self, Thread};
 use crate::sync::task::TaskSlot;
@@ -30,7 +30,7 @@ use crate::wheel::{Advances, Cells, Wheel};
 
 /// The wheel, and the threads that turn it.
 #[derive(Debug)]
-pub(crate) struct Timers {
+pub(crate) struct ExpiryTimers {
     wheel: Wheel,
     /// Written at each turn of the wheel, and so on a cache line of its own.
     advances: CachePadded<Advances>,
@@ -38,10 +38,10 @@ pub(crate) struct Timers {
     /// The driver on Tokio's time.
     task: TaskSlot,
     /// Blocked threads, which turn the wheel if there is no driver.
-    blocked: Blocked,
+    blocked: BlockedThreads,
 }
 
-impl Timers {
+impl ExpiryTimers {
     pub(super) fn new(time: &Timeline) -> Self {
         // The shards decide the order of expiries within a tick. Models and simulations must replay
         // on every machine, whatever its number of processors.
@@ -55,7 +55,7 @@ impl Timers {
             advances: CachePadded::default(),
             driver: OnceLock::new(),
             task: TaskSlot::default(),
-            blocked: Blocked::default(),
+            blocked: BlockedThreads::default(),
         }
     }
 

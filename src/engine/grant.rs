@@ -35,7 +35,8 @@ use crate::queue::{Acquired, PlainRequest};
 use crate::routing::KnownGate;
 pub(crate) use crate::table::CHUNK;
 use crate::table::{
-    Ask, Cell, ChainGrant, Checks, Given, Granted, LastStamp, Layout, Local, Stamp,
+    Cell, ChainGrant, DeadlineStamp, GateChecks, Given, GrantAsk, LastStamp, Layout, TableGrant,
+    TableLocal,
 };
 use crate::types::{FencingToken, Key, Mode, Nanos, OwnerId, Tick, Timestamp, Token};
 use crate::wheel::Wheel;
@@ -46,7 +47,7 @@ pub(crate) const MAX_AT_LEAST: Token = Token(FencingToken::MAX.get() - (1 << 56)
 
 /// A lease with the address of its cell, which spares its release the look-up. For a lease that a
 /// queue holds, that is the null cell.
-pub(crate) type Located<'e> = (Acquired, Cell<'e>);
+pub(crate) type LocatedLease<'e> = (Acquired, Cell<'e>);
 
 /// The part of a request that is not in the thread's stamp.
 #[derive(Debug)]
@@ -76,10 +77,10 @@ impl<L: Layout> Engine<L> {
         &self,
         plain: PlainRequest,
         mode: Mode,
-        checks: Checks<'_>,
-    ) -> Option<Result<Located<'_>, AcquireError>> {
+        checks: GateChecks<'_>,
+    ) -> Option<Result<LocatedLease<'_>, AcquireError>> {
         let id = match checks {
-            Checks::Ungated => self.observers.ungated_id(),
+            GateChecks::Ungated => self.observers.ungated_id(),
             _ => self.observers.unlabelled_id(),
         };
         let state = self.take_for(&plain, id)?;
@@ -94,8 +95,8 @@ impl<L: Layout> Engine<L> {
         plain: PlainRequest,
         mode: Mode,
         slow: impl FnOnce(&Self, &PlainRequest, Mode) -> Result<Acquired, AcquireError>,
-    ) -> Result<Located<'_>, AcquireError> {
-        match self.grant_fast(plain, mode, Checks::Inlined) {
+    ) -> Result<LocatedLease<'_>, AcquireError> {
+        match self.grant_fast(plain, mode, GateChecks::Inlined) {
             Some(answer) => answer,
             // A copy: the original stays in registers.
             None => Ok(self.locate(slow(self, &{ plain }, mode)?)),
@@ -114,7 +115,7 @@ impl<L: Layout> Engine<L> {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn locate(&self, acquired: Acquired) -> Located<'_> {
+    pub(crate) fn locate(&self, acquired: Acquired) -> LocatedLease<'_> {
         let cell = self.table.cell(acquired.handle.cell());
         (acquired, cell)
     }
@@ -143,7 +144,7 @@ impl<L: Layout> Engine<L> {
             thread.last = LastStamp::new(
                 now,
                 ttl,
-                Stamp::new::<L>(deadline),
+                DeadlineStamp::new::<L>(deadline),
                 self.timers.wheel().bound(deadline),
             );
         }
@@ -158,16 +159,16 @@ impl<L: Layout> Engine<L> {
         hash: u64,
         plain: PlainRequest,
         mode: Mode,
-        checks: Checks<'_>,
-    ) -> Result<Located<'_>, AcquireError> {
+        checks: GateChecks<'_>,
+    ) -> Result<LocatedLease<'_>, AcquireError> {
         debug_assert!(plain.at_least <= MAX_AT_LEAST, "`take_for` has checked it");
         let ask = plain.ask(hash, state.last.stamp.deadline, mode);
         let answer = self.table.grant_fast(
             &mut state,
             &ask,
             checks,
-            |local: &Local| local.last.stamp.of_mode(mode),
-            |local: &Local, deadline| self.time.is_before(local.last.now, deadline),
+            |local: &TableLocal| local.last.stamp.of_mode(mode),
+            |local: &TableLocal, deadline| self.time.is_before(local.last.now, deadline),
         );
         match self.conclude(state, answer, false) {
             Ok(answer) => answer,
@@ -196,7 +197,7 @@ impl<L: Layout> Engine<L> {
         state: Box<ThreadState>,
         answer: ChainGrant<'e>,
         is_second: bool,
-    ) -> Result<Result<Located<'e>, AcquireError>, Box<ThreadState>> {
+    ) -> Result<Result<LocatedLease<'e>, AcquireError>, Box<ThreadState>> {
         match answer {
             ChainGrant::Granted(granted, cell) => {
                 let deadline = state.last.stamp.deadline;
@@ -241,7 +242,7 @@ impl<L: Layout> Engine<L> {
             thread,
             &ask,
             given,
-            |local: &Local| local.last.stamp,
+            |local: &TableLocal| local.last.stamp,
             move |deadline| self.time.is_before(now, deadline),
         )
     }
@@ -298,7 +299,7 @@ impl<L: Layout> Engine<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn try_beside(
         &self,
-        thread: &mut Local,
+        thread: &mut TableLocal,
         plain: &PlainRequest,
         hash: u64,
         mode: Mode,
@@ -308,7 +309,7 @@ impl<L: Layout> Engine<L> {
         let now = thread.last.now;
         let stamp = thread.last.stamp.of_mode(mode);
         let ask = plain.ask(hash, stamp.deadline, mode);
-        let asked = (&ask, Checks::All(given));
+        let asked = (&ask, GateChecks::All(given));
         let granted = self.table.grant_beside(
             thread,
             asked,
@@ -342,7 +343,7 @@ impl<L: Layout> Engine<L> {
         &self,
         plain: &PlainRequest,
         given: Given<'_>,
-    ) -> Option<Result<Located<'_>, AcquireError>> {
+    ) -> Option<Result<LocatedLease<'_>, AcquireError>> {
         let mut state = self.take_for(plain, self.observers.fast_id())?;
         let answer = self.ask_chain(&mut state, self.table.hash(plain.key), plain, given);
         match self.conclude(state, answer, false) {
@@ -367,7 +368,7 @@ impl<L: Layout> Engine<L> {
         let mut state = self.stamped(self.take_recorded()?, now, plain.ttl)?;
         let hash = self.table.hash(plain.key);
         let ask = plain.ask(hash, state.last.stamp.deadline, Mode::Exclusive);
-        let checks = Checks::Recorded(given, gate);
+        let checks = GateChecks::Recorded(given, gate);
         let answer = self.table.grant_if_free(&mut state, &ask, checks);
         match self.conclude(state, answer, false) {
             Ok(answer) => Some(answer.ok()?.0),
@@ -390,15 +391,19 @@ impl<L: Layout> Engine<L> {
     /// Grants the lease if the word of its bucket rules out the key: the first attempt of an
     /// acquisition that would wait.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn grant_if_idle(&self, plain: PlainRequest, mode: Mode) -> Option<Located<'_>> {
+    pub(crate) fn grant_if_idle(
+        &self,
+        plain: PlainRequest,
+        mode: Mode,
+    ) -> Option<LocatedLease<'_>> {
         let mut state = self.take_for(&plain, self.observers.unlabelled_id())?;
         let ask = plain.ask(self.table.hash(plain.key), state.last.stamp.deadline, mode);
         // No refusal is wanted.
         let answer = self.table.grant_fast(
             &mut state,
             &ask,
-            Checks::Inlined,
-            |local: &Local| local.last.stamp.of_mode(mode),
+            GateChecks::Inlined,
+            |local: &TableLocal| local.last.stamp.of_mode(mode),
             |_, _| false,
         );
         match self.conclude(state, answer, false) {
@@ -415,9 +420,9 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn grant_if_open(&self, plain: &PlainRequest, mode: Mode) -> Option<Acquired> {
         let mut state = self.take_for(plain, self.observers.fast_id())?;
         let hash = self.table.hash(plain.key);
-        let acquired = self
-            .queues()
-            .grant_in_lane(&mut state, plain, hash, mode, Checks::Inlined);
+        let acquired =
+            self.queues()
+                .grant_in_lane(&mut state, plain, hash, mode, GateChecks::Inlined);
         thread_state::put_back(state);
         acquired
     }
@@ -457,7 +462,7 @@ impl<L: Layout> Engine<L> {
         let hash = self.table.hash(plain.key);
         if let Some(acquired) =
             self.queues()
-                .grant_in_lane(&mut state, plain, hash, mode, Checks::All(given))
+                .grant_in_lane(&mut state, plain, hash, mode, GateChecks::All(given))
         {
             // A short grant leaves no deferred work, and an engine with lanes has no limit.
             thread_state::put_back(state);
@@ -543,8 +548,8 @@ pub(crate) enum Conflict {
 
 impl PlainRequest {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn ask(&self, hash: u64, deadline: Tick, mode: Mode) -> Ask {
-        Ask {
+    pub(super) fn ask(&self, hash: u64, deadline: Tick, mode: Mode) -> GrantAsk {
+        GrantAsk {
             key: self.key,
             hash,
             owner: self.owner,
@@ -560,7 +565,7 @@ impl PlainRequest {
 
 impl Acquired {
     #[inline]
-    pub(super) fn new(granted: &Granted, deadline: Tick) -> Self {
+    pub(super) fn new(granted: &TableGrant, deadline: Tick) -> Self {
         Self {
             handle: granted.handle,
             token: granted.token,

@@ -8,8 +8,8 @@
 //! |---|---|---|
 //! | sessions | [`PartHooks`] | `SessionHandler::open_until` and `grant_set` |
 //! | spaces | [`PartHooks`] | `SpaceHandler::open` |
-//! | transactions | `transactions::Hooks` | `Transactions::next_id` |
-//! | the keeper | `KeeperHooks` | `Authority::install` |
+//! | transactions | `TransactionHooks` | `Transactions::next_id` |
+//! | the keeper | `KeeperHooks` | `AuthorityState::install` |
 //!
 //! A slot is empty, and then installed for ever. The first use may race with the close of the
 //! engine: each writes, and then reads what the other writes. Both take the slot's mutex in

@@ -20,9 +20,9 @@ static NUMBERS: Numbers = Numbers::new();
 
 /// An engine's claim to its id. Dropping it frees the number.
 #[derive(Debug)]
-pub(super) struct Identity(u64);
+pub(super) struct EngineIdentity(u64);
 
-impl Identity {
+impl EngineIdentity {
     /// `None` if all 2^32 - 1 numbers are in use.
     pub(super) fn new() -> Option<Self> {
         NUMBERS.claim().map(Self)
@@ -33,7 +33,7 @@ impl Identity {
     }
 }
 
-impl Drop for Identity {
+impl Drop for EngineIdentity {
     #[inline(never)]
     fn drop(&mut self) {
         NUMBERS.free(self.0);

@@ -14,11 +14,11 @@ mod of_session;
 pub(crate) use self::change::RaiseFailure;
 pub(crate) use self::holder::ReleaseFailure;
 pub(crate) use self::interventions::{Interventions, KeyWatch};
-use super::seen::Seen;
+use super::seen::SeenLease;
 use super::thread_state::{self, ThreadState};
 use super::{Engine, after_op};
-use crate::queue::{Releasing, Request};
-use crate::table::{BY_TOKEN, Contents, Ended, Handle, Layout, Name, RenewalFailure};
+use crate::queue::{AcquireRequest, Releasing};
+use crate::table::{BY_TOKEN, CellContents, GrantId, Handle, Layout, LeaseMiss, RenewalFailure};
 use crate::types::{Key, Tick, Timestamp, Token};
 
 /// The operations on leases that exist, without the fast paths.
@@ -35,7 +35,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     pub(crate) fn renew_by_key(
         self,
-        name: &Name,
+        name: &GrantId,
         deadline: Tick,
         now: Timestamp,
     ) -> Result<(Tick, Handle), RenewalFailure> {
@@ -49,7 +49,9 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
                 renewed
             });
             match renewed {
-                Err(RenewalFailure::Ended(Ended::Queued)) => queues.renew(thread, name, deadline),
+                Err(RenewalFailure::Ended(LeaseMiss::Queued)) => {
+                    queues.renew(thread, name, deadline)
+                }
                 renewed => renewed,
             }
         })
@@ -65,7 +67,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         token: Token,
         now: Timestamp,
         dropped: bool,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), LeaseMiss> {
         if handle.queued_code().is_some()
             && (self.engine.queues()).release_queued(handle, (key, token), now, Releasing::Any)
         {
@@ -90,7 +92,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             after_op::put(state);
             return self.confirm_release(key);
         }
-        let name = Name {
+        let name = GrantId {
             hold: handle.hold(),
             ..self.engine.name(key, token)
         };
@@ -112,16 +114,16 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     /// The result of a release that the table has carried out. An export may have come before it.
     #[inline]
-    fn confirm_release(self, key: Key) -> Result<(), Ended> {
+    fn confirm_release(self, key: Key) -> Result<(), LeaseMiss> {
         if self.released_in_table(key) {
             Ok(())
         } else {
-            Err(Ended::Expired)
+            Err(LeaseMiss::Expired)
         }
     }
 
     #[inline(never)]
-    pub(crate) fn release_by_key(self, name: &Name, now: Timestamp) -> Result<(), Ended> {
+    pub(crate) fn release_by_key(self, name: &GrantId, now: Timestamp) -> Result<(), LeaseMiss> {
         self.engine.with_cold(now, |thread| {
             let queues = self.engine.queues();
             let released = queues.in_event_order(thread, name.key, name.hash, |thread| {
@@ -135,25 +137,25 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     fn or_queued(
         self,
         thread: &mut ThreadState,
-        name: &Name,
-        released: Result<(), Ended>,
+        name: &GrantId,
+        released: Result<(), LeaseMiss>,
         dropped: bool,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), LeaseMiss> {
         match released {
-            Err(Ended::Queued) => self.engine.queues().release(thread, name, dropped),
+            Err(LeaseMiss::Queued) => self.engine.queues().release(thread, name, dropped),
             released => released,
         }
     }
 
-    pub(crate) fn validate(self, name: &Name, now: Timestamp) -> Result<Seen, Ended> {
+    pub(crate) fn validate(self, name: &GrantId, now: Timestamp) -> Result<SeenLease, LeaseMiss> {
         self.engine.with(now, |thread| {
             let queues = self.engine.queues();
             let found = queues.in_event_order(thread, name.key, name.hash, |thread| {
                 self.engine.table.validate(thread, name)
             });
             match found {
-                Ok(found) => Ok(Seen::in_table(&found)),
-                Err(Ended::Queued) => {
+                Ok(found) => Ok(SeenLease::in_table(&found)),
+                Err(LeaseMiss::Queued) => {
                     let seen = queues.find(thread, name);
                     seen.ok_or_else(|| self.engine.table.over(thread, name))
                 }
@@ -162,7 +164,11 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         })
     }
 
-    pub(crate) fn deadline_by_handle(self, handle: Handle, name: &Name) -> Option<(Tick, Handle)> {
+    pub(crate) fn deadline_by_handle(
+        self,
+        handle: Handle,
+        name: &GrantId,
+    ) -> Option<(Tick, Handle)> {
         if handle.is_in_session() {
             return Some((self.engine.sessions().deadline_of(handle, name)?, handle));
         }
@@ -178,7 +184,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     /// Ends the leases of the key, and returns them.
     #[inline(never)]
-    pub(crate) fn revoke(self, key: Key, now: Timestamp) -> Vec<Seen> {
+    pub(crate) fn revoke(self, key: Key, now: Timestamp) -> Vec<SeenLease> {
         let hash = self.engine.table.hash(key);
         self.engine.with_cold(now, |thread| {
             let queues = self.engine.queues();
@@ -190,7 +196,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
                     })
             });
             match live {
-                Ok(Some(found)) => vec![Seen::in_table(&found)],
+                Ok(Some(found)) => vec![SeenLease::in_table(&found)],
                 Ok(None) => queues.lock(thread, key, hash).revoke(),
                 Err(gone) if gone.marked => queues.lock(thread, key, hash).revoke(),
                 Err(_) => vec![],
@@ -200,7 +206,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     /// Ends one lease of a key, with all its holds. False if it was over.
     #[cold]
-    pub(crate) fn revoke_one(self, name: &Name) -> bool {
+    pub(crate) fn revoke_one(self, name: &GrantId) -> bool {
         self.engine.with_cold(self.engine.time.now(), |thread| {
             let mut locked = self.engine.queues().lock(thread, name.key, name.hash);
             locked.revoke_token(name.token)
@@ -210,13 +216,13 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     /// The live lease of the key; if there are several, the one that lasts longest. Ends leases
     /// that are over.
     #[inline(never)]
-    pub(crate) fn live(self, key: Key, now: Timestamp) -> Option<Seen> {
+    pub(crate) fn live(self, key: Key, now: Timestamp) -> Option<SeenLease> {
         let all = self.all_live(key, now);
         all.into_iter().max_by_key(|seen| seen.contents.deadline)
     }
 
     /// All live leases of the key, in the order of their tokens. Ends leases that are over.
-    pub(crate) fn all_live(self, key: Key, now: Timestamp) -> Vec<Seen> {
+    pub(crate) fn all_live(self, key: Key, now: Timestamp) -> Vec<SeenLease> {
         let hash = self.engine.table.hash(key);
         self.engine.with_cold(now, |thread| {
             let queues = self.engine.queues();
@@ -226,27 +232,27 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             if marked {
                 queues.lock(thread, key, hash).all_live()
             } else {
-                found.iter().map(Seen::in_table).collect()
+                found.iter().map(SeenLease::in_table).collect()
             }
         })
     }
 
     /// The leases that have expired since the last call, if the manager keeps them.
-    pub(crate) fn take_expired(self) -> impl Iterator<Item = Seen> {
+    pub(crate) fn take_expired(self) -> impl Iterator<Item = SeenLease> {
         let expired = self.engine.table.expired.as_ref();
         let taken = expired.map_or_else(Vec::new, |expired| std::mem::take(&mut *expired.lock()));
-        taken.into_iter().map(|(contents, attributes)| Seen {
+        taken.into_iter().map(|(contents, attributes)| SeenLease {
             attributes,
-            ..Seen::plain(contents)
+            ..SeenLease::plain(contents)
         })
     }
 
     /// The lease with that key and token, if it is still there, over or not.
     #[inline(never)]
-    pub(crate) fn find(self, name: &Name, now: Timestamp) -> Option<Seen> {
+    pub(crate) fn find(self, name: &GrantId, now: Timestamp) -> Option<SeenLease> {
         self.engine.with_cold(now, |thread| {
             match self.engine.table.find_named(thread, name) {
-                Ok(found) => Some(Seen::in_table(&found)),
+                Ok(found) => Some(SeenLease::in_table(&found)),
                 Err(gone) if gone.marked => self.engine.queues().find(thread, name),
                 Err(_) => None,
             }
@@ -255,7 +261,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
 
     /// A tick before which the lease, or its named hold, does not expire. `None` if it is over or
     /// was transferred.
-    pub(crate) fn owned_until(self, name: &Name) -> Option<Tick> {
+    pub(crate) fn owned_until(self, name: &GrantId) -> Option<Tick> {
         let seen = self.validate(name, self.engine.time.now()).ok()?;
         if seen.handle.queued_code().is_none() {
             return Some(seen.contents.deadline);
@@ -275,14 +281,14 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     /// Releases a lease unless it was transferred. False if it was, or was over. `dropped` means
     /// that its guard was dropped, maybe by a panic.
     #[inline(never)]
-    pub(crate) fn release_if_owned(self, name: &Name, dropped: bool) -> bool {
+    pub(crate) fn release_if_owned(self, name: &GrantId, dropped: bool) -> bool {
         let mut was_in_table = false;
         let released = self.engine.with(self.engine.time.now(), |thread| {
             let queues = self.engine.queues();
             let released = queues.in_event_order(thread, name.key, name.hash, |thread| {
                 self.engine.table.release_by_key(thread, name)
             });
-            if released != Err(Ended::Queued) {
+            if released != Err(LeaseMiss::Queued) {
                 was_in_table = released.is_ok();
                 return was_in_table;
             }
@@ -292,7 +298,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     }
 
     /// Whether the request would enter a live lease of its owner if it were reentrant.
-    pub(crate) fn enters(self, request: &Request, now: Timestamp) -> bool {
+    pub(crate) fn enters(self, request: &AcquireRequest, now: Timestamp) -> bool {
         let plain = &request.plain;
         let key = plain.key;
         let hash = self.engine.table.hash(plain.key);
@@ -301,7 +307,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             let live = queues.in_event_order(thread, key, hash, |thread| {
                 self.engine
                     .table
-                    .live_of(thread, (key, hash), |lease: &Contents| {
+                    .live_of(thread, (key, hash), |lease: &CellContents| {
                         lease.owner == plain.owner && lease.mode.get().covers(request.mode)
                     })
             });

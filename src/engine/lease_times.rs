@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ticks::{Timeline, nanos};
-use crate::queue::{AutoRenewal, Hold, Holder, KeyQueue, LeaseOptions, Request, delayed};
+use crate::queue::{
+    AcquireRequest, AutoRenewal, KeyQueue, LeaseHold, LeaseOptions, QueuedLease, delayed,
+};
 use crate::types::{Loss, Nanos, Tick, Timestamp, Token};
 
 /// The least length of a lease that the manager renews, in ticks: one tick for each third.
@@ -12,7 +14,12 @@ pub(super) const MIN_RENEWED_TICKS: u64 = 3;
 
 /// The hold that the request asks for, counted from `tick`.
 #[inline(never)]
-pub(super) fn hold(time: &Timeline, tick: Tick, request: &Request, deadline: Tick) -> Hold {
+pub(super) fn hold(
+    time: &Timeline,
+    tick: Tick,
+    request: &AcquireRequest,
+    deadline: Tick,
+) -> LeaseHold {
     let mut hold = hold_of(time, tick, request.plain.ttl, &request.options, deadline);
     hold.mode = request.mode;
     hold.unguarded = request.unguarded;
@@ -36,11 +43,11 @@ pub(super) fn hold_of(
     ttl: Duration,
     options: &LeaseOptions,
     deadline: Tick,
-) -> Hold {
-    let mut hold = Hold {
+) -> LeaseHold {
+    let mut hold = LeaseHold {
         lock_delay: options.lock_delay,
         unguarded: false,
-        ..Hold::plain(deadline)
+        ..LeaseHold::plain(deadline)
     };
     if !options.min_hold.is_zero() {
         hold.min_until = time.after(tick + 1, options.min_hold);
@@ -78,7 +85,7 @@ pub(super) fn first_due(
 /// the lease's session has been closed since the lease was found live, it is the deadline that the
 /// session had. If the lease is one of an unfinished `acquire_all`, its time begins with the last
 /// key, so it is reported as if that were granted now.
-pub(super) fn reported_deadline(time: &Timeline, holder: &Holder) -> Tick {
+pub(super) fn reported_deadline(time: &Timeline, holder: &QueuedLease) -> Tick {
     let deadline = holder.deadline();
     match &holder.session {
         Some(session) if deadline >= time.last_tick() => time
@@ -89,7 +96,7 @@ pub(super) fn reported_deadline(time: &Timeline, holder: &Holder) -> Tick {
 }
 
 /// How long the lease lasts, as it is reported to other callers.
-pub(super) fn remaining(time: &Timeline, holder: &Holder, now: Timestamp) -> Nanos {
+pub(super) fn remaining(time: &Timeline, holder: &QueuedLease, now: Timestamp) -> Nanos {
     time.nanos_until(reported_deadline(time, holder), now)
 }
 
@@ -97,7 +104,7 @@ pub(super) fn remaining(time: &Timeline, holder: &Holder, now: Timestamp) -> Nan
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn delayed_until(
     time: &Timeline,
-    holder: &Holder,
+    holder: &QueuedLease,
     loss: Loss,
     current_tick: Tick,
 ) -> Option<Tick> {
@@ -146,7 +153,7 @@ pub(super) fn over_and_delayed(
 }
 
 /// Whether the holder has ended the lease itself, by a release or by closing its session.
-pub(super) fn is_clean(holder: &Holder, loss: Loss) -> bool {
+pub(super) fn is_clean(holder: &QueuedLease, loss: Loss) -> bool {
     let closed = holder
         .session
         .as_ref()

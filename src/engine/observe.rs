@@ -20,7 +20,7 @@ mod snapshot;
 
 use std::task::Waker;
 
-pub(super) use self::events::{Change, EventHandler, kind_of};
+pub(super) use self::events::{EventHandler, ObservedChange, kind_of};
 pub(crate) use self::scan::{Scan, Scanned};
 use crate::events::{Event, Stream};
 use crate::queue::add_weak;
@@ -50,7 +50,7 @@ pub(crate) struct Observers {
     /// Replaces `fast_id` for the grants that write no label and pass no gate. A node never takes
     /// that path.
     ungated_id: AtomicU64,
-    role: Role,
+    role: EngineKind,
     /// The guards take their locks by the coordinator. Changes under the lock of `streams`.
     coordinates: AtomicBool,
     introspection: bool,
@@ -58,14 +58,14 @@ pub(crate) struct Observers {
 
 /// The kinds of engines, which differ in their fast paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum EngineKind {
     Manager,
     Node,
 }
 
 impl Observers {
     /// `fast_id` is the engine's id, unless its settings rule out the fast paths for good.
-    pub(super) fn new(introspection: bool, fast_id: Option<u64>, role: Role) -> Self {
+    pub(super) fn new(introspection: bool, fast_id: Option<u64>, role: EngineKind) -> Self {
         let is_on = introspection && REPORTS_ENDS;
         let observers = Self {
             streams: Mutex::new(vec![]),
@@ -124,7 +124,7 @@ impl Observers {
         if !self.introspection {
             self.unlabelled_id.store(id, Ordering::SeqCst);
         }
-        if !self.introspection && self.role == Role::Manager {
+        if !self.introspection && self.role == EngineKind::Manager {
             self.ungated_id.store(id, Ordering::SeqCst);
         }
     }

@@ -61,13 +61,13 @@ mod watch;
 
 use std::task::Waker;
 
-pub(crate) use self::join::{Glance, Joining};
-use super::observe::Change;
-use super::session::Sessions;
+pub(crate) use self::join::{Glance, JoinRequest};
+use super::observe::ObservedChange;
+use super::session::LiveSessions;
 use super::thread_state::{self, ThreadState};
-use super::{Base, Engine};
+use super::{Engine, EngineBase};
 use crate::error::AcquireError;
-use crate::queue::{KeyQueue, Queues, Stripe, WaitLimits, Waiter};
+use crate::queue::{KeyQueue, QueueStripe, Queues, WaitLimits, Waiter};
 use crate::sync::MutexGuard;
 use crate::table::{Due, Layout, Marked};
 use crate::types::{Key, Timestamp};
@@ -119,7 +119,7 @@ impl QueuedKeys {
     }
 
     #[cfg(all(test, not(tenure_loom)))]
-    pub(super) fn stripes(&self) -> impl Iterator<Item = &crate::sync::Mutex<Stripe>> {
+    pub(super) fn stripes(&self) -> impl Iterator<Item = &crate::sync::Mutex<QueueStripe>> {
         self.0.stripes()
     }
 }
@@ -211,7 +211,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn locked<'a>(
         self,
-        stripe: MutexGuard<'a, Stripe>,
+        stripe: MutexGuard<'a, QueueStripe>,
         thread: &'a mut ThreadState,
         key: Key,
         hash: u64,
@@ -265,7 +265,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     fn with_locked<R>(
         self,
         state: Box<ThreadState>,
-        stripe: MutexGuard<'_, Stripe>,
+        stripe: MutexGuard<'_, QueueStripe>,
         (key, hash): (Key, u64),
         now: Timestamp,
         f: impl FnOnce(&mut LockedKey<'_, L>, Timestamp) -> Option<R>,
@@ -298,11 +298,11 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
 /// A key whose lock is held. No other thread can make or change its queue, or grant the key while
 /// it has one.
 pub(crate) struct LockedKey<'a, L: Layout> {
-    base: &'a Base<L>,
+    base: &'a EngineBase<L>,
     queues: &'a QueuedKeys,
-    sessions: &'a Sessions,
+    sessions: &'a LiveSessions,
     thread: &'a mut ThreadState,
-    stripe: MutexGuard<'a, Stripe>,
+    stripe: MutexGuard<'a, QueueStripe>,
     key: Key,
     hash: u64,
     /// A change is under way: see [`changing`](Self::changing).
@@ -401,7 +401,7 @@ fn note_due(thread: &mut ThreadState, key: Key, hash: u64) {
 
 /// The queue of a [`LockedKey`].
 struct LockedQueue<'a, L: Layout> {
-    base: &'a Base<L>,
+    base: &'a EngineBase<L>,
     queues: &'a QueuedKeys,
     thread: &'a mut ThreadState,
     queue: &'a mut KeyQueue,
@@ -416,7 +416,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     #[inline]
-    fn emit(&mut self, change: &Change) {
+    fn emit(&mut self, change: &ObservedChange) {
         self.base.events().emit(self.thread, change);
     }
 

@@ -30,7 +30,7 @@ impl fmt::Debug for NodeReport {
     not(all(feature = "metrics", feature = "tracing")),
     allow(dead_code, reason = "each feature hears of some of it")
 )]
-pub(crate) enum Report {
+pub(crate) enum DeferredReport {
     /// A waiting acquisition got its answer after this many nanoseconds.
     Waited(Nanos),
     /// An acquisition has left its queue with nothing.
@@ -43,7 +43,7 @@ pub(crate) enum Report {
     Event(Event),
 }
 
-impl Report {
+impl DeferredReport {
     fn deliver(&self) {
         #[cfg(feature = "metrics")]
         self.record();
@@ -101,6 +101,6 @@ impl Report {
 
 /// Delivers reports to recorders and subscribers. If one of them panics, the other reports are
 /// still delivered. The caller holds no lock, or has postponed user code.
-pub(crate) fn deliver(reports: Vec<Report>) {
+pub(crate) fn deliver(reports: Vec<DeferredReport>) {
     call_each(reports, |report| report.deliver());
 }

@@ -32,10 +32,10 @@ use std::task::Waker;
 
 pub(crate) use self::commit::{Commit, CommitFailure};
 use self::coordination::Coordination;
-pub(crate) use self::gates::{ShardHandler, Shards};
-pub(crate) use self::journaling::{Core, Journaling, RangeChange, RangeNoted};
-pub(crate) use self::op::Op;
-pub(crate) use self::records::Records;
+pub(crate) use self::gates::{EngineShards, ShardHandler};
+pub(crate) use self::journaling::{JournalHost, NotedHolder, RangeChange, RangeNoted};
+pub(crate) use self::op::GuardOp;
+pub(crate) use self::records::RecordHost;
 use super::Engine;
 use crate::routing::Span;
 use crate::sync::{Arc, hint};
@@ -46,7 +46,7 @@ use crate::types::Tick;
 pub(crate) const LONGEST_TOLD: usize = 160;
 
 /// The node of an engine.
-pub(crate) trait Host<L: Layout>: Journaling<L> + Any + Send + Sync {
+pub(crate) trait EngineHost<L: Layout>: JournalHost<L> + Any + Send + Sync {
     fn coordination(&self) -> Option<&dyn Coordination>;
     fn has_transport(&self) -> bool;
     /// Stops the gates of the shards whose terms are over at that tick. Returns whether there were
@@ -62,8 +62,8 @@ pub(crate) trait Host<L: Layout>: Journaling<L> + Any + Send + Sync {
 pub(super) struct Seam<L: Layout>(OnceLock<Attached<L>>);
 
 struct Attached<L: Layout> {
-    host: Box<dyn Host<L>>,
-    records: Arc<dyn Records<L>>,
+    host: Box<dyn EngineHost<L>>,
+    records: Arc<dyn RecordHost<L>>,
 }
 
 impl<L: Layout> Seam<L> {
@@ -71,25 +71,25 @@ impl<L: Layout> Seam<L> {
         Self(OnceLock::new())
     }
 
-    pub(super) fn host(&self) -> Option<&dyn Host<L>> {
+    pub(super) fn host(&self) -> Option<&dyn EngineHost<L>> {
         Some(&*self.0.get()?.host)
     }
 }
 
 impl<L: Layout> Engine<L> {
-    pub(crate) fn attach(&self, host: Box<dyn Host<L>>, records: Arc<dyn Records<L>>) {
+    pub(crate) fn attach(&self, host: Box<dyn EngineHost<L>>, records: Arc<dyn RecordHost<L>>) {
         debug_assert!(self.shards().is_node(), "a node's engine has routes");
         let is_first = self.seam.0.set(Attached { host, records }).is_ok();
         debug_assert!(is_first, "an engine has one node");
     }
 
     /// `None` on a manager without a node.
-    pub(crate) fn host(&self) -> Option<&dyn Host<L>> {
+    pub(crate) fn host(&self) -> Option<&dyn EngineHost<L>> {
         self.seam.host()
     }
 
     /// `None` on a manager without a node.
-    pub(crate) fn records(&self) -> Option<&dyn Records<L>> {
+    pub(crate) fn records(&self) -> Option<&dyn RecordHost<L>> {
         Some(&*self.seam.0.get()?.records)
     }
 
@@ -106,7 +106,7 @@ impl<L: Layout> Engine<L> {
 
     /// Whether the node can send messages to others.
     pub(crate) fn has_transport(&self) -> bool {
-        self.host().is_some_and(Host::has_transport)
+        self.host().is_some_and(EngineHost::has_transport)
     }
 
     /// The coordinator, if the guards take their locks by it.

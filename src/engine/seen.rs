@@ -2,21 +2,21 @@
 
 use super::lease_times::reported_deadline;
 use super::ticks::Timeline;
-use crate::queue::Holder;
-use crate::table::{Contents, FIRST_HOLD, Found, Handle, Layout};
+use crate::queue::QueuedLease;
+use crate::table::{CellContents, FIRST_HOLD, FoundLease, Handle, Layout};
 use crate::types::{Attributes, Key, Mode};
 
 /// A lease as it was seen, in the table or in a queue.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
-    pub(crate) contents: Contents,
+pub(crate) struct SeenLease {
+    pub(crate) contents: CellContents,
     pub(crate) handle: Handle,
     pub(crate) mode: Mode,
     pub(crate) attributes: Attributes,
 }
 
-impl Seen {
-    pub(in crate::engine) fn in_table<L: Layout>(found: &Found<L>) -> Self {
+impl SeenLease {
+    pub(in crate::engine) fn in_table<L: Layout>(found: &FoundLease<L>) -> Self {
         Self {
             handle: found.handle(),
             ..Self::plain(found.contents)
@@ -25,7 +25,7 @@ impl Seen {
 
     /// A lease with these contents, for a caller that does not need to know where it is stored.
     #[inline]
-    pub(crate) fn plain(contents: Contents) -> Self {
+    pub(crate) fn plain(contents: CellContents) -> Self {
         Self {
             contents,
             handle: Handle::queued(contents.mode.get().code(), FIRST_HOLD),
@@ -36,7 +36,7 @@ impl Seen {
 
     /// A lease that a queue holds, for the guard of its first hold. It has the deadline that is
     /// reported to other callers.
-    pub(in crate::engine) fn reported(time: &Timeline, key: Key, holder: &Holder) -> Self {
+    pub(in crate::engine) fn reported(time: &Timeline, key: Key, holder: &QueuedLease) -> Self {
         Self {
             contents: holder.contents(key, reported_deadline(time, holder)),
             handle: Handle::queued(holder.mode.code(), FIRST_HOLD),

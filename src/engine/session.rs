@@ -17,7 +17,7 @@ use foldhash::fast::RandomState;
 use scopeguard::{ScopeGuard, guard};
 
 use self::deferred::Deferred;
-pub(super) use self::leases::Backing;
+pub(super) use self::leases::LeaseBacking;
 use super::hooks::PartHooks;
 use super::thread_state::ThreadState;
 use super::ticks::{BadTtl, nanos};
@@ -33,7 +33,7 @@ use crate::types::{HolderId, OwnerId, Tick, Timestamp, Token};
 /// is woken three times in that time, and each needs a tick.
 const MIN_POLL_TICKS: u64 = 3;
 
-type Shard = HashMap<u64, Arc<SessionCore>, RandomState>;
+type SessionStripe = HashMap<u64, Arc<SessionCore>, RandomState>;
 
 /// A power of two. The release of a session's lease locks one of them.
 const SHARDS: usize = 16;
@@ -42,10 +42,10 @@ type ById = HashMap<HolderId, Arc<SessionCore>, RandomState>;
 
 /// The sessions that have not been wound up yet.
 #[derive(Debug)]
-pub(crate) struct Sessions {
-    shards: super::Stripes<Mutex<Shard>, SHARDS>,
+pub(crate) struct LiveSessions {
+    shards: super::LazyStripes<Mutex<SessionStripe>, SHARDS>,
     deferred: Deferred,
-    by_id: super::Stripes<Mutex<ById>, SHARDS>,
+    by_id: super::LazyStripes<Mutex<ById>, SHARDS>,
     /// The owners and numbers of those of which a lease was exported.
     exported: Mutex<BTreeSet<(OwnerId, u64)>>,
     has_exported: AtomicBool,
@@ -53,9 +53,9 @@ pub(crate) struct Sessions {
     is_used: AtomicBool,
 }
 
-struct Hooks;
+struct SessionHooks;
 
-impl<L: Layout> PartHooks<L> for Hooks {
+impl<L: Layout> PartHooks<L> for SessionHooks {
     fn timer_fired(&self, engine: &Engine<L>, thread: &mut ThreadState, id: u64) {
         if deferred::is_list(id) {
             engine.sessions().list_timer_fired(thread, id);
@@ -98,7 +98,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     fn install_hooks_slow(self) {
         // First, so that a thread that finds the hooks need not do it.
         self.engine.sessions.note_use();
-        self.engine.session_hooks.install(&Hooks);
+        self.engine.session_hooks.install(&SessionHooks);
     }
 
     /// Opens a session that lasts for `ttl` from now. If it `gathers` keys for an `acquire_all`, it

@@ -61,10 +61,10 @@ use shuttle::thread::{self, JoinHandle};
 use super::driver::Driver;
 use super::thread_state::ThreadState;
 use super::ticks::Timeline;
-use super::{Engine, Options};
+use super::{Engine, EngineOptions};
 use crate::error::AcquireError;
 use crate::node::holder_records::remote::ModelledTransaction;
-use crate::routing::{Routes, Routing, Span};
+use crate::routing::{NodeRoutes, Routing, Span};
 use crate::sync::Arc;
 use crate::sync::shuttle_models::{check, join, poll};
 use crate::types::{Key, Nanos};
@@ -166,9 +166,9 @@ impl World {
         drives: bool,
     ) -> Arc<Self> {
         let time = timeline(source);
-        let options = Options {
+        let options = EngineOptions {
             max_leases,
-            ..Options::plain(time, buckets)
+            ..EngineOptions::plain(time, buckets)
         };
         let engine = Engine::new(options).expect("memory");
         let driver = drives.then(|| Driver::spawn(&engine, "driver".to_owned()).expect("a thread"));
@@ -183,10 +183,11 @@ impl World {
     }
 
     /// Without a driver, and with these options. Its clock stands at zero.
-    fn of(options: impl FnOnce(Options) -> Options) -> Arc<Self> {
+    fn of(options: impl FnOnce(EngineOptions) -> EngineOptions) -> Arc<Self> {
         let clock = ManualClock::new();
         let time = timeline(Arc::new(clock.clone()));
-        let engine = Engine::new(options(Options::plain(time, either(4, 1)))).expect("memory");
+        let engine =
+            Engine::new(options(EngineOptions::plain(time, either(4, 1)))).expect("memory");
         let locks = LockManager::assemble(Arc::clone(&engine));
         if engine.shards().is_node() {
             crate::node::seam::attach(&engine, "model");

@@ -33,23 +33,23 @@ use std::task::Waker;
 use foldhash::fast::RandomState;
 
 pub(crate) use self::grant::SpaceRequest;
-pub(crate) use self::listed::Placement;
-pub(crate) use self::locks::Gone;
+pub(crate) use self::listed::RangePlacement;
+pub(crate) use self::locks::SpaceLockMiss;
 use self::regions::{RegionIndex, Regions};
 use super::hooks::PartHooks;
-use super::observe::{Change, kind_of};
+use super::observe::{ObservedChange, kind_of};
 use super::queued::QueuedKeys;
 use super::seam::RangeChange;
 use super::thread_state::{ThreadState, set_signals};
-use super::{Base, Engine, Stripes, earlier, stripes};
+use super::{Engine, EngineBase, LazyStripes, earlier, stripes};
 use crate::error::AcquireError;
 use crate::events::EventKind;
-use crate::queue::{LockName, RangeLock, RangeTable, Timer};
+use crate::queue::{LockName, QueueTimer, RangeLock, RangeTable};
 use crate::routing::Span;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Mutex, MutexGuard};
-use crate::table::{Contents, Due, Layout};
+use crate::table::{CellContents, Due, Layout};
 use crate::types::{Key, Loss, OwnerId, SharedSort, SlabMap, Tick, Timestamp};
 
 /// Spaces are in this many maps.
@@ -58,12 +58,12 @@ const STRIPES: usize = 16;
 /// The spaces that have a handle, a lock or a waiter. Others are dropped now and then.
 #[derive(Debug)]
 pub(super) struct Spaces {
-    stripes: Stripes<Mutex<Stripe>, STRIPES>,
+    stripes: LazyStripes<Mutex<SpaceStripe>, STRIPES>,
     regions: RegionIndex,
 }
 
 #[derive(Debug, Default)]
-struct Stripe {
+struct SpaceStripe {
     by_number: HashMap<u64, Arc<SpaceCore>, RandomState>,
     /// The number of spaces after the unused ones were last dropped.
     kept: usize,
@@ -71,7 +71,7 @@ struct Stripe {
     strays: HashMap<u64, Vec<Key>, RandomState>,
 }
 
-impl Stripe {
+impl SpaceStripe {
     #[inline(never)]
     fn drop_unused(&mut self, regions: &RegionIndex) {
         // Only this map could make another reference, so no thread has the lock of such a space.
@@ -98,7 +98,7 @@ impl Spaces {
         }
     }
 
-    fn stripe(&self, number: u64) -> MutexGuard<'_, Stripe> {
+    fn stripe(&self, number: u64) -> MutexGuard<'_, SpaceStripe> {
         self.stripes[number as usize % STRIPES].lock()
     }
 
@@ -126,9 +126,9 @@ impl Spaces {
     }
 }
 
-struct Hooks;
+struct SpaceHooks;
 
-impl<L: Layout> PartHooks<L> for Hooks {
+impl<L: Layout> PartHooks<L> for SpaceHooks {
     fn timer_fired(&self, engine: &Engine<L>, thread: &mut ThreadState, number: u64) {
         engine.spaces().timer_fired(thread, number);
     }
@@ -164,7 +164,7 @@ impl fmt::Debug for SpaceCore {
 #[derive(Default)]
 struct SpaceState {
     table: RangeTable,
-    timer: Option<Timer>,
+    timer: Option<QueueTimer>,
     /// A waiter's turn has come while the manager lacked the authority or tokens. It is tried again
     /// at this tick.
     retry: Option<Tick>,
@@ -194,7 +194,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         if let Some(known) = stripe.by_number.get(&number) {
             return Arc::clone(known);
         }
-        engine.space_hooks.install(&Hooks);
+        engine.space_hooks.install(&SpaceHooks);
         let regions = &engine.spaces.regions;
         let routes = engine.shards().routes();
         if stripe.by_number.len() > 2 * stripe.kept {
@@ -377,7 +377,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
 
 /// A space whose lock is held.
 struct LockedSpace<'a, L: Layout> {
-    base: &'a Base<L>,
+    base: &'a EngineBase<L>,
     queues: &'a QueuedKeys,
     spaces: &'a Spaces,
     /// Whether an owner's transaction with that number is open.
@@ -390,9 +390,9 @@ struct LockedSpace<'a, L: Layout> {
 }
 
 /// A lock as the rest of the engine describes a lease.
-fn contents(name: LockName, lock: &RangeLock) -> Contents {
+fn contents(name: LockName, lock: &RangeLock) -> CellContents {
     let (key, token) = name;
-    Contents {
+    CellContents {
         key,
         token,
         owner: lock.owner,
@@ -488,9 +488,9 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
     }
 
-    fn emit(&mut self, kind: EventKind, lock: Contents, granted: Option<Timestamp>) {
+    fn emit(&mut self, kind: EventKind, lock: CellContents, granted: Option<Timestamp>) {
         if self.thread.observed {
-            let change = Change::of_range(kind, lock, granted);
+            let change = ObservedChange::of_range(kind, lock, granted);
             self.base.events().emit(self.thread, &change);
             // Only the queues of keys use that.
             self.thread.last_end = None;
@@ -512,7 +512,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         let set = match state.timer {
             // A timer that fires too early is set again then.
             Some(timer) if (self.thread.tick + 1..=due).contains(&timer.set_to) => return,
-            Some(Timer { cell, .. }) => Some((cell, base.table.set_timer(cell, due))),
+            Some(QueueTimer { cell, .. }) => Some((cell, base.table.set_timer(cell, due))),
             // Without a cell the space does without: each operation sweeps it, and tries again.
             None => base
                 .table
@@ -520,7 +520,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         };
         if let Some((cell, word)) = set {
             base.schedule(cell, word, due);
-            state.timer = Some(Timer { cell, set_to: due });
+            state.timer = Some(QueueTimer { cell, set_to: due });
         }
     }
 }

@@ -30,12 +30,12 @@ use std::task::Waker;
 use std::thread;
 
 use super::identity::{self, NO_ENGINE, number};
-use super::report::Report;
+use super::report::DeferredReport;
 use super::ticks::Timeline;
-use crate::queue::{Contention, SessionCore, Signal, Waiter};
+use crate::queue::{Contention, EndSignal, SessionCore, Waiter};
 use crate::sync::hint::unlikely;
 use crate::sync::{Arc, MODELLED, facade};
-use crate::table::Local;
+use crate::table::TableLocal;
 use crate::types::{Key, Loss, Timestamp};
 
 /// The interface of an engine for this file: it opens a thread's state, and takes it back.
@@ -43,7 +43,7 @@ pub(crate) trait StateOwner: Debug + Send + Sync {
     /// The id of the engine, which no other engine of this process ever has.
     fn id(&self) -> u64;
     /// The table's part of a new thread state.
-    fn open(&self) -> Local;
+    fn open(&self) -> TableLocal;
     /// Its lane.
     fn lane(&self) -> u32;
     /// Does the deferred work of an interrupted operation, as far as possible.
@@ -58,12 +58,12 @@ pub(crate) trait StateOwner: Debug + Send + Sync {
 #[derive(Debug)]
 pub(crate) struct ThreadState {
     /// The table's part: free cells, counters, and the deferred work of the running operation.
-    pub(crate) local: Local,
+    pub(crate) local: TableLocal,
     /// Wakers of the waiters that this operation has granted a lease to. They are woken after it.
     pub(crate) wakes: Vec<Waker>,
     /// Reports for metrics recorders and tracing subscribers. They are delivered after the
     /// operation.
-    pub(crate) reports: Vec<Report>,
+    pub(crate) reports: Vec<DeferredReport>,
     /// Waiters that this operation has used. The last reference to a waiter drops a waker, which
     /// must not happen under a lock.
     pub(crate) waiters: Vec<Arc<Waiter>>,
@@ -101,7 +101,7 @@ impl ThreadState {
     /// operation.
     pub(super) fn signal_loss<'a>(
         &mut self,
-        watches: impl IntoIterator<Item = &'a Weak<Signal>>,
+        watches: impl IntoIterator<Item = &'a Weak<EndSignal>>,
         loss: Loss,
     ) {
         set_signals(watches, loss, &mut self.wakes);
@@ -124,7 +124,7 @@ impl ThreadState {
 
 /// Sets the signals that still have a watcher, and adds the wakers of their tasks to `wakes`.
 pub(super) fn set_signals<'a>(
-    watches: impl IntoIterator<Item = &'a Weak<Signal>>,
+    watches: impl IntoIterator<Item = &'a Weak<EndSignal>>,
     loss: Loss,
     wakes: &mut Vec<Waker>,
 ) {
@@ -138,17 +138,17 @@ pub(super) fn set_signals<'a>(
 }
 
 impl Deref for ThreadState {
-    type Target = Local;
+    type Target = TableLocal;
 
     #[inline]
-    fn deref(&self) -> &Local {
+    fn deref(&self) -> &TableLocal {
         &self.local
     }
 }
 
 impl DerefMut for ThreadState {
     #[inline]
-    fn deref_mut(&mut self) -> &mut Local {
+    fn deref_mut(&mut self) -> &mut TableLocal {
         &mut self.local
     }
 }
@@ -172,15 +172,15 @@ impl Drop for ThreadState {
 
 /// The states of the engines used before the last one.
 #[derive(Debug)]
-struct List {
+struct ThreadStateList {
     /// By the engine's number, except for those that are near. Boxed, because a state is over a
     /// kilobyte and moves to and from the slot.
-    entries: Vec<Entry>,
+    entries: Vec<ListedThreadState>,
     /// [`identity::engines_gone`] at the last sweep.
     swept_at: u64,
 }
 
-impl List {
+impl ThreadStateList {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn remove(&mut self, id: u64) -> Option<Box<ThreadState>> {
         let at = number(id);
@@ -226,7 +226,7 @@ impl List {
 
 /// Puts the state into the entry, unless that has one of the same engine or of a later one. Returns
 /// the state that is left over.
-fn keep_newer(entry: &mut Entry, state: Box<ThreadState>) -> Option<Box<ThreadState>> {
+fn keep_newer(entry: &mut ListedThreadState, state: Box<ThreadState>) -> Option<Box<ThreadState>> {
     match entry {
         Some(there) if there.id >= state.id => Some(state),
         entry => entry.replace(state),
@@ -235,7 +235,7 @@ fn keep_newer(entry: &mut Entry, state: Box<ThreadState>) -> Option<Box<ThreadSt
 
 /// Moves the entry's state to `dead`, if its engine is gone.
 #[inline(never)]
-fn take_if_dead(entry: &mut Entry, dead: &mut Vec<ThreadState>) {
+fn take_if_dead(entry: &mut ListedThreadState, dead: &mut Vec<ThreadState>) {
     if let Some(state) = entry.take_if(|state| state.engine.strong_count() == 0) {
         dead.push(*state);
     }
@@ -243,7 +243,7 @@ fn take_if_dead(entry: &mut Entry, dead: &mut Vec<ThreadState>) {
 
 /// A thread's list. It gives back the state in the slot as well.
 #[derive(Debug)]
-struct Others(RefCell<List>);
+struct Others(RefCell<ThreadStateList>);
 
 impl Drop for Others {
     fn drop(&mut self) {
@@ -257,28 +257,28 @@ impl Drop for Others {
 }
 
 facade::thread_local! {
-    static SLOTS: Slots = const {
-        Slots { last: Cell::new(None), near: [const { Cell::new(None) }; NEAR] }
+    static SLOTS: ThreadStateSlots = const {
+        ThreadStateSlots { last: Cell::new(None), near: [const { Cell::new(None) }; NEAR] }
     };
     static OTHERS: Others = const {
-        Others(RefCell::new(List { entries: Vec::new(), swept_at: 0 }))
+        Others(RefCell::new(ThreadStateList { entries: Vec::new(), swept_at: 0 }))
     };
 }
 
-type Slot = Cell<Option<ManuallyDrop<Box<ThreadState>>>>;
-type Entry = Option<Box<ThreadState>>;
+type ThreadStateSlot = Cell<Option<ManuallyDrop<Box<ThreadState>>>>;
+type ListedThreadState = Option<Box<ThreadState>>;
 
 /// The number of near entries.
 const NEAR: usize = if MODELLED { 1 } else { 32 };
 
-struct Slots {
-    last: Slot,
-    near: [Slot; NEAR],
+struct ThreadStateSlots {
+    last: ThreadStateSlot,
+    near: [ThreadStateSlot; NEAR],
 }
 
 /// Runs `f` on this thread's slot.
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn with_last<R>(f: impl FnOnce(&Slot) -> R) -> R {
+fn with_last<R>(f: impl FnOnce(&ThreadStateSlot) -> R) -> R {
     with_slots(
         #[inline(always)]
         |slots| f(&slots.last),
@@ -286,7 +286,7 @@ fn with_last<R>(f: impl FnOnce(&Slot) -> R) -> R {
 }
 
 /// Runs `f` on the entry of that number, which is near.
-fn with_near<R>(at: usize, f: impl FnOnce(&mut Entry) -> R) -> R {
+fn with_near<R>(at: usize, f: impl FnOnce(&mut ListedThreadState) -> R) -> R {
     with_slots(|slots| {
         let slot = &slots.near[at];
         let mut entry = slot.take().map(ManuallyDrop::into_inner);
@@ -297,7 +297,7 @@ fn with_near<R>(at: usize, f: impl FnOnce(&mut Entry) -> R) -> R {
 }
 
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn with_slots<R>(f: impl FnOnce(&Slots) -> R) -> R {
+fn with_slots<R>(f: impl FnOnce(&ThreadStateSlots) -> R) -> R {
     // Shuttle drops a thread's variables in the order of their first use, also those without a
     // destructor: the list must be the first.
     #[cfg(tenure_shuttle)]
@@ -311,7 +311,7 @@ fn with_slots<R>(f: impl FnOnce(&Slots) -> R) -> R {
 
 /// Runs `f` on this thread's list. `None` if the thread is ending, and the list is gone.
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn with_list<R>(f: impl FnOnce(&mut List) -> R) -> Option<R> {
+fn with_list<R>(f: impl FnOnce(&mut ThreadStateList) -> R) -> Option<R> {
     OTHERS.try_with(|others| f(&mut others.0.borrow_mut())).ok()
 }
 
@@ -464,7 +464,7 @@ fn find<E: StateOwner>(engine: &E, last: Option<Box<ThreadState>>) -> Box<Thread
     let found = with_list(|list| list.remove(engine.id()));
     let transient = found.is_none();
     found.flatten().unwrap_or_else(|| {
-        drop(with_list(List::sweep));
+        drop(with_list(ThreadStateList::sweep));
         Box::new(ThreadState {
             local: engine.open(),
             wakes: Vec::new(),

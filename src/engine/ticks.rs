@@ -10,10 +10,10 @@ mod term;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::term::Term;
+use self::term::TermLimits;
 use crate::clock::{Clock, CoarseClock};
 use crate::sync::{AtomicU64, Ordering};
-use crate::table::Wanted;
+use crate::table::WantedDeadline;
 use crate::types::{Nanos, Tick, Timestamp};
 
 /// The last tick that a deadline may have, counted from the start. The wheel's words hold 42 bits.
@@ -34,7 +34,7 @@ pub(crate) fn nanos(length: Duration) -> Nanos {
 }
 
 #[derive(Debug)]
-enum Source {
+enum ClockSource {
     /// Never goes backwards.
     Coarse(CoarseClock),
     Other(Arc<dyn Clock>),
@@ -55,14 +55,14 @@ pub(crate) enum BadTtl {
 
 /// A renewal: the deadline that it wants, and the clock reading that it counts from.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Renewal<'a> {
+pub(crate) struct TimedRenewal<'a> {
     time: &'a Timeline,
     now: Timestamp,
     /// The wanted deadline is the tick of this reading.
     end: Timestamp,
 }
 
-impl Wanted for Renewal<'_> {
+impl WantedDeadline for TimedRenewal<'_> {
     #[inline]
     fn is_met_by(&self, deadline: Tick) -> bool {
         // The wanted deadline is after `now`, so a deadline that is not earlier is after `now` too.
@@ -94,7 +94,7 @@ pub(crate) struct Timeline {
     /// The coarse clock. If the manager has another clock, this one never ticks. So a reading is
     /// tried here first, without a check which clock it is.
     ticking: CoarseClock,
-    source: Source,
+    source: ClockSource,
     tick: Nanos,
     /// `floor((2^64 - 1) / tick)`.
     reciprocal: u64,
@@ -109,7 +109,7 @@ pub(crate) struct Timeline {
     /// The highest reading from which a deadline may be computed.
     last_end: Timestamp,
     last_tick: Tick,
-    term: Term,
+    term: TermLimits,
     /// The clock may go on while the machine is suspended.
     counts_suspend: bool,
     /// The shortest TTL, and by how much the longest exceeds it.
@@ -126,8 +126,8 @@ impl Timeline {
     ) -> Self {
         let resolution = nanos(clock.resolution());
         let (ticking, source) = match clock.as_coarse() {
-            Some(coarse) => (coarse.clone(), Source::Coarse(coarse.clone())),
-            None => (CoarseClock::stopped(), Source::Other(clock)),
+            Some(coarse) => (coarse.clone(), ClockSource::Coarse(coarse.clone())),
+            None => (CoarseClock::stopped(), ClockSource::Other(clock)),
         };
         let mut time = Self {
             ticking,
@@ -141,7 +141,7 @@ impl Timeline {
             max_ttl,
             last_end: Timestamp::ZERO,
             last_tick: Tick::ZERO,
-            term: Term::endless(Timestamp::ZERO),
+            term: TermLimits::endless(Timestamp::ZERO),
             counts_suspend: false,
             min_nanos: Nanos(min_ttl.as_nanos() as u64),
             range_nanos: nanos(max_ttl.saturating_sub(min_ttl)),
@@ -152,7 +152,7 @@ impl Timeline {
         time.last_end =
             Timestamp::from_nanos(last.0.saturating_mul(tick.0)).saturating_plus(tick - Nanos(1));
         time.last_tick = time.tick_of(time.last_end);
-        time.term = Term::endless(time.last_end);
+        time.term = TermLimits::endless(time.last_end);
         time
     }
 
@@ -176,19 +176,19 @@ impl Timeline {
     /// Whether a thread can sleep until one of the clock's readings.
     pub(crate) fn is_real_time(&self) -> bool {
         match &self.source {
-            Source::Coarse(clock) => clock.is_real_time(),
-            Source::Other(clock) => clock.is_real_time(),
+            ClockSource::Coarse(clock) => clock.is_real_time(),
+            ClockSource::Other(clock) => clock.is_real_time(),
         }
     }
 
     /// Whether each run has to give the same results.
     pub(crate) fn is_simulated(&self) -> bool {
-        matches!(&self.source, Source::Other(clock) if clock.is_simulated())
+        matches!(&self.source, ClockSource::Other(clock) if clock.is_simulated())
     }
 
     #[inline]
     pub(crate) fn is_coarse(&self) -> bool {
-        matches!(self.source, Source::Coarse(_))
+        matches!(self.source, ClockSource::Coarse(_))
     }
 
     /// The tick at which the clock was read first.
@@ -229,8 +229,8 @@ impl Timeline {
     #[inline(never)]
     fn now_slow(&self) -> Timestamp {
         match &self.source {
-            Source::Coarse(clock) => clock.now(),
-            Source::Other(clock) => self.clamp(clock.now()),
+            ClockSource::Coarse(clock) => clock.now(),
+            ClockSource::Other(clock) => self.clamp(clock.now()),
         }
     }
 
@@ -238,8 +238,8 @@ impl Timeline {
     #[inline(never)]
     pub(crate) fn precise_now(&self) -> Timestamp {
         match &self.source {
-            Source::Coarse(clock) => clock.precise_now(),
-            Source::Other(clock) => self.clamp(clock.precise_now()),
+            ClockSource::Coarse(clock) => clock.precise_now(),
+            ClockSource::Other(clock) => self.clamp(clock.precise_now()),
         }
     }
 
@@ -329,9 +329,13 @@ impl Timeline {
 
     /// The deadline of a renewal whatever the term is, with the division left for later.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn renewal(&self, now: Timestamp, ttl: Duration) -> Result<Renewal<'_>, BadTtl> {
+    pub(crate) fn renewal(
+        &self,
+        now: Timestamp,
+        ttl: Duration,
+    ) -> Result<TimedRenewal<'_>, BadTtl> {
         match now.checked_plus(self.length(ttl)?) {
-            Some(end) if end <= self.last_end => Ok(Renewal {
+            Some(end) if end <= self.last_end => Ok(TimedRenewal {
                 time: self,
                 now,
                 end,
@@ -343,14 +347,14 @@ impl Timeline {
     /// The deadline of a renewal, if the TTL is in range and the engine has neither a term nor
     /// shards.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn plain_renewal(&self, now: Timestamp, ttl: Duration) -> Option<Renewal<'_>> {
+    pub(crate) fn plain_renewal(&self, now: Timestamp, ttl: Duration) -> Option<TimedRenewal<'_>> {
         // First, so that a distributed engine does not convert the TTL twice.
         let left = self
             .standalone_end()
             .as_nanos()
             .checked_sub(now.as_nanos())?;
         let length = self.length(ttl).ok()?;
-        (length.0 <= left).then(|| Renewal {
+        (length.0 <= left).then(|| TimedRenewal {
             time: self,
             now,
             end: Timestamp::from_nanos(now.as_nanos() + length.0),

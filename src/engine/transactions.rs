@@ -1,5 +1,5 @@
 //! The registry in which the search for deadlocks finds transactions. Their logic is in
-//! `src/transaction`, above the engine, which calls it only by [`Hooks`].
+//! `src/transaction`, above the engine, which calls it only by [`TransactionHooks`].
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::table::Layout;
 use crate::types::{OwnerId, SharedSort};
 
 /// The events of the engine that a transaction has to act on.
-pub(crate) trait Hooks<L: Layout>: Sync {
+pub(crate) trait TransactionHooks<L: Layout>: Sync {
     /// It has joined a queue. Fails if it was aborted before.
     fn begin_wait(
         &self,
@@ -35,8 +35,8 @@ const STRIPE_BITS: u32 = if MODELLED { 1 } else { 6 };
 /// that of a transaction.
 pub(crate) struct Transactions<L: Layout> {
     /// Set before the first transaction gets its id.
-    hooks: HookSlot<dyn Hooks<L>>,
-    stripes: super::Stripes<CachePadded<Mutex<Stripe>>, { 1 << STRIPE_BITS }>,
+    hooks: HookSlot<dyn TransactionHooks<L>>,
+    stripes: super::LazyStripes<CachePadded<Mutex<TransactionStripe>>, { 1 << STRIPE_BITS }>,
     /// Held from the check that a lock is of no other transaction until it is published. It comes
     /// before all other locks.
     pub(crate) resuming: Mutex<()>,
@@ -45,7 +45,7 @@ pub(crate) struct Transactions<L: Layout> {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Stripe {
+pub(crate) struct TransactionStripe {
     pub(crate) cores: BTreeMap<(OwnerId, u64), Arc<TransactionCore>>,
     /// The number of ids that it has given out.
     begun: u64,
@@ -65,7 +65,7 @@ impl<L: Layout> Transactions<L> {
         owner.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - STRIPE_BITS)
     }
 
-    pub(crate) fn stripe(&self, owner: OwnerId) -> MutexGuard<'_, Stripe> {
+    pub(crate) fn stripe(&self, owner: OwnerId) -> MutexGuard<'_, TransactionStripe> {
         self.stripes[Self::index(owner) as usize].lock()
     }
 
@@ -91,9 +91,9 @@ impl<L: Layout> Transactions<L> {
     #[inline]
     pub(crate) fn next_id(
         &self,
-        stripe: &mut Stripe,
+        stripe: &mut TransactionStripe,
         owner: OwnerId,
-        hooks: &'static dyn Hooks<L>,
+        hooks: &'static dyn TransactionHooks<L>,
     ) -> u64 {
         self.hooks.install(hooks);
         stripe.begun += 1;
@@ -107,7 +107,7 @@ impl<L: Layout> Transactions<L> {
     }
 
     /// For a caller that has met a transaction.
-    pub(super) fn hooks(&self) -> &dyn Hooks<L> {
+    pub(super) fn hooks(&self) -> &dyn TransactionHooks<L> {
         self.hooks.get().expect("a transaction has got its id")
     }
 

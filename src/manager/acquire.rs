@@ -43,11 +43,12 @@ use super::coordinated;
 use super::engine_ref::EngineRef;
 use super::{Lease, LockManager};
 use crate::engine::block_on::block_on;
-use crate::engine::seam::coordination::Asking;
-use crate::engine::{Denied, Engine, Glance, Joining, Located};
+use crate::engine::seam::coordination::PendingLocks;
+use crate::engine::{Denied, Engine, Glance, JoinRequest, LocatedLease};
 use crate::error::{AcquireError, ValidateError};
 use crate::queue::{
-    Acquired, Entered, LeaseOptions, PlainRequest, Request, SessionCore, WaitPolicy, Waiter,
+    AcquireRequest, Acquired, EnterResult, LeaseOptions, PlainRequest, SessionCore, WaitPolicy,
+    Waiter,
 };
 use crate::snapshot::Holder;
 use crate::sync::Arc;
@@ -172,10 +173,10 @@ fn extras_for_name(engine: &Engine, key: Key, named: &impl ToKey) -> Option<Box<
 enum Extras {
     /// The name of the key, until a short grant has failed, and the value.
     Name(ShortName, Option<Value>),
-    Request(Request),
+    Request(AcquireRequest),
     /// The acquisition is under way on a coordinating node, with the name of its key if that is
     /// needed. Its state stays `New`.
-    Coordinated(Asking<Acquired>, Option<Arc<[u8]>>),
+    Coordinated(PendingLocks<Acquired>, Option<Arc<[u8]>>),
 }
 
 impl Extras {
@@ -203,7 +204,7 @@ impl Extras {
     /// The place of the value, unless the request is under way.
     fn value(&mut self) -> Option<&mut Option<Value>> {
         match self {
-            Self::Name(_, value) | Self::Request(Request { value, .. }) => Some(value),
+            Self::Name(_, value) | Self::Request(AcquireRequest { value, .. }) => Some(value),
             Self::Coordinated(..) => None,
         }
     }
@@ -216,14 +217,14 @@ impl Extras {
             ttl: Duration::ZERO,
             at_least: Token::NONE,
         };
-        Self::Request(Request {
+        Self::Request(AcquireRequest {
             name,
-            ..Request::plain(plain)
+            ..AcquireRequest::plain(plain)
         })
     }
 }
 
-/// A name that takes no more memory than a [`Request`].
+/// A name that takes no more memory than an [`AcquireRequest`].
 struct ShortName {
     length: u8,
     bytes: [u8; Self::LONGEST],
@@ -354,7 +355,7 @@ impl<'m> Acquire<'m> {
         Self::new(hold(engine), plain, extras)
     }
 
-    pub(crate) fn of_request(engine: EngineRef<'m>, mut request: Request) -> Self {
+    pub(crate) fn of_request(engine: EngineRef<'m>, mut request: AcquireRequest) -> Self {
         Self {
             engine,
             plain: request.plain,
@@ -425,7 +426,10 @@ impl<'m> Acquire<'m> {
     /// Grants the lease if its key is not in use. A future has its options in memory, so a grant
     /// with them is a call if it `IS_POLLED`.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn grant_fast<'e, const IS_POLLED: bool>(&self, engine: &'e Engine) -> Option<Located<'e>> {
+    fn grant_fast<'e, const IS_POLLED: bool>(
+        &self,
+        engine: &'e Engine,
+    ) -> Option<LocatedLease<'e>> {
         let plain = self.plain;
         let mode = self.mode;
         if !self.is_bare() || !table_can_hold(mode) {
@@ -449,7 +453,7 @@ impl<'m> Acquire<'m> {
     /// Grants a key that is not in use to the session, if there is one. Then this acquisition has
     /// nothing left to drop.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn grant_in_session<'e>(&mut self, engine: &'e Engine) -> Option<Located<'e>> {
+    fn grant_in_session<'e>(&mut self, engine: &'e Engine) -> Option<LocatedLease<'e>> {
         let session = self.session.take()?;
         if self.is_bare()
             && self.options.is_none()
@@ -488,7 +492,7 @@ impl<'m> Acquire<'m> {
 
     /// Grants the lease, or joins the queue if the caller `may_wait`.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn grant_or_join(&mut self, may_wait: bool) -> Result<Entered, Denied> {
+    fn grant_or_join(&mut self, may_wait: bool) -> Result<EnterResult, Denied> {
         let engine = self.engine.get();
         let mode = self.mode;
         if let Some(extras) = self.extras.as_deref_mut()
@@ -503,7 +507,7 @@ impl<'m> Acquire<'m> {
             if is_plain
                 && let Ok(acquired) = engine.queues().grant_plain(&self.plain, mode, name.given())
             {
-                return Ok(Entered::Granted(acquired));
+                return Ok(EnterResult::Granted(acquired));
             }
             extras.pin_name(engine, self.plain.key);
         }
@@ -511,14 +515,14 @@ impl<'m> Acquire<'m> {
             && !engine.queues().seems_queued(self.plain.key)
             && let Some(acquired) = engine.sessions().grant(session, &self.plain, mode)
         {
-            return Ok(Entered::Granted(acquired));
+            return Ok(EnterResult::Granted(acquired));
         }
         let mut plain;
         let request = if let Some(Extras::Request(request)) = self.extras.as_deref_mut() {
             request.plain = self.plain;
             request
         } else {
-            plain = Request::plain(self.plain);
+            plain = AcquireRequest::plain(self.plain);
             &mut plain
         };
         request.mode = self.mode;
@@ -1098,11 +1102,11 @@ impl<'m> Acquire<'m> {
     fn join_slow(&mut self) -> Poll<Answer> {
         *self.state = State::Done;
         match self.grant_or_join(true)? {
-            Entered::Waiting(waiter) => {
+            EnterResult::Waiting(waiter) => {
                 *self.state = State::Waiting(waiter);
                 Poll::Pending
             }
-            Entered::Granted(acquired) => Poll::Ready(Ok(acquired)),
+            EnterResult::Granted(acquired) => Poll::Ready(Ok(acquired)),
         }
     }
 
@@ -1137,7 +1141,7 @@ impl<'m> Acquire<'m> {
         &mut self,
         engine: &'m Engine,
         context: &Context<'_>,
-    ) -> Poll<Result<Located<'m>, AcquireError>> {
+    ) -> Poll<Result<LocatedLease<'m>, AcquireError>> {
         self.poll_fast(context)
             .map_ok(|acquired| engine.locate(acquired))
     }
@@ -1255,10 +1259,10 @@ fn joining<'r>(
     mode: Mode,
     reentrant: bool,
     options: Option<&LeaseOptions>,
-) -> Joining<'r> {
-    Joining {
+) -> JoinRequest<'r> {
+    JoinRequest {
         permits: options.and_then(|own| own.permits).unwrap_or(1),
-        ..Joining::new(plain, mode, reentrant)
+        ..JoinRequest::new(plain, mode, reentrant)
     }
 }
 
@@ -1266,12 +1270,12 @@ fn joining<'r>(
 #[cfg_attr(not(debug_assertions), inline(always))]
 fn begin_wait(
     state: &mut ManuallyDrop<State>,
-    Joining {
+    JoinRequest {
         plain,
         mode,
         reentrant,
         ..
-    }: Joining<'_>,
+    }: JoinRequest<'_>,
     (waits, options): (WaitPolicy, Option<&LeaseOptions>),
     at: (u64, Timestamp),
     waker: Option<Waker>,
@@ -1282,7 +1286,7 @@ fn begin_wait(
 }
 
 /// Entry points without the fast path, which takes some 4 kB of code at each call. They lose
-/// nothing for an acquisition of a `Request` or in a session: the fast path grants neither.
+/// nothing for an acquisition of an `AcquireRequest` or in a session: the fast path grants neither.
 impl<'m> Acquire<'m> {
     /// Like [`try_now`](Self::try_now).
     #[inline(never)]

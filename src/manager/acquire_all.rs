@@ -50,11 +50,11 @@ use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::{Patience, RemoteGuard};
 use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, ValidateError};
-use crate::queue::{PlainRequest, Request, WaitPolicy, Waiter};
+use crate::queue::{AcquireRequest, PlainRequest, WaitPolicy, Waiter};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::spare::SpareList;
-use crate::table::InSession;
+use crate::table::SlotInSession;
 use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey, Token, sort_by_key};
 
 impl LockManager {
@@ -416,7 +416,7 @@ impl<'m> AcquireAll<'m> {
     /// Grants all keys at once, if this is the first attempt and none of them is in use. The caller
     /// gives the result to a guard.
     #[inline(never)]
-    fn grant_fast(&mut self) -> Option<InSession> {
+    fn grant_fast(&mut self) -> Option<SlotInSession> {
         if !matches!(self.state, State::Untried) {
             return None;
         }
@@ -445,7 +445,7 @@ impl<'m> AcquireAll<'m> {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn deferred(&self, set: InSession) -> DeferredSet<'m> {
+    fn deferred(&self, set: SlotInSession) -> DeferredSet<'m> {
         DeferredSet {
             engine: self.engine.clone(),
             record: Some(set),
@@ -454,7 +454,7 @@ impl<'m> AcquireAll<'m> {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn guard_of(&mut self, set: InSession) -> MultiLease<'m> {
+    fn guard_of(&mut self, set: SlotInSession) -> MultiLease<'m> {
         MultiLease {
             backing: Backing::Deferred(self.deferred(set)),
             owner: self.owner,
@@ -465,7 +465,7 @@ impl<'m> AcquireAll<'m> {
     /// Takes the next keys for a record, and returns it when it has all. `None` if the acquisition
     /// goes on in a session.
     #[inline(never)]
-    fn gather(&mut self, context: &Context<'_>) -> Poll<Option<InSession>> {
+    fn gather(&mut self, context: &Context<'_>) -> Poll<Option<SlotInSession>> {
         let engine = self.engine.get();
         let plain = self.plain(Key::from_raw(0));
         let State::Gathering(gathering) = &mut self.state else {
@@ -533,7 +533,7 @@ impl<'m> AcquireAll<'m> {
 
     /// Makes the session of a record with so many keys. `waiter` waits for the next one.
     #[cold]
-    fn go_on_in_session(&mut self, set: InSession, held: usize, waiter: Option<Arc<Waiter>>) {
+    fn go_on_in_session(&mut self, set: SlotInSession, held: usize, waiter: Option<Arc<Waiter>>) {
         let core = self.engine.get().sessions().session_of_set(set);
         let session = Session::new(self.engine.clone(), core).kept_open();
         let mut next = self.ask(&session, held);
@@ -651,7 +651,7 @@ impl<'m> AcquireAll<'m> {
     /// Returns the acquisition of the key at index `at`.
     fn ask(&self, session: &Session<'m>, at: usize) -> Acquire<'m> {
         let key = self.keys.get(at).map_or(Key::from_raw(0), |key| key.0);
-        let mut request = Request::plain(self.plain(key));
+        let mut request = AcquireRequest::plain(self.plain(key));
         request.name = self.names.of(key);
         request.session = Some(Arc::clone(session.core()));
         request.waits = WaitPolicy::ForNoSlot;

@@ -7,7 +7,7 @@ use super::{Lease, LockManager};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::KeyOp;
 use crate::error::{LimitError, RenewError};
-use crate::table::{BY_TOKEN, Given, Name};
+use crate::table::{BY_TOKEN, Given, GrantId};
 use crate::types::{Amendment, FencingToken, MAX_PERMITS, Mode, ToKey, Value};
 
 /// The lease that a call is for.
@@ -46,7 +46,7 @@ async fn amend(
     let _pin = shards.pin_given(key, named.bytes.map_or(Given::Pinned, Given::Bytes));
     let _pin = shards.pin_or_refuse(key, &key)?;
     shards.in_shard(key, || {
-        let name = Name {
+        let name = GrantId {
             hold,
             ..engine.name(key, token.to_token())
         };

@@ -16,12 +16,12 @@ use crate::engine::driver::Driver;
 #[cfg(feature = "tokio")]
 use crate::engine::task::Duty;
 use crate::engine::ticks::Timeline;
-use crate::engine::{Engine, Options, Policy};
+use crate::engine::{DeadlockPolicy, Engine, EngineOptions};
 use crate::error::BuildError;
 use crate::reservation::Reservation;
-use crate::routing::Routes;
+use crate::routing::NodeRoutes;
 use crate::sync::Arc;
-use crate::table::{Layout, Origin, Wide};
+use crate::table::{Layout, TokenOrigin, Wide};
 use crate::types::{
     FencingToken, HashSeed, KeyHash, Nanos, Prevention, Timestamp, Victim, token_of_now,
 };
@@ -74,7 +74,7 @@ pub struct Builder {
     key_hash: Option<KeyHash>,
     max_waiters_per_key: usize,
     max_waiters: usize,
-    deadlocks: Policy,
+    deadlocks: DeadlockPolicy,
     introspection: bool,
     keep_expired: bool,
     max_raise: u64,
@@ -85,12 +85,12 @@ pub struct Builder {
     /// The clock has to count the time for which the machine is suspended.
     counts_suspend: bool,
     has_shard_terms: bool,
-    origin: Origin,
+    origin: TokenOrigin,
     first_token: Option<FencingToken>,
     /// The seed of keys, if other managers share it: see [`key_seed`](Self::key_seed).
     key_seed: Option<HashSeed>,
     /// The shards of a node.
-    routes: Option<Routes>,
+    routes: Option<NodeRoutes>,
 }
 
 impl Default for Builder {
@@ -110,7 +110,7 @@ impl Default for Builder {
             key_hash: None,
             max_waiters_per_key: usize::MAX,
             max_waiters: usize::MAX,
-            deadlocks: Policy::default(),
+            deadlocks: DeadlockPolicy::default(),
             introspection: false,
             keep_expired: false,
             max_raise: 1 << 48,
@@ -119,7 +119,7 @@ impl Default for Builder {
             margin: None,
             counts_suspend: false,
             has_shard_terms: false,
-            origin: Origin::default(),
+            origin: TokenOrigin::default(),
             first_token: None,
             key_seed: None,
             routes: None,
@@ -505,7 +505,7 @@ impl Builder {
     pub(crate) fn build_for_node(
         mut self,
         seed: HashSeed,
-        routes: Routes,
+        routes: NodeRoutes,
         (has_term, has_shard_terms): (bool, bool),
     ) -> Result<LockManager, BuildError> {
         self = self.key_seed(seed);
@@ -552,7 +552,7 @@ impl Builder {
     }
 
     /// Sets a floor for the manager's tokens, and whether they are exact.
-    pub(crate) fn origin(mut self, origin: Origin) -> Self {
+    pub(crate) fn origin(mut self, origin: TokenOrigin) -> Self {
         self.origin = origin;
         self
     }
@@ -618,7 +618,7 @@ impl Builder {
         } else if counts_tokens && let Some(first) = self.first_token {
             self.origin.floor = self.origin.floor.max(first.to_token() - 1);
         }
-        let engine = Engine::new(Options {
+        let engine = Engine::new(EngineOptions {
             seed: self.key_seed.unwrap_or(own_seed),
             table_seed,
             routes: self.routes,

@@ -9,7 +9,7 @@ use super::remote::{Wait, blocking};
 use super::{Lease, LockManager, Lost};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::{
-    Coordination, KeyCall, KeyFailure, KeyOp, KeyReply, KeyResult, Target,
+    CoordinatedTarget, Coordination, KeyCall, KeyFailure, KeyOp, KeyReply, KeyResult,
 };
 use crate::error::{
     AcquireError, LiftError, LimitError, ReleaseError, RenewError, RevokeError, TransactionError,
@@ -29,7 +29,11 @@ pub(crate) struct Named<'n> {
 
 impl Named<'_> {
     /// `None` if the key does not tell its shard.
-    pub(crate) fn target(self, engine: &Engine, coordinator: &dyn Coordination) -> Option<Target> {
+    pub(crate) fn target(
+        self,
+        engine: &Engine,
+        coordinator: &dyn Coordination,
+    ) -> Option<CoordinatedTarget> {
         if self.key.space_of_lock().is_some() {
             return None;
         }
@@ -40,7 +44,11 @@ impl Named<'_> {
 
     /// The coordinator and the target, unless this node answers by itself. `reach` says what it
     /// does for its own keys.
-    fn elsewhere(self, engine: &Engine, reach: Reach) -> Option<(&dyn Coordination, Target)> {
+    fn elsewhere(
+        self,
+        engine: &Engine,
+        reach: Reach,
+    ) -> Option<(&dyn Coordination, CoordinatedTarget)> {
         let coordinator = engine.coordinator()?;
         let target = self.target(engine, coordinator)?;
         let shards = engine.shards();

@@ -7,7 +7,7 @@ use super::builder::Builder;
 use crate::checkpoint::content::MAX_FLOOR;
 use crate::checkpoint::{Checkpoint, RestoreError};
 use crate::engine::checkpoint::{restore, save};
-use crate::table::Origin;
+use crate::table::TokenOrigin;
 
 impl LockManager {
     /// Returns a checkpoint: all live leases, the keys in a lock-delay or minimum hold, and a floor
@@ -116,7 +116,7 @@ impl Builder {
         checkpoint: &Checkpoint,
         grace: Duration,
     ) -> Result<LockManager, RestoreError> {
-        let origin = Origin {
+        let origin = TokenOrigin {
             floor: checkpoint.content().floor,
             exact: false,
         };
@@ -127,7 +127,7 @@ impl Builder {
         self,
         checkpoint: &Checkpoint,
         grace: Duration,
-        origin: Origin,
+        origin: TokenOrigin,
     ) -> Result<LockManager, RestoreError> {
         let content = checkpoint.content();
         let floor = content.floor;

@@ -10,10 +10,10 @@ use std::time::Duration;
 pub(crate) use super::remote::answer;
 use super::remote::{Wait, blocking};
 use crate::engine::Engine;
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::engine::seam::coordination::{
-    Asking, Conditions, Coordination, Detail, LeaseRequest, Patience, Place, RemoteGuard, Target,
-    check_length,
+    Conditions, CoordinatedTarget, Coordination, Detail, LeaseRequest, Patience, PendingLocks,
+    RemoteGuard, TargetPlace, check_length,
 };
 use crate::error::{AcquireError, SessionError, TransactionError};
 use crate::queue::{Acquired, PlainRequest, check_request};
@@ -25,7 +25,7 @@ use crate::types::{Key, Mode, OwnerId, Timestamp, Token};
 const SHORTEST_HOLD: Duration = Duration::from_secs(1);
 
 /// A request for locks that is under way. Dropping it gives the request up.
-pub(crate) struct Pending<T>(Box<Asking<T>>);
+pub(crate) struct Pending<T>(Box<PendingLocks<T>>);
 
 impl<T> Pending<T> {
     pub(crate) fn new(
@@ -73,7 +73,11 @@ pub(crate) fn check(engine: &Engine, ttl: Duration, mode: Mode) -> Result<(), Ac
 }
 
 /// A key with its place among the shards.
-pub(crate) fn target(engine: &Engine, key: Key, given: Given<'_>) -> Result<Target, AcquireError> {
+pub(crate) fn target(
+    engine: &Engine,
+    key: Key,
+    given: Given<'_>,
+) -> Result<CoordinatedTarget, AcquireError> {
     named_target(engine, key, name_of(engine, key, given))
 }
 
@@ -89,7 +93,7 @@ fn named_target(
     engine: &Engine,
     key: Key,
     name: Option<Arc<[u8]>>,
-) -> Result<Target, AcquireError> {
+) -> Result<CoordinatedTarget, AcquireError> {
     let routes = engine.shards().routes().ok_or(AcquireError::Unroutable)?;
     let name = match name.as_deref().map(|name| check_length(name.len())) {
         Some(Err(error)) if routes.needs_name(key) => return Err(error),
@@ -98,17 +102,17 @@ fn named_target(
         _ => name,
     };
     let place = match &name {
-        Some(name) if routes.needs_name(key) => Some(Place::Key(Arc::clone(name))),
+        Some(name) if routes.needs_name(key) => Some(TargetPlace::Key(Arc::clone(name))),
         _ => routes.at(key, None, |position| match position.try_into() {
-            Ok(slot) if !routes.has_ranges() => Place::Slot(slot),
-            _ => Place::Key(position.into()),
+            Ok(slot) if !routes.has_ranges() => TargetPlace::Slot(slot),
+            _ => TargetPlace::Key(position.into()),
         }),
     };
     let Some(place) = place else {
         engine.shards().check_grant(key)?;
         return Err(AcquireError::Unroutable);
     };
-    Ok(Target {
+    Ok(CoordinatedTarget {
         key,
         place,
         detail: name.map_or(Detail::None, Detail::Name),
@@ -136,7 +140,7 @@ pub(super) fn acquire(
     key: Key,
     name: Option<Arc<[u8]>>,
     mut request: LeaseRequest,
-) -> Result<Asking<Acquired>, AcquireError> {
+) -> Result<PendingLocks<Acquired>, AcquireError> {
     check(engine, request.ttl, request.mode)?;
     let Conditions { permits, value, .. } = &request.conditions;
     check_request(request.mode, permits.unwrap_or(1), value.as_ref())?;
@@ -194,7 +198,7 @@ pub(super) async fn live_until(
     wait: Wait,
 ) -> Option<Timestamp> {
     // The guard has noted the result.
-    let _ = answer(engine, wait, Arc::clone(guard).call(Op::Check)).await;
+    let _ = answer(engine, wait, Arc::clone(guard).call(GuardOp::Check)).await;
     guard.live_until()
 }
 

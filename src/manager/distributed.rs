@@ -11,11 +11,11 @@ use super::lease::{self, bad_ttl};
 use super::remote::{Wait, blocking};
 use crate::engine::Engine;
 use crate::engine::seam::coordination::KeyOp;
-use crate::engine::ticks::{BadTtl, Renewal};
+use crate::engine::ticks::{BadTtl, TimedRenewal};
 use crate::error::{ReleaseError, RenewError, ValidateError};
 use crate::routing::{NotServed, SlotGate};
 use crate::snapshot::Holder;
-use crate::table::Name;
+use crate::table::GrantId;
 use crate::types::{FencingToken, Key, Tick, Timestamp, ToKey};
 
 /// Fails unless the key's shard is open on this node, and has its term.
@@ -120,7 +120,7 @@ impl LockManager {
     #[inline(never)]
     fn deadline_within_term(
         &self,
-        name: &Name,
+        name: &GrantId,
         now: Timestamp,
         ttl: Duration,
     ) -> Result<Tick, BadTtl> {
@@ -142,8 +142,8 @@ impl LockManager {
     #[inline(never)]
     fn renew_and_note(
         &self,
-        name: &Name,
-        wanted: &Renewal<'_>,
+        name: &GrantId,
+        wanted: &TimedRenewal<'_>,
         deadline: Tick,
         now: Timestamp,
     ) -> Result<Tick, RenewError> {
@@ -178,7 +178,7 @@ impl LockManager {
     pub(super) fn unless_deposed<E: From<NotServed>>(
         &self,
         named: &impl ToKey,
-        name: &Name,
+        name: &GrantId,
         error: E,
     ) -> E {
         let leader = self
@@ -191,7 +191,7 @@ impl LockManager {
     #[inline(never)]
     pub(super) fn release_distributed(
         &self,
-        name: &Name,
+        name: &GrantId,
         named: &impl ToKey,
     ) -> Result<(), ReleaseError> {
         if self.engine.coordinator().is_some()
@@ -244,7 +244,7 @@ impl LockManager {
     }
 
     #[inline(never)]
-    fn release_in_shard(&self, name: &Name, named: &impl ToKey) -> Result<(), ReleaseError> {
+    fn release_in_shard(&self, name: &GrantId, named: &impl ToKey) -> Result<(), ReleaseError> {
         let confirmed = self
             .engine
             .authority()
@@ -299,7 +299,7 @@ impl LockManager {
 /// Each returns `None` if this node answers by itself (`by_key.rs`).
 impl LockManager {
     #[inline]
-    fn ask_for(&self, op: KeyOp, name: &Name, bytes: Option<&[u8]>) -> Option<Asked<'_>> {
+    fn ask_for(&self, op: KeyOp, name: &GrantId, bytes: Option<&[u8]>) -> Option<Asked<'_>> {
         self.engine.coordinator()?;
         let named = Named {
             key: name.key,
@@ -312,7 +312,7 @@ impl LockManager {
     #[inline(never)]
     fn renew_elsewhere(
         &self,
-        name: &Name,
+        name: &GrantId,
         bytes: Option<&[u8]>,
         ttl: Duration,
     ) -> Option<Result<Timestamp, RenewError>> {
@@ -325,7 +325,7 @@ impl LockManager {
     #[inline(never)]
     fn release_elsewhere(
         &self,
-        name: &Name,
+        name: &GrantId,
         bytes: Option<&[u8]>,
     ) -> Option<Result<(), ReleaseError>> {
         Some(blocking(
@@ -336,7 +336,7 @@ impl LockManager {
     #[inline(never)]
     pub(super) fn validate_elsewhere(
         &self,
-        name: &Name,
+        name: &GrantId,
         bytes: Option<&[u8]>,
     ) -> Option<Result<Holder, ValidateError>> {
         Some(blocking(

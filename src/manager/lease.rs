@@ -17,13 +17,13 @@ use self::distributed::{may_be_in_export, release_slow};
 use super::Lost;
 use super::engine_ref::EngineRef;
 use super::remote::{Wait, blocking};
-use crate::engine::ticks::{BadTtl, Renewal};
-use crate::engine::{Engine, Located};
+use crate::engine::ticks::{BadTtl, TimedRenewal};
+use crate::engine::{Engine, LocatedLease};
 use crate::error::{ReleaseError, RenewError};
 use crate::queue::Acquired;
 use crate::sync::Ordering;
 use crate::sync::facade::AtomicU64;
-use crate::table::{Ended, Handle, Name, RenewalFailure, Wanted, Wide};
+use crate::table::{GrantId, Handle, LeaseMiss, RenewalFailure, WantedDeadline, Wide};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// A lease on a key, as a guard: dropping it releases the lease.
@@ -105,7 +105,7 @@ impl<'m> Lease<'m> {
         engine: &'m Engine,
         key: Key,
         owner: OwnerId,
-        (acquired, cell): &Located<'m>,
+        (acquired, cell): &LocatedLease<'m>,
     ) -> Self {
         Self::with_engine(
             EngineRef::Borrowed(engine, Some(*cell)),
@@ -303,8 +303,8 @@ impl<'m> Lease<'m> {
         deadline
     }
 
-    fn name(&self) -> Name {
-        Name {
+    fn name(&self) -> GrantId {
+        GrantId {
             hold: self.handle().hold(),
             ..self.engine.get().name(self.key(), self.token)
         }
@@ -353,7 +353,11 @@ impl<'m> Lease<'m> {
 
     /// Renews the lease to a later deadline than the known one.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn renew_fast(&self, wanted: &Renewal<'_>, now: Timestamp) -> Result<Timestamp, RenewError> {
+    fn renew_fast(
+        &self,
+        wanted: &TimedRenewal<'_>,
+        now: Timestamp,
+    ) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
         if engine.observers.is_on() {
             return self.renew_by_key(wanted, now);
@@ -371,7 +375,11 @@ impl<'m> Lease<'m> {
     /// Renews a lease that has changed since it was last seen, or that is not plain.
     #[cold]
     #[inline(never)]
-    fn renew_slow(&self, wanted: &Renewal<'_>, now: Timestamp) -> Result<Timestamp, RenewError> {
+    fn renew_slow(
+        &self,
+        wanted: &TimedRenewal<'_>,
+        now: Timestamp,
+    ) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
         let name = self.name();
         let (deadline, handle) = match engine.renew_fast(self.handle(), &name, wanted) {
@@ -383,7 +391,11 @@ impl<'m> Lease<'m> {
 
     /// Renews the lease by its key, so that subscribers receive an event.
     #[cold]
-    fn renew_by_key(&self, wanted: &Renewal<'_>, now: Timestamp) -> Result<Timestamp, RenewError> {
+    fn renew_by_key(
+        &self,
+        wanted: &TimedRenewal<'_>,
+        now: Timestamp,
+    ) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
         let (deadline, handle) = renew_by_key(engine, &self.name(), wanted.ticks().1, now)?;
         Ok(engine.time.start_of(self.note(deadline, handle)))
@@ -642,7 +654,7 @@ impl fmt::Debug for Lease<'_> {
 /// Renews a lease that no fast path has found.
 pub(super) fn renew_by_key(
     engine: &Engine,
-    name: &Name,
+    name: &GrantId,
     deadline: Tick,
     now: Timestamp,
 ) -> Result<(Tick, Handle), RenewError> {
@@ -662,19 +674,21 @@ pub(crate) fn bad_ttl(ttl: Duration, bad: BadTtl) -> RenewError {
 #[cold]
 pub(crate) fn renew_error(failure: RenewalFailure, token: FencingToken) -> RenewError {
     match failure {
-        RenewalFailure::Ended(Ended::Expired | Ended::Queued) => RenewError::Expired { token },
-        RenewalFailure::Ended(Ended::NeverGranted) => RenewError::NeverGranted { token },
+        RenewalFailure::Ended(LeaseMiss::Expired | LeaseMiss::Queued) => {
+            RenewError::Expired { token }
+        }
+        RenewalFailure::Ended(LeaseMiss::NeverGranted) => RenewError::NeverGranted { token },
         RenewalFailure::InSession => RenewError::InSession { token },
         RenewalFailure::NoMemory => RenewError::OutOfMemory,
     }
 }
 
 #[cold]
-pub(crate) fn release_error(ended: Ended, token: FencingToken) -> ReleaseError {
+pub(crate) fn release_error(ended: LeaseMiss, token: FencingToken) -> ReleaseError {
     match ended {
         // For a queued lease, the engine has asked the queue already.
-        Ended::Expired | Ended::Queued => ReleaseError::Expired { token },
-        Ended::NeverGranted => ReleaseError::NeverGranted { token },
+        LeaseMiss::Expired | LeaseMiss::Queued => ReleaseError::Expired { token },
+        LeaseMiss::NeverGranted => ReleaseError::NeverGranted { token },
     }
 }
 

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use crate::engine::Engine;
 use crate::engine::block_on::block_on;
-use crate::queue::Signal;
+use crate::queue::EndSignal;
 use crate::sync::Arc;
-use crate::table::Name;
+use crate::table::GrantId;
 use crate::types::Loss;
 
 /// A future that resolves when a lease or a session is over, to the way in which it ended.
@@ -30,13 +30,13 @@ use crate::types::Loss;
 #[derive(Debug)]
 #[must_use = "it tells nothing until it is awaited, waited for or asked"]
 pub struct Lost {
-    signal: Arc<Signal>,
+    signal: Arc<EndSignal>,
     /// A blocked thread advances this engine if it has no driver.
     engine: Weak<Engine>,
 }
 
 impl Lost {
-    pub(crate) fn new(signal: Arc<Signal>) -> Self {
+    pub(crate) fn new(signal: Arc<EndSignal>) -> Self {
         Self {
             signal,
             engine: Weak::new(),
@@ -45,7 +45,7 @@ impl Lost {
 
     /// For a loss that is known already.
     pub(crate) fn after(loss: Loss) -> Self {
-        let signal = Signal::new();
+        let signal = EndSignal::new();
         signal.set(loss);
         Self::new(signal)
     }
@@ -67,7 +67,7 @@ impl Lost {
     }
 
     /// Makes a transfer of the watched lease count as its revocation.
-    pub(crate) fn or_transferred(self, engine: &Engine, name: &Name) -> Self {
+    pub(crate) fn or_transferred(self, engine: &Engine, name: &GrantId) -> Self {
         engine.queues().watch_transfer(name, &self.signal);
         self
     }

@@ -10,12 +10,12 @@ use super::engine_ref::EngineRef;
 use super::lease::bad_ttl;
 use super::remote::{Wait, blocking};
 use super::{Lost, Session};
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::engine::seam::coordination::RemoteGuard;
 use crate::error::{ReleaseError, RenewError, SessionError};
 use crate::sync::Arc;
 use crate::sync::spare::{Spare, SpareList};
-use crate::table::InSession;
+use crate::table::SlotInSession;
 use crate::types::{FencingToken, Key, OwnerId, Timestamp};
 
 thread_local!(pub(super) static SPARE: Spare<(Key, FencingToken)> = const { Spare::new() });
@@ -66,7 +66,7 @@ pub(super) struct CoordinatedSet<'m> {
 pub(super) struct DeferredSet<'m> {
     pub(super) engine: EngineRef<'m>,
     /// `None` once they are released.
-    pub(super) record: Option<InSession>,
+    pub(super) record: Option<SlotInSession>,
     /// The thread was panicking already when it asked.
     pub(super) unwinding: bool,
 }
@@ -214,7 +214,7 @@ impl<'m> MultiLease<'m> {
         }
         let session = self.session();
         session.is_live()
-            && session.apply_to_moved(Op::Check).is_ok()
+            && session.apply_to_moved(GuardOp::Check).is_ok()
             && lost_token(&session).is_none()
     }
 
@@ -348,7 +348,7 @@ impl<'m> MultiLease<'m> {
         let session = self.session();
         // After the end, a lease that is over could not be distinguished from one that has ended
         // with the session.
-        let checked = session.apply_to_moved(Op::Check);
+        let checked = session.apply_to_moved(GuardOp::Check);
         let ended = session.end(wait).await.and(checked);
         match (ended, lost_token(&session)) {
             (Ok(()), None) => Ok(()),

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::remote::Wait;
 use super::{Events, LockManager, Lost};
-use crate::engine::Seen;
+use crate::engine::SeenLease;
 #[cfg(feature = "histograms")]
 use crate::engine::metrics::Histograms;
 use crate::engine::seam::coordination::KeyOp;
@@ -46,7 +46,7 @@ impl LockManager {
         loop {
             let now = engine.time.now();
             let seen = match engine.live_fast(any.key, any.hash, now) {
-                Some(found) => Seen::plain(found),
+                Some(found) => SeenLease::plain(found),
                 None => self
                     .all_live(any.key)
                     .into_iter()
@@ -146,7 +146,7 @@ impl LockManager {
     /// ```
     #[must_use]
     pub fn take_expired(&self) -> Vec<Holder> {
-        let describe = |lease: Seen| {
+        let describe = |lease: SeenLease| {
             let end = self.engine.time.start_of(lease.contents.deadline);
             Holder::of(&self.engine, lease, end)
         };
@@ -300,7 +300,7 @@ impl LockManager {
 
     /// The live leases of a key of any kind, in the order of their tokens.
     #[inline(never)]
-    fn all_live(&self, key: Key) -> Vec<Seen> {
+    fn all_live(&self, key: Key) -> Vec<SeenLease> {
         let engine = &*self.engine;
         match engine.spaces().of(key) {
             Some(space) => engine.spaces().holders(&space, key).unwrap_or_default(),

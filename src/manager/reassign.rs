@@ -8,8 +8,8 @@ use super::{Lease, LockManager};
 use crate::engine::RaiseFailure;
 use crate::engine::seam::coordination::KeyOp;
 use crate::error::{AcquireError, RenewError};
-use crate::queue::{PlainRequest, Request};
-use crate::table::{Name, RenewalFailure};
+use crate::queue::{AcquireRequest, PlainRequest};
+use crate::table::{GrantId, RenewalFailure};
 use crate::types::{FencingToken, OwnerId, Timestamp, ToKey, Token};
 
 impl LockManager {
@@ -135,7 +135,7 @@ impl LockManager {
 
     /// Makes all later tokens of the lease's key higher than `at_least`.
     #[inline(never)]
-    fn raise(&self, name: &Name, at_least: FencingToken) -> Result<(), RenewError> {
+    fn raise(&self, name: &GrantId, at_least: FencingToken) -> Result<(), RenewError> {
         let token = FencingToken::granted(name.token);
         let raised = self.engine.leases().raise(name, at_least.to_token());
         raised.map_err(|failure| match failure {
@@ -247,7 +247,7 @@ impl LockManager {
             .coordinator()
             .and_then(|_| blocking(self.replace_anywhere(self.named(&key), &plain, Wait::Block)));
         let acquired = elsewhere.unwrap_or_else(|| {
-            let mut request = Request::plain(plain);
+            let mut request = AcquireRequest::plain(plain);
             request.name = engine.shards().name_of(plain.key, &key);
             engine.requests().replace(&request)
         })?;

@@ -13,9 +13,9 @@ use super::remote::{Wait, blocking};
 use super::{Acquire, Lease, LockManager, coordinated};
 use crate::engine::seam::coordination::SessionOp;
 use crate::error::{AcquireError, SessionError};
-use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
+use crate::queue::{EndSignal, PlainRequest, SessionCore, add_watch};
 use crate::sync::Arc;
-use crate::table::Wanted;
+use crate::table::WantedDeadline;
 use crate::types::{HolderId, Key, Loss, Mode, OwnerId, Tick, Timestamp, ToKey, Token};
 
 impl LockManager {
@@ -364,7 +364,7 @@ impl<'m> Session<'m> {
     /// It also resolves when a term of its leases has lapsed, to [`Moved`](Loss::Moved) when the
     /// shard of one is exported, and on a coordinating node at its [`deadline`](Self::deadline).
     pub fn lost(&self) -> Lost {
-        let signal = Signal::new();
+        let signal = EndSignal::new();
         let mut book = self.core.book.lock();
         let is_over = book.closed;
         if let Some((_, loss)) = book.lost {

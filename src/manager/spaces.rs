@@ -3,10 +3,10 @@
 use super::lease::{release_error, renew_error};
 use super::remote::may_wait;
 use super::{Flush, LockManager, Lost};
-use crate::engine::{Engine, Gone, Seen, SpaceCore};
+use crate::engine::{Engine, SeenLease, SpaceCore, SpaceLockMiss};
 use crate::error::{DurableError, ReleaseError, RenewError, ValidateError};
 use crate::sync::Arc;
-use crate::table::{Ended, RenewalFailure};
+use crate::table::{LeaseMiss, RenewalFailure};
 use crate::types::{FencingToken, Key, OwnerId, Tick, Token};
 
 /// The name of a lock in a space.
@@ -35,16 +35,19 @@ impl InSpace<'_> {
         (self.key, self.token.to_token())
     }
 
-    fn failure(&self, gone: Gone) -> RenewError {
+    fn failure(&self, gone: SpaceLockMiss) -> RenewError {
         match gone {
-            Gone::Ended(ended) => renew_error(RenewalFailure::Ended(ended), self.token),
-            Gone::NotServed(refusal) => refusal.into(),
+            SpaceLockMiss::Ended(ended) => renew_error(RenewalFailure::Ended(ended), self.token),
+            SpaceLockMiss::NotServed(refusal) => refusal.into(),
         }
     }
 
     /// Makes a call. On a coordinating node, a success counts only once the lock's journal has
     /// committed it, as that for a key does. `None` if that has failed.
-    fn durably<T>(&self, call: impl FnOnce() -> Result<T, Gone>) -> Option<Result<T, Gone>> {
+    fn durably<T>(
+        &self,
+        call: impl FnOnce() -> Result<T, SpaceLockMiss>,
+    ) -> Option<Result<T, SpaceLockMiss>> {
         let engine = self.engine;
         let shards = engine.shards();
         let Some(coordinator) = engine.coordinator() else {
@@ -106,19 +109,21 @@ impl InSpace<'_> {
             .durably(|| self.engine.spaces().release(&self.space, self.name()))
             .ok_or(ReleaseError::Unanswered)?;
         released.map_err(|gone| match gone {
-            Gone::Ended(ended) => release_error(ended, self.token),
-            Gone::NotServed(refusal) => refusal.into(),
+            SpaceLockMiss::Ended(ended) => release_error(ended, self.token),
+            SpaceLockMiss::NotServed(refusal) => refusal.into(),
         })
     }
 
-    pub(super) fn validate(self) -> Result<Seen, ValidateError> {
+    pub(super) fn validate(self) -> Result<SeenLease, ValidateError> {
         let token = self.token;
         let found = self.durably(|| self.engine.spaces().validate(&self.space, self.name()));
         match found.ok_or(ValidateError::Unanswered)? {
             Ok(seen) => Ok(seen),
-            Err(Gone::Ended(Ended::NeverGranted)) => Err(ValidateError::NeverGranted { token }),
-            Err(Gone::Ended(_)) => Err(ValidateError::Expired { token }),
-            Err(Gone::NotServed(refusal)) => Err(refusal.into()),
+            Err(SpaceLockMiss::Ended(LeaseMiss::NeverGranted)) => {
+                Err(ValidateError::NeverGranted { token })
+            }
+            Err(SpaceLockMiss::Ended(_)) => Err(ValidateError::Expired { token }),
+            Err(SpaceLockMiss::NotServed(refusal)) => Err(refusal.into()),
         }
     }
 

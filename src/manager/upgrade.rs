@@ -15,7 +15,7 @@ use super::remote::{Wait, blocking};
 use crate::engine::block_on::block_on;
 use crate::engine::seam::coordination::Patience;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Entered, PlainRequest, Request};
+use crate::queue::{AcquireRequest, Acquired, EnterResult, PlainRequest};
 use crate::types::{Mode, Token};
 
 impl<'m> Lease<'m> {
@@ -294,8 +294,8 @@ impl Upgrading {
                 return Poll::Ready(Ok(()));
             }
             match self.begin(lease) {
-                Ok(Entered::Waiting(waiter)) => self.state = State::Waiting(waiter),
-                Ok(Entered::Granted(acquired)) => {
+                Ok(EnterResult::Waiting(waiter)) => self.state = State::Waiting(waiter),
+                Ok(EnterResult::Granted(acquired)) => {
                     self.state = State::Done;
                     lease.become_upgraded(&acquired);
                     return Poll::Ready(Ok(()));
@@ -318,12 +318,12 @@ impl Upgrading {
         }
     }
 
-    fn begin(&self, lease: &Lease<'_>) -> Result<Entered, AcquireError> {
+    fn begin(&self, lease: &Lease<'_>) -> Result<EnterResult, AcquireError> {
         let request = self.request(lease)?;
         lease.engine_ref().get().requests().enter_upgrade(&request)
     }
 
-    fn request(&self, lease: &Lease<'_>) -> Result<Request, AcquireError> {
+    fn request(&self, lease: &Lease<'_>) -> Result<AcquireRequest, AcquireError> {
         if lease.engine_ref().is_closed() {
             return Err(AcquireError::Closed);
         }
@@ -333,7 +333,7 @@ impl Upgrading {
             ttl: self.ttl,
             at_least: Token::NONE,
         };
-        let mut request = Request::in_mode(plain, self.mode);
+        let mut request = AcquireRequest::in_mode(plain, self.mode);
         request.upgrade = Some(lease.token().to_token());
         request.hold = lease.hold();
         Ok(request)

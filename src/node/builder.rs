@@ -8,7 +8,7 @@ use super::{Node, Routing, seam};
 use crate::clock::limits::Drift;
 use crate::error::BuildError;
 use crate::manager::Builder;
-use crate::routing::{EPOCH_BITS, Routes};
+use crate::routing::{EPOCH_BITS, NodeRoutes};
 use crate::types::{HashSeed, KeyHash};
 
 /// The options of a [`Node`], made by [`Node::builder`].
@@ -500,9 +500,9 @@ impl NodeBuilder {
             KeyHash::Xxh3 => b"tenure: XXH3 node",
         };
         let identity = [label, settings.as_flattened(), self.cluster.as_bytes()];
-        let mut routes = Routes::new(self.routing, self.epoch_bits, self.limit);
+        let mut routes = NodeRoutes::new(self.routing, self.epoch_bits, self.limit);
         if self.indexes_shards {
-            routes = routes.and_then(Routes::indexing_shards);
+            routes = routes.and_then(NodeRoutes::indexing_shards);
         }
         let mut routes = routes.ok_or(BuildError::OutOfMemory)?;
         routes.has_spare_epochs = self.has_spare_epochs;

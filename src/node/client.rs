@@ -111,7 +111,7 @@ pub(crate) use self::stamps::Stamps;
 use self::timers::CoordinatorTimers;
 use self::watches::HolderWatches;
 use crate::clock::limits::Drift;
-use crate::engine::seam::coordination::{Patience, Place};
+use crate::engine::seam::coordination::{Patience, TargetPlace};
 use crate::engine::ticks::nanos;
 use crate::node::telemetry::Telemetry;
 use crate::node::wire::link::OpenFrame;
@@ -132,7 +132,7 @@ pub(crate) trait CoordinatorHost: Whereabouts + Send + Sync {
     fn serve(&self, frame: &[u8]);
 
     /// Hands a frame to the transport, for the node that serves the place.
-    fn send(&self, place: Place, leader: Option<u64>, frame: Arc<OpenFrame>);
+    fn send(&self, place: TargetPlace, leader: Option<u64>, frame: Arc<OpenFrame>);
 
     /// Ends a session of this node uncleanly, as if it had expired.
     fn fail_session(&self, session: &Arc<SessionCore>);

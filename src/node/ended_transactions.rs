@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::released_locks::{Released, Rest};
 use crate::checkpoint::Bounds;
 use crate::engine::ticks::nanos;
-use crate::queue::{LockName, Phase};
+use crate::queue::{LockName, TransactionPhase};
 use crate::types::{HolderId, OwnerId, Timestamp};
 
 /// Identifies a lock within its transaction. Exports store it, so it is the same in every version.
@@ -141,12 +141,12 @@ impl TransactionEnd {
     }
 
     /// Its phase, in the formats that have no ends.
-    pub(crate) fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> TransactionPhase {
         match self.ending {
             TransactionEnding::Committed
             | TransactionEnding::CommittedInPart(_)
-            | TransactionEnding::Lost(_) => Phase::Ended,
-            TransactionEnding::Aborted(by) => Phase::Aborted(by),
+            | TransactionEnding::Lost(_) => TransactionPhase::Ended,
+            TransactionEnding::Aborted(by) => TransactionPhase::Aborted(by),
         }
     }
 

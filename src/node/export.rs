@@ -44,7 +44,7 @@ use super::label::ClientRun;
 use super::stored_record::SESSION;
 use super::{ShardError, Span, migrate};
 use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
-use crate::queue::{LockName, Numbered, Numbering, Phase};
+use crate::queue::{LockName, Numbered, Numbering, TransactionPhase};
 use crate::types::{Key, OwnerId, Token};
 
 const FRAME: FrameKind = FrameKind {
@@ -294,15 +294,15 @@ impl ByteWriter {
         });
     }
 
-    pub(super) fn phase(&mut self, phase: Phase) {
+    pub(super) fn phase(&mut self, phase: TransactionPhase) {
         match phase {
-            Phase::Active => self.put([0]),
-            Phase::Prepared => self.put([1]),
-            Phase::Aborted(by) => {
+            TransactionPhase::Active => self.put([0]),
+            TransactionPhase::Prepared => self.put([1]),
+            TransactionPhase::Aborted(by) => {
                 self.put([2]);
                 self.owner(by);
             }
-            Phase::Ended => self.put([3]),
+            TransactionPhase::Ended => self.put([3]),
         }
     }
 
@@ -507,12 +507,12 @@ impl ByteReader<'_> {
         }
     }
 
-    pub(super) fn phase(&mut self) -> Option<Phase> {
+    pub(super) fn phase(&mut self) -> Option<TransactionPhase> {
         match self.take()? {
-            [0] => Some(Phase::Active),
-            [1] => Some(Phase::Prepared),
-            [2] => Some(Phase::Aborted(self.owner()?)),
-            [3] => Some(Phase::Ended),
+            [0] => Some(TransactionPhase::Active),
+            [1] => Some(TransactionPhase::Prepared),
+            [2] => Some(TransactionPhase::Aborted(self.owner()?)),
+            [3] => Some(TransactionPhase::Ended),
             _ => None,
         }
     }

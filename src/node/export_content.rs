@@ -8,7 +8,7 @@ use super::ended_transactions::{ShardEnds, TransactionEnd, fingerprint};
 use super::released_locks::{Released, Rest};
 use super::stored_record::{LockDetails, RecordRole};
 use crate::checkpoint::Content;
-use crate::queue::{LockName, Numbering, Phase, Steps};
+use crate::queue::{LockName, Numbering, Steps, TransactionPhase};
 use crate::routing::Span;
 use crate::types::{Epoch, HolderId, Key, SlabMap, Token};
 
@@ -68,7 +68,7 @@ pub(crate) struct SavedRecord {
     pub(crate) role: RecordRole,
     pub(crate) ttl: Duration,
     pub(crate) age: Option<u64>,
-    pub(crate) phase: Phase,
+    pub(crate) phase: TransactionPhase,
     /// For how long the manager renews its locks.
     pub(crate) renewed_for: Duration,
     /// For how long it is remembered without a lock and without a further call.
@@ -93,7 +93,7 @@ impl SavedRecord {
             role: RecordRole::Transaction,
             ttl,
             age: None,
-            phase: Phase::Active,
+            phase: TransactionPhase::Active,
             renewed_for: Duration::ZERO,
             kept_for,
             locks: vec![],

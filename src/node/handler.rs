@@ -1,13 +1,13 @@
 //! The handler by which a node changes its shards. `moves.rs` has most of its methods.
 
 use crate::engine::Engine;
-use crate::routing::Router;
+use crate::routing::KeyRouter;
 
 /// The changes of a node's shards.
 #[derive(Clone, Copy)]
 pub(crate) struct NodeHandler<'e> {
     pub(super) engine: &'e Engine,
-    pub(crate) routes: Router<'e>,
+    pub(crate) routes: KeyRouter<'e>,
 }
 
 impl Engine {

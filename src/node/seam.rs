@@ -18,10 +18,10 @@ use super::telemetry::Telemetry;
 use super::transport::Transport;
 use crate::engine::Engine;
 use crate::engine::seam::coordination::Coordination;
-use crate::engine::seam::{Commit, Core, Host, Journaling, RangeNoted};
+use crate::engine::seam::{Commit, EngineHost, JournalHost, NotedHolder, RangeNoted};
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{LockName, SessionCore};
-use crate::routing::{Router, Span};
+use crate::routing::{KeyRouter, Span};
 use crate::sync::wake::discard;
 use crate::sync::{Arc, Mutex};
 use crate::table::Wide;
@@ -98,7 +98,7 @@ impl NodeState {
     }
 }
 
-impl Host<Wide> for NodeState {
+impl EngineHost<Wide> for NodeState {
     fn has_transport(&self) -> bool {
         self.transport.lock().is_some()
     }
@@ -126,8 +126,8 @@ impl Host<Wide> for NodeState {
     }
 }
 
-impl Journaling<Wide> for NodeState {
-    fn note_holder(&self, engine: &Engine, core: Core, lock: LockName) {
+impl JournalHost<Wide> for NodeState {
+    fn note_holder(&self, engine: &Engine, core: NotedHolder, lock: LockName) {
         engine.node().journals().note_holder(core, lock);
     }
 
@@ -135,7 +135,7 @@ impl Journaling<Wide> for NodeState {
         engine.node().journals().note_session(core, spans);
     }
 
-    fn note_range(&self, routes: Router<'_>, thread: &mut ThreadState, note: &RangeNoted<'_>) {
+    fn note_range(&self, routes: KeyRouter<'_>, thread: &mut ThreadState, note: &RangeNoted<'_>) {
         note_range(routes, thread, note);
     }
 

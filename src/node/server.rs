@@ -60,7 +60,7 @@ use super::label::ClientRun;
 use super::log::Directory;
 use super::wire::link::{LinkMessage, OpenFrame, read};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::queue::SessionCore;
 use crate::sync::wake::catch_panic;
 use crate::sync::{Arc, AtomicBool, Mutex};
@@ -198,7 +198,7 @@ impl CoordinatorHost for Arc<NodeServer> {
         }
     }
 
-    fn send(&self, place: Place, leader: Option<u64>, frame: Arc<OpenFrame>) {
+    fn send(&self, place: TargetPlace, leader: Option<u64>, frame: Arc<OpenFrame>) {
         if let Some(transport) = self.engine.upgrade().and_then(|engine| engine.transport()) {
             catch_panic(|| transport.send(place, leader, frame));
         }

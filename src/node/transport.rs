@@ -13,7 +13,7 @@ use super::wire::frame;
 use super::wire::link::{self, LinkAnswer, LinkMessage, OpenFrame};
 use super::{Node, Routing, ShardError, Span, inspect};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
@@ -76,12 +76,12 @@ impl fmt::Debug for CallContent {
 /// The position of a call. A transport that follows leaders never asks for its span.
 #[derive(Clone, Debug, Eq)]
 struct CallPosition {
-    place: Place,
+    place: TargetPlace,
     span: OnceLock<Box<Span>>,
 }
 
 impl CallPosition {
-    fn new(place: Place) -> Self {
+    fn new(place: TargetPlace) -> Self {
         Self {
             place,
             span: OnceLock::new(),
@@ -235,7 +235,7 @@ pub(super) struct Transport {
 impl Transport {
     /// Hands a call to the user's code, for the node that serves that place. The caller holds no
     /// lock.
-    pub(super) fn send(&self, place: Place, leader: Option<u64>, frame: Arc<OpenFrame>) {
+    pub(super) fn send(&self, place: TargetPlace, leader: Option<u64>, frame: Arc<OpenFrame>) {
         (self.send)(Forwarded {
             address: CallPosition::new(place),
             leader,

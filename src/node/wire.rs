@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::leases::{AskOptions, FeedNews, GroupPart, LeaseOp, LeaseRefusal, LeaseState, NamedHold};
 use self::waits::{Graph, SearchStep, WaitAcknowledgement, WaitTurn};
 use super::stored_record::HolderKind;
-use crate::engine::seam::coordination::{Detail, Place, Target};
+use crate::engine::seam::coordination::{CoordinatedTarget, Detail, TargetPlace};
 use crate::error::AcquireError;
 use crate::queue::LockName;
 use crate::routing::Span;
@@ -48,7 +48,7 @@ pub(crate) struct RequestItem {
     pub(crate) id: HolderId,
     pub(crate) kind: HolderKind,
     pub(crate) ttl: Duration,
-    pub(crate) target: Target,
+    pub(crate) target: CoordinatedTarget,
     pub(crate) step: u64,
     pub(crate) mode: Mode,
     /// The token under which the holder has the lock, or 0.
@@ -144,7 +144,7 @@ impl RequestItem {
             Detail::InSpace(bounds) => bytes_of(&Span::of_positions(&bounds.interval)),
         };
         let place = match &self.target.place {
-            Place::Range(span) => bytes_of(span),
+            TargetPlace::Range(span) => bytes_of(span),
             single => single.start().len(),
         };
         let is_for_key = self.is_by_token && self.token == Token::NONE;
@@ -196,13 +196,13 @@ impl RequestOp {
 
     /// The part of a target that its requests need. A check carries a name again that was told for
     /// operators, since a move or a failover loses that.
-    pub(crate) fn detail_of<'t>(&self, target: &'t Target) -> &'t Detail {
+    pub(crate) fn detail_of<'t>(&self, target: &'t CoordinatedTarget) -> &'t Detail {
         match self {
             Self::Lock(_) | Self::KeepPlace { .. } => &target.detail,
             Self::Confirm(_) | Self::Prepare | Self::Lease(LeaseOp::KeepLease(..))
                 if matches!(
                     (&target.detail, &target.place),
-                    (Detail::Name(_), Place::Slot(_))
+                    (Detail::Name(_), TargetPlace::Slot(_))
                 ) =>
             {
                 &target.detail

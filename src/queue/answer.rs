@@ -28,20 +28,20 @@ const TAKEN: u32 = 3;
 
 /// See the head of this file.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct WaiterAnswer {
     state: AtomicU32,
     lease: [AtomicU64; 4],
-    locked: Mutex<Locked>,
+    locked: Mutex<AnswerMailbox>,
 }
 
 #[derive(Debug, Default)]
-struct Locked {
+struct AnswerMailbox {
     /// `None` unless it waits.
     waker: Option<Waker>,
     error: Option<AcquireError>,
 }
 
-impl Answer {
+impl WaiterAnswer {
     #[inline]
     pub(super) fn new() -> Self {
         Self {
@@ -63,7 +63,7 @@ impl Answer {
 
     /// Locks it, unless it has its answer.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn lock_waiting(&self) -> Option<MutexGuard<'_, Locked>> {
+    fn lock_waiting(&self) -> Option<MutexGuard<'_, AnswerMailbox>> {
         let locked = self.locked.lock();
         (self.state.load(Ordering::Relaxed) == WAITING).then_some(locked)
     }
@@ -170,7 +170,7 @@ impl Answer {
 
 /// A search for a cycle may have the last reference to a waiter. Its waker is user code, and the
 /// search has postponed such code.
-impl Drop for Answer {
+impl Drop for WaiterAnswer {
     fn drop(&mut self) {
         if let Some(waker) = self.locked.get_mut().waker.take() {
             wake::drop_unless_postponed(waker);

@@ -7,11 +7,11 @@ use std::sync::Weak;
 use std::time::Duration;
 
 pub(crate) use self::numbering::{Numbered, Numbering};
-use super::holds::{Hold, Holds};
+use super::holds::{Holds, LeaseHold};
 use super::waiter::Waiter;
-use super::{Request, SessionCore, Signal};
+use super::{AcquireRequest, EndSignal, SessionCore};
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, Contents, FIRST_HOLD, Handle, table_can_hold};
+use crate::table::{BY_TOKEN, CellContents, FIRST_HOLD, Handle, table_can_hold};
 use crate::types::{Amendment, Attributes, Key, Loss, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// In place of the number of a hold: the watch is for a transfer.
@@ -20,12 +20,12 @@ const TRANSFER: u64 = BY_TOKEN - 1;
 const CHANGE: u64 = BY_TOKEN - 2;
 
 /// A signal for the end of a lease, with the number of its guard's hold, or [`BY_TOKEN`].
-pub(crate) type Watch = (u64, Weak<Signal>);
+pub(crate) type HoldWatch = (u64, Weak<EndSignal>);
 
 /// A lease that a queue holds.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(crate) struct Holder {
+pub(crate) struct QueuedLease {
     pub(crate) token: Token,
     pub(crate) owner: OwnerId,
     /// When it was granted, if that is known.
@@ -44,7 +44,7 @@ pub(crate) struct Holder {
     pub(crate) has_given_up_part: bool,
     /// The next tick at which [`maintain`](Self::maintain) has something to do.
     pub(super) visit: Option<Tick>,
-    /// See [`is_plain`](Self::is_plain). [`Holders`](super::Holders) keeps it up to date.
+    /// See [`is_plain`](Self::is_plain). [`QueuedLeases`](super::QueuedLeases) keeps it up to date.
     is_plain: bool,
     pub(crate) session: Option<Arc<SessionCore>>,
     holds: Holds,
@@ -60,10 +60,10 @@ pub(crate) struct Holder {
     pub(crate) delayed_until: Tick,
     /// The signals of guards that watch for the end of the lease, with the numbers of their
     /// holds.
-    watches: Vec<Watch>,
+    watches: Vec<HoldWatch>,
     /// The signals, not set yet, of guards that have lost the lease because their holds were
     /// forgotten.
-    gone: Vec<Weak<Signal>>,
+    gone: Vec<Weak<EndSignal>>,
     /// Holds that were granted to waiters, until the waiters take them.
     offered: Vec<(u64, Weak<Waiter>)>,
 }
@@ -87,12 +87,12 @@ pub(crate) enum LeaveOutcome {
     Lapsed,
 }
 
-impl Holder {
+impl QueuedLease {
     pub(crate) fn new(
         token: Token,
         owner: OwnerId,
         granted: Option<Timestamp>,
-        hold: Hold,
+        hold: LeaseHold,
     ) -> Self {
         let mut holder = Self::blank();
         holder.begin((token, owner, granted), hold, None);
@@ -102,7 +102,7 @@ impl Holder {
     /// The memory of a lease that has yet to [begin](Self::begin).
     #[inline(never)]
     pub(super) fn blank() -> Self {
-        let hold = Hold::plain(Tick::ZERO);
+        let hold = LeaseHold::plain(Tick::ZERO);
         Self {
             token: Token::NONE,
             owner: OwnerId(0),
@@ -132,7 +132,7 @@ impl Holder {
     pub(super) fn begin(
         &mut self,
         (token, owner, granted): (Token, OwnerId, Option<Timestamp>),
-        hold: Hold,
+        hold: LeaseHold,
         session: Option<Arc<SessionCore>>,
     ) {
         debug_assert!(self.is_new() && self.session.is_none() && self.offered.is_empty());
@@ -155,13 +155,13 @@ impl Holder {
 
     /// Gives a lease that has just begun the attributes of its request.
     #[inline(never)]
-    pub(super) fn take_attributes(&mut self, request: &Request) {
+    pub(super) fn take_attributes(&mut self, request: &AcquireRequest) {
         self.attributes = request.attributes();
         self.is_plain &= self.attributes.is_default();
     }
 
     /// Changes its attributes. Returns the signals that watch for that change.
-    pub(crate) fn amend(&mut self, amendment: &Amendment) -> Vec<Weak<Signal>> {
+    pub(crate) fn amend(&mut self, amendment: &Amendment) -> Vec<Weak<EndSignal>> {
         let before = self.attributes.value.clone();
         self.attributes.amend(amendment, self.mode);
         let mut signals = vec![];
@@ -195,10 +195,10 @@ impl Holder {
 
     /// A lease that comes from the table or from a lane.
     #[inline]
-    pub(crate) fn of_contents(lease: &Contents, granted: Option<Timestamp>) -> Self {
-        let hold = Hold {
+    pub(crate) fn of_contents(lease: &CellContents, granted: Option<Timestamp>) -> Self {
+        let hold = LeaseHold {
             mode: lease.mode.get(),
-            ..Hold::plain(lease.deadline)
+            ..LeaseHold::plain(lease.deadline)
         };
         Self::new(lease.token, lease.owner, granted, hold)
     }
@@ -226,8 +226,10 @@ impl Holder {
 
     #[inline]
     fn has_no_history(&self) -> bool {
-        matches!(self.holds, Holds::One(FIRST_HOLD, Hold { times: 1, .. }))
-            && !self.was_entered()
+        matches!(
+            self.holds,
+            Holds::One(FIRST_HOLD, LeaseHold { times: 1, .. })
+        ) && !self.was_entered()
             && !self.was_transferred
             && self.former.is_empty()
             && self.delayed_until == Tick::ZERO
@@ -241,15 +243,15 @@ impl Holder {
     }
 
     /// The lease as the table would hold it, if it has nothing more.
-    pub(crate) fn as_plain(&self, key: Key) -> Option<Contents> {
+    pub(crate) fn as_plain(&self, key: Key) -> Option<CellContents> {
         let is_bare = self.has_no_history() && !self.has_options_or_session();
         (is_bare && table_can_hold(self.mode)).then(|| self.contents(key, self.deadline))
     }
 
     /// What a cell would say of it, with that deadline.
     #[inline]
-    pub(crate) fn contents(&self, key: Key, deadline: Tick) -> Contents {
-        Contents {
+    pub(crate) fn contents(&self, key: Key, deadline: Tick) -> CellContents {
+        CellContents {
             key,
             token: self.token,
             owner: self.owner,
@@ -287,7 +289,7 @@ impl Holder {
     #[inline]
     pub(crate) fn ends_with(&self, number: u64) -> bool {
         let is_only =
-            matches!(self.holds, Holds::One(only, Hold { times: 1, .. }) if only == number);
+            matches!(self.holds, Holds::One(only, LeaseHold { times: 1, .. }) if only == number);
         is_only && !self.was_transferred
     }
 
@@ -403,7 +405,7 @@ impl Holder {
 
     /// Takes the lease out of the book of its session. Returns the signals that the caller has to
     /// set.
-    pub(crate) fn leave_session(&self, key: Key, loss: Loss) -> Vec<Weak<Signal>> {
+    pub(crate) fn leave_session(&self, key: Key, loss: Loss) -> Vec<Weak<EndSignal>> {
         let Some(session) = &self.session else {
             return vec![];
         };
@@ -448,12 +450,12 @@ impl Holder {
     }
 
     /// All holds with their numbers, in the order in which they were made.
-    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &Hold)> {
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &LeaseHold)> {
         self.holds.iter()
     }
 
     /// All holds, in the order in which they were made, lapsed ones included.
-    pub(crate) fn holds(&self) -> impl Iterator<Item = &Hold> {
+    pub(crate) fn holds(&self) -> impl Iterator<Item = &LeaseHold> {
         self.holds.iter().map(|(_, hold)| hold)
     }
 
@@ -469,7 +471,7 @@ impl Holder {
 
     /// The hold with that number, if its guard is still good; see `holds.rs`.
     #[inline(never)]
-    fn good(&self, number: u64, tick: Tick) -> Option<&Hold> {
+    fn good(&self, number: u64, tick: Tick) -> Option<&LeaseHold> {
         let hold = self.holds.get(number)?;
         let good = hold.deadline > tick || self.mode.covers(hold.mode);
         good.then_some(hold)
@@ -513,7 +515,7 @@ impl Holder {
     }
 
     /// Notes that the guard of a hold has that token, which is the present one or a former one.
-    /// Only an upgrade may give the lease its first former token, since `Holders` lists those.
+    /// Only an upgrade may give the lease its first former token, since `QueuedLeases` lists those.
     pub(crate) fn keep_token(&mut self, number: u64, token: Token) {
         if token == self.token {
             self.former.remove(&number);
@@ -573,7 +575,7 @@ impl Holder {
     /// after another.
     pub(crate) fn enter(
         &mut self,
-        (hold, is_in_session): (Hold, bool),
+        (hold, is_in_session): (LeaseHold, bool),
         tick: Tick,
         after: impl Fn(Tick, Duration) -> Tick,
     ) -> u64 {
@@ -736,7 +738,7 @@ impl Holder {
         deadline: Tick,
         tick: Tick,
         after: impl Fn(Tick, Duration) -> Tick,
-    ) -> Option<(u64, Vec<Weak<Signal>>)> {
+    ) -> Option<(u64, Vec<Weak<EndSignal>>)> {
         let by_guard = number != BY_TOKEN;
         let number = self.holds.named(number, tick)?;
         let mut hold = *self.good(number, tick)?;
@@ -773,7 +775,7 @@ impl Holder {
     /// Calls `renew` for the holds that the manager has to renew by that tick, and updates the
     /// mode. A hold that its waiter has not taken yet is not renewed, but checked again later:
     /// the waiter may never take it.
-    pub(crate) fn maintain(&mut self, tick: Tick, renew: impl Fn(&mut Hold)) {
+    pub(crate) fn maintain(&mut self, tick: Tick, renew: impl Fn(&mut LeaseHold)) {
         for number in self.holds.to_renew(tick) {
             if self.is_offered(number) {
                 self.holds.change(number, |hold| hold.defer_renewal(tick));
@@ -790,25 +792,25 @@ impl Holder {
     }
 
     /// Adds the signal of a guard that watches for the end of its hold.
-    pub(crate) fn watch(&mut self, number: u64, signal: &Arc<Signal>) {
+    pub(crate) fn watch(&mut self, number: u64, signal: &Arc<EndSignal>) {
         let watch = (number, Arc::downgrade(signal));
         super::add_watch(&mut self.watches, watch, |watch| &watch.1);
     }
 
     /// Adds a signal that a transfer sets. False if there has been one already.
-    pub(crate) fn watch_transfer(&mut self, signal: &Arc<Signal>) -> bool {
+    pub(crate) fn watch_transfer(&mut self, signal: &Arc<EndSignal>) -> bool {
         self.watch(TRANSFER, signal);
         !self.was_transferred
     }
 
     /// Adds a signal that a transfer or a new value sets.
-    pub(crate) fn watch_change(&mut self, signal: &Arc<Signal>) {
+    pub(crate) fn watch_change(&mut self, signal: &Arc<EndSignal>) {
         self.watch(CHANGE, signal);
     }
 
     /// Gives the lease another owner. Its holds lose their guards and their automatic renewal.
     /// Returns the signals of those guards, and those that watch for a transfer.
-    pub(crate) fn transfer(&mut self, owner: OwnerId, tick: Tick) -> Vec<Weak<Signal>> {
+    pub(crate) fn transfer(&mut self, owner: OwnerId, tick: Tick) -> Vec<Weak<EndSignal>> {
         self.owner = owner;
         self.was_transferred = true;
         let numbers: Vec<_> = self.holds.iter().map(|(number, _)| number).collect();
@@ -825,13 +827,13 @@ impl Holder {
     }
 
     /// The signals that are set when the lease ends.
-    pub(crate) fn watches(&self) -> impl Iterator<Item = &Weak<Signal>> {
+    pub(crate) fn watches(&self) -> impl Iterator<Item = &Weak<EndSignal>> {
         self.watches.iter().map(|watch| &watch.1)
     }
 
     /// Takes the signals of guards that have just ceased to be good. (The signal of a hold that
     /// was left stays: for it, the end of the lease counts.)
-    pub(crate) fn take_lapsed_watches(&mut self, tick: Tick) -> Vec<Weak<Signal>> {
+    pub(crate) fn take_lapsed_watches(&mut self, tick: Tick) -> Vec<Weak<EndSignal>> {
         let mut watches = std::mem::take(&mut self.watches);
         let mut lost = self.take_gone();
         move_watches(&mut watches, &mut lost, &|number| {
@@ -842,34 +844,34 @@ impl Holder {
     }
 
     /// Takes the signals of guards that have lost the lease because their holds were forgotten.
-    pub(crate) fn take_gone(&mut self) -> Vec<Weak<Signal>> {
+    pub(crate) fn take_gone(&mut self) -> Vec<Weak<EndSignal>> {
         std::mem::take(&mut self.gone)
     }
 
     /// Takes over the signals of a lease that has moved from the table into the queue.
-    pub(crate) fn adopt(&mut self, mut watches: Vec<Watch>) {
+    pub(crate) fn adopt(&mut self, mut watches: Vec<HoldWatch>) {
         self.watches.append(&mut watches);
     }
 
-    pub(crate) fn into_watches(self) -> Vec<Watch> {
+    pub(crate) fn into_watches(self) -> Vec<HoldWatch> {
         self.watches
     }
 
     /// Whether it belongs to the owner of a reentrant request. The same number on another
     /// coordinator is another owner.
     #[inline]
-    pub(super) fn is_of_owner(&self, request: &Request) -> bool {
+    pub(super) fn is_of_owner(&self, request: &AcquireRequest) -> bool {
         self.owner == request.plain.owner && (!request.is_remote || self.is_listed_by(request))
     }
 
     #[cold]
-    fn is_listed_by(&self, request: &Request) -> bool {
+    fn is_listed_by(&self, request: &AcquireRequest) -> bool {
         let tokens = self.former.values().copied().chain([self.token]);
         request.core().is_some_and(|core| core.owns(tokens))
     }
 
     /// Whether the request enters this lease instead of waiting for its end.
-    pub(super) fn is_entered_by(&self, request: &Request) -> bool {
+    pub(super) fn is_entered_by(&self, request: &AcquireRequest) -> bool {
         let session = match (&self.session, &request.session) {
             (None, None) => true,
             (Some(mine), Some(other)) => Arc::ptr_eq(mine, other),
@@ -889,7 +891,7 @@ impl Holder {
 }
 
 /// The end of the lock-delay of a hold that has ended uncleanly at the tick `end`.
-pub(crate) fn delayed(hold: &Hold, end: Tick, after: impl Fn(Tick, Duration) -> Tick) -> Tick {
+pub(crate) fn delayed(hold: &LeaseHold, end: Tick, after: impl Fn(Tick, Duration) -> Tick) -> Tick {
     if hold.lock_delay.is_zero() {
         Tick::ZERO
     } else {
@@ -900,8 +902,8 @@ pub(crate) fn delayed(hold: &Hold, end: Tick, after: impl Fn(Tick, Duration) -> 
 /// Moves the signals of the holds whose numbers `is_selected` picks to the end of `taken`.
 #[inline(never)]
 fn move_watches(
-    watches: &mut Vec<Watch>,
-    taken: &mut Vec<Weak<Signal>>,
+    watches: &mut Vec<HoldWatch>,
+    taken: &mut Vec<Weak<EndSignal>>,
     is_selected: &dyn Fn(u64) -> bool,
 ) {
     for (_, signal) in watches.extract_if(.., |(number, _)| is_selected(*number)) {

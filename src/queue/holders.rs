@@ -2,8 +2,8 @@
 //!
 //! Most are only granted and released, however many share the key. So they are in a list without an
 //! order, with bounds of the ticks at which any of them is due. Only a search among many builds an
-//! [`Index`], which goes again when it has not been read for a while. So each operation takes
-//! amortized time in the logarithm of their number at most, if not said otherwise.
+//! [`QueuedLeaseIndex`], which goes again when it has not been read for a while. So each operation
+//! takes amortized time in the logarithm of their number at most, if not said otherwise.
 
 mod index;
 mod limits;
@@ -14,9 +14,9 @@ use std::collections::{BTreeSet, HashMap};
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-use self::index::{Entry, Index};
-use self::limits::Limits;
-use super::{Acquired, Hold, Holder, Request, Waiter};
+use self::index::{IndexedLease, QueuedLeaseIndex};
+use self::limits::PermitLimits;
+use super::{AcquireRequest, Acquired, LeaseHold, QueuedLease, Waiter};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::types::{KINDS, Loss, Mode, OwnerId, Tick, Timestamp, Token, are_compatible};
@@ -26,14 +26,14 @@ const MANY: usize = 16;
 
 /// See the head of this file.
 #[derive(Debug)]
-pub(crate) struct Holders {
+pub(crate) struct QueuedLeases {
     #[expect(clippy::vec_box, reason = "a lease is large, and changes its place")]
-    all: Vec<Box<Holder>>,
+    all: Vec<Box<QueuedLease>>,
     /// The memory of a lease that has ended.
-    spare: Option<Box<Holder>>,
+    spare: Option<Box<QueuedLease>>,
     /// Their places in that list. Empty while there are few.
     places: HashMap<Token, usize, FixedState>,
-    index: OnceCell<Box<Index>>,
+    index: OnceCell<Box<QueuedLeaseIndex>>,
     /// No lease ends by its own deadline, or has to be maintained, before this tick.
     due: Tick,
     /// No session of a lease ends before this tick. Only an automatic part is sure to last until
@@ -43,7 +43,7 @@ pub(crate) struct Holders {
     kinds: [u32; KINDS],
     /// A bit for each of these that is not 0.
     present: u64,
-    limits: Limits,
+    limits: PermitLimits,
     /// The number of permits that these hold.
     permits: u64,
     /// The limit that counts in place of all others (`engine/queued/attributes.rs`).
@@ -53,7 +53,7 @@ pub(crate) struct Holders {
     upgraded: BTreeSet<Token>,
 }
 
-impl Default for Holders {
+impl Default for QueuedLeases {
     #[inline]
     fn default() -> Self {
         Self {
@@ -65,7 +65,7 @@ impl Default for Holders {
             sessions_until: Cell::new(Tick::ENDLESS),
             kinds: [0; KINDS],
             present: 0,
-            limits: Limits::default(),
+            limits: PermitLimits::default(),
             permits: 0,
             set_limit: None,
             in_sessions: 0,
@@ -74,7 +74,7 @@ impl Default for Holders {
     }
 }
 
-impl Holders {
+impl QueuedLeases {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
@@ -92,7 +92,7 @@ impl Holders {
 
     /// The exclusive lease. The key has no other one then, not even in the table.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn exclusive(&self) -> Option<&Holder> {
+    pub(crate) fn exclusive(&self) -> Option<&QueuedLease> {
         (self.all.first().map(Box::as_ref)).filter(|only| matches!(only.mode, Mode::Exclusive))
     }
 
@@ -153,18 +153,18 @@ impl Holders {
 
     /// A former token finds nothing.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn with_present_token(&self, token: Token) -> Option<&Holder> {
+    pub(crate) fn with_present_token(&self, token: Token) -> Option<&QueuedLease> {
         Some(self.all.get(self.place_of(token)?)?)
     }
 
     #[inline(never)]
-    pub(crate) fn get(&self, token: Token) -> Option<&Holder> {
+    pub(crate) fn get(&self, token: Token) -> Option<&QueuedLease> {
         self.with_present_token(self.current(token))
     }
 
     /// In the order of their tokens. It sorts them.
     #[inline(never)]
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Holder> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &QueuedLease> {
         let mut sorted: SmallVec<_, 4> = self.unordered().collect();
         sorted.sort_unstable_by_key(|holder| holder.token);
         sorted.into_iter()
@@ -172,7 +172,7 @@ impl Holders {
 
     /// In an order that must decide nothing.
     #[inline]
-    pub(super) fn unordered(&self) -> impl Iterator<Item = &Holder> {
+    pub(super) fn unordered(&self) -> impl Iterator<Item = &QueuedLease> {
         self.all.iter().map(Box::as_ref)
     }
 
@@ -188,17 +188,19 @@ impl Holders {
 
     /// The index, if there are many leases.
     #[inline]
-    fn index(&self) -> Option<&Index> {
+    fn index(&self) -> Option<&QueuedLeaseIndex> {
         if self.len() < MANY {
             return None;
         }
-        let index = self.index.get_or_init(|| Index::of(&mut self.unordered()));
+        let index = self
+            .index
+            .get_or_init(|| QueuedLeaseIndex::of(&mut self.unordered()));
         index.unread_changes.set(0);
         Some(index)
     }
 
     #[inline(never)]
-    pub(crate) fn insert(&mut self, holder: impl Into<Box<Holder>>) {
+    pub(crate) fn insert(&mut self, holder: impl Into<Box<QueuedLease>>) {
         let mut holder = holder.into();
         holder.review();
         if !holder.former.is_empty() {
@@ -213,10 +215,10 @@ impl Holders {
     pub(crate) fn begin(
         &mut self,
         lease: (Token, OwnerId, Option<Timestamp>),
-        hold: Hold,
-        request: Option<&Request>,
-    ) -> &Holder {
-        let mut holder = (self.spare.take()).unwrap_or_else(|| Box::new(Holder::blank()));
+        hold: LeaseHold,
+        request: Option<&AcquireRequest>,
+    ) -> &QueuedLease {
+        let mut holder = (self.spare.take()).unwrap_or_else(|| Box::new(QueuedLease::blank()));
         holder.begin(lease, hold, request.and_then(|own| own.session.clone()));
         if let Some(request) = request
             && (request.options.permits.is_some() || request.value.is_some())
@@ -227,8 +229,8 @@ impl Holders {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn add(&mut self, holder: Box<Holder>) -> &Holder {
-        self.count(|| Entry::of(&holder));
+    fn add(&mut self, holder: Box<QueuedLease>) -> &QueuedLease {
+        self.count(|| IndexedLease::of(&holder));
         if holder.session.is_some() || self.len() >= MANY / 2 {
             self.add_slow(&holder);
         }
@@ -236,7 +238,7 @@ impl Holders {
     }
 
     #[inline(never)]
-    fn add_slow(&mut self, holder: &Holder) {
+    fn add_slow(&mut self, holder: &QueuedLease) {
         if holder.session.is_some() {
             self.in_sessions += 1;
             let until = self.sessions_until.get_mut();
@@ -251,16 +253,16 @@ impl Holders {
     }
 
     #[inline(never)]
-    pub(crate) fn remove(&mut self, token: Token) -> Option<Box<Holder>> {
+    pub(crate) fn remove(&mut self, token: Token) -> Option<Box<QueuedLease>> {
         self.take(self.current(token))
     }
 
     /// The same, but a former token finds nothing.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn take(&mut self, token: Token) -> Option<Box<Holder>> {
+    pub(crate) fn take(&mut self, token: Token) -> Option<Box<QueuedLease>> {
         let place = self.place_of(token)?;
         let holder = self.all.swap_remove(place);
-        self.uncount(|| Entry::of(&holder));
+        self.uncount(|| IndexedLease::of(&holder));
         if self.is_empty() {
             self.due = Tick::ENDLESS;
         }
@@ -272,7 +274,7 @@ impl Holders {
 
     /// Keeps the memory of a lease that has ended.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn recycle(&mut self, mut holder: Box<Holder>) {
+    pub(crate) fn recycle(&mut self, mut holder: Box<QueuedLease>) {
         if holder.is_plain() || holder.wipe() {
             self.spare = Some(holder);
         }
@@ -280,7 +282,7 @@ impl Holders {
 
     /// Updates the rest after a lease has left that place to the last one.
     #[inline(never)]
-    fn forget(&mut self, holder: &Holder, place: usize) {
+    fn forget(&mut self, holder: &QueuedLease, place: usize) {
         if holder.session.is_some() {
             self.in_sessions -= 1;
             if self.in_sessions == 0 {
@@ -319,7 +321,7 @@ impl Holders {
     pub(crate) fn change<R>(
         &mut self,
         token: Token,
-        f: impl FnOnce(&mut Holder) -> R,
+        f: impl FnOnce(&mut QueuedLease) -> R,
     ) -> Option<R> {
         let (place, before) = self.begin_change(token)?;
         let result = f(&mut self.all[place]);
@@ -328,16 +330,16 @@ impl Holders {
     }
 
     #[inline(never)]
-    fn begin_change(&self, token: Token) -> Option<(usize, Entry)> {
+    fn begin_change(&self, token: Token) -> Option<(usize, IndexedLease)> {
         let place = self.place_of(self.current(token))?;
-        Some((place, Entry::of(&self.all[place])))
+        Some((place, IndexedLease::of(&self.all[place])))
     }
 
     #[inline(never)]
-    fn end_change(&mut self, place: usize, before: &Entry) {
+    fn end_change(&mut self, place: usize, before: &IndexedLease) {
         let holder = &mut self.all[place];
         holder.review();
-        let after = Entry::of(holder);
+        let after = IndexedLease::of(holder);
         debug_assert_eq!(before.token, after.token, "it is found by its token");
         if *before != after {
             self.uncount(|| *before);
@@ -381,7 +383,7 @@ impl Holders {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn count(&mut self, read: impl Fn() -> Entry) {
+    fn count(&mut self, read: impl Fn() -> IndexedLease) {
         let entry = read();
         self.kinds[entry.kind] += 1;
         self.present |= 1 << entry.kind;
@@ -397,7 +399,7 @@ impl Holders {
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn uncount(&mut self, read: impl Fn() -> Entry) {
+    fn uncount(&mut self, read: impl Fn() -> IndexedLease) {
         let entry = read();
         self.kinds[entry.kind] -= 1;
         self.present ^= u64::from(self.kinds[entry.kind] == 0) << entry.kind;
@@ -448,7 +450,7 @@ impl Holders {
     }
 
     /// Whether the other leases block the upgrade of this one to that mode.
-    pub(crate) fn block_upgrade(&self, own: &Holder, mode: Mode) -> bool {
+    pub(crate) fn block_upgrade(&self, own: &QueuedLease, mode: Mode) -> bool {
         for (kind, count) in (0..).zip(self.kinds) {
             let has_others = count > u32::from(kind == own.mode.kind());
             if has_others && !are_compatible(mode.kind(), kind) {
@@ -501,7 +503,7 @@ impl Holders {
 
     /// The lease that the request enters, if there is one. Takes time in the number of the owner's
     /// leases.
-    pub(crate) fn entered_by(&self, request: &Request) -> Option<Token> {
+    pub(crate) fn entered_by(&self, request: &AcquireRequest) -> Option<Token> {
         let owner = request.plain.owner;
         let entered = if let Some(index) = self.index() {
             let all = || self.unordered().map(|own| (own.owner, own.token)).collect();
@@ -519,7 +521,7 @@ impl Holders {
     }
 
     /// The `count` leases that end first, in that order.
-    pub(crate) fn first(&self, count: usize) -> Vec<&Holder> {
+    pub(crate) fn first(&self, count: usize) -> Vec<&QueuedLease> {
         let mut holders = vec![];
         if let Some(index) = self.index() {
             for deadlines in &index.deadlines {
@@ -541,7 +543,7 @@ impl Holders {
 
     /// Of the leases in these kinds of modes, the one that lasts longest, or nearly so. Never that
     /// of the token `but`.
-    pub(crate) fn last_of(&self, kinds: u64, but: Token) -> Option<&Holder> {
+    pub(crate) fn last_of(&self, kinds: u64, but: Token) -> Option<&QueuedLease> {
         let mut last = None;
         if let Some(index) = self.index() {
             for (kind, deadlines) in index.deadlines.iter().enumerate() {
@@ -595,13 +597,13 @@ impl Holders {
                 }
             }
             over.sort_unstable_by_key(|&(token, _)| token);
-            let ends = self.unordered().map(Holder::sure_until);
+            let ends = self.unordered().map(QueuedLease::sure_until);
             self.sessions_until.set(ends.fold(Tick::ENDLESS, Tick::min));
         }
         over
     }
 
-    /// The leases that need [`Holder::maintain`] by that tick.
+    /// The leases that need [`QueuedLease::maintain`] by that tick.
     pub(crate) fn to_maintain(&self, tick: Tick) -> Vec<Token> {
         let mut tokens = vec![];
         if tick < self.due {
@@ -636,9 +638,8 @@ impl Holders {
     pub(crate) fn update_due(&mut self) {
         self.due = match self.index() {
             Some(index) => index.first_due(),
-            None => {
-                (self.unordered().map(|own| Entry::of(own).due())).fold(Tick::ENDLESS, Tick::min)
-            }
+            None => (self.unordered().map(|own| IndexedLease::of(own).due()))
+                .fold(Tick::ENDLESS, Tick::min),
         };
     }
 

@@ -33,7 +33,7 @@ pub(crate) struct AutoRenewal {
 
 /// The mode, deadline and options of one acquisition of a lease.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Hold {
+pub(crate) struct LeaseHold {
     pub(crate) mode: Mode,
     /// For a hold in a session, [`Tick::ENDLESS`] or the cap.
     pub(crate) deadline: Tick,
@@ -54,7 +54,7 @@ pub(crate) struct Hold {
     pub(crate) unwinding: bool,
 }
 
-impl Hold {
+impl LeaseHold {
     /// An exclusive hold that asks for nothing else.
     #[inline]
     pub(crate) fn plain(deadline: Tick) -> Self {
@@ -120,8 +120,8 @@ impl Hold {
 
     /// That of a lease with only this hold.
     #[inline]
-    pub(super) fn summary(&self) -> Summary {
-        Summary {
+    pub(super) fn summary(&self) -> HoldsSummary {
+        HoldsSummary {
             mode: self.mode,
             deadline: self.deadline,
             capped: self.deadline >= self.cap,
@@ -132,7 +132,7 @@ impl Hold {
 
 /// The mode and deadline of a lease at a tick, as its holds give them together.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Summary {
+pub(crate) struct HoldsSummary {
     pub(crate) mode: Mode,
     pub(crate) deadline: Tick,
     /// The lease ends at the cap of a hold.
@@ -145,13 +145,13 @@ pub(crate) struct Summary {
 /// the logarithm of their number, if not said otherwise.
 #[derive(Debug)]
 pub(crate) enum Holds {
-    One(u64, Hold),
-    Many(Box<Many>),
+    One(u64, LeaseHold),
+    Many(Box<ManyHolds>),
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Many {
-    by_number: BTreeMap<u64, Hold>,
+pub(crate) struct ManyHolds {
+    by_number: BTreeMap<u64, LeaseHold>,
     /// Deadlines and hold numbers, for each kind of mode.
     lasting: [BTreeSet<(Tick, u64)>; KINDS],
     /// Ticks of the automatic renewals, and hold numbers.
@@ -160,9 +160,9 @@ pub(crate) struct Many {
     unguarded: BTreeSet<u64>,
 }
 
-impl Many {
+impl ManyHolds {
     #[inline(never)]
-    fn insert(&mut self, number: u64, hold: Hold) {
+    fn insert(&mut self, number: u64, hold: LeaseHold) {
         self.lasting[hold.mode.kind() as usize].insert((hold.deadline, number));
         if let Some(next) = hold.renewal() {
             self.renewals.insert((next, number));
@@ -174,7 +174,7 @@ impl Many {
     }
 
     #[inline(never)]
-    fn remove(&mut self, number: u64) -> Option<Hold> {
+    fn remove(&mut self, number: u64) -> Option<LeaseHold> {
         let hold = self.by_number.remove(&number)?;
         self.lasting[hold.mode.kind() as usize].remove(&(hold.deadline, number));
         if let Some(next) = hold.renewal() {
@@ -185,7 +185,7 @@ impl Many {
     }
 
     #[inline(never)]
-    fn summary(&self, current_tick: Tick) -> Summary {
+    fn summary(&self, current_tick: Tick) -> HoldsSummary {
         // Of each kind of mode, the hold that lasts longest.
         let mut longest = [None; KINDS];
         let mut last = (Tick::ZERO, 0);
@@ -205,7 +205,7 @@ impl Many {
             }
         }
         let last = self.by_number.get(&number);
-        Summary {
+        HoldsSummary {
             mode,
             deadline,
             capped: last.is_some_and(|hold| hold.deadline >= hold.cap),
@@ -230,7 +230,7 @@ impl Many {
 /// The joined mode of the holds that last beyond a tick. (Shared holds and permits exclude each
 /// other. If both are left of an exclusive lease, it stays exclusive.)
 #[inline(never)]
-fn mode_after(holds: &[Option<&Hold>], tick: Tick) -> Option<Mode> {
+fn mode_after(holds: &[Option<&LeaseHold>], tick: Tick) -> Option<Mode> {
     let mut joined: Option<Mode> = None;
     for hold in holds.iter().flatten() {
         if hold.deadline > tick {
@@ -241,13 +241,13 @@ fn mode_after(holds: &[Option<&Hold>], tick: Tick) -> Option<Mode> {
 }
 
 /// The holds of a lease with their numbers.
-enum Iter<'e> {
-    One(Option<(u64, &'e Hold)>),
-    Many(btree_map::Iter<'e, u64, Hold>),
+enum HoldsIter<'e> {
+    One(Option<(u64, &'e LeaseHold)>),
+    Many(btree_map::Iter<'e, u64, LeaseHold>),
 }
 
-impl<'e> Iterator for Iter<'e> {
-    type Item = (u64, &'e Hold);
+impl<'e> Iterator for HoldsIter<'e> {
+    type Item = (u64, &'e LeaseHold);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -260,7 +260,7 @@ impl<'e> Iterator for Iter<'e> {
 
 impl Holds {
     #[inline]
-    pub(crate) fn summary(&self, tick: Tick) -> Summary {
+    pub(crate) fn summary(&self, tick: Tick) -> HoldsSummary {
         match self {
             Self::One(_, hold) => hold.summary(),
             Self::Many(many) => many.summary(tick),
@@ -275,10 +275,10 @@ impl Holds {
     }
 
     /// In the order in which they were made.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Hold)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &LeaseHold)> {
         match self {
-            Self::One(number, hold) => Iter::One(Some((*number, hold))),
-            Self::Many(many) => Iter::Many(many.by_number.iter()),
+            Self::One(number, hold) => HoldsIter::One(Some((*number, hold))),
+            Self::Many(many) => HoldsIter::Many(many.by_number.iter()),
         }
     }
 
@@ -295,7 +295,7 @@ impl Holds {
     }
 
     #[inline(never)]
-    pub(crate) fn get(&self, number: u64) -> Option<&Hold> {
+    pub(crate) fn get(&self, number: u64) -> Option<&LeaseHold> {
         match self {
             Self::One(only, hold) => (*only == number).then_some(hold),
             Self::Many(many) => many.by_number.get(&number),
@@ -303,9 +303,9 @@ impl Holds {
     }
 
     #[inline(never)]
-    pub(crate) fn insert(&mut self, number: u64, hold: Hold) {
+    pub(crate) fn insert(&mut self, number: u64, hold: LeaseHold) {
         if let Self::One(first, only) = self {
-            let mut many = Box::<Many>::default();
+            let mut many = Box::<ManyHolds>::default();
             many.insert(*first, *only);
             *self = Self::Many(many);
         }
@@ -316,7 +316,7 @@ impl Holds {
 
     /// Takes one of several holds out. The last one stays.
     #[inline(never)]
-    pub(crate) fn remove(&mut self, number: u64) -> Option<Hold> {
+    pub(crate) fn remove(&mut self, number: u64) -> Option<LeaseHold> {
         let Self::Many(many) = self else {
             return None;
         };
@@ -329,7 +329,11 @@ impl Holds {
         Some(removed)
     }
 
-    pub(crate) fn change<R>(&mut self, number: u64, f: impl FnOnce(&mut Hold) -> R) -> Option<R> {
+    pub(crate) fn change<R>(
+        &mut self,
+        number: u64,
+        f: impl FnOnce(&mut LeaseHold) -> R,
+    ) -> Option<R> {
         match self {
             Self::One(only, hold) => (*only == number).then(|| f(hold)),
             Self::Many(many) => {
@@ -342,7 +346,7 @@ impl Holds {
     }
 
     /// Takes out one hold that has lapsed by that tick, if there are more than a few.
-    pub(crate) fn forget_lapsed(&mut self, tick: Tick) -> Option<(u64, Hold)> {
+    pub(crate) fn forget_lapsed(&mut self, tick: Tick) -> Option<(u64, LeaseHold)> {
         let Self::Many(many) = self else {
             return None;
         };

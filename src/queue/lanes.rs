@@ -11,10 +11,10 @@
 //! | closed | fail, and go to the queue | open, by the lane's thread under the lock of the queue |
 //! | open | succeed | closed, by any thread under the lock of the queue, which takes the leases |
 //!
-//! Each access to a queue through its [`Stripe`](super::Stripe) first closes all its lanes, unless
-//! it says otherwise. So a waiter, a search for a cycle, a renewal, an export and a cut find all
-//! leases in the queue, and need not handle lanes. The queue's timer closes them too, before any of
-//! their leases can expire.
+//! Each access to a queue through its [`QueueStripe`](super::QueueStripe) first closes all its
+//! lanes, unless it says otherwise. So a waiter, a search for a cycle, a renewal, an export and a
+//! cut find all leases in the queue, and need not handle lanes. The queue's timer closes them too,
+//! before any of their leases can expire.
 //!
 //! - *A grant* against *a stronger request*. The grant takes its token and stores its lease under
 //!   the lane's mutex. If the grant locks the lane first, the request finds the lease, and any
@@ -32,10 +32,10 @@ use std::sync::OnceLock;
 use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 
-use super::Holder;
+use super::QueuedLease;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::table::{Contents, UNKNOWN_TIME};
+use crate::table::{CellContents, UNKNOWN_TIME};
 use crate::types::{Key, Mode, SharedSort, Tick, Timestamp, Token};
 
 const LANE_BITS: u32 = if MODELLED { 1 } else { 5 };
@@ -65,13 +65,13 @@ impl Contention {
 #[derive(Debug)]
 pub(crate) struct Lanes {
     /// Allocated when the first key opens one. A thread that misses that goes to the queue.
-    lanes: OnceLock<Box<[CachePadded<Mutex<Lane>>; LANES]>>,
+    lanes: OnceLock<Box<[CachePadded<Mutex<IntentionLane>>; LANES]>>,
     threads: AtomicUsize,
 }
 
 /// The keys that are open in one lane.
 #[derive(Debug, Default)]
-pub(crate) struct Lane(HashMap<Key, OpenKey, RandomState>);
+pub(crate) struct IntentionLane(HashMap<Key, OpenKey, RandomState>);
 
 /// One key in one lane.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ pub(crate) struct OpenKey {
     pub(crate) name: Option<Box<[u8]>>,
     /// The leases, and when they were granted. A free seat has the token 0, and the index of the
     /// next such seat as its deadline.
-    seats: Vec<(Contents, Timestamp)>,
+    seats: Vec<(CellContents, Timestamp)>,
     /// The index of the first free seat. The free list ends with the number of seats.
     free: u32,
 }
@@ -133,11 +133,11 @@ impl Lanes {
 
     /// `None` if no key has ever opened a lane.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn lock(&self, lane: u32) -> Option<MutexGuard<'_, Lane>> {
+    pub(crate) fn lock(&self, lane: u32) -> Option<MutexGuard<'_, IntentionLane>> {
         Some(self.lanes.get()?[lane as usize % LANES].lock())
     }
 
-    fn lock_or_make(&self, lane: u32) -> MutexGuard<'_, Lane> {
+    fn lock_or_make(&self, lane: u32) -> MutexGuard<'_, IntentionLane> {
         let make = || Box::new(std::array::from_fn(|_| CachePadded::default()));
         self.lanes.get_or_init(make)[lane as usize % LANES].lock()
     }
@@ -168,7 +168,7 @@ impl Lanes {
 
     /// The lease with that token, if it is in that seat.
     #[inline]
-    pub(crate) fn lease(&self, key: Key, token: Token, Seat(seat): Seat) -> Option<Contents> {
+    pub(crate) fn lease(&self, key: Key, token: Token, Seat(seat): Seat) -> Option<CellContents> {
         let lane = self.lock(seat - 1)?;
         let index = (seat - 1) >> LANE_BITS;
         let (lease, _) = lane.0.get(&key)?.seats.get(index as usize)?;
@@ -176,7 +176,7 @@ impl Lanes {
     }
 }
 
-impl Lane {
+impl IntentionLane {
     /// The key, if it is open here for such a lease.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn open_for(
@@ -193,7 +193,7 @@ impl Lane {
 impl OpenKey {
     /// Holds a lease in the lane of that number.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn hold(&mut self, lane: u32, lease: (Contents, Timestamp)) -> Seat {
+    pub(crate) fn hold(&mut self, lane: u32, lease: (CellContents, Timestamp)) -> Seat {
         debug_assert!(self.free < SEATS, "`open_for` has found a free seat");
         let index = self.free;
         if let Some(seat) = self.seats.get_mut(index as usize) {
@@ -234,7 +234,7 @@ impl OpenLanes {
     }
 
     /// Closes the key in all lanes, and returns their leases in the order of their tokens.
-    pub(super) fn close(self, key: Key) -> impl Iterator<Item = Holder> {
+    pub(super) fn close(self, key: Key) -> impl Iterator<Item = QueuedLease> {
         let mut leases = vec![];
         for lane in (0..LANES as u32).filter(|lane| self.open >> lane & 1 == 1) {
             let keys = &mut self.all.lock_or_make(lane).0;
@@ -249,7 +249,7 @@ impl OpenLanes {
         }
         leases.order_by_key(|(lease, _)| lease.token);
         leases.into_iter().map(|(lease, granted)| {
-            Holder::of_contents(&lease, Some(granted).filter(|&time| time != UNKNOWN_TIME))
+            QueuedLease::of_contents(&lease, Some(granted).filter(|&time| time != UNKNOWN_TIME))
         })
     }
 }

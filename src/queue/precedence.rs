@@ -29,7 +29,7 @@
 //! 5. *Passing closes no cycle.* A passed waiter has no lock, or is exclusive and so gets no new
 //!    blocker. So the search for a deadlock may treat the new waiter as the last one.
 
-use super::{KeyQueue, Queues, Waiter, Work};
+use super::{AskingTransaction, KeyQueue, Queues, Waiter};
 use crate::sync::Ordering;
 use crate::types::Mode;
 
@@ -61,7 +61,12 @@ impl KeyQueue {
 impl Queues {
     /// The number of a new waiter that has `work`; see the head of this file.
     #[inline(never)]
-    pub(super) fn number_of_work(&self, queue: &mut KeyQueue, waiter: &Waiter, work: &Work) -> u64 {
+    pub(super) fn number_of_work(
+        &self,
+        queue: &mut KeyQueue,
+        waiter: &Waiter,
+        work: &AskingTransaction,
+    ) -> u64 {
         if let Some(position) = work.position {
             queue.run_start = queue.run_start.max(position + 1);
             return position;

@@ -17,11 +17,10 @@ use std::sync::Weak;
 
 use foldhash::fast::RandomState;
 
-use self::index::Index;
-pub(crate) use self::index::Index as IntervalIndex;
-use self::waiters::Waiters;
+pub(crate) use self::index::IntervalIndex;
+use self::waiters::RangeWaiters;
 pub(crate) use self::waiters::{RangeAsk, RangeObstacle};
-use super::Signal;
+use super::EndSignal;
 use crate::sync::shrink::shrink;
 use crate::types::{Interval, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
@@ -51,7 +50,7 @@ pub(crate) struct RangeLock {
     /// The position in whose shard it is counted, on a node that limits the leases of each.
     pub(crate) counted_at: Option<Box<[u8]>>,
     /// The signals that are set when it ends.
-    pub(crate) watches: Vec<Weak<Signal>>,
+    pub(crate) watches: Vec<Weak<EndSignal>>,
 }
 
 impl RangeLock {
@@ -105,13 +104,13 @@ impl RangeLock {
 pub(crate) struct RangeTable {
     /// Each with its serial number in the index.
     locks: HashMap<LockName, (u64, RangeLock), RandomState>,
-    held: Index<LockName>,
+    held: IntervalIndex<LockName>,
     deadlines: BTreeSet<(Tick, LockName)>,
     serial: u64,
     /// The transaction that has all locks, if that is known; or 0. It needs no search for a
     /// conflict.
     sole: u64,
-    waiters: Waiters,
+    waiters: RangeWaiters,
 }
 
 impl RangeTable {

@@ -117,7 +117,7 @@ pub(crate) enum WaitPolicy {
 /// How a request stands to the waiters of its space. All but the first are pieces of a range that
 /// waits across shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Order {
+pub(crate) enum RangeOrder {
     #[default]
     InTurn,
     /// It is not the first piece.
@@ -130,7 +130,7 @@ pub(crate) enum Order {
     LaterPlaceholder,
 }
 
-impl Order {
+impl RangeOrder {
     #[inline]
     pub(crate) fn is_placeholder(self) -> bool {
         matches!(self, Self::Placeholder | Self::LaterPlaceholder)

@@ -3,7 +3,7 @@
 //! Each has a slot in a list, and its cell in the table names that slot. So adding one and taking
 //! it out takes no search.
 
-use crate::table::Place;
+use crate::table::GrantLocation;
 use crate::types::{Key, Token};
 
 /// A list with more capacity than this is dropped when it is empty.
@@ -24,18 +24,18 @@ struct SessionEntry {
     /// 0 if the slot is free.
     token: Token,
     /// In a free slot, the index of the next free one.
-    place: Place,
+    place: GrantLocation,
 }
 
 /// The slots of a session's leases.
 #[derive(Debug)]
-pub(crate) struct Slots {
+pub(crate) struct SessionSlots {
     all: Vec<SessionEntry>,
     first_free: u32,
     taken: u32,
 }
 
-impl Default for Slots {
+impl Default for SessionSlots {
     fn default() -> Self {
         Self {
             all: vec![],
@@ -45,7 +45,7 @@ impl Default for Slots {
     }
 }
 
-impl Slots {
+impl SessionSlots {
     pub(crate) fn len(&self) -> usize {
         self.taken as usize
     }
@@ -66,7 +66,7 @@ impl Slots {
 
     /// Adds a lease in the [`next`](Self::next) slot.
     #[inline]
-    pub(crate) fn add(&mut self, key: Key, token: Token, place: Place) {
+    pub(crate) fn add(&mut self, key: Key, token: Token, place: GrantLocation) {
         let slot = SessionEntry { key, token, place };
         match self.all.get_mut(self.first_free as usize) {
             Some(free) => {
@@ -103,7 +103,7 @@ impl Slots {
             return false;
         };
         slot.token = Token::NONE;
-        slot.place = Place(u64::from(self.first_free));
+        slot.place = GrantLocation(u64::from(self.first_free));
         self.first_free = at;
         self.taken -= 1;
         if self.taken == 0 && self.all.len() > SMALL {
@@ -113,7 +113,7 @@ impl Slots {
     }
 
     /// All leases, by key and token, with their places.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = ((Key, Token), Place)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = ((Key, Token), GrantLocation)> {
         let taken = self.all.iter().filter(|slot| slot.token != Token::NONE);
         taken.map(|slot| ((slot.key, Token(slot.token.0 & !UNGUARDED)), slot.place))
     }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 
 use super::departures::Departures;
-use super::session_slots::Slots;
-use super::{Request, Signal, Waiter, add_weak};
+use super::session_slots::SessionSlots;
+use super::{AcquireRequest, EndSignal, Waiter, add_weak};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
-use crate::table::Place;
+use crate::table::GrantLocation;
 use crate::types::{Key, Loss, OwnerId, Tick, Token};
 
 /// The engine's part of a session.
@@ -41,12 +41,12 @@ pub(crate) struct SessionCore {
     cap: atomic::AtomicU64,
     /// It is an automatic part (`engine/queued/groups.rs`). Set before other threads find it.
     is_automatic: AtomicBool,
-    pub(crate) book: Mutex<Book>,
+    pub(crate) book: Mutex<SessionBook>,
 }
 
 /// The session's bookkeeping: everything that has to be ended with it.
 #[derive(Debug, Default)]
-pub(crate) struct Book {
+pub(crate) struct SessionBook {
     /// The session is over, and nothing is added any more.
     pub(crate) closed: bool,
     /// The timer's cell, while the session has one.
@@ -54,11 +54,11 @@ pub(crate) struct Book {
     /// Its leases that queues hold, by key and token, with the hashes of the keys.
     held: HashMap<(Key, Token), u64, RandomState>,
     /// Its leases that the table holds.
-    pub(crate) in_table: Slots,
+    pub(crate) in_table: SessionSlots,
     /// Its acquisitions that may wait. Those that have ended are dropped now and then.
     pub(crate) waiters: Vec<Weak<Waiter>>,
     /// The signals that are set when the session ends.
-    pub(crate) watches: Vec<Weak<Signal>>,
+    pub(crate) watches: Vec<Weak<EndSignal>>,
     /// The key for which it may have a waiter that `waiters` lacks.
     pub(crate) awaited: Option<Key>,
     /// Its leases are those of a finished `acquire_all`, whose holder needs all of them.
@@ -86,9 +86,9 @@ pub(crate) struct Book {
 }
 
 /// A lease by key and token, with its place in the table.
-type Listed = ((Key, Token), Place);
+type ListedSessionLease = ((Key, Token), GrantLocation);
 
-impl Book {
+impl SessionBook {
     /// Adds a lease. False if the session is over.
     pub(crate) fn add_lease(&mut self, key: Key, token: Token, hash: u64) -> bool {
         if !self.closed {
@@ -105,7 +105,12 @@ impl Book {
     /// Takes out a lease of a queue that has ended or has another owner. Returns the signals that
     /// the caller has to set.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn lose_lease(&mut self, key: Key, token: Token, loss: Loss) -> Vec<Weak<Signal>> {
+    pub(crate) fn lose_lease(
+        &mut self,
+        key: Key,
+        token: Token,
+        loss: Loss,
+    ) -> Vec<Weak<EndSignal>> {
         if self.is_part {
             // The coordinator learns of these in other ways.
             let is_known = matches!(loss, Loss::SessionOver | Loss::Moved | Loss::MaxHold);
@@ -131,7 +136,7 @@ impl Book {
     }
 
     /// Notes that a lease is being exported. Returns the signals that the caller has to set.
-    pub(crate) fn note_moved(&mut self, key: Key, token: Token) -> Vec<Weak<Signal>> {
+    pub(crate) fn note_moved(&mut self, key: Key, token: Token) -> Vec<Weak<EndSignal>> {
         self.moved.insert((key, token));
         std::mem::take(&mut self.watches)
     }
@@ -181,11 +186,11 @@ impl Book {
     }
 
     /// Takes out all leases.
-    pub(crate) fn take_leases(&mut self) -> Vec<Listed> {
+    pub(crate) fn take_leases(&mut self) -> Vec<ListedSessionLease> {
         let mut all = Vec::with_capacity(self.leases());
         if !self.held.is_empty() {
             for lease in std::mem::take(&mut self.held).into_keys() {
-                all.push((lease, Place::NONE));
+                all.push((lease, GrantLocation::NONE));
             }
             // Their waiters wake in an order that is the same in each run.
             all.sort_unstable_by_key(|listed| listed.0);
@@ -199,7 +204,7 @@ impl Book {
     /// Puts leases back that were taken out.
     pub(crate) fn return_leases(
         &mut self,
-        leases: impl Iterator<Item = Listed>,
+        leases: impl Iterator<Item = ListedSessionLease>,
         hash_of: impl Fn(Key) -> u64,
     ) {
         for (lease, _) in leases {
@@ -213,7 +218,7 @@ impl Book {
     }
 
     /// Called when the manager closes. Returns the signals, to be set by the caller.
-    pub(crate) fn close(&mut self) -> Vec<Weak<Signal>> {
+    pub(crate) fn close(&mut self) -> Vec<Weak<EndSignal>> {
         self.closed = true;
         std::mem::take(&mut self.watches)
     }
@@ -248,8 +253,8 @@ impl Waiter {
 
     /// Its request, with that session.
     #[inline(never)]
-    pub(crate) fn request_in_session(&self) -> Request {
-        Request {
+    pub(crate) fn request_in_session(&self) -> AcquireRequest {
+        AcquireRequest {
             session: self.session().cloned(),
             ..self.request.clone()
         }
@@ -272,7 +277,7 @@ impl SessionCore {
             word: AtomicU64::new(deadline.0 << FLAGS),
             cap: atomic::AtomicU64::new(Tick::ENDLESS.0),
             is_automatic: AtomicBool::new(false),
-            book: Mutex::new(Book::default()),
+            book: Mutex::new(SessionBook::default()),
         }
     }
 

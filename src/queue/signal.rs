@@ -8,7 +8,7 @@ use crate::types::Loss;
 
 /// Set once, when a lease or a session ends.
 #[derive(Debug)]
-pub(crate) struct Signal(Mutex<SignalState>);
+pub(crate) struct EndSignal(Mutex<SignalState>);
 
 #[derive(Debug)]
 enum SignalState {
@@ -16,7 +16,7 @@ enum SignalState {
     Set(Loss),
 }
 
-impl Signal {
+impl EndSignal {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self(Mutex::new(SignalState::Unset(None))))
     }

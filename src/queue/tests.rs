@@ -31,13 +31,13 @@ fn a_list_is_seldom_searched_for_items_that_are_gone() {
 /// I9: a lease that lasts may be watched many times.
 #[test]
 fn signals_that_are_gone_take_no_memory_for_long() {
-    let stay: Vec<_> = (0..20).map(|_| Signal::new()).collect();
+    let stay: Vec<_> = (0..20).map(|_| EndSignal::new()).collect();
     let mut queue = KeyQueue::default();
-    let mut holder = Holder::new(Token(1), OwnerId(1), None, Hold::plain(Tick(10)));
+    let mut holder = QueuedLease::new(Token(1), OwnerId(1), None, LeaseHold::plain(Tick(10)));
     for staying in &stay {
         for _ in 0..100 {
-            queue.watch(Token(1), crate::table::FIRST_HOLD, &Signal::new());
-            holder.watch(1, &Signal::new());
+            queue.watch(Token(1), crate::table::FIRST_HOLD, &EndSignal::new());
+            holder.watch(1, &EndSignal::new());
         }
         queue.watch(Token(1), crate::table::FIRST_HOLD, staying);
         holder.watch(1, staying);
@@ -53,7 +53,7 @@ fn signals_that_are_gone_take_no_memory_for_long() {
 /// The lease was to move into the queue, and has not: its guards must still be notified of its end.
 #[test]
 fn watches_that_are_put_back_are_signalled() {
-    let (stays, goes) = (Signal::new(), Signal::new());
+    let (stays, goes) = (EndSignal::new(), EndSignal::new());
     let mut queue = KeyQueue::default();
     queue.watch(Token(1), crate::table::FIRST_HOLD, &stays);
     queue.watch(Token(2), crate::table::FIRST_HOLD, &goes);

@@ -29,7 +29,7 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
-use super::{LockName, Order, Request, Waiter};
+use super::{AcquireRequest, LockName, RangeOrder, Waiter};
 use crate::sync::{Arc, Mutex};
 use crate::types::{HolderId, Key, Mode, OwnerId, Tick, Token, Victim};
 
@@ -48,7 +48,7 @@ pub(crate) struct TransactionCore {
 
 /// See the head of this file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum TransactionPhase {
     #[default]
     Active,
     Prepared,
@@ -57,7 +57,7 @@ pub(crate) enum Phase {
     Ended,
 }
 
-impl Phase {
+impl TransactionPhase {
     /// The one that counts if two shards have the same transaction. A wound spares one that is
     /// prepared.
     pub(crate) fn later(self, other: Self) -> Self {
@@ -75,7 +75,7 @@ impl Phase {
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Published {
-    pub(crate) phase: Phase,
+    pub(crate) phase: TransactionPhase,
     /// Its id in the cluster, together with its owner. A restart changes it.
     pub(crate) number: u64,
     /// It has no guard on this node, and its locks are in records (`node/holder_records.rs`).
@@ -85,7 +85,7 @@ pub(crate) struct Published {
     /// Its coordinator sends heartbeats while it waits, so a wait renews nothing.
     pub(crate) is_coordinated: bool,
     /// Set once it has asked a queue for a coordinator.
-    pub(crate) remote: Option<Box<Remote>>,
+    pub(crate) remote: Option<Box<CoordinatedPart>>,
     /// The steps that its coordinator has rolled back.
     pub(crate) undone: Undone,
     /// Its records are kept up to this tick, or for as long as one has a lock.
@@ -121,13 +121,13 @@ pub(crate) struct Published {
 
 /// What only the transaction of a coordinator has.
 #[derive(Debug, Default)]
-pub(crate) struct Remote {
+pub(crate) struct CoordinatedPart {
     /// The numbers of the holders of its coordinator (`node/holder_records/owners.rs`).
     pub(crate) siblings: Option<Range<u64>>,
     /// The leases that its reentrant request may enter.
     pub(crate) own_leases: Vec<Token>,
     /// As of its last wait.
-    pub(crate) standing: Option<Standing>,
+    pub(crate) standing: Option<VictimStanding>,
     /// The number of its last waiter that was let pass.
     pub(crate) passing: Option<u64>,
     /// Woken when it is aborted.
@@ -136,7 +136,7 @@ pub(crate) struct Remote {
 
 /// What the choice of a victim needs to know about a whole transaction, besides a given age.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct VictimStanding {
     /// Lower for one that has begun earlier.
     pub(crate) begun: u64,
     pub(crate) locks: usize,
@@ -200,7 +200,7 @@ impl Undone {
     }
 }
 
-impl Request {
+impl AcquireRequest {
     /// Whether a coordinator has sent it.
     pub(crate) fn is_of_coordinator(&self) -> bool {
         self.is_remote || self.core().is_some_and(|core| core.siblings().is_some())
@@ -235,7 +235,7 @@ impl TransactionCore {
         last.filter(|waiter| !waiter.is_answered())
     }
 
-    /// See [`Remote::siblings`].
+    /// See [`CoordinatedPart::siblings`].
     pub(crate) fn siblings(&self) -> Option<Range<u64>> {
         self.state.lock().remote.as_ref()?.siblings.clone()
     }
@@ -246,7 +246,8 @@ impl TransactionCore {
         (state.is_recorded && !state.has_guard_elsewhere).then_some(state.number)
     }
 
-    /// Adds the lease of the holder with that number to [`Remote::own_leases`], if it is a sibling.
+    /// Adds the lease of the holder with that number to [`CoordinatedPart::own_leases`], if it is a
+    /// sibling.
     pub(crate) fn note_lease_of(&self, number: u64, token: Token) {
         if let Some(remote) = &mut self.state.lock().remote
             && remote
@@ -258,14 +259,14 @@ impl TransactionCore {
         }
     }
 
-    /// Whether one of these tokens is among its [`Remote::own_leases`].
+    /// Whether one of these tokens is among its [`CoordinatedPart::own_leases`].
     pub(crate) fn owns(&self, tokens: impl IntoIterator<Item = Token>) -> bool {
         let state = self.state.lock();
         let own = state.remote.as_ref().map(|remote| &remote.own_leases);
         own.is_some_and(|own| tokens.into_iter().any(|token| own.contains(&token)))
     }
 
-    pub(crate) fn rank(&self) -> Option<Rank> {
+    pub(crate) fn rank(&self) -> Option<AgeRank> {
         Some((self.state.lock().age?, self.owner))
     }
 
@@ -285,7 +286,7 @@ impl TransactionCore {
 }
 
 /// The age that a transaction was given, and its owner. Lower is older.
-pub(crate) type Rank = (u64, OwnerId);
+pub(crate) type AgeRank = (u64, OwnerId);
 
 /// How a transaction ranks when one of several has to fail.
 #[derive(Clone, Copy, Debug, Default)]
@@ -299,7 +300,7 @@ pub(crate) struct Age {
 
 /// The transaction that asks for a lock, as the engine sees it.
 #[derive(Clone, Debug)]
-pub(crate) struct Work {
+pub(crate) struct AskingTransaction {
     pub(crate) core: Option<Arc<TransactionCore>>,
     pub(crate) age: Age,
     /// The number of its locks.
@@ -312,7 +313,7 @@ pub(crate) struct Work {
     pub(crate) position: Option<u64>,
     /// The lock is a position or a range of a space.
     pub(crate) is_in_space: bool,
-    pub(crate) order: Order,
+    pub(crate) order: RangeOrder,
 }
 
 /// The transactions of one owner that have published a lock on one key, by its token. A search

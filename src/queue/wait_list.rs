@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map, vec_deque};
 use std::ops::{Bound, RangeBounds};
 
-use super::{Rank, Waiter};
+use super::{AgeRank, Waiter};
 use crate::sync::shrink::SMALL;
 use crate::sync::{Arc, Ordering};
 use crate::types::Token;
@@ -35,8 +35,8 @@ impl Class {
 /// and the other one is excluded.
 #[derive(Clone, Copy)]
 pub(crate) struct RankQuery {
-    pub(crate) start: Bound<Rank>,
-    pub(crate) end: Bound<Rank>,
+    pub(crate) start: Bound<AgeRank>,
+    pub(crate) end: Bound<AgeRank>,
     /// The search stops when it has this many.
     pub(crate) most: usize,
 }
@@ -50,7 +50,7 @@ struct Indexed {
     /// The tokens of the leases that are to be upgraded, and the numbers of their waiters.
     upgrades: BTreeSet<(Token, u64)>,
     /// The numbers of the waiters whose transactions have an age.
-    by_rank: BTreeSet<(Rank, u64)>,
+    by_rank: BTreeSet<(AgeRank, u64)>,
 }
 
 impl Indexed {
@@ -86,12 +86,12 @@ impl Indexed {
 }
 
 /// The waiters of a list, in order.
-pub(super) struct Iter<'l> {
+pub(super) struct WaitListIter<'l> {
     indexed: Option<btree_map::Iter<'l, u64, Arc<Waiter>>>,
     tail: vec_deque::Iter<'l, Arc<Waiter>>,
 }
 
-impl<'l> Iterator for Iter<'l> {
+impl<'l> Iterator for WaitListIter<'l> {
     type Item = &'l Arc<Waiter>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -136,8 +136,8 @@ impl WaitList {
         }
     }
 
-    pub(super) fn iter(&self) -> Iter<'_> {
-        Iter {
+    pub(super) fn iter(&self) -> WaitListIter<'_> {
+        WaitListIter {
             indexed: (self.indexed.as_ref()).map(|indexed| indexed.by_number.iter()),
             tail: self.tail.iter(),
         }

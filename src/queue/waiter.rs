@@ -12,11 +12,11 @@
 use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll, Waker};
 
-use super::answer::Answer;
-use super::{Acquired, LeaseOptions, PlainRequest, Request, SessionOfSet, WaitPolicy};
+use super::answer::WaiterAnswer;
+use super::{AcquireRequest, Acquired, LeaseOptions, PlainRequest, SessionOfSet, WaitPolicy};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicU32, AtomicU64, MODELLED, Ordering};
-use crate::table::InSession;
+use crate::table::SlotInSession;
 use crate::types::{Key, Mode, Timestamp};
 
 /// A thread keeps this many waiters besides the last one: readers are granted a key together.
@@ -30,7 +30,7 @@ thread_local! {
 
 /// The result of an acquisition that may wait.
 #[derive(Debug)]
-pub(crate) enum Entered {
+pub(crate) enum EnterResult {
     Granted(Acquired),
     Waiting(Arc<Waiter>),
 }
@@ -38,7 +38,7 @@ pub(crate) enum Entered {
 /// One acquisition that waits.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    pub(crate) request: Request,
+    pub(crate) request: AcquireRequest,
     pub(crate) hash: u64,
     /// When it joined the queue.
     pub(crate) since: Timestamp,
@@ -51,15 +51,15 @@ pub(crate) struct Waiter {
     /// It is made by [`spare`](Self::spare).
     is_reusable: bool,
     /// The record of the `acquire_all` that waits.
-    pub(crate) set: Option<InSession>,
+    pub(crate) set: Option<SlotInSession>,
     /// The session of that set. Written under the queue's lock, while the waiter is there.
     pub(super) session_of_set: SessionOfSet,
-    pub(crate) answer: Answer,
+    pub(crate) answer: WaiterAnswer,
 }
 
 impl Waiter {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn new(request: Request, hash: u64, since: Timestamp) -> Arc<Self> {
+    pub(crate) fn new(request: AcquireRequest, hash: u64, since: Timestamp) -> Arc<Self> {
         Arc::new(Self {
             is_plain: request.is_bare() && request.upgrade.is_none(),
             request,
@@ -70,7 +70,7 @@ impl Waiter {
             is_reusable: false,
             set: None,
             session_of_set: SessionOfSet::new(),
-            answer: Answer::new(),
+            answer: WaiterAnswer::new(),
         })
     }
 
@@ -80,7 +80,7 @@ impl Waiter {
     pub(crate) fn spare(
         (plain, mode, waits): (&PlainRequest, Mode, WaitPolicy),
         (options, reentrant): (Option<&LeaseOptions>, bool),
-        set: Option<InSession>,
+        set: Option<SlotInSession>,
         (hash, since): (u64, Timestamp),
         waker: Option<Waker>,
     ) -> Arc<Self> {
@@ -119,7 +119,7 @@ impl Waiter {
         if let Ok(Some(spare)) = SPARES.try_with(|spares| spares.borrow_mut().pop()) {
             return spare;
         }
-        let request = Request::plain(PlainRequest::blank(Key::from_raw(0)));
+        let request = AcquireRequest::plain(PlainRequest::blank(Key::from_raw(0)));
         let mut waiter = Self::new(request, 0, Timestamp::ZERO);
         if let Some(own) = Arc::get_mut(&mut waiter) {
             own.is_reusable = true;
@@ -153,7 +153,7 @@ impl Waiter {
 
     /// A waiter with a copy of the request. Unlike [`new`](Self::new), this is not inlined.
     #[inline(never)]
-    pub(crate) fn for_request(request: &Request, hash: u64, since: Timestamp) -> Arc<Self> {
+    pub(crate) fn for_request(request: &AcquireRequest, hash: u64, since: Timestamp) -> Arc<Self> {
         Self::new(request.clone(), hash, since)
     }
 
@@ -171,7 +171,7 @@ impl Waiter {
     /// The record of its set, unless it waits in the session of that set. A lease that is granted
     /// to it belongs to this record.
     #[inline]
-    pub(crate) fn record(&self) -> Option<InSession> {
+    pub(crate) fn record(&self) -> Option<SlotInSession> {
         self.set.filter(|_| self.session_of_set.get().is_none())
     }
 

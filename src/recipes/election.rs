@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::keys::{Pinned, RecipeKey};
 use crate::manager::engine_ref::EngineRef;
-use crate::queue::{PlainRequest, Request, WaitPolicy};
+use crate::queue::{AcquireRequest, PlainRequest, WaitPolicy};
 use crate::types::Token;
 use crate::{
     Acquire, AcquireError, FencingToken, Holder, Key, Lease, LockManager, Lost, OwnerId,
@@ -128,7 +128,7 @@ impl Election {
     /// lead as soon as the manager has it. Once the manager has [resigned](LockManager::resign),
     /// campaigns fail with [`AuthorityLost`](AcquireError::AuthorityLost).
     pub fn campaign(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Campaign {
-        let mut request = Request::plain(PlainRequest {
+        let mut request = AcquireRequest::plain(PlainRequest {
             key: self.key,
             owner: owner.into(),
             ttl,

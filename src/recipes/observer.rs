@@ -33,12 +33,12 @@ use std::time::{Duration, Instant};
 use super::election::{Election, Leader};
 use super::keys::{holders_of, unanswered, unknown};
 use crate::engine::block_on::block_on;
-use crate::engine::seam::coordination::{Boxed, KeyResult, SeenHolder};
+use crate::engine::seam::coordination::{GuardFuture, KeyResult, SeenHolder};
 use crate::manager::Acquire;
 use crate::manager::by_key::Named;
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::remote::{Wait, blocking};
-use crate::queue::{PlainRequest, Request};
+use crate::queue::{AcquireRequest, PlainRequest};
 use crate::types::Token;
 use crate::{AcquireError, Lease, Lost, OwnerId};
 
@@ -85,7 +85,7 @@ impl Watch {
             at_least: Token::NONE,
         };
         let engine = EngineRef::Borrowed(election.locks.engine(), None);
-        let mut request = Request::plain(plain);
+        let mut request = AcquireRequest::plain(plain);
         request.name = engine.get().shards().pin(plain.key, &plain.key);
         Acquire::of_request(engine, request).shared().try_now_slow()
     }
@@ -156,7 +156,7 @@ pub struct Observer {
 
 /// The lookup of the next leader on the node of the key, while it is under way.
 #[derive(Default)]
-struct Lookup(AssertUnwindSafe<Option<Boxed<'static, KeyResult>>>);
+struct Lookup(AssertUnwindSafe<Option<GuardFuture<'static, KeyResult>>>);
 
 impl fmt::Debug for Lookup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::engine::Engine;
-use crate::queue::Signal;
+use crate::queue::EndSignal;
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
 use crate::{AcquireError, LockManager, Loss, Lost};
@@ -39,14 +39,14 @@ async fn timeout(engine: &Engine, length: Duration) -> AcquireError {
             return AcquireError::Closed;
         }
     } else {
-        let signal = Signal::new();
+        let signal = EndSignal::new();
         // An alarm can't be cancelled, so it must not keep the caller's waker.
         let watched = Arc::downgrade(&signal);
         let tick = time.tick_of(end);
         let tick = time.after(tick, end.saturating_duration_since(time.start_of(tick)));
         engine.expiry().alarm(tick, move |_| {
             let mut wakes = vec![];
-            Signal::set_if_watched(&watched, Loss::Expired, &mut wakes);
+            EndSignal::set_if_watched(&watched, Loss::Expired, &mut wakes);
             wake_all(wakes);
         });
         Lost::new(signal).await;

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use super::{Command, Outcome, Refusal, Replica};
-use crate::engine::{Denied, Seen};
+use crate::engine::{Denied, SeenLease};
 use crate::error::AcquireError;
-use crate::queue::{Acquired, PlainRequest, Request};
+use crate::queue::{AcquireRequest, Acquired, PlainRequest};
 use crate::table::RenewalFailure;
 use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, Timestamp, Token};
 
@@ -84,7 +84,7 @@ impl Replica {
         {
             return Err(Refusal::Permits { of }.into());
         }
-        let mut request = Request::plain(PlainRequest {
+        let mut request = AcquireRequest::plain(PlainRequest {
             key,
             owner,
             ttl,
@@ -144,7 +144,7 @@ impl Replica {
         if lease.mode != Mode::Shared {
             return Err(Refusal::Mode { mode: lease.mode }.into());
         }
-        let mut request = Request::plain(PlainRequest {
+        let mut request = AcquireRequest::plain(PlainRequest {
             key,
             owner: lease.contents.owner,
             ttl,
@@ -169,7 +169,7 @@ impl Replica {
         Ok(Outcome::Downgraded)
     }
 
-    fn seen(&self, key: Key, token: FencingToken) -> Result<Seen, Failed> {
+    fn seen(&self, key: Key, token: FencingToken) -> Result<SeenLease, Failed> {
         let name = self.engine().name(key, token.to_token());
         let seen = self.engine().leases().validate(&name, self.now);
         seen.map_err(|_| Failed::NotHeld)

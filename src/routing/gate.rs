@@ -61,7 +61,7 @@ pub(crate) enum NoToken {
 pub(crate) struct SlotGate<'r>(pub(super) &'r AtomicU64);
 
 impl SlotGate<'_> {
-    /// Partner: the store in [`Routes::change`](super::Routes::change).
+    /// Partner: the store in [`NodeRoutes::change`](super::NodeRoutes::change).
     #[inline]
     pub(crate) fn load(self) -> Gate {
         Gate(self.0.load(Ordering::SeqCst))

@@ -1,8 +1,8 @@
 //! The gates of ranges, in a form that a grant reads without a lock.
 //!
 //! An *index* is a copy of the map's bounds and gates that never changes. It has the number of
-//! [`generation`](Routes::generation) that it was made at. Each thread keeps the index that it used
-//! last.
+//! [`generation`](NodeRoutes::generation) that it was made at. Each thread keeps the index that it
+//! used last.
 //!
 //! A change of the map raises that number *first*, under the write lock. An index is made under the
 //! read lock. A grant loads the number where it would load the gate of a slot (rule N). Both
@@ -22,13 +22,13 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use super::span_tree::SpanTree;
-use super::{Gate, Routes, ShardMap, Span};
+use super::{Gate, NodeRoutes, ShardMap, Span};
 use crate::sync::{AtomicUsize, Mutex, Ordering};
 use crate::types::Key;
 
 /// See the head of this file.
 #[derive(Debug)]
-struct Index {
+struct GateIndex {
     generation: u64,
     /// The fast path of a grant may use it: there are no common words, and the grant has no key to
     /// note.
@@ -40,16 +40,16 @@ struct Index {
 #[derive(Debug)]
 pub(super) struct SharedIndex {
     /// Locked after the map, and no lock is taken inside it.
-    newest: Mutex<Option<Arc<Index>>>,
+    newest: Mutex<Option<Arc<GateIndex>>>,
     /// Searches of the map since it has changed. The map's lock orders them with the change.
     searches: AtomicUsize,
-    /// [`Index::new`]. It is a pointer, so that a program without a node does not link it.
-    make: fn(&ShardMap, u64, bool) -> Index,
+    /// [`GateIndex::new`]. It is a pointer, so that a program without a node does not link it.
+    make: fn(&ShardMap, u64, bool) -> GateIndex,
 }
 
 /// The index that a thread used last.
 #[derive(Debug, Default)]
-pub(crate) struct LastIndex(RefCell<Option<Arc<Index>>>);
+pub(crate) struct LastIndex(RefCell<Option<Arc<GateIndex>>>);
 
 /// The gate of one shard at one generation, for grants that note their keys by themselves.
 #[derive(Clone, Copy, Debug)]
@@ -70,20 +70,20 @@ impl Default for KnownGate {
 impl KnownGate {
     /// The gate, unless it may have changed.
     #[inline]
-    pub(crate) fn get(&self, routes: &Routes) -> Option<Gate> {
+    pub(crate) fn get(&self, routes: &NodeRoutes) -> Option<Gate> {
         (self.generation == routes.generation()).then_some(self.gate)
     }
 
     /// Makes it the present gate of that shard.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn refresh(&mut self, routes: &Routes, span: &Span) {
+    pub(crate) fn refresh(&mut self, routes: &NodeRoutes, span: &Span) {
         if self.get(routes).is_none() {
             self.refresh_slow(routes, span);
         }
     }
 
     #[cold]
-    fn refresh_slow(&mut self, routes: &Routes, span: &Span) {
+    fn refresh_slow(&mut self, routes: &NodeRoutes, span: &Span) {
         let map = routes.map();
         self.generation = routes.generation();
         self.gate = match map.find(span.start()) {
@@ -96,7 +96,7 @@ impl KnownGate {
     }
 }
 
-impl Index {
+impl GateIndex {
     fn new(map: &ShardMap, generation: u64, notes_keys: bool) -> Self {
         let gates = map.iter().map(|record| (&record.span, record.grant_gate()));
         let gates = SpanTree::new(gates, Gate::UNKNOWN);
@@ -113,7 +113,7 @@ impl SharedIndex {
         Self {
             newest: Mutex::default(),
             searches: AtomicUsize::new(0),
-            make: Index::new,
+            make: GateIndex::new,
         }
     }
 
@@ -124,7 +124,7 @@ impl SharedIndex {
     }
 }
 
-impl Routes {
+impl NodeRoutes {
     /// The gate of an integer key, if the thread has the present index and one search of it finds
     /// the gate.
     #[cfg_attr(not(debug_assertions), inline(always))]

@@ -17,7 +17,7 @@ use crate::types::{Epoch, Key, Tick};
 
 /// One shard.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct RoutedShard {
     pub(crate) span: Span,
     pub(crate) gate: Gate,
     /// The highest epoch for which it was exported; 0 if it was not.
@@ -33,7 +33,7 @@ pub(crate) struct Record {
     pub(crate) journal: Option<Arc<dyn Any + Send + Sync>>,
 }
 
-impl Record {
+impl RoutedShard {
     pub(crate) fn new(span: Span, gate: Gate) -> Self {
         Self {
             span,
@@ -83,9 +83,9 @@ impl Record {
 /// Bytes, in their order. Their first eight come first as a number, which decides most comparisons
 /// without a call.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Position<'b>(u64, Cow<'b, [u8]>);
+struct OrderedBytes<'b>(u64, Cow<'b, [u8]>);
 
-impl<'b> Position<'b> {
+impl<'b> OrderedBytes<'b> {
     fn new(bytes: impl Into<Cow<'b, [u8]>>) -> Self {
         let bytes = bytes.into();
         let first = (0..8).map(|at| bytes.get(at).copied().unwrap_or(0));
@@ -98,19 +98,19 @@ impl<'b> Position<'b> {
 
 /// The records by the start of their spans.
 #[derive(Debug, Default)]
-pub(crate) struct ShardMap(BTreeMap<Position<'static>, Record>);
+pub(crate) struct ShardMap(BTreeMap<OrderedBytes<'static>, RoutedShard>);
 
 impl ShardMap {
     /// To be searched with borrowed bytes.
-    fn records(&self) -> &BTreeMap<Position<'_>, Record> {
+    fn records(&self) -> &BTreeMap<OrderedBytes<'_>, RoutedShard> {
         &self.0
     }
 
     /// The record with that position in its span.
-    pub(crate) fn find<'m>(&'m self, position: &'m [u8]) -> Option<&'m Record> {
+    pub(crate) fn find<'m>(&'m self, position: &'m [u8]) -> Option<&'m RoutedShard> {
         let (_, record) = self
             .records()
-            .range(..=Position::new(position))
+            .range(..=OrderedBytes::new(position))
             .next_back()?;
         record.span.has(position).then_some(record)
     }
@@ -120,21 +120,24 @@ impl ShardMap {
     }
 
     /// In the order of their spans.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &RoutedShard> {
         self.0.values()
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Record> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut RoutedShard> {
         self.0.values_mut()
     }
 
     /// In the order of their spans.
-    pub(crate) fn overlapping<'m>(&'m self, span: &'m Span) -> impl Iterator<Item = &'m Record> {
+    pub(crate) fn overlapping<'m>(
+        &'m self,
+        span: &'m Span,
+    ) -> impl Iterator<Item = &'m RoutedShard> {
         let first = self.find(span.start());
         // Most spans are within one shard, and need no second search.
         let is_all = first.is_some_and(|first| first.span.contains(span));
         let later = (!is_all).then(|| {
-            let start = Bound::Excluded(Position::new(span.start()));
+            let start = Bound::Excluded(OrderedBytes::new(span.start()));
             self.records().range((start, Bound::Unbounded))
         });
         let later = later.into_iter().flatten().map(|(_, record)| record);
@@ -143,7 +146,11 @@ impl ShardMap {
     }
 
     /// The shard with exactly that span, if it is in one of these states.
-    pub(crate) fn get(&self, span: &Span, states: &[ShardState]) -> Result<&Record, ShardError> {
+    pub(crate) fn get(
+        &self,
+        span: &Span,
+        states: &[ShardState],
+    ) -> Result<&RoutedShard, ShardError> {
         let gate = match self
             .0
             .get(&key_of(span))
@@ -165,7 +172,7 @@ impl ShardMap {
     }
 
     /// Changes the record that [`get`](Self::get) has found.
-    pub(crate) fn update(&mut self, span: &Span, change: impl FnOnce(&mut Record)) {
+    pub(crate) fn update(&mut self, span: &Span, change: impl FnOnce(&mut RoutedShard)) {
         if let Some(record) = self.0.get_mut(&key_of(span)) {
             change(record);
         }
@@ -194,7 +201,7 @@ impl ShardMap {
 
     /// Removes what lies within the span, and returns the records that it has touched. Their other
     /// parts stay.
-    pub(crate) fn take(&mut self, span: &Span) -> Vec<Record> {
+    pub(crate) fn take(&mut self, span: &Span) -> Vec<RoutedShard> {
         let mut starts = vec![];
         for record in self.overlapping(span) {
             starts.push(key_of(&record.span));
@@ -219,37 +226,37 @@ impl ShardMap {
 
     /// Adds a record that overlaps no other.
     #[inline(never)]
-    pub(crate) fn insert(&mut self, record: Record) {
+    pub(crate) fn insert(&mut self, record: RoutedShard) {
         self.0.insert(key_of(&record.span), record);
     }
 }
 
 #[inline(never)]
-fn key_of(span: &Span) -> Position<'static> {
-    Position::new(span.start().to_vec())
+fn key_of(span: &Span) -> OrderedBytes<'static> {
+    OrderedBytes::new(span.start().to_vec())
 }
 
 /// The count of the leases of one shard (`quota.rs`).
 #[derive(Debug, Default)]
-pub(crate) struct Quota(OnceLock<Box<Mutex<Counts>>>);
+pub(crate) struct Quota(OnceLock<Box<Mutex<QuotaCounts>>>);
 
 impl Quota {
     /// Only a shard with a limit takes the memory.
-    pub(super) fn lock(&self) -> MutexGuard<'_, Counts> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, QuotaCounts> {
         self.0.get_or_init(Box::default).lock()
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Counts {
+pub(super) struct QuotaCounts {
     /// Leases, and the allowances that are not used.
     pub(super) taken: usize,
     /// The slots that have an allowance.
     pub(super) lent: Vec<u32>,
     /// With the pin of the key's name, by which its shard is found again.
-    pub(super) by_key: Tally<Key, Option<Arc<dyn Any + Send + Sync>>>,
-    pub(super) by_bytes: Tally<Box<[u8]>, ()>,
+    pub(super) by_key: LeasesPerKey<Key, Option<Arc<dyn Any + Send + Sync>>>,
+    pub(super) by_bytes: LeasesPerKey<Box<[u8]>, ()>,
 }
 
 /// For each key, the number of its leases, and a value that lasts as long as they do.
-pub(super) type Tally<K, V> = HashMap<K, (usize, V), RandomState>;
+pub(super) type LeasesPerKey<K, V> = HashMap<K, (usize, V), RandomState>;

@@ -26,8 +26,8 @@
 
 use std::hash::Hash;
 
-use super::map::{Counts, Tally};
-use super::{Record, Router, Routes, Routing, ShardMap, Span};
+use super::map::{LeasesPerKey, QuotaCounts};
+use super::{KeyRouter, NodeRoutes, RoutedShard, Routing, ShardMap, Span};
 use crate::sync::shrink::shrink;
 use crate::sync::{AtomicU64, Ordering};
 use crate::types::Key;
@@ -36,14 +36,14 @@ const LEASES: u64 = u32::MAX as u64;
 
 /// The calls that may take the lock of a quota.
 ///
-/// Only [`Routes::new`] refers to these pointers. So a program without a node does not link the
+/// Only [`NodeRoutes::new`] refers to these pointers. So a program without a node does not link the
 /// functions, although each grant has a branch that leads to them.
 #[derive(Debug)]
 pub(super) struct LockedCounts {
-    count_key: fn(Router<'_>, Key, usize) -> bool,
-    uncount_key: fn(Router<'_>, Key),
-    count_position: fn(&Routes, &[u8], usize) -> bool,
-    uncount_position: fn(&Routes, &[u8]),
+    count_key: fn(KeyRouter<'_>, Key, usize) -> bool,
+    uncount_key: fn(KeyRouter<'_>, Key),
+    count_position: fn(&NodeRoutes, &[u8], usize) -> bool,
+    uncount_position: fn(&NodeRoutes, &[u8]),
 }
 
 pub(super) static LOCKED_COUNTS: LockedCounts = LockedCounts {
@@ -53,7 +53,7 @@ pub(super) static LOCKED_COUNTS: LockedCounts = LockedCounts {
     uncount_position,
 };
 
-fn count_key(router: Router<'_>, key: Key, over: usize) -> bool {
+fn count_key(router: KeyRouter<'_>, key: Key, over: usize) -> bool {
     let mut pin = if router.needs_name(key) {
         router.names.hold(key)
     } else {
@@ -67,13 +67,13 @@ fn count_key(router: Router<'_>, key: Key, over: usize) -> bool {
     is_counted == Some(true)
 }
 
-fn uncount_key(router: Router<'_>, key: Key) {
+fn uncount_key(router: KeyRouter<'_>, key: Key) {
     router.at(key, None, |position| {
         router.remove(position, &|counts| take_off(&mut counts.by_key, &key));
     });
 }
 
-fn count_position(routes: &Routes, position: &[u8], over: usize) -> bool {
+fn count_position(routes: &NodeRoutes, position: &[u8], over: usize) -> bool {
     if let Some((_, slot)) = routes.slot_at(position)
         && slot.count_fast()
     {
@@ -84,7 +84,7 @@ fn count_position(routes: &Routes, position: &[u8], over: usize) -> bool {
     })
 }
 
-fn uncount_position(routes: &Routes, position: &[u8]) {
+fn uncount_position(routes: &NodeRoutes, position: &[u8]) {
     if let Some((_, slot)) = routes.slot_at(position)
         && slot.uncount_fast()
     {
@@ -95,9 +95,9 @@ fn uncount_position(routes: &Routes, position: &[u8]) {
 
 /// The word of a slot.
 #[derive(Clone, Copy)]
-struct Slot<'r>(&'r AtomicU64);
+struct QuotaWord<'r>(&'r AtomicU64);
 
-impl Slot<'_> {
+impl QuotaWord<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn change(self, new: impl FnMut(u64) -> Option<u64>) -> bool {
         let changed = self.0.try_update(Ordering::AcqRel, Ordering::Relaxed, new);
@@ -122,7 +122,7 @@ impl Slot<'_> {
 }
 
 /// Takes one off the count of that key. False if it has none.
-fn take_off<K, Q, V>(tally: &mut Tally<K, V>, key: &Q) -> bool
+fn take_off<K, Q, V>(tally: &mut LeasesPerKey<K, V>, key: &Q) -> bool
 where
     K: Hash + Eq + std::borrow::Borrow<Q>,
     Q: Hash + Eq + ?Sized,
@@ -140,7 +140,12 @@ where
 }
 
 /// Adds to the quota of that position, whatever its limit.
-fn move_count<R>(map: &ShardMap, at: &[u8], count: usize, note: impl FnOnce(&mut Counts) -> R) {
+fn move_count<R>(
+    map: &ShardMap,
+    at: &[u8],
+    count: usize,
+    note: impl FnOnce(&mut QuotaCounts) -> R,
+) {
     if let Some(record) = map.find(at) {
         let counts = &mut *record.quota.lock();
         counts.taken += count;
@@ -148,25 +153,25 @@ fn move_count<R>(map: &ShardMap, at: &[u8], count: usize, note: impl FnOnce(&mut
     }
 }
 
-impl Routes {
+impl NodeRoutes {
     /// `None` if the node has no such slot, or no limit.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn slot_count(&self, slot: u32) -> Option<Slot<'_>> {
-        self.slot_counts.get(slot as usize).map(Slot)
+    fn slot_count(&self, slot: u32) -> Option<QuotaWord<'_>> {
+        self.slot_counts.get(slot as usize).map(QuotaWord)
     }
 
     /// Counts one more lease of the key, if its slot has an allowance for it.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn count_fast(&self, key: Key) -> bool {
         let slot = self.slot_count(self.routing.slot(key));
-        slot.is_some_and(Slot::count_fast)
+        slot.is_some_and(QuotaWord::count_fast)
     }
 
     /// Takes a lease of the key off the count, if its slot has an allowance.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn uncount_fast(&self, key: Key) -> bool {
         let slot = self.slot_count(self.routing.slot(key));
-        slot.is_some_and(Slot::uncount_fast)
+        slot.is_some_and(QuotaWord::uncount_fast)
     }
 
     /// Counts a lock that has no key, at a position as [`ShardMap::find`] takes it. A split leaves
@@ -183,7 +188,7 @@ impl Routes {
         }
     }
 
-    fn slot_at(&self, position: &[u8]) -> Option<(u32, Slot<'_>)> {
+    fn slot_at(&self, position: &[u8]) -> Option<(u32, QuotaWord<'_>)> {
         let number = u32::from_be_bytes(position.try_into().ok()?);
         Some((number, self.slot_count(number)?))
     }
@@ -191,7 +196,7 @@ impl Routes {
     /// Counts one more under the lock of the quota. `note` counts it by key, if the node has no
     /// slots.
     #[inline(never)]
-    fn add(&self, position: &[u8], over: usize, note: &mut dyn FnMut(&mut Counts)) -> bool {
+    fn add(&self, position: &[u8], over: usize, note: &mut dyn FnMut(&mut QuotaCounts)) -> bool {
         let map = self.map();
         let (Some(record), Some(limit)) = (map.find(position), self.limit) else {
             return false;
@@ -237,7 +242,7 @@ impl Routes {
     /// Takes one off under the lock of the quota. `take_off` does that by key, if the node has no
     /// slots.
     #[inline(never)]
-    fn remove(&self, position: &[u8], take_off: &dyn Fn(&mut Counts) -> bool) {
+    fn remove(&self, position: &[u8], take_off: &dyn Fn(&mut QuotaCounts) -> bool) {
         let map = self.map();
         let Some(record) = map.find(position) else {
             return;
@@ -254,12 +259,12 @@ impl Routes {
     }
 
     /// Recalls the allowances of the record's slots, and counts their leases anew.
-    fn add_up(&self, record: &Record) {
+    fn add_up(&self, record: &RoutedShard) {
         let slots = record.span.as_slots().unwrap_or_default();
         let slots = slots.filter_map(|slot| self.slot_count(slot));
-        *record.quota.lock() = Counts {
+        *record.quota.lock() = QuotaCounts {
             taken: slots.map(|slot| slot.recall().1).sum(),
-            ..Counts::default()
+            ..QuotaCounts::default()
         };
     }
 
@@ -273,18 +278,18 @@ impl Routes {
 
     /// Forgets what was counted in a shard that has no leases. The caller holds the write lock of
     /// the map.
-    pub(crate) fn clear_count(&self, record: &Record) {
+    pub(crate) fn clear_count(&self, record: &RoutedShard) {
         let slots = record.span.as_slots().unwrap_or_default();
         for slot in slots.filter_map(|slot| self.slot_count(slot)) {
             slot.0.store(0, Ordering::Release);
         }
         if self.limit.is_some() {
-            *record.quota.lock() = Counts::default();
+            *record.quota.lock() = QuotaCounts::default();
         }
     }
 }
 
-impl Router<'_> {
+impl KeyRouter<'_> {
     /// Counts one more lease of the key. False if its shard is full, or it has none. The node has a
     /// limit.
     #[inline(never)]
@@ -315,7 +320,7 @@ impl Router<'_> {
 
     /// Moves the counts of the `old` records, which were within `whole` or reached into it, to
     /// those that have their keys now.
-    pub(crate) fn recount(self, map: &ShardMap, whole: &Span, old: &[Record]) {
+    pub(crate) fn recount(self, map: &ShardMap, whole: &Span, old: &[RoutedShard]) {
         if self.limit.is_none() {
             return;
         }

@@ -5,7 +5,7 @@ use std::any::Any;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::{Gate, Record, Routes, Routing, ShardMap, ShardState, ShardedLockReadGuard};
+use super::{Gate, NodeRoutes, RoutedShard, Routing, ShardMap, ShardState, ShardedLockReadGuard};
 use crate::types::{Epoch, Key, Point, Tick};
 
 /// The names of the keys that are in use (`table/names`).
@@ -18,27 +18,27 @@ pub(crate) trait KeyNames {
 
 /// The routes of a node, with the names of its keys.
 #[derive(Clone, Copy)]
-pub(crate) struct Router<'t> {
-    pub(crate) routes: &'t Routes,
+pub(crate) struct KeyRouter<'t> {
+    pub(crate) routes: &'t NodeRoutes,
     pub(super) names: &'t dyn KeyNames,
 }
 
-impl Deref for Router<'_> {
-    type Target = Routes;
+impl Deref for KeyRouter<'_> {
+    type Target = NodeRoutes;
 
     #[inline]
-    fn deref(&self) -> &Routes {
+    fn deref(&self) -> &NodeRoutes {
         self.routes
     }
 }
 
-impl<'t> Router<'t> {
+impl<'t> KeyRouter<'t> {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn new(routes: &'t Routes, names: &'t dyn KeyNames) -> Self {
+    pub(crate) fn new(routes: &'t NodeRoutes, names: &'t dyn KeyNames) -> Self {
         Self { routes, names }
     }
 
-    /// See [`Routes::map`]. The result outlives this copy.
+    /// See [`NodeRoutes::map`]. The result outlives this copy.
     pub(crate) fn map(self) -> ShardedLockReadGuard<'t, ShardMap> {
         self.routes.map()
     }
@@ -82,7 +82,7 @@ impl<'t> Router<'t> {
     }
 
     /// Reads the record of the key's shard. `read` must take no lock.
-    pub(crate) fn record_of<R>(self, key: Key, read: impl FnOnce(&Record) -> R) -> Option<R> {
+    pub(crate) fn record_of<R>(self, key: Key, read: impl FnOnce(&RoutedShard) -> R) -> Option<R> {
         // The map first: no shard changes between the look-ups of the name and of its record.
         let map = self.routes.map_fast();
         self.at(key, None, |position| map.find(position).map(read))?
@@ -119,7 +119,7 @@ impl<'t> Router<'t> {
         self.at(key, None, Point::new)
     }
 
-    /// The bytes of a key that [needs its name](Routes::needs_name).
+    /// The bytes of a key that [needs its name](NodeRoutes::needs_name).
     pub(crate) fn name_of(self, key: Key) -> Option<Arc<[u8]>> {
         if !self.needs_name(key) {
             return None;

@@ -5,9 +5,9 @@
 //! renewal by token then look for no gate, which takes a hash or a search. A node whose shards have
 //! journals or terms of their own is never settled: their gates say more than "open".
 //!
-//! A change of shards raises the [`generation`](Routes::generation) before it shuts a gate or adds
-//! a lease. If it leaves the node settled, it ends by storing the generation as the settled one. A
-//! caller loads that *before* it reads the lease, and the generation *afterwards*. All these
+//! A change of shards raises the [`generation`](NodeRoutes::generation) before it shuts a gate or
+//! adds a lease. If it leaves the node settled, it ends by storing the generation as the settled
+//! one. A caller loads that *before* it reads the lease, and the generation *afterwards*. All these
 //! accesses are sequentially consistent:
 //!
 //! - If the numbers are equal, no change has begun in between. The shard was open throughout.
@@ -18,7 +18,7 @@
 
 use std::cell::Cell;
 
-use super::Routes;
+use super::NodeRoutes;
 use crate::sync::Ordering;
 
 /// No generation has this number.
@@ -37,18 +37,18 @@ impl Default for LastSettled {
 impl LastSettled {
     /// Whether the node has been settled ever since the last [`refresh`](Self::refresh).
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn still_holds(&self, routes: &Routes) -> bool {
+    pub(crate) fn still_holds(&self, routes: &NodeRoutes) -> bool {
         self.0.get() == routes.generation()
     }
 
     /// This counts only for the leases that the thread reads from now on.
     #[inline]
-    pub(crate) fn refresh(&self, routes: &Routes) {
+    pub(crate) fn refresh(&self, routes: &NodeRoutes) {
         self.0.set(routes.settled_generation());
     }
 }
 
-impl Routes {
+impl NodeRoutes {
     /// Ends a change of shards, after which all leases are in shards whose gates are open.
     pub(crate) fn settle(&self) {
         self.settled.store(self.generation(), Ordering::SeqCst);

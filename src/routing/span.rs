@@ -264,17 +264,17 @@ impl fmt::Display for Span {
         if let Some(slots) = self.as_slots() {
             return write!(f, "slots {slots:?}");
         }
-        write!(f, "keys {}..", Bound(self.start()))?;
+        write!(f, "keys {}..", PrintedBound(self.start()))?;
         match self.end() {
             [] => Ok(()),
-            end => Bound(end).fmt(f),
+            end => PrintedBound(end).fmt(f),
         }
     }
 }
 
-struct Bound<'a>(&'a [u8]);
+struct PrintedBound<'a>(&'a [u8]);
 
-impl fmt::Display for Bound<'_> {
+impl fmt::Display for PrintedBound<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.split_at_checked(256) {
             Some((shown, [_, ..])) => write!(f, "\"{}…\"", shown.escape_ascii()),

@@ -9,7 +9,7 @@ use super::Span;
 use super::span_tree::SpanTree;
 use crate::sync::shrink::shrinks;
 
-/// Making an [`Index`] costs about as much as so many searches, and one for each span.
+/// Making a [`RankIndex`] costs about as much as so many searches, and one for each span.
 const INDEX_COST: usize = 16;
 
 /// In the order of the spans. A search takes logarithmic time. An insertion or a removal moves the
@@ -19,13 +19,13 @@ pub(crate) struct SpanMap<T> {
     entries: VecDeque<Box<(Span, T)>>,
     /// Made once the searches since the last change have cost as much. So a series of changes does
     /// not make one for each.
-    index: OnceLock<Box<Index>>,
+    index: OnceLock<Box<RankIndex>>,
     searches: AtomicUsize,
 }
 
 /// Finds the *rank* of a span: the number of spans before it.
 #[derive(Debug)]
-struct Index {
+struct RankIndex {
     by_position: SpanTree<Option<u32>>,
     /// Each [`Span::identity`] with its rank, at its [`bucket`] or in the first hole behind that.
     by_identity: Box<[Option<(u64, u32)>]>,
@@ -39,15 +39,15 @@ fn bucket(identity: u64, buckets: usize) -> usize {
     ((u128::from(hash) * buckets as u128) >> 64) as usize
 }
 
-/// The spans of a map by their ranks. So the searches without an [`Index`] are compiled only once,
-/// and not for each type of value.
-trait Spans {
+/// The spans of a map by their ranks. So the searches without a [`RankIndex`] are compiled only
+/// once, and not for each type of value.
+trait RankedSpans {
     fn count(&self) -> usize;
     fn at(&self, rank: usize) -> &Span;
 }
 
 /// For a reference, whose vtable needs no drop glue.
-impl<T> Spans for &SpanMap<T> {
+impl<T> RankedSpans for &SpanMap<T> {
     fn count(&self) -> usize {
         self.entries.len()
     }
@@ -72,7 +72,7 @@ fn partition_point(mut ranks: Range<usize>, is_before: impl Fn(usize) -> bool) -
 
 /// The number of spans that end at that position or before it.
 #[inline(never)]
-fn count_before(spans: &dyn Spans, position: &[u8]) -> usize {
+fn count_before(spans: &dyn RankedSpans, position: &[u8]) -> usize {
     partition_point(0..spans.count(), |rank| {
         let end = spans.at(rank).end();
         !end.is_empty() && end <= position
@@ -81,14 +81,14 @@ fn count_before(spans: &dyn Spans, position: &[u8]) -> usize {
 
 /// The rank of the span with that position, by a binary search.
 #[inline(never)]
-fn search(spans: &dyn Spans, position: &[u8]) -> Option<usize> {
+fn search(spans: &dyn RankedSpans, position: &[u8]) -> Option<usize> {
     let rank = count_before(spans, position);
     (rank < spans.count() && spans.at(rank).start() <= position).then_some(rank)
 }
 
 /// The ranks of the spans that overlap this one.
 #[inline(never)]
-fn overlapping_ranks(spans: &dyn Spans, span: &Span) -> Range<usize> {
+fn overlapping_ranks(spans: &dyn RankedSpans, span: &Span) -> Range<usize> {
     let first = count_before(spans, span.start());
     let count = spans.count();
     // Most spans overlap one at most.
@@ -105,14 +105,14 @@ fn reaches(span: &Span, other: &Span) -> bool {
     other.start() <= span.start() || span.has(other.start())
 }
 
-impl Index {
+impl RankIndex {
     /// Makes the index of these spans, unless there is one.
     #[inline(never)]
-    fn init(index: &OnceLock<Box<Self>>, spans: &dyn Spans) {
+    fn init(index: &OnceLock<Box<Self>>, spans: &dyn RankedSpans) {
         index.get_or_init(|| Box::new(Self::new(spans)));
     }
 
-    fn new(spans: &dyn Spans) -> Self {
+    fn new(spans: &dyn RankedSpans) -> Self {
         let ranked = (0..spans.count()).map(|rank| (spans.at(rank), rank as u32));
         let mut by_identity = vec![None; 3 * spans.count()].into_boxed_slice();
         let mut has_slots = true;
@@ -191,7 +191,7 @@ impl<T> SpanMap<T> {
     #[cold]
     fn rank_at_slow(&self, position: &[u8]) -> Option<usize> {
         if self.searches.fetch_add(1, Relaxed) == INDEX_COST + self.entries.len() {
-            Index::init(&self.index, &self);
+            RankIndex::init(&self.index, &self);
         }
         search(&self, position)
     }

@@ -2,12 +2,12 @@
 
 /// The changes of one thing.
 #[derive(Debug, Default)]
-pub(crate) struct Changes {
+pub(crate) struct ChangeNotifier {
     #[cfg(feature = "network")]
     watchers: tokio::sync::Notify,
 }
 
-impl Changes {
+impl ChangeNotifier {
     /// It wakes only tasks of the network, so the caller may hold locks.
     #[cfg_attr(not(feature = "network"), expect(clippy::unused_self))]
     pub(crate) fn note(&self) {

@@ -32,9 +32,9 @@ fn shrink_slow<K: Eq + Hash, V, S: BuildHasher>(map: &mut HashMap<K, V, S>, capa
 ///
 /// It has the number of stripes that are left. That orders nothing: each stripe has its own lock.
 #[derive(Debug, Default)]
-pub(crate) struct Round(AtomicUsize);
+pub(crate) struct TrimRound(AtomicUsize);
 
-impl Round {
+impl TrimRound {
     /// A step ends with the stripe in which it has passed this many entries.
     pub(crate) const BATCH: usize = 4096;
 

@@ -8,11 +8,11 @@
 //! Under a limit, a lease is counted before its CAS. If that fails, [`Table::withdraw`] undoes the
 //! count.
 
-use super::ask::{Ask, Checks};
+use super::ask::{GateChecks, GrantAsk};
 use super::layout::Layout;
-use super::local::Local;
+use super::local::TableLocal;
 use super::{Cell, Given, Table};
-use crate::routing::{Gate, Router, Routes, SlotGate};
+use crate::routing::{Gate, KeyRouter, NodeRoutes, SlotGate};
 use crate::sync::hint::unlikely;
 use crate::types::{Key, Token};
 
@@ -32,16 +32,16 @@ impl<L: Layout> Table<L> {
     /// Whether the shard of a lease is open. Each fast refusal asks this *after* it has read the
     /// lease in its way, which may be a copy of one that is leaving or has yet to arrive (rule N).
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn is_served(&self, local: &Local, key: Key, checks: Checks<'_>) -> bool {
+    pub(super) fn is_served(&self, local: &TableLocal, key: Key, checks: GateChecks<'_>) -> bool {
         let is_known = match (checks, &*self.routes) {
-            (Checks::Gate(gate), _) => gate.load().is_open(),
-            (Checks::Routed(routes), _) => local.settled.still_holds(routes),
-            (Checks::Ungated, _) | (_, None) => true,
+            (GateChecks::Gate(gate), _) => gate.load().is_open(),
+            (GateChecks::Routed(routes), _) => local.settled.still_holds(routes),
+            (GateChecks::Ungated, _) | (_, None) => true,
             (_, Some(routes)) => local.settled.still_holds(routes),
         };
         is_known
             || match checks {
-                Checks::All(given) => self.is_gate_open(local, key, given),
+                GateChecks::All(given) => self.is_gate_open(local, key, given),
                 _ => self.is_gate_open(local, key, Given::Nameless),
             }
     }
@@ -49,7 +49,7 @@ impl<L: Layout> Table<L> {
     /// Asks the gate of a key that has a lease. The thread's next refusal may do without.
     #[cold]
     #[inline(never)]
-    pub(crate) fn is_gate_open(&self, local: &Local, key: Key, given: Given<'_>) -> bool {
+    pub(crate) fn is_gate_open(&self, local: &TableLocal, key: Key, given: Given<'_>) -> bool {
         self.routes.as_ref().is_none_or(|routes| {
             local.settled.refresh(routes);
             if routes.has_fast_gates {
@@ -65,24 +65,24 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn admit(
         &self,
-        local: &Local,
-        ask: &Ask,
-        checks: Checks<'_>,
+        local: &TableLocal,
+        ask: &GrantAsk,
+        checks: GateChecks<'_>,
         version: u64,
         counter: Token,
     ) -> Option<Token> {
         let token = match (checks, &*self.routes) {
-            (Checks::Gate(gate), _) => self.token_by_gate(local, ask, gate, counter, true)?,
-            (Checks::Routed(routes), _) => {
+            (GateChecks::Gate(gate), _) => self.token_by_gate(local, ask, gate, counter, true)?,
+            (GateChecks::Routed(routes), _) => {
                 self.token_by_gate(local, ask, routes.fast_gate(ask.key), counter, true)?
             }
-            (Checks::Ungated, _) | (_, None) => counter,
-            (Checks::Inlined | Checks::Unnoted | Checks::Deferred, Some(routes)) => {
-                let notes = matches!(checks, Checks::Inlined);
+            (GateChecks::Ungated, _) | (_, None) => counter,
+            (GateChecks::Inlined | GateChecks::Unnoted | GateChecks::Deferred, Some(routes)) => {
+                let notes = matches!(checks, GateChecks::Inlined);
                 self.token_by_gate(local, ask, routes.fast_gate(ask.key), counter, notes)?
             }
-            (Checks::Recorded(_, gate), Some(routes)) => gate.get(routes)?.token(counter)?,
-            (Checks::All(given), Some(routes)) => {
+            (GateChecks::Recorded(_, gate), Some(routes)) => gate.get(routes)?.token(counter)?,
+            (GateChecks::All(given), Some(routes)) => {
                 let gate = self.gate_for(routes, local, ask.key, given, counter);
                 gate.token(counter).or_else(|| match local.recorded {
                     Some(key) if key == ask.key => gate.noting().token(counter),
@@ -107,8 +107,8 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn token_by_gate(
         &self,
-        local: &Local,
-        ask: &Ask,
+        local: &TableLocal,
+        ask: &GrantAsk,
         gate: SlotGate<'_>,
         counter: Token,
         notes: bool,
@@ -137,8 +137,8 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn token_by_journal_gate(
         &self,
-        local: &Local,
-        ask: &Ask,
+        local: &TableLocal,
+        ask: &GrantAsk,
         gate: Gate,
         counter: Token,
     ) -> Option<Token> {
@@ -151,7 +151,13 @@ impl<L: Layout> Table<L> {
 
     /// Checks a version beyond the thread's bound, and counts the lease if there is a limit.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn is_within_limits(&self, local: &Local, key: Key, checks: Checks<'_>, version: u64) -> bool {
+    fn is_within_limits(
+        &self,
+        local: &TableLocal,
+        key: Key,
+        checks: GateChecks<'_>,
+        version: u64,
+    ) -> bool {
         let limit = local.array.grant_limit();
         if version > limit {
             return false;
@@ -164,20 +170,20 @@ impl<L: Layout> Table<L> {
         // the slot until `settle`.
         let is_first_attempt = matches!(
             checks,
-            Checks::Ungated | Checks::Gate(_) | Checks::Routed(_)
+            GateChecks::Ungated | GateChecks::Gate(_) | GateChecks::Routed(_)
         );
         let has_slot = !self.needs_slots || !is_first_attempt && local.has_slot();
         if local.free.peek().is_none() || !has_slot && !local.take_slot() {
             return false;
         }
         match (checks, &*self.routes) {
-            (Checks::Ungated, _) | (_, None) => true,
+            (GateChecks::Ungated, _) | (_, None) => true,
             _ if self.needs_slots && !self.counts_leases => true,
             // Without a pin, the end of the lease would not find its shard.
-            (Checks::All(given), Some(routes))
+            (GateChecks::All(given), Some(routes))
                 if given == Given::Pinned || !routes.needs_name(key) =>
             {
-                Router::new(routes, self).count(key)
+                KeyRouter::new(routes, self).count(key)
             }
             (_, Some(routes)) => routes.count_fast(key),
         }
@@ -185,7 +191,7 @@ impl<L: Layout> Table<L> {
 
     /// The token of a grant of `key` with that counter, unless its gate refuses.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn gated(&self, local: &Local, key: Key, counter: Token) -> Option<Token> {
+    pub(super) fn gated(&self, local: &TableLocal, key: Key, counter: Token) -> Option<Token> {
         match &*self.routes {
             None => Some(counter),
             Some(routes) => {
@@ -200,8 +206,8 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn gate_for(
         &self,
-        routes: &Routes,
-        local: &Local,
+        routes: &NodeRoutes,
+        local: &TableLocal,
         key: Key,
         given: Given<'_>,
         counter: Token,
@@ -216,7 +222,13 @@ impl<L: Layout> Table<L> {
 
     /// The gate for a grant on a node without fast gates.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn gate_by_name(&self, routes: &Routes, local: &Local, key: Key, given: Given<'_>) -> Gate {
+    fn gate_by_name(
+        &self,
+        routes: &NodeRoutes,
+        local: &TableLocal,
+        key: Key,
+        given: Given<'_>,
+    ) -> Gate {
         match given {
             Given::Bytes(name) if routes.needs_name(key) => routes.gate_at(&local.ranges, name),
             _ => self.gate_slow(routes, local, key, given == Given::Pinned),
@@ -224,7 +236,13 @@ impl<L: Layout> Table<L> {
     }
 
     #[inline(never)]
-    fn gate_slow(&self, routes: &Routes, local: &Local, key: Key, is_pinned: bool) -> Gate {
+    fn gate_slow(
+        &self,
+        routes: &NodeRoutes,
+        local: &TableLocal,
+        key: Key,
+        is_pinned: bool,
+    ) -> Gate {
         if !routes.has_ranges() {
             return routes.slow_gate(key);
         }
@@ -242,7 +260,7 @@ impl<L: Layout> Table<L> {
     /// slot until `settle`.
     #[cold]
     #[inline(never)]
-    pub(super) fn withdraw(&self, local: &Local) {
+    pub(super) fn withdraw(&self, local: &TableLocal) {
         self.reset_next(local);
         self.uncount(|| self.cell(local.free.top()).key());
         for _ in 0..BACKOFF {
@@ -269,7 +287,7 @@ impl<L: Layout> Table<L> {
     /// Ends a fast path: the thread's spare slots go back to its loan. If this returns false, the
     /// loan does not take them, and the engine has to account for them.
     #[inline]
-    pub(crate) fn settle(&self, local: &Local) -> bool {
+    pub(crate) fn settle(&self, local: &TableLocal) -> bool {
         !self.needs_slots || local.return_slots()
     }
 
@@ -277,7 +295,11 @@ impl<L: Layout> Table<L> {
     /// lock. After an error the thread has to [settle](Self::settle). The error has the key if its
     /// shard still counts the lease.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn uncount_fast(&self, local: &Local, cell: Cell<'_>) -> Result<(), Option<Key>> {
+    pub(crate) fn uncount_fast(
+        &self,
+        local: &TableLocal,
+        cell: Cell<'_>,
+    ) -> Result<(), Option<Key>> {
         // The cell is the thread's now.
         match &*self.routes {
             Some(routes) if self.counts_leases && !routes.uncount_fast(cell.key()) => {

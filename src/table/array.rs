@@ -9,7 +9,7 @@
 
 use crossbeam_utils::CachePadded;
 
-use super::bucket::{BucketWord, Head};
+use super::bucket::{BucketWord, ChainHead};
 use super::layout::Layout;
 use crate::sync::hint::prefetch;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, Ordering, SharedArc, zeroed_words};
@@ -88,7 +88,10 @@ impl Array {
     pub(crate) fn first<L: Layout>(buckets: usize, base: Token, allowed: Allowed) -> Option<Self> {
         let array = Self::new::<L>(buckets, base, None, allowed)?;
         for word in &array.words {
-            word.store(BucketWord::<L>::new(0, Head::EMPTY).0, Ordering::Release);
+            word.store(
+                BucketWord::<L>::new(0, ChainHead::EMPTY).0,
+                Ordering::Release,
+            );
         }
         Some(array)
     }

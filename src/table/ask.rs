@@ -1,12 +1,12 @@
 //! The arguments of a grant.
 
-use super::cell::Contents;
-use crate::routing::{KnownGate, Routes, SlotGate};
+use super::cell::CellContents;
+use crate::routing::{KnownGate, NodeRoutes, SlotGate};
 use crate::types::{Key, Mode, OwnerId, Tick, Token};
 
 /// A request for a grant.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct GrantAsk {
     pub(crate) key: Key,
     pub(crate) hash: u64,
     pub(crate) owner: OwnerId,
@@ -23,10 +23,10 @@ pub(crate) struct Ask {
     pub(crate) permit_limit: u32,
 }
 
-impl Ask {
+impl GrantAsk {
     #[inline]
-    pub(crate) fn contents(&self, token: Token) -> Contents {
-        Contents {
+    pub(crate) fn contents(&self, token: Token) -> CellContents {
+        CellContents {
             key: self.key,
             token,
             owner: self.owner,
@@ -61,13 +61,13 @@ pub(crate) enum Given<'n> {
 /// All variants but the last two make no function call, and give up if they would need one. Even a
 /// call that is never made would cost the caller registers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Checks<'r> {
+pub(crate) enum GateChecks<'r> {
     /// The table has no gates.
     Ungated,
-    /// This is the key's [fast gate](crate::routing::Routes::fast_gate).
+    /// This is the key's [fast gate](crate::routing::NodeRoutes::fast_gate).
     Gate(SlotGate<'r>),
     /// These are the table's routes. Only a grant looks for the key's fast gate in them.
-    Routed(&'r Routes),
+    Routed(&'r NodeRoutes),
     /// The table may have gates.
     Inlined,
     /// The table may have gates, and that of a journal refuses the grant: for a lease whose end

@@ -1,4 +1,4 @@
-//! The bucket word: `[version : 32 | head : 32]`, with the [`Head`]
+//! The bucket word: `[version : 32 | head : 32]`, with the [`ChainHead`]
 //! `[fingerprint : 4 | flag : 3 | first cell : 25]`.
 //!
 //! A bucket without cells has 0 for the first one. A bucket of a cache line, with room for one
@@ -62,9 +62,9 @@ const ALONE: u32 = 6 << FLAG_SHIFT;
 /// The beginning of a chain: the lower half of a bucket's word, of a cell's link, and of a handle's
 /// `location`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head(pub(super) u32);
+pub(crate) struct ChainHead(pub(super) u32);
 
-impl Head {
+impl ChainHead {
     /// No cell. There is no other `NORMAL` head without one.
     pub(crate) const EMPTY: Self = Self::plain(0);
 
@@ -151,7 +151,7 @@ impl<L: Layout> BucketWord<L> {
     pub(crate) const UNINIT: Self = Self(0, PhantomData);
 
     #[inline]
-    pub(crate) fn new(version: u64, head: Head) -> Self {
+    pub(crate) fn new(version: u64, head: ChainHead) -> Self {
         const { assert!(L::VERSION_BITS <= u32::BITS && L::CELL_BITS <= FLAG_SHIFT) };
         debug_assert!(version < 1 << L::VERSION_BITS, "a version wrapped");
         Self::from_raw(version << u32::BITS | u64::from(head.0))
@@ -168,8 +168,8 @@ impl<L: Layout> BucketWord<L> {
     }
 
     #[inline]
-    pub(crate) fn head(self) -> Head {
-        Head(self.0 as u32)
+    pub(crate) fn head(self) -> ChainHead {
+        ChainHead(self.0 as u32)
     }
 
     #[inline]
@@ -191,7 +191,7 @@ impl<L: Layout> BucketWord<L> {
     /// `NORMAL`, and without a cell: a grant needs no walk.
     #[inline]
     pub(crate) fn is_empty(self) -> bool {
-        self.head() == Head::EMPTY
+        self.head() == ChainHead::EMPTY
     }
 
     #[inline]
@@ -200,7 +200,7 @@ impl<L: Layout> BucketWord<L> {
     }
 
     #[inline]
-    pub(crate) fn with_head(self, head: Head) -> Self {
+    pub(crate) fn with_head(self, head: ChainHead) -> Self {
         Self::new(self.version(), head)
     }
 }

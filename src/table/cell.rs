@@ -6,7 +6,7 @@
 //! | 1, 2 | key | while the cell is private |
 //! | 3 | token | while the cell is private |
 //! | 4 | owner | while the cell is private |
-//! | 5 | era and next: a [`Link`] | while the cell is private (but see `Cell::set_timer`) |
+//! | 5 | era and next: a [`CellLink`] | while the cell is private (but see `Cell::set_timer`) |
 //! | 6, 7 | the wheel's registration and links | by the wheel, in any life of the cell |
 //!
 //! The state is `[life : 23 | deadline : 36 | tag : 5]`. The *life* is a generation counter: it
@@ -37,9 +37,9 @@
 
 use std::marker::PhantomData;
 
-use super::bucket::Head;
+use super::bucket::ChainHead;
 use super::layout::Layout;
-use super::{Handle, Name};
+use super::{GrantId, Handle};
 use crate::sync::hint::prefetch;
 use crate::sync::{AtomicU64, Ordering, fence_after_rmw};
 use crate::types::{Key, Mode, ModeBits, OwnerId, Tick, Token};
@@ -73,15 +73,15 @@ const DEADLINE_SHIFT: u32 = TAG_BITS;
 
 /// One value of a cell's state word.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct State<L: Layout>(pub(crate) u64, PhantomData<L>);
+pub(crate) struct CellState<L: Layout>(pub(crate) u64, PhantomData<L>);
 
-impl<L: Layout> PartialEq for State<L> {
+impl<L: Layout> PartialEq for CellState<L> {
     fn eq(&self, other: &Self) -> bool {
         self.0 == other.0
     }
 }
 
-impl<L: Layout> State<L> {
+impl<L: Layout> CellState<L> {
     #[inline]
     pub(crate) fn new(life: u64, offset: u64, tag: u64) -> Self {
         debug_assert!(offset < 1 << L::DEADLINE_BITS, "a deadline left its era");
@@ -98,7 +98,7 @@ impl<L: Layout> State<L> {
 
     /// The state of the next lease in this cell: held, in the life after this one.
     #[inline]
-    pub(crate) fn next_life(self, stamp: &Stamp) -> Self {
+    pub(crate) fn next_life(self, stamp: &DeadlineStamp) -> Self {
         let life_shift = L::DEADLINE_BITS + DEADLINE_SHIFT;
         // With all lower bits set, one more carries into the life. A life after the last is the
         // first.
@@ -221,7 +221,7 @@ const KEY_LOW: usize = 1;
 const KEY_HIGH: usize = 2;
 const TOKEN: usize = 3;
 const OWNER: usize = 4;
-/// A [`Link`].
+/// A [`CellLink`].
 const LINK: usize = 5;
 const WHEEL: usize = 6;
 const WHEEL_NEXT: usize = 7;
@@ -243,7 +243,7 @@ pub(super) struct CellAt<'a> {
 /// The permits of the key, as the lease sees them, the era of its deadline, and the chain behind
 /// it: `[permits : 6 | era : 26 | head : 32]`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Link(pub(super) u64);
+pub(crate) struct CellLink(pub(super) u64);
 
 const PERMIT_BITS: u32 = 6;
 pub(super) const PERMITS_SHIFT: u32 = u64::BITS - PERMIT_BITS;
@@ -270,15 +270,15 @@ pub(super) fn permits(mode: Mode) -> u64 {
     }
 }
 
-impl Link {
+impl CellLink {
     #[inline]
     pub(crate) fn next(self) -> u32 {
         self.behind().cell()
     }
 
     #[inline]
-    pub(crate) fn behind(self) -> Head {
-        Head(self.0 as u32)
+    pub(crate) fn behind(self) -> ChainHead {
+        ChainHead(self.0 as u32)
     }
 
     #[inline]
@@ -292,18 +292,18 @@ impl Link {
 /// The era is the deadline's own, so that any deadline fits, and one a whole era later still fits
 /// at a renewal. (A renewal never shortens.)
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Stamp {
+pub(crate) struct DeadlineStamp {
     pub(crate) deadline: Tick,
-    /// A [`Link`] with no cell behind.
+    /// A [`CellLink`] with no cell behind.
     link: u64,
-    /// A [`State`] of life 0, plus one: see [`State::next_life`].
+    /// A [`CellState`] of life 0, plus one: see [`CellState::next_life`].
     state_and_carry: u64,
     /// The bits of a state below the life. As a constant, they would take an instruction of their
     /// own.
     below_life: u64,
 }
 
-impl Stamp {
+impl DeadlineStamp {
     #[inline]
     pub(crate) fn new<L: Layout>(deadline: Tick) -> Self {
         Self::tagged::<L>(deadline, HELD)
@@ -315,8 +315,8 @@ impl Stamp {
         let offset = deadline - Tick(era << L::ERA_SHIFT);
         Self {
             deadline,
-            link: era << 32 | u64::from(Head::EMPTY.0),
-            state_and_carry: State::<L>::new(0, offset, tag).0 + 1,
+            link: era << 32 | u64::from(ChainHead::EMPTY.0),
+            state_and_carry: CellState::<L>::new(0, offset, tag).0 + 1,
             below_life: (1 << (L::DEADLINE_BITS + DEADLINE_SHIFT)) - 1,
         }
     }
@@ -343,7 +343,7 @@ impl Stamp {
 
 /// The values that a grant writes into its private cell, and that a copy keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Contents {
+pub(crate) struct CellContents {
     pub(crate) key: Key,
     pub(crate) token: Token,
     pub(crate) owner: OwnerId,
@@ -351,7 +351,7 @@ pub(crate) struct Contents {
     pub(crate) mode: ModeBits,
 }
 
-impl Contents {
+impl CellContents {
     /// Whether this lease ends after the other. If both end at once, the higher token counts as
     /// later: so no answer depends on the order of a chain.
     #[inline]
@@ -367,21 +367,21 @@ impl<'a> Cell<'a> {
     }
 
     #[inline]
-    pub(crate) fn state<L: Layout>(self) -> State<L> {
-        State(self.0[STATE].load(Ordering::Acquire), PhantomData)
+    pub(crate) fn state<L: Layout>(self) -> CellState<L> {
+        CellState(self.0[STATE].load(Ordering::Acquire), PhantomData)
     }
 
     /// The state, in the total order of all sequentially consistent accesses; see "Orderings" in
     /// `table.rs`.
     #[inline]
-    pub(crate) fn state_in_order<L: Layout>(self) -> State<L> {
+    pub(crate) fn state_in_order<L: Layout>(self) -> CellState<L> {
         #[cfg(tenure_loom)]
         crate::sync::fence(Ordering::SeqCst);
-        State(self.0[STATE].load(Ordering::SeqCst), PhantomData)
+        CellState(self.0[STATE].load(Ordering::SeqCst), PhantomData)
     }
 
     #[inline]
-    pub(crate) fn set_state<L: Layout>(self, state: State<L>) {
+    pub(crate) fn set_state<L: Layout>(self, state: CellState<L>) {
         #[cfg(not(tenure_loom))]
         self.0[STATE].store(state.0, Ordering::Release);
         // Loom would let this thread read, afterwards, what another thread's CAS wrote before the
@@ -393,8 +393,8 @@ impl<'a> Cell<'a> {
     /// Stores a state, and returns the one that it replaces. A CAS of another thread either shows
     /// in the result, or fails.
     #[inline]
-    pub(crate) fn replace_state<L: Layout>(self, state: State<L>) -> State<L> {
-        State(self.0[STATE].swap(state.0, Ordering::AcqRel), PhantomData)
+    pub(crate) fn replace_state<L: Layout>(self, state: CellState<L>) -> CellState<L> {
+        CellState(self.0[STATE].swap(state.0, Ordering::AcqRel), PhantomData)
     }
 
     /// One CAS on the exact state. The state has the life, so success proves that key, token and
@@ -404,7 +404,7 @@ impl<'a> Cell<'a> {
     /// Partner: the acquire in [`state`](Self::state). Success is also sequentially consistent, for
     /// the pairs in "Orderings" in `table.rs`.
     #[inline]
-    pub(crate) fn change<L: Layout>(self, from: State<L>, to: State<L>) -> bool {
+    pub(crate) fn change<L: Layout>(self, from: CellState<L>, to: CellState<L>) -> bool {
         self.0[STATE]
             .compare_exchange(from.0, to.0, Ordering::SeqCst, Ordering::Acquire)
             .is_ok()
@@ -428,8 +428,8 @@ impl<'a> Cell<'a> {
     }
 
     #[inline]
-    pub(crate) fn link(self) -> Link {
-        Link(self.0[LINK].load(Ordering::Acquire))
+    pub(crate) fn link(self) -> CellLink {
+        CellLink(self.0[LINK].load(Ordering::Acquire))
     }
 
     #[inline]
@@ -438,7 +438,7 @@ impl<'a> Cell<'a> {
     }
 
     #[inline]
-    pub(crate) fn behind(self) -> Head {
+    pub(crate) fn behind(self) -> ChainHead {
         self.link().behind()
     }
 
@@ -455,31 +455,35 @@ impl<'a> Cell<'a> {
 
     /// Fills a private cell with a lease, starts its next life, and returns the state.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn prepare<L: Layout>(self, contents: &Contents, behind: Head) -> State<L> {
-        let stamp = Stamp::new::<L>(contents.deadline).of_mode(contents.mode.get());
+    pub(crate) fn prepare<L: Layout>(
+        self,
+        contents: &CellContents,
+        behind: ChainHead,
+    ) -> CellState<L> {
+        let stamp = DeadlineStamp::new::<L>(contents.deadline).of_mode(contents.mode.get());
         self.fill(contents.key, contents.owner, &stamp, behind);
         self.start(contents.token, || stamp)
     }
 
     /// Fills a private cell as the mark of a queue. The bucket's version replaces the deadline, so
     /// that the states of two marks differ even if the life has wrapped.
-    pub(crate) fn prepare_mark<L: Layout>(self, key: Key, version: u64, behind: Head) {
-        let stamp = Stamp::tagged::<L>(Tick(version), MARK);
+    pub(crate) fn prepare_mark<L: Layout>(self, key: Key, version: u64, behind: ChainHead) {
+        let stamp = DeadlineStamp::tagged::<L>(Tick(version), MARK);
         self.fill(key, OwnerId(0), &stamp, behind);
-        let _: State<L> = self.start(Token::NONE, || stamp);
+        let _: CellState<L> = self.start(Token::NONE, || stamp);
     }
 
     /// Makes a private cell a timer.
     pub(crate) fn prepare_timer<L: Layout>(self, key: Key, kind: u64, deadline: Tick) {
-        let stamp = Stamp::tagged::<L>(deadline, TIMER);
-        self.fill(key, OwnerId(kind), &stamp, Head::EMPTY);
-        let _: State<L> = self.start(Token::NONE, || stamp);
+        let stamp = DeadlineStamp::tagged::<L>(deadline, TIMER);
+        self.fill(key, OwnerId(kind), &stamp, ChainHead::EMPTY);
+        let _: CellState<L> = self.start(Token::NONE, || stamp);
     }
 
     /// Sets a timer to another deadline. The caller holds the lock of the timer's owner, so the CAS
     /// can't fail.
     pub(crate) fn set_timer<L: Layout>(self, deadline: Tick) {
-        let stamp = Stamp::new::<L>(deadline);
+        let stamp = DeadlineStamp::new::<L>(deadline);
         // The wheel may visit the cell between the two stores. Then it reads the new era with the
         // old deadline, and so a time that is too late. That does no harm: the caller loads the
         // wheel's word afterwards, and registers the cell again if it has to.
@@ -489,20 +493,20 @@ impl<'a> Cell<'a> {
         let offset = deadline.0 & ((1 << L::ERA_SHIFT) - 1);
         // Publishes the deadline. There is no rival: the wheel only reads timers. It is a CAS
         // because `wheel_word` needs a read-modify-write before its fence. Partner:
-        // `Turn::revisit`.
-        let set = self.change(state, State::new(life, offset, TIMER));
+        // `WheelTurn::revisit`.
+        let set = self.change(state, CellState::new(life, offset, TIMER));
         debug_assert!(set, "a timer has one owner");
     }
 
     /// The first half of [`prepare`](Self::prepare): all words that don't depend on the bucket.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn fill(self, key: Key, owner: OwnerId, stamp: &Stamp, behind: Head) {
+    pub(crate) fn fill(self, key: Key, owner: OwnerId, stamp: &DeadlineStamp, behind: ChainHead) {
         let raw = key.as_raw();
         self.0[KEY_LOW].store(raw as u64, Ordering::Release);
         self.0[KEY_HIGH].store((raw >> 64) as u64, Ordering::Release);
         self.0[OWNER].store(owner.0, Ordering::Release);
         // Rule M: a link never keeps `CLEAR`.
-        let behind = behind.without_clear().0 & !Head::EMPTY.0;
+        let behind = behind.without_clear().0 & !ChainHead::EMPTY.0;
         self.0[LINK].store(stamp.link | u64::from(behind), Ordering::Release);
     }
 
@@ -511,7 +515,11 @@ impl<'a> Cell<'a> {
     ///
     /// The stamp is read after the state, so that its words need no registers.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn start<L: Layout>(self, token: Token, stamp: impl FnOnce() -> Stamp) -> State<L> {
+    pub(crate) fn start<L: Layout>(
+        self,
+        token: Token,
+        stamp: impl FnOnce() -> DeadlineStamp,
+    ) -> CellState<L> {
         self.0[TOKEN].store(token.0, Ordering::Release);
         let state = self.state::<L>().next_life(&stamp());
         self.set_state(state);
@@ -520,7 +528,12 @@ impl<'a> Cell<'a> {
 
     /// Rule D: whether the cell, in that state, is the grant that the handle and the name mean.
     #[inline]
-    pub(crate) fn is_named<L: Layout>(self, state: State<L>, handle: Handle, name: &Name) -> bool {
+    pub(crate) fn is_named<L: Layout>(
+        self,
+        state: CellState<L>,
+        handle: Handle,
+        name: &GrantId,
+    ) -> bool {
         state.life() == handle.state::<L>().life()
             && state.is_held()
             && self.token() == name.token
@@ -530,15 +543,15 @@ impl<'a> Cell<'a> {
     /// The words of the cell. They are valid only once the caller's check has passed; see the head
     /// of this file.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn contents<L: Layout>(self, state: State<L>) -> Contents {
+    pub(crate) fn contents<L: Layout>(self, state: CellState<L>) -> CellContents {
         self.contents_of(self.key(), state)
     }
 
     /// The [contents](Self::contents) of a cell whose key the caller has read.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn contents_of<L: Layout>(self, key: Key, state: State<L>) -> Contents {
+    pub(crate) fn contents_of<L: Layout>(self, key: Key, state: CellState<L>) -> CellContents {
         let link = self.link();
-        Contents {
+        CellContents {
             key,
             token: self.token(),
             owner: self.owner(),
@@ -555,9 +568,9 @@ impl<'a> Cell<'a> {
     /// The cell's wheel word, loaded after the lease in the cell was published. If it does not
     /// cover the deadline, the cell has to be registered.
     ///
-    /// Partner: the wheel stores this word, fences, then loads the state (`Turn::revisit`). If our
-    /// fence comes first, the wheel sees the lease. If the wheel's does, we see the word that it
-    /// has stored.
+    /// Partner: the wheel stores this word, fences, then loads the state (`WheelTurn::revisit`). If
+    /// our fence comes first, the wheel sees the lease. If the wheel's does, we see the word that
+    /// it has stored.
     #[inline]
     pub(crate) fn wheel_word(self) -> u64 {
         fence_after_rmw();

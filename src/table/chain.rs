@@ -6,13 +6,13 @@
 
 use super::array::Bucket;
 use super::layout::Layout;
-use super::local::Local;
-use super::{BucketWord, Head, Table, WALK_CHECK};
+use super::local::TableLocal;
+use super::{BucketWord, ChainHead, Table, WALK_CHECK};
 
 impl<L: Layout> Table<L> {
     /// Frees the cells from `from` to just before `to`, which this thread's CAS has unlinked.
     #[cold]
-    pub(super) fn free_skipped(&self, local: &mut Local, from: u32, to: u32) {
+    pub(super) fn free_skipped(&self, local: &mut TableLocal, from: u32, to: u32) {
         let mut at = from;
         while at != to {
             let cell = self.cell(at);
@@ -36,8 +36,8 @@ impl<L: Layout> Table<L> {
         &self,
         bucket: Bucket<'_>,
         word: BucketWord<L>,
-        behind: Head,
-    ) -> Option<Head> {
+        behind: ChainHead,
+    ) -> Option<ChainHead> {
         debug_assert!(word.is_normal(), "a chain that is being copied is fixed");
         // Rule M.
         if word.head().has_hint() {
@@ -76,7 +76,7 @@ impl<L: Layout> Table<L> {
 
     /// Checks each promise of rule M in a chain that no thread changes.
     #[cfg(all(test, not(tenure_shuttle)))]
-    pub(super) fn assert_hints(&self, mut head: Head) {
+    pub(super) fn assert_hints(&self, mut head: ChainHead) {
         let unmarked = head.is_clear().then(|| self.cell(head.cell()).key());
         let first = head;
         while head.cell() != 0 {
@@ -89,7 +89,7 @@ impl<L: Layout> Table<L> {
             head = cell.behind();
             assert!(!head.is_clear(), "a link keeps CLEAR");
         }
-        assert_eq!(head, Head::EMPTY);
+        assert_eq!(head, ChainHead::EMPTY);
     }
 
     /// Whether that cell is the second and last of the chain of `word`, behind a lease. Then the

@@ -36,8 +36,8 @@
 //! cut takes that mutex before the notes. So that cut finds them.
 
 use super::layout::Layout;
-use super::local::{Local, Notes, RING};
-use super::{Ask, Due, Table};
+use super::local::{RING, TableLocal, ThreadNotes};
+use super::{Due, GrantAsk, Table};
 use crate::sync::cold_drop::ColdDrop;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::Key;
@@ -48,13 +48,13 @@ const MANY: usize = 4096;
 
 /// The notes of all threads.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct DirtyKeys {
     /// Set before the first shard with a journal opens.
     is_on: AtomicBool,
     /// An alarm is set that will take the notes.
     is_watched: AtomicBool,
     /// Held while notes are taken, until their journals have them.
-    threads: Mutex<ColdDrop<Vec<Arc<Notes>>>>,
+    threads: Mutex<ColdDrop<Vec<Arc<ThreadNotes>>>>,
 }
 
 impl<L: Layout> Table<L> {
@@ -73,7 +73,7 @@ impl<L: Layout> Table<L> {
     /// returns false, the grant has to take the slow path, which empties the ring and sets the
     /// alarm.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn note_grant(&self, local: &Local, ask: &Ask) -> bool {
+    pub(super) fn note_grant(&self, local: &TableLocal, ask: &GrantAsk) -> bool {
         let Some(notes) = local.notes.as_deref() else {
             return false;
         };
@@ -92,7 +92,7 @@ impl<L: Layout> Table<L> {
     /// Notes a key whose leases have changed, or that the thread has locked, unless its shard has
     /// no journal. May leave deferred work.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn note_change(&self, local: &mut Local, key: Key) {
+    pub(crate) fn note_change(&self, local: &mut TableLocal, key: Key) {
         if self.has_journals() {
             self.note_change_slow(local, key);
         }
@@ -101,7 +101,7 @@ impl<L: Layout> Table<L> {
     /// Notes a key even during the call of a record, which does not know of this change.
     #[cold]
     #[inline(never)]
-    pub(crate) fn note_side_effect(&self, local: &mut Local, key: Key) {
+    pub(crate) fn note_side_effect(&self, local: &mut TableLocal, key: Key) {
         let recorded = local.recorded.take();
         self.note_change(local, key);
         local.recorded = recorded;
@@ -109,7 +109,7 @@ impl<L: Layout> Table<L> {
 
     #[cold]
     #[inline(never)]
-    fn note_change_slow(&self, local: &mut Local, key: Key) {
+    fn note_change_slow(&self, local: &mut TableLocal, key: Key) {
         // Only a shard without a journal has a fast gate that is open.
         if let Some(routes) = &*self.routes
             && local.recorded != Some(key)
@@ -121,9 +121,9 @@ impl<L: Layout> Table<L> {
 
     #[cold]
     #[inline(never)]
-    fn note_slow(&self, local: &mut Local, key: Key) {
+    fn note_slow(&self, local: &mut TableLocal, key: Key) {
         if local.notes.is_none() {
-            let notes = Arc::new(Notes::new());
+            let notes = Arc::new(ThreadNotes::new());
             self.changes.threads.lock().push(Arc::clone(&notes));
             local.notes = Some(notes);
         }
@@ -145,7 +145,12 @@ impl<L: Layout> Table<L> {
 
     /// Moves the keys of a ring that have a lease to its locked list. Returns the last key of the
     /// ring.
-    fn empty_ring(&self, local: &Local, notes: &Notes, list: &mut Vec<Key>) -> Option<Key> {
+    fn empty_ring(
+        &self,
+        local: &TableLocal,
+        notes: &ThreadNotes,
+        list: &mut Vec<Key>,
+    ) -> Option<Key> {
         let head = notes.head.load(Ordering::Relaxed);
         let tail = notes.tail.load(Ordering::Acquire);
         let array = &*local.array;
@@ -165,7 +170,7 @@ impl<L: Layout> Table<L> {
     /// has returned. May leave deferred work.
     pub(crate) fn take_changes<R>(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         deliver: impl FnOnce(Vec<Key>) -> R,
     ) -> R {
         let mut threads = self.changes.threads.lock();

@@ -14,11 +14,11 @@
 use scopeguard::{ScopeGuard, guard};
 
 use super::array::{Array, Bucket};
-use super::bucket::{FROZEN, Head, REBUILD};
-use super::cell::{self, DEAD, Stamp};
+use super::bucket::{ChainHead, FROZEN, REBUILD};
+use super::cell::{self, DEAD, DeadlineStamp};
 use super::layout::Layout;
-use super::local::{Local, Moved};
-use super::{BucketWord, Contents, Table, WALK_CHECK};
+use super::local::{Moved, TableLocal};
+use super::{BucketWord, CellContents, Table, WALK_CHECK};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 
@@ -88,7 +88,7 @@ impl<L: Layout> Table<L> {
         bucket: Bucket<'_>,
         word: BucketWord<L>,
         split: u64,
-        change: impl Fn(&mut Contents),
+        change: impl Fn(&mut CellContents),
     ) {
         debug_assert!(
             matches!(word.flag(), FROZEN | REBUILD),
@@ -126,7 +126,7 @@ impl<L: Layout> Table<L> {
                     cell.prepare_mark::<L>(key, word.version(), *chain);
                     copies.has_mark = true;
                 } else {
-                    let stamp = Stamp::new::<L>(state.deadline(source.era())).in_session();
+                    let stamp = DeadlineStamp::new::<L>(state.deadline(source.era())).in_session();
                     cell.fill(key, source.owner(), &stamp, *chain);
                     cell.start::<L>(source.token(), || stamp);
                     if cell.is_deferred() && !self.copy_deferral(local, at, copy) {
@@ -134,7 +134,7 @@ impl<L: Layout> Table<L> {
                     }
                 }
                 // Rule M.
-                let head = Head::over(*chain, copy, hash);
+                let head = ChainHead::over(*chain, copy, hash);
                 *chain = if copies.has_mark {
                     head.without_clear()
                 } else {
@@ -155,14 +155,14 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn copying<'l>(
         &self,
-        local: &'l mut Local,
+        local: &'l mut TableLocal,
     ) -> ScopeGuard<Copying<'l>, impl FnOnce(Copying<'l>)> {
-        let copies = Copies {
-            chains: [Head::EMPTY; 2],
+        let copies = ChainCopies {
+            chains: [ChainHead::EMPTY; 2],
             has_mark: false,
         };
         guard(Copying { local, copies }, |Copying { local, copies }| {
-            if copies.chains != [Head::EMPTY; 2] {
+            if copies.chains != [ChainHead::EMPTY; 2] {
                 self.discard_copies(local, copies.chains);
             }
         })
@@ -170,7 +170,7 @@ impl<L: Layout> Table<L> {
 
     #[cold]
     #[inline(never)]
-    fn discard_copies(&self, local: &mut Local, chains: [Head; 2]) {
+    fn discard_copies(&self, local: &mut TableLocal, chains: [ChainHead; 2]) {
         // Each chain has its leases in the opposite order of `moved`, so one pass from the end
         // finds them.
         for chain in chains {
@@ -194,7 +194,7 @@ impl<L: Layout> Table<L> {
     /// are copied at a time. So this fails only if the allocator does, which ends the process, as
     /// it does for every collection of `std`.
     #[inline]
-    fn cell_for_copy(&self, local: &mut Local) -> u32 {
+    fn cell_for_copy(&self, local: &mut TableLocal) -> u32 {
         local
             .free
             .pop()
@@ -207,7 +207,7 @@ impl<L: Layout> Table<L> {
     /// The cells keep their lives. `DEAD` here does not mean that the lease of a handle is over: it
     /// may have been copied, so it is looked up by key (rule D).
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn free_chain(&self, local: &mut Local, first: u32) {
+    pub(super) fn free_chain(&self, local: &mut TableLocal, first: u32) {
         let mut at = first;
         while at != 0 {
             let cell = self.cell(at);
@@ -228,7 +228,7 @@ impl<L: Layout> Table<L> {
     /// Rule 12: copies the leases of a bucket in place. That drops its dead cells, and moves each
     /// lease to the era of its deadline. False if that can't be done.
     #[cold]
-    pub(crate) fn rebuild_bucket(&self, local: &mut Local, hash: u64) -> bool {
+    pub(crate) fn rebuild_bucket(&self, local: &mut TableLocal, hash: u64) -> bool {
         let array = Arc::clone(&local.array);
         let bucket = array.bucket(hash);
         let word = bucket.load::<L>();
@@ -249,7 +249,7 @@ impl<L: Layout> Table<L> {
 
     /// Finishes a rebuild that has begun. Any number of threads may do it at once: the first one
     /// publishes its copies and frees the old chain.
-    pub(super) fn finish_rebuild(&self, local: &mut Local, array: &Arc<Array>, index: usize) {
+    pub(super) fn finish_rebuild(&self, local: &mut TableLocal, array: &Arc<Array>, index: usize) {
         let bucket = array.at(index);
         let word = bucket.load::<L>();
         if word.flag() != REBUILD {
@@ -279,20 +279,20 @@ fn out_of_memory() -> ! {
 
 /// The state of a thread while it makes copies.
 pub(super) struct Copying<'l> {
-    pub(super) local: &'l mut Local,
-    pub(super) copies: Copies,
+    pub(super) local: &'l mut TableLocal,
+    pub(super) copies: ChainCopies,
 }
 
 /// Cells filled in private for one bucket or two. The copies of leases are at the end of
-/// `Local::moved` too. So are those of deferred leases. Marks and leases in sessions have no
+/// `TableLocal::moved` too. So are those of deferred leases. Marks and leases in sessions have no
 /// deadline, so they are not registered in the wheel.
 #[derive(Debug)]
-pub(super) struct Copies {
-    chains: [Head; 2],
+pub(super) struct ChainCopies {
+    chains: [ChainHead; 2],
     has_mark: bool,
 }
 
-impl Copies {
+impl ChainCopies {
     /// The first cell of the first chain.
     pub(super) fn first(&self) -> u32 {
         self.chains[0].cell()
@@ -317,7 +317,7 @@ impl Copies {
         // losers' chains stay in `chains`, and are discarded.
         let won = bucket.change(from, BucketWord::new(version, self.chains[chain]));
         if won {
-            self.chains[chain] = Head::EMPTY;
+            self.chains[chain] = ChainHead::EMPTY;
         }
         won
     }

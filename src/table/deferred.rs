@@ -23,15 +23,15 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use super::ask::{Ask, Checks};
-use super::cell::{CELL_WORDS, Cell, CellAt, SESSION, State};
-use super::grant::{ChainGrant, Granted};
+use super::ask::{GateChecks, GrantAsk};
+use super::cell::{CELL_WORDS, Cell, CellAt, CellState, SESSION};
+use super::grant::{ChainGrant, TableGrant};
 use super::layout::Layout;
-use super::local::{Due, Local, Moved, packed, unpacked};
-use super::session::{InSession, SessionLease};
+use super::local::{Due, Moved, TableLocal, packed, unpacked};
+use super::session::{SessionLease, SlotInSession};
 use super::slab::Slab;
-use super::timer::Visit;
-use super::{Head, MAX_TOKEN, Table};
+use super::timer::WheelVisit;
+use super::{ChainHead, MAX_TOKEN, Table};
 use crate::sync::cold_drop::ColdDrop;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering};
@@ -40,7 +40,7 @@ use crate::types::{OwnerId, Tick, Timestamp, Token};
 /// The bit that hides a token.
 const HIDDEN: u64 = !MAX_TOKEN.0;
 
-impl Checks<'_> {
+impl GateChecks<'_> {
     /// The token as the cell of such a grant has it.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn stored(self, token: Token) -> Token {
@@ -71,11 +71,11 @@ pub(crate) struct Deferral {
     pub(crate) lock_delay: Duration,
 }
 
-type Line = [AtomicU64; CELL_WORDS];
+type DeferralLine = [AtomicU64; CELL_WORDS];
 
 impl Deferral {
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn store(&self, line: &Line) {
+    fn store(&self, line: &DeferralLine) {
         let store = |at: usize, value| line[at].store(value, Ordering::Release);
         store(0, self.owner.0);
         store(1, self.granted.as_nanos());
@@ -85,7 +85,7 @@ impl Deferral {
         store(5, packed(self.lock_delay));
     }
 
-    fn load(line: &Line) -> Self {
+    fn load(line: &DeferralLine) -> Self {
         let load = |at: usize| line[at].load(Ordering::Acquire);
         Self {
             owner: OwnerId(load(0)),
@@ -109,13 +109,13 @@ impl<L: Layout> Deferrals<L> {
 
     /// `None` if no deferral has needed the chunk of that cell so far.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn line(&self, cell: u32) -> Option<&Line> {
+    fn line(&self, cell: u32) -> Option<&DeferralLine> {
         Some(self.0.get()?.get(cell)?.0)
     }
 
     /// `None` if the allocation fails.
     #[inline(never)]
-    fn line_or_new(&self, cell: u32) -> Option<&Line> {
+    fn line_or_new(&self, cell: u32) -> Option<&DeferralLine> {
         if self.0.get().is_none() {
             // If another thread has been faster, its slab stays.
             let _ = self.0.set(Box::new(Slab::new()?));
@@ -126,7 +126,7 @@ impl<L: Layout> Deferrals<L> {
 
     /// The bytes beside each cell that was ever used, at most.
     pub(super) fn bytes_per_cell(&self) -> usize {
-        self.0.get().map_or(0, |_| size_of::<Line>())
+        self.0.get().map_or(0, |_| size_of::<DeferralLine>())
     }
 }
 
@@ -137,8 +137,8 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_deferred_fast(
         &self,
-        local: &mut Local,
-        ask: &Ask,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
         deferral: &Deferral,
     ) -> ChainGrant<'_> {
         if !self.store_deferral(local, deferral) {
@@ -146,25 +146,25 @@ impl<L: Layout> Table<L> {
         }
         let mut answer = self.grant_with(
             local,
-            &InSession::DEFERRED.ask(ask),
+            &SlotInSession::DEFERRED.ask(ask),
             |local| local.last.stamp.in_session(),
-            Checks::Deferred,
+            GateChecks::Deferred,
             #[inline(always)]
             |_, _, word| {
                 if word.is_empty() {
-                    return Ok(Head::EMPTY);
+                    return Ok(ChainHead::EMPTY);
                 }
                 unlikely();
                 let head = word.head();
                 head.rules_out(ask.hash).then_some(head).ok_or(None)
             },
         );
-        if let ChainGrant::Granted(Granted { handle, .. }, _) = &mut answer {
+        if let ChainGrant::Granted(TableGrant { handle, .. }, _) = &mut answer {
             let state = handle.state;
             *handle = handle.in_session::<L>(ask.mode);
             // A panic may begin a lock-delay, so that guard has to ask before it releases.
             if deferral.lock_delay.is_zero() {
-                debug_assert_eq!(State::<L>::from_raw(state).tag(), SESSION);
+                debug_assert_eq!(CellState::<L>::from_raw(state).tag(), SESSION);
                 handle.state = state;
             }
         }
@@ -176,16 +176,16 @@ impl<L: Layout> Table<L> {
     #[inline]
     pub(crate) fn grant_deferred(
         &self,
-        local: &mut Local,
-        ask: &Ask,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
         deferral: &Deferral,
-    ) -> Option<Granted> {
+    ) -> Option<TableGrant> {
         if !self.store_deferral(local, deferral) {
             return None;
         }
         let stamp = local.last.stamp.in_session();
-        let granted = self.grant_in_chain(local, InSession::DEFERRED.ask(ask), stamp)?;
-        Some(Granted {
+        let granted = self.grant_in_chain(local, SlotInSession::DEFERRED.ask(ask), stamp)?;
+        Some(TableGrant {
             handle: granted.handle.in_session::<L>(ask.mode),
             ..granted
         })
@@ -194,7 +194,7 @@ impl<L: Layout> Table<L> {
     /// Stores the deferral beside the cell that the thread's next short grant takes. False if there
     /// is no memory for it.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn store_deferral(&self, local: &Local, deferral: &Deferral) -> bool {
+    fn store_deferral(&self, local: &TableLocal, deferral: &Deferral) -> bool {
         // Each such lease may take one of the cells for copies: see `stock_for_timer`.
         if self.cells_in_use.load(Ordering::Relaxed) < L::MAX_LEASES / 2
             && let Some(line) = self.deferrals.line(local.free.top())
@@ -208,7 +208,7 @@ impl<L: Layout> Table<L> {
     /// Gives the thread a free cell that has memory beside it, if there is any. May leave deferred
     /// work.
     #[inline]
-    pub(crate) fn stock_for_deferral(&self, local: &mut Local) {
+    pub(crate) fn stock_for_deferral(&self, local: &mut TableLocal) {
         if self.deferrals.line(local.free.top()).is_none() {
             self.restock(local);
             if let Some(cell) = local.free.peek() {
@@ -219,7 +219,7 @@ impl<L: Layout> Table<L> {
 
     /// Gives the thread a cell for the timer of a queue that has taken over a deferred lease. That
     /// can't be refused, so it may be one of those for copies (rule J).
-    pub(crate) fn stock_for_timer(&self, local: &mut Local) {
+    pub(crate) fn stock_for_timer(&self, local: &mut TableLocal) {
         self.restock(local);
         if local.free.peek().is_none()
             && let Some(cell) = self.refill(local)
@@ -245,7 +245,7 @@ impl<L: Layout> Table<L> {
     /// Gives the private copy of a deferred lease its deferral, and lists it for the wheel. False
     /// if there is no memory for it.
     #[inline(never)]
-    pub(super) fn copy_deferral(&self, local: &mut Local, from: u32, to: u32) -> bool {
+    pub(super) fn copy_deferral(&self, local: &mut TableLocal, from: u32, to: u32) -> bool {
         // A cell that has been recycled may have none. Its copy is never published.
         let deferral = self.deferral(from);
         local.moved.push(Moved {
@@ -262,23 +262,23 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     pub(super) fn visit_in_session(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         CellAt { at, cell }: CellAt<'_>,
-        state: State<L>,
-    ) -> Option<Visit> {
+        state: CellState<L>,
+    ) -> Option<WheelVisit> {
         let deferral = self.deferral(at).filter(|_| cell.is_deferred());
         let key = cell.key();
         if cell.state::<L>() != state {
             return None;
         }
         let Some(Deferral { due, .. }) = deferral else {
-            return Some(Visit::Nothing);
+            return Some(WheelVisit::Nothing);
         };
         if due > local.tick {
-            return Some(Visit::At(due));
+            return Some(WheelVisit::At(due));
         }
         let hash = self.hash(key);
         local.add_due(Due::KeyQueue { key, hash });
-        Some(Visit::Nothing)
+        Some(WheelVisit::Nothing)
     }
 }

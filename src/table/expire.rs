@@ -5,11 +5,11 @@
 //! one CAS on the exact state, so a renewal that comes first saves the lease.
 
 use super::Table;
-use super::cell::{Cell, CellAt, Contents, DEAD, KILLED_EXPIRED, TIMER};
+use super::cell::{Cell, CellAt, CellContents, DEAD, KILLED_EXPIRED, TIMER};
 use super::layout::Layout;
-use super::local::{Due, Local};
-use super::lookup::{Found, NotFound};
-use super::timer::Visit;
+use super::local::{Due, TableLocal};
+use super::lookup::{FoundLease, NotFound};
+use super::timer::WheelVisit;
 use crate::Key;
 
 impl<L: Layout> Table<L> {
@@ -19,20 +19,20 @@ impl<L: Layout> Table<L> {
     /// earlier could still renew it, after the caller has seen that it is over (I4).
     pub(crate) fn live(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
-    ) -> Result<Found<L>, NotFound> {
+    ) -> Result<FoundLease<L>, NotFound> {
         self.live_of(local, (key, hash), |_| true)
     }
 
     /// A [live](Self::live) lease of the key for which `meant` is true.
     pub(crate) fn live_of(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         (key, hash): (Key, u64),
-        meant: impl Fn(&Contents) -> bool,
-    ) -> Result<Found<L>, NotFound> {
+        meant: impl Fn(&CellContents) -> bool,
+    ) -> Result<FoundLease<L>, NotFound> {
         self.live_where_slow(local, key, hash, &meant)
     }
 
@@ -40,11 +40,11 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     fn live_where_slow(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
-        meant: &dyn Fn(&Contents) -> bool,
-    ) -> Result<Found<L>, NotFound> {
+        meant: &dyn Fn(&CellContents) -> bool,
+    ) -> Result<FoundLease<L>, NotFound> {
         self.live_where(local, key, hash, meant)
     }
 
@@ -52,11 +52,11 @@ impl<L: Layout> Table<L> {
     #[inline]
     pub(super) fn live_where(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
-        meant: impl Fn(&Contents) -> bool,
-    ) -> Result<Found<L>, NotFound> {
+        meant: impl Fn(&CellContents) -> bool,
+    ) -> Result<FoundLease<L>, NotFound> {
         loop {
             let found = self.find_where(local, key, hash, &meant)?;
             if found.contents.deadline > local.tick {
@@ -74,25 +74,25 @@ impl<L: Layout> Table<L> {
     /// hold another lease than the one that was registered. It is killed only once it has been
     /// found in its key's bucket.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn visit(&self, local: &mut Local, at: u32) -> Visit {
+    pub(crate) fn visit(&self, local: &mut TableLocal, at: u32) -> WheelVisit {
         let cell = self.cell(at);
         // The usual result of the second visit to a cell.
         if cell.state_in_order::<L>().tag() == DEAD {
-            return Visit::Nothing;
+            return WheelVisit::Nothing;
         }
         self.visit_used(local, at, cell)
     }
 
     #[inline(never)]
-    fn visit_used(&self, local: &mut Local, at: u32, cell: Cell<'_>) -> Visit {
+    fn visit_used(&self, local: &mut TableLocal, at: u32, cell: Cell<'_>) -> WheelVisit {
         loop {
             let state = cell.state_in_order::<L>();
             if state.tag() == TIMER {
-                return self.visit_timer(local, at).unwrap_or(Visit::Nothing);
+                return self.visit_timer(local, at).unwrap_or(WheelVisit::Nothing);
             }
             if !state.is_lease() {
                 if !state.is_in_session() {
-                    return Visit::Nothing;
+                    return WheelVisit::Nothing;
                 }
                 match self.visit_in_session(local, CellAt { at, cell }, state) {
                     Some(visit) => return visit,
@@ -109,13 +109,13 @@ impl<L: Layout> Table<L> {
                 // copy registers it, and this cell is no longer needed.
                 let hash = self.hash(contents.key);
                 if local.array.bucket(hash).load::<L>().is_normal() {
-                    return Visit::Nothing;
+                    return WheelVisit::Nothing;
                 }
                 self.help_bucket(local, hash);
                 continue;
             }
             if contents.deadline > local.tick {
-                return Visit::At(contents.deadline);
+                return WheelVisit::At(contents.deadline);
             }
             let hash = self.hash(contents.key);
             let bucket = local.array.bucket(hash);
@@ -130,7 +130,7 @@ impl<L: Layout> Table<L> {
                         key: contents.key,
                         hash,
                     });
-                    return Visit::At(local.tick + 1);
+                    return WheelVisit::At(local.tick + 1);
                 }
                 // Publishes the expiry. If a renewal, a freeze or another end comes first, this
                 // fails. The next round reads the state in either case, and returns the tick of the
@@ -145,7 +145,7 @@ impl<L: Layout> Table<L> {
                 );
             } else if bucket.load::<L>() == word && cell.state::<L>() == state {
                 // Filled in, but not published yet; or unlinked, and about to be `DEAD`.
-                return Visit::At(local.tick + 1);
+                return WheelVisit::At(local.tick + 1);
             }
         }
     }

@@ -11,8 +11,8 @@
 
 use super::array::Array;
 use super::layout::Layout;
-use super::local::Local;
-use super::{Handle, Head, Table};
+use super::local::TableLocal;
+use super::{ChainHead, Handle, Table};
 use crate::sync::Arc;
 
 /// Operations that have their memory fetched together: more than a core has under way at once, few
@@ -22,7 +22,7 @@ pub(crate) const CHUNK: usize = 32;
 /// A table of fewer buckets stays in a core's own cache, and its cells too.
 const LARGE: usize = 1 << 15;
 
-impl Local {
+impl TableLocal {
     /// Whether the table, as this thread knows it, is so large that fetching ahead pays.
     #[inline]
     pub(crate) fn is_large(&self) -> bool {
@@ -32,7 +32,7 @@ impl Local {
 
 impl<L: Layout> Table<L> {
     /// The buckets of these hashes and the first cells that grants will read. At most a [`CHUNK`].
-    pub(crate) fn fetch_buckets(&self, local: &Local, hashes: &[u64]) {
+    pub(crate) fn fetch_buckets(&self, local: &TableLocal, hashes: &[u64]) {
         for hash in hashes {
             local.array.bucket(*hash).prefetch();
         }
@@ -43,7 +43,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The cells and the buckets of these leases, for releases. At most a [`CHUNK`].
-    pub(crate) fn fetch_leases(&self, local: &Local, handles: impl Iterator<Item = Handle>) {
+    pub(crate) fn fetch_leases(&self, local: &TableLocal, handles: impl Iterator<Item = Handle>) {
         for handle in handles {
             local.array.bucket(handle.hash()).prefetch();
             self.cell(handle.cell()).prefetch();
@@ -63,7 +63,7 @@ impl<L: Layout> Table<L> {
 
     /// The first two cells of those chains that are wanted. At most a [`CHUNK`].
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn fetch_chains(&self, chains: impl Iterator<Item = (Head, bool)>) {
+    fn fetch_chains(&self, chains: impl Iterator<Item = (ChainHead, bool)>) {
         // Picked without a branch, which the processor would mispredict.
         let mut first = [0; CHUNK];
         let mut firsts = 0;
@@ -85,7 +85,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// For a turn of the wheel by that thread.
-    pub(crate) fn turned_by(&self, local: &Local) -> Turned<'_, L> {
+    pub(crate) fn turned_by(&self, local: &TableLocal) -> Turned<'_, L> {
         Turned {
             table: self,
             array: local.is_large().then(|| Arc::clone(&local.array)),

@@ -14,7 +14,7 @@ use scopeguard::{ScopeGuard, guard};
 use super::Table;
 use super::cell::DEAD;
 use super::layout::Layout;
-use super::local::{BATCH, Local};
+use super::local::{BATCH, TableLocal};
 use crate::sync::Ordering;
 use crate::sync::failpoint::failpoint;
 
@@ -22,7 +22,7 @@ impl<L: Layout> Table<L> {
     /// A free cell for this thread alone, from the stack or from the slab; `None` if none is
     /// available. The rest of the batch goes to the thread's own list.
     #[cold]
-    pub(crate) fn refill(&self, local: &mut Local) -> Option<u32> {
+    pub(crate) fn refill(&self, local: &mut TableLocal) -> Option<u32> {
         let Some(first) = self.pop_batch() else {
             let fresh = self.slab.take_fresh(super::slab::FRESH);
             self.cells_in_use.fetch_add(fresh.len(), Ordering::Relaxed);
@@ -46,7 +46,7 @@ impl<L: Layout> Table<L> {
 
     /// Gives back a cell that is this thread's alone: no chain links it.
     #[inline]
-    pub(crate) fn give_cell(&self, local: &mut Local, cell: u32) {
+    pub(crate) fn give_cell(&self, local: &mut TableLocal, cell: u32) {
         debug_assert_eq!(self.slab.cell(cell).state::<L>().tag(), DEAD);
         if !local.free.push(cell) {
             self.spill(local);
@@ -59,7 +59,7 @@ impl<L: Layout> Table<L> {
     /// grant may be filled in already, and must not be `HELD` when it is free (rule C).
     #[cold]
     #[inline(never)]
-    pub(crate) fn reset_next(&self, local: &Local) {
+    pub(crate) fn reset_next(&self, local: &TableLocal) {
         if let Some(next) = local.free.peek() {
             self.set_dead(next);
         }
@@ -67,7 +67,7 @@ impl<L: Layout> Table<L> {
 
     /// Moves a batch of the thread's free cells to the table; false if there was none.
     #[cold]
-    pub(crate) fn spill(&self, local: &mut Local) -> bool {
+    pub(crate) fn spill(&self, local: &mut TableLocal) -> bool {
         let mut cells = [0; BATCH];
         let count = local.free.take_oldest(&mut cells);
         let cells = &cells[..count];

@@ -20,11 +20,13 @@
 use scopeguard::{ScopeGuard, guard};
 
 use super::array::Bucket;
-use super::ask::Ask;
-use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State, table_can_hold};
+use super::ask::GrantAsk;
+use super::cell::{
+    Cell, CellContents, CellState, DEAD, DeadlineStamp, EXCLUSIVE, KILLED_EXPIRED, table_can_hold,
+};
 use super::layout::Layout;
-use super::local::{Local, Moved};
-use super::{BucketWord, Checks, Given, Handle, Head, MAX_TOKEN, Table, WALK_CHECK};
+use super::local::{Moved, TableLocal};
+use super::{BucketWord, ChainHead, GateChecks, Given, Handle, MAX_TOKEN, Table, WALK_CHECK};
 use crate::routing::NoToken;
 use crate::sync::Ordering;
 use crate::sync::failpoint::failpoint;
@@ -47,14 +49,14 @@ pub(super) const MOST_CELLS: usize = 2 * MOST_SHARERS;
 
 /// A grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Granted {
+pub(crate) struct TableGrant {
     pub(crate) handle: Handle,
     pub(crate) token: Token,
     /// The cell's wheel word, loaded after the grant was published.
     pub(crate) wheel: u64,
 }
 
-impl Granted {
+impl TableGrant {
     /// To be called after the CAS that publishes the grant: `wheel_word` relies on it.
     #[inline]
     pub(super) fn new(cell: Cell<'_>, handle: Handle, token: Token) -> Self {
@@ -68,8 +70,8 @@ impl Granted {
 
 /// Why there was no grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
-    Held(Contents),
+pub(crate) enum GrantRefusal {
+    Held(CellContents),
     /// The table has no conflicting lease, but the key has a queue: ask there.
     Marked,
     /// The table holds the maximum of leases for the key: its queue has to hold further ones.
@@ -89,8 +91,8 @@ pub(crate) enum Refused {
 /// The result of [`Table::grant_fast`] and [`Table::grant_chain`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ChainGrant<'t> {
-    Held(Contents),
-    Granted(Granted, Cell<'t>),
+    Held(CellContents),
+    Granted(TableGrant, Cell<'t>),
     /// A slower path has to decide. Nothing has happened, but the thread may have to
     /// [settle](Table::settle).
     Neither,
@@ -98,7 +100,7 @@ pub(crate) enum ChainGrant<'t> {
 
 impl ChainGrant<'_> {
     #[inline]
-    pub(super) fn granted(self) -> Option<Granted> {
+    pub(super) fn granted(self) -> Option<TableGrant> {
         match self {
             Self::Granted(granted, _) => Some(granted),
             Self::Held(_) | Self::Neither => None,
@@ -109,12 +111,12 @@ impl ChainGrant<'_> {
 /// The result of a short walk. `Ok`: the word is `NORMAL`, and its chain has no mark of the key and
 /// no conflicting lease; this part of it stays. `Err`: the conflicting lease, or `None` if a slower
 /// path has to decide.
-pub(super) type ShortWalk = Result<Head, Option<Contents>>;
+pub(super) type ShortWalk = Result<ChainHead, Option<CellContents>>;
 
 /// A chain in which no lease conflicts with a new one.
-pub(super) struct Opening {
+pub(super) struct FreeChain {
     /// The part of the chain that has to stay linked.
-    pub(super) keep: Head,
+    pub(super) keep: ChainHead,
     /// So many dead cells stay behind live ones that the bucket should be rebuilt.
     pub(super) crowded: bool,
     marked: bool,
@@ -123,12 +125,12 @@ pub(super) struct Opening {
 }
 
 /// The result of a walk along the chain.
-pub(super) enum Walk<L: Layout> {
-    Free(Opening),
+pub(super) enum ChainWalk<L: Layout> {
+    Free(FreeChain),
     /// A conflicting live lease of the key, in a bucket that has not changed since.
-    Held(Contents),
+    Held(CellContents),
     /// A lease of the key with a deadline that has passed.
-    Expired(u32, State<L>),
+    Expired(u32, CellState<L>),
     /// A session's lease of the key, in a bucket that has not changed since.
     InSession,
     /// The bucket has changed.
@@ -141,16 +143,16 @@ impl<L: Layout> Table<L> {
     /// the key and its deadline `is_live`, and its shard is open (rule N). If a node routes the
     /// key, that may be any of the first [`FEW`] cells.
     ///
-    /// `stamp` and `is_live` get the `Local`, so that the values that they read there take no
+    /// `stamp` and `is_live` get the `TableLocal`, so that the values that they read there take no
     /// register before it is needed.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_fast(
         &self,
-        local: &mut Local,
-        ask: &Ask,
-        checks: Checks<'_>,
-        stamp: impl Fn(&Local) -> Stamp,
-        is_live: impl Fn(&Local, Tick) -> bool,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+        checks: GateChecks<'_>,
+        stamp: impl Fn(&TableLocal) -> DeadlineStamp,
+        is_live: impl Fn(&TableLocal, Tick) -> bool,
     ) -> ChainGrant<'_> {
         self.grant_with(
             local,
@@ -162,21 +164,21 @@ impl<L: Layout> Table<L> {
                 // On a node with many leases, a branch for the empty bucket would often be
                 // mispredicted.
                 let is_plain = match checks {
-                    Checks::Ungated => true,
-                    Checks::Inlined => self.routes.is_none(),
+                    GateChecks::Ungated => true,
+                    GateChecks::Inlined => self.routes.is_none(),
                     _ => false,
                 };
                 if is_plain && word.is_empty() {
-                    return Ok(Head::EMPTY);
+                    return Ok(ChainHead::EMPTY);
                 }
                 // This costs every grant 8 instructions, so a plain `try_acquire` leaves it to a
                 // call.
-                if !matches!(checks, Checks::Ungated) && word.head().lacks(ask.hash) {
+                if !matches!(checks, GateChecks::Ungated) && word.head().lacks(ask.hash) {
                     return Ok(word.head());
                 }
                 let (is_likely, few) = match checks {
                     // Among the many leases of a node, the key's is often not the first.
-                    Checks::Routed(_) => {
+                    GateChecks::Routed(_) => {
                         unlikely();
                         (word.is_normal(), FEW)
                     }
@@ -202,11 +204,11 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_empty(
         &self,
-        local: &mut Local,
-        ask: &Ask,
-        checks: Checks<'_>,
-        stamp: &Stamp,
-    ) -> Option<Granted> {
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+        checks: GateChecks<'_>,
+        stamp: &DeadlineStamp,
+    ) -> Option<TableGrant> {
         self.grant_with(
             local,
             ask,
@@ -214,7 +216,7 @@ impl<L: Layout> Table<L> {
             checks,
             |_, _, word| {
                 if word.is_empty() {
-                    Ok(Head::EMPTY)
+                    Ok(ChainHead::EMPTY)
                 } else {
                     Err(None)
                 }
@@ -228,11 +230,11 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn grant_with(
         &self,
-        local: &mut Local,
-        ask: &Ask,
-        stamp: impl Fn(&Local) -> Stamp,
-        checks: Checks<'_>,
-        walk: impl FnOnce(&Local, Bucket<'_>, BucketWord<L>) -> ShortWalk,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+        stamp: impl Fn(&TableLocal) -> DeadlineStamp,
+        checks: GateChecks<'_>,
+        walk: impl FnOnce(&TableLocal, Bucket<'_>, BucketWord<L>) -> ShortWalk,
     ) -> ChainGrant<'_> {
         debug_assert!(!self.exact, "no short path leads here");
         debug_assert!(table_can_hold(ask.mode));
@@ -247,14 +249,14 @@ impl<L: Layout> Table<L> {
             Err(_) => return ChainGrant::Neither,
         };
         debug_assert!(word.is_normal(), "no walk accepts a chain that is fixed");
-        if let Checks::All(given) | Checks::Recorded(given, _) = checks
+        if let GateChecks::All(given) | GateChecks::Recorded(given, _) = checks
             && self.has_names()
             && (local.free.peek().is_none() || !self.label(local, local.free.top(), ask.key, given))
         {
             return ChainGrant::Neither;
         }
         debug_assert!(
-            matches!(checks, Checks::All(_) | Checks::Recorded(..)) || !self.labels_all()
+            matches!(checks, GateChecks::All(_) | GateChecks::Recorded(..)) || !self.labels_all()
         );
         let version = word.version() + 1;
         // Rule N: after the load of the bucket.
@@ -267,7 +269,7 @@ impl<L: Layout> Table<L> {
             return ChainGrant::Neither;
         };
         // Before the cell is filled in: fewer values then need a register.
-        let head = Head::over(keep, new, ask.hash);
+        let head = ChainHead::over(keep, new, ask.hash);
         let granted = BucketWord::new(version, head);
         cell.fill(ask.key, ask.owner, &stamp(local), keep);
         let state = cell.start::<L>(checks.stored(token), || stamp(local));
@@ -275,7 +277,7 @@ impl<L: Layout> Table<L> {
         // Publishes: the lease, its token and its hint. Decides between two grants: if another
         // grant, a mark, an end or a freeze comes first, the word differs and this fails, and the
         // caller takes a slower path. If this comes first, theirs fails, and they find this lease.
-        // Partner: the wheel, by the fence in `Granted::new`.
+        // Partner: the wheel, by the fence in `TableGrant::new`.
         if !bucket.change(word, granted) {
             self.withdraw(local);
             return ChainGrant::Neither;
@@ -286,7 +288,7 @@ impl<L: Layout> Table<L> {
         failpoint!("grant/published");
         ScopeGuard::into_inner(cleanup);
         let handle = Handle::new(ask.hash, head, state).of_mode(ask.mode);
-        ChainGrant::Granted(Granted::new(cell, handle, token), cell)
+        ChainGrant::Granted(TableGrant::new(cell, handle, token), cell)
     }
 
     /// Grants an exclusive lease, where the bucket holds a few leases and no mark of the key.
@@ -295,17 +297,17 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_chain(
         &self,
-        local: &mut Local,
-        ask: &Ask,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
         given: Given<'_>,
-        stamp: impl Fn(&Local) -> Stamp,
+        stamp: impl Fn(&TableLocal) -> DeadlineStamp,
         is_live: impl Fn(Tick) -> bool,
     ) -> ChainGrant<'_> {
         self.grant_with(
             local,
             ask,
             stamp,
-            Checks::All(given),
+            GateChecks::All(given),
             #[inline(always)]
             |_, bucket, word| {
                 self.walk_short::<false>(word, ask, |at, cell, state| {
@@ -326,9 +328,9 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_if_free(
         &self,
-        local: &mut Local,
-        ask: &Ask,
-        checks: Checks<'_>,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+        checks: GateChecks<'_>,
     ) -> ChainGrant<'_> {
         self.grant_with(
             local,
@@ -350,8 +352,8 @@ impl<L: Layout> Table<L> {
     pub(super) fn walk_short<const BESIDE: bool>(
         &self,
         word: BucketWord<L>,
-        ask: &Ask,
-        mut on_lease: impl FnMut(u32, Cell<'_>, State<L>) -> Result<(), Option<Contents>>,
+        ask: &GrantAsk,
+        mut on_lease: impl FnMut(u32, Cell<'_>, CellState<L>) -> Result<(), Option<CellContents>>,
     ) -> ShortWalk {
         if !word.is_normal() {
             return Err(None);
@@ -396,7 +398,11 @@ impl<L: Layout> Table<L> {
     ///
     /// Lock-free: a retry means that another operation on this bucket succeeded.
     #[inline(never)]
-    pub(crate) fn grant(&self, local: &mut Local, ask: &Ask) -> Result<Granted, Refused> {
+    pub(crate) fn grant(
+        &self,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+    ) -> Result<TableGrant, GrantRefusal> {
         // Rule 1: the cell before the bucket. Without a cell (0), the answer may still be `Held`.
         let new = self.take_cell(local).unwrap_or(0);
         let mut cleanup = guard(&mut *local, |local| self.return_unused(local, new));
@@ -404,13 +410,13 @@ impl<L: Layout> Table<L> {
             let local = &mut **cleanup;
             let (word, opening) = self.find_opening(local, ask)?;
             if opening.marked && !ask.admitted {
-                return Err(Refused::Marked);
+                return Err(GrantRefusal::Marked);
             }
             if opening.sharers >= MOST_SHARERS {
-                return Err(Refused::Crowded);
+                return Err(GrantRefusal::Crowded);
             }
             if new == 0 {
-                return Err(Refused::NoCell);
+                return Err(GrantRefusal::NoCell);
             }
             let Some(version) = self.version_with_token(local, word, ask)? else {
                 continue;
@@ -422,7 +428,7 @@ impl<L: Layout> Table<L> {
             let cell = self.cell(new);
             debug_assert!(table_can_hold(ask.mode));
             let state = cell.prepare::<L>(&ask.contents(token), opening.keep);
-            let hinted = Head::over(opening.keep, new, ask.hash);
+            let hinted = ChainHead::over(opening.keep, new, ask.hash);
             // Rule M: the end of a lease in front of its key's mark has to find that mark.
             let head = if opening.marked {
                 hinted.without_clear()
@@ -437,7 +443,7 @@ impl<L: Layout> Table<L> {
             if bucket.change(word, BucketWord::<L>::new(version, head)) {
                 local.counters.add_grant();
                 let handle = Handle::new(ask.hash, hinted, state).of_mode(ask.mode);
-                let granted = Granted::new(cell, handle, token);
+                let granted = TableGrant::new(cell, handle, token);
                 ScopeGuard::into_inner(cleanup);
                 break (granted, word, opening);
             }
@@ -456,9 +462,9 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn find_opening(
         &self,
-        local: &mut Local,
-        ask: &Ask,
-    ) -> Result<(BucketWord<L>, Opening), Refused> {
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+    ) -> Result<(BucketWord<L>, FreeChain), GrantRefusal> {
         loop {
             let word = local.array.bucket(ask.hash).load::<L>();
             if !word.is_normal() {
@@ -466,15 +472,15 @@ impl<L: Layout> Table<L> {
                 continue;
             }
             match self.walk_for_grant(local, word, ask) {
-                Walk::Free(opening) => return Ok((word, opening)),
-                Walk::Held(held) => return Err(Refused::Held(held)),
-                Walk::InSession => return Err(Refused::InSession),
-                Walk::Expired(at, state) => {
+                ChainWalk::Free(opening) => return Ok((word, opening)),
+                ChainWalk::Held(held) => return Err(GrantRefusal::Held(held)),
+                ChainWalk::InSession => return Err(GrantRefusal::InSession),
+                ChainWalk::Expired(at, state) => {
                     // Races with a late renewal, and with the wheel. The next walk finds the lease
                     // live or gone.
                     self.kill(local, ask.hash, at, state, KILLED_EXPIRED);
                 }
-                Walk::Again => {}
+                ChainWalk::Again => {}
             }
         }
     }
@@ -484,10 +490,10 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn version_with_token(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         word: BucketWord<L>,
-        ask: &Ask,
-    ) -> Result<Option<u64>, Refused> {
+        ask: &GrantAsk,
+    ) -> Result<Option<u64>, GrantRefusal> {
         debug_assert!(word.is_normal(), "only a NORMAL bucket gives tokens");
         let base = local.array.base;
         // A grant raises no counter of a node: that would use up the epochs of other shards.
@@ -502,7 +508,7 @@ impl<L: Layout> Table<L> {
         }
         let wanted = base.saturating_add(version);
         if wanted > MAX_TOKEN || !self.allow(local, wanted, base + word.version() + 1) {
-            return Err(Refused::NoToken { wanted });
+            return Err(GrantRefusal::NoToken { wanted });
         }
         Ok(None)
     }
@@ -512,9 +518,9 @@ impl<L: Layout> Table<L> {
     #[inline]
     pub(super) fn version_without_token(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         word: BucketWord<L>,
-    ) -> Result<Option<u64>, Refused> {
+    ) -> Result<Option<u64>, GrantRefusal> {
         debug_assert!(word.is_normal(), "only a NORMAL bucket is raised");
         let version = word.version() + 1;
         if version <= local.array.version_limit {
@@ -522,7 +528,7 @@ impl<L: Layout> Table<L> {
         }
         let wanted = local.array.base.saturating_add(version);
         if wanted > MAX_TOKEN || !self.raise_base(local, wanted) {
-            return Err(Refused::NoToken { wanted });
+            return Err(GrantRefusal::NoToken { wanted });
         }
         Ok(None)
     }
@@ -532,10 +538,10 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn clean_up(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         hash: u64,
         word: BucketWord<L>,
-        opening: &Opening,
+        opening: &FreeChain,
     ) {
         if word.cell() != opening.keep.cell() {
             self.free_skipped(local, word.cell(), opening.keep.cell());
@@ -550,10 +556,10 @@ impl<L: Layout> Table<L> {
     /// operation is over.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn registration_guard<'l>(
-        local: &'l mut Local,
+        local: &'l mut TableLocal,
         cell: u32,
         deadline: Tick,
-    ) -> ScopeGuard<&'l mut Local, impl FnOnce(&'l mut Local)> {
+    ) -> ScopeGuard<&'l mut TableLocal, impl FnOnce(&'l mut TableLocal)> {
         guard(local, move |local| {
             local.moved.push(Moved { cell, deadline });
         })
@@ -561,7 +567,12 @@ impl<L: Layout> Table<L> {
 
     /// The token of a grant that raises its bucket to that version.
     #[inline]
-    pub(super) fn token(&self, local: &Local, version: u64, ask: &Ask) -> Result<Token, Refused> {
+    pub(super) fn token(
+        &self,
+        local: &TableLocal,
+        version: u64,
+        ask: &GrantAsk,
+    ) -> Result<Token, GrantRefusal> {
         let counter = local.array.base + version;
         let Some(routes) = &*self.routes else {
             return Ok(if self.exact { ask.at_least } else { counter });
@@ -572,27 +583,27 @@ impl<L: Layout> Table<L> {
             .noting();
         match gate.token(counter) {
             Some(token) if token >= ask.at_least => Ok(token),
-            _ => Err(Refused::Gate(gate.no_token())),
+            _ => Err(GrantRefusal::Gate(gate.no_token())),
         }
     }
 
     /// Why a cell of the key could not be labelled.
     #[cold]
-    pub(super) fn unlabelled(&self, key: Key) -> Refused {
+    pub(super) fn unlabelled(&self, key: Key) -> GrantRefusal {
         if self.needs_name(key) && self.with_name(key, |_| ()).is_none() {
-            return Refused::Gate(NoToken::Nameless);
+            return GrantRefusal::Gate(NoToken::Nameless);
         }
-        Refused::NoCell
+        GrantRefusal::NoCell
     }
 
     /// A free cell for a lease, a mark or a timer. `None` if only those for copies are left.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn take_cell(&self, local: &mut Local) -> Option<u32> {
+    pub(super) fn take_cell(&self, local: &mut TableLocal) -> Option<u32> {
         local.free.pop().or_else(|| self.cell_for_grant(local))
     }
 
     #[cold]
-    pub(super) fn cell_for_grant(&self, local: &mut Local) -> Option<u32> {
+    pub(super) fn cell_for_grant(&self, local: &mut TableLocal) -> Option<u32> {
         self.keep_sized(local);
         local.free.pop().or_else(|| {
             // Rule J. The other half is for copies, so that a full table can still change its size.
@@ -602,7 +613,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Gives the thread free cells for its fast grants. May leave deferred work.
-    pub(crate) fn restock(&self, local: &mut Local) {
+    pub(crate) fn restock(&self, local: &mut TableLocal) {
         if local.free.peek().is_none()
             && let Some(cell) = self.cell_for_grant(local)
         {
@@ -611,7 +622,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Gives back a cell that was taken for a grant, and may be filled in. 0 is no cell.
-    pub(super) fn return_unused(&self, local: &mut Local, new: u32) {
+    pub(super) fn return_unused(&self, local: &mut TableLocal, new: u32) {
         if new != 0 {
             self.set_dead(new);
             self.give_cell(local, new);
@@ -626,27 +637,40 @@ impl<L: Layout> Table<L> {
     }
 
     /// The live lease that conflicts with `ask`, if there is one. Ends those that are over.
-    pub(crate) fn conflicting_lease(&self, local: &mut Local, ask: &Ask) -> Option<Contents> {
+    pub(crate) fn conflicting_lease(
+        &self,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+    ) -> Option<CellContents> {
         match self.find_opening(local, ask) {
-            Err(Refused::Held(held)) => Some(held),
+            Err(GrantRefusal::Held(held)) => Some(held),
             _ => None,
         }
     }
 
     /// Fails as [`grant`](Self::grant) would for the leases and the mark of the key, but grants
     /// nothing.
-    pub(crate) fn check_admissible(&self, local: &mut Local, ask: &Ask) -> Result<(), Refused> {
+    pub(crate) fn check_admissible(
+        &self,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+    ) -> Result<(), GrantRefusal> {
         let (_, opening) = self.find_opening(local, ask)?;
         if opening.marked && !ask.admitted {
-            return Err(Refused::Marked);
+            return Err(GrantRefusal::Marked);
         }
         Ok(())
     }
 
     /// Looks for leases and for a mark of the key along the chain of `word`.
-    pub(super) fn walk_for_grant(&self, local: &Local, word: BucketWord<L>, ask: &Ask) -> Walk<L> {
+    pub(super) fn walk_for_grant(
+        &self,
+        local: &TableLocal,
+        word: BucketWord<L>,
+        ask: &GrantAsk,
+    ) -> ChainWalk<L> {
         let bucket = local.array.bucket(ask.hash);
-        let mut keep = Head::EMPTY;
+        let mut keep = ChainHead::EMPTY;
         let mut marked = false;
         let mut sharers = 0;
         let mut limit = u32::MAX;
@@ -659,7 +683,7 @@ impl<L: Layout> Table<L> {
             let cell = self.cell(at.cell());
             let state = cell.state::<L>();
             if state.is_lease() {
-                if keep == Head::EMPTY {
+                if keep == ChainHead::EMPTY {
                     keep = at;
                 }
                 live += 1;
@@ -668,14 +692,14 @@ impl<L: Layout> Table<L> {
                     // Rules 1 and 4: only in an unchanged bucket is this the key's lease, to refuse
                     // by or to kill.
                     if bucket.load_in_order::<L>() != word {
-                        return Walk::Again;
+                        return ChainWalk::Again;
                     }
                     if contents.deadline <= local.tick {
-                        return Walk::Expired(at.cell(), state);
+                        return ChainWalk::Expired(at.cell(), state);
                     }
                     if contents.mode.kind() == EXCLUSIVE {
                         // There is no other.
-                        return Walk::Held(contents);
+                        return ChainWalk::Held(contents);
                     }
                     sharers += 1;
                     if let Mode::Permit { of } = contents.mode.get()
@@ -689,24 +713,24 @@ impl<L: Layout> Table<L> {
                 if cell.key() == ask.key {
                     if state.is_in_session() {
                         return if bucket.load_in_order::<L>() == word {
-                            Walk::InSession
+                            ChainWalk::InSession
                         } else {
-                            Walk::Again
+                            ChainWalk::Again
                         };
                     }
                     marked = true;
                 }
-                if keep == Head::EMPTY {
+                if keep == ChainHead::EMPTY {
                     keep = at;
                 }
                 live += 1;
-            } else if keep != Head::EMPTY {
+            } else if keep != ChainHead::EMPTY {
                 dead += 1;
             }
             at = cell.behind();
             steps += 1;
             if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
-                return Walk::Again;
+                return ChainWalk::Again;
             }
         }
         // With a queue, other leases of the key may last longer: then the queue says which one
@@ -715,12 +739,12 @@ impl<L: Layout> Table<L> {
         if knows_all && let Some(held) = conflicts.reported(ask.is_one_too_many(sharers, limit)) {
             // The leases that were seen first may have ended since, and another one been granted.
             return if bucket.load_in_order::<L>() == word {
-                Walk::Held(held)
+                ChainWalk::Held(held)
             } else {
-                Walk::Again
+                ChainWalk::Again
             };
         }
-        Walk::Free(Opening {
+        ChainWalk::Free(FreeChain {
             keep,
             crowded: dead > live + DEAD_ALLOWED,
             marked,
@@ -733,13 +757,13 @@ impl<L: Layout> Table<L> {
 #[derive(Debug, Default)]
 struct Conflicts {
     /// Of those that exclude the new one, the one that lasts longest.
-    longest: Option<Contents>,
+    longest: Option<CellContents>,
     /// Of the others, the one that ends first: its end frees a permit.
-    first: Option<Contents>,
+    first: Option<CellContents>,
 }
 
 impl Conflicts {
-    fn add(&mut self, held: Contents, wanted: Mode) {
+    fn add(&mut self, held: CellContents, wanted: Mode) {
         if are_compatible(wanted.kind(), held.mode.kind()) {
             if self.first.is_none_or(|first| first.outlasts(&held)) {
                 self.first = Some(held);
@@ -750,7 +774,7 @@ impl Conflicts {
     }
 
     /// The lease in the way of the new one, if there is one.
-    fn reported(self, is_one_too_many: bool) -> Option<Contents> {
+    fn reported(self, is_one_too_many: bool) -> Option<CellContents> {
         match self.longest {
             None if is_one_too_many => self.first,
             longest => longest,

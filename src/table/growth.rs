@@ -31,7 +31,7 @@ use super::array::{Array, Bucket};
 use super::bucket::{DONE, FROZEN, REBUILD, UNINIT};
 use super::fetch::CHUNK;
 use super::layout::Layout;
-use super::local::Local;
+use super::local::TableLocal;
 use super::{BucketWord, Table};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, Ordering};
@@ -91,7 +91,7 @@ impl<L: Layout> Table<L> {
     /// Called when the bucket of `hash` in the thread's array is not `NORMAL`. Finishes what is
     /// under way there, or switches the thread to the newest array. The caller then tries again.
     #[cold]
-    pub(crate) fn help_bucket(&self, local: &mut Local, hash: u64) {
+    pub(crate) fn help_bucket(&self, local: &mut TableLocal, hash: u64) {
         let array = Arc::clone(&local.array);
         match array.bucket(hash).load::<L>().flag() {
             UNINIT => {
@@ -113,7 +113,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Starts a resize if the number of cells in use requires one, or helps one under way.
-    pub(crate) fn keep_sized(&self, local: &mut Local) {
+    pub(crate) fn keep_sized(&self, local: &mut TableLocal) {
         let newest = self.newest();
         if newest.parent.is_some() {
             self.help(local, &newest, HELP);
@@ -152,13 +152,13 @@ impl<L: Layout> Table<L> {
     /// Relaxed: it only decides which resize is started.
     /// Switches the thread to the newest array, and returns its number of buckets. A thread that
     /// seldom does anything would otherwise keep an older one alive.
-    pub(crate) fn catch_up(&self, local: &mut Local) -> usize {
+    pub(crate) fn catch_up(&self, local: &mut TableLocal) -> usize {
         local.see(self.newest());
         local.array.len()
     }
 
     /// Switches the thread to a newer array, if there is one. Otherwise the thread keeps its stamp.
-    pub(crate) fn follow_resize(&self, local: &mut Local) {
+    pub(crate) fn follow_resize(&self, local: &mut TableLocal) {
         let newest = self.newest();
         if !Arc::ptr_eq(&newest, &local.array) {
             local.see(newest);
@@ -173,7 +173,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Moves up to `count` groups of a resize under way; false if there is none.
-    pub(crate) fn help_resize(&self, local: &mut Local, count: usize) -> bool {
+    pub(crate) fn help_resize(&self, local: &mut TableLocal, count: usize) -> bool {
         let newest = self.newest();
         let resizing = newest.parent.is_some();
         if resizing {
@@ -203,7 +203,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The share of a turn of the wheel in the table's size.
-    pub(crate) fn tend_size(&self, local: &mut Local, groups: usize) {
+    pub(crate) fn tend_size(&self, local: &mut TableLocal, groups: usize) {
         let Some(due) = self.resize_due() else {
             return;
         };
@@ -246,7 +246,7 @@ impl<L: Layout> Table<L> {
     /// Rule H: makes the thread's array one that can grant the token `wanted`. False if that can't
     /// be done: no memory, or no tokens.
     #[cold]
-    pub(crate) fn raise_base(&self, local: &mut Local, wanted: Token) -> bool {
+    pub(crate) fn raise_base(&self, local: &mut TableLocal, wanted: Token) -> bool {
         // Of several threads that need a higher base, the highest counts. Relaxed: if another
         // thread makes the next array without seeing this, the loop finds its base too low, and
         // replaces it again.
@@ -269,7 +269,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    fn help(&self, local: &mut Local, child: &Arc<Array>, count: usize) {
+    fn help(&self, local: &mut TableLocal, child: &Arc<Array>, count: usize) {
         let Some(parent) = child.parent.load() else {
             return;
         };
@@ -289,7 +289,7 @@ impl<L: Layout> Table<L> {
     /// Moves `count` groups from `start` on, and wraps after the last.
     fn move_groups(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         child: &Array,
         parent: &Array,
         start: usize,
@@ -334,7 +334,7 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     fn move_into_one(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         parent: &Array,
         old: &mut [OldBucket<'_, L>],
         child: &Array,
@@ -349,7 +349,7 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn move_group<const NEW: usize>(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         parent: &Array,
         old: &mut [OldBucket<'_, L>],
         child: &Array,

@@ -14,13 +14,14 @@
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::bucket::{DONE, Head, UNINIT};
+use super::bucket::{ChainHead, DONE, UNINIT};
 use super::cell::{
-    Cell, CellAt, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, KILLED_REVOKED, KILLED_TAKEN, State,
+    Cell, CellAt, CellContents, CellState, DEAD, EXCLUSIVE, KILLED_EXPIRED, KILLED_REVOKED,
+    KILLED_TAKEN,
 };
 use super::layout::Layout;
-use super::local::Local;
-use super::lookup::{Found, NotFound};
+use super::local::TableLocal;
+use super::lookup::{FoundLease, NotFound};
 use super::{BucketWord, LeaseEnd, Table};
 use crate::Key;
 use crate::sync::failpoint::failpoint;
@@ -33,11 +34,11 @@ impl<L: Layout> Table<L> {
     /// afterwards.
     pub(crate) fn revoke_exclusive<G>(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
         announce: impl Fn(OwnerId) -> G,
-    ) -> Result<Option<Found<L>>, NotFound> {
+    ) -> Result<Option<FoundLease<L>>, NotFound> {
         loop {
             let found = self.live(local, key, hash)?;
             if found.contents.mode.kind() != EXCLUSIVE {
@@ -56,10 +57,10 @@ impl<L: Layout> Table<L> {
     /// Ends the live lease of the key with that token; for token 0, the newest one.
     pub(crate) fn revoke(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         (key, hash): (Key, u64),
         token: Token,
-    ) -> Result<Found<L>, NotFound> {
+    ) -> Result<FoundLease<L>, NotFound> {
         loop {
             let found = self.live_of(local, (key, hash), |lease| {
                 token == Token::NONE || lease.token == token
@@ -74,7 +75,12 @@ impl<L: Layout> Table<L> {
 
     /// Moves a lease from the table to its queue: no end is noted or counted. False if the
     /// lease is no longer as it was found.
-    pub(crate) fn take_out(&self, local: &mut Local, hash: u64, found: &Found<L>) -> bool {
+    pub(crate) fn take_out(
+        &self,
+        local: &mut TableLocal,
+        hash: u64,
+        found: &FoundLease<L>,
+    ) -> bool {
         let lease_ends = local.lease_ends.len();
         let mut silent = guard(local, |local| local.lease_ends.truncate(lease_ends));
         // Publishes: the queue has the lease. If a renewal or an end comes first, this fails, and
@@ -88,10 +94,10 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     pub(crate) fn kill(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         hash: u64,
         at: u32,
-        state: State<L>,
+        state: CellState<L>,
         reason: u64,
     ) -> bool {
         // Read before the CAS: afterwards the cell may be in another life.
@@ -104,11 +110,11 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     pub(super) fn kill_seen_slow(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         hash: u64,
         found: CellAt<'_>,
-        state: State<L>,
-        contents: &Contents,
+        state: CellState<L>,
+        contents: &CellContents,
         reason: u64,
     ) -> bool {
         self.kill_seen(local, hash, found, state, contents, reason)
@@ -118,11 +124,11 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn kill_seen(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         hash: u64,
         found: CellAt<'_>,
-        state: State<L>,
-        contents: &Contents,
+        state: CellState<L>,
+        contents: &CellContents,
         reason: u64,
     ) -> bool {
         debug_assert!(state.is_lease());
@@ -161,7 +167,7 @@ impl<L: Layout> Table<L> {
         true
     }
 
-    fn loss(killed: State<L>) -> Loss {
+    fn loss(killed: CellState<L>) -> Loss {
         match killed.tag() {
             KILLED_EXPIRED => Loss::Expired,
             KILLED_REVOKED => Loss::Revoked,
@@ -177,11 +183,11 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn finish_kill(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         hash: u64,
         CellAt { at, cell }: CellAt<'_>,
-        killed: State<L>,
-        contents: &Contents,
+        killed: CellState<L>,
+        contents: &CellContents,
     ) -> bool {
         debug_assert!(killed.is_killed(), "rule 4 comes first");
         loop {
@@ -202,7 +208,7 @@ impl<L: Layout> Table<L> {
                 if self.unlink_killed(local, hash, word, cell, killed, keep, contents) {
                     // A mark would have been kept, or there would be no hint. The thread that puts
                     // a later one does not find this lease.
-                    return keep != Head::EMPTY && !word.head().has_hint();
+                    return keep != ChainHead::EMPTY && !word.head().has_hint();
                 }
                 continue;
             }
@@ -238,13 +244,13 @@ impl<L: Layout> Table<L> {
     #[expect(clippy::too_many_arguments, reason = "a step of `finish_kill`")]
     fn unlink_killed(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         hash: u64,
         word: BucketWord<L>,
         cell: Cell<'_>,
-        killed: State<L>,
-        keep: Head,
-        contents: &Contents,
+        killed: CellState<L>,
+        keep: ChainHead,
+        contents: &CellContents,
     ) -> bool {
         debug_assert!(word.is_normal() && word.cell() != 0, "the cell is in front");
         // Publishes: the cells are unlinked. If another change of the bucket comes first, this
@@ -272,10 +278,10 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn free_killed(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         CellAt { at, cell }: CellAt<'_>,
-        killed: State<L>,
-        keep: Head,
+        killed: CellState<L>,
+        keep: ChainHead,
     ) {
         let link = cell.link();
         self.count_end(local, killed, killed.deadline(link.era()), || cell.key());
@@ -288,7 +294,7 @@ impl<L: Layout> Table<L> {
 
     /// Rule 6: `KILLED_* -> DEAD`, and the winner reports.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn report_once(&self, local: &mut Local, cell: Cell<'_>, killed: State<L>) {
+    pub(super) fn report_once(&self, local: &mut TableLocal, cell: Cell<'_>, killed: CellState<L>) {
         debug_assert!(killed.is_killed(), "only an end is reported");
         // These are read before the CAS: afterwards the cell may be in another life.
         let deadline = killed.deadline(cell.era());
@@ -304,8 +310,8 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn count_end(
         &self,
-        local: &mut Local,
-        killed: State<L>,
+        local: &mut TableLocal,
+        killed: CellState<L>,
         deadline: Tick,
         key: impl FnOnce() -> Key,
     ) {

@@ -26,9 +26,9 @@ pub(super) const MOST: u64 = 2 * LENT_AT_ONCE;
 
 /// See the head of this file.
 #[derive(Debug, Default)]
-pub(crate) struct Loan(AtomicU64);
+pub(crate) struct CapacityLoan(AtomicU64);
 
-impl Loan {
+impl CapacityLoan {
     /// Whether it has a slot for a grant, and can take one back from an end.
     pub(crate) fn is_of_use(&self) -> bool {
         (2..=MOST).contains(&self.0.load(Ordering::Relaxed))

@@ -1,16 +1,16 @@
 //! A thread's state for one table: free cells, the array that it last saw, and its share of the
 //! counters.
 //!
-//! Only its own thread reads and writes a `Local`, except for the counters, which others may read.
-//! A `Local` starts at a cache line of its own: with the free lists of two threads on one line, a
-//! grant and release took a third longer.
+//! Only its own thread reads and writes a `TableLocal`, except for the counters, which others may
+//! read. A `TableLocal` starts at a cache line of its own: with the free lists of two threads on
+//! one line, a grant and release took a third longer.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use super::array::Array;
-use super::cell::{Contents, Stamp};
-use super::loan::{Loan, MOST};
+use super::cell::{CellContents, DeadlineStamp};
+use super::loan::{CapacityLoan, MOST};
 use super::pins::Pin;
 use crate::routing::{LastIndex, LastSettled};
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, Ordering};
@@ -102,9 +102,9 @@ impl FreeCells {
 
     /// The element for one more cell, unless the stack is full.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn vacancy(&mut self) -> Option<Vacancy<'_>> {
+    pub(super) fn vacancy(&mut self) -> Option<FreeCellVacancy<'_>> {
         let slot = self.cells[1..][..KEPT].get_mut(usize::from(self.top))?;
-        Some(Vacancy {
+        Some(FreeCellVacancy {
             slot,
             top: &mut self.top,
         })
@@ -129,12 +129,12 @@ impl FreeCells {
 }
 
 /// The element above the top of [`FreeCells`].
-pub(super) struct Vacancy<'f> {
+pub(super) struct FreeCellVacancy<'f> {
     slot: &'f mut u32,
     top: &'f mut u8,
 }
 
-impl Vacancy<'_> {
+impl FreeCellVacancy<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn fill(self, cell: u32) {
         debug_assert_ne!(cell, 0);
@@ -147,7 +147,7 @@ impl Vacancy<'_> {
 /// its loan.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub(crate) struct Counters {
+pub(crate) struct ThreadCounters {
     pub(crate) granted: AtomicU64,
     /// Reported ends.
     pub(crate) ended: AtomicU64,
@@ -155,10 +155,10 @@ pub(crate) struct Counters {
     pub(crate) revoked: AtomicU64,
     /// The longest time from a deadline to the report of its expiry, in ticks.
     pub(crate) lag: AtomicU64,
-    pub(crate) loan: Loan,
+    pub(crate) loan: CapacityLoan,
 }
 
-impl Counters {
+impl ThreadCounters {
     #[inline]
     pub(crate) fn add_grant(&self) {
         let granted = self.granted.load(Ordering::Relaxed);
@@ -201,7 +201,7 @@ pub(crate) struct LastStamp {
     pub(crate) now: Timestamp,
     /// See [`packed`].
     ttl: u64,
-    pub(crate) stamp: Stamp,
+    pub(crate) stamp: DeadlineStamp,
     /// The deadline, as the wheel compares it with the word of a cell.
     pub(crate) wheel_bound: u64,
     pub(crate) renewal: FirstRenewal,
@@ -262,7 +262,7 @@ impl Default for LastStamp {
             now: Timestamp::ZERO,
             // No TTL has so many nanoseconds, so this matches none.
             ttl: u64::MAX,
-            stamp: Stamp::default(),
+            stamp: DeadlineStamp::default(),
             wheel_bound: 0,
             renewal: FirstRenewal::UNKNOWN,
         }
@@ -271,7 +271,12 @@ impl Default for LastStamp {
 
 impl LastStamp {
     #[inline]
-    pub(crate) fn new(now: Timestamp, ttl: Duration, stamp: Stamp, wheel_bound: u64) -> Self {
+    pub(crate) fn new(
+        now: Timestamp,
+        ttl: Duration,
+        stamp: DeadlineStamp,
+        wheel_bound: u64,
+    ) -> Self {
         Self {
             now,
             ttl: packed(ttl),
@@ -330,8 +335,8 @@ pub(crate) struct LeaseEnd {
 
 impl LeaseEnd {
     #[inline]
-    pub(crate) fn new(contents: &Contents, hash: u64, loss: Loss) -> Self {
-        let Contents {
+    pub(crate) fn new(contents: &CellContents, hash: u64, loss: Loss) -> Self {
+        let CellContents {
             key,
             token,
             owner,
@@ -361,11 +366,11 @@ impl LeaseEnd {
 /// See the head of this file.
 #[derive(Debug)]
 #[repr(align(128))]
-pub(crate) struct Local {
+pub(crate) struct TableLocal {
     pub(crate) free: FreeCells,
     /// The newest array this thread has met; a later one may exist.
     pub(crate) array: Arc<Array>,
-    pub(crate) counters: Arc<Counters>,
+    pub(crate) counters: Arc<ThreadCounters>,
     /// The bits in which a token equals base + version: all, except on a node.
     pub(super) counter_mask: u64,
     /// The highest version of `array` that a fast grant may make without further checks
@@ -378,7 +383,7 @@ pub(crate) struct Local {
     /// On a node, for refusals.
     pub(super) settled: LastSettled,
     /// The keys that it has changed in shards with a journal (rule O).
-    pub(super) notes: Option<Arc<Notes>>,
+    pub(super) notes: Option<Arc<ThreadNotes>>,
     /// The key whose change the thread notes in a record, and so not here.
     pub(crate) recorded: Option<Key>,
     /// There are so many notes that they have to be collected now.
@@ -401,7 +406,7 @@ pub(crate) struct Local {
     /// The manager has observers, which are notified of every change.
     pub(crate) observed: bool,
     /// The last lease whose end was reported to the observers.
-    pub(crate) last_end: Option<Contents>,
+    pub(crate) last_end: Option<CellContents>,
     /// How many leases of `counters` have been added to the manager's count, if it limits their
     /// number.
     pub(crate) accounted: Cell<i64>,
@@ -420,7 +425,7 @@ pub(crate) struct Local {
     pub(crate) wants_block: bool,
 }
 
-impl Local {
+impl TableLocal {
     /// Uses the newest array from now on. Forgets the last deadline: if the table has been shut and
     /// opened again in between, the latest deadline that a lease may have is another one.
     pub(super) fn see(&mut self, newest: Arc<Array>) {
@@ -459,7 +464,7 @@ impl Local {
         }
     }
 
-    pub(crate) fn new(array: Arc<Array>, counters: Arc<Counters>) -> Self {
+    pub(crate) fn new(array: Arc<Array>, counters: Arc<ThreadCounters>) -> Self {
         Self {
             free: FreeCells::new(),
             array,
@@ -536,7 +541,7 @@ pub(super) const RING: usize = if MODELLED { 2 } else { 256 };
 /// The notes of one thread.
 #[derive(Debug)]
 #[repr(align(128))]
-pub(super) struct Notes {
+pub(super) struct ThreadNotes {
     /// The halves of each key, and its hash.
     pub(super) ring: [[AtomicU64; 3]; RING],
     /// Counts the keys that were put into the ring.
@@ -546,7 +551,7 @@ pub(super) struct Notes {
     pub(super) list: Mutex<Vec<Key>>,
 }
 
-impl Notes {
+impl ThreadNotes {
     pub(super) fn new() -> Self {
         Self {
             ring: std::array::from_fn(|_| std::array::from_fn(|_| AtomicU64::new(0))),

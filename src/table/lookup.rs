@@ -7,24 +7,24 @@
 
 use super::array::{Array, Bucket};
 use super::bucket::{DONE, FROZEN};
-use super::cell::{Cell, Contents, EXCLUSIVE, Link, State};
+use super::cell::{Cell, CellContents, CellLink, CellState, EXCLUSIVE};
 use super::layout::Layout;
-use super::local::Local;
-use super::release::Ended;
-use super::{BucketWord, Handle, Head, Name, Table, WALK_CHECK};
+use super::local::TableLocal;
+use super::release::LeaseMiss;
+use super::{BucketWord, ChainHead, GrantId, Handle, Table, WALK_CHECK};
 use crate::Key;
 use crate::types::{SharedSort, Tick, Token};
 
 /// A lease found in its bucket. The bucket's word was the same before and after the walk. The
 /// deadline of the lease may have passed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Found<L: Layout> {
+pub(crate) struct FoundLease<L: Layout> {
     hash: u64,
     pub(crate) cell: u32,
-    pub(crate) state: State<L>,
-    pub(crate) contents: Contents,
+    pub(crate) state: CellState<L>,
+    pub(crate) contents: CellContents,
     /// The era of the deadline, and the chain behind the cell.
-    pub(super) link: Link,
+    pub(super) link: CellLink,
     /// The bucket's word at the end of the walk.
     pub(super) word: BucketWord<L>,
 }
@@ -37,9 +37,9 @@ pub(crate) struct NotFound {
     pub(crate) marked: bool,
 }
 
-impl<L: Layout> Found<L> {
+impl<L: Layout> FoundLease<L> {
     pub(crate) fn handle(&self) -> Handle {
-        let head = Head::over(self.link.behind(), self.cell, self.hash);
+        let head = ChainHead::over(self.link.behind(), self.cell, self.hash);
         Handle::new(self.hash, head, self.state).of_mode(self.contents.mode.get())
     }
 }
@@ -50,20 +50,20 @@ impl NotFound {
     /// The table keeps nothing of a lease that is over, only the last token of the bucket. So a
     /// token that another key of the bucket was given reads as expired here. It names no live lease
     /// of this key in either case.
-    pub(crate) fn ended(self, token: Token) -> Ended {
+    pub(crate) fn ended(self, token: Token) -> LeaseMiss {
         if self.marked {
-            Ended::Queued
+            LeaseMiss::Queued
         } else {
             self.over(token)
         }
     }
 
     /// The reason why neither the table nor the key's queue has a live lease with that token.
-    pub(crate) fn over(self, token: Token) -> Ended {
+    pub(crate) fn over(self, token: Token) -> LeaseMiss {
         if token > self.newest {
-            Ended::NeverGranted
+            LeaseMiss::NeverGranted
         } else {
-            Ended::Expired
+            LeaseMiss::Expired
         }
     }
 }
@@ -71,7 +71,7 @@ impl NotFound {
 /// The result of [`Table::collect`].
 #[derive(Debug, Default)]
 pub(crate) struct Collected {
-    pub(crate) leases: Vec<Contents>,
+    pub(crate) leases: Vec<CellContents>,
     /// The keys that have a queue, or a session's lease.
     pub(crate) marked: Vec<Key>,
 }
@@ -86,14 +86,14 @@ impl Collected {
 /// A lease that a short walk has found. Values read from its cell are valid only if
 /// [`is_current`](Self::is_current) holds afterwards.
 #[derive(Clone, Copy)]
-pub(crate) struct Candidate<'t, 'a, L: Layout> {
+pub(crate) struct UnconfirmedLease<'t, 'a, L: Layout> {
     bucket: Bucket<'a>,
     pub(super) word: BucketWord<L>,
     pub(super) cell: Cell<'t>,
-    pub(super) state: State<L>,
+    pub(super) state: CellState<L>,
 }
 
-impl<L: Layout> Candidate<'_, '_, L> {
+impl<L: Layout> UnconfirmedLease<'_, '_, L> {
     /// Whether the bucket is still as it was before the walk.
     #[inline]
     pub(super) fn is_current(&self) -> bool {
@@ -102,7 +102,7 @@ impl<L: Layout> Candidate<'_, '_, L> {
 
     /// The lease, if it is the only one of its key and the bucket is unchanged.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn only_lease(&self, key: Key) -> Option<Contents> {
+    pub(super) fn only_lease(&self, key: Key) -> Option<CellContents> {
         // Behind a lease that may be shared there could be others of the key.
         if !self.state.is_exclusive() && self.cell.next() != 0 {
             return None;
@@ -116,7 +116,7 @@ impl<L: Layout> Table<L> {
     /// False only if the key has no lease and no mark. Changes nothing and takes no lock, so it
     /// gives up at a bucket that is being copied.
     #[inline]
-    pub(crate) fn may_have(&self, local: &Local, key: Key) -> bool {
+    pub(crate) fn may_have(&self, local: &TableLocal, key: Key) -> bool {
         let bucket = local.array.bucket(self.hash(key));
         let word = bucket.load_in_order::<L>();
         if !word.is_normal() {
@@ -146,7 +146,7 @@ impl<L: Layout> Table<L> {
         key: Key,
         hash: u64,
         few: usize,
-    ) -> Option<Candidate<'t, 'a, L>> {
+    ) -> Option<UnconfirmedLease<'t, 'a, L>> {
         let bucket = array.bucket(hash);
         let word = bucket.load::<L>();
         if !word.is_normal() {
@@ -163,7 +163,7 @@ impl<L: Layout> Table<L> {
         word: BucketWord<L>,
         key: Key,
         few: usize,
-    ) -> Option<Candidate<'t, 'a, L>> {
+    ) -> Option<UnconfirmedLease<'t, 'a, L>> {
         debug_assert!(word.is_normal(), "the caller has checked the flag");
         let mut at = word.cell();
         for _ in 0..few {
@@ -174,7 +174,7 @@ impl<L: Layout> Table<L> {
                 return None;
             }
             if cell.key() == key {
-                return Some(Candidate {
+                return Some(UnconfirmedLease {
                     bucket,
                     word,
                     cell,
@@ -191,11 +191,11 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn live_fast(
         &self,
-        local: &Local,
+        local: &TableLocal,
         (key, hash): (Key, u64),
         few: usize,
         is_live: impl Fn(Tick) -> bool,
-    ) -> Option<Contents> {
+    ) -> Option<CellContents> {
         let candidate = self.find_fast(&local.array, key, hash, few)?;
         candidate
             .only_lease(key)
@@ -205,15 +205,19 @@ impl<L: Layout> Table<L> {
     /// The newest lease of the key, even if its deadline has passed.
     pub(crate) fn find(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
-    ) -> Result<Found<L>, NotFound> {
+    ) -> Result<FoundLease<L>, NotFound> {
         self.find_where(local, key, hash, |_| true)
     }
 
     /// The lease that `name` names, even if its deadline has passed.
-    pub(crate) fn find_named(&self, local: &mut Local, name: &Name) -> Result<Found<L>, NotFound> {
+    pub(crate) fn find_named(
+        &self,
+        local: &mut TableLocal,
+        name: &GrantId,
+    ) -> Result<FoundLease<L>, NotFound> {
         self.find_where(local, name.key, name.hash, |lease| name.refers_to(lease))
     }
 
@@ -221,23 +225,29 @@ impl<L: Layout> Table<L> {
     #[inline]
     pub(super) fn find_where(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
-        meant: impl Fn(&Contents) -> bool,
-    ) -> Result<Found<L>, NotFound> {
+        meant: impl Fn(&CellContents) -> bool,
+    ) -> Result<FoundLease<L>, NotFound> {
         let ((), found) = self.scan(local, key, hash, |(), found| meant(&found.contents));
         found
     }
 
     /// All leases of the key, even if their deadlines have passed, in the order of their tokens;
     /// and whether the key has a mark.
-    pub(crate) fn all_of(&self, local: &mut Local, key: Key, hash: u64) -> (Vec<Found<L>>, bool) {
+    pub(crate) fn all_of(
+        &self,
+        local: &mut TableLocal,
+        key: Key,
+        hash: u64,
+    ) -> (Vec<FoundLease<L>>, bool) {
         loop {
-            let (mut all, end) = self.scan(local, key, hash, |all: &mut Vec<Found<L>>, found| {
-                all.push(*found);
-                false
-            });
+            let (mut all, end) =
+                self.scan(local, key, hash, |all: &mut Vec<FoundLease<L>>, found| {
+                    all.push(*found);
+                    false
+                });
             if all
                 .iter()
                 .all(|lease| self.is_still_held(lease.cell, lease.state))
@@ -254,7 +264,7 @@ impl<L: Layout> Table<L> {
     /// bucket.
     ///
     /// An exclusive lease is the only one of its key.
-    fn is_still_held(&self, at: u32, seen: State<L>) -> bool {
+    fn is_still_held(&self, at: u32, seen: CellState<L>) -> bool {
         if seen.kind() == EXCLUSIVE {
             return true;
         }
@@ -269,11 +279,11 @@ impl<L: Layout> Table<L> {
     #[inline]
     fn scan<G: Default>(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
-        take: impl Fn(&mut G, &Found<L>) -> bool,
-    ) -> (G, Result<Found<L>, NotFound>) {
+        take: impl Fn(&mut G, &FoundLease<L>) -> bool,
+    ) -> (G, Result<FoundLease<L>, NotFound>) {
         'again: loop {
             let bucket = local.array.bucket(hash);
             let word = bucket.load::<L>();
@@ -292,7 +302,7 @@ impl<L: Layout> Table<L> {
                 let state = cell.state::<L>();
                 marked |= state.is_for_queue() && cell.key() == key;
                 if state.is_lease() && cell.key() == key {
-                    let found = Found {
+                    let found = FoundLease {
                         hash,
                         cell: at,
                         state,
@@ -326,7 +336,13 @@ impl<L: Layout> Table<L> {
     ///
     /// A lease that lasts for the whole call is found exactly once, even if the array is resized
     /// meanwhile.
-    pub(crate) fn collect(&self, local: &mut Local, class: usize, bits: u32, into: &mut Collected) {
+    pub(crate) fn collect(
+        &self,
+        local: &mut TableLocal,
+        class: usize,
+        bits: u32,
+        into: &mut Collected,
+    ) {
         let class_mask = (1 << bits) - 1;
         'again: loop {
             into.truncate(0, 0);
@@ -349,7 +365,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Appends a snapshot of one bucket; false if the thread's array is no longer the newest.
-    fn collect_bucket(&self, local: &mut Local, index: usize, into: &mut Collected) -> bool {
+    fn collect_bucket(&self, local: &mut TableLocal, index: usize, into: &mut Collected) -> bool {
         let leases_before = into.leases.len();
         let marked_before = into.marked.len();
         let mut shared = vec![];

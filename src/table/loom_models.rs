@@ -93,8 +93,8 @@ struct Lease {
 }
 
 impl Lease {
-    fn new(raw: u128, granted: Granted, deadline: Tick) -> Self {
-        let Granted { handle, token, .. } = granted;
+    fn new(raw: u128, granted: TableGrant, deadline: Tick) -> Self {
+        let TableGrant { handle, token, .. } = granted;
         Self {
             raw,
             handle,
@@ -104,8 +104,8 @@ impl Lease {
     }
 
     /// The refusal that names this lease as the holder.
-    fn refusal(&self) -> Refused {
-        Refused::Held(Contents {
+    fn refusal(&self) -> GrantRefusal {
+        GrantRefusal::Held(CellContents {
             mode: Mode::Exclusive.into(),
             key: Key::from_raw(self.raw),
             owner: OwnerId(self.raw as u64),
@@ -124,7 +124,7 @@ impl Lease {
 struct Worker {
     table: Arc<Small>,
     /// Boxed: loom's threads have small stacks.
-    local: Box<Local>,
+    local: Box<TableLocal>,
     path: Path,
 }
 
@@ -138,7 +138,7 @@ impl Worker {
     }
 
     fn empty(table: &Arc<Small>, path: Path, now: u64) -> Self {
-        let mut local = Box::new(table.local(Arc::new(Counters::default())));
+        let mut local = Box::new(table.local(Arc::new(ThreadCounters::default())));
         local.tick = Tick(now);
         Self {
             table: Arc::clone(table),
@@ -161,9 +161,9 @@ impl Worker {
         (key, self.table.hash(key))
     }
 
-    fn name(&self, lease: &Lease) -> Name {
+    fn name(&self, lease: &Lease) -> GrantId {
         let (key, hash) = self.hashed(lease.raw);
-        Name {
+        GrantId {
             key,
             hash,
             token: lease.token,
@@ -171,9 +171,9 @@ impl Worker {
         }
     }
 
-    fn ask(&self, raw: u128, deadline: Tick, admitted: bool) -> Ask {
+    fn ask(&self, raw: u128, deadline: Tick, admitted: bool) -> GrantAsk {
         let (key, hash) = self.hashed(raw);
-        Ask {
+        GrantAsk {
             key,
             hash,
             owner: OwnerId(raw as u64),
@@ -187,16 +187,21 @@ impl Worker {
     }
 
     /// The owner's number is the key's, which reveals a torn read.
-    fn grant(&mut self, raw: u128, deadline: Tick) -> Result<Lease, Refused> {
+    fn grant(&mut self, raw: u128, deadline: Tick) -> Result<Lease, GrantRefusal> {
         let ask = self.ask(raw, deadline, false);
         let Self { table, local, path } = self;
         let lease = |granted| Lease::new(raw, granted, deadline);
         if *path == Path::Fast {
-            let stamp = Stamp::new::<Wide>(deadline);
+            let stamp = DeadlineStamp::new::<Wide>(deadline);
             let now = local.tick;
             let is_live = |deadline| deadline > now;
-            let first =
-                table.grant_fast(local, &ask, Checks::Ungated, |_| stamp, |_, at| is_live(at));
+            let first = table.grant_fast(
+                local,
+                &ask,
+                GateChecks::Ungated,
+                |_| stamp,
+                |_, at| is_live(at),
+            );
             let answer = match first {
                 ChainGrant::Neither => {
                     table.grant_chain(local, &ask, Given::Pinned, |_| stamp, is_live)
@@ -204,7 +209,7 @@ impl Worker {
                 answer => answer,
             };
             match answer {
-                ChainGrant::Held(held) => return Err(Refused::Held(held)),
+                ChainGrant::Held(held) => return Err(GrantRefusal::Held(held)),
                 ChainGrant::Granted(granted, _) => return Ok(lease(granted)),
                 ChainGrant::Neither => {}
             }
@@ -243,7 +248,7 @@ impl Worker {
         })
     }
 
-    fn release(&mut self, lease: &Lease) -> Result<(), Ended> {
+    fn release(&mut self, lease: &Lease) -> Result<(), LeaseMiss> {
         let name = self.name(lease);
         let Self { table, local, path } = self;
         let fast = *path == Path::Fast && lease.deadline > local.tick;
@@ -265,7 +270,7 @@ impl Worker {
     }
 
     /// The deadline of the lease.
-    fn validate(&mut self, lease: &Lease) -> Result<Tick, Ended> {
+    fn validate(&mut self, lease: &Lease) -> Result<Tick, LeaseMiss> {
         let name = self.name(lease);
         let Self { table, local, path } = self;
         if *path == Path::ByKey {
@@ -289,7 +294,7 @@ impl Worker {
     }
 
     /// The wheel's visit to the cell of a lease.
-    fn visit(&mut self, lease: &Lease) -> Visit {
+    fn visit(&mut self, lease: &Lease) -> WheelVisit {
         self.table.visit(&mut self.local, lease.handle.cell())
     }
 
@@ -316,7 +321,7 @@ impl Worker {
     }
 
     /// A token for a lease of the queue's, with the mark or under it.
-    fn issue(&mut self, raw: u128, mark: bool) -> Result<Token, Refused> {
+    fn issue(&mut self, raw: u128, mark: bool) -> Result<Token, GrantRefusal> {
         let ask = self.ask(raw, Tick(100), true);
         self.table.issue(&mut self.local, &ask, mark)
     }
@@ -335,7 +340,7 @@ impl Worker {
     }
 
     /// A grant for the head of a queue.
-    fn grant_head(&mut self, raw: u128, deadline: Tick) -> Result<Granted, Refused> {
+    fn grant_head(&mut self, raw: u128, deadline: Tick) -> Result<TableGrant, GrantRefusal> {
         let ask = self.ask(raw, deadline, true);
         self.table.grant(&mut self.local, &ask)
     }

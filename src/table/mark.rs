@@ -40,13 +40,13 @@
 use scopeguard::{ScopeGuard, guard};
 
 use super::array::Bucket;
-use super::ask::Ask;
-use super::bucket::Head;
-use super::cell::{DEAD, EXCLUSIVE, KILLED_EXPIRED, MARK, State};
-use super::grant::{DEAD_ALLOWED, Refused};
+use super::ask::GrantAsk;
+use super::bucket::ChainHead;
+use super::cell::{CellState, DEAD, EXCLUSIVE, KILLED_EXPIRED, MARK};
+use super::grant::{DEAD_ALLOWED, GrantRefusal};
 use super::layout::Layout;
-use super::local::Local;
-use super::{BucketWord, Checks, Due, Given, LeaseEnd, Table, WALK_CHECK};
+use super::local::TableLocal;
+use super::{BucketWord, Due, GateChecks, Given, LeaseEnd, Table, WALK_CHECK};
 use crate::Key;
 use crate::types::{Loss, Token};
 
@@ -65,9 +65,9 @@ pub(crate) enum Marked {
 
 /// A mark, the state it was found in, and the word of its bucket.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Mark<L: Layout> {
+pub(super) struct FoundMark<L: Layout> {
     pub(super) at: u32,
-    pub(super) state: State<L>,
+    pub(super) state: CellState<L>,
     pub(super) word: BucketWord<L>,
 }
 
@@ -92,7 +92,7 @@ pub(crate) enum Seems {
 impl<L: Layout> Table<L> {
     /// Puts the mark if the key has a live lease. The caller holds the queue's lock, and the key
     /// has no mark.
-    pub(crate) fn put_mark(&self, local: &mut Local, key: Key, hash: u64) -> Marked {
+    pub(crate) fn put_mark(&self, local: &mut TableLocal, key: Key, hash: u64) -> Marked {
         let Some(new) = self.take_cell(local) else {
             return Marked::Full;
         };
@@ -134,7 +134,7 @@ impl<L: Layout> Table<L> {
             // grants. If one of them comes first, this fails, and the lease is looked up again. If
             // this comes first, theirs fails: the release then finds the mark, and a grant of the
             // key is refused.
-            if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
+            if bucket.change(word, BucketWord::<L>::new(version, ChainHead::plain(new))) {
                 // The mark is set. But the lease may have been killed before it, by a thread that
                 // has found no mark. Partner: `note_end`; see the head of this file.
                 let state = self.cell(found.cell).state_in_order::<L>();
@@ -154,7 +154,7 @@ impl<L: Layout> Table<L> {
     ///
     /// One CAS on the bucket, as by [`issue`](Self::issue), but no token. `Ended` if the mark is
     /// set: the queue has to act. `Yes` if the key has a lease after all; then there is no mark.
-    pub(crate) fn put_lone_mark(&self, local: &mut Local, ask: &Ask) -> Marked {
+    pub(crate) fn put_lone_mark(&self, local: &mut TableLocal, ask: &GrantAsk) -> Marked {
         let Some(new) = self.take_cell(local) else {
             return Marked::Full;
         };
@@ -182,7 +182,7 @@ impl<L: Layout> Table<L> {
             // Publishes the mark, and unlinks the dead cells before it. If a grant of the key comes
             // first, this fails, and the next round finds the lease. If this comes first, the grant
             // fails, and finds the mark.
-            if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
+            if bucket.change(word, BucketWord::<L>::new(version, ChainHead::plain(new))) {
                 self.clean_up(local, ask.hash, word, &opening);
                 return Marked::Ended;
             }
@@ -212,8 +212,8 @@ impl<L: Layout> Table<L> {
     }
 
     /// Takes the mark away, if there is one. The caller holds the queue's lock.
-    pub(crate) fn take_mark(&self, local: &mut Local, key: Key, hash: u64) {
-        while let Some(Mark { at, state, word }) = self.find_mark(local, key, hash) {
+    pub(crate) fn take_mark(&self, local: &mut TableLocal, key: Key, hash: u64) {
+        while let Some(FoundMark { at, state, word }) = self.find_mark(local, key, hash) {
             let cell = self.cell(at);
             // Publishes: the key has no queue. The queue's lock excludes all rivals but a freeze.
             // If that comes first, this fails, and the next round finds the copy of the mark. If
@@ -246,20 +246,20 @@ impl<L: Layout> Table<L> {
     }
 
     /// Whether the key has a mark.
-    pub(crate) fn has_mark(&self, local: &mut Local, key: Key, hash: u64) -> bool {
+    pub(crate) fn has_mark(&self, local: &mut TableLocal, key: Key, hash: u64) -> bool {
         self.find_mark(local, key, hash).is_some()
     }
 
     /// Whether [`note_end`](Self::note_end) has to be called also for a key without a mark.
     #[inline]
-    pub(super) fn notes_all_ends(&self, local: &Local) -> bool {
+    pub(super) fn notes_all_ends(&self, local: &TableLocal) -> bool {
         local.observed || self.has_journals()
     }
 
     /// A record notes only the release of its own lease.
     #[cold]
     #[inline(never)]
-    fn note_end_for_journal(&self, local: &mut Local, key: Key, loss: Loss) {
+    fn note_end_for_journal(&self, local: &mut TableLocal, key: Key, loss: Loss) {
         if loss == Loss::Released {
             self.note_change(local, key);
         } else {
@@ -270,7 +270,7 @@ impl<L: Layout> Table<L> {
     /// Called after a lease of the key has ended. If the key has a mark, or the manager has
     /// observers, the end goes on the thread's list, and the queue is notified when the operation
     /// is over.
-    pub(super) fn note_end(&self, local: &mut Local, note: LeaseEnd) {
+    pub(super) fn note_end(&self, local: &mut TableLocal, note: LeaseEnd) {
         if self.has_journals() {
             self.note_end_for_journal(local, note.key, note.loss);
         }
@@ -281,7 +281,7 @@ impl<L: Layout> Table<L> {
 
     /// Called after a lease of the key has been given a weaker mode. If the key has a mark, its
     /// queue is notified when the operation is over.
-    pub(super) fn note_weaker(&self, local: &mut Local, key: Key, hash: u64) {
+    pub(super) fn note_weaker(&self, local: &mut TableLocal, key: Key, hash: u64) {
         if self.find_mark(local, key, hash).is_some() {
             local.add_due(Due::KeyQueue { key, hash });
         }
@@ -289,7 +289,7 @@ impl<L: Layout> Table<L> {
 
     /// What the key's bucket and its first cell say about it. It is only a hint.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn peek(&self, local: &Local, key: Key, hash: u64) -> Seems {
+    pub(crate) fn peek(&self, local: &TableLocal, key: Key, hash: u64) -> Seems {
         match self.mark_in_front(local, key, hash) {
             Some(_) => Seems::Queued,
             None => self.peek_unmarked(local, key, hash),
@@ -297,7 +297,7 @@ impl<L: Layout> Table<L> {
     }
 
     #[inline(never)]
-    fn peek_unmarked(&self, local: &Local, key: Key, hash: u64) -> Seems {
+    fn peek_unmarked(&self, local: &TableLocal, key: Key, hash: u64) -> Seems {
         let word = local.array.bucket(hash).load::<L>();
         if !word.is_normal() {
             return Seems::Unknown;
@@ -318,7 +318,7 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn mark_in_front(
         &self,
-        local: &Local,
+        local: &TableLocal,
         key: Key,
         hash: u64,
     ) -> Option<(BucketWord<L>, u32)> {
@@ -332,7 +332,12 @@ impl<L: Layout> Table<L> {
 
     /// The word of the key's bucket, if the chain is the key's mark and a few dead cells.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn only_mark(&self, local: &Local, key: Key, hash: u64) -> Option<BucketWord<L>> {
+    pub(crate) fn only_mark(
+        &self,
+        local: &TableLocal,
+        key: Key,
+        hash: u64,
+    ) -> Option<BucketWord<L>> {
         // The lease that the first waiter has found is usually one of these.
         let (word, mut at) = self.mark_in_front(local, key, hash)?;
         for _ in 0..=DEAD_ALLOWED {
@@ -347,7 +352,7 @@ impl<L: Layout> Table<L> {
     /// [`issue`](Self::issue) without a walk past leases, for a key that has a mark. `None` if a
     /// slower path has to decide.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn issue_fast(&self, local: &mut Local, ask: &Ask) -> Option<Token> {
+    pub(crate) fn issue_fast(&self, local: &mut TableLocal, ask: &GrantAsk) -> Option<Token> {
         let word = self.only_mark(local, ask.key, ask.hash)?;
         let version = self.version_with_token(local, word, ask).ok()??;
         let token = self.token(local, version, ask).ok()?;
@@ -362,9 +367,9 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn issue_unopposed(
         &self,
-        local: &Local,
-        ask: &Ask,
-        checks: Checks<'_>,
+        local: &TableLocal,
+        ask: &GrantAsk,
+        checks: GateChecks<'_>,
     ) -> Result<Token, Unissued> {
         let array = &*local.array;
         let bucket = array.bucket(ask.hash);
@@ -387,10 +392,15 @@ impl<L: Layout> Table<L> {
     /// set.
     ///
     /// One CAS on the bucket, like a grant. Refused if the table has a conflicting live lease.
-    pub(crate) fn issue(&self, local: &mut Local, ask: &Ask, mark: bool) -> Result<Token, Refused> {
+    pub(crate) fn issue(
+        &self,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+        mark: bool,
+    ) -> Result<Token, GrantRefusal> {
         debug_assert!(ask.admitted, "only a queue holds leases of its own");
         let new = if mark {
-            self.take_cell(local).ok_or(Refused::NoCell)?
+            self.take_cell(local).ok_or(GrantRefusal::NoCell)?
         } else {
             0
         };
@@ -406,7 +416,7 @@ impl<L: Layout> Table<L> {
             } else {
                 self.cell(new)
                     .prepare_mark::<L>(ask.key, version, opening.keep);
-                Head::plain(new)
+                ChainHead::plain(new)
             };
             let token = self.token(local, version, ask)?;
             if new != 0 && !self.label(local, new, ask.key, Given::Pinned) {
@@ -425,27 +435,27 @@ impl<L: Layout> Table<L> {
     }
 
     /// The error for a lease that neither the table nor a queue holds.
-    pub(crate) fn over(&self, local: &mut Local, name: &super::Name) -> super::Ended {
+    pub(crate) fn over(&self, local: &mut TableLocal, name: &super::GrantId) -> super::LeaseMiss {
         match self.find_where(local, name.key, name.hash, |_| false) {
-            Ok(_) => super::Ended::Expired,
+            Ok(_) => super::LeaseMiss::Expired,
             Err(gone) => gone.over(name.token),
         }
     }
 
     /// The key's mark, if its bucket has one.
-    fn find_mark(&self, local: &mut Local, key: Key, hash: u64) -> Option<Mark<L>> {
-        self.find_for_queue(local, key, hash, State::is_mark)
+    fn find_mark(&self, local: &mut TableLocal, key: Key, hash: u64) -> Option<FoundMark<L>> {
+        self.find_for_queue(local, key, hash, CellState::is_mark)
     }
 
     /// The key's mark, or a session's lease of the key, whichever is `meant`. The bucket's word is
     /// the same before and after the walk.
     pub(super) fn find_for_queue(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
-        meant: impl Fn(State<L>) -> bool,
-    ) -> Option<Mark<L>> {
+        meant: impl Fn(CellState<L>) -> bool,
+    ) -> Option<FoundMark<L>> {
         'again: loop {
             let bucket = local.array.bucket(hash);
             let word = bucket.load_in_order::<L>();
@@ -462,7 +472,7 @@ impl<L: Layout> Table<L> {
                     if bucket.load_in_order::<L>() != word {
                         continue 'again;
                     }
-                    return Some(Mark { at, state, word });
+                    return Some(FoundMark { at, state, word });
                 }
                 at = cell.next();
                 steps += 1;

@@ -36,15 +36,15 @@ use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use self::labels::{Buffer, Labels, Stored};
+use self::labels::{Buffer, LabelSlabs, LabelStorage};
 use super::array::Array;
 use super::ask::Given;
 use super::bucket::{DONE, FROZEN, UNINIT};
 use super::layout::Layout;
-use super::local::{Local, UNKNOWN_TIME};
-use super::pins::{Held, Pin, Pins};
-use super::{Checks, Table, WALK_CHECK};
-use crate::routing::{KeyNames, Router, Routes};
+use super::local::{TableLocal, UNKNOWN_TIME};
+use super::pins::{HeldName, Pin, PinTable};
+use super::{GateChecks, Table, WALK_CHECK};
+use crate::routing::{KeyNames, KeyRouter, NodeRoutes};
 use crate::types::{Key, Tick, Timestamp, Token};
 
 /// Under introspection, each change of a lease is reported to a histogram, a recorder or a
@@ -57,9 +57,9 @@ pub(crate) const REPORTS_ENDS: bool = cfg!(any(
 
 /// The names of a table that keeps any.
 #[derive(Debug)]
-pub(super) struct Names<L: Layout> {
-    labels: Labels<L>,
-    pins: Pins,
+pub(super) struct TableNames<L: Layout> {
+    labels: LabelSlabs<L>,
+    pins: PinTable,
     /// Each cell has a label, for introspection. Otherwise only those of the keys that need a name
     /// to be routed have one.
     is_for_all: bool,
@@ -68,7 +68,7 @@ pub(super) struct Names<L: Layout> {
 /// The names that the node's coordinator has yet to tell, for operators. No cell keeps them.
 #[derive(Debug)]
 pub(super) struct Told {
-    pins: Pins,
+    pins: PinTable,
     /// The coordinator tells names from [`UNASKED`] on. It publishes nothing.
     telling: AtomicU8,
 }
@@ -79,11 +79,11 @@ const UNWANTED: u8 = 1;
 const UNASKED: u8 = 2;
 const WANTED: u8 = 3;
 
-impl<L: Layout> Names<L> {
+impl<L: Layout> TableNames<L> {
     fn new(is_for_all: bool) -> Box<Self> {
         Box::new(Self {
-            labels: Labels::new(),
-            pins: Pins::new(),
+            labels: LabelSlabs::new(),
+            pins: PinTable::new(),
             is_for_all,
         })
     }
@@ -93,8 +93,8 @@ impl<L: Layout> Table<L> {
     /// Keeps the names that its routes need, and all names for `introspection`. No thread has seen
     /// the table yet.
     pub(crate) fn with_names(mut self, introspection: bool) -> Self {
-        let is_needed = introspection || self.routes.as_ref().is_some_and(Routes::has_ranges);
-        *self.names = is_needed.then(|| Names::new(introspection));
+        let is_needed = introspection || self.routes.as_ref().is_some_and(NodeRoutes::has_ranges);
+        *self.names = is_needed.then(|| TableNames::new(introspection));
         *self.wants_names.get_mut() = is_needed;
         self
     }
@@ -103,7 +103,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn start_telling_names(&self) {
         self.told.get_or_init(|| {
             Box::new(Told {
-                pins: Pins::new(),
+                pins: PinTable::new(),
                 telling: AtomicU8::new(UNASKED),
             })
         });
@@ -144,8 +144,8 @@ impl<L: Layout> Table<L> {
 
     /// The routes of a node, for keys of any kind.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn router(&self) -> Option<Router<'_>> {
-        Some(Router::new(self.routes.as_ref()?, self))
+    pub(crate) fn router(&self) -> Option<KeyRouter<'_>> {
+        Some(KeyRouter::new(self.routes.as_ref()?, self))
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
@@ -159,7 +159,7 @@ impl<L: Layout> Table<L> {
         self.wants_names.load(Ordering::Relaxed)
     }
 
-    fn all_pins(&self) -> impl Iterator<Item = &Pins> {
+    fn all_pins(&self) -> impl Iterator<Item = &PinTable> {
         let own = self.names.as_deref().map(|names| &names.pins);
         own.into_iter().chain(self.told().map(|told| &told.pins))
     }
@@ -180,14 +180,14 @@ impl<L: Layout> Table<L> {
 
     /// The names, if the cells of that key have labels.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn names_of(&self, key: Key) -> Option<&Names<L>> {
+    fn names_of(&self, key: Key) -> Option<&TableNames<L>> {
         let names = self.names.as_deref()?;
         (names.is_for_all || self.needs_name(key)).then_some(names)
     }
 
     /// The time for a lease that the thread grants now, if the table keeps such times.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn time_of_grant(&self, local: &Local) -> Timestamp {
+    pub(crate) fn time_of_grant(&self, local: &TableLocal) -> Timestamp {
         if self.labels_all() {
             local.latest_reading()
         } else {
@@ -227,14 +227,14 @@ impl<L: Layout> Table<L> {
     /// Labels a private cell of the key. False if the key needs a name and has none, or the name
     /// can't be stored.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn label(&self, local: &Local, at: u32, key: Key, given: Given<'_>) -> bool {
+    pub(super) fn label(&self, local: &TableLocal, at: u32, key: Key, given: Given<'_>) -> bool {
         let Some(names) = self.names_of(key) else {
             return true;
         };
         let time = local.latest_reading();
         match given {
             Given::Bytes(name) => {
-                Labels::<L>::fits(name) && names.labels.write(at, Some(name), time)
+                LabelSlabs::<L>::fits(name) && names.labels.write(at, Some(name), time)
             }
             Given::Nameless => !self.needs_name(key) && names.labels.write(at, None, time),
             Given::Pinned => self.label_slow(local, at, key, time),
@@ -243,12 +243,18 @@ impl<L: Layout> Table<L> {
 
     /// [Labels](Self::label) a private cell with the name that the key has already, and that time.
     #[inline(never)]
-    pub(super) fn label_slow(&self, local: &Local, at: u32, key: Key, time: Timestamp) -> bool {
+    pub(super) fn label_slow(
+        &self,
+        local: &TableLocal,
+        at: u32,
+        key: Key,
+        time: Timestamp,
+    ) -> bool {
         let Some(names) = self.names_of(key) else {
             return true;
         };
         let written = self.with_name(key, |name| {
-            if !Labels::<L>::fits(name) {
+            if !LabelSlabs::<L>::fits(name) {
                 // Only the pins have these bytes. No check may drop them before the cell is linked.
                 local.last_pin.replace(self.pin(key, Some(name)));
             }
@@ -258,7 +264,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Gives the private copy of a lease the time of a new grant.
-    pub(super) fn relabel(&self, local: &Local, at: u32) {
+    pub(super) fn relabel(&self, local: &TableLocal, at: u32) {
         if let Some(names) = self.names.as_deref().filter(|names| names.is_for_all) {
             names.labels.set_time(at, local.latest_reading());
         }
@@ -274,8 +280,8 @@ impl<L: Layout> Table<L> {
 
     /// Whether a grant has the same name as the lease in that cell, and so may share its key.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn has_same_name(&self, at: u32, key: Key, checks: Checks<'_>) -> bool {
-        let (Some(names), Checks::All(given)) = (self.names_of(key), checks) else {
+    pub(super) fn has_same_name(&self, at: u32, key: Key, checks: GateChecks<'_>) -> bool {
+        let (Some(names), GateChecks::All(given)) = (self.names_of(key), checks) else {
             return true;
         };
         match given {
@@ -341,7 +347,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The label of any cell of the key that has a name.
-    fn stored(&self, names: &Names<L>, key: Key, buffer: &mut Buffer) -> Option<Stored> {
+    fn stored(&self, names: &TableNames<L>, key: Key, buffer: &mut Buffer) -> Option<LabelStorage> {
         self.read_cell(key, |at| names.labels.read(at, buffer))
     }
 
@@ -350,8 +356,8 @@ impl<L: Layout> Table<L> {
         let names = self.names_of(key)?;
         let mut buffer = labels::EMPTY;
         match self.stored(names, key, &mut buffer) {
-            Some(Stored::Here(length)) => Some(f(&buffer[..length])),
-            Some(Stored::TooLong) | None => Some(f(&names.pins.get(key)?.bytes)),
+            Some(LabelStorage::Here(length)) => Some(f(&buffer[..length])),
+            Some(LabelStorage::TooLong) | None => Some(f(&names.pins.get(key)?.bytes)),
         }
     }
 
@@ -362,7 +368,7 @@ impl<L: Layout> Table<L> {
         let mut buffer = labels::EMPTY;
         match (self.stored(names, key, &mut buffer), names.pins.get(key)) {
             (_, Some(pinned)) if pinned.has_collision => None,
-            (Some(Stored::Here(length)), pinned) => {
+            (Some(LabelStorage::Here(length)), pinned) => {
                 let name = &buffer[..length];
                 pinned
                     .is_none_or(|pin| *pin.bytes == *name)
@@ -383,8 +389,8 @@ impl<L: Layout> Table<L> {
         let names = self.names.as_deref()?;
         let mut buffer = labels::EMPTY;
         match names.labels.read(at, &mut buffer)? {
-            Stored::Here(length) => Some(f(&buffer[..length])),
-            Stored::TooLong => Some(f(&names.pins.get(key)?.bytes)),
+            LabelStorage::Here(length) => Some(f(&buffer[..length])),
+            LabelStorage::TooLong => Some(f(&names.pins.get(key)?.bytes)),
         }
     }
 
@@ -407,16 +413,16 @@ impl<L: Layout> Table<L> {
     }
 
     /// Pins that name, and copies its bytes if the key has none yet.
-    fn pin_copy(&self, pins: &Pins, key: Key, name: &[u8]) -> Pin {
-        let is_long = !Labels::<L>::fits(name);
+    fn pin_copy(&self, pins: &PinTable, key: Key, name: &[u8]) -> Pin {
+        let is_long = !LabelSlabs::<L>::fits(name);
         Pin::new(pins.pin(key, &name, is_long, &|key| self.has_cell(key)))
     }
 
     /// Keeps the key's name as long as the result lives. It shares the caller's bytes, and copies
     /// none.
-    pub(crate) fn hold_name(&self, key: Key, name: &Arc<[u8]>) -> Option<Held> {
+    pub(crate) fn hold_name(&self, key: Key, name: &Arc<[u8]>) -> Option<HeldName> {
         let pins = &self.names_of(key)?.pins;
-        let is_long = !Labels::<L>::fits(name);
+        let is_long = !LabelSlabs::<L>::fits(name);
         Some(pins.pin(key, name, is_long, &|key| self.has_cell(key)))
     }
 
@@ -443,11 +449,11 @@ impl<L: Layout> Table<L> {
     }
 
     #[inline(never)]
-    fn keep_name_of_lost_slow(&self, names: &Names<L>, key: Key) {
+    fn keep_name_of_lost_slow(&self, names: &TableNames<L>, key: Key) {
         let mut buffer = labels::EMPTY;
         // A longer name outlasts its cell anyway, and so does that of an exported lease.
         if self.needs_name(key)
-            && let Some(Stored::Here(length)) = self.stored(names, key, &mut buffer)
+            && let Some(LabelStorage::Here(length)) = self.stored(names, key, &mut buffer)
             && !self.is_exported(key)
         {
             names.pins.keep_lost(key, &buffer[..length]);
@@ -456,7 +462,7 @@ impl<L: Layout> Table<L> {
 
     /// The number of names that are pinned or kept.
     pub(crate) fn pinned_names(&self) -> usize {
-        self.all_pins().map(Pins::len).sum()
+        self.all_pins().map(PinTable::len).sum()
     }
 
     /// Asks for a check of all pinned names, if most are not in use: the table has only `leases`
@@ -469,7 +475,7 @@ impl<L: Layout> Table<L> {
 
     /// The tick at which [`trim_names`](Self::trim_names) next has work.
     pub(crate) fn names_due(&self) -> Option<Tick> {
-        self.all_pins().filter_map(Pins::next_due).min()
+        self.all_pins().filter_map(PinTable::next_due).min()
     }
 
     /// Does a share of the checks that are due at that tick.

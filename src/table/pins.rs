@@ -9,7 +9,7 @@
 //!
 //! The first kind is dropped with its last pin. The third costs the end of a lease nothing.
 //! Instead, each new name of that kind triggers a check of the two oldest ones, so memory follows
-//! the keys in use (I9). If no new names come, [`Pins::trim`] makes the same checks.
+//! the keys in use (I9). If no new names come, [`PinTable::trim`] makes the same checks.
 //!
 //! A check holds the lock of the name's stripe, so no pin is taken or dropped meanwhile. A grant
 //! links its cell, *then* drops its pin. So a check that finds no pin finds the cell. No other lock
@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 
-use crate::sync::shrink::{Round, shrink, shrinks};
+use crate::sync::shrink::{TrimRound, shrink, shrinks};
 use crate::sync::{MODELLED, Mutex};
 use crate::types::{Key, Tick};
 
@@ -35,20 +35,20 @@ const CHECKED: usize = 2;
 /// 8,192 in all, as documented.
 const LOST: usize = 128;
 
-type Shared = Arc<CachePadded<Mutex<Stripe>>>;
+type SharedPinStripe = Arc<CachePadded<Mutex<PinStripe>>>;
 
 #[derive(Debug)]
-pub(super) struct Pins {
-    stripes: Box<[Shared]>,
-    /// No tick in any `kept` is earlier, except while [`Pins::trim`] goes through the stripes. It
-    /// is lowered under the lock of the stripe that has the tick.
+pub(super) struct PinTable {
+    stripes: Box<[SharedPinStripe]>,
+    /// No tick in any `kept` is earlier, except while [`PinTable::trim`] goes through the stripes.
+    /// It is lowered under the lock of the stripe that has the tick.
     first_kept: AtomicU64,
-    trimming: Round,
+    trimming: TrimRound,
 }
 
 #[derive(Debug, Default)]
-struct Stripe {
-    by_key: HashMap<Key, Name, RandomState>,
+struct PinStripe {
+    by_key: HashMap<Key, PinEntry, RandomState>,
     /// The keys of the names that are too long for a label, in the order in which they are checked.
     /// Some may have gone.
     long: VecDeque<Key>,
@@ -59,7 +59,7 @@ struct Stripe {
 }
 
 #[derive(Debug)]
-struct Name {
+struct PinEntry {
     bytes: Arc<[u8]>,
     pins: u32,
     /// How many of the pins were taken for another name with the same key.
@@ -72,11 +72,11 @@ struct Name {
 
 /// Keeps the name of a key, as long as it or a clone lives.
 #[derive(Clone, Debug)]
-pub(crate) struct Pin(Arc<Held>);
+pub(crate) struct Pin(Arc<HeldName>);
 
 /// Keeps the name of a key like a [`Pin`], but without an allocation. A clone takes a lock.
-pub(crate) struct Held {
-    stripe: Shared,
+pub(crate) struct HeldName {
+    stripe: SharedPinStripe,
     key: Key,
     is_collision: bool,
 }
@@ -89,7 +89,7 @@ pub(super) struct PinnedName {
 }
 
 impl Pin {
-    pub(super) fn new(held: Held) -> Self {
+    pub(super) fn new(held: HeldName) -> Self {
         Self(Arc::new(held))
     }
 
@@ -98,7 +98,7 @@ impl Pin {
     }
 }
 
-impl Clone for Held {
+impl Clone for HeldName {
     fn clone(&self) -> Self {
         self.stripe.lock().change_slow(self.key, &|name| {
             name.pins += 1;
@@ -111,7 +111,7 @@ impl Clone for Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for HeldName {
     fn drop(&mut self) {
         self.stripe.lock().change(self.key, |name| {
             name.pins -= 1;
@@ -120,26 +120,26 @@ impl Drop for Held {
     }
 }
 
-impl fmt::Debug for Held {
+impl fmt::Debug for HeldName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.key.fmt(f)
     }
 }
 
-impl Pins {
+impl PinTable {
     pub(super) fn new() -> Self {
         let mut stripes = vec![];
         while stripes.len() < STRIPES {
-            stripes.push(Shared::default());
+            stripes.push(SharedPinStripe::default());
         }
         Self {
             stripes: stripes.into(),
             first_kept: AtomicU64::new(Tick::ENDLESS.0),
-            trimming: Round::default(),
+            trimming: TrimRound::default(),
         }
     }
 
-    fn stripe(&self, key: Key) -> &Shared {
+    fn stripe(&self, key: Key) -> &SharedPinStripe {
         &self.stripes[key.hashed_slot(STRIPES as u32) as usize]
     }
 
@@ -161,7 +161,7 @@ impl Pins {
         bytes: &(impl AsRef<[u8]> + Clone + Into<Arc<[u8]>>),
         is_long: bool,
         has_cell: &dyn Fn(Key) -> bool,
-    ) -> Held {
+    ) -> HeldName {
         let shared = self.stripe(key);
         let mut stripe = shared.lock();
         if is_long && !stripe.by_key.contains_key(&key) {
@@ -174,7 +174,7 @@ impl Pins {
         name.pins += 1;
         name.collisions += u32::from(is_collision);
         drop(stripe);
-        Held {
+        HeldName {
             stripe: Arc::clone(shared),
             key,
             is_collision,
@@ -269,7 +269,7 @@ impl Pins {
     }
 }
 
-impl Name {
+impl PinEntry {
     /// Whether a pin or a tick keeps it.
     #[inline]
     fn is_held(&self) -> bool {
@@ -277,10 +277,15 @@ impl Name {
     }
 }
 
-impl Stripe {
+impl PinStripe {
     /// The key's name, which is `bytes` if it has none yet. The caller adds a reason to keep it.
-    fn name(&mut self, key: Key, bytes: impl FnOnce() -> Arc<[u8]>, is_long: bool) -> &mut Name {
-        self.by_key.entry(key).or_insert_with(|| Name {
+    fn name(
+        &mut self,
+        key: Key,
+        bytes: impl FnOnce() -> Arc<[u8]>,
+        is_long: bool,
+    ) -> &mut PinEntry {
+        self.by_key.entry(key).or_insert_with(|| PinEntry {
             bytes: bytes(),
             pins: 0,
             collisions: 0,
@@ -290,7 +295,7 @@ impl Stripe {
     }
 
     /// Changes a name, and drops it if nothing keeps it any more.
-    fn change(&mut self, key: Key, change: impl FnOnce(&mut Name)) {
+    fn change(&mut self, key: Key, change: impl FnOnce(&mut PinEntry)) {
         if let Entry::Occupied(mut entry) = self.by_key.entry(key) {
             let name = entry.get_mut();
             change(name);
@@ -304,7 +309,7 @@ impl Stripe {
 
     /// One copy of [`change`](Self::change) for all callers that are not hot.
     #[inline(never)]
-    fn change_slow(&mut self, key: Key, change: &dyn Fn(&mut Name)) {
+    fn change_slow(&mut self, key: Key, change: &dyn Fn(&mut PinEntry)) {
         self.change(key, change);
     }
 
@@ -315,7 +320,7 @@ impl Stripe {
             let Some(key) = self.long.pop_front() else {
                 break;
             };
-            if self.by_key.get(&key).is_some_and(Name::is_held) || has_cell(key) {
+            if self.by_key.get(&key).is_some_and(PinEntry::is_held) || has_cell(key) {
                 self.long.push_back(key);
             } else {
                 self.change_slow(key, &|name| name.is_long = false);
@@ -328,7 +333,7 @@ impl Stripe {
 
     /// Expires some of the names that were kept until `tick` or earlier.
     fn drop_kept(&mut self, tick: Tick, has_cell: &dyn Fn(Key) -> bool) {
-        for _ in 0..Round::BATCH / STRIPES {
+        for _ in 0..TrimRound::BATCH / STRIPES {
             let key = match self.kept.peek() {
                 Some(&Reverse((until, key))) if until <= tick => key,
                 _ => break,

@@ -8,13 +8,13 @@
 //! granted before the raise.
 
 use super::layout::Layout;
-use super::local::Local;
-use super::{Ask, BucketWord, MAX_TOKEN, Refused, Table};
+use super::local::TableLocal;
+use super::{BucketWord, GrantAsk, GrantRefusal, MAX_TOKEN, Table};
 use crate::types::Token;
 
 /// The reason why a counter was not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RaiseFailure {
+pub(crate) enum RaiseRefusal {
     /// That is more than the caller allows.
     TooFar,
     /// The token is not reserved yet, or the table is shut. The next block is asked to reach that
@@ -24,7 +24,11 @@ pub(crate) enum RaiseFailure {
 
 impl<L: Layout> Table<L> {
     /// Raises the counter of the key's bucket by one, and returns it: for a lock that has no cell.
-    pub(crate) fn next_counter(&self, local: &mut Local, ask: &Ask) -> Result<Token, Refused> {
+    pub(crate) fn next_counter(
+        &self,
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+    ) -> Result<Token, GrantRefusal> {
         loop {
             let word = local.array.bucket(ask.hash).load::<L>();
             if !word.is_normal() {
@@ -47,11 +51,11 @@ impl<L: Layout> Table<L> {
     /// higher by `most`.
     pub(crate) fn raise(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         hash: u64,
         to: Token,
         most: u64,
-    ) -> Result<(), RaiseFailure> {
+    ) -> Result<(), RaiseRefusal> {
         loop {
             let bucket = local.array.bucket(hash);
             let word = bucket.load::<L>();
@@ -64,7 +68,7 @@ impl<L: Layout> Table<L> {
                 return Ok(());
             }
             if to - last > most || to > MAX_TOKEN {
-                return Err(RaiseFailure::TooFar);
+                return Err(RaiseRefusal::TooFar);
             }
             let version = to - local.array.base;
             if version > local.array.grant_limit() {
@@ -73,7 +77,7 @@ impl<L: Layout> Table<L> {
                 }
                 self.token_limit.want(to);
                 local.wants_block = true;
-                return Err(RaiseFailure::NotReserved);
+                return Err(RaiseRefusal::NotReserved);
             }
             // Publishes the counter. Decides against a grant: if that comes first, this fails, and
             // the next round starts from its token; if this comes first, the grant fails, and gets

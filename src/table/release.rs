@@ -15,17 +15,17 @@
 use scopeguard::{ScopeGuard, guard};
 
 use super::cell::{
-    Cell, CellAt, Contents, DEAD, KILLED_EXPIRED, KILLED_RELEASED, KILLED_TAKEN, State,
+    Cell, CellAt, CellContents, CellState, DEAD, KILLED_EXPIRED, KILLED_RELEASED, KILLED_TAKEN,
 };
 use super::layout::Layout;
-use super::local::Local;
-use super::{BucketWord, Handle, Head, LeaseEnd, Name, Table};
+use super::local::TableLocal;
+use super::{BucketWord, ChainHead, GrantId, Handle, LeaseEnd, Table};
 use crate::sync::failpoint::failpoint;
 use crate::types::{Loss, Tick, Token};
 
 /// Why a release did not end the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum LeaseMiss {
     /// It was over.
     Expired,
     /// No such token was ever granted for the key.
@@ -53,7 +53,12 @@ impl<L: Layout> Table<L> {
     /// The head of a handle always has a hint. So if the CAS succeeds, no mark of the key is behind
     /// the cell (rule M).
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn release_fast(&self, local: &mut Local, handle: Handle, token: Token) -> bool {
+    pub(crate) fn release_fast(
+        &self,
+        local: &mut TableLocal,
+        handle: Handle,
+        token: Token,
+    ) -> bool {
         let cell = self.cell(handle.cell());
         Self::release_by_grant_word(local, handle, token, cell)
     }
@@ -66,8 +71,8 @@ impl<L: Layout> Table<L> {
     #[inline]
     pub(crate) fn release_by_key_fast(
         &self,
-        local: &mut Local,
-        name: &Name,
+        local: &mut TableLocal,
+        name: &GrantId,
         is_live: impl Fn(Tick) -> bool,
     ) -> bool {
         let Some(candidate) = self.find_fast(&local.array, name.key, name.hash, 1) else {
@@ -94,7 +99,7 @@ impl<L: Layout> Table<L> {
     /// has moved: the word of its grant is gone, and the CAS fails.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_by_grant_word(
-        local: &mut Local,
+        local: &mut TableLocal,
         handle: Handle,
         token: Token,
         cell: Cell<'_>,
@@ -141,7 +146,7 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_in_place(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         handle: Handle,
         token: Token,
         is_live: impl Fn(Tick) -> bool,
@@ -178,10 +183,10 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     pub(crate) fn release(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         handle: Handle,
-        name: &Name,
-    ) -> Result<(), Ended> {
+        name: &GrantId,
+    ) -> Result<(), LeaseMiss> {
         let cell = self.cell(handle.cell());
         loop {
             // The bucket, *then* the state: if the state is still `HELD`, the lease was linked
@@ -222,13 +227,13 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn release_first(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         hash: u64,
         word: BucketWord<L>,
         CellAt { at, cell }: CellAt<'_>,
-        state: State<L>,
-        lease: &Contents,
-    ) -> Option<Result<(), Ended>> {
+        state: CellState<L>,
+        lease: &CellContents,
+    ) -> Option<Result<(), LeaseMiss>> {
         debug_assert_eq!(word.cell(), at, "a deeper cell has to be killed");
         let bucket = local.array.bucket(hash);
         let next = cell.behind();
@@ -245,7 +250,7 @@ impl<L: Layout> Table<L> {
 
         let granted = self.granted_for_report(at);
         let note = || LeaseEnd::new(lease, hash, Loss::Released).granted_at(granted);
-        let report = |local: &mut Local| {
+        let report = |local: &mut TableLocal| {
             let taken = self.retire(local, at, cell, state);
             if next != keep {
                 self.free_skipped(local, next.cell(), keep.cell());
@@ -261,9 +266,9 @@ impl<L: Layout> Table<L> {
         ScopeGuard::into_inner(unlinked);
         if report(local) {
             // Its queue took it over before our CAS: it has to be released there.
-            return Some(Err(Ended::Queued));
+            return Some(Err(LeaseMiss::Queued));
         }
-        if keep != Head::EMPTY && !word.head().has_hint() || self.notes_all_ends(local) {
+        if keep != ChainHead::EMPTY && !word.head().has_hint() || self.notes_all_ends(local) {
             // Rule 8: is there a mark? Not if the bucket is empty now, or had a hint. A mark that
             // comes later is put by a thread that does not find this lease, so its queue waits for
             // no such end.
@@ -280,7 +285,7 @@ impl<L: Layout> Table<L> {
     /// True if that kill took the lease over for its queue (`KILLED_TAKEN`): then it has not ended,
     /// and is not counted.
     #[inline]
-    fn retire(&self, local: &mut Local, at: u32, cell: Cell<'_>, state: State<L>) -> bool {
+    fn retire(&self, local: &mut TableLocal, at: u32, cell: Cell<'_>, state: CellState<L>) -> bool {
         // Publishes: the cell is dead. A swap, because it races with `take_out`. If that comes
         // first, its tag shows here, and the caller releases the lease in the queue. If this comes
         // first, `take_out` fails.
@@ -296,7 +301,11 @@ impl<L: Layout> Table<L> {
 
     /// Ends the lease that `name` names, wherever it lives now.
     #[cold]
-    pub(crate) fn release_by_key(&self, local: &mut Local, name: &Name) -> Result<(), Ended> {
+    pub(crate) fn release_by_key(
+        &self,
+        local: &mut TableLocal,
+        name: &GrantId,
+    ) -> Result<(), LeaseMiss> {
         loop {
             let found = match self.find_named(local, name) {
                 Ok(found) => found,
@@ -311,7 +320,11 @@ impl<L: Layout> Table<L> {
             // Publishes the end. If a renewal, a freeze or another end comes first, this fails, and
             // the lease is looked up again.
             if self.kill(local, name.hash, found.cell, found.state, reason) {
-                return if expired { Err(Ended::Expired) } else { Ok(()) };
+                return if expired {
+                    Err(LeaseMiss::Expired)
+                } else {
+                    Ok(())
+                };
             }
         }
     }

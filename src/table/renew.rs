@@ -17,13 +17,13 @@
 //! A renewal needs no ordering against the wheel: the deadline only moves later, and the wheel
 //! reads it at its visit.
 
-use super::cell::{Cell, Contents, KILLED_EXPIRED};
+use super::cell::{Cell, CellContents, KILLED_EXPIRED};
 use super::grant::FEW;
 use super::layout::Layout;
-use super::local::Local;
-use super::lookup::Found;
-use super::release::Ended;
-use super::{Handle, Name, Table};
+use super::local::TableLocal;
+use super::lookup::FoundLease;
+use super::release::LeaseMiss;
+use super::{GrantId, Handle, Table};
 use crate::Key;
 use crate::sync::failpoint::failpoint;
 use crate::types::{Tick, Token};
@@ -31,7 +31,7 @@ use crate::types::{Tick, Token};
 /// Why a renewal was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RenewalFailure {
-    Ended(Ended),
+    Ended(LeaseMiss),
     /// The lease lasts as long as its session.
     InSession,
     /// The lease has to move to a later era, for which there is no memory.
@@ -39,7 +39,7 @@ pub(crate) enum RenewalFailure {
 }
 
 /// The deadline that a renewal wants.
-pub(crate) trait Wanted {
+pub(crate) trait WantedDeadline {
     /// Whether a lease with that deadline is live now, and lasts long enough.
     fn is_met_by(&self, deadline: Tick) -> bool;
     /// The deadline in ticks, if a lease with that other one is live now and ends before.
@@ -50,7 +50,7 @@ pub(crate) trait Wanted {
     fn ticks(&self) -> (Tick, Tick);
 }
 
-impl Wanted for (Tick, Tick) {
+impl WantedDeadline for (Tick, Tick) {
     fn is_met_by(&self, deadline: Tick) -> bool {
         deadline > self.0 && deadline >= self.1
     }
@@ -80,8 +80,8 @@ impl<L: Layout> Table<L> {
     pub(crate) fn renew_fast(
         &self,
         handle: Handle,
-        name: &Name,
-        wanted: &impl Wanted,
+        name: &GrantId,
+        wanted: &impl WantedDeadline,
     ) -> Option<(Tick, Handle)> {
         let cell = self.cell(handle.cell());
         loop {
@@ -116,9 +116,9 @@ impl<L: Layout> Table<L> {
     #[cfg(all(test, not(tenure_shuttle)))]
     pub(crate) fn renew(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         handle: Handle,
-        name: &Name,
+        name: &GrantId,
         deadline: Tick,
     ) -> Result<(Tick, Handle), RenewalFailure> {
         match self.renew_fast(handle, name, &(local.tick, deadline)) {
@@ -132,9 +132,9 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn renew_by_key_fast(
         &self,
-        local: &Local,
-        name: &Name,
-        wanted: &impl Wanted,
+        local: &TableLocal,
+        name: &GrantId,
+        wanted: &impl WantedDeadline,
     ) -> Option<Tick> {
         let candidate = self.find_fast(&local.array, name.key, name.hash, FEW)?;
         let cell = candidate.cell;
@@ -161,8 +161,8 @@ impl<L: Layout> Table<L> {
     #[cold]
     pub(crate) fn renew_by_key(
         &self,
-        local: &mut Local,
-        name: &Name,
+        local: &mut TableLocal,
+        name: &GrantId,
         deadline: Tick,
     ) -> Result<(Tick, Handle), RenewalFailure> {
         // The cell and its life when this call first asked for a rebuild.
@@ -178,7 +178,7 @@ impl<L: Layout> Table<L> {
                 // succeed. If a renewal with an earlier reading of the clock wins, or another end,
                 // the next round finds that.
                 if self.kill(local, name.hash, found.cell, found.state, KILLED_EXPIRED) {
-                    return Err(RenewalFailure::Ended(Ended::Expired));
+                    return Err(RenewalFailure::Ended(LeaseMiss::Expired));
                 }
                 continue;
             }
@@ -233,7 +233,7 @@ impl<L: Layout> Table<L> {
         handle: Handle,
         key: Key,
         token: Token,
-    ) -> Option<Contents> {
+    ) -> Option<CellContents> {
         let cell = self.unchanged(handle, key, token)?;
         Some(cell.contents(handle.state::<L>()))
     }
@@ -255,7 +255,7 @@ impl<L: Layout> Table<L> {
         handle: Handle,
         key: Key,
         token: Token,
-        wanted: &impl Wanted,
+        wanted: &impl WantedDeadline,
     ) -> Option<(Tick, Handle)> {
         let cell = self.unchanged(handle, key, token)?;
         let era = cell.era();
@@ -275,7 +275,11 @@ impl<L: Layout> Table<L> {
     /// The deadline of the handle's lease, if it is where the handle points. `None` if only a
     /// look-up by key can find it.
     #[inline]
-    pub(crate) fn deadline_by_handle(&self, handle: Handle, name: &Name) -> Option<(Tick, Handle)> {
+    pub(crate) fn deadline_by_handle(
+        &self,
+        handle: Handle,
+        name: &GrantId,
+    ) -> Option<(Tick, Handle)> {
         let cell = self.cell(handle.cell());
         let state = cell.state::<L>();
         let named = cell.is_named(state, handle, name);
@@ -285,7 +289,11 @@ impl<L: Layout> Table<L> {
     }
 
     /// The lease that `name` names, if it is live at `local.tick`.
-    pub(crate) fn validate(&self, local: &mut Local, name: &Name) -> Result<Found<L>, Ended> {
+    pub(crate) fn validate(
+        &self,
+        local: &mut TableLocal,
+        name: &GrantId,
+    ) -> Result<FoundLease<L>, LeaseMiss> {
         self.live_where(local, name.key, name.hash, |lease| name.refers_to(lease))
             .map_err(|gone| gone.ended(name.token))
     }

@@ -11,11 +11,11 @@
 //! resizes raise versions too.
 
 use super::array::{Allowed, Array};
-use super::bucket::{DONE, FROZEN, Head};
-use super::cell::{Cell, Contents};
-use super::grant::{Granted, Refused};
+use super::bucket::{ChainHead, DONE, FROZEN};
+use super::cell::{Cell, CellContents};
+use super::grant::{GrantRefusal, TableGrant};
 use super::layout::Layout;
-use super::local::Local;
+use super::local::TableLocal;
 use super::{BucketWord, Handle, MAX_TOKEN, Table, UNKNOWN_TIME};
 use crate::Key;
 use crate::sync::{Arc, SharedArc};
@@ -23,7 +23,7 @@ use crate::types::Token;
 
 /// Where the tokens of a table start.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Origin {
+pub(crate) struct TokenOrigin {
     /// All tokens that the table counts are above this one.
     pub(crate) floor: Token,
     /// Each grant gets exactly the token that it asks for. The caller makes sure that they rise.
@@ -32,7 +32,7 @@ pub(crate) struct Origin {
 
 impl<L: Layout> Table<L> {
     /// Sets the origin of a table that has no leases yet; `None` if the allocation fails.
-    pub(crate) fn with_origin(mut self, origin: Origin) -> Option<Self> {
+    pub(crate) fn with_origin(mut self, origin: TokenOrigin) -> Option<Self> {
         self.exact = origin.exact;
         if origin.floor > Token::NONE {
             let first =
@@ -49,17 +49,17 @@ impl<L: Layout> Table<L> {
     /// One CAS on the bucket, like a grant.
     pub(crate) fn put(
         &self,
-        local: &mut Local,
-        contents: &Contents,
+        local: &mut TableLocal,
+        contents: &CellContents,
         hash: u64,
-    ) -> Result<Granted, Refused> {
+    ) -> Result<TableGrant, GrantRefusal> {
         debug_assert!(super::table_can_hold(contents.mode.get()));
         let (new, (state, next)) = self.link_new(local, contents.key, hash, |cell, _, next| {
             (cell.prepare::<L>(contents, next), next)
         })?;
         local.counters.add_grant();
-        let handle = Handle::new(hash, Head::over(next, new, hash), state);
-        Ok(Granted::new(self.cell(new), handle, contents.token))
+        let handle = Handle::new(hash, ChainHead::over(next, new, hash), state);
+        Ok(TableGrant::new(self.cell(new), handle, contents.token))
     }
 
     /// Puts the mark of a queue into the table. The caller knows that the key has no lease here,
@@ -67,10 +67,10 @@ impl<L: Layout> Table<L> {
     /// does from [`issue`](Self::issue).
     pub(crate) fn put_first_mark(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), GrantRefusal> {
         self.link_new(local, key, hash, |cell, version, next| {
             cell.prepare_mark::<L>(key, version, next);
         })?;
@@ -81,12 +81,12 @@ impl<L: Layout> Table<L> {
     /// publishes it as the new first cell.
     fn link_new<R>(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
-        prepare: impl Fn(Cell<'_>, u64, Head) -> R,
-    ) -> Result<(u32, R), Refused> {
-        let new = self.take_cell(local).ok_or(Refused::NoCell)?;
+        prepare: impl Fn(Cell<'_>, u64, ChainHead) -> R,
+    ) -> Result<(u32, R), GrantRefusal> {
+        let new = self.take_cell(local).ok_or(GrantRefusal::NoCell)?;
         if !self.label_slow(local, new, key, UNKNOWN_TIME) {
             self.return_unused(local, new);
             return Err(self.unlabelled(key));
@@ -109,7 +109,7 @@ impl<L: Layout> Table<L> {
             self.note_key(local, key, local.array.base + version);
             let prepared = prepare(self.cell(new), version, word.head());
             // The chain has not been searched for a mark.
-            let head = Head::over(word.head(), new, hash).without_clear();
+            let head = ChainHead::over(word.head(), new, hash).without_clear();
             let bucket = local.array.bucket(hash);
             // Publishes the cell. The caller rules out a rival for this key, so the race is with
             // other keys of the bucket, and with a freeze. The loser fills the cell in again, for
@@ -124,7 +124,7 @@ impl<L: Layout> Table<L> {
     /// tokens that were granted there before the call are at most this one. 0 if there can be none.
     ///
     /// Like [`collect`](Self::collect), it allows for a resize meanwhile.
-    pub(crate) fn newest_token(&self, local: &mut Local, class: usize, bits: u32) -> Token {
+    pub(crate) fn newest_token(&self, local: &mut TableLocal, class: usize, bits: u32) -> Token {
         'again: loop {
             let mut newest = Token::NONE;
             let buckets = local.array.len();

@@ -25,16 +25,16 @@
 //! in the wheel: the session has a timer. `deferred.rs` has the cells of this kind without a
 //! session.
 
-use super::ask::Ask;
+use super::ask::GrantAsk;
 use super::bucket::NORMAL;
 use super::cell::{
-    Cell, CellAt, DEAD, GUARDED_SESSION, KILLED_RELEASED, MARK, PERMITS_SHIFT, SESSION, Stamp,
-    State,
+    Cell, CellAt, CellState, DEAD, DeadlineStamp, GUARDED_SESSION, KILLED_RELEASED, MARK,
+    PERMITS_SHIFT, SESSION,
 };
-use super::grant::Granted;
+use super::grant::TableGrant;
 use super::layout::Layout;
-use super::local::Local;
-use super::{BucketWord, Checks, Contents, Given, Handle, Head, Table};
+use super::local::TableLocal;
+use super::{BucketWord, CellContents, ChainHead, GateChecks, Given, Handle, Table};
 use crate::types::{Key, Mode, ModeBits, OwnerId, Tick, Token};
 
 /// The cell's owner word is
@@ -45,14 +45,14 @@ const KIND: u64 = (1 << KIND_BITS) - 1;
 
 /// The session that a lease belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct InSession {
+pub(crate) struct SlotInSession {
     /// The number of the session.
     pub(crate) session: u64,
     /// The lease's index in the session's list of leases.
     pub(crate) slot: u32,
 }
 
-impl InSession {
+impl SlotInSession {
     /// Stands for the session of a deferred lease, which has none.
     pub(crate) const DEFERRED: Self = Self {
         session: u64::MAX >> (SLOT_BITS + KIND_BITS),
@@ -73,8 +73,8 @@ impl InSession {
 
     /// The request for the cell of such a lease.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn ask(self, ask: &Ask) -> Ask {
-        Ask {
+    pub(super) fn ask(self, ask: &GrantAsk) -> GrantAsk {
+        GrantAsk {
             owner: OwnerId(self.word(ask.mode)),
             // Whatever its own mode is: only the queue knows which leases a session's lease is
             // compatible with.
@@ -96,15 +96,15 @@ impl Cell<'_> {
     /// Of the cell of a session's lease: whether that is a deferred lease.
     #[inline]
     pub(super) fn is_deferred(self) -> bool {
-        InSession::of_word(self.owner().0).session == InSession::DEFERRED.session
+        SlotInSession::of_word(self.owner().0).session == SlotInSession::DEFERRED.session
     }
 }
 
 /// Where a session's lease was granted: the location of its first handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place(pub(crate) u64);
+pub(crate) struct GrantLocation(pub(crate) u64);
 
-impl Place {
+impl GrantLocation {
     /// In no cell that is known.
     pub(crate) const NONE: Self = Self(0);
 }
@@ -113,11 +113,11 @@ impl Place {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SessionLease<L: Layout> {
     pub(super) at: u32,
-    pub(super) state: State<L>,
+    pub(super) state: CellState<L>,
     /// The word of the bucket, while the cell was linked.
     word: BucketWord<L>,
     pub(crate) token: Token,
-    pub(crate) holder: InSession,
+    pub(crate) holder: SlotInSession,
     pub(crate) mode: Mode,
     /// The deadline of a lease that was granted at the same time, with the TTL of the session.
     pub(crate) deadline: Tick,
@@ -142,8 +142,8 @@ impl Handle {
 
     /// Of a handle in a session.
     #[inline]
-    pub(crate) fn place(self) -> Place {
-        Place(self.location)
+    pub(crate) fn place(self) -> GrantLocation {
+        GrantLocation(self.location)
     }
 
     pub(super) fn session_mode(self) -> Mode {
@@ -158,23 +158,23 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_in_session(
         &self,
-        local: &mut Local,
-        ask: &Ask,
-        holder: InSession,
-        stamp: &Stamp,
-    ) -> Option<Granted> {
+        local: &mut TableLocal,
+        ask: &GrantAsk,
+        holder: SlotInSession,
+        stamp: &DeadlineStamp,
+    ) -> Option<TableGrant> {
         let stamp = stamp.in_session();
         let alone = holder.ask(ask);
         let unlabelled = if self.labels_all() {
             None
         } else {
-            self.grant_if_empty(local, &alone, Checks::Unnoted, &stamp)
+            self.grant_if_empty(local, &alone, GateChecks::Unnoted, &stamp)
         };
         let granted = match unlabelled {
             Some(granted) => granted,
             None => self.grant_in_chain(local, alone, stamp)?,
         };
-        Some(Granted {
+        Some(TableGrant {
             handle: granted.handle.in_session::<L>(ask.mode),
             ..granted
         })
@@ -184,14 +184,14 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     pub(super) fn grant_in_chain(
         &self,
-        local: &mut Local,
-        ask: Ask,
-        stamp: Stamp,
-    ) -> Option<Granted> {
+        local: &mut TableLocal,
+        ask: GrantAsk,
+        stamp: DeadlineStamp,
+    ) -> Option<TableGrant> {
         // A journal would miss its end. With fast gates, the others take the fast path too.
         let checks = match (self.has_journals(), self.labels_all()) {
-            (false, _) => Checks::All(Given::Pinned),
-            (true, false) => Checks::Unnoted,
+            (false, _) => GateChecks::All(Given::Pinned),
+            (true, false) => GateChecks::Unnoted,
             (true, true) => return None,
         };
         self.grant_beside(local, (&ask, checks), &stamp, |_| true, || true)
@@ -200,19 +200,29 @@ impl<L: Layout> Table<L> {
     /// The session of the lease that the handle points to. The result is valid only if the lease is
     /// still there afterwards.
     #[inline]
-    pub(crate) fn session_of(&self, handle: Handle, key: Key, token: Token) -> Option<InSession> {
+    pub(crate) fn session_of(
+        &self,
+        handle: Handle,
+        key: Key,
+        token: Token,
+    ) -> Option<SlotInSession> {
         let cell = self.cell(handle.cell());
         let state = handle.state::<L>().with_tag(SESSION);
         let named =
             cell.state::<L>() == state && cell.session_token() == token && cell.key() == key;
-        named.then(|| InSession::of_word(cell.owner().0))
+        named.then(|| SlotInSession::of_word(cell.owner().0))
     }
 
     /// Ends a lease by rule G. False if the case is not that simple; then nothing has happened.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn end_in_place(&self, local: &mut Local, place: Place, token: Token) -> bool {
+    pub(crate) fn end_in_place(
+        &self,
+        local: &mut TableLocal,
+        place: GrantLocation,
+        token: Token,
+    ) -> bool {
         // If the shard of a key counts its leases, it has to count the end.
-        if place == Place::NONE || self.counts_leases {
+        if place == GrantLocation::NONE || self.counts_leases {
             return false;
         }
         let handle = Handle {
@@ -230,7 +240,7 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn end_by_handle(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         handle: Handle,
         key: Key,
         token: Token,
@@ -239,7 +249,7 @@ impl<L: Layout> Table<L> {
     }
 
     #[inline(never)]
-    fn kill_by_handle(&self, local: &mut Local, handle: Handle, key: Key) -> bool {
+    fn kill_by_handle(&self, local: &mut TableLocal, handle: Handle, key: Key) -> bool {
         let hash = self.hash(key);
         // Rule 4: the lease has to be linked in this bucket, and the thread may have an old array.
         // If the lease moves after this, its state changes.
@@ -254,7 +264,7 @@ impl<L: Layout> Table<L> {
 
     #[cold]
     #[inline(never)]
-    fn find_bucket(&self, local: &mut Local, hash: u64) -> BucketWord<L> {
+    fn find_bucket(&self, local: &mut TableLocal, hash: u64) -> BucketWord<L> {
         loop {
             let word = local.array.bucket(hash).load_in_order::<L>();
             if word.is_normal() {
@@ -280,12 +290,12 @@ impl<L: Layout> Table<L> {
     /// The lease that a session has on the key.
     pub(crate) fn session_lease(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         key: Key,
         hash: u64,
     ) -> Option<SessionLease<L>> {
         loop {
-            let found = self.find_for_queue(local, key, hash, State::is_in_session)?;
+            let found = self.find_for_queue(local, key, hash, CellState::is_in_session)?;
             let at = found.at;
             let state = found.state;
             let cell = self.cell(at);
@@ -299,7 +309,7 @@ impl<L: Layout> Table<L> {
                     state,
                     word: found.word,
                     token,
-                    holder: InSession::of_word(owner),
+                    holder: SlotInSession::of_word(owner),
                     mode: ModeBits::new(owner & KIND, 0).get(),
                     deadline: state.deadline(era),
                 });
@@ -310,7 +320,7 @@ impl<L: Layout> Table<L> {
     /// Ends that lease. False if it is no longer as it was found.
     pub(crate) fn end_session_lease(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         lease: &SessionLease<L>,
         key: Key,
         hash: u64,
@@ -323,9 +333,9 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn end_at(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         at: u32,
-        state: State<L>,
+        state: CellState<L>,
         word: BucketWord<L>,
         key: Key,
         hash: u64,
@@ -351,7 +361,7 @@ impl<L: Layout> Table<L> {
             && !local.is_limited
             && cell.state::<L>() == killed
             && let Some(vacancy) = local.free.vacancy()
-            && bucket.change(word, word.with_head(Head::EMPTY))
+            && bucket.change(word, word.with_head(ChainHead::EMPTY))
         {
             cell.set_state(killed.with_tag(DEAD));
             local.counters.add_end();
@@ -365,13 +375,13 @@ impl<L: Layout> Table<L> {
     #[cold]
     fn finish_end(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         hash: u64,
         found: CellAt<'_>,
-        killed: State<L>,
+        killed: CellState<L>,
         key: Key,
     ) {
-        let contents = Contents {
+        let contents = CellContents {
             key,
             token: Token::NONE,
             owner: OwnerId(0),
@@ -387,7 +397,7 @@ impl<L: Layout> Table<L> {
     /// if the lease is no longer as it was found. The caller holds the lock of the queue.
     pub(crate) fn take_session_lease(
         &self,
-        local: &Local,
+        local: &TableLocal,
         lease: &SessionLease<L>,
         hash: u64,
     ) -> bool {

@@ -47,9 +47,9 @@ use crossbeam_utils::CachePadded;
 
 use super::Table;
 use super::layout::Layout;
-use super::local::Local;
-use crate::routing::{Router, Span};
-use crate::sync::shrink::{Round, shrinks};
+use super::local::TableLocal;
+use crate::routing::{KeyRouter, Span};
+use crate::sync::shrink::{TrimRound, shrinks};
 use crate::sync::{MODELLED, Mutex};
 use crate::types::{Interval, Key, Point, Token};
 
@@ -64,12 +64,12 @@ const CHECKED: usize = 2;
 /// See the head of this file.
 #[derive(Debug)]
 pub(super) struct ShardIndex {
-    stripes: Box<[CachePadded<Mutex<Stripe>>]>,
-    trimming: Round,
+    stripes: Box<[CachePadded<Mutex<ShardIndexStripe>>]>,
+    trimming: TrimRound,
 }
 
 #[derive(Debug, Default)]
-struct Stripe {
+struct ShardIndexStripe {
     noted: Vec<Note>,
     /// The notes that the last batch could not settle.
     unsettled: usize,
@@ -109,7 +109,7 @@ impl ShardIndex {
         }
         Self {
             stripes: stripes.into(),
-            trimming: Round::default(),
+            trimming: TrimRound::default(),
         }
     }
 
@@ -131,20 +131,20 @@ impl ShardIndex {
 
 impl<L: Layout> Table<L> {
     #[inline]
-    fn indexed(&self) -> Option<(&ShardIndex, Router<'_>)> {
+    fn indexed(&self) -> Option<(&ShardIndex, KeyRouter<'_>)> {
         Some((self.shard_index.as_deref()?, self.router()?))
     }
 
     /// Notes a key that is about to get a cell, by a CAS that gives its bucket that counter.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn note_key(&self, local: &Local, key: Key, counter: Token) {
+    pub(super) fn note_key(&self, local: &TableLocal, key: Key, counter: Token) {
         if self.shard_index.is_some() {
             self.note_key_slow(local, Note { key, counter });
         }
     }
 
     #[inline(never)]
-    fn note_key_slow(&self, local: &Local, note: Note) {
+    fn note_key_slow(&self, local: &TableLocal, note: Note) {
         let Some((index, routes)) = self.indexed() else {
             return;
         };
@@ -157,7 +157,12 @@ impl<L: Layout> Table<L> {
     }
 
     #[cold]
-    fn settle_notes(&self, local: &Local, routes: Router<'_>, stripe: &mut Stripe) {
+    fn settle_notes(
+        &self,
+        local: &TableLocal,
+        routes: KeyRouter<'_>,
+        stripe: &mut ShardIndexStripe,
+    ) {
         let sorted = &mut stripe.sorted;
         let mut added = 0;
         stripe.noted.retain(|&note| {
@@ -187,7 +192,7 @@ impl<L: Layout> Table<L> {
     /// Makes sure that the CAS of a note has succeeded, or never will. False if that can't be done
     /// now.
     #[inline]
-    fn decide(&self, local: &Local, Note { key, counter }: Note) -> bool {
+    fn decide(&self, local: &TableLocal, Note { key, counter }: Note) -> bool {
         let array = &*local.array;
         let hash = self.hash(key);
         let word = array.bucket(hash).load::<L>();
@@ -198,7 +203,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Checks `count` sorted keys, after those that were checked last.
-    fn check_next(&self, local: &Local, stripe: &mut Stripe, count: usize) {
+    fn check_next(&self, local: &TableLocal, stripe: &mut ShardIndexStripe, count: usize) {
         let start = stripe.checked.take();
         let start = start.map_or(Bound::Unbounded, Bound::Excluded);
         let next = stripe.sorted.range((start, Bound::Unbounded));
@@ -218,7 +223,7 @@ impl<L: Layout> Table<L> {
 
     /// The keys of these spans that have a lease or a mark, or that a grant under way may give one.
     /// Some may come several times, or have none, or be of other spans. Empty without an index.
-    pub(crate) fn indexed_keys(&self, local: &Local, spans: &[Span]) -> Vec<Key> {
+    pub(crate) fn indexed_keys(&self, local: &TableLocal, spans: &[Span]) -> Vec<Key> {
         let mut keys = vec![];
         let mut unused = vec![];
         let Some((index, routes)) = self.indexed() else {
@@ -262,7 +267,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Does a share of the check that [`begin_index_trim`](Self::begin_index_trim) has asked for.
-    pub(crate) fn trim_index(&self, local: &Local) {
+    pub(crate) fn trim_index(&self, local: &TableLocal) {
         let Some((index, routes)) = self.indexed() else {
             return;
         };

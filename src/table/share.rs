@@ -11,13 +11,13 @@
 use scopeguard::ScopeGuard;
 
 use super::array::Bucket;
-use super::ask::Ask;
-use super::cell::{Cell, DEAD, KILLED_EXPIRED, Stamp, State};
-use super::grant::{Granted, MOST_CELLS, MOST_SHARERS};
+use super::ask::GrantAsk;
+use super::cell::{Cell, CellState, DEAD, DeadlineStamp, KILLED_EXPIRED};
+use super::grant::{MOST_CELLS, MOST_SHARERS, TableGrant};
 use super::layout::Layout;
-use super::local::Local;
-use super::lookup::Found;
-use super::{BucketWord, Checks, Contents, Ended, Head, Name, Table};
+use super::local::TableLocal;
+use super::lookup::FoundLease;
+use super::{BucketWord, CellContents, ChainHead, GateChecks, GrantId, LeaseMiss, Table};
 use crate::types::{Key, Mode, Tick, are_compatible};
 
 impl<L: Layout> Table<L> {
@@ -27,12 +27,12 @@ impl<L: Layout> Table<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn grant_beside(
         &self,
-        local: &mut Local,
-        (ask, checks): (&Ask, Checks<'_>),
-        stamp: &Stamp,
+        local: &mut TableLocal,
+        (ask, checks): (&GrantAsk, GateChecks<'_>),
+        stamp: &DeadlineStamp,
         is_live: impl Fn(Tick) -> bool,
         may_join: impl FnOnce() -> bool,
-    ) -> Option<Granted> {
+    ) -> Option<TableGrant> {
         let mut first = 0;
         let mut keep = 0;
         let granted = self
@@ -82,11 +82,11 @@ impl<L: Layout> Table<L> {
     fn walk_beside(
         &self,
         word: BucketWord<L>,
-        (ask, checks): (&Ask, Checks<'_>),
+        (ask, checks): (&GrantAsk, GateChecks<'_>),
         most: usize,
         is_live: &impl Fn(Tick) -> bool,
-        is_compatible: impl Fn(Cell<'_>, State<L>) -> bool,
-    ) -> Result<(Head, usize), Option<Contents>> {
+        is_compatible: impl Fn(Cell<'_>, CellState<L>) -> bool,
+    ) -> Result<(ChainHead, usize), Option<CellContents>> {
         let mut sharers = 0;
         let kept = self.walk_short::<true>(
             word,
@@ -123,7 +123,7 @@ impl<L: Layout> Table<L> {
         mut at: u32,
         key: Key,
         is_live: impl Fn(Tick) -> bool,
-    ) -> Option<Contents> {
+    ) -> Option<CellContents> {
         let mut longest = None;
         for _ in 0..MOST_CELLS {
             if at == 0 {
@@ -148,7 +148,12 @@ impl<L: Layout> Table<L> {
 
     /// All live leases of the key, in the order of their tokens, and whether it has a mark. Ends
     /// those that are over.
-    pub(crate) fn all_live(&self, local: &mut Local, key: Key, hash: u64) -> (Vec<Found<L>>, bool) {
+    pub(crate) fn all_live(
+        &self,
+        local: &mut TableLocal,
+        key: Key,
+        hash: u64,
+    ) -> (Vec<FoundLease<L>>, bool) {
         loop {
             let (found, marked) = self.all_of(local, key, hash);
             match found
@@ -164,7 +169,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Whether the table holds as many leases of the key as it may.
-    pub(crate) fn has_many(&self, local: &mut Local, key: Key, hash: u64) -> bool {
+    pub(crate) fn has_many(&self, local: &mut TableLocal, key: Key, hash: u64) -> bool {
         self.all_live(local, key, hash).0.len() >= MOST_SHARERS
     }
 
@@ -174,10 +179,10 @@ impl<L: Layout> Table<L> {
     /// One CAS on the state.
     pub(crate) fn weaken(
         &self,
-        local: &mut Local,
-        name: &Name,
+        local: &mut TableLocal,
+        name: &GrantId,
         mode: Mode,
-    ) -> Result<(Found<L>, bool), Ended> {
+    ) -> Result<(FoundLease<L>, bool), LeaseMiss> {
         debug_assert!(!matches!(mode, Mode::Permit { .. }));
         loop {
             let mut found = self.validate(local, name)?;

@@ -62,10 +62,10 @@ pub(super) const FRESH: u32 = if MODELLED { 4 } else { 16 };
 /// One cell of the first chunk.
 #[derive(Debug)]
 #[repr(align(64))]
-struct Line([AtomicU64; CELL_WORDS]);
+struct CellLine([AtomicU64; CELL_WORDS]);
 
 #[derive(Debug)]
-struct Chunk {
+struct SlabChunk {
     words: Box<[AtomicU64]>,
     /// The index in `words` that cell 0 would have. It wraps.
     origin: u32,
@@ -74,15 +74,15 @@ struct Chunk {
 /// All cells of a table.
 #[derive(Debug)]
 pub(crate) struct Slab<L: Layout> {
-    first: Box<[Line]>,
+    first: Box<[CellLine]>,
     /// By [`chunk_of`]. The entries for the first chunk stay empty.
-    chunks: ColdDrop<[OnceLock<Chunk>; MAX_CHUNKS]>,
+    chunks: ColdDrop<[OnceLock<SlabChunk>; MAX_CHUNKS]>,
     /// The next index that was never used. Index 0 is the null cell.
     fresh: AtomicU32,
     layout: std::marker::PhantomData<L>,
 }
 
-impl Chunk {
+impl SlabChunk {
     /// The chunk of that many cells, which is also the index of its first one.
     fn new(cells: usize) -> Option<Self> {
         debug_assert!(cells.is_power_of_two() && cells >= FIRST, "chunks double");
@@ -116,10 +116,10 @@ fn chunk_of(index: u32) -> usize {
     (index.leading_zeros() ^ (u32::BITS - 1)) as usize % MAX_CHUNKS
 }
 
-fn first_chunk(cells: usize) -> Option<Box<[Line]>> {
+fn first_chunk(cells: usize) -> Option<Box<[CellLine]>> {
     let mut lines = vec![];
     lines.try_reserve_exact(cells).ok()?;
-    lines.resize_with(cells, || Line(array::from_fn(|_| AtomicU64::new(0))));
+    lines.resize_with(cells, || CellLine(array::from_fn(|_| AtomicU64::new(0))));
     Some(lines.into_boxed_slice())
 }
 
@@ -182,7 +182,7 @@ impl<L: Layout> Slab<L> {
             if 1 << level < self.first.len() || slot.get().is_some() {
                 continue;
             }
-            let Some(chunk) = Chunk::new(1 << level) else {
+            let Some(chunk) = SlabChunk::new(1 << level) else {
                 return false;
             };
             // Publishes the chunk; the partner is `OnceLock::get`. If another thread has been

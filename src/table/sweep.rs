@@ -43,12 +43,12 @@ use std::ops::Range;
 use scopeguard::guard;
 
 use super::array::Array;
-use super::grant::Refused;
+use super::grant::GrantRefusal;
 use super::layout::Layout;
-use super::local::Local;
+use super::local::TableLocal;
 use super::shard_index::ShardIndex;
 use super::{BucketWord, Table};
-use crate::routing::Routes;
+use crate::routing::NodeRoutes;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::types::{Key, Token};
 
@@ -84,7 +84,7 @@ impl CopiedKeys {
 
 impl<L: Layout> Table<L> {
     /// Makes this the table of a node. No thread has seen it yet.
-    pub(crate) fn with_routes(mut self, routes: Option<Routes>) -> Self {
+    pub(crate) fn with_routes(mut self, routes: Option<NodeRoutes>) -> Self {
         self.counts_leases = routes.as_ref().is_some_and(|routes| routes.limit.is_some());
         let is_indexed = routes.as_ref().is_some_and(|routes| routes.indexes_shards);
         *self.shard_index = is_indexed.then(|| Box::new(ShardIndex::new()));
@@ -111,10 +111,10 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     pub(crate) fn sweep(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         mut classes: Range<usize>,
         bits: u32,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), GrantRefusal> {
         loop {
             let array = &*local.array;
             let is_one_bucket = array.len() == 1 << bits;
@@ -128,7 +128,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Sweeps the bucket of one key.
-    pub(crate) fn sweep_key(&self, local: &mut Local, key: Key) -> Result<(), Refused> {
+    pub(crate) fn sweep_key(&self, local: &mut TableLocal, key: Key) -> Result<(), GrantRefusal> {
         let hash = self.hash(key);
         while !Self::sweep_bucket(&local.array, local.array.index(hash)) {
             self.prepare_retry(local, hash)?;
@@ -139,7 +139,7 @@ impl<L: Layout> Table<L> {
     /// Removes the reason for which the sweep of a bucket has failed. The thread may have another
     /// array afterwards.
     #[cold]
-    fn prepare_retry(&self, local: &mut Local, hash: u64) -> Result<(), Refused> {
+    fn prepare_retry(&self, local: &mut TableLocal, hash: u64) -> Result<(), GrantRefusal> {
         let word = local.array.bucket(hash).load::<L>();
         if word.is_normal() {
             self.version_without_token(local, word)?;
@@ -162,7 +162,12 @@ impl<L: Layout> Table<L> {
     }
 
     #[cold]
-    fn sweep_class(&self, local: &mut Local, class: usize, bits: u32) -> Result<(), Refused> {
+    fn sweep_class(
+        &self,
+        local: &mut TableLocal,
+        class: usize,
+        bits: u32,
+    ) -> Result<(), GrantRefusal> {
         let mut index = class & (local.array.len() - 1);
         while index < local.array.len() {
             if Self::sweep_bucket(&local.array, index) {

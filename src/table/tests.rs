@@ -18,7 +18,7 @@ type Small = Table<Narrow>;
 
 struct Bench {
     table: Small,
-    local: Local,
+    local: TableLocal,
 }
 
 impl Bench {
@@ -27,13 +27,13 @@ impl Bench {
     }
 
     fn of(table: Small) -> Self {
-        let local = table.local(Arc::new(Counters::default()));
+        let local = table.local(Arc::new(ThreadCounters::default()));
         Self { table, local }
     }
 
-    fn name(&self, key: u128, token: Token) -> Name {
+    fn name(&self, key: u128, token: Token) -> GrantId {
         let key = crate::Key::from_raw(key);
-        Name {
+        GrantId {
             key,
             hash: self.table.hash(key),
             token,
@@ -42,9 +42,9 @@ impl Bench {
     }
 
     /// A request for an exclusive lease, from outside the key's queue.
-    fn ask(&self, key: u128, ttl: u64, at_least: Token) -> Ask {
-        let Name { key, hash, .. } = self.name(key, Token::NONE);
-        Ask {
+    fn ask(&self, key: u128, ttl: u64, at_least: Token) -> GrantAsk {
+        let GrantId { key, hash, .. } = self.name(key, Token::NONE);
+        GrantAsk {
             key,
             hash,
             owner: OwnerId(1),
@@ -58,20 +58,25 @@ impl Bench {
     }
 
     /// The same from the head of the queue.
-    fn ask_as_head(&self, key: u128, at_least: Token) -> Ask {
+    fn ask_as_head(&self, key: u128, at_least: Token) -> GrantAsk {
         let mut ask = self.ask(key, 10, at_least);
         ask.admitted = true;
         ask
     }
 
-    fn grant_at_least(&mut self, key: u128, ttl: u64, at_least: Token) -> Result<Granted, Refused> {
+    fn grant_at_least(
+        &mut self,
+        key: u128,
+        ttl: u64,
+        at_least: Token,
+    ) -> Result<TableGrant, GrantRefusal> {
         let ask = self.ask(key, ttl, at_least);
         self.table.grant(&mut self.local, &ask)
     }
 
     /// The fast path that walks a short chain.
-    fn grant_chain(&mut self, ask: &Ask, is_live: fn(Tick) -> bool) -> ChainGrant<'_> {
-        let (Self { table, local }, stamp) = (self, Stamp::new::<Narrow>(ask.deadline));
+    fn grant_chain(&mut self, ask: &GrantAsk, is_live: fn(Tick) -> bool) -> ChainGrant<'_> {
+        let (Self { table, local }, stamp) = (self, DeadlineStamp::new::<Narrow>(ask.deadline));
         table.grant_chain(local, ask, Given::Pinned, |_| stamp, is_live)
     }
 
@@ -79,38 +84,38 @@ impl Bench {
     fn is_held(&mut self, key: u128) -> bool {
         matches!(
             self.grant_at_least(key, 10, Token::NONE),
-            Err(Refused::Held { .. })
+            Err(GrantRefusal::Held { .. })
         )
     }
 
-    fn grant(&mut self, key: u128, ttl: u64) -> Granted {
+    fn grant(&mut self, key: u128, ttl: u64) -> TableGrant {
         self.grant_at_least(key, ttl, Token::NONE).expect("free")
     }
 
-    fn release(&mut self, key: u128, granted: Granted) -> Result<(), Ended> {
+    fn release(&mut self, key: u128, granted: TableGrant) -> Result<(), LeaseMiss> {
         let name = self.name(key, granted.token);
         self.table.release(&mut self.local, granted.handle, &name)
     }
 
     /// Releases the leases of the keys from 0 on.
-    fn release_all(&mut self, held: impl IntoIterator<Item = Granted>) {
+    fn release_all(&mut self, held: impl IntoIterator<Item = TableGrant>) {
         for (key, granted) in (0..).zip(held) {
             assert_eq!(self.release(key, granted), Ok(()));
         }
     }
 
-    fn release_fast(&mut self, granted: Granted) -> bool {
-        let Granted { handle, token, .. } = granted;
+    fn release_fast(&mut self, granted: TableGrant) -> bool {
+        let TableGrant { handle, token, .. } = granted;
         self.table.release_fast(&mut self.local, handle, token)
     }
 
-    fn release_by_key(&mut self, key: u128, token: Token) -> Result<(), Ended> {
+    fn release_by_key(&mut self, key: u128, token: Token) -> Result<(), LeaseMiss> {
         let name = self.name(key, token);
         self.table.release_by_key(&mut self.local, &name)
     }
 
     /// The deadline of the lease.
-    fn validate(&mut self, key: u128, token: Token) -> Result<Tick, Ended> {
+    fn validate(&mut self, key: u128, token: Token) -> Result<Tick, LeaseMiss> {
         let name = self.name(key, token);
         let found = self.table.validate(&mut self.local, &name)?;
         Ok(found.contents.deadline)
@@ -118,17 +123,17 @@ impl Bench {
 
     /// Puts the mark of a queue.
     fn mark(&mut self, key: u128) -> Marked {
-        let Name { key, hash, .. } = self.name(key, Token::NONE);
+        let GrantId { key, hash, .. } = self.name(key, Token::NONE);
         self.table.put_mark(&mut self.local, key, hash)
     }
 
     fn unmark(&mut self, key: u128) {
-        let Name { key, hash, .. } = self.name(key, Token::NONE);
+        let GrantId { key, hash, .. } = self.name(key, Token::NONE);
         self.table.take_mark(&mut self.local, key, hash);
     }
 
     /// The wheel's visit to the cell of a lease.
-    fn visit(&mut self, granted: Granted) -> Visit {
+    fn visit(&mut self, granted: TableGrant) -> WheelVisit {
         self.table.visit(&mut self.local, granted.handle.cell())
     }
 
@@ -140,7 +145,7 @@ impl Bench {
     fn renew(
         &mut self,
         key: u128,
-        granted: &mut Granted,
+        granted: &mut TableGrant,
         ttl: u64,
     ) -> Result<Tick, RenewalFailure> {
         let name = self.name(key, granted.token);
@@ -167,8 +172,8 @@ impl Bench {
 }
 
 /// An exclusive lease of owner 1.
-fn contents(key: u128, token: Token, deadline: Tick) -> Contents {
-    Contents {
+fn contents(key: u128, token: Token, deadline: Tick) -> CellContents {
+    CellContents {
         mode: Mode::Exclusive.into(),
         key: crate::Key::from_raw(key),
         token,
@@ -220,7 +225,7 @@ fn an_old_handle_is_refused_after_the_life_has_wrapped() {
         let granted = bench.grant(1, 10);
         if granted.handle == old.handle {
             same += 1;
-            assert_eq!(bench.release(1, old), Err(Ended::Expired), "I6");
+            assert_eq!(bench.release(1, old), Err(LeaseMiss::Expired), "I6");
             assert!(bench.renew(1, &mut old, 20).is_err());
         }
         assert_eq!(bench.release(1, granted), Ok(()));
@@ -269,10 +274,10 @@ fn the_last_token_is_granted_once_and_then_none() {
     bench.release(1, last).expect("held");
     let refused = bench.grant_at_least(1, 10, Token::NONE).err();
     let wanted = MAX_TOKEN + 1;
-    assert_eq!(refused, Some(Refused::NoToken { wanted }));
+    assert_eq!(refused, Some(GrantRefusal::NoToken { wanted }));
     assert_eq!(bench.leases(), 0);
     let again = bench.grant_at_least(1, 10, MAX_TOKEN).err();
-    assert!(matches!(again, Some(Refused::NoToken { .. })));
+    assert!(matches!(again, Some(GrantRefusal::NoToken { .. })));
 }
 
 #[test]
@@ -347,18 +352,18 @@ fn the_wheels_visit_ends_what_is_over_and_spares_the_rest() {
     let mut bench = Bench::new(1);
     let first = bench.grant(1, 10);
     let second = bench.grant(2, 20);
-    assert_eq!(bench.visit(first), Visit::At(Tick(10)));
+    assert_eq!(bench.visit(first), WheelVisit::At(Tick(10)));
     bench.local.tick = Tick(10);
-    assert_eq!(bench.visit(first), Visit::Nothing);
-    assert_eq!(bench.visit(second), Visit::At(Tick(20)));
+    assert_eq!(bench.visit(first), WheelVisit::Nothing);
+    assert_eq!(bench.visit(second), WheelVisit::At(Tick(20)));
     assert_eq!(bench.leases(), 1);
     // A cell that is filled in and not published is not ended, however old.
     let private = bench.local.free.pop().expect("a cell");
     let cell = bench.table.cell(private);
-    cell.prepare::<Narrow>(&contents(3, Token(1), Tick(5)), Head::EMPTY);
+    cell.prepare::<Narrow>(&contents(3, Token(1), Tick(5)), ChainHead::EMPTY);
     assert_eq!(
         bench.table.visit(&mut bench.local, private),
-        Visit::At(Tick(11))
+        WheelVisit::At(Tick(11))
     );
     assert_eq!(bench.leases(), 1);
 }
@@ -373,7 +378,7 @@ fn a_table_without_cells_still_names_the_holder_of_a_key() {
             Err(refused) => break refused,
         }
     };
-    assert_eq!(full, Refused::NoCell);
+    assert_eq!(full, GrantRefusal::NoCell);
     let (fitted, most) = (keys as usize, Narrow::MAX_LEASES);
     assert!(fitted <= most && fitted > most - 100, "{fitted} fitted");
     assert!(bench.is_held(0));
@@ -393,7 +398,7 @@ fn a_release_notices_a_mark_however_deep_it_stands() {
         assert!(!std::mem::take(&mut bench.local.lease_ends).is_empty());
         assert_eq!(
             bench.grant_at_least(1, 10, Token::NONE).err(),
-            Some(Refused::Marked)
+            Some(GrantRefusal::Marked)
         );
         let head = bench.ask_as_head(1, Token::NONE);
         let head = bench.table.grant(&mut bench.local, &head);
@@ -409,14 +414,14 @@ fn a_release_notices_a_mark_however_deep_it_stands() {
 fn a_release_by_the_word_of_the_grant_fails_in_every_other_array() {
     for buckets in [1, 2, 4] {
         let mut bench = Bench::new(2);
-        let mut late = bench.table.local(Arc::new(Counters::default()));
+        let mut late = bench.table.local(Arc::new(ThreadCounters::default()));
         let (old, held) = (bench.grant(1, 10), bench.grant(2, 10));
         assert!(bench.table.resize(&bench.table.newest(), buckets));
         bench.table.help_resize(&mut bench.local, 64);
         bench.local.see(bench.table.newest());
         let new = bench.grant(3, 10);
         assert!(!bench.release_fast(old), "moved on, to {buckets}");
-        let mut fast = |of: Granted| bench.table.release_fast(&mut late, of.handle, of.token);
+        let mut fast = |of: TableGrant| bench.table.release_fast(&mut late, of.handle, of.token);
         assert!(!fast(old), "its bucket is done");
         assert!(!fast(new), "granted after that array");
         assert!(bench.release_fast(new) || bench.release(3, new).is_ok());
@@ -441,7 +446,7 @@ fn a_late_release_spares_another_keys_lease_with_the_same_token() {
     assert!(bench.table.resize(&bench.table.newest(), 1));
     bench.table.help_resize(&mut bench.local, 64);
     bench.local.tick = Tick(20);
-    assert_eq!(bench.release_by_key(a, late.token), Err(Ended::Expired));
+    assert_eq!(bench.release_by_key(a, late.token), Err(LeaseMiss::Expired));
     // Other keys take the younger free cells, and the bucket is copied once more.
     while bench.local.free.peek() != Some(late.handle.cell()) {
         bench.local.free.pop().expect("the old cell is free");
@@ -461,7 +466,7 @@ fn a_lease_that_was_reported_over_is_never_renewed() {
     let mut held = bench.grant(1, 10);
     // A renewal has read the clock at 5, and its thread sleeps until 20 has been seen.
     bench.local.tick = Tick(20);
-    assert_eq!(bench.validate(1, held.token), Err(Ended::Expired));
+    assert_eq!(bench.validate(1, held.token), Err(LeaseMiss::Expired));
     bench.local.tick = Tick(5);
     assert!(bench.renew(1, &mut held, 100).is_err(), "I4");
 }
@@ -496,10 +501,10 @@ fn a_lease_is_still_watched_before_its_bucket_has_moved() {
     bench.local.see(bench.table.newest());
     bench.grant(moved, 100);
     bench.local.tick = Tick(10);
-    assert_eq!(bench.visit(granted), Visit::Nothing);
+    assert_eq!(bench.visit(granted), WheelVisit::Nothing);
     let copies = std::mem::take(&mut bench.local.moved);
     assert_eq!(copies.len(), 1, "the copy has to be watched");
     let visited = bench.table.visit(&mut bench.local, copies[0].cell);
-    assert_eq!(visited, Visit::Nothing);
+    assert_eq!(visited, WheelVisit::Nothing);
     assert_eq!(bench.leases(), 1, "I8");
 }

@@ -8,7 +8,7 @@
 use super::Table;
 use super::cell::{DEAD, TIMER};
 use super::layout::Layout;
-use super::local::{Due, Local};
+use super::local::{Due, TableLocal};
 use crate::Key;
 use crate::sync::{Ordering, fence};
 use crate::types::{OwnerId, Tick};
@@ -22,7 +22,7 @@ const OF_ALARMS: u64 = 4;
 
 /// The result of the wheel's visit to a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Visit {
+pub(crate) enum WheelVisit {
     /// No further visit is needed.
     Nothing,
     /// Visit again at that tick.
@@ -31,7 +31,12 @@ pub(crate) enum Visit {
 
 impl<L: Layout> Table<L> {
     /// A new timer, and the wheel's word of it; `None` if there is no cell.
-    pub(crate) fn timer(&self, local: &mut Local, due: Due, deadline: Tick) -> Option<(u32, u64)> {
+    pub(crate) fn timer(
+        &self,
+        local: &mut TableLocal,
+        due: Due,
+        deadline: Tick,
+    ) -> Option<(u32, u64)> {
         let at = self.take_cell(local)?;
         let (key, kind) = match due {
             Due::KeyQueue { key, .. } => (key, OF_QUEUE),
@@ -58,14 +63,14 @@ impl<L: Layout> Table<L> {
     }
 
     /// Gives a timer's cell back. It stays registered in the wheel, as every cell does.
-    pub(crate) fn stop_timer(&self, local: &mut Local, at: u32) {
+    pub(crate) fn stop_timer(&self, local: &mut TableLocal, at: u32) {
         let cell = self.cell(at);
         cell.set_state(cell.state::<L>().with_tag(DEAD));
         self.give_cell(local, at);
     }
 
     /// The wheel's visit to a cell that may be a timer; `None` if it is not.
-    pub(super) fn visit_timer(&self, local: &mut Local, at: u32) -> Option<Visit> {
+    pub(super) fn visit_timer(&self, local: &mut TableLocal, at: u32) -> Option<WheelVisit> {
         let cell = self.cell(at);
         loop {
             let state = cell.state_in_order::<L>();
@@ -79,7 +84,7 @@ impl<L: Layout> Table<L> {
                 continue;
             }
             if deadline > local.tick {
-                return Some(Visit::At(deadline));
+                return Some(WheelVisit::At(deadline));
             }
             let due = match kind {
                 OF_QUEUE => Due::KeyQueue {
@@ -95,7 +100,7 @@ impl<L: Layout> Table<L> {
                 _ => Due::Space(key.as_raw() as u64),
             };
             local.add_due(due);
-            return Some(Visit::Nothing);
+            return Some(WheelVisit::Nothing);
         }
     }
 }

@@ -28,7 +28,7 @@
 
 use super::array::{Allowed, Array};
 use super::layout::Layout;
-use super::local::Local;
+use super::local::TableLocal;
 use super::{MAX_TOKEN, Table};
 use crate::sync::{Arc, AtomicU64, Ordering};
 use crate::types::Token;
@@ -90,7 +90,7 @@ impl<L: Layout> Table<L> {
     /// `next` is the token that would be granted if no particular one were wanted. Only this one
     /// uses up a block: a request for a token beyond the block does not request the next block.
     #[cold]
-    pub(super) fn allow(&self, local: &mut Local, wanted: Token, next: Token) -> bool {
+    pub(super) fn allow(&self, local: &mut TableLocal, wanted: Token, next: Token) -> bool {
         let last = self.last_allowed();
         let watermark = &self.token_limit.watermark;
         let within = if wanted > last { next } else { wanted };
@@ -146,7 +146,7 @@ impl<L: Layout> Table<L> {
 
     /// Shuts the table, a step at a time. `None`: call it again. True: from now on nothing is
     /// granted. False: there is no memory for it.
-    pub(crate) fn shut(&self, local: &mut Local, progress: &mut MoveProgress) -> Option<bool> {
+    pub(crate) fn shut(&self, local: &mut TableLocal, progress: &mut MoveProgress) -> Option<bool> {
         self.token_limit.set(Token::NONE, Token::NONE);
         self.move_some(local, progress, true)
     }
@@ -161,7 +161,7 @@ impl<L: Layout> Table<L> {
     /// `first` to `last` may be granted.
     pub(crate) fn open(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         progress: &mut MoveProgress,
         (first, last): (Token, Token),
         watermark: Token,
@@ -181,7 +181,7 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     fn move_some(
         &self,
-        local: &mut Local,
+        local: &mut TableLocal,
         progress: &mut MoveProgress,
         shut: bool,
     ) -> Option<bool> {

@@ -21,8 +21,8 @@ use scopeguard::guard;
 use super::bucket::REBUILD;
 use super::grant::MOST_CELLS;
 use super::layout::Layout;
-use super::local::Local;
-use super::{BucketWord, Contents, Handle, Head, Name, Table};
+use super::local::TableLocal;
+use super::{BucketWord, CellContents, ChainHead, GrantId, Handle, Table};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::types::{Mode, Tick};
@@ -32,11 +32,11 @@ use crate::types::{Mode, Tick};
 const ATTEMPTS: usize = 4;
 
 /// The change that a rebuild is to make to one lease.
-struct Change {
+struct RebuildChange {
     /// The change needs a lease that is still live by this deadline.
     old_deadline: Tick,
     /// The lease afterwards, but with its old token.
-    lease: Contents,
+    lease: CellContents,
 }
 
 impl<L: Layout> Table<L> {
@@ -48,11 +48,11 @@ impl<L: Layout> Table<L> {
     /// this one with it.
     pub(crate) fn upgrade(
         &self,
-        local: &mut Local,
-        name: &Name,
+        local: &mut TableLocal,
+        name: &GrantId,
         (mode, deadline): (Mode, Tick),
         tick: impl Fn() -> Tick,
-    ) -> Option<(Contents, Handle)> {
+    ) -> Option<(CellContents, Handle)> {
         if self.exact {
             return None;
         }
@@ -65,16 +65,16 @@ impl<L: Layout> Table<L> {
     /// decide; then the lease stays as it was.
     pub(crate) fn set_deadline(
         &self,
-        local: &mut Local,
-        name: &Name,
+        local: &mut TableLocal,
+        name: &GrantId,
         deadline: Tick,
         tick: impl Fn() -> Tick,
-    ) -> Option<(Contents, Handle)> {
+    ) -> Option<(CellContents, Handle)> {
         self.rewrite(local, name, tick, false, |word| {
             let old = self.lease_in(word, name)?;
-            Some(Change {
+            Some(RebuildChange {
                 old_deadline: old.deadline,
-                lease: Contents { deadline, ..old },
+                lease: CellContents { deadline, ..old },
             })
         })
     }
@@ -83,12 +83,12 @@ impl<L: Layout> Table<L> {
     /// `grants`, the lease gets a new token.
     fn rewrite(
         &self,
-        local: &mut Local,
-        name: &Name,
+        local: &mut TableLocal,
+        name: &GrantId,
         tick: impl Fn() -> Tick,
         grants: bool,
-        new: impl Fn(BucketWord<L>) -> Option<Change>,
-    ) -> Option<(Contents, Handle)> {
+        new: impl Fn(BucketWord<L>) -> Option<RebuildChange>,
+    ) -> Option<(CellContents, Handle)> {
         for _ in 0..ATTEMPTS {
             let array = Arc::clone(&local.array);
             let bucket = array.bucket(name.hash);
@@ -133,7 +133,7 @@ impl<L: Layout> Table<L> {
                 }
                 continue;
             };
-            let changed = Contents {
+            let changed = CellContents {
                 token,
                 ..change.lease
             };
@@ -154,7 +154,7 @@ impl<L: Layout> Table<L> {
                     self.relabel(copying.local, at);
                 }
                 let cell = self.cell(at);
-                let head = Head::over(cell.behind(), at, name.hash);
+                let head = ChainHead::over(cell.behind(), at, name.hash);
                 Handle::new(name.hash, head, cell.state::<L>()).of_mode(changed.mode.get())
             });
             // Rule G: the word of a grant is in the bucket from that grant on, or never. A deeper
@@ -183,7 +183,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The lease in the chain of that word.
-    fn lease_in(&self, word: BucketWord<L>, name: &Name) -> Option<Contents> {
+    fn lease_in(&self, word: BucketWord<L>, name: &GrantId) -> Option<CellContents> {
         let mut at = word.cell();
         for _ in 0..MOST_CELLS {
             let cell = self.cell(at);
@@ -204,10 +204,10 @@ impl<L: Layout> Table<L> {
     fn upgraded(
         &self,
         word: BucketWord<L>,
-        name: &Name,
+        name: &GrantId,
         mode: Mode,
         deadline: Tick,
-    ) -> Option<Change> {
+    ) -> Option<RebuildChange> {
         let mut found = None;
         let mut others = vec![];
         let mut at = word.cell();
@@ -238,13 +238,13 @@ impl<L: Layout> Table<L> {
         }
         let old = found?;
         let mode = old.mode.get().join(mode);
-        let new = Contents {
+        let new = CellContents {
             mode: mode.into(),
             deadline: deadline.max(old.deadline),
             ..old
         };
         let alone = others.iter().all(|other| mode.is_compatible(*other));
-        alone.then_some(Change {
+        alone.then_some(RebuildChange {
             old_deadline: old.deadline,
             lease: new,
         })

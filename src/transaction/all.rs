@@ -47,7 +47,7 @@ struct Wanted {
 /// The locks of a request.
 enum Locks {
     Local(LocalLocks),
-    Coordinated(Box<Result<Vec<(coordination::Target, Mode)>, AcquireError>>),
+    Coordinated(Box<Result<Vec<(coordination::CoordinatedTarget, Mode)>, AcquireError>>),
 }
 
 struct LocalLocks {
@@ -307,7 +307,7 @@ impl<'m> Transaction<'m> {
     fn targets<K: ToKey>(
         &self,
         locks: impl Iterator<Item = (K, Mode)>,
-    ) -> Result<Vec<(coordination::Target, Mode)>, AcquireError> {
+    ) -> Result<Vec<(coordination::CoordinatedTarget, Mode)>, AcquireError> {
         let engine = self.engine.get();
         coordination::check_count(locks.size_hint().0)?;
         let mut targets = Vec::with_capacity(locks.size_hint().0);

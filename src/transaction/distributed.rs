@@ -12,7 +12,7 @@ use crate::engine::seam::Commit;
 use crate::error::TransactionError;
 use crate::manager::remote::{self, Wait};
 use crate::manager::{coordinated, durable};
-use crate::queue::{Acquired, LockName, Phase};
+use crate::queue::{Acquired, LockName, TransactionPhase};
 use crate::sync::Arc;
 use crate::table::{FIRST_HOLD, Handle};
 use crate::types::{HolderId, Key, Mode, Tick, Token};
@@ -98,12 +98,12 @@ impl State {
         let is_prepared = rare.is_prepared;
         let mut published = core.state.lock();
         published.age = age;
-        if is_prepared && published.phase == Phase::Active {
-            published.phase = Phase::Prepared;
+        if is_prepared && published.phase == TransactionPhase::Active {
+            published.phase = TransactionPhase::Prepared;
         }
         let id = core.id_in(&published);
         // Without an abort, a lock that was taken over is that of another transaction.
-        let is_aborted = matches!(published.phase, Phase::Aborted(_));
+        let is_aborted = matches!(published.phase, TransactionPhase::Aborted(_));
         let mut locks = vec![];
         for lock in self.locks.with_holes() {
             if lock.token != Token::NONE

@@ -17,11 +17,11 @@ use std::time::Duration;
 pub(super) use self::locks::earlier;
 pub(crate) use self::locks::{Location, lost, moved};
 use crate::engine::Engine;
-use crate::engine::seam::{Commit, Core};
+use crate::engine::seam::{Commit, NotedHolder};
 use crate::engine::thread_state::ThreadState;
-use crate::engine::transactions::{Hooks, Stripe};
+use crate::engine::transactions::{TransactionHooks, TransactionStripe};
 use crate::error::{AcquireError, TransactionError};
-use crate::queue::{HolderCache, LockName, Phase, Published, TransactionCore, Waiter};
+use crate::queue::{HolderCache, LockName, Published, TransactionCore, TransactionPhase, Waiter};
 use crate::sync::wake::{postpone, run_unless_postponed};
 use crate::sync::{Arc, Mutex, Ordering};
 use crate::table::Wide;
@@ -54,7 +54,7 @@ impl Engine {
 
 struct EngineHooks;
 
-impl Hooks<Wide> for EngineHooks {
+impl TransactionHooks<Wide> for EngineHooks {
     fn begin_wait(
         &self,
         engine: &Engine,
@@ -115,7 +115,7 @@ impl TransactionHandler<'_> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn new_core(
         self,
-        stripe: &mut Stripe,
+        stripe: &mut TransactionStripe,
         owner: OwnerId,
         number: Option<u64>,
         ttl: Duration,
@@ -164,7 +164,11 @@ impl TransactionHandler<'_> {
         {
             let _postponed = postpone();
             for lock in locks {
-                journals.note_holder(self.engine, Core::Transaction(Arc::clone(&shared)), lock);
+                journals.note_holder(
+                    self.engine,
+                    NotedHolder::Transaction(Arc::clone(&shared)),
+                    lock,
+                );
             }
         }
     }
@@ -218,9 +222,9 @@ impl TransactionHandler<'_> {
     }
 
     /// Ends a transaction for other threads, and returns the phase that it was in. Its locks stay.
-    pub(crate) fn end(self, core: &TransactionCore) -> Phase {
+    pub(crate) fn end(self, core: &TransactionCore) -> TransactionPhase {
         let mut state = core.state.lock();
-        let phase = std::mem::replace(&mut state.phase, Phase::Ended);
+        let phase = std::mem::replace(&mut state.phase, TransactionPhase::Ended);
         let timer = state.timer.take();
         drop(state);
         self.stop_timer(timer);
@@ -263,7 +267,9 @@ impl TransactionHandler<'_> {
             state = core.state.lock();
         }
         match (state.phase, spares_prepared) {
-            (Phase::Active, _) | (Phase::Prepared, false) => state.phase = Phase::Aborted(by),
+            (TransactionPhase::Active, _) | (TransactionPhase::Prepared, false) => {
+                state.phase = TransactionPhase::Aborted(by)
+            }
             _ => return false,
         }
         let mut locks: Vec<_> = std::mem::take(&mut state.locks).into_iter().collect();
@@ -322,9 +328,9 @@ impl TransactionCore {
     /// Fails if it was aborted, or has ended.
     pub(crate) fn check_running(&self) -> Result<(), TransactionError> {
         match self.state.lock().phase {
-            Phase::Aborted(by) => Err(TransactionError::Aborted { by }),
-            Phase::Ended => Err(TransactionError::Ended),
-            Phase::Active | Phase::Prepared => Ok(()),
+            TransactionPhase::Aborted(by) => Err(TransactionError::Aborted { by }),
+            TransactionPhase::Ended => Err(TransactionError::Ended),
+            TransactionPhase::Active | TransactionPhase::Prepared => Ok(()),
         }
     }
 }

@@ -27,7 +27,8 @@ use crate::error::AcquireError;
 use crate::manager::coordinated::{Pending, as_timeout};
 use crate::manager::remote::Wait;
 use crate::queue::{
-    Acquired, Entered, LockName, Order, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work,
+    AcquireRequest, Acquired, AskingTransaction, EnterResult, LockName, PlainRequest, RangeAsk,
+    RangeOrder, WaitPolicy, Waiter,
 };
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
@@ -80,11 +81,11 @@ impl InSpace {
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub(crate) fn enter_request(
     engine: &Engine,
-    request: Request,
+    request: AcquireRequest,
     place: Option<&InSpace>,
     own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
     may_wait: bool,
-) -> Result<Entered, AcquireError> {
+) -> Result<EnterResult, AcquireError> {
     if let Some(place) = place {
         let ask = RangeAsk {
             interval: place.interval.clone(),
@@ -104,12 +105,14 @@ pub(crate) fn enter_request(
     let requests = engine.requests();
     Ok(match (request.upgrade, may_wait) {
         (None, true) => requests.enter(&request, true)?,
-        (None, false) => Entered::Granted(requests.enter_now(&request)?),
+        (None, false) => EnterResult::Granted(requests.enter_now(&request)?),
         (Some(_), true) => requests.enter_upgrade(&request)?,
-        (Some(_), false) => Entered::Granted(match engine.leases().upgrade_in_table(&request) {
-            Some(acquired) => acquired,
-            None => engine.queues().upgrade_now(&request)?,
-        }),
+        (Some(_), false) => {
+            EnterResult::Granted(match engine.leases().upgrade_in_table(&request) {
+                Some(acquired) => acquired,
+                None => engine.queues().upgrade_now(&request)?,
+            })
+        }
     })
 }
 
@@ -521,14 +524,14 @@ impl<'t> LockRequest<'t> {
         }
         let entered = self.enter(request, may_wait);
         if may_wait
-            && !matches!(entered, Ok(Entered::Granted(_)))
+            && !matches!(entered, Ok(EnterResult::Granted(_)))
             && let Some(rare) = &mut self.state.rare
         {
             rare.given_up = None;
         }
         match entered {
-            Ok(Entered::Granted(acquired)) => self.take(&acquired).map(Some),
-            Ok(Entered::Waiting(waiter)) => {
+            Ok(EnterResult::Granted(acquired)) => self.take(&acquired).map(Some),
+            Ok(EnterResult::Waiting(waiter)) => {
                 *self.stage = Stage::Waiting(waiter);
                 Ok(None)
             }
@@ -606,11 +609,11 @@ impl<'t> LockRequest<'t> {
         Ok(())
     }
 
-    fn request(&mut self, own: Option<usize>, may_wait: bool) -> Request {
+    fn request(&mut self, own: Option<usize>, may_wait: bool) -> AcquireRequest {
         let engine = self.engine;
         let state = &mut *self.state;
         let key = self.key;
-        let mut request = Request::in_mode(state.plain(key), self.mode);
+        let mut request = AcquireRequest::in_mode(state.plain(key), self.mode);
         let locks = state.locks.len();
         let is_in_space = matches!(*self.target, Some(Target::InSpace(_)));
         if locks > 0 {
@@ -629,7 +632,7 @@ impl<'t> LockRequest<'t> {
             _ => None,
         };
         let age = state.rare.as_ref().map_or_default(|rare| rare.age);
-        request.work = Some(Work {
+        request.work = Some(AskingTransaction {
             core: if is_in_space {
                 Some(Arc::clone(state.core(engine)))
             } else {
@@ -640,12 +643,12 @@ impl<'t> LockRequest<'t> {
             weight: engine.detector.weight_of(locks, age.given),
             position,
             is_in_space,
-            order: Order::InTurn,
+            order: RangeOrder::InTurn,
         });
         request
     }
 
-    fn enter(&self, request: Request, may_wait: bool) -> Result<Entered, AcquireError> {
+    fn enter(&self, request: AcquireRequest, may_wait: bool) -> Result<EnterResult, AcquireError> {
         let place = match &*self.target {
             Some(Target::InSpace(place)) => Some(&**place),
             _ => None,

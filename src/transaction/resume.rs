@@ -6,7 +6,7 @@ use super::list::Lock;
 use super::state::State;
 use crate::engine::Engine;
 use crate::error::TransactionError;
-use crate::queue::{Phase, TransactionCore};
+use crate::queue::{TransactionCore, TransactionPhase};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Key, Tick, ToKey};
 
@@ -245,8 +245,8 @@ impl State {
         self.rare().age.given = age;
         let mut own = core.state.lock();
         own.age = own.age.or(age);
-        if phase == Phase::Prepared && own.phase == Phase::Active {
-            own.phase = Phase::Prepared;
+        if phase == TransactionPhase::Prepared && own.phase == TransactionPhase::Active {
+            own.phase = TransactionPhase::Prepared;
             self.set_prepared();
         }
         let is_renewed_longer = renew_until > own.renew_until;

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use super::Transaction;
 use super::request::{InSpace, LockRequest, Target};
-use crate::engine::seam::coordination::Bounds;
+use crate::engine::seam::coordination::RangeInSpace;
 use crate::engine::{Engine, SpaceCore};
 use crate::error::AcquireError;
 use crate::manager::LockManager;
@@ -237,7 +237,7 @@ impl Shape {
 
 impl InSpace {
     /// The key and the rest of a request that a coordinator has sent.
-    pub(crate) fn of(engine: &Engine, bounds: &Bounds) -> (Key, Box<Self>) {
+    pub(crate) fn of(engine: &Engine, bounds: &RangeInSpace) -> (Key, Box<Self>) {
         let space = Space {
             core: engine.spaces().open(bounds.space),
             seed: engine.seed,

@@ -22,7 +22,7 @@ use crate::engine::seam::coordination::RemoteTransaction;
 use crate::engine::{Engine, KeyWatch};
 use crate::error::TransactionError;
 use crate::manager::remote::Wait;
-use crate::queue::{Acquired, Age, LockName, Phase, Releasing, TransactionCore};
+use crate::queue::{Acquired, Age, LockName, Releasing, TransactionCore, TransactionPhase};
 use crate::sync::{Arc, MODELLED};
 use crate::types::{Key, Mode, OwnerId, Tick, Timestamp, Token};
 
@@ -177,10 +177,10 @@ impl State {
     pub(super) fn prepare(&mut self) -> Result<(), TransactionError> {
         if let Some(core) = &self.core {
             let mut published = core.state.lock();
-            if let Phase::Aborted(by) = published.phase {
+            if let TransactionPhase::Aborted(by) = published.phase {
                 return Err(TransactionError::Aborted { by });
             }
-            published.phase = Phase::Prepared;
+            published.phase = TransactionPhase::Prepared;
         }
         self.set_prepared();
         Ok(())
@@ -228,7 +228,7 @@ impl State {
     ) -> Result<(), TransactionError> {
         let core = Arc::clone(self.core(engine));
         let mut state = core.state.lock();
-        if let Phase::Aborted(by) = state.phase {
+        if let TransactionPhase::Aborted(by) = state.phase {
             return Err(TransactionError::Aborted { by });
         }
         for lock in self.locks.from(self.published) {
@@ -299,7 +299,7 @@ impl State {
     pub(super) fn check_running(&self, engine: &Engine) -> Result<(), TransactionError> {
         match self.core.as_ref().map(|core| core.state.lock().phase) {
             _ if engine.is_closed() => Err(TransactionError::Closed),
-            Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
+            Some(TransactionPhase::Aborted(by)) => Err(TransactionError::Aborted { by }),
             _ => self.check_not_taken_over(),
         }
     }
@@ -719,7 +719,7 @@ impl State {
             released = released.and(self.end_rare(engine, &left));
         }
         match phase {
-            Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
+            Some(TransactionPhase::Aborted(by)) => Err(TransactionError::Aborted { by }),
             _ => released,
         }
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::Cells;
-use super::word::Word;
+use super::word::WheelWord;
 use crate::sync::Ordering;
 
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub(super) struct Early {
 
 /// Whether the cell is still wanted at that tick.
 fn is_valid(cells: &impl Cells, tick: u64, cell: u32) -> bool {
-    Word(cells.wheel(cell).load(Ordering::Acquire)).early() == Some(tick)
+    WheelWord(cells.wheel(cell).load(Ordering::Acquire)).early() == Some(tick)
 }
 
 impl Early {

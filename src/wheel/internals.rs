@@ -17,16 +17,16 @@ const LARGE: usize = 1 << 13;
 /// A timer, on a cache line of its own like a lease's cell.
 #[repr(align(64))]
 #[derive(Debug, Default)]
-struct Cell {
+struct TimerCell {
     deadline: AtomicU64,
     wheel: AtomicU64,
     wheel_next: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Memory(Box<[Cell]>);
+struct TimerCells(Box<[TimerCell]>);
 
-impl Cells for Memory {
+impl Cells for TimerCells {
     fn is_large(&self) -> bool {
         self.0.len() >= LARGE
     }
@@ -52,7 +52,7 @@ impl Cells for Memory {
 #[derive(Debug)]
 pub struct Timers {
     wheel: Wheel,
-    memory: Memory,
+    memory: TimerCells,
     /// The last one given back is the first one taken, as with the cells of leases.
     free: Vec<u32>,
 }
@@ -63,7 +63,7 @@ impl Timers {
     pub fn new(capacity: u32, shards: usize) -> Self {
         Self {
             wheel: Wheel::new(shards, Tick::ZERO),
-            memory: Memory((0..capacity).map(|_| Cell::default()).collect()),
+            memory: TimerCells((0..capacity).map(|_| TimerCell::default()).collect()),
             free: (0..capacity).rev().collect(),
         }
     }
@@ -100,7 +100,7 @@ impl Timers {
         // Publishes the deadline. There is no rival: the read-modify-write stands for the CAS of a
         // grant, which the fence below relies on.
         deadline.swap(tick + 1, Ordering::AcqRel);
-        // Partner: the fence in `Turn::revisit`.
+        // Partner: the fence in `WheelTurn::revisit`.
         fence_after_rmw();
         let word = self.memory.wheel(timer).load(Ordering::Acquire);
         if !self.wheel.is_linked_by(word, Tick(tick)) {

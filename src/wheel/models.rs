@@ -136,7 +136,7 @@ fn a_cell_that_moves_in_batches_is_flagged_too_late() {
 
 /// A cell that is granted again while its old registration fires is registered afterwards.
 ///
-/// Fails without the fence or the visit in `Turn::revisit`, and without the fence in
+/// Fails without the fence or the visit in `WheelTurn::revisit`, and without the fence in
 /// [`Engine::lease`].
 #[test]
 fn a_grant_while_the_cell_fires_is_registered() {
@@ -148,7 +148,7 @@ fn a_grant_while_the_cell_fires_is_registered() {
 
 /// The same, when the advance moves the registration on instead of dropping it.
 ///
-/// Fails without the fence or the visit in `Turn::revisit`.
+/// Fails without the fence or the visit in `WheelTurn::revisit`.
 #[test]
 fn a_shortened_deadline_while_the_cell_fires_is_registered() {
     check(|engine| {
@@ -160,7 +160,8 @@ fn a_shortened_deadline_while_the_cell_fires_is_registered() {
 
 /// A cell pushed on a slot of the first level that the wheel is passing is not left there.
 ///
-/// Fails without the fence in `Shard::link`, without that in `Turn::run`, and without the flag.
+/// Fails without the fence in `WheelShard::link`, without that in `WheelTurn::run`, and without the
+/// flag.
 #[test]
 fn a_push_on_a_slot_that_is_being_passed_is_not_left_behind() {
     check(|engine| engine.race(1, 1));
@@ -200,7 +201,7 @@ fn a_push_on_a_slot_of_a_later_revolution_is_not_left_behind() {
 /// A cell that is wanted early while its linked tick fires is visited in time, whichever of both
 /// comes first.
 ///
-/// Fails without the visit in `Turn::revisit`.
+/// Fails without the visit in `WheelTurn::revisit`.
 #[test]
 fn an_early_registration_against_the_linked_tick() {
     check(|engine| {
@@ -213,7 +214,7 @@ fn an_early_registration_against_the_linked_tick() {
 /// The deadline of a cell is shortened again while its early visit is under way: it is visited in
 /// time.
 ///
-/// Fails without the visit in `Turn::revisit` after an early visit.
+/// Fails without the visit in `WheelTurn::revisit` after an early visit.
 #[test]
 fn an_early_registration_against_an_early_visit() {
     check(|engine| {
@@ -226,7 +227,7 @@ fn an_early_registration_against_an_early_visit() {
 
 /// A cell that is on the early stack when its linked tick fires is not pushed on it once more.
 ///
-/// Fails, by going in circles, if `Word::in_place_of` drops the flag.
+/// Fails, by going in circles, if `WheelWord::in_place_of` drops the flag.
 #[test]
 fn a_cell_is_on_the_early_stack_once() {
     check(|engine| {
@@ -239,8 +240,8 @@ fn a_cell_is_on_the_early_stack_once() {
 
 /// Two threads shorten one deadline while an advance takes the early stack: the shorter one counts.
 ///
-/// Fails if `Shard::register_early` publishes the tick of its own flag instead of reading the word
-/// again after its push, and if an advance takes the early stack before `early_due`.
+/// Fails if `WheelShard::register_early` publishes the tick of its own flag instead of reading the
+/// word again after its push, and if an advance takes the early stack before `early_due`.
 #[test]
 fn two_early_registrations_against_the_advance_that_takes_them() {
     check(|engine| {
@@ -273,7 +274,8 @@ fn two_early_registrations_against_the_advance_that_takes_them() {
 /// it.
 ///
 /// Fails without the fence in `Wheel::prepare_sleep`, without its second check, and without the
-/// fences of `Shard::link` (for the first deadline) and `Shard::register_early` (for the second).
+/// fences of `WheelShard::link` (for the first deadline) and `WheelShard::register_early` (for the
+/// second).
 #[test]
 fn a_driver_does_not_sleep_through_a_registration() {
     for early in [false, true] {
@@ -293,7 +295,7 @@ fn a_driver_does_not_sleep_through_a_registration() {
 
 /// The same for one that finds its slot passed by the driver's own advance.
 ///
-/// Fails without the fence after the flag in `Shard::link`.
+/// Fails without the fence after the flag in `WheelShard::link`.
 #[test]
 fn a_driver_does_not_sleep_through_a_registration_that_came_too_late() {
     check(|engine| {
@@ -334,8 +336,8 @@ fn a_driver_does_not_sleep_through_what_another_advance_puts_back() {
 /// get the answer that nothing is, nor a later tick.
 ///
 /// Fails without the fence in [`Advances::unless_under_way`], without both that an advance begins
-/// with (the first in `advance_to`, and that in `Turn::run`: either is enough), if the advance does
-/// not count itself, and if it counts itself as ended before it has put the cell back.
+/// with (the first in `advance_to`, and that in `WheelTurn::run`: either is enough), if the advance
+/// does not count itself, and if it counts itself as ended before it has put the cell back.
 #[test]
 fn a_reader_misses_no_cell_that_an_advance_holds() {
     for (registered, deadline, now) in [(4, 4, 2), (1, 3, 1)] {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::shard::Link;
-use super::word::Word;
+use super::shard::WheelLink;
+use super::word::WheelWord;
 use super::{Cells, LAST_NOW, Wheel};
 use crate::sync::{AtomicU64, Ordering};
 use crate::types::Tick;
@@ -185,25 +185,25 @@ impl Oracle {
             .zip(self.wheel.backlog.lock().iter())
         {
             for head in shard.slots.iter().flat_map(|heads| &heads.0) {
-                self.walk(Link::Slot, head.load(Ordering::Relaxed), &mut linked);
+                self.walk(WheelLink::Slot, head.load(Ordering::Relaxed), &mut linked);
             }
             for &head in backlog.moving.iter().flatten() {
-                self.walk(Link::Slot, head, &mut linked);
+                self.walk(WheelLink::Slot, head, &mut linked);
             }
             self.walk(
-                Link::Early,
+                WheelLink::Early,
                 shard.early.load(Ordering::Relaxed),
                 &mut queued,
             );
         }
         for cell in 0..self.deadlines.len() as u32 {
-            let word = Word(self.memory.wheel(cell).load(Ordering::Relaxed));
+            let word = WheelWord(self.memory.wheel(cell).load(Ordering::Relaxed));
             assert_eq!(word.is_linked(), linked.contains(&cell), "cell {cell}");
             assert_eq!(word.is_queued(), queued.contains(&cell), "cell {cell}");
         }
     }
 
-    fn walk(&self, link: Link, mut head: u32, seen: &mut BTreeSet<u32>) {
+    fn walk(&self, link: WheelLink, mut head: u32, seen: &mut BTreeSet<u32>) {
         while head != 0 {
             assert!(seen.insert(head - 1), "cell {} is listed twice", head - 1);
             head = link.next(&self.memory, head - 1);

@@ -11,7 +11,7 @@ use std::array;
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::word::{EARLY_BITS, Word};
+use super::word::{EARLY_BITS, WheelWord};
 use super::{BLOCK_BITS, Cells};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{AtomicU32, AtomicU64, MODELLED, Ordering, fence, fence_after_rmw, zeroed_array};
@@ -56,7 +56,7 @@ pub(super) fn level(slot: usize) -> usize {
 
 /// Where a cell goes, and the tick at which the advance takes it out of there.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Destination {
+pub(super) struct WheelDestination {
     pub(super) slot: usize,
     pub(super) visit: u64,
 }
@@ -126,7 +126,7 @@ fn reaches(level: usize, tick: u64, position: u64) -> bool {
 
 /// The lowest level that reaches as far as `tick`.
 #[cfg_attr(not(debug_assertions), inline(always))]
-pub(super) fn locate(tick: u64, position: u64) -> Destination {
+pub(super) fn locate(tick: u64, position: u64) -> WheelDestination {
     debug_assert!(
         tick <= horizon(position),
         "{tick} has no slot at {position}"
@@ -135,7 +135,7 @@ pub(super) fn locate(tick: u64, position: u64) -> Destination {
         .find(|&level| reaches(level, tick, position))
         .unwrap_or(LEVELS - 1);
     let range = range(level, tick);
-    Destination {
+    WheelDestination {
         slot: slot(level, range),
         visit: visit(level, range),
     }
@@ -143,12 +143,12 @@ pub(super) fn locate(tick: u64, position: u64) -> Destination {
 
 /// The halves of a cell's link word: the next cell of its slot, and of the early stack.
 #[derive(Clone, Copy)]
-pub(super) enum Link {
+pub(super) enum WheelLink {
     Slot,
     Early,
 }
 
-impl Link {
+impl WheelLink {
     fn shift(self) -> u32 {
         match self {
             Self::Slot => 0,
@@ -186,8 +186,9 @@ impl Link {
             })
             .expect("the update is unconditional");
             // Publishes: the cell is on the list. If another push or a take comes first, this
-            // fails, and the cell is linked to the new head. Partners: the swaps in `Shard::take`
-            // and `Turn::take_early`, which then see the link and the registration word.
+            // fails, and the cell is linked to the new head. Partners: the swaps in
+            // `WheelShard::take` and `WheelTurn::take_early`, which then see the link and the
+            // registration word.
             match head.compare_exchange_weak(first, cell + 1, Ordering::Release, Ordering::Relaxed)
             {
                 Ok(_) => return,
@@ -199,7 +200,7 @@ impl Link {
 
 /// See the head of `wheel.rs`.
 #[derive(Debug)]
-pub(super) struct Shard {
+pub(super) struct WheelShard {
     /// The tick that the wheel has been turned to; stored by the advance alone, only ever forward.
     pub(super) position: AtomicU64,
     /// The least tick for which the early stack or the advance's `Early` may hold an entry, or at
@@ -215,7 +216,7 @@ pub(super) struct Shard {
     list_shift: u32,
 }
 
-impl Shard {
+impl WheelShard {
     /// A shard that gets one of `2^shift` blocks of cells.
     pub(super) fn new(shift: u32) -> Self {
         Self {
@@ -244,7 +245,7 @@ impl Shard {
         failpoint!("wheel/registering");
         ScopeGuard::into_inner(unlinked);
         self.push(destination.slot, cells, cell);
-        // Partner: the fence between the position and the slots in `Turn::run`. If ours comes
+        // Partner: the fence between the position and the slots in `WheelTurn::run`. If ours comes
         // first, that advance finds the cell in its slot. If the advance's does, we read its
         // position. Then the slot may have been taken before the cell was in it, so we flag it.
         fence_after_rmw();
@@ -261,8 +262,8 @@ impl Shard {
     /// Makes the next advance take `slot`, and the cells from it that are still to be moved.
     pub(super) fn flag(&self, slot: usize) {
         // Publishes: the slot has a cell that may have missed its turn. Races with the swap in
-        // `Turn::take_overdue`, its partner. If this comes first, that turn finds the cells that
-        // were pushed before. If not, the flag stays for the next.
+        // `WheelTurn::take_overdue`, its partner. If this comes first, that turn finds the cells
+        // that were pushed before. If not, the flag stays for the next.
         self.overdue[slot / 64].fetch_or(1 << (slot % 64), Ordering::Release);
     }
 
@@ -277,19 +278,19 @@ impl Shard {
         push: bool,
     ) -> u64 {
         if push {
-            Link::Early.push(&self.early, cells, cell);
+            WheelLink::Early.push(&self.early, cells, cell);
             // Between setting `queued` and our push, another registrar may have wanted the cell
             // even earlier. It relied on our push, and only lowered `early_due`, which an advance
             // may have reset since. But that advance took the stack after the reset, and our push
             // has read the head that it left. So with this fence we see the word with the earlier
             // tick.
             fence(Ordering::Acquire);
-            let word = Word(cells.wheel(cell).load(Ordering::Acquire));
+            let word = WheelWord(cells.wheel(cell).load(Ordering::Acquire));
             tick = tick.min(word.first_visit());
         }
         // Publishes the tick; of several registrars the earliest counts. Races with the reset in
-        // `Turn::take_early`, its partner. If this comes first, that turn takes the stack with our
-        // push in it. If not, the tick stays.
+        // `WheelTurn::take_early`, its partner. If this comes first, that turn takes the stack with
+        // our push in it. If not, the tick stays.
         self.early_due.fetch_min(tick, Ordering::AcqRel);
         // Partner: the fence in `Wheel::prepare_sleep`.
         fence(Ordering::SeqCst);
@@ -309,7 +310,7 @@ impl Shard {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn push(&self, slot: usize, cells: &impl Cells, cell: u32) {
         let head = &self.slots[slot].0[self.list_index(cell)];
-        Link::Slot.push(head, cells, cell);
+        WheelLink::Slot.push(head, cells, cell);
     }
 
     /// Which list of its slot a cell is on.
@@ -325,7 +326,7 @@ impl Shard {
             }
             // Takes the whole list. A push that comes first is in it. A later one starts a new
             // list, and `link` flags the slot if it has been passed. Partner: the CAS in
-            // `Link::push`; all pushes form one release sequence.
+            // `WheelLink::push`; all pushes form one release sequence.
             head.swap(0, Ordering::Acquire)
         })
     }

@@ -324,26 +324,36 @@ fn the_last_tick_is_reached_and_nothing_wraps() {
 #[test]
 fn a_word_says_when_the_next_visit_is_and_keeps_its_flag() {
     let most = SPAN - 1;
-    let linked = Word::linked_at(most + 3_617);
+    let linked = WheelWord::linked_at(most + 3_617);
     let early = linked.with_early(3_617).with_queued();
-    assert_eq!(Word::UNLINKED.first_visit(), u64::MAX);
-    assert_eq!(Word::UNLINKED.with_queued().first_visit(), u64::MAX);
-    assert!(!Word::UNLINKED.with_queued().is_linked());
+    assert_eq!(WheelWord::UNLINKED.first_visit(), u64::MAX);
+    assert_eq!(WheelWord::UNLINKED.with_queued().first_visit(), u64::MAX);
+    assert!(!WheelWord::UNLINKED.with_queued().is_linked());
     let ticks = (0..42).map(|bit| (1 << bit) - 1);
-    assert!(ticks.map(Word::linked_at).all(Word::is_linked));
-    assert_eq!(Word::linked_at(word::LAST_TICK).tick(), word::LAST_TICK);
+    assert!(ticks.map(WheelWord::linked_at).all(WheelWord::is_linked));
+    assert_eq!(
+        WheelWord::linked_at(word::LAST_TICK).tick(),
+        word::LAST_TICK
+    );
     assert_eq!((linked.first_visit(), linked.early()), (most + 3_617, None));
     assert_eq!((early.tick(), early.early()), (most + 3_617, Some(3_617)));
     assert_eq!(early.with_early(most + 3_617), linked.with_queued());
-    assert_eq!(Word(early.0 & Word::NOT_QUEUED).early(), Some(3_617));
-    for new in [Word::UNLINKED, linked, Word::linked_at(word::LAST_TICK)] {
+    assert_eq!(
+        WheelWord(early.0 & WheelWord::NOT_QUEUED).early(),
+        Some(3_617)
+    );
+    for new in [
+        WheelWord::UNLINKED,
+        linked,
+        WheelWord::linked_at(word::LAST_TICK),
+    ] {
         assert_eq!(new.in_place_of(early), new.with_queued());
         assert_eq!(new.with_queued().in_place_of(linked), new);
     }
     let wheel = Wheel::new(1, Tick(70));
     assert!(wheel.covers(early.0, Tick(3_687)) && !wheel.covers(early.0, Tick(3_686)));
-    assert!(wheel.covers(Word::linked_at(0).0, Tick(70)));
-    assert!(!wheel.covers(Word::UNLINKED.0, Tick(u64::MAX - 1)));
+    assert!(wheel.covers(WheelWord::linked_at(0).0, Tick(70)));
+    assert!(!wheel.covers(WheelWord::UNLINKED.0, Tick(u64::MAX - 1)));
     let linked = 70 + most + 3_617;
     assert!(
         wheel.is_linked_by(early.0, Tick(linked)) && !wheel.is_linked_by(early.0, Tick(linked - 1))

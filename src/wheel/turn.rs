@@ -4,8 +4,8 @@
 //! the slots that are flagged `overdue`; then the early stack. Each cell that it finds is either
 //! visited, if it is due, or put in the slot where it belongs by now.
 //!
-//! - The thread holds the lock of `Backlog`, so its only rivals are registrars. They push, flag,
-//!   link an unlinked cell and request earlier visits. They never take a cell off a list.
+//! - The thread holds the lock of `WheelBacklog`, so its only rivals are registrars. They push,
+//!   flag, link an unlinked cell and request earlier visits. They never take a cell off a list.
 //! - The link of a cell is read before its word lets registrars have the cell again.
 //! - After a registration has become later, or been dropped, the cell gets another visit: a grant
 //!   may have relied on the old word.
@@ -14,10 +14,10 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::early::Early;
 use super::shard::{
-    EMPTY, LEVELS, LISTS_PER_SLOT, Link, Lists, Shard, ahead, clamp, level, locate, range, slot,
-    slots, start,
+    EMPTY, LEVELS, LISTS_PER_SLOT, Lists, WheelLink, WheelShard, ahead, clamp, level, locate,
+    range, slot, slots, start,
 };
-use super::word::Word;
+use super::word::WheelWord;
 use super::{Cells, Wheel};
 use crate::sync::failpoint::failpoint;
 use crate::sync::hint::prefetch;
@@ -37,14 +37,14 @@ const AHEAD: usize = crate::table::CHUNK;
 
 /// The state of a shard that the advancing thread keeps from one turn to the next.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct WheelBacklog {
     early: Early,
     /// For each level, the rest of the lists of its next range, which are on their way to the level
     /// below. The first level never has one.
     pub(super) moving: [Lists; LEVELS],
 }
 
-impl Backlog {
+impl WheelBacklog {
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(super) fn early_entries(&self) -> usize {
         self.early.size().0
@@ -58,7 +58,7 @@ impl Backlog {
 
 /// The result of an advance so far.
 #[derive(Debug)]
-pub(super) struct Tally {
+pub(super) struct AdvanceTally {
     pub(super) visits: u64,
     /// The first tick for which this advance itself has queued anything.
     pub(super) earliest: u64,
@@ -68,28 +68,28 @@ pub(super) struct Tally {
 
 /// The state of an advance in one shard. When it is dropped, at the end or by a panic of `visit`,
 /// it puts back all cells that it still holds.
-pub(super) struct Turn<'a, C: Cells, L: FnMut(u32, u64) -> Option<u64>> {
+pub(super) struct WheelTurn<'a, C: Cells, L: FnMut(u32, u64) -> Option<u64>> {
     pub(super) wheel: &'a Wheel,
-    pub(super) shard: &'a Shard,
+    pub(super) shard: &'a WheelShard,
     pub(super) cells: &'a C,
     pub(super) visit: &'a mut L,
     pub(super) now: u64,
-    pub(super) backlog: &'a mut Backlog,
-    pub(super) tally: &'a mut Tally,
+    pub(super) backlog: &'a mut WheelBacklog,
+    pub(super) tally: &'a mut AdvanceTally,
     /// The rest of the lists that it has taken.
     pub(super) lists: Lists,
     /// False while there are slots that have been passed and not taken.
     pub(super) done: bool,
 }
 
-impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
+impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> WheelTurn<'_, C, L> {
     pub(super) fn run(&mut self) {
         self.done = false;
         let from = self.shard.position.load(Ordering::Relaxed);
         debug_assert!(from <= self.now, "the wheel turns forward only");
         // Release: a registrar that loads the position sees the words that were linked under it.
         self.shard.position.store(self.now, Ordering::Release);
-        // Partner: the fence in `Shard::link`. If ours comes first, the registrar sees the new
+        // Partner: the fence in `WheelShard::link`. If ours comes first, the registrar sees the new
         // position, and flags its slot. If the registrar's does, we find the cell in its slot.
         fence(Ordering::SeqCst);
         failpoint!("wheel/turning");
@@ -141,8 +141,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             if flags.load(Ordering::Relaxed) == 0 {
                 continue;
             }
-            // Takes the flags. Races with `Shard::flag`, its partner: a flag that comes first is
-            // taken here, with the push before it in sight. A later one stays for the next turn.
+            // Takes the flags. Races with `WheelShard::flag`, its partner: a flag that comes first
+            // is taken here, with the push before it in sight. A later one stays for the next turn.
             let mut taken = flags.swap(0, Ordering::AcqRel);
             while taken != 0 {
                 let flagged = index * 64 + taken.trailing_zeros() as usize;
@@ -184,8 +184,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
                 let (word, links) = self.cells.words(cell);
                 // Read before the cell is linked again: by us, or by any registrar once its word
                 // says that it is unlinked.
-                let next = Link::Slot.next_in(links);
-                let tick = Word(word.load(Ordering::Acquire)).tick();
+                let next = WheelLink::Slot.next_in(links);
+                let tick = WheelWord(word.load(Ordering::Acquire)).tick();
                 if tick > self.now {
                     self.lists[list_index] = next;
                     self.put(cell, tick);
@@ -211,9 +211,10 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             for head in &mut lists {
                 if let Some(cell) = head.checked_sub(1) {
                     let (word, links) = self.cells.words(cell);
-                    *head = Link::Slot.next_in(links);
+                    *head = WheelLink::Slot.next_in(links);
                     due[count % AHEAD] = cell;
-                    count += usize::from(Word(word.load(Ordering::Relaxed)).tick() <= self.now);
+                    count +=
+                        usize::from(WheelWord(word.load(Ordering::Relaxed)).tick() <= self.now);
                 }
             }
         }
@@ -247,14 +248,14 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         failpoint!("wheel/looked");
         self.lists[list_index] = next;
         let tick = wanted.map(|tick| clamp(tick, self.now, cell));
-        let new = tick.map_or(Word::UNLINKED, Word::linked_at);
+        let new = tick.map_or(WheelWord::UNLINKED, WheelWord::linked_at);
         // Publishes: the cell is linked at the new tick, or unlinked. Races with a registrar that
         // asks for an early visit. If that comes first, its flag `queued` is kept and its tick
         // dropped: `revisit` sees the deadline that it was wanted for. If this comes first, the
         // registrar's CAS fails, and it checks the new word. Partner: the acquire in
         // `Wheel::register_at`, so the old link has been read before a registrar overwrites it.
         word.try_update(Ordering::AcqRel, Ordering::Acquire, |word| {
-            Some(new.in_place_of(Word(word)).0)
+            Some(new.in_place_of(WheelWord(word)).0)
         })
         .expect("the update is unconditional");
         // From here on, any registrar may link a cell that is unlinked.
@@ -270,24 +271,24 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             return;
         }
         // Publishes: no early visit is known to be due. Races with the `fetch_min` in
-        // `Shard::register_early`, its partner. If that comes first, its tick is wiped out, but the
-        // swap below finds the cell that it has pushed. If this comes first, its tick stays. So
-        // both swaps are always made, and in this order.
+        // `WheelShard::register_early`, its partner. If that comes first, its tick is wiped out,
+        // but the swap below finds the cell that it has pushed. If this comes first, its tick
+        // stays. So both swaps are always made, and in this order.
         self.shard.early_due.swap(u64::MAX, Ordering::AcqRel);
         // Takes the whole stack. A push that comes first is in it; a later one starts a new stack.
-        // Partner: the CAS in `Link::push`. Release too, for the acquire fence in
-        // `Shard::register_early`.
+        // Partner: the CAS in `WheelLink::push`. Release too, for the acquire fence in
+        // `WheelShard::register_early`.
         let mut head = self.shard.early.swap(0, Ordering::AcqRel);
         while head != 0 {
             let cell = head - 1;
             // Read before `queued` is cleared: from then on the cell may be pushed again.
-            head = Link::Early.next(self.cells, cell);
+            head = WheelLink::Early.next(self.cells, cell);
             let word = self.cells.wheel(cell);
             // Publishes: the cell is off the stack. Races with the CAS in `Wheel::register_at`, its
             // partner. A registrar that comes first finds `queued` set and does not push, and its
             // tick is in the word that we get. One that comes later finds it clear, and pushes the
             // cell again.
-            let word = Word(word.fetch_and(Word::NOT_QUEUED, Ordering::AcqRel));
+            let word = WheelWord(word.fetch_and(WheelWord::NOT_QUEUED, Ordering::AcqRel));
             debug_assert!(word.is_queued(), "a cell on the early stack is marked");
             if let Some(tick) = word.early() {
                 self.backlog.early.push(tick, cell);
@@ -300,7 +301,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             if due.len() % AHEAD == 0 {
                 self.cells.fetch(&due[due.len() - AHEAD..]);
             }
-            let word = Word(self.cells.wheel(cell).load(Ordering::Acquire));
+            let word = WheelWord(self.cells.wheel(cell).load(Ordering::Acquire));
             if word.early() == Some(tick) {
                 self.fire_early(cell, word);
             } else {
@@ -315,7 +316,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
     }
 
     /// Makes the early visit that `word` and the next entry of `Early` ask for.
-    fn fire_early(&mut self, cell: u32, word: Word) {
+    fn fire_early(&mut self, cell: u32, word: WheelWord) {
         let wanted = self.visit_cell(cell);
         self.backlog.early.pop();
         let linked = word.tick();
@@ -364,21 +365,21 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         ScopeGuard::into_inner(unseen);
         if let Some(tick) = wanted {
             let word = self.cells.wheel(cell).load(Ordering::Acquire);
-            if Word(word).first_visit() > tick {
+            if WheelWord(word).first_visit() > tick {
                 self.tally.wake |= self.wheel.register_at(self.cells, cell, tick);
             }
         }
     }
 }
 
-impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Drop for Turn<'_, C, L> {
+impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Drop for WheelTurn<'_, C, L> {
     fn drop(&mut self) {
         // After a panic of `visit`: puts the lists that it holds back into their slots.
         for mut head in std::mem::take(&mut self.lists) {
             while let Some(cell) = head.checked_sub(1) {
                 let (word, links) = self.cells.words(cell);
-                head = Link::Slot.next_in(links);
-                self.put(cell, Word(word.load(Ordering::Acquire)).tick());
+                head = WheelLink::Slot.next_in(links);
+                self.put(cell, WheelWord(word.load(Ordering::Acquire)).tick());
             }
         }
         if !self.done {
@@ -390,7 +391,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Drop for Turn<'_, C, L> {
         }
         if let Some(tick) = next_turn {
             // Publishes when this shard needs its next turn. A minimum, so that an earlier tick
-            // from `Shard::register_early` stays. The driver reads it after the fences in
+            // from `WheelShard::register_early` stays. The driver reads it after the fences in
             // `Wheel::turn_to` and `Wheel::prepare_sleep`.
             self.shard.early_due.fetch_min(tick, Ordering::AcqRel);
             self.tally.earliest = self.tally.earliest.min(tick);

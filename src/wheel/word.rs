@@ -31,9 +31,9 @@ pub(super) const LAST_TICK: u64 = (1 << (u64::BITS - TICK_SHIFT)) - 2;
 
 /// One value of a cell's registration word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Word(pub(super) u64);
+pub(super) struct WheelWord(pub(super) u64);
 
-impl Word {
+impl WheelWord {
     pub(super) const UNLINKED: Self = Self(0);
 
     pub(super) fn linked_at(tick: u64) -> Self {

@@ -10,7 +10,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 /// It skips no stall, so its readings can be compared with the real ones on a busy machine.
 fn clock() -> CoarseClock {
     let real = Real::Continuous(SystemClock::new());
-    CoarseClock::ticking(MILLISECOND, real, Timers::of_the_system())
+    CoarseClock::ticking(MILLISECOND, real, TickerTimers::of_the_system())
 }
 
 /// Real time: runs `step` until `done`.
@@ -138,7 +138,7 @@ fn readings_never_fall_across_threads_sleeps_and_precise_readings() {
 #[test]
 fn without_a_thread_every_reading_is_the_real_time() {
     let (real, source) = (SystemClock::new(), Real::System(SystemClock::new()));
-    let clock = CoarseClock::start(MILLISECOND, source, Timers::of_the_system(), |_| None);
+    let clock = CoarseClock::start(MILLISECOND, source, TickerTimers::of_the_system(), |_| None);
     for _ in 0..10 * WAKING_READS {
         let before = real.now();
         let now = clock.now();
@@ -183,7 +183,7 @@ fn the_resolution_is_what_the_systems_timers_allow() {
     };
     let resolution = |tick, wanted| {
         let sleep = sleep_or_stop;
-        Timers { sleep, tick }.resolution(wanted)
+        TickerTimers { sleep, tick }.resolution(wanted)
     };
     let tick = tick_of_timers(exact, &clock);
     for wanted in [FINEST, MILLISECOND, COARSEST] {
@@ -215,8 +215,11 @@ fn a_machine_that_is_busy_at_the_start_does_not_make_the_clock_coarser() {
     let clock = crate::ManualClock::new();
     let late = |time: Duration| clock.advance(time + 18 * MILLISECOND);
     let (sleep, tick) = (sleep_or_stop, tick_of_the_system(late, &clock));
-    assert_eq!(Timers { sleep, tick }.resolution(MILLISECOND), MILLISECOND);
-    assert_eq!(Timers::of_the_system().tick, tick);
+    assert_eq!(
+        TickerTimers { sleep, tick }.resolution(MILLISECOND),
+        MILLISECOND
+    );
+    assert_eq!(TickerTimers::of_the_system().tick, tick);
 }
 
 /// Real time, I3. A lease may end early by as much as the machine kept the ticker waiting, and by
@@ -236,7 +239,7 @@ fn leases_last_for_their_ttl_where_timers_tick_every_15_ms() {
     }
     let tick = Duration::from_nanos(end_of_sleep(1));
     let real = Real::System(SystemClock::new());
-    let clock = CoarseClock::ticking(MILLISECOND, real, Timers { sleep, tick });
+    let clock = CoarseClock::ticking(MILLISECOND, real, TickerTimers { sleep, tick });
     let builder = crate::LockManager::builder().clock(clock.clone());
     let locks = builder.driver(false).build().unwrap();
     let missing = |key: u64| {
@@ -269,7 +272,7 @@ fn a_lease_that_is_granted_right_after_a_stall_lasts_for_its_ttl() {
         thread::sleep(time);
         drop(STALL.lock());
     }
-    let timers = Timers {
+    let timers = TickerTimers {
         sleep,
         tick: Duration::ZERO,
     };

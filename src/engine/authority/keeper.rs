@@ -67,7 +67,7 @@ enum KeeperState {
     Without,
     With {
         /// `None` if the authority has no end.
-        term: Option<Term>,
+        term: Option<AuthorityTerm>,
         /// The engine is open to grants.
         open: bool,
     },
@@ -75,7 +75,7 @@ enum KeeperState {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Term {
+struct AuthorityTerm {
     ends: Timestamp,
     limit: Timestamp,
     renew: Timestamp,
@@ -153,7 +153,7 @@ impl Keeper {
     }
 
     /// Renews the authority, and returns its new term.
-    fn ask_term(&mut self, engine: &Engine) -> Result<Option<Term>, ReservationError> {
+    fn ask_term(&mut self, engine: &Engine) -> Result<Option<AuthorityTerm>, ReservationError> {
         let asked = engine.time.precise_now();
         failpoint!("reservation/renewing");
         let Some(length) = self.backend.keep_alive()? else {
@@ -169,7 +169,7 @@ impl Keeper {
             return Err(ReservationError::TermTooShort { term, margin });
         }
         let ends = asked.saturating_plus(nanos(length));
-        Ok(Some(Term {
+        Ok(Some(AuthorityTerm {
             ends,
             limit: ends.minus(nanos(margin)),
             renew: asked.saturating_plus(nanos(length) / 3),
@@ -180,7 +180,7 @@ impl Keeper {
     fn keep(
         &mut self,
         engine: &Engine,
-        mut term: Option<Term>,
+        mut term: Option<AuthorityTerm>,
         open: bool,
     ) -> Result<Option<Duration>, ReservationError> {
         let now = engine.time.precise_now();
@@ -267,7 +267,11 @@ impl Keeper {
     }
 
     /// Starts to grant. No lease of an earlier term is live.
-    fn open(&mut self, engine: &Engine, term: Option<Term>) -> Result<(), ReservationError> {
+    fn open(
+        &mut self,
+        engine: &Engine,
+        term: Option<AuthorityTerm>,
+    ) -> Result<(), ReservationError> {
         debug_assert!(!self.is_open(), "a term opens once");
         let mut block = self.backend.reserve(self.tokens)?;
         // The block has to reach above the manager's floor: the date, or a checkpoint's tokens.
@@ -281,7 +285,7 @@ impl Keeper {
         &mut self,
         engine: &Engine,
         block: Block,
-        term: Option<Term>,
+        term: Option<AuthorityTerm>,
     ) -> Result<(), ReservationError> {
         self.state = KeeperState::With { term, open: false };
         let limit = term.map_or(Timestamp::MAX, |term| term.limit);
@@ -468,9 +472,9 @@ pub(super) trait KeeperHooks: Sync {
     fn end(&self, engine: &Engine);
 }
 
-pub(super) struct Hooks;
+pub(super) struct InstalledKeeperHooks;
 
-impl KeeperHooks for Hooks {
+impl KeeperHooks for InstalledKeeperHooks {
     fn run_round(&self, engine: &Engine) -> Option<Duration> {
         run_round(engine)
     }

@@ -23,7 +23,7 @@
 //!   its queue. The renewal stores the term, *then* reads the time, and serves the queues if the
 //!   old term is over by then.
 //! - *The end of all leases* against *the next term* of a reservation. Both hold
-//!   `Authority::ending`.
+//!   `AuthorityState::ending`.
 
 use super::AuthorityHandler;
 use crate::engine::observe::Scanned;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Authority;
+use super::AuthorityState;
 use crate::engine::ticks::{BadTtl, Timeline};
 use crate::error::AcquireError;
 use crate::routing::{Gate, NotServed};
@@ -13,7 +13,7 @@ use crate::types::{Key, Tick, Timestamp, Token};
 /// Reads the terms of an engine and of its shards. It takes no lock.
 #[derive(Clone, Copy)]
 pub(crate) struct TermHandler<'e, L: Layout> {
-    authority: &'e Authority,
+    authority: &'e AuthorityState,
     table: &'e Table<L>,
     time: &'e Timeline,
 }
@@ -21,7 +21,7 @@ pub(crate) struct TermHandler<'e, L: Layout> {
 impl<'e, L: Layout> TermHandler<'e, L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(in crate::engine) fn new(
-        authority: &'e Authority,
+        authority: &'e AuthorityState,
         table: &'e Table<L>,
         time: &'e Timeline,
     ) -> Self {

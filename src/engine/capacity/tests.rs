@@ -17,7 +17,10 @@ fn poll<F: Future>(future: &mut Pin<Box<F>>) -> Poll<F::Output> {
 /// served.
 #[test]
 fn a_stale_entry_in_the_capacity_queue_does_not_lift_the_limit() {
-    let (capacity, key) = (Capacity::new(Some(2), usize::MAX), crate::Key::from_raw(1));
+    let (capacity, key) = (
+        LeaseCapacity::new(Some(2), usize::MAX),
+        crate::Key::from_raw(1),
+    );
     let wanted = WantedKey { key, hash: 1 };
     for (number, expected) in [(1, Some(true)), (2, Some(true)), (3, None)] {
         let mut slot_ticket = Some(0);

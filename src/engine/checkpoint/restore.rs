@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use crate::checkpoint::{Content, Renewal, RestoreError, Saved};
 use crate::engine::Engine;
-use crate::engine::observe::Change;
+use crate::engine::observe::ObservedChange;
 use crate::engine::ticks::nanos;
 use crate::error::BuildError;
 use crate::events::EventKind;
-use crate::queue::{AutoRenewal, Hold, Holder};
+use crate::queue::{AutoRenewal, LeaseHold, QueuedLease};
 use crate::reservation::ReservationError;
-use crate::table::{Contents, Layout};
+use crate::table::{CellContents, Layout};
 use crate::types::{Key, Nanos, Tick, Timestamp};
 
 /// Starts with the leases of a checkpoint. No other thread knows of the engine yet.
@@ -131,7 +131,7 @@ impl<L: Layout> Restorer<'_, L> {
 
     fn restore_plain(self, lease: &Saved) -> Result<(), RestoreError> {
         let key = lease.key;
-        let contents = Contents {
+        let contents = CellContents {
             key,
             token: lease.token,
             owner: lease.owner,
@@ -146,9 +146,10 @@ impl<L: Layout> Restorer<'_, L> {
                 let put = put.map_err(|_| RestoreError::NoRoom { key })?;
                 engine.schedule(put.handle.cell(), put.wheel, contents.deadline);
                 if self.is_import {
-                    engine
-                        .events()
-                        .emit(thread, &Change::of_plain(EventKind::Granted, contents));
+                    engine.events().emit(
+                        thread,
+                        &ObservedChange::of_plain(EventKind::Granted, contents),
+                    );
                 }
                 Ok(())
             })
@@ -180,12 +181,12 @@ impl<L: Layout> Restorer<'_, L> {
     }
 
     /// A lease with these holds.
-    fn holder(self, holds: &[Saved]) -> Result<Holder, RestoreError> {
+    fn holder(self, holds: &[Saved]) -> Result<QueuedLease, RestoreError> {
         let time = &self.engine.time;
         let tick = time.tick_of(self.now);
         let first = &holds[0];
         let others = &holds[1..];
-        let mut holder = Holder::new(first.token, first.owner, None, self.hold(first)?);
+        let mut holder = QueuedLease::new(first.token, first.owner, None, self.hold(first)?);
         holder.attributes = first.attributes();
         for other in others {
             holder.enter((self.hold(other)?, false), tick, |tick, length| {
@@ -196,9 +197,9 @@ impl<L: Layout> Restorer<'_, L> {
     }
 
     /// A hold without a guard.
-    fn hold(self, saved: &Saved) -> Result<Hold, RestoreError> {
+    fn hold(self, saved: &Saved) -> Result<LeaseHold, RestoreError> {
         let deadline = self.resumed(saved.key, saved.remaining)?;
-        let mut hold = Hold::plain(deadline);
+        let mut hold = LeaseHold::plain(deadline);
         hold.mode = saved.mode;
         hold.times = saved.entries;
         let Some(options) = &saved.options else {

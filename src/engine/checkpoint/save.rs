@@ -13,7 +13,7 @@ use crate::engine::Engine;
 use crate::engine::lease_times::over_and_delayed;
 use crate::engine::observe::Scanned;
 use crate::engine::ticks::{Timeline, nanos};
-use crate::queue::{Hold, Holder, Numbering, delayed};
+use crate::queue::{LeaseHold, Numbering, QueuedLease, delayed};
 use crate::table::Layout;
 use crate::types::{Key, Nanos, SharedSort, Tick, Timestamp, Token};
 
@@ -107,7 +107,7 @@ impl<'e, L: Layout> Saver<'e, L> {
     }
 
     /// Adds the holds of a lease, unless the checkpoint leaves it out.
-    fn save_holder(&mut self, key: Key, holder: &Holder, tick: Tick) {
+    fn save_holder(&mut self, key: Key, holder: &QueuedLease, tick: Tick) {
         let time = &self.engine.time;
         // Read once, because another thread may change it. Read even if the session is over: the
         // lease was live when the queue was read.
@@ -157,7 +157,7 @@ impl<'e, L: Layout> Saver<'e, L> {
     }
 
     /// The automatic renewal of a hold. Only an export has it.
-    fn renewal_of(&self, hold: &Hold, is_offered: bool) -> Option<Renewal> {
+    fn renewal_of(&self, hold: &LeaseHold, is_offered: bool) -> Option<Renewal> {
         if !self.is_export {
             return None;
         }

@@ -9,7 +9,7 @@ use crate::table::Layout;
 use crate::types::{Key, SharedSort, Token};
 
 /// A transaction in the way of a waiter.
-pub(crate) struct Obstacle {
+pub(crate) struct BlockingTransaction {
     pub(crate) core: Arc<TransactionCore>,
     /// That of its lock, or [`Token::NONE`] if it is an earlier waiter.
     pub(crate) token: Token,
@@ -75,10 +75,10 @@ impl<L: Layout> WaitHandler<'_, L> {
 
     /// The transactions that a waiter waits for, as far as they have published their locks. `None`
     /// if it has its answer.
-    pub(crate) fn obstacles(self, waiter: &Arc<Waiter>) -> Option<Vec<Obstacle>> {
+    pub(crate) fn obstacles(self, waiter: &Arc<Waiter>) -> Option<Vec<BlockingTransaction>> {
         let _postponed = postpone();
         let mut holders = HolderCache::default();
-        let mut found: Vec<Obstacle> = vec![];
+        let mut found: Vec<BlockingTransaction> = vec![];
         for blocker in self.blockers(waiter, BlockerQuery::Cycles, usize::MAX)? {
             let may_pass = matches!(blocker, Blocker::Waiter(_));
             let (core, token) = match blocker {
@@ -98,7 +98,7 @@ impl<L: Layout> WaitHandler<'_, L> {
             if let Some(core) = core
                 && found.last().is_none_or(|last| last.core.id != core.id)
             {
-                found.push(Obstacle {
+                found.push(BlockingTransaction {
                     core,
                     token,
                     may_pass,

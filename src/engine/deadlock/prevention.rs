@@ -16,7 +16,7 @@
 
 use super::{Blocker, BlockerQuery, WaitHandler, waits_of};
 use crate::error::AcquireError;
-use crate::queue::{HolderCache, Phase, Rank, TransactionCore, Waiter};
+use crate::queue::{AgeRank, HolderCache, TransactionCore, TransactionPhase, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
@@ -83,7 +83,7 @@ impl<L: Layout> WaitHandler<'_, L> {
     pub(crate) fn prevent_waits_for(
         self,
         core: &Arc<TransactionCore>,
-        rank: Rank,
+        rank: AgeRank,
         lock: (Key, Token),
     ) {
         let Some(rule) = self.engine.detector.policy.prevention else {
@@ -109,7 +109,7 @@ impl<L: Layout> WaitHandler<'_, L> {
             let may_wait = self.allow(rule, waiter, other);
             let phase = other.state.lock().phase;
             // The thread that has aborted it may not have failed its waiter yet.
-            if let Phase::Aborted(by) = phase {
+            if let TransactionPhase::Aborted(by) = phase {
                 self.fail(next, AcquireError::Aborted { by });
             }
             !may_wait || waiter.is_answered() || next.is_answered()

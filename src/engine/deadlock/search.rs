@@ -34,7 +34,7 @@ use crate::sync::Arc;
 use crate::table::Layout;
 
 #[derive(Debug)]
-pub(super) enum Found {
+pub(super) enum CycleSearchResult {
     Nothing,
     /// From the waiter that the search began with.
     Cycle(Vec<Arc<Waiter>>),
@@ -44,7 +44,7 @@ pub(super) enum Found {
 
 /// A waiter that the search has reached.
 #[derive(Debug)]
-struct Visit {
+struct ReachedWaiter {
     waiter: Arc<Waiter>,
     from: Option<usize>,
     /// The earlier waiter through which the visit before has led here.
@@ -54,18 +54,18 @@ struct Visit {
 }
 
 /// The waiters that may be stuck, by their numbers.
-type Stuck = HashMap<u64, Edges, RandomState>;
+type Stuck = HashMap<u64, WaitEdges, RandomState>;
 
 /// The waiters that the blockers of one waiter lead to.
 #[derive(Default)]
-struct Edges {
+struct WaitEdges {
     /// From the blockers that exclude it.
     excluding: Vec<Arc<Waiter>>,
     /// From each of the permits that it waits for.
     permits: Vec<Vec<Arc<Waiter>>>,
 }
 
-impl Edges {
+impl WaitEdges {
     fn is_stuck(&self, stuck: &Stuck) -> bool {
         any_stuck(&self.excluding, stuck) || self.are_permits_stuck(stuck)
     }
@@ -106,9 +106,9 @@ fn has_own_identity(holder: &TransactionCore) -> bool {
     state.is_coordinated || state.age.is_some()
 }
 
-pub(super) struct Search<'e, L: Layout> {
+pub(super) struct CycleSearch<'e, L: Layout> {
     waits: WaitHandler<'e, L>,
-    visits: Vec<Visit>,
+    visits: Vec<ReachedWaiter>,
     /// The numbers of the waiters in `visits`, except the first.
     seen: HashSet<u64, RandomState>,
     holders: HolderCache,
@@ -118,10 +118,10 @@ pub(super) struct Search<'e, L: Layout> {
     joins_guards: bool,
 }
 
-impl<'e, L: Layout> Search<'e, L> {
+impl<'e, L: Layout> CycleSearch<'e, L> {
     #[inline(never)]
     pub(super) fn new(waits: WaitHandler<'e, L>, start: &Arc<Waiter>) -> Self {
-        let first = Visit {
+        let first = ReachedWaiter {
             waiter: Arc::clone(start),
             from: None,
             through: None,
@@ -138,7 +138,7 @@ impl<'e, L: Layout> Search<'e, L> {
     }
 
     /// Follows this many edges at most.
-    pub(super) fn find_cycle(self, edges: usize) -> Found {
+    pub(super) fn find_cycle(self, edges: usize) -> CycleSearchResult {
         let waits = self.waits;
         let start = Arc::clone(&self.visits[0].waiter);
         if start.request.work.is_some() || !self.follows_owners {
@@ -146,7 +146,7 @@ impl<'e, L: Layout> Search<'e, L> {
         }
         match self.find_cycle_within(waits.engine.detector.policy.max_depth, edges) {
             // That depth limits the chains of owners, not those of sets and transactions.
-            Found::Nothing if waits.set_of(&start).is_some() => {
+            CycleSearchResult::Nothing if waits.set_of(&start).is_some() => {
                 let mut search = Self::new(waits, &start);
                 search.follows_owners = false;
                 search.find_cycle_within(usize::MAX, edges)
@@ -155,7 +155,7 @@ impl<'e, L: Layout> Search<'e, L> {
         }
     }
 
-    fn find_cycle_within(mut self, max_depth: usize, mut edges: usize) -> Found {
+    fn find_cycle_within(mut self, max_depth: usize, mut edges: usize) -> CycleSearchResult {
         let start = Arc::clone(&self.visits[0].waiter);
         let mut at = 0;
         while let Some(visit) = self.visits.get(at) {
@@ -163,7 +163,7 @@ impl<'e, L: Layout> Search<'e, L> {
             let depth = visit.depth;
             let blockers = self.blockers(&waiter, BlockerQuery::Cycles, edges);
             if blockers.len() >= edges {
-                return Found::TooFar;
+                return CycleSearchResult::TooFar;
             }
             edges -= blockers.len();
             for blocker in blockers {
@@ -172,7 +172,7 @@ impl<'e, L: Layout> Search<'e, L> {
                     .as_ref()
                     .is_some_and(|other| Arc::ptr_eq(other, &start))
                 {
-                    return Found::Cycle(self.path(at));
+                    return CycleSearchResult::Cycle(self.path(at));
                 }
                 let depth = depth + usize::from(through.is_some());
                 if depth <= max_depth && next.iter().any(|other| Arc::ptr_eq(other, &start)) {
@@ -180,7 +180,7 @@ impl<'e, L: Layout> Search<'e, L> {
                     if let Some(through) = through {
                         cycle.push(through);
                     }
-                    return Found::Cycle(cycle);
+                    return CycleSearchResult::Cycle(cycle);
                 }
                 if depth < max_depth {
                     self.add(next, at, through.as_ref(), depth + 1);
@@ -188,7 +188,7 @@ impl<'e, L: Layout> Search<'e, L> {
             }
             at += 1;
         }
-        Found::Nothing
+        CycleSearchResult::Nothing
     }
 
     /// A cycle through the first waiter among those that can never go on. A waiter is *stuck* if a
@@ -244,14 +244,14 @@ impl<'e, L: Layout> Search<'e, L> {
     }
 
     /// The edges of a waiter. Adds the waiters that they lead to as further visits.
-    fn explore(&mut self, waiter: &Arc<Waiter>) -> Edges {
+    fn explore(&mut self, waiter: &Arc<Waiter>) -> WaitEdges {
         let excluding = self.blockers(waiter, BlockerQuery::Cycles, usize::MAX);
         let all = self.blockers(waiter, BlockerQuery::Knots, usize::MAX);
         let mut tokens: HashSet<u64, RandomState> = HashSet::default();
         for blocker in &excluding {
             tokens.insert(blocker.token().0);
         }
-        let mut edges = Edges::default();
+        let mut edges = WaitEdges::default();
         for blocker in all {
             let is_permit = !tokens.contains(&blocker.token().0);
             let (_, next) = self.follow(waiter, blocker);
@@ -276,7 +276,7 @@ impl<'e, L: Layout> Search<'e, L> {
         debug_assert!(from < self.visits.len(), "a step follows an earlier one");
         for waiter in next {
             if self.seen.insert(waiter.number()) {
-                self.visits.push(Visit {
+                self.visits.push(ReachedWaiter {
                     waiter,
                     from: Some(from),
                     through: through.cloned(),

@@ -17,7 +17,7 @@ use super::WaitHandler;
 use crate::queue::{SessionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
-use crate::table::{InSession, Layout};
+use crate::table::{Layout, SlotInSession};
 use crate::types::{Key, Token};
 
 impl<L: Layout> WaitHandler<'_, L> {
@@ -49,7 +49,7 @@ impl<L: Layout> WaitHandler<'_, L> {
 
     /// Called when a set that has a key has joined a queue without a session.
     #[inline]
-    pub(crate) fn begin_set(self, set: InSession) {
+    pub(crate) fn begin_set(self, set: SlotInSession) {
         if self.engine.transactions.is_used() {
             self.begin_set_slow(set);
         }
@@ -57,7 +57,7 @@ impl<L: Layout> WaitHandler<'_, L> {
 
     #[cold]
     #[inline(never)]
-    fn begin_set_slow(self, set: InSession) {
+    fn begin_set_slow(self, set: SlotInSession) {
         let _postponed = postpone();
         let session = self.engine.sessions().session_of_set(set);
         if let Some(waiter) = self.waiter_of_set(&session) {

@@ -28,13 +28,13 @@ fn a_waker_may_wait_for_a_key_while_its_thread_looks_for_a_cycle() {
         let locks = builder.deadlock_detection(8).build().expect("in order");
         let _held = locks.try_acquire("a", 1, hour).expect("free");
         let engine = locks.engine();
-        let request = Request::plain(PlainRequest {
+        let request = AcquireRequest::plain(PlainRequest {
             key: locks.key("a"),
             owner: OwnerId(2),
             ttl: hour,
             at_least: Token::NONE,
         });
-        let Ok(Entered::Waiting(waiter)) = engine.requests().enter(&request, true) else {
+        let Ok(EnterResult::Waiting(waiter)) = engine.requests().enter(&request, true) else {
             panic!("it is held");
         };
         let acquire = Box::pin(locks.acquire("a", 3, hour).into_owned());

@@ -2,19 +2,19 @@
 
 use std::cmp::Reverse;
 
-use crate::queue::{Standing, Waiter};
+use crate::queue::{VictimStanding, Waiter};
 use crate::types::{OwnerId, Victim};
 
 /// A member of a cycle.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Candidate {
+pub(crate) struct VictimCandidate {
     /// Set if its caller has given it an age.
     pub(crate) age: Option<u64>,
     pub(crate) owner: OwnerId,
-    pub(crate) standing: Standing,
+    pub(crate) standing: VictimStanding,
 }
 
-impl Candidate {
+impl VictimCandidate {
     /// Unless a coordinator runs it, its beginning is a number of this manager's waiters.
     pub(crate) fn of(waiter: &Waiter) -> Self {
         let work = waiter.request.work.as_ref();
@@ -22,7 +22,7 @@ impl Candidate {
         Self {
             age: age.given,
             owner: waiter.request.plain.owner,
-            standing: reported(waiter).unwrap_or(Standing {
+            standing: reported(waiter).unwrap_or(VictimStanding {
                 begun: age.number.unwrap_or_else(|| waiter.number()),
                 locks: work.map_or(0, |work| work.locks),
                 was_restarted: age.was_restarted,
@@ -41,7 +41,7 @@ impl Candidate {
 }
 
 /// What the coordinator of a waiter has said about its transaction.
-pub(super) fn reported(waiter: &Waiter) -> Option<Standing> {
+pub(super) fn reported(waiter: &Waiter) -> Option<VictimStanding> {
     waiter
         .request
         .core()?
@@ -55,7 +55,7 @@ pub(super) fn reported(waiter: &Waiter) -> Option<Standing> {
 /// The index of the member that fails. The first one has closed the cycle. One that is `None` does
 /// not expect to fail.
 #[inline(never)]
-pub(crate) fn choose(rule: Victim, cycle: &[Option<Candidate>]) -> usize {
+pub(crate) fn choose(rule: Victim, cycle: &[Option<VictimCandidate>]) -> usize {
     let all = cycle.iter().enumerate();
     let all = all.filter_map(|(index, member)| Some((index, member.as_ref()?)));
     // A transaction that has an age of its own fails only in favour of older ones. So the oldest

@@ -16,7 +16,7 @@ use scopeguard::guard;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, after_op, earlier};
 use crate::sync::Ordering;
-use crate::table::{GROUPS_PER_CALL, Layout, Visit};
+use crate::table::{GROUPS_PER_CALL, Layout, WheelVisit};
 use crate::types::Tick;
 
 /// The number of cells that a turn visits between two readings of the clock. Each visit takes some
@@ -76,8 +76,8 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
                 self.read_clock(thread);
             }
             match self.engine.table.visit(thread, cell) {
-                Visit::Nothing => None,
-                Visit::At(tick) => Some(tick),
+                WheelVisit::Nothing => None,
+                WheelVisit::At(tick) => Some(tick),
             }
         });
         if advanced.is_some_and(|advanced| advanced.wake) {

@@ -10,26 +10,26 @@ use std::task::{Wake, Waker};
 use super::ExpiryHandler;
 use crate::engine::Engine;
 use crate::engine::thread_state::ThreadState;
-use crate::queue::Timer;
+use crate::queue::QueueTimer;
 use crate::sync::{Arc, Mutex};
 use crate::table::{Due, Layout};
 use crate::types::Tick;
 
-type Job<L> = Box<dyn FnOnce(&Engine<L>) + Send>;
+type AlarmJob<L> = Box<dyn FnOnce(&Engine<L>) + Send>;
 
 /// No other lock is taken under this one.
-pub(in crate::engine) struct Alarms<L: Layout>(Mutex<State<L>>);
+pub(in crate::engine) struct Alarms<L: Layout>(Mutex<AlarmQueue<L>>);
 
-struct State<L: Layout> {
+struct AlarmQueue<L: Layout> {
     /// By tick, and then in the order in which they were set.
-    jobs: BTreeMap<(Tick, u64), Job<L>>,
+    jobs: BTreeMap<(Tick, u64), AlarmJob<L>>,
     count: u64,
-    timer: Option<Timer>,
+    timer: Option<QueueTimer>,
 }
 
 impl<L: Layout> Default for Alarms<L> {
     fn default() -> Self {
-        Self(Mutex::new(State {
+        Self(Mutex::new(AlarmQueue {
             jobs: BTreeMap::new(),
             count: 0,
             timer: None,
@@ -39,7 +39,7 @@ impl<L: Layout> Default for Alarms<L> {
 
 struct DueJob<L: Layout> {
     engine: Weak<Engine<L>>,
-    job: Mutex<Option<Job<L>>>,
+    job: Mutex<Option<AlarmJob<L>>>,
 }
 
 impl<L: Layout> Wake for DueJob<L> {
@@ -62,7 +62,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
     }
 
     #[inline(never)]
-    fn alarm_boxed(self, tick: Tick, job: Job<L>) {
+    fn alarm_boxed(self, tick: Tick, job: AlarmJob<L>) {
         let engine = self.engine;
         if engine.is_closed() {
             return;
@@ -83,7 +83,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
     }
 
     #[inline(never)]
-    fn add_alarm(self, thread: &mut ThreadState, tick: Tick, job: Job<L>) {
+    fn add_alarm(self, thread: &mut ThreadState, tick: Tick, job: AlarmJob<L>) {
         let mut state = self.engine.alarms.0.lock();
         state.count += 1;
         let order = (tick.min(self.engine.time.last_tick()), state.count);
@@ -101,7 +101,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
     }
 
     #[inline(never)]
-    fn waker_of(self, job: Job<L>) -> Waker {
+    fn waker_of(self, job: AlarmJob<L>) -> Waker {
         Waker::from(Arc::new(DueJob {
             engine: self.engine.weak_share(),
             job: Mutex::new(Some(job)),
@@ -123,18 +123,18 @@ impl<L: Layout> ExpiryHandler<'_, L> {
     }
 
     #[inline(never)]
-    fn set_alarm_timer(self, thread: &mut ThreadState, state: &mut State<L>) {
+    fn set_alarm_timer(self, thread: &mut ThreadState, state: &mut AlarmQueue<L>) {
         let table = &self.engine.table;
         let Some((&(due, _), _)) = state.jobs.first_key_value() else {
             return;
         };
         let set = match state.timer {
             Some(timer) if timer.set_to <= due => None,
-            Some(Timer { cell, .. }) => Some((cell, table.set_timer(cell, due))),
+            Some(QueueTimer { cell, .. }) => Some((cell, table.set_timer(cell, due))),
             None => table.timer(thread, Due::Alarm, due),
         };
         if let Some((cell, word)) = set {
-            state.timer = Some(Timer { cell, set_to: due });
+            state.timer = Some(QueueTimer { cell, set_to: due });
             self.engine.schedule(cell, word, due);
         }
     }

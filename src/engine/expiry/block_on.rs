@@ -92,9 +92,9 @@ impl Parker {
         self: &'e Arc<Self>,
         deadline: Option<Instant>,
         engine: Option<&'e Engine>,
-        role: &mut Option<Role<'e>>,
+        role: &mut Option<BlockedRole<'e>>,
     ) -> bool {
-        let role = role.get_or_insert_with(|| Role::take(engine, self));
+        let role = role.get_or_insert_with(|| BlockedRole::take(engine, self));
         failpoint!("wait/parking");
         let mut slept = false;
         while !self.take_wake() {
@@ -125,9 +125,9 @@ impl Parker {
 ///
 /// While this lock is held, no other lock is taken and no user code runs.
 #[derive(Debug, Default)]
-pub(super) struct Blocked(Mutex<Vec<Arc<Parker>>>);
+pub(super) struct BlockedThreads(Mutex<Vec<Arc<Parker>>>);
 
-impl Blocked {
+impl BlockedThreads {
     /// Wakes the first thread: something is due earlier than its sleep ends.
     pub(super) fn wake_first(&self) {
         if let Some(first) = self.0.lock().first() {
@@ -161,7 +161,7 @@ impl Blocked {
 }
 
 /// The work that a blocked thread does for its engine.
-enum Role<'e> {
+enum BlockedRole<'e> {
     /// Nothing: there is a driver, or the engine is gone.
     Driven,
     /// Turns the wheel once when its time is up: the clock does not run in real time.
@@ -174,7 +174,7 @@ enum Role<'e> {
     Keeper(&'e Engine),
 }
 
-impl<'e> Role<'e> {
+impl<'e> BlockedRole<'e> {
     fn take(engine: Option<&'e Engine>, parker: &'e Arc<Parker>) -> Self {
         match engine {
             Some(engine) if engine.timers.task.is_used() && engine.authority.is_keeper_thread() => {
@@ -223,7 +223,7 @@ impl<'e> Role<'e> {
     }
 }
 
-impl Drop for Role<'_> {
+impl Drop for BlockedRole<'_> {
     fn drop(&mut self) {
         if let Self::Listed(engine, parker) = self {
             engine.timers.blocked.leave(parker);

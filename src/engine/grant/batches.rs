@@ -2,12 +2,12 @@
 //!
 //! The memory of a chunk of keys is fetched first, so that their cache misses overlap.
 
-use super::{CHUNK, Located};
+use super::{CHUNK, LocatedLease};
 use crate::engine::Engine;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest};
-use crate::table::{ChainGrant, Checks, Given, Layout, Local, table_can_hold};
+use crate::table::{ChainGrant, GateChecks, Given, Layout, TableLocal, table_can_hold};
 use crate::types::{Key, Mode};
 use crate::wheel::Wheel;
 
@@ -29,7 +29,7 @@ impl<L: Layout> Engine<L> {
         &'e self,
         keys: &[Key],
         plain: impl Fn(Key) -> PlainRequest,
-        mut answer: impl FnMut(Key, Result<Located<'e>, AcquireError>),
+        mut answer: impl FnMut(Key, Result<LocatedLease<'e>, AcquireError>),
     ) {
         let mut hashes = [0; CHUNK];
         for (hash, key) in hashes.iter_mut().zip(keys) {
@@ -114,9 +114,10 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
     ) -> Option<Acquired> {
         let ask = plain.ask(self.table.hash(plain.key), thread.last.stamp.deadline, mode);
-        let stamp = |local: &Local| local.last.stamp.of_mode(mode);
+        let stamp = |local: &TableLocal| local.last.stamp.of_mode(mode);
         // No refusal is wanted.
-        let answer = (self.table).grant_fast(thread, &ask, Checks::Inlined, stamp, |_, _| false);
+        let answer =
+            (self.table).grant_fast(thread, &ask, GateChecks::Inlined, stamp, |_, _| false);
         let ChainGrant::Granted(granted, _) = answer else {
             return None;
         };

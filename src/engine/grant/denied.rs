@@ -3,7 +3,7 @@
 use crate::engine::ticks::{BadTtl, Timeline};
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
-use crate::table::Contents;
+use crate::table::CellContents;
 use crate::types::{FencingToken, Nanos, OwnerId, Timestamp, Token, Value};
 
 /// Why there is no lease.
@@ -30,12 +30,12 @@ pub(crate) enum Denied {
 impl Denied {
     /// That lease is in the way, at the clock reading `now`.
     #[inline]
-    pub(in crate::engine) fn held(time: &Timeline, lease: &Contents, now: Timestamp) -> Self {
+    pub(in crate::engine) fn held(time: &Timeline, lease: &CellContents, now: Timestamp) -> Self {
         Self::held_for(lease, time.nanos_until(lease.deadline, now))
     }
 
     #[inline]
-    pub(super) fn held_for(lease: &Contents, remaining: Nanos) -> Self {
+    pub(super) fn held_for(lease: &CellContents, remaining: Nanos) -> Self {
         Self::Held {
             owner: lease.owner,
             token: lease.token,

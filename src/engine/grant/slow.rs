@@ -4,8 +4,8 @@ use super::{Denied, MAX_AT_LEAST};
 use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::{Engine, after_op};
 use crate::error::AcquireError;
-use crate::queue::{Acquired, PlainRequest, Request};
-use crate::table::{Ask, Checks, Given, Granted, Layout, Refused};
+use crate::queue::{AcquireRequest, Acquired, PlainRequest};
+use crate::table::{GateChecks, Given, GrantAsk, GrantRefusal, Layout, TableGrant};
 use crate::types::{Mode, Timestamp};
 
 /// Grants without the fast paths.
@@ -25,7 +25,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
     #[inline(never)]
     pub(crate) fn grant(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, AcquireError> {
         if self.engine.shards().is_node()
-            && let Some(answer) = self.engine.grant_fast(*plain, mode, Checks::Inlined)
+            && let Some(answer) = self.engine.grant_fast(*plain, mode, GateChecks::Inlined)
         {
             return Ok(answer?.0);
         }
@@ -99,7 +99,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
     /// Leaves the decision to the queue of the key.
     #[inline(never)]
     fn ask_queue(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, Denied> {
-        let request = Request::in_mode(*plain, mode);
+        let request = AcquireRequest::in_mode(*plain, mode);
         self.engine.requests().enter_now(&request)
     }
 
@@ -108,11 +108,11 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
     fn grant_or_mark(
         self,
         thread: &mut ThreadState,
-        ask: &Ask,
-    ) -> Result<Option<Granted>, Refused> {
+        ask: &GrantAsk,
+    ) -> Result<Option<TableGrant>, GrantRefusal> {
         match self.engine.grant_and_schedule(thread, ask) {
             Ok(granted) => Ok(Some(granted)),
-            Err(Refused::Marked | Refused::Crowded | Refused::InSession) => Ok(None),
+            Err(GrantRefusal::Marked | GrantRefusal::Crowded | GrantRefusal::InSession) => Ok(None),
             Err(refused) => Err(refused),
         }
     }
@@ -121,11 +121,11 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
     /// swept yet hold cells.
     fn grant_after_sweep(
         self,
-        mut refused: Refused,
-        ask: &Ask,
+        mut refused: GrantRefusal,
+        ask: &GrantAsk,
         now: Timestamp,
-    ) -> Result<Option<Granted>, Denied> {
-        if matches!(refused, Refused::NoCell | Refused::ShardFull(_)) {
+    ) -> Result<Option<TableGrant>, Denied> {
+        if matches!(refused, GrantRefusal::NoCell | GrantRefusal::ShardFull(_)) {
             self.engine.expiry().advance();
             match self
                 .engine
@@ -141,7 +141,11 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
     /// Grants within a limit on the number of leases. Counts the lease before it exists, so that
     /// there are never too many.
     #[cold]
-    fn grant_within_capacity(self, ask: &Ask, now: Timestamp) -> Result<Option<Granted>, Denied> {
+    fn grant_within_capacity(
+        self,
+        ask: &GrantAsk,
+        now: Timestamp,
+    ) -> Result<Option<TableGrant>, Denied> {
         let capacity = &self.engine.capacity;
         let mut swept = false;
         loop {
@@ -150,7 +154,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                     thread.reserved += 1;
                     self.grant_or_mark(thread, ask)
                 });
-                if matches!(granted, Err(Refused::ShardFull(_))) && !swept {
+                if matches!(granted, Err(GrantRefusal::ShardFull(_))) && !swept {
                     swept = true;
                     self.engine.expiry().advance();
                     continue;
@@ -167,7 +171,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 let marked = held.is_none()
                     && (self.engine.table.has_mark(thread, ask.key, ask.hash)
                         || self.engine.table.check_admissible(thread, ask)
-                            == Err(Refused::InSession));
+                            == Err(GrantRefusal::InSession));
                 (held, marked)
             });
             if let Some(held) = held {
@@ -179,7 +183,9 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 return Ok(None);
             }
             if swept {
-                return Err(self.engine.denial(Refused::NoCell, capacity.max(), now));
+                return Err(self
+                    .engine
+                    .denial(GrantRefusal::NoCell, capacity.max(), now));
             }
             self.engine.expiry().advance();
             swept = true;

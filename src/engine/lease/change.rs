@@ -7,21 +7,21 @@
 use super::LeaseHandler;
 use crate::engine::MAX_AT_LEAST;
 use crate::error::{AcquireError, RenewError};
-use crate::queue::{Acquired, Request};
-use crate::table::{Ended, Handle, Layout, Name, RaiseFailure as Refused, RenewalFailure};
+use crate::queue::{AcquireRequest, Acquired};
+use crate::table::{GrantId, Handle, Layout, LeaseMiss, RaiseRefusal as Refused, RenewalFailure};
 use crate::types::{FencingToken, Key, Mode, Tick, Token, token_of_now};
 
 /// Why a counter was not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RaiseFailure {
-    Ended(Ended),
+    Ended(LeaseMiss),
     Other(RenewError),
 }
 
 impl<L: Layout> LeaseHandler<'_, L> {
     /// Gives a lease a weaker mode, with the same token and deadline. If its mode does not cover
     /// that one, it stays as it is. No other owner has held the key in between.
-    pub(crate) fn weaken(self, name: &Name, mode: Mode) -> Result<Handle, RenewalFailure> {
+    pub(crate) fn weaken(self, name: &GrantId, mode: Mode) -> Result<Handle, RenewalFailure> {
         self.engine.with(self.engine.time.now(), |thread| {
             let queues = self.engine.queues();
             let weaker = queues.in_event_order(thread, name.key, name.hash, |thread| {
@@ -35,7 +35,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
             });
             match weaker {
                 Ok((found, _)) => Ok(found.handle()),
-                Err(Ended::Queued) => queues.weaken(thread, name, mode),
+                Err(LeaseMiss::Queued) => queues.weaken(thread, name, mode),
                 Err(ended) => Err(RenewalFailure::Ended(ended)),
             }
         })
@@ -44,7 +44,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     /// Upgrades a lease that the table holds, if the key has no queue and no other lease is in the
     /// way, by a copy of its bucket. `None` if the case is not that simple; then the lease is as it
     /// was.
-    pub(crate) fn upgrade_in_table(self, request: &Request) -> Option<Acquired> {
+    pub(crate) fn upgrade_in_table(self, request: &AcquireRequest) -> Option<Acquired> {
         let plain = &request.plain;
         let token = request.upgrade?;
         let now = self.engine.time.now();
@@ -53,7 +53,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
             .terms()
             .deadline(plain.key, now, plain.ttl)
             .ok()?;
-        let name = Name {
+        let name = GrantId {
             hold: request.hold,
             ..self.engine.name(plain.key, token)
         };
@@ -76,7 +76,11 @@ impl<L: Layout> LeaseHandler<'_, L> {
     }
 
     /// Gives a live lease another deadline, and returns it. Its token stays.
-    pub(crate) fn set_deadline(self, name: &Name, deadline: Tick) -> Result<Tick, RenewalFailure> {
+    pub(crate) fn set_deadline(
+        self,
+        name: &GrantId,
+        deadline: Tick,
+    ) -> Result<Tick, RenewalFailure> {
         let engine = self.engine;
         let _intervention = self.intervene(name);
         engine.with_cold(engine.time.now(), |thread| {
@@ -113,7 +117,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     /// Gives all later grants of the key a higher token than `to`, if the lease is live. It may
     /// have ended by the time that this returns: only a renewal afterwards shows that it lasted so
     /// long.
-    pub(crate) fn raise(self, name: &Name, to: Token) -> Result<(), RaiseFailure> {
+    pub(crate) fn raise(self, name: &GrantId, to: Token) -> Result<(), RaiseFailure> {
         let now = self.engine.time.now();
         // A caller without a lease must not use up tokens.
         self.validate(name, now).map_err(RaiseFailure::Ended)?;

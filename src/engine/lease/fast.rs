@@ -7,7 +7,9 @@ use crate::engine::Engine;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::routing::SlotGate;
 use crate::sync::hint::unlikely;
-use crate::table::{Cell, Contents, FEW, Given, Handle, Layout, Name, Table, Wanted};
+use crate::table::{
+    Cell, CellContents, FEW, Given, GrantId, Handle, Layout, Table, WantedDeadline,
+};
 use crate::types::{Key, Tick, Timestamp, Token};
 
 impl<L: Layout> Engine<L> {
@@ -25,7 +27,7 @@ impl<L: Layout> Engine<L> {
         handle: Handle,
         key: Key,
         token: Token,
-        wanted: &impl Wanted,
+        wanted: &impl WantedDeadline,
     ) -> Option<(Tick, Handle)> {
         self.table.renew_unchanged(handle, key, token, wanted)
     }
@@ -36,8 +38,8 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn renew_fast(
         &self,
         handle: Handle,
-        name: &Name,
-        wanted: &impl Wanted,
+        name: &GrantId,
+        wanted: &impl WantedDeadline,
     ) -> Option<(Tick, Handle)> {
         self.table.renew_fast(handle, name, wanted)
     }
@@ -45,7 +47,11 @@ impl<L: Layout> Engine<L> {
     /// Renews by token, if that is simple, and returns the new deadline. If this returns `None`,
     /// `renew_by_key` decides.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn renew_by_key_fast(&self, name: &Name, wanted: &impl Wanted) -> Option<Tick> {
+    pub(crate) fn renew_by_key_fast(
+        &self,
+        name: &GrantId,
+        wanted: &impl WantedDeadline,
+    ) -> Option<Tick> {
         self.with_fast(
             #[inline(always)]
             |thread| self.table.renew_by_key_fast(thread, name, wanted),
@@ -58,7 +64,7 @@ impl<L: Layout> Engine<L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn renew_on_node_fast(
         &self,
-        name: &Name,
+        name: &GrantId,
         gate: Option<SlotGate<'_>>,
         bytes: Option<&[u8]>,
         ttl: Duration,
@@ -97,7 +103,7 @@ impl<L: Layout> Engine<L> {
     /// Releases by token, if that is simple. If this returns false, `release_by_key`
     /// decides.
     #[inline(never)]
-    pub(crate) fn release_by_key_fast(&self, name: &Name, now: Timestamp) -> bool {
+    pub(crate) fn release_by_key_fast(&self, name: &GrantId, now: Timestamp) -> bool {
         let Some(mut state) = self.take_fast() else {
             return false;
         };
@@ -113,7 +119,7 @@ impl<L: Layout> Engine<L> {
     /// The lease of the key that is live at the clock reading `now`, if it is found simply. If this
     /// returns `None`, `live` decides.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn live_fast(&self, key: Key, hash: u64, now: Timestamp) -> Option<Contents> {
+    pub(crate) fn live_fast(&self, key: Key, hash: u64, now: Timestamp) -> Option<CellContents> {
         self.with_fast(
             #[inline(always)]
             |thread| {
@@ -367,7 +373,7 @@ impl<L: Layout> Engine<L> {
             && let Some(guard) = coordinator.guard(handle.hold())
         {
             let unclean = std::thread::panicking();
-            drop(guard.call(crate::engine::seam::Op::Drop { unclean }));
+            drop(guard.call(crate::engine::seam::GuardOp::Drop { unclean }));
             return;
         }
         // An error says that the lease has expired, which frees the key too.

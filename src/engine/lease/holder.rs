@@ -15,13 +15,13 @@
 //! release came before it.
 
 use super::LeaseHandler;
-use crate::table::{Ended, FIRST_HOLD, Handle, Layout, Name};
+use crate::table::{FIRST_HOLD, GrantId, Handle, Layout, LeaseMiss};
 use crate::types::{Key, Timestamp, Token};
 
 /// Why a holder's release has not found its lease in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReleaseFailure {
-    Ended(Ended),
+    Ended(LeaseMiss),
     /// It is released, but its term had lapsed.
     Lapsed,
     /// Only its next node can release it.
@@ -48,7 +48,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     pub(crate) fn release_here(
         self,
         key: Key,
-        release: impl Fn() -> Result<(), Ended>,
+        release: impl Fn() -> Result<(), LeaseMiss>,
     ) -> Result<(), ReleaseFailure> {
         let engine = self.engine;
         let shards = engine.shards();
@@ -84,16 +84,16 @@ impl<L: Layout> LeaseHandler<'_, L> {
         })
     }
 
-    /// See [`Records::release_hold`](crate::engine::seam::Records::release_hold).
+    /// See [`RecordHost::release_hold`](crate::engine::seam::RecordHost::release_hold).
     #[inline]
-    pub(crate) fn release_counted(self, name: &Name) -> bool {
+    pub(crate) fn release_counted(self, name: &GrantId) -> bool {
         let records = self.engine.records();
         records.is_some_and(|records| records.release_hold(self.engine, (name.key, name.token)))
     }
 
     /// Leaves one hold of a lease for its holder on another node. After an `unclean` end, its
     /// lock-delay begins.
-    pub(crate) fn release_remote(self, name: &Name, unclean: bool) -> Result<(), Ended> {
+    pub(crate) fn release_remote(self, name: &GrantId, unclean: bool) -> Result<(), LeaseMiss> {
         let _intervention = self.intervene(name);
         if unclean {
             self.engine.queues().fail_hold(name);
@@ -102,9 +102,13 @@ impl<L: Layout> LeaseHandler<'_, L> {
     }
 
     /// Leaves the holds of a session that has ended on another node.
-    pub(crate) fn release_session_holds(self, name: &Name, unclean: bool) -> Result<(), Ended> {
+    pub(crate) fn release_session_holds(
+        self,
+        name: &GrantId,
+        unclean: bool,
+    ) -> Result<(), LeaseMiss> {
         if self.owned_until(name).is_none() {
-            return Err(Ended::Expired);
+            return Err(LeaseMiss::Expired);
         }
         let holds = self
             .engine
@@ -112,11 +116,11 @@ impl<L: Layout> LeaseHandler<'_, L> {
             .read_holder(name, |holder| Some(holder.session_holds()));
         for hold in holds.unwrap_or_else(|| vec![FIRST_HOLD]) {
             // An error says that it has ended before.
-            let _ = self.release_remote(&Name { hold, ..*name }, unclean);
+            let _ = self.release_remote(&GrantId { hold, ..*name }, unclean);
         }
         // An export that has just begun refuses the release of a hold.
         if self.engine.shards().is_exported(name.key) {
-            return Err(Ended::Expired);
+            return Err(LeaseMiss::Expired);
         }
         Ok(())
     }

@@ -39,7 +39,7 @@ use foldhash::fast::RandomState;
 
 use super::LeaseHandler;
 use crate::sync::{Arc, AtomicU64, MODELLED, Mutex, Ordering};
-use crate::table::{Layout, Name};
+use crate::table::{GrantId, Layout};
 use crate::types::{Key, OwnerId};
 
 const COUNTER_BITS: u32 = if MODELLED { 1 } else { 10 };
@@ -49,14 +49,14 @@ const FINISHED: u64 = 1 << 20;
 /// The counters of all owners. A manager has none before its first transaction or import.
 #[derive(Debug, Default)]
 pub(crate) struct Interventions {
-    slots: OnceLock<Box<[Slot; 1 << COUNTER_BITS]>>,
+    slots: OnceLock<Box<[InterventionSlot; 1 << COUNTER_BITS]>>,
     /// By owner.
     watches: Mutex<HashMap<OwnerId, Vec<Arc<WatchedKeys>>, RandomState>>,
 }
 
 /// Shared by some owners.
 #[derive(Debug, Default)]
-struct Slot {
+struct InterventionSlot {
     counter: InterventionCounter,
     /// The number of their watches. Without any, an intervention takes no lock.
     watches: AtomicU64,
@@ -102,7 +102,7 @@ impl Interventions {
     }
 
     #[inline]
-    fn slot(&self, owner: OwnerId) -> &Slot {
+    fn slot(&self, owner: OwnerId) -> &InterventionSlot {
         let at = owner.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - COUNTER_BITS);
         &self.slots.get_or_init(new_slots)[at as usize]
     }
@@ -179,8 +179,8 @@ impl Interventions {
     }
 }
 
-fn new_slots() -> Box<[Slot; 1 << COUNTER_BITS]> {
-    Box::new(std::array::from_fn(|_| Slot::default()))
+fn new_slots() -> Box<[InterventionSlot; 1 << COUNTER_BITS]> {
+    Box::new(std::array::from_fn(|_| InterventionSlot::default()))
 }
 
 impl fmt::Debug for KeyWatch {
@@ -237,7 +237,7 @@ impl Drop for Intervention<'_> {
 impl<'e, L: Layout> LeaseHandler<'e, L> {
     /// Begins an intervention in the lease with that token.
     #[inline]
-    pub(crate) fn intervene(self, name: &Name) -> Option<Intervention<'e>> {
+    pub(crate) fn intervene(self, name: &GrantId) -> Option<Intervention<'e>> {
         self.engine.interventions.slots.get()?;
         let lease = self.find(name, self.engine.time.now())?;
         self.engine

@@ -1,17 +1,21 @@
 //! The leases that a session keeps by key and token, since they were exported (`session/parts.rs`).
 
 use super::LeaseHandler;
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::error::SessionError;
 use crate::queue::{LockName, SessionCore};
 use crate::sync::Arc;
-use crate::table::{Ended, Layout, Name, RenewalFailure};
+use crate::table::{GrantId, Layout, LeaseMiss, RenewalFailure};
 use crate::types::{Key, Timestamp, Token};
 
 impl<L: Layout> LeaseHandler<'_, L> {
     /// Like [`apply_to_arrived`](Self::apply_to_arrived), but fails if a lease is not here.
     #[inline]
-    pub(crate) fn apply_to_moved(self, core: &SessionCore, op: Op) -> Result<(), SessionError> {
+    pub(crate) fn apply_to_moved(
+        self,
+        core: &SessionCore,
+        op: GuardOp,
+    ) -> Result<(), SessionError> {
         let shards = self.engine.shards();
         if shards.has_exported()
             && let Some(&(key, _)) = self.apply_to_arrived(core, op).last()
@@ -23,7 +27,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
 
     /// Renews, checks or ends the leases that have moved, and are on this node. Returns the others.
     #[inline(never)]
-    pub(crate) fn apply_to_arrived(self, core: &SessionCore, op: Op) -> Vec<LockName> {
+    pub(crate) fn apply_to_arrived(self, core: &SessionCore, op: GuardOp) -> Vec<LockName> {
         let engine = self.engine;
         let mut away = vec![];
         for lease @ (key, token) in core.moved() {
@@ -38,13 +42,13 @@ impl<L: Layout> LeaseHandler<'_, L> {
             });
             match applied {
                 None => {
-                    if let Op::Renew(_) = op {
+                    if let GuardOp::Renew(_) = op {
                         // Its copy, for the case of a thaw.
                         let _ = self.apply_here(core, &name, op, now);
                     }
                     away.push(lease);
                 }
-                Some(Err(_)) if matches!(op, Op::Close { .. }) => {
+                Some(Err(_)) if matches!(op, GuardOp::Close { .. }) => {
                     if shards.is_exported(key) {
                         away.push(lease);
                     }
@@ -63,16 +67,16 @@ impl<L: Layout> LeaseHandler<'_, L> {
     fn apply_here(
         self,
         core: &SessionCore,
-        name: &Name,
-        op: Op,
+        name: &GrantId,
+        op: GuardOp,
         now: Timestamp,
     ) -> Result<(), RenewalFailure> {
         match op {
-            Op::Close { unclean } => self
+            GuardOp::Close { unclean } => self
                 .release_session_holds(name, unclean)
                 .map_err(RenewalFailure::Ended),
-            _ if self.owned_until(name).is_none() => Err(RenewalFailure::Ended(Ended::Expired)),
-            Op::Renew(_) => self.renew_by_key(name, core.deadline(), now).map(drop),
+            _ if self.owned_until(name).is_none() => Err(RenewalFailure::Ended(LeaseMiss::Expired)),
+            GuardOp::Renew(_) => self.renew_by_key(name, core.deadline(), now).map(drop),
             _ => Ok(()),
         }
     }
@@ -110,6 +114,6 @@ impl<L: Layout> LeaseHandler<'_, L> {
         if !has_ended {
             return Err(SessionError::Over);
         }
-        self.apply_to_moved(core, Op::Close { unclean })
+        self.apply_to_moved(core, GuardOp::Close { unclean })
     }
 }

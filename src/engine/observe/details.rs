@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use super::{Scan, Scanned};
-use crate::engine::Seen;
+use crate::engine::SeenLease;
 use crate::engine::lease_times::over_and_delayed;
-use crate::queue::{Holder, LockName, SessionCore};
+use crate::queue::{LockName, QueuedLease, SessionCore};
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{Attributes, Key, Mode, OwnerId, Timestamp};
 
 /// A live lease, or a lock in a space.
-pub(crate) struct Details {
+pub(crate) struct LiveLockDetails {
     pub(crate) owner: OwnerId,
     pub(crate) mode: Mode,
     pub(crate) remaining: Duration,
@@ -23,8 +23,8 @@ pub(crate) struct Details {
     pub(crate) set_limit: Option<u32>,
 }
 
-impl Details {
-    fn add(&mut self, holder: &Holder) {
+impl LiveLockDetails {
+    fn add(&mut self, holder: &QueuedLease) {
         self.granted = holder.granted.or(self.granted);
         self.session = holder.session.clone().filter(|own| !own.is_automatic());
         self.was_transferred = holder.was_transferred;
@@ -33,7 +33,7 @@ impl Details {
 
 impl<L: Layout> Scan<'_, L> {
     /// The live leases of one class of keys, and the keys that are [blocked](Self::blocked_for).
-    pub(crate) fn leases_and_blocked(self, class: usize, bits: u32) -> (Vec<Seen>, Vec<Key>) {
+    pub(crate) fn leases_and_blocked(self, class: usize, bits: u32) -> (Vec<SeenLease>, Vec<Key>) {
         let mut blocked = vec![];
         let leases = self.collect_and_visit(class, bits, &mut |key, queue, tick| {
             if over_and_delayed(&self.engine.time, queue, tick).1.is_some() {
@@ -62,7 +62,7 @@ impl<L: Layout> Scan<'_, L> {
     }
 
     /// `None` if the lease is over.
-    pub(crate) fn describe(self, (key, token): LockName) -> Option<Details> {
+    pub(crate) fn describe(self, (key, token): LockName) -> Option<LiveLockDetails> {
         let engine = self.engine;
         let now = engine.time.now();
         let name = engine.name(key, token);
@@ -71,7 +71,7 @@ impl<L: Layout> Scan<'_, L> {
             Some(space) => engine.spaces().validate(space, (key, token)).ok()?,
             None => engine.leases().validate(&name, now).ok()?,
         };
-        let mut details = Details {
+        let mut details = LiveLockDetails {
             owner: seen.contents.owner,
             mode: seen.mode,
             remaining: engine.time.until(seen.contents.deadline, now),

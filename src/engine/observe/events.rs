@@ -7,24 +7,24 @@ use crate::engine::seam::ShardHandler;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::Timeline;
 use crate::events::{Event, EventKind};
-use crate::queue::Holder;
+use crate::queue::QueuedLease;
 use crate::sync::Arc;
-use crate::table::{Contents, Layout, LeaseEnd, Name, UNKNOWN_TIME};
+use crate::table::{CellContents, GrantId, Layout, LeaseEnd, UNKNOWN_TIME};
 use crate::types::{FencingToken, Key, Loss, Mode, Tick, Timestamp};
 
 /// A change of a lease, as events report it.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::engine) struct Change {
+pub(in crate::engine) struct ObservedChange {
     kind: EventKind,
-    contents: Contents,
+    contents: CellContents,
     mode: Mode,
     /// When the lease was granted, if that is known.
     granted: Option<Timestamp>,
 }
 
-impl Change {
+impl ObservedChange {
     #[inline]
-    pub(in crate::engine) fn of_holder(kind: EventKind, key: Key, holder: &Holder) -> Self {
+    pub(in crate::engine) fn of_holder(kind: EventKind, key: Key, holder: &QueuedLease) -> Self {
         Self {
             kind,
             contents: holder.contents(key, holder.deadline()),
@@ -36,7 +36,7 @@ impl Change {
     /// Of a lock in a space, which was `granted` at that time.
     pub(in crate::engine) fn of_range(
         kind: EventKind,
-        contents: Contents,
+        contents: CellContents,
         granted: Option<Timestamp>,
     ) -> Self {
         Self {
@@ -45,7 +45,7 @@ impl Change {
         }
     }
 
-    pub(in crate::engine) fn of_plain(kind: EventKind, contents: Contents) -> Self {
+    pub(in crate::engine) fn of_plain(kind: EventKind, contents: CellContents) -> Self {
         Self {
             kind,
             contents,
@@ -92,16 +92,16 @@ impl<'e, L: Layout> EventHandler<'e, L> {
 
     /// Emits the event of a change, if the engine is observed.
     #[inline]
-    pub(in crate::engine) fn emit(self, thread: &mut ThreadState, change: &Change) {
+    pub(in crate::engine) fn emit(self, thread: &mut ThreadState, change: &ObservedChange) {
         if thread.observed {
             self.emit_slow(thread, change);
         }
     }
 
     #[inline(never)]
-    fn emit_slow(self, thread: &mut ThreadState, change: &Change) {
+    fn emit_slow(self, thread: &mut ThreadState, change: &ObservedChange) {
         debug_assert!(thread.observed, "only an observed operation emits events");
-        let Change {
+        let ObservedChange {
             mut kind, contents, ..
         } = *change;
         // Only the copy has expired. Its next node may have renewed the lease.
@@ -148,7 +148,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
 
     /// Emits the grant of a lease in the table, whose key was not in use.
     #[inline]
-    pub(in crate::engine) fn emit_first(self, thread: &mut ThreadState, lease: &Contents) {
+    pub(in crate::engine) fn emit_first(self, thread: &mut ThreadState, lease: &CellContents) {
         // Read under the lock, so that the times rise with the order of events.
         let now = self.time.now();
         let name = self.name_of(lease.key);
@@ -161,7 +161,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
     pub(in crate::engine) fn emit_last(
         self,
         thread: &mut ThreadState,
-        lease: &Contents,
+        lease: &CellContents,
         (name, granted): (Option<Arc<str>>, Option<Timestamp>),
     ) {
         let now = self.time.now();
@@ -178,7 +178,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         self,
         thread: &mut ThreadState,
         kinds: &[EventKind],
-        lease: &Contents,
+        lease: &CellContents,
         name: Option<&Arc<str>>,
         now: Timestamp,
     ) {
@@ -192,16 +192,16 @@ impl<'e, L: Layout> EventHandler<'e, L> {
     /// Emits the end of a plain lease, unless that was done before.
     pub(in crate::engine) fn emit_end(self, thread: &mut ThreadState, end: &mut LeaseEnd) {
         if thread.observed && !end.is_emitted {
-            let contents = Contents {
+            let contents = CellContents {
                 key: end.key,
                 token: end.token,
                 owner: end.owner,
                 deadline: end.deadline,
                 mode: end.mode,
             };
-            let change = Change {
+            let change = ObservedChange {
                 granted: (end.granted != UNKNOWN_TIME).then_some(end.granted),
-                ..Change::of_plain(kind_of(end.loss), contents)
+                ..ObservedChange::of_plain(kind_of(end.loss), contents)
             };
             self.emit_slow(thread, &change);
         }
@@ -232,23 +232,26 @@ impl<'e, L: Layout> EventHandler<'e, L> {
     pub(in crate::engine) fn emit_renewal(
         self,
         thread: &mut ThreadState,
-        name: &Name,
+        name: &GrantId,
         deadline: Tick,
     ) {
         if !thread.observed {
             return;
         }
         if let Ok(found) = self.shards.table.find_named(thread, name) {
-            let contents = Contents {
+            let contents = CellContents {
                 deadline,
                 ..found.contents
             };
-            self.emit_slow(thread, &Change::of_plain(EventKind::Renewed, contents));
+            self.emit_slow(
+                thread,
+                &ObservedChange::of_plain(EventKind::Renewed, contents),
+            );
         }
     }
 
     #[inline]
-    fn event(self, kind: EventKind, now: Timestamp, lease: &Contents) -> Event {
+    fn event(self, kind: EventKind, now: Timestamp, lease: &CellContents) -> Event {
         Event {
             kind,
             at: now,

@@ -1,6 +1,6 @@
 //! Counts and times besides those of leases, taken where they add no cost to a fast path.
 
-use crate::engine::report::{NodeReport, Report};
+use crate::engine::report::{DeferredReport, NodeReport};
 use crate::engine::thread_state::ThreadState;
 use crate::error::Cycle;
 use crate::events::Event;
@@ -19,9 +19,9 @@ pub(crate) struct Metrics {
     #[cfg(any(feature = "metrics", feature = "tracing"))]
     node: std::sync::OnceLock<NodeReport>,
     #[cfg(feature = "histograms")]
-    held: Times,
+    held: TimeHistogram,
     #[cfg(feature = "histograms")]
-    waits: Times,
+    waits: TimeHistogram,
 }
 
 impl Metrics {
@@ -30,23 +30,23 @@ impl Metrics {
         self.waited.fetch_add(1, Ordering::Relaxed);
         #[cfg(feature = "histograms")]
         self.waits.record(nanos);
-        later(thread, || Report::Waited(nanos));
+        later(thread, || DeferredReport::Waited(nanos));
     }
 
     pub(crate) fn gave_up(&self, thread: &mut ThreadState) {
         self.gave_up.fetch_add(1, Ordering::Relaxed);
-        later(thread, || Report::GaveUp);
+        later(thread, || DeferredReport::GaveUp);
     }
 
     /// Counts a deadlock. The caller delivers the report, or keeps it for the end of the operation
     /// if it holds a lock.
-    pub(crate) fn deadlock(&self, cycle: &Cycle) -> Report {
+    pub(crate) fn deadlock(&self, cycle: &Cycle) -> DeferredReport {
         self.deadlocks.fetch_add(1, Ordering::Relaxed);
         #[cfg(any(feature = "metrics", feature = "tracing"))]
         let node = self.node.get().cloned();
         #[cfg(not(any(feature = "metrics", feature = "tracing")))]
         let node = None;
-        Report::Deadlock(Box::new(cycle.clone()), node)
+        DeferredReport::Deadlock(Box::new(cycle.clone()), node)
     }
 
     /// Lets a node report each deadlock, in place of the manager's warning.
@@ -57,20 +57,20 @@ impl Metrics {
     }
 
     pub(crate) fn auto_renewal_ended(&self, thread: &mut ThreadState, key: Key, token: Token) {
-        later(thread, || Report::AutoRenewalEnded(key, token));
+        later(thread, || DeferredReport::AutoRenewalEnded(key, token));
         let _ = self;
     }
 
     pub(crate) fn held(&self, thread: &mut ThreadState, nanos: Nanos) {
         #[cfg(feature = "histograms")]
         self.held.record(nanos);
-        later(thread, || Report::Held(nanos));
+        later(thread, || DeferredReport::Held(nanos));
         let _ = self;
     }
 
     pub(crate) fn events(&self, thread: &mut ThreadState, events: impl Iterator<Item = Event>) {
         if HAS_REPORTERS {
-            thread.reports.extend(events.map(Report::Event));
+            thread.reports.extend(events.map(DeferredReport::Event));
         }
         let _ = self;
     }
@@ -93,7 +93,7 @@ impl Metrics {
     }
 }
 
-fn later(thread: &mut ThreadState, report: impl FnOnce() -> Report) {
+fn later(thread: &mut ThreadState, report: impl FnOnce() -> DeferredReport) {
     if HAS_REPORTERS {
         thread.reports.push(report());
     }
@@ -115,10 +115,10 @@ pub struct Histograms {
 /// A histogram of times, precise to two digits.
 #[cfg(feature = "histograms")]
 #[derive(Debug)]
-struct Times(crate::sync::Mutex<hdrhistogram::Histogram<u64>>);
+struct TimeHistogram(crate::sync::Mutex<hdrhistogram::Histogram<u64>>);
 
 #[cfg(feature = "histograms")]
-impl Default for Times {
+impl Default for TimeHistogram {
     fn default() -> Self {
         let times = hdrhistogram::Histogram::new(2).expect("two digits are in range");
         Self(crate::sync::Mutex::new(times))
@@ -126,7 +126,7 @@ impl Default for Times {
 }
 
 #[cfg(feature = "histograms")]
-impl Times {
+impl TimeHistogram {
     fn record(&self, nanos: Nanos) {
         // The histogram grows with its values. If there is no memory for that, this value is not
         // counted.

@@ -17,15 +17,15 @@
 //! shared lease is over at that reading, its key is read again.
 
 use crate::engine::thread_state::ThreadState;
-use crate::engine::{Engine, Seen};
+use crate::engine::{Engine, SeenLease};
 use crate::queue::KeyQueue;
-use crate::table::{Collected, Contents, Layout};
+use crate::table::{CellContents, Collected, Layout};
 use crate::types::{Key, Mode, Tick, Timestamp};
 
 /// One item of a scan.
 pub(crate) enum Scanned<'q> {
     /// A live lease in the table.
-    Lease(&'q Contents),
+    Lease(&'q CellContents),
     /// A queue, with the leases that it holds. Some of them may be over. Those that the table holds
     /// of the same key come right before it.
     Queue(Key, &'q KeyQueue),
@@ -96,7 +96,7 @@ impl<'e, L: Layout> Scan<'e, L> {
 
     /// The lease, if it is live. One that is over is ended: if a scan leaves out a lease, the
     /// caller must not see it renewed later by a thread that read the clock before (I4).
-    fn seen_live(self, thread: &mut ThreadState, lease: &Contents) -> Option<Contents> {
+    fn seen_live(self, thread: &mut ThreadState, lease: &CellContents) -> Option<CellContents> {
         if lease.deadline > thread.tick {
             return Some(*lease);
         }
@@ -110,7 +110,7 @@ impl<'e, L: Layout> Scan<'e, L> {
     }
 
     /// The live leases of one class of keys.
-    pub(crate) fn collect(self, class: usize, bits: u32) -> Vec<Seen> {
+    pub(crate) fn collect(self, class: usize, bits: u32) -> Vec<SeenLease> {
         self.collect_and_visit(class, bits, &mut |_, _, _| {})
     }
 
@@ -120,14 +120,14 @@ impl<'e, L: Layout> Scan<'e, L> {
         class: usize,
         bits: u32,
         visit: &mut dyn FnMut(Key, &KeyQueue, Tick),
-    ) -> Vec<Seen> {
+    ) -> Vec<SeenLease> {
         let mut seen = vec![];
         self.class(
             class,
             bits,
             &mut Collected::default(),
             &mut |part, now| match part {
-                Scanned::Lease(lease) => seen.push(Seen::plain(*lease)),
+                Scanned::Lease(lease) => seen.push(SeenLease::plain(*lease)),
                 Scanned::Queue(key, queue) => {
                     let tick = self.engine.time.tick_of(now);
                     visit(key, queue, tick);
@@ -135,9 +135,9 @@ impl<'e, L: Layout> Scan<'e, L> {
                     // revives the lease (I4).
                     for holder in queue.holders.iter() {
                         if holder.over(tick).is_none() {
-                            seen.push(Seen {
+                            seen.push(SeenLease {
                                 mode: holder.mode_at(tick),
-                                ..Seen::reported(&self.engine.time, key, holder)
+                                ..SeenLease::reported(&self.engine.time, key, holder)
                             });
                         }
                     }

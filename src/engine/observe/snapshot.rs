@@ -4,7 +4,7 @@ use super::{Scan, Scanned};
 use crate::engine::lease_times;
 use crate::queue::KeyQueue;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, WaiterSnapshot};
-use crate::table::{Contents, Layout};
+use crate::table::{CellContents, Layout};
 use crate::types::{Attributes, FencingToken, Key, SharedSort, SlabMap, Timestamp};
 
 impl<L: Layout> Scan<'_, L> {
@@ -79,8 +79,8 @@ impl<L: Layout> Scan<'_, L> {
     }
 
     /// A snapshot of one lease in the table. The key may have others.
-    fn plain_snapshot(self, lease: &Contents, now: Timestamp) -> KeySnapshot {
-        let Contents {
+    fn plain_snapshot(self, lease: &CellContents, now: Timestamp) -> KeySnapshot {
+        let CellContents {
             key,
             token,
             owner,

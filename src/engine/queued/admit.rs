@@ -10,17 +10,19 @@ use super::{LockedKey, LockedQueue};
 use crate::engine::capacity::WantedKey;
 use crate::engine::grant::Denied;
 use crate::engine::lease_times;
-use crate::engine::observe::Change;
+use crate::engine::observe::ObservedChange;
 use crate::error::AcquireError;
 use crate::events::EventKind;
-use crate::queue::{Acquired, Hold, Holder, KeyQueue, Request, SessionCore, Shortage};
+use crate::queue::{
+    AcquireRequest, Acquired, KeyQueue, LeaseHold, QueuedLease, SessionCore, Shortage,
+};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Ask, Contents, FIRST_HOLD, Found, Layout, Refused};
+use crate::table::{CellContents, FIRST_HOLD, FoundLease, GrantAsk, GrantRefusal, Layout};
 use crate::types::{Loss, Mode, Tick, Timestamp, Token};
 
 /// Why an acquisition is not granted its key now.
 #[derive(Debug)]
-pub(super) enum Obstacle {
+pub(super) enum GrantObstacle {
     /// By a lease, a lock-delay or an earlier waiter. A caller that waits need not know which: its
     /// end serves the queue. [`busy`](LockedQueue::busy) finds out for any other.
     Blocked,
@@ -28,15 +30,15 @@ pub(super) enum Obstacle {
     Wants(Shortage),
 }
 
-impl From<Denied> for Obstacle {
+impl From<Denied> for GrantObstacle {
     fn from(denied: Denied) -> Self {
         Self::Denied(denied)
     }
 }
 
-impl Obstacle {
+impl GrantObstacle {
     /// Separates a shortage that the request can wait for from a final refusal.
-    fn of(denied: Denied, request: &Request) -> Self {
+    fn of(denied: Denied, request: &AcquireRequest) -> Self {
         match &denied {
             Denied::Other(error) => match Shortage::of(error, request) {
                 Some(want) => Self::Wants(want),
@@ -49,7 +51,7 @@ impl Obstacle {
 
 /// Which acquisition asks for the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Arrival {
+pub(super) enum QueueArrival {
     /// A new one, and the key has no queue, and needs none.
     Plain,
     /// A new one, for which the key gets a queue.
@@ -62,19 +64,19 @@ pub(super) enum Arrival {
 
 /// A request that the queue's leases admit, at a reading of the clock.
 #[derive(Clone, Copy)]
-struct Grant<'r> {
-    request: &'r Request,
+struct AdmittedRequest<'r> {
+    request: &'r AcquireRequest,
     now: Timestamp,
     deadline: Tick,
 }
 
 /// A lease that another one may have to wait for.
-enum Rival<'l> {
-    Queued(&'l Holder),
-    InTable(&'l Contents),
+enum RivalLease<'l> {
+    Queued(&'l QueuedLease),
+    InTable(&'l CellContents),
 }
 
-impl Rival<'_> {
+impl RivalLease<'_> {
     fn permits(&self) -> u32 {
         match self {
             Self::Queued(holder) => holder.attributes.permits,
@@ -96,16 +98,16 @@ impl<L: Layout> LockedKey<'_, L> {
     #[inline(never)]
     pub(super) fn admit_without_queue(
         &mut self,
-        request: &Request,
+        request: &AcquireRequest,
         now: Timestamp,
-    ) -> Result<Acquired, Obstacle> {
+    ) -> Result<Acquired, GrantObstacle> {
         debug_assert!(!self.has_queue(), "the grant would bypass the queue");
-        self.with_queue_or_empty(|empty| empty.admit_outlined(request, now, Arrival::Plain))
+        self.with_queue_or_empty(|empty| empty.admit_outlined(request, now, QueueArrival::Plain))
     }
 
-    /// Why the request is [blocked](Obstacle::Blocked).
+    /// Why the request is [blocked](GrantObstacle::Blocked).
     #[inline(never)]
-    pub(super) fn busy(&mut self, request: &Request, now: Timestamp) -> Obstacle {
+    pub(super) fn busy(&mut self, request: &AcquireRequest, now: Timestamp) -> GrantObstacle {
         self.with_queue_or_empty(|queued| queued.busy(request, now))
     }
 
@@ -129,19 +131,19 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn admit(
         &mut self,
-        request: &Request,
+        request: &AcquireRequest,
         now: Timestamp,
-        arrival: Arrival,
-    ) -> Result<Acquired, Obstacle> {
+        arrival: QueueArrival,
+    ) -> Result<Acquired, GrantObstacle> {
         debug_assert!(self.queue.lanes.is_none(), "open lanes hide leases");
         let holders = &self.queue.holders;
         if self.queue.delayed_until.is_some() || !holders.admit(request.mode, request.permits()) {
-            return Err(Obstacle::Blocked);
+            return Err(GrantObstacle::Blocked);
         }
         if let Mode::Permit { of } = request.mode
             && holders.permits() + u64::from(request.permits()) > self.limit_in_queue(of).into()
         {
-            return Err(Obstacle::Blocked);
+            return Err(GrantObstacle::Blocked);
         }
         let base = self.base;
         let last = &self.thread.last;
@@ -150,7 +152,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         } else {
             self.deadline(request, now)?
         };
-        let grant = Grant {
+        let grant = AdmittedRequest {
             request,
             now,
             deadline,
@@ -159,14 +161,15 @@ impl<L: Layout> LockedQueue<'_, L> {
         let is_plain = request.fits_table() && self.queue.holders.set_limit.is_none();
         // Events say where a lease is.
         let is_like_table = is_plain && !self.thread.observed;
-        let prefers_queue = matches!(arrival, Arrival::Next(_)) || self.queue.is_crowded();
-        let in_table = is_plain && arrival != Arrival::Anew && !(is_like_table && prefers_queue);
+        let prefers_queue = matches!(arrival, QueueArrival::Next(_)) || self.queue.is_crowded();
+        let in_table =
+            is_plain && arrival != QueueArrival::Anew && !(is_like_table && prefers_queue);
         let acquired = if in_table && let Some(acquired) = self.grant_in_table(grant, arrival)? {
             acquired
         } else {
             let token = self.issue(grant, arrival)?;
             let acquired = self.hold(grant, token, is_like_table)?;
-            if is_like_table && (in_table || arrival == Arrival::Anew) {
+            if is_like_table && (in_table || arrival == QueueArrival::Anew) {
                 self.take_over_crowd();
             }
             acquired
@@ -176,20 +179,20 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     #[inline(never)]
-    fn deadline(&self, request: &Request, now: Timestamp) -> Result<Tick, Obstacle> {
+    fn deadline(&self, request: &AcquireRequest, now: Timestamp) -> Result<Tick, GrantObstacle> {
         let plain = &request.plain;
         let deadline = self.base.terms().deadline(self.key, now, plain.ttl);
-        deadline.map_err(|bad| Obstacle::of(Denied::Other(plain.refused(Some(bad))), request))
+        deadline.map_err(|bad| GrantObstacle::of(Denied::Other(plain.refused(Some(bad))), request))
     }
 
     /// What the table has to check, beside the leases of the queue.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn ask(
         &self,
-        Grant {
+        AdmittedRequest {
             request, deadline, ..
-        }: Grant<'_>,
-    ) -> Ask {
+        }: AdmittedRequest<'_>,
+    ) -> GrantAsk {
         let mut ask = request.plain.ask(self.hash, deadline, request.mode);
         ask.admitted = true;
         if let Mode::Permit { of } = request.mode {
@@ -208,32 +211,36 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[inline(never)]
     fn grant_in_table(
         &mut self,
-        grant: Grant<'_>,
-        arrival: Arrival,
-    ) -> Result<Option<Acquired>, Obstacle> {
+        grant: AdmittedRequest<'_>,
+        arrival: QueueArrival,
+    ) -> Result<Option<Acquired>, GrantObstacle> {
         let ask = self.ask(grant);
         match self.base.grant_and_schedule(self.thread, &ask) {
             Ok(granted) => {
                 self.signal_grant(Loss::Over);
                 self.emit_ends();
-                self.emit(&Change::of_plain(
+                self.emit(&ObservedChange::of_plain(
                     EventKind::Granted,
                     ask.contents(granted.token),
                 ));
                 Ok(Some(Acquired::new(&granted, grant.deadline)))
             }
-            Err(Refused::Crowded) if arrival != Arrival::Plain => Ok(None),
+            Err(GrantRefusal::Crowded) if arrival != QueueArrival::Plain => Ok(None),
             Err(cause) => Err(self.obstacle_of(cause, grant)),
         }
     }
 
     /// The token of a lease that the queue is to hold.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn issue(&mut self, grant: Grant<'_>, arrival: Arrival) -> Result<Token, Obstacle> {
+    fn issue(
+        &mut self,
+        grant: AdmittedRequest<'_>,
+        arrival: QueueArrival,
+    ) -> Result<Token, GrantObstacle> {
         if self.queue.timer.is_none() {
             self.prepare_timer(grant)?;
         }
-        let is_new = arrival == Arrival::Anew;
+        let is_new = arrival == QueueArrival::Anew;
         let ask = self.ask(grant);
         if !is_new
             && !self.base.table.counts_leases
@@ -247,7 +254,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// A lease that is granted must not fail later because there is no timer. A session has its
     /// own.
     #[inline]
-    fn prepare_timer(&mut self, grant: Grant<'_>) -> Result<(), Obstacle> {
+    fn prepare_timer(&mut self, grant: AdmittedRequest<'_>) -> Result<(), GrantObstacle> {
         let request = grant.request;
         if request.session.is_some() && !request.options.has_times() {
             return Ok(());
@@ -255,14 +262,14 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.need_timer().map_err(|cause| {
             // A caller that would not get the key anyway gets that refusal, or waits.
             if self.is_held_in_table(grant) {
-                Obstacle::Blocked
+                GrantObstacle::Blocked
             } else {
                 self.obstacle_of(cause, grant)
             }
         })
     }
 
-    fn is_held_in_table(&mut self, grant: Grant<'_>) -> bool {
+    fn is_held_in_table(&mut self, grant: AdmittedRequest<'_>) -> bool {
         let ask = self.ask(grant);
         self.base
             .table
@@ -271,7 +278,11 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     #[inline(never)]
-    fn issue_slow(&mut self, grant: Grant<'_>, puts_mark: bool) -> Result<Token, Obstacle> {
+    fn issue_slow(
+        &mut self,
+        grant: AdmittedRequest<'_>,
+        puts_mark: bool,
+    ) -> Result<Token, GrantObstacle> {
         let base = self.base;
         let ask = self.ask(grant);
         let issued = base.shards().within_limit(self.thread, &ask, |thread| {
@@ -287,11 +298,11 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn hold(
         &mut self,
-        grant: Grant<'_>,
+        grant: AdmittedRequest<'_>,
         token: Token,
         is_like_table: bool,
-    ) -> Result<Acquired, Obstacle> {
-        let Grant {
+    ) -> Result<Acquired, GrantObstacle> {
+        let AdmittedRequest {
             request,
             now,
             deadline,
@@ -301,10 +312,10 @@ impl<L: Layout> LockedQueue<'_, L> {
         failpoint!("queue/issued");
         let is_bare = is_like_table || request.is_bare();
         let mut hold = if is_bare {
-            Hold {
+            LeaseHold {
                 mode: request.mode,
                 unguarded: request.unguarded,
-                ..Hold::plain(deadline)
+                ..LeaseHold::plain(deadline)
             }
         } else {
             lease_times::hold(&base.time, self.thread.tick, request, deadline)
@@ -321,7 +332,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let holder = (self.queue.holders).begin(lease, hold, (!is_bare).then_some(request));
         let acquired = Acquired::queued(holder, FIRST_HOLD);
         if self.thread.observed {
-            let granted = Change::of_holder(EventKind::Granted, self.key, holder);
+            let granted = ObservedChange::of_holder(EventKind::Granted, self.key, holder);
             self.emit_ends();
             self.emit(&granted);
         }
@@ -334,7 +345,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         session: &SessionCore,
         token: Token,
         deadline: Tick,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), GrantObstacle> {
         // Others may have been granted the key in the table since the clock was read. A lease with
         // a later token is granted later.
         self.refresh_now();
@@ -350,41 +361,49 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[inline(never)]
     pub(super) fn admit_outlined(
         &mut self,
-        request: &Request,
+        request: &AcquireRequest,
         now: Timestamp,
-        arrival: Arrival,
-    ) -> Result<Acquired, Obstacle> {
+        arrival: QueueArrival,
+    ) -> Result<Acquired, GrantObstacle> {
         self.admit(request, now, arrival)
     }
 
     /// Explains why the table has refused the request.
     #[inline(never)]
-    fn obstacle_of(&mut self, refused: Refused, Grant { request, now, .. }: Grant<'_>) -> Obstacle {
-        if let Refused::Held(_) = refused {
-            return Obstacle::Blocked;
+    fn obstacle_of(
+        &mut self,
+        refused: GrantRefusal,
+        AdmittedRequest { request, now, .. }: AdmittedRequest<'_>,
+    ) -> GrantObstacle {
+        if let GrantRefusal::Held(_) = refused {
+            return GrantObstacle::Blocked;
         }
         let denied = self.base.denial(refused, self.base.capacity.max(), now);
-        Obstacle::of(denied, request)
+        GrantObstacle::of(denied, request)
     }
 
     /// Finds a slot for a new lease within the limit on the number of leases (`capacity.rs`).
     /// Returns true if it is the slot of a lease of this very key that has just ended: so a key
     /// that passes on to its next waiter is never short of a slot.
     #[inline(never)]
-    fn find_slot(&mut self, grant: Grant<'_>, arrival: Arrival) -> Result<bool, Obstacle> {
+    fn find_slot(
+        &mut self,
+        grant: AdmittedRequest<'_>,
+        arrival: QueueArrival,
+    ) -> Result<bool, GrantObstacle> {
         let capacity = &self.base.capacity;
         if capacity.has_vacated(self.thread) {
             return Ok(true);
         }
-        if !matches!(arrival, Arrival::Next(_)) && capacity.take_for_new(self.thread) {
+        if !matches!(arrival, QueueArrival::Next(_)) && capacity.take_for_new(self.thread) {
             return Ok(false);
         }
         // While the key is held, its next waiter waits for the end of that lease, and does not join
         // the capacity queue.
         if self.is_held_in_table(grant) {
-            return Err(Obstacle::Blocked);
+            return Err(GrantObstacle::Blocked);
         }
-        if let Arrival::Next(number) = arrival {
+        if let QueueArrival::Next(number) = arrival {
             let wanted = WantedKey {
                 key: self.key,
                 hash: self.hash,
@@ -393,11 +412,11 @@ impl<L: Layout> LockedQueue<'_, L> {
                 return Ok(false);
             }
         }
-        Err(Obstacle::Wants(Shortage::Capacity))
+        Err(GrantObstacle::Wants(Shortage::Capacity))
     }
 
-    /// Why the request is [blocked](Obstacle::Blocked).
-    pub(super) fn busy(&mut self, request: &Request, now: Timestamp) -> Obstacle {
+    /// Why the request is [blocked](GrantObstacle::Blocked).
+    pub(super) fn busy(&mut self, request: &AcquireRequest, now: Timestamp) -> GrantObstacle {
         if let Some(denied) = self.rival(request, Token::NONE, now) {
             return denied.into();
         }
@@ -411,13 +430,13 @@ impl<L: Layout> LockedQueue<'_, L> {
                 let now = self.refresh_now();
                 let remaining = self.base.time.nanos_until(until, now);
                 let is_over = self.queue.delayed_until == not_before && until <= self.thread.tick;
-                Obstacle::Denied(if is_over {
+                GrantObstacle::Denied(if is_over {
                     Denied::Again
                 } else {
                     Denied::Delayed { remaining }
                 })
             }
-            (None, Some(want)) => Obstacle::Wants(want),
+            (None, Some(want)) => GrantObstacle::Wants(want),
             // The key's lease has just ended, and the first waiter comes before this caller.
             (None, None) => Denied::Again.into(),
         }
@@ -432,7 +451,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// held, and not on where they are stored: replicas have to give the same answers.
     pub(super) fn rival(
         &mut self,
-        request: &Request,
+        request: &AcquireRequest,
         but: Token,
         now: Timestamp,
     ) -> Option<Denied> {
@@ -447,14 +466,14 @@ impl<L: Layout> LockedQueue<'_, L> {
         };
         Some(match rival {
             // The lease's session has been closed since the queue was swept.
-            Rival::Queued(holder) if holder.until() <= self.thread.tick => Denied::Again,
-            Rival::Queued(holder) => Denied::Held {
+            RivalLease::Queued(holder) if holder.until() <= self.thread.tick => Denied::Again,
+            RivalLease::Queued(holder) => Denied::Held {
                 owner: holder.owner,
                 token: holder.token,
                 remaining: lease_times::remaining(time, holder, now),
                 value: holder.attributes.value.clone(),
             },
-            Rival::InTable(lease) => Denied::held(time, lease, now),
+            RivalLease::InTable(lease) => Denied::held(time, lease, now),
         })
     }
 
@@ -462,13 +481,17 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// lease with the token `but`, and that of the queue is skipped.
     fn last_rival<'l>(
         &'l self,
-        in_table: &'l [Found<L>],
+        in_table: &'l [FoundLease<L>],
         kinds: u64,
         but: Token,
-    ) -> Option<Rival<'l>> {
-        let mut last = self.queue.holders.last_of(kinds, but).map(Rival::Queued);
+    ) -> Option<RivalLease<'l>> {
+        let mut last = self
+            .queue
+            .holders
+            .last_of(kinds, but)
+            .map(RivalLease::Queued);
         for lease in in_table {
-            let rival = Rival::InTable(&lease.contents);
+            let rival = RivalLease::InTable(&lease.contents);
             if kinds >> lease.contents.mode.kind() & 1 == 1
                 && last.as_ref().is_none_or(|last| rival.rank() > last.rank())
             {
@@ -481,7 +504,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// The number of permits that counts for a request with the limit `of`: the lowest among that
     /// one, those of the queue's leases, and those of the leases `in_table`.
     #[inline(never)]
-    fn permit_limit(&self, of: u32, in_table: &mut dyn Iterator<Item = &Contents>) -> u32 {
+    fn permit_limit(&self, of: u32, in_table: &mut dyn Iterator<Item = &CellContents>) -> u32 {
         if !self.base.table.heeds_limits_of_holders() {
             return of;
         }
@@ -503,7 +526,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn missing_permits(
         &self,
         (count, of): (u32, u32),
-        in_table: &mut dyn ExactSizeIterator<Item = &Contents>,
+        in_table: &mut dyn ExactSizeIterator<Item = &CellContents>,
     ) -> u64 {
         let held = self.queue.holders.permits() + in_table.len() as u64;
         (held + u64::from(count)).saturating_sub(self.permit_limit(of, in_table).into())
@@ -512,10 +535,10 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// The lease whose end frees enough permits for a request for `count` of `of`.
     fn rival_for_permits<'l>(
         &'l self,
-        in_table: &'l [Found<L>],
+        in_table: &'l [FoundLease<L>],
         count: u32,
         of: u32,
-    ) -> Option<Rival<'l>> {
+    ) -> Option<RivalLease<'l>> {
         let mut contents = in_table.iter().map(|found| &found.contents);
         // A request for more than the limit of the holders has to wait for all of them.
         let held = self.queue.holders.permits() + in_table.len() as u64;
@@ -523,13 +546,13 @@ impl<L: Layout> LockedQueue<'_, L> {
         let mut all = vec![];
         // Each has one permit at least.
         for holder in (self.queue.holders).first(missing.try_into().unwrap_or(usize::MAX)) {
-            all.push(Rival::Queued(holder));
+            all.push(RivalLease::Queued(holder));
         }
         for lease in in_table {
-            all.push(Rival::InTable(&lease.contents));
+            all.push(RivalLease::InTable(&lease.contents));
         }
         // A heartbeat may change a rank, so each is read only once.
-        all.sort_by_cached_key(Rival::rank);
+        all.sort_by_cached_key(RivalLease::rank);
         let mut freed = 0;
         all.into_iter().find(|rival| {
             freed += u64::from(rival.permits());

@@ -12,11 +12,11 @@
 //! key, *then* reads the gate. So the limit is in the export, or the call fails.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
-use crate::engine::Seen;
+use crate::engine::SeenLease;
 use crate::error::{AcquireError, LimitError};
-use crate::queue::{Holder, PlainRequest, Request, Signal};
+use crate::queue::{AcquireRequest, EndSignal, PlainRequest, QueuedLease};
 use crate::sync::Arc;
-use crate::table::{Ended, Layout, Marked, Name, RenewalFailure};
+use crate::table::{GrantId, Layout, LeaseMiss, Marked, RenewalFailure};
 use crate::types::{Amendment, Key, Loss, Mode, Tick};
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -24,7 +24,11 @@ impl<L: Layout> QueueHandler<'_, L> {
     ///
     /// A guard names a hold, and fails if a transfer has taken that. A coordinator's guard names
     /// the first hold, which may have been left.
-    pub(crate) fn amend(self, name: &Name, amendment: &Amendment) -> Result<Seen, RenewalFailure> {
+    pub(crate) fn amend(
+        self,
+        name: &GrantId,
+        amendment: &Amendment,
+    ) -> Result<SeenLease, RenewalFailure> {
         let time = &self.engine.time;
         self.engine.with_cold(time.now(), |thread| {
             self.change_in_queue(thread, name, |queued| {
@@ -32,14 +36,14 @@ impl<L: Layout> QueueHandler<'_, L> {
                 if (queued.queue.holders.get(name.token)).is_some_and(|holder| {
                     holder.was_transferred && !holder.is_good(name.hold, tick)
                 }) {
-                    return Err(RenewalFailure::Ended(Ended::Expired));
+                    return Err(RenewalFailure::Ended(LeaseMiss::Expired));
                 }
                 // Subscribers get the event of a renewal.
                 let changed = queued.change_holder(name.token, true, |holder| {
                     let watches = holder.amend(amendment);
-                    (watches, Seen::reported(time, name.key, holder))
+                    (watches, SeenLease::reported(time, name.key, holder))
                 });
-                let (watches, seen) = changed.ok_or(RenewalFailure::Ended(Ended::Expired))?;
+                let (watches, seen) = changed.ok_or(RenewalFailure::Ended(LeaseMiss::Expired))?;
                 queued.thread.signal_loss(&watches, Loss::Over);
                 Ok(seen)
             })
@@ -50,9 +54,9 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// once unless the lease still `is_as_seen`.
     pub(crate) fn watch_change(
         self,
-        name: &Name,
-        signal: &Arc<Signal>,
-        is_as_seen: impl FnOnce(&Holder) -> bool,
+        name: &GrantId,
+        signal: &Arc<EndSignal>,
+        is_as_seen: impl FnOnce(&QueuedLease) -> bool,
     ) {
         self.add_watch(name, signal, |holder| {
             holder.watch_change(signal);
@@ -146,7 +150,7 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Fails for a request that would wait for ever, and hold up all others.
     #[inline]
-    pub(super) fn check_set_limit(&self, request: &Request) -> Result<(), AcquireError> {
+    pub(super) fn check_set_limit(&self, request: &AcquireRequest) -> Result<(), AcquireError> {
         match self.queue.holders.set_limit {
             Some(of) if request.permits() > of => {
                 let count = request.permits();

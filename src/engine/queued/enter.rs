@@ -11,13 +11,15 @@
 //!    other waiters, or calls `admit` (`admit.rs`), which grants the key.
 //! 4. `join` puts the key's mark in the table, and adds the caller to the waiters.
 
-use super::admit::{Arrival, Obstacle};
-use super::{Joining, LockedKey, RequestHandler};
+use super::admit::{GrantObstacle, QueueArrival};
+use super::{JoinRequest, LockedKey, RequestHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
-use crate::engine::seam::Records;
+use crate::engine::seam::RecordHost;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Entered, PlainRequest, Request, Shortage, WaitPolicy, Waiter};
+use crate::queue::{
+    AcquireRequest, Acquired, EnterResult, PlainRequest, Shortage, WaitPolicy, Waiter,
+};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Given, Layout, Marked, table_can_hold};
@@ -36,18 +38,22 @@ impl<L: Layout> RequestHandler<'_, L> {
     /// Grants the request if that is possible. If not, adds the caller to the queue, provided that
     /// it `may_wait`.
     #[inline]
-    pub(crate) fn enter(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+    pub(crate) fn enter(
+        self,
+        request: &AcquireRequest,
+        may_wait: bool,
+    ) -> Result<EnterResult, Denied> {
         if may_wait {
             self.enter_or_wait(request)
         } else {
-            self.enter_now(request).map(Entered::Granted)
+            self.enter_now(request).map(EnterResult::Granted)
         }
     }
 
     #[inline(never)]
-    fn enter_or_wait(self, request: &Request) -> Result<Entered, Denied> {
+    fn enter_or_wait(self, request: &AcquireRequest) -> Result<EnterResult, Denied> {
         let queues = self.queues();
-        let joining = Joining::of(request);
+        let joining = JoinRequest::of(request);
         let is_valid = request.value.as_ref().is_none_or(Value::is_valid);
         let may_join = is_valid && request.is_new() && !self.asks_records(request);
         let glance = may_join.then(|| queues.glance(joining)).flatten();
@@ -59,7 +65,7 @@ impl<L: Layout> RequestHandler<'_, L> {
         if joined.is_none() {
             let is_closed = glance.is_some_and(|glance| glance.is_closed_to(request.mode));
             if !is_closed && let Some(acquired) = self.grant_without_queue(request, true) {
-                return Ok(Entered::Granted(acquired));
+                return Ok(EnterResult::Granted(acquired));
             }
             if glance.is_some_and(|glance| !glance.seems_free()) {
                 queues.join_behind_table(joining, &mut new);
@@ -76,7 +82,7 @@ impl<L: Layout> RequestHandler<'_, L> {
     #[inline(never)]
     fn new_waiter(
         self,
-        request: &Request,
+        request: &AcquireRequest,
         hash: u64,
         now: Timestamp,
         kept: &mut Option<Arc<Waiter>>,
@@ -93,8 +99,8 @@ impl<L: Layout> RequestHandler<'_, L> {
 
     /// Grants the request in the table or in a lane, if that is simple.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn grant_without_queue(self, request: &Request, may_wait: bool) -> Option<Acquired> {
-        let Request { plain, mode, .. } = request;
+    fn grant_without_queue(self, request: &AcquireRequest, may_wait: bool) -> Option<Acquired> {
+        let AcquireRequest { plain, mode, .. } = request;
         if !table_can_hold(*mode) {
             None
         } else if !request.fits_table() {
@@ -110,15 +116,15 @@ impl<L: Layout> RequestHandler<'_, L> {
 
     /// Whether the records of a node decide which leases the request may enter.
     #[inline]
-    fn asks_records(self, request: &Request) -> bool {
+    fn asks_records(self, request: &AcquireRequest) -> bool {
         request.reentrant && !request.is_remote && self.engine.records().is_some()
     }
 
     /// Asks the queue, and searches for a deadlock if the caller has to wait.
     #[inline(never)]
-    fn enter_slow(self, request: &Request) -> Result<Entered, Denied> {
+    fn enter_slow(self, request: &AcquireRequest) -> Result<EnterResult, Denied> {
         match self.check_and_ask(request, true) {
-            Ok(Entered::Waiting(waiter)) => self.engine.waits().begin(waiter),
+            Ok(EnterResult::Waiting(waiter)) => self.engine.waits().begin(waiter),
             entered => entered,
         }
     }
@@ -139,7 +145,11 @@ impl<L: Layout> RequestHandler<'_, L> {
     }
 
     #[inline]
-    fn check_and_ask(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+    fn check_and_ask(
+        self,
+        request: &AcquireRequest,
+        may_wait: bool,
+    ) -> Result<EnterResult, Denied> {
         if self.asks_records(request)
             && let Some(records) = self.engine.records()
         {
@@ -152,10 +162,10 @@ impl<L: Layout> RequestHandler<'_, L> {
     #[cold]
     fn ask_beside_coordinators(
         self,
-        records: &dyn Records<L>,
-        request: &Request,
+        records: &dyn RecordHost<L>,
+        request: &AcquireRequest,
         may_wait: bool,
-    ) -> Result<Entered, Denied> {
+    ) -> Result<EnterResult, Denied> {
         let mut request = request.clone();
         let PlainRequest { key, owner, .. } = request.plain;
         let mut entered = None;
@@ -169,7 +179,11 @@ impl<L: Layout> RequestHandler<'_, L> {
     /// If all slots are taken, this ends expired leases and asks a second time, since expired
     /// leases that are not swept yet take slots. Only then does the caller wait for a slot.
     #[inline(never)]
-    fn check_and_ask_queue(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+    fn check_and_ask_queue(
+        self,
+        request: &AcquireRequest,
+        may_wait: bool,
+    ) -> Result<EnterResult, Denied> {
         let engine = self.engine;
         let plain = &request.plain;
         let now = engine.time.now();
@@ -202,10 +216,10 @@ impl<L: Layout> RequestHandler<'_, L> {
     #[inline(never)]
     fn lock_and_ask(
         self,
-        request: &Request,
+        request: &AcquireRequest,
         (hash, now): (u64, Timestamp),
         waits_for: WaitsFor,
-    ) -> Result<Entered, Denied> {
+    ) -> Result<EnterResult, Denied> {
         self.engine.with(now, |thread| {
             let mut locked = self.queues().lock_to_serve(thread, request.plain.key, hash);
             locked.open_sets();
@@ -215,23 +229,23 @@ impl<L: Layout> RequestHandler<'_, L> {
 
     /// Grants the request at once, or says why not. Never waits.
     #[inline(never)]
-    pub(crate) fn enter_now(self, request: &Request) -> Result<Acquired, Denied> {
+    pub(crate) fn enter_now(self, request: &AcquireRequest) -> Result<Acquired, Denied> {
         if let Some(acquired) = self.grant_without_queue(request, false) {
             return Ok(acquired);
         }
         match self.check_and_ask(request, false)? {
-            Entered::Granted(acquired) => Ok(acquired),
-            Entered::Waiting(_) => unreachable!("`WaitsFor::Nothing` adds no waiter"),
+            EnterResult::Granted(acquired) => Ok(acquired),
+            EnterResult::Waiting(_) => unreachable!("`WaitsFor::Nothing` adds no waiter"),
         }
     }
 
     /// The lease of a caller that may not wait.
     #[inline]
-    pub(crate) fn granted_now(self, entered: Entered) -> Result<Acquired, Denied> {
+    pub(crate) fn granted_now(self, entered: EnterResult) -> Result<Acquired, Denied> {
         match entered {
-            Entered::Granted(acquired) => Ok(acquired),
+            EnterResult::Granted(acquired) => Ok(acquired),
             // Does not happen to a caller that may not wait.
-            Entered::Waiting(waiter) => {
+            EnterResult::Waiting(waiter) => {
                 self.queues().leave(&waiter);
                 Err(Denied::Other(AcquireError::TimedOut))
             }
@@ -240,7 +254,11 @@ impl<L: Layout> RequestHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    fn grant_or_join(&mut self, request: &Request, waits_for: WaitsFor) -> Result<Entered, Denied> {
+    fn grant_or_join(
+        &mut self,
+        request: &AcquireRequest,
+        waits_for: WaitsFor,
+    ) -> Result<EnterResult, Denied> {
         let owner = request.plain.owner;
         loop {
             if self.stripe.is_closed() {
@@ -263,40 +281,40 @@ impl<L: Layout> LockedKey<'_, L> {
             let obstacle = match self.ask_queue(request, now) {
                 Ok(acquired) => {
                     self.tidy();
-                    return Ok(Entered::Granted(acquired));
+                    return Ok(EnterResult::Granted(acquired));
                 }
-                Err(Obstacle::Blocked) if self.needs_cause(request, waits_for) => {
+                Err(GrantObstacle::Blocked) if self.needs_cause(request, waits_for) => {
                     self.busy(request, now)
                 }
                 Err(obstacle) => obstacle,
             };
             let wants = match obstacle {
-                Obstacle::Blocked => false,
-                Obstacle::Wants(want) if self.waits_out(want, request, waits_for) => true,
-                Obstacle::Wants(want) => {
+                GrantObstacle::Blocked => false,
+                GrantObstacle::Wants(want) if self.waits_out(want, request, waits_for) => true,
+                GrantObstacle::Wants(want) => {
                     self.tidy();
                     return Err(Denied::Other(want.error(&self.base.capacity)));
                 }
-                Obstacle::Denied(Denied::Again) => continue,
-                Obstacle::Denied(Denied::Other(error)) => {
+                GrantObstacle::Denied(Denied::Again) => continue,
+                GrantObstacle::Denied(Denied::Other(error)) => {
                     self.tidy();
                     return Err(Denied::Other(error));
                 }
                 // The owner has been granted the key elsewhere, since the queue took over its
                 // leases.
-                Obstacle::Denied(_)
+                GrantObstacle::Denied(_)
                     if enters && self.has_in_table(&|lease| lease.owner == owner) =>
                 {
                     continue;
                 }
                 // The owner has been granted the key elsewhere, and that lease has ended again. An
                 // earlier one of the owner would be in a queue.
-                Obstacle::Denied(Denied::Held { owner: holder, .. })
+                GrantObstacle::Denied(Denied::Held { owner: holder, .. })
                     if enters && holder == owner && !self.has_queue() =>
                 {
                     continue;
                 }
-                Obstacle::Denied(denied) => {
+                GrantObstacle::Denied(denied) => {
                     if waits_for == WaitsFor::Nothing {
                         return Err(denied);
                     }
@@ -312,20 +330,20 @@ impl<L: Layout> LockedKey<'_, L> {
             debug_assert_ne!(waits_for, WaitsFor::Nothing, "the caller may wait");
             let waiter = Waiter::for_request(request, self.hash, now);
             if self.join(&waiter, wants)? {
-                return Ok(Entered::Waiting(waiter));
+                return Ok(EnterResult::Waiting(waiter));
             }
         }
     }
 
     /// Whether a blocked request may do anything but wait.
-    fn needs_cause(&mut self, request: &Request, waits_for: WaitsFor) -> bool {
+    fn needs_cause(&mut self, request: &AcquireRequest, waits_for: WaitsFor) -> bool {
         let queue = self.stripe.get_open(self.key);
         let has_shortage = queue.is_some_and(|queue| queue.wants.is_some());
         waits_for == WaitsFor::Nothing || request.reentrant || has_shortage
     }
 
     /// Whether a new acquisition waits until the shortage is over.
-    fn waits_out(&self, want: Shortage, request: &Request, waits_for: WaitsFor) -> bool {
+    fn waits_out(&self, want: Shortage, request: &AcquireRequest, waits_for: WaitsFor) -> bool {
         let may_wait = waits_for != WaitsFor::Nothing;
         match want {
             Shortage::Capacity => waits_for == WaitsFor::All,
@@ -337,7 +355,11 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Asks the key's queue, or an empty one if the key has none.
-    fn ask_queue(&mut self, request: &Request, now: Timestamp) -> Result<Acquired, Obstacle> {
+    fn ask_queue(
+        &mut self,
+        request: &AcquireRequest,
+        now: Timestamp,
+    ) -> Result<Acquired, GrantObstacle> {
         let Some(mut queued) = self.queue() else {
             if request.fits_table() && !self.is_crowded_for(request.mode) {
                 // The table holds the lease, so the key needs no queue.
@@ -346,7 +368,7 @@ impl<L: Layout> LockedKey<'_, L> {
             // The queue must be there before the mark, as in `join`.
             let acquired = self
                 .queue_or_new()
-                .admit_outlined(request, now, Arrival::Anew);
+                .admit_outlined(request, now, QueueArrival::Anew);
             if acquired.is_err() {
                 self.tidy();
             }
@@ -359,16 +381,16 @@ impl<L: Layout> LockedKey<'_, L> {
                 .enter_again(request, token, now)
                 .map_err(|denied| match denied {
                     Denied::Other(AcquireError::AuthorityLost) => {
-                        Obstacle::Wants(Shortage::Authority)
+                        GrantObstacle::Wants(Shortage::Authority)
                     }
-                    denied => Obstacle::Denied(denied),
+                    denied => GrantObstacle::Denied(denied),
                 });
         }
         queued.check_set_limit(request).map_err(Denied::Other)?;
         if queued.queue.has_waiters() {
-            return Err(Obstacle::Blocked);
+            return Err(GrantObstacle::Blocked);
         }
-        queued.admit_outlined(request, now, Arrival::Alone)
+        queued.admit_outlined(request, now, QueueArrival::Alone)
     }
 
     /// Whether the table holds so many sharers of the key that one more needs a queue.

@@ -20,7 +20,7 @@
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::observe::Scanned;
 use crate::error::AcquireError;
-use crate::queue::{Numbering, SessionCore, Signal};
+use crate::queue::{EndSignal, Numbering, SessionCore};
 use crate::routing::NotServed;
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
@@ -74,7 +74,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             for (key, signals) in watched {
                 if is_selected(key) {
                     for signal in signals {
-                        Signal::set_if_watched(signal, loss, &mut wakes);
+                        EndSignal::set_if_watched(signal, loss, &mut wakes);
                     }
                 }
             }

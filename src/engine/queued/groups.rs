@@ -13,19 +13,19 @@
 //! learns that it has left.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
-use crate::queue::{Holder, SessionCore};
+use crate::queue::{QueuedLease, SessionCore};
 use crate::sync::Arc;
-use crate::table::{Layout, Name};
+use crate::table::{GrantId, Layout};
 use crate::types::{Loss, Tick, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Lets a lease enter a part, if that would not shorten it. True if it is in the part now.
-    pub(crate) fn enter_part(self, name: &Name, part: &Arc<SessionCore>) -> bool {
+    pub(crate) fn enter_part(self, name: &GrantId, part: &Arc<SessionCore>) -> bool {
         self.with_key(name.key, name.hash, |locked| locked.enter_part(name, part))
     }
 
     /// The end of the `max_hold` of that hold, if its lease is in the part.
-    pub(crate) fn cap_in(self, name: &Name, part: &Arc<SessionCore>) -> Option<Tick> {
+    pub(crate) fn cap_in(self, name: &GrantId, part: &Arc<SessionCore>) -> Option<Tick> {
         let tick = self.engine.time.current_tick();
         self.read_holder(name, |holder| {
             holder
@@ -36,21 +36,21 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Notes that the guard of a lease no longer counts on its part. So the release of the lease is
     /// no departure, and no late request makes it enter an automatic part.
-    pub(crate) fn give_up_part(self, name: &Name) {
+    pub(crate) fn give_up_part(self, name: &GrantId) {
         if let Some(queue) = self.engine.queues.0.lock(name.hash).get(name.key) {
             (queue.holders).change(name.token, |holder| holder.has_given_up_part = true);
         }
     }
 
     /// The same for a lease that is not released. It leaves its automatic part.
-    pub(crate) fn leave_part(self, name: &Name) {
+    pub(crate) fn leave_part(self, name: &GrantId) {
         self.give_up_part(name);
         self.change_lease(name, |queued| queued.leave_automatic_part(name.token));
     }
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    fn enter_part(&mut self, name: &Name, part: &Arc<SessionCore>) -> bool {
+    fn enter_part(&mut self, name: &GrantId, part: &Arc<SessionCore>) -> bool {
         self.serve();
         self.take_over(&|lease| lease.token == name.token);
         let has_entered = self
@@ -62,7 +62,7 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    fn enter_part(&mut self, name: &Name, part: &Arc<SessionCore>) -> bool {
+    fn enter_part(&mut self, name: &GrantId, part: &Arc<SessionCore>) -> bool {
         let tick = self.thread.tick;
         let Some(holder) = self.queue.holders.get(name.token) else {
             return false;
@@ -75,7 +75,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             return false;
         }
         self.leave_automatic_part(token);
-        let lasts = |holder: &Holder| holder.until() <= part.until();
+        let lasts = |holder: &QueuedLease| holder.until() <= part.until();
         if !self.queue.holders.get(token).is_some_and(lasts)
             || !part.add_lease(tick, self.key, token, self.hash, Tick::ZERO)
         {
@@ -101,7 +101,10 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[cold]
     fn leave_automatic_part_slow(&mut self, token: Token) {
         let holders = &mut self.queue.holders;
-        if !holders.get(token).is_some_and(Holder::is_in_automatic_part) {
+        if !holders
+            .get(token)
+            .is_some_and(QueuedLease::is_in_automatic_part)
+        {
             return;
         }
         if let Some(mut holder) = holders.remove(token) {

@@ -15,18 +15,18 @@
 
 use std::ops::ControlFlow;
 
-use super::admit::{Arrival, Obstacle};
+use super::admit::{GrantObstacle, QueueArrival};
 use super::upgrade::UpgradeOutcome;
 use super::{LockedKey, LockedQueue};
 use crate::engine::grant::Denied;
-use crate::engine::session::Sessions;
+use crate::engine::session::LiveSessions;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, PlainRequest, Request, Shortage, Timer, Waiter};
+use crate::queue::{AcquireRequest, Acquired, PlainRequest, QueueTimer, Shortage, Waiter};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::table::{Due, Layout, LeaseEnd, Refused};
+use crate::table::{Due, GrantRefusal, Layout, LeaseEnd};
 use crate::types::{Mode, OwnerId, Tick, Timestamp, Token};
 
 impl<L: Layout> LockedKey<'_, L> {
@@ -120,7 +120,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
 impl<L: Layout> LockedQueue<'_, L> {
     /// Returns the resource that the first waiter now lacks, if any. The caller calls `tidy`.
-    fn serve_waiters(&mut self, sessions: &Sessions, now: Timestamp) -> Option<Shortage> {
+    fn serve_waiters(&mut self, sessions: &LiveSessions, now: Timestamp) -> Option<Shortage> {
         debug_assert!(self.queue.lanes.is_none(), "lanes are closed");
         self.queue.wants = None;
         self.queue.retry = None;
@@ -134,7 +134,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Answers waiters in their order, up to the first one that has to go on waiting.
-    fn answer_waiters(&mut self, sessions: &Sessions, mut now: Timestamp) -> Option<Shortage> {
+    fn answer_waiters(&mut self, sessions: &LiveSessions, mut now: Timestamp) -> Option<Shortage> {
         let base = self.base;
         loop {
             self.sweep(now);
@@ -165,12 +165,12 @@ impl<L: Layout> LockedQueue<'_, L> {
             } else if let Err(over) = self.check_session(request) {
                 Err(over)
             } else {
-                self.admit(request, now, Arrival::Next(head.number()))
+                self.admit(request, now, QueueArrival::Next(head.number()))
             };
             let acquired = match admitted {
                 Ok(acquired) => acquired,
                 // The thread that ends that lease, or the queue's timer, serves this queue again.
-                Err(Obstacle::Blocked) if !self.may_enter(request) => return None,
+                Err(GrantObstacle::Blocked) if !self.may_enter(request) => return None,
                 Err(obstacle) => match self.overcome(&head, obstacle, now) {
                     ControlFlow::Break(wants) => return wants,
                     ControlFlow::Continue(()) => {
@@ -193,7 +193,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     #[inline]
-    pub(super) fn check_session(&self, request: &Request) -> Result<(), Obstacle> {
+    pub(super) fn check_session(&self, request: &AcquireRequest) -> Result<(), GrantObstacle> {
         match &request.session {
             Some(session) if session.is_over(self.thread.tick) => {
                 Err(Denied::Other(AcquireError::SessionOver).into())
@@ -208,19 +208,19 @@ impl<L: Layout> LockedQueue<'_, L> {
     fn overcome(
         &mut self,
         head: &Arc<Waiter>,
-        mut obstacle: Obstacle,
+        mut obstacle: GrantObstacle,
         now: Timestamp,
     ) -> ControlFlow<Option<Shortage>> {
         let request = &head.request;
         let PlainRequest { owner, ttl, .. } = request.plain;
-        if let Obstacle::Blocked = obstacle {
+        if let GrantObstacle::Blocked = obstacle {
             obstacle = self.busy(request, now);
         }
         let want = match obstacle {
-            Obstacle::Wants(want) => want,
+            GrantObstacle::Wants(want) => want,
             // A reentrant acquisition that came while the manager could not grant. It enters the
             // lease that its owner holds.
-            Obstacle::Denied(Denied::Held { owner: holder, .. })
+            GrantObstacle::Denied(Denied::Held { owner: holder, .. })
                 if request.reentrant
                     && (holder == owner || self.queue.holders.entered_by(request).is_some()) =>
             {
@@ -233,11 +233,12 @@ impl<L: Layout> LockedQueue<'_, L> {
                 }
                 Shortage::Authority
             }
-            Obstacle::Blocked | Obstacle::Denied(Denied::Held { .. } | Denied::Delayed { .. }) => {
+            GrantObstacle::Blocked
+            | GrantObstacle::Denied(Denied::Held { .. } | Denied::Delayed { .. }) => {
                 return ControlFlow::Break(None);
             }
-            Obstacle::Denied(Denied::Again) => return ControlFlow::Continue(()),
-            Obstacle::Denied(Denied::Other(error)) => {
+            GrantObstacle::Denied(Denied::Again) => return ControlFlow::Continue(()),
+            GrantObstacle::Denied(Denied::Other(error)) => {
                 self.answer(head, Err(error), now);
                 return ControlFlow::Continue(());
             }
@@ -251,14 +252,14 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// False if the request surely enters no lease of the key.
     #[inline]
-    pub(super) fn may_enter(&self, request: &Request) -> bool {
+    pub(super) fn may_enter(&self, request: &AcquireRequest) -> bool {
         let only = self.queue.holders.exclusive();
         request.reentrant && only.is_none_or(|holder| holder.owner == request.plain.owner)
     }
 
     /// Lets the reentrant waiters of the request's owner enter its new lease.
     #[inline(never)]
-    fn admit_siblings(&mut self, request: &Request, token: Token, now: Timestamp) {
+    fn admit_siblings(&mut self, request: &AcquireRequest, token: Token, now: Timestamp) {
         let owner = request.plain.owner;
         // The record of a coordinator would tell its own waiters only later, when one of them may
         // have got a second lease beside this one.
@@ -355,7 +356,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Makes sure that the queue has a timer.
     #[inline]
-    pub(super) fn need_timer(&mut self) -> Result<(), Refused> {
+    pub(super) fn need_timer(&mut self) -> Result<(), GrantRefusal> {
         if self.queue.timer.is_some() {
             return Ok(());
         }
@@ -363,7 +364,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     #[inline]
-    fn make_timer(&mut self) -> Result<(), Refused> {
+    fn make_timer(&mut self) -> Result<(), GrantRefusal> {
         debug_assert!(self.queue.timer.is_none(), "a queue has one timer");
         let due = Due::KeyQueue {
             key: self.key,
@@ -372,8 +373,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         // The wheel does not visit it before it is set.
         let never = self.base.time.last_tick();
         let timer = self.base.table.timer(self.thread, due, never);
-        let (cell, _) = timer.ok_or(Refused::NoCell)?;
-        self.queue.timer = Some(Timer {
+        let (cell, _) = timer.ok_or(GrantRefusal::NoCell)?;
+        self.queue.timer = Some(QueueTimer {
             cell,
             set_to: Tick::ENDLESS,
         });
@@ -392,7 +393,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn set_timer_by(&mut self, due: Tick) {
         // A timer that fires earlier than `due` is set again when it fires.
-        let is_set = |timer: Timer| self.thread.tick < timer.set_to && timer.set_to <= due;
+        let is_set = |timer: QueueTimer| self.thread.tick < timer.set_to && timer.set_to <= due;
         if !self.queue.timer.is_some_and(is_set) {
             self.move_timer(due);
         }

@@ -6,10 +6,10 @@ use std::sync::Weak;
 
 use super::{LockedKey, LockedQueue};
 use crate::engine::lease_times::{self, MIN_RENEWED_TICKS};
-use crate::engine::observe::{Change, kind_of};
+use crate::engine::observe::{ObservedChange, kind_of};
 use crate::engine::ticks::Timeline;
 use crate::events::EventKind;
-use crate::queue::{AutoRenewal, Hold, Holder, Signal};
+use crate::queue::{AutoRenewal, EndSignal, LeaseHold, QueuedLease};
 use crate::sync::failpoint::failpoint;
 use crate::table::Layout;
 use crate::types::{Key, Loss, Mode, Tick, Timestamp, Token};
@@ -78,7 +78,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 }
                 auto_renew(hold, time, now, tick);
             });
-            let given_up = Change::of_holder(EventKind::GivenUp, key, holder);
+            let given_up = ObservedChange::of_holder(EventKind::GivenUp, key, holder);
             (was_renewed && !holder.is_auto_renewed()).then_some(given_up)
         });
         if let Some(Some(given_up)) = given_up {
@@ -96,7 +96,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         &mut self,
         token: Token,
         always: bool,
-        f: impl FnOnce(&mut Holder) -> R,
+        f: impl FnOnce(&mut QueuedLease) -> R,
     ) -> Option<R> {
         let tick = self.thread.tick;
         let (result, effects) = self.queue.holders.change(token, |holder| {
@@ -112,8 +112,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     #[inline(never)]
-    fn announce(&mut self, effects: Effects) {
-        let Effects { renewed, lapsed } = effects;
+    fn announce(&mut self, effects: LeaseChangeEffects) {
+        let LeaseChangeEffects { renewed, lapsed } = effects;
         self.thread.signal_loss(&lapsed, Loss::Expired);
         if let Some(renewed) = renewed {
             self.emit(&renewed);
@@ -148,7 +148,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Begins the lock-delay of a lease that has ended, and tells its guards and its session.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn follow_end(&mut self, holder: &Holder, loss: Loss) {
+    fn follow_end(&mut self, holder: &QueuedLease, loss: Loss) {
         let tick = self.thread.tick;
         if let Some(until) = lease_times::delayed_until(&self.base.time, holder, loss, tick) {
             self.delay_until(until);
@@ -164,7 +164,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Counts the way in which a lease has ended, and tells subscribers.
     #[inline(never)]
-    fn report_end(&mut self, holder: &Holder, loss: Loss) {
+    fn report_end(&mut self, holder: &QueuedLease, loss: Loss) {
         let (base, key) = (self.base, self.key);
         let thread = &mut *self.thread;
         let clean = lease_times::is_clean(holder, loss);
@@ -193,7 +193,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         } else {
             kind_of(loss)
         };
-        self.emit(&Change::of_holder(kind, key, holder));
+        self.emit(&ObservedChange::of_holder(kind, key, holder));
         self.queue.last = self.thread.last_end.take();
     }
 
@@ -213,7 +213,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 }
 
 /// Renews a hold for the manager, and plans its next renewal.
-fn auto_renew(hold: &mut Hold, time: &Timeline, now: Timestamp, tick: Tick) {
+fn auto_renew(hold: &mut LeaseHold, time: &Timeline, now: Timestamp, tick: Tick) {
     let Some(AutoRenewal { ttl, .. }) = hold.auto_renewal else {
         return;
     };
@@ -228,10 +228,10 @@ fn auto_renew(hold: &mut Hold, time: &Timeline, now: Timestamp, tick: Tick) {
 }
 
 /// The effects of a change of a lease on subscribers and guards.
-struct Effects {
-    renewed: Option<Change>,
+struct LeaseChangeEffects {
+    renewed: Option<ObservedChange>,
     /// The signals of the guards that have lost the lease.
-    lapsed: Vec<Weak<Signal>>,
+    lapsed: Vec<Weak<EndSignal>>,
 }
 
 /// A lease's mode and deadline before a change.
@@ -243,7 +243,13 @@ struct Before {
 
 impl Before {
     #[inline(never)]
-    fn effects(self, key: Key, holder: &mut Holder, tick: Tick, always_emits: bool) -> Effects {
+    fn effects(
+        self,
+        key: Key,
+        holder: &mut QueuedLease,
+        tick: Tick,
+        always_emits: bool,
+    ) -> LeaseChangeEffects {
         let lapsed = if holder.mode == self.mode {
             holder.take_gone()
         } else {
@@ -251,8 +257,8 @@ impl Before {
         };
         let has_changed = holder.mode != self.mode || holder.deadline != self.deadline;
         let emits = always_emits || has_changed && holder.deadline > tick;
-        let renewed = Change::of_holder(EventKind::Renewed, key, holder);
-        Effects {
+        let renewed = ObservedChange::of_holder(EventKind::Renewed, key, holder);
+        LeaseChangeEffects {
             renewed: emits.then_some(renewed),
             lapsed,
         }

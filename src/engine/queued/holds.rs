@@ -4,10 +4,10 @@
 use super::{LockedQueue, QueueHandler, RequestHandler};
 use crate::engine::grant::Denied;
 use crate::engine::lease_times;
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, GuardedHolds, Holder, KeyQueue, LeaveOutcome, Request};
-use crate::table::{BY_TOKEN, Handle, Layout, Name};
+use crate::queue::{AcquireRequest, Acquired, GuardedHolds, KeyQueue, LeaveOutcome, QueuedLease};
+use crate::table::{BY_TOKEN, GrantId, Handle, Layout};
 use crate::types::{Amendment, Key, Loss, Mode, Tick, Timestamp, Token};
 
 impl<L: Layout> RequestHandler<'_, L> {
@@ -24,10 +24,10 @@ impl<L: Layout> RequestHandler<'_, L> {
         if let Some(coordinator) = self.engine.coordinator()
             && let Some(guard) = coordinator.guard(handle.hold())
         {
-            drop(guard.call(Op::Detach));
+            drop(guard.call(GuardOp::Detach));
             return;
         }
-        let name = &Name {
+        let name = &GrantId {
             hold: handle.hold(),
             ..self.engine.name(key, token)
         };
@@ -38,7 +38,7 @@ impl<L: Layout> RequestHandler<'_, L> {
 impl<L: Layout> QueueHandler<'_, L> {
     /// Takes back a hold that was granted to an acquisition which has been given up. It leaves no
     /// trace, such as a lock-delay. False if the lease is not here, or is exported.
-    pub(crate) fn cancel_hold(self, name: &Name) -> bool {
+    pub(crate) fn cancel_hold(self, name: &GrantId) -> bool {
         let cancelled = self.change_lease(name, |queued| {
             if self.engine.shards().is_exported(name.key) {
                 return false;
@@ -55,7 +55,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Begins the lock-delay of that hold. Its holder has panicked on another node.
-    pub(in crate::engine) fn fail_hold(self, name: &Name) {
+    pub(in crate::engine) fn fail_hold(self, name: &GrantId) {
         let time = &self.engine.time;
         self.change_lease(name, |queued| {
             let tick = queued.thread.tick;
@@ -65,7 +65,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         });
     }
 
-    pub(crate) fn unguard_hold(self, name: &Name) {
+    pub(crate) fn unguard_hold(self, name: &GrantId) {
         self.change_lease(name, |queued| {
             queued.queue.holders.unguard(name.token, name.hold);
         });
@@ -73,18 +73,18 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// The deadline of that hold of a lease in a queue, whatever the other holds ask
     /// for.
-    pub(crate) fn hold_deadline(self, name: &Name) -> Option<Tick> {
+    pub(crate) fn hold_deadline(self, name: &GrantId) -> Option<Tick> {
         self.read_holder(name, |holder| holder.hold_deadline(name.hold))
     }
 
     /// Whether the lease has had a further hold.
-    pub(crate) fn was_entered(self, name: &Name) -> bool {
+    pub(crate) fn was_entered(self, name: &GrantId) -> bool {
         let was_entered = |queue: &KeyQueue| Some(queue.holders.get(name.token)?.was_entered());
         self.peek_at_queue(name.key, was_entered) == Some(true)
     }
 
-    /// See [`Holder::guarded_holds`].
-    pub(crate) fn guarded_holds(self, name: &Name) -> Option<GuardedHolds> {
+    /// See [`QueuedLease::guarded_holds`].
+    pub(crate) fn guarded_holds(self, name: &GrantId) -> Option<GuardedHolds> {
         let tick = self.engine.time.current_tick();
         self.peek_at_queue(name.key, |queue| {
             queue
@@ -96,7 +96,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Gives the guard's hold that mode, like [`keep_mode`](Self::keep_mode), and leaves it its
     /// token. False if the lease does not cover the mode.
-    pub(crate) fn share_mode(self, name: &Name, mode: Mode) -> bool {
+    pub(crate) fn share_mode(self, name: &GrantId, mode: Mode) -> bool {
         let shared = self.change_lease(name, |queued| {
             let tick = queued.thread.tick;
             queued.queue.holders.change(name.token, |holder| {
@@ -107,7 +107,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Gives the guard's hold the token of its upgrade. Its earlier token no longer names it.
-    pub(crate) fn adopt_token(self, name: &Name) {
+    pub(crate) fn adopt_token(self, name: &GrantId) {
         self.change_lease(name, |queued| {
             let holders = &mut queued.queue.holders;
             holders.change(name.token, |holder| {
@@ -119,7 +119,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Makes the guard's hold ask for that mode, if the lease covers it now. Then the lease keeps
     /// it when the other holds are left. Returns the token under which the lease has that mode;
     /// `None` if it does not cover it.
-    pub(crate) fn keep_mode(self, name: &Name, mode: Mode) -> Option<Token> {
+    pub(crate) fn keep_mode(self, name: &GrantId, mode: Mode) -> Option<Token> {
         self.change_lease(name, |queued| {
             let tick = queued.thread.tick;
             queued.queue.holders.change(name.token, |holder| {
@@ -135,7 +135,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Enters a lease that the owner holds already once more.
     pub(super) fn enter_again(
         &mut self,
-        request: &Request,
+        request: &AcquireRequest,
         token: Token,
         now: Timestamp,
     ) -> Result<Acquired, Denied> {
@@ -177,7 +177,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Leaves a hold; leaving the last one frees the key. `dropped` means that the guard was
     /// dropped, maybe by a panic.
-    pub(super) fn leave_hold(&mut self, name: &Name, dropped: bool) -> LeaveOutcome {
+    pub(super) fn leave_hold(&mut self, name: &GrantId, dropped: bool) -> LeaveOutcome {
         let time = &self.base.time;
         let tick = self.thread.tick;
         // A former token may go with the hold.
@@ -206,7 +206,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 impl Acquired {
     /// The hold with that number, of a lease in a queue.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(super) fn queued(holder: &Holder, number: u64) -> Self {
+    pub(super) fn queued(holder: &QueuedLease, number: u64) -> Self {
         Self {
             handle: Handle::queued(holder.mode.code(), number),
             token: holder.token,

@@ -5,8 +5,8 @@
 //! happened, and `serve` decides.
 //!
 //! An exclusive lease of a queue is the only lease of its key, and the mark keeps it so. Hence its
-//! successor needs no walk of the bucket, only a token. If both are plain, the `Holder` stays, and
-//! gets the new token, owner and deadline.
+//! successor needs no walk of the bucket, only a token. If both are plain, the `QueuedLease` stays,
+//! and gets the new token, owner and deadline.
 
 use std::hint::cold_path;
 use std::task::Waker;
@@ -17,7 +17,7 @@ use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Acquired, KeyQueue, PlainRequest, Waiter};
 use crate::sync::Arc;
-use crate::table::{Checks, FIRST_HOLD, Handle, Layout};
+use crate::table::{FIRST_HOLD, GateChecks, Handle, Layout};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 /// A key has passed to its first waiter, which may have a waker.
@@ -116,7 +116,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     ) -> Option<Acquired> {
         let ask = plain.ask(hash, deadline, Mode::Exclusive);
         // The gate refuses if the shard is frozen or has a journal.
-        let token = (self.engine.table).issue_unopposed(thread, &ask, Checks::Unnoted);
+        let token = (self.engine.table).issue_unopposed(thread, &ask, GateChecks::Unnoted);
         let token = token.ok()?;
         Some(Acquired {
             handle: Handle::queued(Mode::Exclusive.code(), FIRST_HOLD),

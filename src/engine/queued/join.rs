@@ -6,22 +6,22 @@
 //! observed.
 
 use super::{LockedKey, QueueHandler};
-use crate::queue::{KeyQueue, PlainRequest, Request, Waiter};
+use crate::queue::{AcquireRequest, KeyQueue, PlainRequest, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::table::{Ask, Layout, Marked, Seems};
+use crate::table::{GrantAsk, Layout, Marked, Seems};
 use crate::types::{Key, Mode, Tick, Timestamp};
 
 /// The parts of a request that decide whether it has to wait.
 #[derive(Clone, Copy)]
-pub(crate) struct Joining<'r> {
+pub(crate) struct JoinRequest<'r> {
     pub(crate) plain: &'r PlainRequest,
     pub(crate) mode: Mode,
     pub(crate) reentrant: bool,
     pub(crate) permits: u32,
 }
 
-impl<'r> Joining<'r> {
+impl<'r> JoinRequest<'r> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn new(plain: &'r PlainRequest, mode: Mode, reentrant: bool) -> Self {
         Self {
@@ -33,7 +33,7 @@ impl<'r> Joining<'r> {
     }
 
     #[inline]
-    pub(crate) fn of(request: &'r Request) -> Self {
+    pub(crate) fn of(request: &'r AcquireRequest) -> Self {
         Self {
             permits: request.permits(),
             ..Self::new(&request.plain, request.mode, request.reentrant)
@@ -71,7 +71,7 @@ impl Glance {
 impl<L: Layout> QueueHandler<'_, L> {
     /// `None` unless the request is valid, and the engine has fast paths. It takes no lock.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn glance(self, joining: Joining<'_>) -> Option<Glance> {
+    pub(crate) fn glance(self, joining: JoinRequest<'_>) -> Option<Glance> {
         let plain = joining.plain;
         let engine = self.engine;
         let now = engine.time.now();
@@ -106,7 +106,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn join_behind_queue(
         self,
-        joining: Joining<'_>,
+        joining: JoinRequest<'_>,
         Glance { hash, now, .. }: Glance,
         new: impl FnOnce(u64, Timestamp) -> Option<Arc<Waiter>>,
     ) -> Option<()> {
@@ -141,7 +141,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     #[inline(never)]
     pub(crate) fn join_behind_table(
         self,
-        joining: Joining<'_>,
+        joining: JoinRequest<'_>,
         new: &mut dyn FnMut(u64, Timestamp) -> Option<Arc<Waiter>>,
     ) -> Option<()> {
         if joining.reentrant || joining.mode.permit_limit().is_some() {
@@ -169,7 +169,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 /// The mode and the permits of the request that the queue would grant next. `None` if more than its
 /// leases may decide about it, or about the new one.
 #[inline(never)]
-fn first_request(queue: &KeyQueue, joining: Joining<'_>) -> Option<(Mode, u32)> {
+fn first_request(queue: &KeyQueue, joining: JoinRequest<'_>) -> Option<(Mode, u32)> {
     let is_simple = !joining.reentrant
         && !queue.has_upgraders()
         && queue.lanes.is_none()
@@ -186,7 +186,7 @@ fn first_request(queue: &KeyQueue, joining: Joining<'_>) -> Option<(Mode, u32)> 
 impl<L: Layout> LockedKey<'_, L> {
     /// Makes sure that the key has a queue and a mark, if a lease in the table is in the way.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn mark_if_blocked(&mut self, joining: Joining<'_>) -> Option<Marked> {
+    fn mark_if_blocked(&mut self, joining: JoinRequest<'_>) -> Option<Marked> {
         if self.stripe.is_closed() {
             return None;
         }
@@ -205,7 +205,7 @@ impl<L: Layout> LockedKey<'_, L> {
             if first.permit_limit().is_some() {
                 return None;
             }
-            let ask = Ask {
+            let ask = GrantAsk {
                 admitted: !is_new,
                 ..joining.plain.ask(self.hash, Tick::ZERO, first)
             };

@@ -2,10 +2,10 @@
 //! answered that it does.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
-use crate::engine::Seen;
+use crate::engine::SeenLease;
 use crate::engine::thread_state::ThreadState;
-use crate::queue::{Holder, KeyQueue, LeaveOutcome, Request};
-use crate::table::{BY_TOKEN, Contents, Ended, Handle, Layout, Name, RenewalFailure};
+use crate::queue::{AcquireRequest, KeyQueue, LeaveOutcome, QueuedLease};
+use crate::table::{BY_TOKEN, CellContents, GrantId, Handle, Layout, LeaseMiss, RenewalFailure};
 use crate::types::{Loss, SharedSort, Tick, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -14,7 +14,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(super) fn with_holder<R>(
         self,
         thread: &mut ThreadState,
-        name: &Name,
+        name: &GrantId,
         f: impl FnOnce(&mut LockedQueue<'_, L>) -> R,
     ) -> Option<R> {
         let mut locked = self.lock(thread, name.key, name.hash);
@@ -26,7 +26,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Runs [`with_holder`](Self::with_holder) as an operation of its own.
     pub(super) fn change_lease<R>(
         self,
-        name: &Name,
+        name: &GrantId,
         f: impl FnOnce(&mut LockedQueue<'_, L>) -> R,
     ) -> Option<R> {
         self.engine.with(self.engine.time.now(), |thread| {
@@ -37,8 +37,8 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Reads a lease that the queue holds, even if it is over.
     pub(in crate::engine) fn read_holder<R>(
         self,
-        name: &Name,
-        f: impl FnOnce(&Holder) -> Option<R>,
+        name: &GrantId,
+        f: impl FnOnce(&QueuedLease) -> Option<R>,
     ) -> Option<R> {
         let mut stripe = self.engine.queues.0.lock(name.hash);
         f(stripe.get(name.key)?.holders.get(name.token)?)
@@ -48,9 +48,9 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn release(
         self,
         thread: &mut ThreadState,
-        name: &Name,
+        name: &GrantId,
         dropped: bool,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), LeaseMiss> {
         let left = self.with_holder(thread, name, |queued| {
             if !self.engine.shards().is_exported(name.key) || name.hold == BY_TOKEN {
                 return queued.leave_hold(name, dropped);
@@ -61,7 +61,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         });
         match left {
             Some(LeaveOutcome::StillHeld | LeaveOutcome::Last) => Ok(()),
-            Some(LeaveOutcome::Lapsed) => Err(Ended::Expired),
+            Some(LeaveOutcome::Lapsed) => Err(LeaseMiss::Expired),
             None => Err(self.engine.table.over(thread, name)),
         }
     }
@@ -70,7 +70,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn release_if_owned(
         self,
         thread: &mut ThreadState,
-        name: &Name,
+        name: &GrantId,
         dropped: bool,
     ) -> bool {
         let left = self.with_holder(thread, name, |queued| {
@@ -87,7 +87,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn renew(
         self,
         thread: &mut ThreadState,
-        name: &Name,
+        name: &GrantId,
         deadline: Tick,
     ) -> Result<(Tick, Handle), RenewalFailure> {
         let renewed = self.with_holder(thread, name, |queued| {
@@ -104,24 +104,28 @@ impl<L: Layout> QueueHandler<'_, L> {
             });
             renewed
                 .flatten()
-                .ok_or(RenewalFailure::Ended(Ended::Expired))
+                .ok_or(RenewalFailure::Ended(LeaseMiss::Expired))
         });
         renewed.unwrap_or_else(|| Err(RenewalFailure::Ended(self.engine.table.over(thread, name))))
     }
 
     /// The queue's lease with that token.
-    pub(in crate::engine) fn find(self, thread: &mut ThreadState, name: &Name) -> Option<Seen> {
+    pub(in crate::engine) fn find(
+        self,
+        thread: &mut ThreadState,
+        name: &GrantId,
+    ) -> Option<SeenLease> {
         let mut locked = self.lock(thread, name.key, name.hash);
         locked.serve();
         let holder = locked.stripe.get(name.key)?.holders.get(name.token)?;
         if !holder.is_good(name.hold, locked.thread.tick) {
             return None;
         }
-        let seen = Seen::reported(&self.engine.time, name.key, holder);
+        let seen = SeenLease::reported(&self.engine.time, name.key, holder);
         Some(match name.hold {
             BY_TOKEN => seen,
             // The guard that asks gets the number of its own hold back.
-            hold => Seen {
+            hold => SeenLease {
                 handle: Handle::queued(holder.mode.code(), hold),
                 ..seen
             },
@@ -146,20 +150,20 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Whether a reentrant request would enter a live lease that the queue holds.
-    pub(in crate::engine) fn is_entered_by(&mut self, request: &Request) -> bool {
+    pub(in crate::engine) fn is_entered_by(&mut self, request: &AcquireRequest) -> bool {
         self.serve();
         let queue = self.stripe.get(self.key);
         queue.is_some_and(|queue| queue.holders.entered_by(request).is_some())
     }
 
     /// The key's live leases, in the order of their tokens.
-    pub(in crate::engine) fn all_live(&mut self) -> Vec<Seen> {
+    pub(in crate::engine) fn all_live(&mut self) -> Vec<SeenLease> {
         self.serve();
         self.list_leases()
     }
 
     /// The leases in the queue and those in the table. The key is locked, so there are no others.
-    fn list_leases(&mut self) -> Vec<Seen> {
+    fn list_leases(&mut self) -> Vec<SeenLease> {
         let base = self.base;
         let key = self.key;
         let found = loop {
@@ -171,10 +175,10 @@ impl<L: Layout> LockedKey<'_, L> {
             }
             self.serve();
         };
-        let mut seen: Vec<Seen> = found.iter().map(Seen::in_table).collect();
+        let mut seen: Vec<SeenLease> = found.iter().map(SeenLease::in_table).collect();
         if let Some(queue) = self.stripe.get(key) {
             for holder in queue.holders.iter() {
-                seen.push(Seen::reported(&base.time, key, holder));
+                seen.push(SeenLease::reported(&base.time, key, holder));
             }
             seen.order_by_key(|seen| seen.contents.token);
         }
@@ -186,7 +190,7 @@ impl<L: Layout> LockedKey<'_, L> {
     /// All end at one moment: meanwhile the key has a mark, so that none of them is upgraded, and
     /// no other one is granted. (Without memory for a mark, a lease may be granted or upgraded in
     /// between, and stay.)
-    pub(in crate::engine) fn revoke(&mut self) -> Vec<Seen> {
+    pub(in crate::engine) fn revoke(&mut self) -> Vec<SeenLease> {
         self.serve();
         let seen = self.end_all();
         self.serve();
@@ -208,7 +212,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Revokes all leases of the key, and returns them. The caller serves the queue before and
     /// afterwards.
-    pub(super) fn end_all(&mut self) -> Vec<Seen> {
+    pub(super) fn end_all(&mut self) -> Vec<SeenLease> {
         if !self.has_queue() && !self.stripe.is_closed() {
             self.mark();
         }
@@ -218,7 +222,7 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// False if its holder has released the lease first.
-    fn revoke_one(&mut self, lease: &Contents) -> bool {
+    fn revoke_one(&mut self, lease: &CellContents) -> bool {
         let base = self.base;
         let _intervention = base.interventions.begin(lease.owner, self.key);
         if let Some(mut queued) = self.queue()

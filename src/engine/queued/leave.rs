@@ -6,7 +6,7 @@ use crate::error::AcquireError;
 use crate::queue::{Acquired, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::table::{Layout, Name};
+use crate::table::{GrantId, Layout};
 use crate::types::Key;
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -21,7 +21,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             && waiter.record().is_none()
         {
             failpoint!("cancel/returning");
-            let name = Name {
+            let name = GrantId {
                 hold: acquired.handle.hold(),
                 ..self.engine.name(key, acquired.token)
             };

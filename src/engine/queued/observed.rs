@@ -6,12 +6,12 @@
 //! free again. Everything else takes the slow path.
 
 use super::{LockedKey, QueueHandler};
-use crate::engine::observe::{Change, Scanned};
+use crate::engine::observe::{ObservedChange, Scanned};
 use crate::engine::thread_state::{self, ThreadState};
-use crate::engine::{Base, MAX_AT_LEAST, after_op};
+use crate::engine::{EngineBase, MAX_AT_LEAST, after_op};
 use crate::events::EventKind;
-use crate::queue::{Acquired, PlainRequest, Stripe};
-use crate::table::{Checks, Given, Handle, Layout, Stamp};
+use crate::queue::{Acquired, PlainRequest, QueueStripe};
+use crate::table::{DeadlineStamp, GateChecks, Given, Handle, Layout};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -75,13 +75,13 @@ impl<L: Layout> QueueHandler<'_, L> {
         if locked.stripe.is_closed() || locked.has_queue() {
             return None;
         }
-        let stamp = Stamp::new::<L>(deadline).of_mode(mode);
+        let stamp = DeadlineStamp::new::<L>(deadline).of_mode(mode);
         let ask = plain.ask(hash, deadline, mode);
         locked.thread.reading = now;
         let granted =
             engine
                 .table
-                .grant_if_empty(locked.thread, &ask, Checks::All(given), &stamp)?;
+                .grant_if_empty(locked.thread, &ask, GateChecks::All(given), &stamp)?;
         engine.schedule(granted.handle.cell(), granted.wheel, deadline);
         let lease = ask.contents(granted.token);
         engine.events().emit_first(locked.thread, &lease);
@@ -175,9 +175,9 @@ impl<L: Layout> LockedKey<'_, L> {
 
 #[cold]
 fn finish_events<L: Layout>(
-    base: &Base<L>,
+    base: &EngineBase<L>,
     thread: &mut ThreadState,
-    stripe: &mut Stripe,
+    stripe: &mut QueueStripe,
     key: Key,
     hash: u64,
 ) {
@@ -188,7 +188,7 @@ fn finish_events<L: Layout>(
     if let Some(queue) = stripe.get_open(key) {
         queue.last = Some(last);
     } else if base.table.find(thread, key, hash).is_err() {
-        let reclaimed = Change::of_plain(EventKind::Reclaimed, last);
+        let reclaimed = ObservedChange::of_plain(EventKind::Reclaimed, last);
         base.events().emit(thread, &reclaimed);
     }
 }

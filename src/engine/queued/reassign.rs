@@ -7,19 +7,19 @@
 
 use std::time::Duration;
 
-use super::admit::{Arrival, Obstacle};
+use super::admit::{GrantObstacle, QueueArrival};
 use super::{LockedKey, LockedQueue, QueueHandler, RequestHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::lease_times;
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Request};
-use crate::table::{Ended, Layout, Name, RenewalFailure};
+use crate::queue::{AcquireRequest, Acquired};
+use crate::table::{GrantId, Layout, LeaseMiss, RenewalFailure};
 use crate::types::{Key, Loss, OwnerId, Tick};
 
 impl<L: Layout> RequestHandler<'_, L> {
     /// Gives a live lease another owner. Its token and its deadline stay.
-    pub(crate) fn transfer(self, name: &Name, owner: OwnerId) -> Result<(), RenewalFailure> {
+    pub(crate) fn transfer(self, name: &GrantId, owner: OwnerId) -> Result<(), RenewalFailure> {
         let _intervention = self.engine.leases().intervene(name);
         self.engine.with_cold(self.engine.time.now(), |thread| {
             self.queues().change_in_queue(thread, name, |queued| {
@@ -36,7 +36,7 @@ impl<L: Layout> RequestHandler<'_, L> {
 
     /// Ends all leases of the key, and grants it to the request, in one step: no waiter and no
     /// other caller is granted the key in between.
-    pub(crate) fn replace(self, request: &Request) -> Result<Acquired, AcquireError> {
+    pub(crate) fn replace(self, request: &AcquireRequest) -> Result<Acquired, AcquireError> {
         let engine = self.engine;
         let plain = &request.plain;
         let bad = engine
@@ -67,7 +67,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn set_deadline(
         self,
         thread: &mut ThreadState,
-        name: &Name,
+        name: &GrantId,
         deadline: Tick,
     ) -> Result<Tick, RenewalFailure> {
         self.change_in_queue(thread, name, |queued| {
@@ -82,7 +82,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 holder.has_given_up_part = true;
                 holder.deadline()
             });
-            changed.ok_or(RenewalFailure::Ended(Ended::Expired))
+            changed.ok_or(RenewalFailure::Ended(LeaseMiss::Expired))
         })
     }
 
@@ -91,7 +91,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(super) fn change_in_queue<R>(
         self,
         thread: &mut ThreadState,
-        name: &Name,
+        name: &GrantId,
         change: impl FnOnce(&mut LockedQueue<'_, L>) -> Result<R, RenewalFailure>,
     ) -> Result<R, RenewalFailure> {
         self.move_to_queue(thread, name)?;
@@ -103,14 +103,14 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Has the key's queue take the lease over, if the table holds it.
     #[inline(never)]
-    fn move_to_queue(self, thread: &mut ThreadState, name: &Name) -> Result<(), RenewalFailure> {
+    fn move_to_queue(self, thread: &mut ThreadState, name: &GrantId) -> Result<(), RenewalFailure> {
         loop {
             // If it is over, that event comes before any other of the key.
             let in_table = self.in_event_order(thread, name.key, name.hash, |thread| {
                 self.engine.table.validate(thread, name)
             });
             match in_table {
-                Err(Ended::Queued) => return Ok(()),
+                Err(LeaseMiss::Queued) => return Ok(()),
                 Err(ended) => return Err(RenewalFailure::Ended(ended)),
                 Ok(_) => {}
             }
@@ -141,7 +141,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    fn replace(&mut self, request: &Request) -> Result<Acquired, AcquireError> {
+    fn replace(&mut self, request: &AcquireRequest) -> Result<Acquired, AcquireError> {
         loop {
             if self.stripe.is_closed() {
                 return Err(AcquireError::Closed);
@@ -158,7 +158,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 let now = locked.refresh_now();
                 if let Some(mut queued) = locked.queue() {
                     queued.end_lock_delay();
-                    queued.admit_outlined(request, now, Arrival::Alone)
+                    queued.admit_outlined(request, now, QueueArrival::Alone)
                 } else {
                     locked.admit_without_queue(request, now)
                 }
@@ -166,11 +166,11 @@ impl<L: Layout> LockedKey<'_, L> {
             self.serve();
             match granted {
                 Ok(acquired) => return Ok(acquired),
-                Err(Obstacle::Wants(want)) => return Err(want.error(&self.base.capacity)),
-                Err(Obstacle::Denied(Denied::Other(error))) => return Err(error),
+                Err(GrantObstacle::Wants(want)) => return Err(want.error(&self.base.capacity)),
+                Err(GrantObstacle::Denied(Denied::Other(error))) => return Err(error),
                 // Another caller was granted the key after its leases had ended, since it had no
                 // queue.
-                Err(Obstacle::Blocked | Obstacle::Denied(_)) => {}
+                Err(GrantObstacle::Blocked | GrantObstacle::Denied(_)) => {}
             }
         }
     }
@@ -188,7 +188,7 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that
     /// it has there.
-    fn change_owner(&mut self, name: &Name, owner: OwnerId) -> Result<(), RenewalFailure> {
+    fn change_owner(&mut self, name: &GrantId, owner: OwnerId) -> Result<(), RenewalFailure> {
         let time = &self.base.time;
         self.need_timer().map_err(|_| RenewalFailure::NoMemory)?;
         if (self.queue.holders.get(name.token)).is_none_or(|holder| holder.owner == owner) {

@@ -5,15 +5,20 @@
 
 use super::{LockedKey, QueueHandler};
 use crate::engine::thread_state::ThreadState;
-use crate::queue::{KeyQueue, Seat, Stripe};
-use crate::table::{Contents, Handle, Layout, Table};
+use crate::queue::{KeyQueue, QueueStripe, Seat};
+use crate::table::{CellContents, Handle, Layout, Table};
 use crate::types::{Key, Tick, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// The lease, if it has one hold and no options. This visits no other lease of a queue, and
     /// leaves no note. It may miss a lease that is moving to its queue.
     #[inline]
-    pub(crate) fn plain_lease(self, handle: Handle, key: Key, token: Token) -> Option<Contents> {
+    pub(crate) fn plain_lease(
+        self,
+        handle: Handle,
+        key: Key,
+        token: Token,
+    ) -> Option<CellContents> {
         if handle.queued_code().is_none()
             && let Some(lease) = self.engine.table.unchanged_lease(handle, key, token)
         {
@@ -23,7 +28,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     #[inline(never)]
-    fn plain_lease_slow(self, handle: Handle, key: Key, token: Token) -> Option<Contents> {
+    fn plain_lease_slow(self, handle: Handle, key: Key, token: Token) -> Option<CellContents> {
         let engine = self.engine;
         if handle.queued_code().is_some()
             && let Some(seat) = handle.seat()
@@ -80,7 +85,7 @@ impl<L: Layout> LockedKey<'_, L> {
 pub(super) fn note_locked<L: Layout>(
     table: &Table<L>,
     thread: &mut ThreadState,
-    stripe: &mut Stripe,
+    stripe: &mut QueueStripe,
     key: Key,
 ) {
     if stripe

@@ -8,13 +8,13 @@ use super::hot_key::HandedOver;
 use super::{LockedKey, QueueHandler};
 use crate::engine::after_op;
 use crate::engine::thread_state::{self, ThreadState};
-use crate::queue::{Holder, Releasing, Seat, Stripe};
+use crate::queue::{QueueStripe, QueuedLease, Releasing, Seat};
 use crate::sync::{MutexGuard, wake};
 use crate::table::{FIRST_HOLD, Handle, Layout};
 use crate::types::{Key, Loss, Tick, Timestamp, Token};
 
 impl Releasing {
-    fn ends(self, holder: &Holder, handle: Handle) -> bool {
+    fn ends(self, holder: &QueuedLease, handle: Handle) -> bool {
         match self {
             Self::Plain => holder.is_plain(),
             // A guard that a panic drops begins its lock-delay.
@@ -88,7 +88,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     fn release_locked(
         self,
         state: Box<ThreadState>,
-        stripe: MutexGuard<'_, Stripe>,
+        stripe: MutexGuard<'_, QueueStripe>,
         key: (Key, u64),
         (token, which): (Token, (Handle, Releasing)),
         now: Timestamp,
@@ -122,7 +122,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         handle: Handle,
         (key, token): (Key, Token),
-        read: impl FnOnce(&Holder) -> Option<Tick>,
+        read: impl FnOnce(&QueuedLease) -> Option<Tick>,
     ) -> Option<Tick> {
         if let Some(seat) = handle.seat()
             && let Some(lease) = self.engine.queues.0.lanes.lease(key, token, Seat(seat))
@@ -145,7 +145,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let mut queued = self.open_queue()?;
         let queue = &mut *queued.queue;
         // A plain lease that the queue has held since before its lanes opened leaves them open.
-        if queue.lanes.is_some() && !(queue.holders.get(token)).is_some_and(Holder::is_plain) {
+        if queue.lanes.is_some() && !(queue.holders.get(token)).is_some_and(QueuedLease::is_plain) {
             queue.close_lanes(queued.key);
         }
         let holder = queue.holders.with_present_token(token)?;

@@ -3,10 +3,10 @@
 //! Only a join, a release and the grant to the first waiter know the record of a set. For all other
 //! code, each set first gets its session.
 
-use super::admit::{Arrival, Obstacle};
-use super::{Joining, LockedKey, LockedQueue, QueueHandler};
-use crate::engine::session::Sessions;
-use crate::queue::{Acquired, Hold, PlainRequest, Releasing, Waiter};
+use super::admit::{GrantObstacle, QueueArrival};
+use super::{JoinRequest, LockedKey, LockedQueue, QueueHandler};
+use crate::engine::session::LiveSessions;
+use crate::queue::{Acquired, LeaseHold, PlainRequest, Releasing, Waiter};
 use crate::sync::Arc;
 use crate::table::{FIRST_HOLD, Handle, Layout};
 use crate::types::{Key, Loss, Mode, Tick, Timestamp, Token};
@@ -26,7 +26,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         plain: &PlainRequest,
         mut new: impl FnMut(u64, Timestamp) -> Option<Arc<Waiter>>,
     ) -> Option<()> {
-        let joining = Joining::new(plain, Mode::Exclusive, false);
+        let joining = JoinRequest::new(plain, Mode::Exclusive, false);
         let glance = self.glance(joining)?;
         if glance.seems_queued() && self.join_behind_queue(joining, glance, &mut new).is_some() {
             return Some(());
@@ -79,7 +79,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let lease = base.table.session_lease(self.thread, key, self.hash)?;
         let contents = (self.sessions).mark_set_lease(base, key, &lease, self.thread.tick)?;
         let mut queued = self.queue_or_new();
-        let hold = Hold::plain(contents.deadline);
+        let hold = LeaseHold::plain(contents.deadline);
         (queued.queue.holders).begin((lease.token, contents.owner, None), hold, None);
         queued.queue.set = Some((lease.holder, lease.token));
         queued.set_timer_by(contents.deadline);
@@ -92,16 +92,16 @@ impl<L: Layout> LockedQueue<'_, L> {
     #[inline(never)]
     pub(super) fn admit_set(
         &mut self,
-        sessions: &Sessions,
+        sessions: &LiveSessions,
         head: &Arc<Waiter>,
         now: Timestamp,
-    ) -> Result<Acquired, Obstacle> {
-        let arrival = Arrival::Next(head.number());
+    ) -> Result<Acquired, GrantObstacle> {
+        let arrival = QueueArrival::Next(head.number());
         // A subscriber gets the events of a session's lease, and no other waiter may enter one.
         if let Some(set) = head.record()
             && !self.thread.observed
             && !self.queue.has_reentrants()
-            && let Some(admitted @ (Ok(_) | Err(Obstacle::Blocked))) =
+            && let Some(admitted @ (Ok(_) | Err(GrantObstacle::Blocked))) =
                 sessions.grant_to_set(set, self.key, self.thread.tick, || {
                     self.admit_outlined(&head.request, now, arrival)
                 })
@@ -115,7 +115,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// From now on the waiter of a set waits in its session.
-    fn open_waiter(&self, sessions: &Sessions, waiter: &Arc<Waiter>) {
+    fn open_waiter(&self, sessions: &LiveSessions, waiter: &Arc<Waiter>) {
         if let Some(set) = waiter.record() {
             let session = sessions.session_of_set(self.base, set);
             // If the session is over, the waiter is refused when its turn comes.
@@ -126,14 +126,14 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Gives the lease of a set to its session, or ends it if the set is gone.
     #[inline]
-    pub(super) fn open_lease(&mut self, sessions: &Sessions) {
+    pub(super) fn open_lease(&mut self, sessions: &LiveSessions) {
         if self.queue.set.is_some() {
             self.open_lease_slow(sessions);
         }
     }
 
     #[inline(never)]
-    fn open_lease_slow(&mut self, sessions: &Sessions) {
+    fn open_lease_slow(&mut self, sessions: &LiveSessions) {
         let Some((set, token)) = self.queue.set.take() else {
             return;
         };
@@ -143,8 +143,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         };
         if let Some(plain) = self.queue.holders.remove(token) {
             (session.book.lock()).queue_lease(slot, self.key, token, self.hash);
-            let hold = Hold::plain(Tick::ENDLESS);
-            let holder = Sessions::holder_in(self.base, session, token, plain.deadline, hold);
+            let hold = LeaseHold::plain(Tick::ENDLESS);
+            let holder = LiveSessions::holder_in(self.base, session, token, plain.deadline, hold);
             self.queue.holders.insert(holder);
         }
     }

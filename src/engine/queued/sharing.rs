@@ -13,7 +13,7 @@ use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::grant::Conflict;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Acquired, OpenLanes, PlainRequest, Seat, Sharing};
-use crate::table::{Checks, FIRST_HOLD, Given, Handle, Layout, Marked, Unissued};
+use crate::table::{FIRST_HOLD, GateChecks, Given, Handle, Layout, Marked, Unissued};
 use crate::types::{Key, Mode, Tick, Token};
 
 /// Lanes stay open for so long at most.
@@ -61,7 +61,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         plain: &PlainRequest,
         hash: u64,
         mode: Mode,
-        checks: Checks<'_>,
+        checks: GateChecks<'_>,
     ) -> Option<Acquired> {
         let table = &self.engine.table;
         let deadline = thread.last.stamp.deadline;
@@ -71,7 +71,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             return None;
         }
         // Rule P: the gate is chosen by the caller's name.
-        if let (Some(name), Checks::All(Given::Bytes(own))) = (&open.name, checks)
+        if let (Some(name), GateChecks::All(Given::Bytes(own))) = (&open.name, checks)
             && **name != *own
         {
             return None;

@@ -10,16 +10,16 @@
 
 use super::{LockedQueue, QueueHandler};
 use crate::engine::after_op;
-use crate::engine::capacity::{Capacity, WantedKey};
+use crate::engine::capacity::{LeaseCapacity, WantedKey};
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
-use crate::queue::{Request, Shortage};
+use crate::queue::{AcquireRequest, Shortage};
 use crate::table::Layout;
 use crate::types::{SharedSort, Token};
 
 impl Shortage {
     /// The shortage behind `error`, if it ends without any action of the caller.
-    pub(super) fn of(error: &AcquireError, request: &Request) -> Option<Self> {
+    pub(super) fn of(error: &AcquireError, request: &AcquireRequest) -> Option<Self> {
         match *error {
             AcquireError::AuthorityLost => Some(Self::Authority),
             // The next block of tokens is on its way, unless the caller asked for more than is
@@ -38,7 +38,7 @@ impl Shortage {
     }
 
     /// The error for an acquisition that does not wait.
-    pub(super) fn error(self, capacity: &Capacity) -> AcquireError {
+    pub(super) fn error(self, capacity: &LeaseCapacity) -> AcquireError {
         match self {
             Self::Capacity | Self::Memory => AcquireError::CapacityExceeded {
                 capacity: capacity.max(),

@@ -3,12 +3,12 @@
 use scopeguard::{ScopeGuard, guard};
 
 use super::{LockedKey, LockedQueue};
-use crate::engine::observe::Change;
-use crate::engine::session::Backing;
+use crate::engine::observe::ObservedChange;
+use crate::engine::session::LeaseBacking;
 use crate::events::EventKind;
-use crate::queue::{Holder, KeyQueue};
+use crate::queue::{KeyQueue, QueuedLease};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Contents, FIRST_HOLD, Layout, Marked, Refused};
+use crate::table::{CellContents, FIRST_HOLD, GrantRefusal, Layout, Marked};
 use crate::types::{Tick, Token};
 
 impl<L: Layout> LockedKey<'_, L> {
@@ -16,7 +16,7 @@ impl<L: Layout> LockedKey<'_, L> {
     /// mode and deadline stay the same, and no other caller can be granted the key in between.
     /// False if there is no memory for it.
     #[inline(never)]
-    pub(super) fn take_over(&mut self, selected: &dyn Fn(&Contents) -> bool) -> bool {
+    pub(super) fn take_over(&mut self, selected: &dyn Fn(&CellContents) -> bool) -> bool {
         if !self.has_in_table(selected) {
             return true;
         }
@@ -36,7 +36,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Whether the table holds a live lease of the key that is `selected`.
     #[inline(never)]
-    pub(super) fn has_in_table(&mut self, selected: &dyn Fn(&Contents) -> bool) -> bool {
+    pub(super) fn has_in_table(&mut self, selected: &dyn Fn(&CellContents) -> bool) -> bool {
         let table = &self.base.table;
         table
             .live_of(self.thread, (self.key, self.hash), selected)
@@ -70,7 +70,7 @@ impl<L: Layout> LockedKey<'_, L> {
             if base.table.take_session_lease(self.thread, &lease, hash) {
                 let mut queued = self.queue_or_new();
                 match backing {
-                    Backing::Session(session, slot) => {
+                    LeaseBacking::Session(session, slot) => {
                         if session
                             .book
                             .lock()
@@ -79,7 +79,7 @@ impl<L: Layout> LockedKey<'_, L> {
                             queued.queue.holders.unguard(lease.token, FIRST_HOLD);
                         }
                     }
-                    Backing::Deferral => {
+                    LeaseBacking::Deferral => {
                         base.table.stock_for_timer(queued.thread);
                         // This fails only without memory. Each operation on the key tries again.
                         let _ = queued.need_timer();
@@ -99,11 +99,11 @@ impl<L: Layout> LockedKey<'_, L> {
     /// lock-delay ends at `lock_delay_end`. If it `emits`, subscribers get a grant for each lease.
     pub(in crate::engine) fn restore(
         &mut self,
-        holders: Vec<Holder>,
+        holders: Vec<QueuedLease>,
         lock_delay_end: Option<Tick>,
         set_limit: Option<u32>,
         emits: bool,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), GrantRefusal> {
         let key = self.key;
         // On a node, a queue may be left that waits to report the end of an earlier lease.
         if !self.has_queue() {
@@ -119,7 +119,7 @@ impl<L: Layout> LockedKey<'_, L> {
         for holder in holders {
             queued.thread.counters.add_grant();
             if emits {
-                queued.emit(&Change::of_holder(EventKind::Granted, key, &holder));
+                queued.emit(&ObservedChange::of_holder(EventKind::Granted, key, &holder));
             }
             queued.queue.holders.insert(holder);
         }
@@ -142,7 +142,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// See [`LockedKey::take_over`].
     #[inline(never)]
-    pub(super) fn take_over(&mut self, selected: &dyn Fn(&Contents) -> bool) -> bool {
+    pub(super) fn take_over(&mut self, selected: &dyn Fn(&CellContents) -> bool) -> bool {
         let base = self.base;
         let hashed_key = (self.key, self.hash);
         while let Ok(found) = base.table.live_of(self.thread, hashed_key, selected) {
@@ -153,7 +153,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             let token = found.contents.token;
             let queue = &mut *self.queue;
             let mut holder =
-                Holder::of_contents(&found.contents, base.table.granted_in(found.cell));
+                QueuedLease::of_contents(&found.contents, base.table.granted_in(found.cell));
             holder.adopt(queue.take_watches(token));
             // The lease goes into the queue first, because it must always be in one of the two. A
             // thread that looks for it in between finds the mark, and waits for the queue's lock.

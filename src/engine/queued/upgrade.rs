@@ -8,14 +8,14 @@
 
 use super::{LockedKey, LockedQueue, QueueHandler, RequestHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
-use crate::engine::observe::Change;
+use crate::engine::observe::ObservedChange;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::events::EventKind;
-use crate::queue::{Acquired, Entered, Request, Shortage, Waiter};
+use crate::queue::{AcquireRequest, Acquired, EnterResult, Shortage, Waiter};
 use crate::sync::Arc;
-use crate::table::{Ask, Ended, Handle, Layout, Name, Refused, RenewalFailure};
+use crate::table::{GrantAsk, GrantId, GrantRefusal, Handle, Layout, LeaseMiss, RenewalFailure};
 use crate::types::{FencingToken, Loss, Mode, OwnerId, Timestamp, Token};
 
 /// The result of serving the upgrades that wait for a key.
@@ -35,11 +35,14 @@ pub(super) fn lapsed(token: Token) -> AcquireError {
 
 impl<L: Layout> RequestHandler<'_, L> {
     /// Upgrades at once, or waits before all other waiters.
-    pub(crate) fn enter_upgrade(self, request: &Request) -> Result<Entered, AcquireError> {
+    pub(crate) fn enter_upgrade(
+        self,
+        request: &AcquireRequest,
+    ) -> Result<EnterResult, AcquireError> {
         let engine = self.engine;
         let plain = &request.plain;
         if let Some(acquired) = engine.leases().upgrade_in_table(request) {
-            return Ok(Entered::Granted(acquired));
+            return Ok(EnterResult::Granted(acquired));
         }
         match engine
             .terms()
@@ -60,8 +63,8 @@ impl<L: Layout> RequestHandler<'_, L> {
             .queues()
             .with_key(key, hash, |locked| locked.enter_upgrade(&mut request))?
         {
-            Entered::Waiting(waiter) => Ok(engine.waits().begin(waiter)?),
-            granted @ Entered::Granted(_) => {
+            EnterResult::Waiting(waiter) => Ok(engine.waits().begin(waiter)?),
+            granted @ EnterResult::Granted(_) => {
                 engine.waits().break_cycles_of(request.plain.owner);
                 Ok(granted)
             }
@@ -74,7 +77,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn weaken(
         self,
         thread: &mut ThreadState,
-        name: &Name,
+        name: &GrantId,
         mode: Mode,
     ) -> Result<Handle, RenewalFailure> {
         let weakened = self.with_holder(thread, name, |queued| {
@@ -93,7 +96,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         });
         match weakened.flatten() {
             Some((true, handle)) => Ok(handle),
-            Some((false, _)) => Err(RenewalFailure::Ended(Ended::Expired)),
+            Some((false, _)) => Err(RenewalFailure::Ended(LeaseMiss::Expired)),
             None => Err(RenewalFailure::Ended(self.engine.table.over(thread, name))),
         }
     }
@@ -101,7 +104,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Makes an exclusive lease a permit. Its queue takes it over, since the table holds no permit.
     /// `None` if the lease is over, or there is no memory for that.
     #[cold]
-    pub(crate) fn weaken_to_permit(self, name: &Name, permit: Mode) -> Option<Handle> {
+    pub(crate) fn weaken_to_permit(self, name: &GrantId, permit: Mode) -> Option<Handle> {
         let taken = self.with_key(name.key, name.hash, |locked| {
             locked.take_over_token(name.token)
         });
@@ -111,7 +114,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Upgrades at once, or says which lease is in the way. Never waits.
-    pub(crate) fn upgrade_now(self, request: &Request) -> Result<Acquired, Denied> {
+    pub(crate) fn upgrade_now(self, request: &AcquireRequest) -> Result<Acquired, Denied> {
         let engine = self.engine;
         let key = request.plain.key;
         let token = request.upgrade.unwrap_or(Token(1));
@@ -136,7 +139,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// The error of an upgrade that would close a cycle with another one if it waited.
     #[cold]
-    pub(crate) fn deadlock_of_upgrade(self, request: &Request) -> Option<AcquireError> {
+    pub(crate) fn deadlock_of_upgrade(self, request: &AcquireRequest) -> Option<AcquireError> {
         let key = request.plain.key;
         self.with_key(key, self.engine.table.hash(key), |locked| {
             if !locked.queue()?.queue.has_upgraders() {
@@ -167,7 +170,7 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Sets the request's owner to that of the lease, unless it is a transaction's.
-    fn enter_upgrade(&mut self, request: &mut Request) -> Result<Entered, AcquireError> {
+    fn enter_upgrade(&mut self, request: &mut AcquireRequest) -> Result<EnterResult, AcquireError> {
         if self.stripe.is_closed() {
             return Err(AcquireError::Closed);
         }
@@ -192,19 +195,19 @@ impl<L: Layout> LockedKey<'_, L> {
             && !matches!(&answer, Err(error) if queued.upgrade_waits_out(error, request))
         {
             self.serve();
-            return answer.map(Entered::Granted);
+            return answer.map(EnterResult::Granted);
         }
         let waiter = Waiter::for_request(request, queued.hash, now);
         queued.queues.0.push_upgrader(queued.queue, &waiter)?;
         self.serve();
-        Ok(Entered::Waiting(waiter))
+        Ok(EnterResult::Waiting(waiter))
     }
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
     /// The owner of another upgrade, if each of the two would wait for the other one to leave.
     /// `None` also if the detector's search will find that cycle, and choose its victim.
-    fn deadlocked_upgrader(&self, request: &Request) -> Option<OwnerId> {
+    fn deadlocked_upgrader(&self, request: &AcquireRequest) -> Option<OwnerId> {
         let other = &self.queue.deadlocked_upgrader(request)?.request;
         if self.is_searched(request) && self.is_searched(other) {
             return None;
@@ -214,7 +217,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Whether the detector's search follows the wait of that upgrade. It follows none for a
     /// permit.
-    fn is_searched(&self, request: &Request) -> bool {
+    fn is_searched(&self, request: &AcquireRequest) -> bool {
         let held = self.queue.upgraded_by(request);
         let wanted = held.map_or(request.mode, |holder| holder.mode.join(request.mode));
         self.base.detector.chooses_for(request) && !matches!(wanted, Mode::Permit { .. })
@@ -222,7 +225,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Whether the error is a temporary shortage. A new upgrade waits for its end, as it does for
     /// the other holders.
-    fn upgrade_waits_out(&self, error: &AcquireError, request: &Request) -> bool {
+    fn upgrade_waits_out(&self, error: &AcquireError, request: &AcquireRequest) -> bool {
         match Shortage::of(error, request) {
             Some(Shortage::Authority) => self.base.authority.is_awaited_by(request),
             shortage => shortage.is_some(),
@@ -233,7 +236,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// way. `None` if there is one, or if the key is under a lock-delay.
     fn try_upgrade(
         &mut self,
-        request: &Request,
+        request: &AcquireRequest,
         now: Timestamp,
     ) -> Option<Result<Acquired, AcquireError>> {
         let base = self.base;
@@ -260,14 +263,14 @@ impl<L: Layout> LockedQueue<'_, L> {
             Ok(deadline) => deadline,
             Err(bad) => return Some(Err(plain.refused(Some(bad)))),
         };
-        let ask = Ask {
+        let ask = GrantAsk {
             admitted: true,
             ..plain.ask(self.hash, deadline, mode)
         };
         let issued = match base.table.issue(self.thread, &ask, false) {
             Ok(issued) => issued,
             // The table holds leases of others.
-            Err(Refused::Held(_)) => return None,
+            Err(GrantRefusal::Held(_)) => return None,
             Err(refused) => {
                 return Some(Err(base.denial(refused, base.capacity.max(), now).into()));
             }
@@ -287,7 +290,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             book.remove_lease(self.key, token);
             book.add_lease(self.key, issued, self.hash);
         }
-        let released = Change::of_holder(EventKind::Released, self.key, &holder);
+        let released = ObservedChange::of_holder(EventKind::Released, self.key, &holder);
         let (hold, others) = holder.upgrade(
             request.hold,
             issued,
@@ -307,7 +310,11 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.thread.counters.add_grant();
         self.emit(&released);
         self.thread.last_end = None;
-        self.emit(&Change::of_holder(EventKind::Granted, self.key, &holder));
+        self.emit(&ObservedChange::of_holder(
+            EventKind::Granted,
+            self.key,
+            &holder,
+        ));
         let acquired = Acquired::queued(&holder, hold);
         self.queue.holders.insert(holder);
         self.admit_reentrants(plain.owner, now);

@@ -5,14 +5,14 @@ use std::ops::Bound;
 use super::{LockedQueue, QueueHandler};
 use crate::engine::deadlock::{Blocker, BlockerQuery};
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{KeyQueue, Rank, RankQuery, Request, SessionCore, Shortage, Waiter};
+use crate::queue::{AcquireRequest, AgeRank, KeyQueue, RankQuery, SessionCore, Shortage, Waiter};
 use crate::sync::Arc;
-use crate::table::{Contents, Layout};
+use crate::table::{CellContents, Layout};
 use crate::types::{Key, Mode, OwnerId, Prevention, Token};
 
 /// The ranks that a transaction of that rank may not wait for. Of older ones, one is enough to
 /// fail it.
-fn forbidden_for(rule: Prevention, rank: Rank) -> RankQuery {
+fn forbidden_for(rule: Prevention, rank: AgeRank) -> RankQuery {
     match rule {
         Prevention::WaitDie => RankQuery {
             start: Bound::Unbounded,
@@ -28,7 +28,7 @@ fn forbidden_for(rule: Prevention, rank: Rank) -> RankQuery {
 }
 
 /// The ranks that may not wait for a transaction of that rank.
-fn forbidden_behind(rule: Prevention, rank: Rank) -> RankQuery {
+fn forbidden_behind(rule: Prevention, rank: AgeRank) -> RankQuery {
     match rule {
         Prevention::WaitDie => forbidden_for(Prevention::WoundWait, rank),
         Prevention::WoundWait => forbidden_for(Prevention::WaitDie, rank),
@@ -120,7 +120,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         waiter: &Waiter,
         rule: Prevention,
-        rank: Rank,
+        rank: AgeRank,
     ) -> Vec<Arc<Waiter>> {
         let query = forbidden_behind(rule, rank);
         let behind = self.read_queue(waiter.key(), |queue| {
@@ -136,7 +136,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         (key, token): (Key, Token),
         rule: Prevention,
-        rank: Rank,
+        rank: AgeRank,
     ) -> Vec<Arc<Waiter>> {
         let mut blocked = vec![];
         if self.read_queue(key, |queue| queue.has_waiters()) == Some(true) {
@@ -180,7 +180,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// The key's live leases in the table.
     #[inline(never)]
-    fn table_leases(&mut self) -> Vec<Contents> {
+    fn table_leases(&mut self) -> Vec<CellContents> {
         let (in_table, _) = self.base.table.all_of(self.thread, self.key, self.hash);
         let mut leases = vec![];
         for found in in_table {
@@ -191,7 +191,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// The leases that block the request. Other permits count only `with_permits`.
-    fn excluded_by(&self, request: &Request, with_permits: bool) -> Excluded {
+    fn excluded_by(&self, request: &AcquireRequest, with_permits: bool) -> Excluded {
         let held = self.queue.upgraded_by(request);
         let mode = held.map_or(request.mode, |held| request.mode.join(held.mode));
         let has_rivals = with_permits && matches!(mode, Mode::Permit { .. });

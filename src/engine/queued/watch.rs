@@ -7,15 +7,15 @@
 use std::time::Duration;
 
 use super::{LockedKey, LockedQueue, QueueHandler};
-use crate::queue::{Holder, PlainRequest, Signal};
+use crate::queue::{EndSignal, PlainRequest, QueuedLease};
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, Layout, Marked, Name, RenewalFailure};
+use crate::table::{BY_TOKEN, GrantId, Layout, Marked, RenewalFailure};
 use crate::types::{Key, Loss, Mode, OwnerId, Tick, Token};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Returns a signal that is set when the lease ends. It is set at once if the lease is over.
-    pub(crate) fn signal(self, name: &Name, deadline: Tick) -> Arc<Signal> {
-        let signal = Signal::new();
+    pub(crate) fn signal(self, name: &GrantId, deadline: Tick) -> Arc<EndSignal> {
+        let signal = EndSignal::new();
         self.with_key(name.key, name.hash, |locked| {
             locked.watch(name, deadline, &signal);
             // After the signal is there: an export or the end of the term sets it, or is seen here.
@@ -30,8 +30,8 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Returns a signal that is set when the key has a lease, or its shard leaves. The caller has
     /// pinned the key's name, and has to [`unwatch`](Self::unwatch) it.
-    pub(crate) fn signal_of_grant(self, key: Key) -> Arc<Signal> {
-        let signal = Signal::new();
+    pub(crate) fn signal_of_grant(self, key: Key) -> Arc<EndSignal> {
+        let signal = EndSignal::new();
         self.with_key(key, self.engine.table.hash(key), |locked| {
             // After the signal is there: an export sets it, or is seen here.
             if !locked.watch_for_grant(&signal) || self.engine.shards().is_exported(key) {
@@ -42,7 +42,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Takes out the signal of a grant, and with the last one the key's queue.
-    pub(crate) fn unwatch(self, key: Key, signal: &Arc<Signal>) {
+    pub(crate) fn unwatch(self, key: Key, signal: &Arc<EndSignal>) {
         self.with_key(key, self.engine.table.hash(key), |locked| {
             if let Some(queue) = locked.stripe.get(key) {
                 queue.unwatch(signal);
@@ -52,7 +52,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Has a transfer of the lease set the signal, too.
-    pub(crate) fn watch_transfer(self, name: &Name, signal: &Arc<Signal>) {
+    pub(crate) fn watch_transfer(self, name: &GrantId, signal: &Arc<EndSignal>) {
         self.add_watch(name, signal, |holder| holder.watch_transfer(signal));
     }
 
@@ -60,9 +60,9 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// event has happened already, and this sets the signal.
     pub(super) fn add_watch(
         self,
-        name: &Name,
-        signal: &Arc<Signal>,
-        add: impl FnOnce(&mut Holder) -> bool,
+        name: &GrantId,
+        signal: &Arc<EndSignal>,
+        add: impl FnOnce(&mut QueuedLease) -> bool,
     ) {
         self.engine.with_cold(self.engine.time.now(), |thread| {
             let watched = self.change_in_queue(thread, name, |queued| {
@@ -91,7 +91,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
 impl<L: Layout> LockedKey<'_, L> {
     /// False if the key has a lease, or there is no room for its mark.
-    fn watch_for_grant(&mut self, signal: &Arc<Signal>) -> bool {
+    fn watch_for_grant(&mut self, signal: &Arc<EndSignal>) -> bool {
         if self.stripe.is_closed() {
             return false;
         }
@@ -121,7 +121,7 @@ impl<L: Layout> LockedKey<'_, L> {
         is_free
     }
 
-    fn watch(&mut self, name: &Name, deadline: Tick, signal: &Arc<Signal>) {
+    fn watch(&mut self, name: &GrantId, deadline: Tick, signal: &Arc<EndSignal>) {
         if self.stripe.is_closed() {
             signal.set(Loss::Closed);
             return;

@@ -7,10 +7,10 @@ use std::fmt::Debug;
 use std::pin::Pin;
 use std::time::Duration;
 
-pub(crate) use self::answer::{Answer, Slot};
-use super::Op;
+pub(crate) use self::answer::{Answer, AnswerSlot};
+use super::GuardOp;
 use crate::error::{AcquireError, TransactionError};
-use crate::queue::{Acquired, SessionCore, Signal};
+use crate::queue::{Acquired, EndSignal, SessionCore};
 use crate::routing::{Routing, Span};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
@@ -44,11 +44,11 @@ pub(crate) fn check_length(bytes: usize) -> Result<(), AcquireError> {
 }
 
 /// A future that a guard can store.
-pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
+pub(crate) type GuardFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
 /// A request for locks. Dropping it gives the request up.
-pub(crate) type Asking<T> = Boxed<'static, Result<T, AcquireError>>;
+pub(crate) type PendingLocks<T> = GuardFuture<'static, Result<T, AcquireError>>;
 /// A call about locks that are held.
-pub(crate) type Calling<'a, T> = Boxed<'a, Result<T, TransactionError>>;
+pub(crate) type Calling<'a, T> = GuardFuture<'a, Result<T, TransactionError>>;
 
 /// The coordinator of a node.
 pub(crate) trait Coordination: Send + Sync {
@@ -57,43 +57,47 @@ pub(crate) trait Coordination: Send + Sync {
 
     /// Resolves at that time on the node's clock, or to `false` once its client is closed, or its
     /// member has stopped.
-    fn pause_until(&self, at: Timestamp) -> Boxed<'static, bool>;
+    fn pause_until(&self, at: Timestamp) -> GuardFuture<'static, bool>;
 
     /// Begins a transaction.
     fn begin(&self, owner: OwnerId, ttl: Duration) -> Arc<dyn RemoteTransaction>;
 
     /// Acquires a lease, or enters it again. The handle has the number of its guard.
-    fn acquire(&self, target: Target, request: LeaseRequest) -> Asking<Acquired>;
+    fn acquire(&self, target: CoordinatedTarget, request: LeaseRequest) -> PendingLocks<Acquired>;
 
     /// Acquires leases on all targets, for one guard. The caller has to release it.
     fn acquire_all(
         &self,
-        targets: Vec<Target>,
+        targets: Vec<CoordinatedTarget>,
         request: LeaseRequest,
-    ) -> Asking<(Arc<dyn RemoteGuard>, Vec<FencingToken>)>;
+    ) -> PendingLocks<(Arc<dyn RemoteGuard>, Vec<FencingToken>)>;
 
     /// The guard of a lease, by the number in its handle.
     fn guard(&self, number: u64) -> Option<Arc<dyn RemoteGuard>>;
 
     /// The target of a key that has a guard here.
-    fn target_of(&self, key: Key) -> Option<Target>;
+    fn target_of(&self, key: Key) -> Option<CoordinatedTarget>;
 
     /// Makes a call for each of these keys and tokens, on the nodes that serve them. It runs in
     /// the background.
-    fn on_keys(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> KeyCall;
+    fn on_keys(&self, op: KeyOp, leases: Vec<(CoordinatedTarget, Token)>) -> KeyCall;
 
     /// Like [`KeyOp::Holder`], once that is no longer the lease that was `seen`, or has another
     /// value.
-    fn await_change(&self, target: Target, seen: SeenHolder) -> Boxed<'static, KeyResult>;
+    fn await_change(
+        &self,
+        target: CoordinatedTarget,
+        seen: SeenHolder,
+    ) -> GuardFuture<'static, KeyResult>;
 
     /// Checks a lease that has no guard here, in the background.
-    fn confirm(&self, target: Target, token: Token) -> Confirmation;
+    fn confirm(&self, target: CoordinatedTarget, token: Token) -> Confirmation;
 
     /// The signal for the end of a lease that has no guard here.
-    fn watch(&self, target: Target, token: Token) -> Arc<Signal>;
+    fn watch(&self, target: CoordinatedTarget, token: Token) -> Arc<EndSignal>;
 
     /// Sets the signal when the [deadline](Self::deadline_of) of the session has passed.
-    fn watch_session(&self, session: &Arc<SessionCore>, signal: &Arc<Signal>);
+    fn watch_session(&self, session: &Arc<SessionCore>, signal: &Arc<EndSignal>);
 
     /// The time until which a session and its leases are known to be safe.
     fn deadline_of(&self, session: &SessionCore) -> Timestamp;
@@ -111,7 +115,7 @@ pub(crate) trait Coordination: Send + Sync {
 /// The guard of a lease or of a set of leases, whose keys are on any node.
 pub(crate) trait RemoteGuard: Send + Sync {
     /// What the last replies have said.
-    fn known(&self) -> Known;
+    fn known(&self) -> KnownGuardState;
 
     /// `None` once it has ended. It may visit the other guards of the lease.
     fn mode(&self) -> Option<Mode>;
@@ -121,16 +125,21 @@ pub(crate) trait RemoteGuard: Send + Sync {
 
     /// Begins one of the calls that a guard makes for a lease that has moved. All but a check go on
     /// if the result is dropped. A check gives up at the known deadline.
-    fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed>;
+    fn call(self: Arc<Self>, op: GuardOp) -> Calling<'static, Confirmed>;
 
     /// Checks its leases in the background.
     fn confirm(&self) -> Confirmation;
 
     /// The signal for its loss.
-    fn signal(&self) -> Arc<Signal>;
+    fn signal(&self) -> Arc<EndSignal>;
 
     /// Gives its one lease a stronger mode.
-    fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, patience: Patience) -> Asking<Acquired>;
+    fn upgrade(
+        self: Arc<Self>,
+        mode: Mode,
+        ttl: Duration,
+        patience: Patience,
+    ) -> PendingLocks<Acquired>;
 }
 
 /// A transaction whose locks are on any node. A method without a comment is that of
@@ -146,12 +155,16 @@ pub(crate) trait RemoteTransaction: Debug + Send + Sync {
     /// Sets its age.
     fn set_age(&self, age: u64);
     fn auto_renew(&self, max_hold: Duration);
-    fn lock(&self, wanted: Vec<(Target, Mode)>, patience: Patience) -> Asking<Vec<FencingToken>>;
+    fn lock(
+        &self,
+        wanted: Vec<(CoordinatedTarget, Mode)>,
+        patience: Patience,
+    ) -> PendingLocks<Vec<FencingToken>>;
     fn unlock(&self, key: Key) -> Calling<'_, bool>;
     /// The step of its next request, for a savepoint.
     fn next_step(&self) -> u64;
     /// Gives up the steps from `first` on.
-    fn roll_back(&self, first: u64) -> Ending;
+    fn roll_back(&self, first: u64) -> PendingEnd;
     fn keep_alive(&self) -> Calling<'_, Option<Timestamp>>;
     fn prepare(&self) -> Calling<'_, ()>;
     fn commit(&self) -> Calling<'_, ()>;
@@ -164,15 +177,15 @@ pub(crate) trait RemoteTransaction: Debug + Send + Sync {
 
 /// A key, or a range of a space.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub(crate) struct CoordinatedTarget {
     pub(crate) key: Key,
-    pub(crate) place: Place,
+    pub(crate) place: TargetPlace,
     pub(crate) detail: Detail,
 }
 
 /// The positions of a target among the shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum TargetPlace {
     /// Big-endian.
     Slot([u8; 4]),
     Key(Arc<[u8]>),
@@ -180,7 +193,7 @@ pub(crate) enum Place {
     Range(Span),
 }
 
-impl Place {
+impl TargetPlace {
     /// The place with the positions of a span.
     pub(crate) fn of(span: Span) -> Self {
         match span.as_slots() {
@@ -242,11 +255,11 @@ impl Place {
 pub(crate) enum Detail {
     None,
     Name(Arc<[u8]>),
-    InSpace(Arc<Bounds>),
+    InSpace(Arc<RangeInSpace>),
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Bounds {
+pub(crate) struct RangeInSpace {
     /// The name of the space.
     pub(crate) space: Key,
     pub(crate) interval: Interval,
@@ -336,19 +349,19 @@ pub(crate) struct Confirmed {
     pub(crate) is_durable: bool,
 }
 
-pub(crate) type Ending = Answer<Result<(), TransactionError>>;
+pub(crate) type PendingEnd = Answer<Result<(), TransactionError>>;
 
 pub(crate) type Confirmation = Answer<Result<Confirmed, TransactionError>>;
 
 /// The state of a guard, as the last replies have given it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known {
+pub(crate) struct KnownGuardState {
     /// Not in the future after a loss. `None` without a lease.
     pub(crate) deadline: Option<Timestamp>,
     pub(crate) is_in_session: bool,
 }
 
-pub(crate) type KeyCall = Boxed<'static, Vec<KeyResult>>;
+pub(crate) type KeyCall = GuardFuture<'static, Vec<KeyResult>>;
 pub(crate) type KeyResult = Result<KeyReply, KeyFailure>;
 
 /// The answer to a call for a key.

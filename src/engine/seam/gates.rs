@@ -1,6 +1,6 @@
 //! The checks of an operation against the shard of its key: the gate, the limit, and the mark of an
-//! export. They only read what the node has written to the [routes](crate::routing::Routes), and so
-//! need no call into it. `names.rs` brings the name of a key from its caller to the table.
+//! export. They only read what the node has written to the [routes](crate::routing::NodeRoutes),
+//! and so need no call into it. `names.rs` brings the name of a key from its caller to the table.
 
 mod names;
 
@@ -10,10 +10,10 @@ use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
-use crate::routing::{Gate, NotServed, Router, ShardState};
+use crate::routing::{Gate, KeyRouter, NotServed, ShardState};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Ordering, facade};
-use crate::table::{Ask, Layout, Refused, Table};
+use crate::table::{GrantAsk, GrantRefusal, Layout, Table};
 use crate::types::{Epoch, Key, ToKey, Token};
 
 facade::thread_local! {
@@ -21,15 +21,15 @@ facade::thread_local! {
     static IS_CALLING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// An engine's state for its shards, besides their [`Routes`](crate::routing::Routes).
+/// An engine's state for its shards, besides their [`NodeRoutes`](crate::routing::NodeRoutes).
 #[derive(Debug)]
-pub(crate) struct Shards {
+pub(crate) struct EngineShards {
     /// Set before the first shard is marked as exported. Until then no holder has to look for a
     /// mark.
     pub(crate) has_exported: AtomicBool,
 }
 
-impl Shards {
+impl EngineShards {
     pub(crate) fn new() -> Self {
         Self {
             has_exported: AtomicBool::new(false),
@@ -41,19 +41,19 @@ impl Shards {
 /// served.
 #[derive(Clone, Copy)]
 pub(crate) struct ShardHandler<'e, L: Layout> {
-    shards: &'e Shards,
+    shards: &'e EngineShards,
     pub(crate) table: &'e Table<L>,
 }
 
 impl<'e, L: Layout> ShardHandler<'e, L> {
     #[inline]
-    pub(crate) fn new(shards: &'e Shards, table: &'e Table<L>) -> Self {
+    pub(crate) fn new(shards: &'e EngineShards, table: &'e Table<L>) -> Self {
         Self { shards, table }
     }
 
     /// `None` on a manager without a node.
     #[inline]
-    pub(crate) fn routes(self) -> Option<Router<'e>> {
+    pub(crate) fn routes(self) -> Option<KeyRouter<'e>> {
         self.table.router()
     }
 
@@ -126,7 +126,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         Err(AcquireError::ShardFull { limit })
     }
 
-    fn limit(self) -> Option<(Router<'e>, usize)> {
+    fn limit(self) -> Option<(KeyRouter<'e>, usize)> {
         let routes = self.routes()?;
         Some((routes, routes.limit?))
     }
@@ -338,9 +338,9 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     pub(crate) fn within_limit<T>(
         self,
         thread: &mut ThreadState,
-        ask: &Ask,
-        grant: impl FnOnce(&mut ThreadState) -> Result<T, Refused>,
-    ) -> Result<T, Refused> {
+        ask: &GrantAsk,
+        grant: impl FnOnce(&mut ThreadState) -> Result<T, GrantRefusal>,
+    ) -> Result<T, GrantRefusal> {
         if self.table.counts_leases {
             return self.grant_counted(thread, ask, grant);
         }
@@ -352,14 +352,14 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     fn grant_counted<T>(
         self,
         thread: &mut ThreadState,
-        ask: &Ask,
-        grant: impl FnOnce(&mut ThreadState) -> Result<T, Refused>,
-    ) -> Result<T, Refused> {
+        ask: &GrantAsk,
+        grant: impl FnOnce(&mut ThreadState) -> Result<T, GrantRefusal>,
+    ) -> Result<T, GrantRefusal> {
         self.count(thread, ask)?;
         grant(thread).inspect_err(|_| self.table.uncount(|| ask.key))
     }
 
-    fn count(self, thread: &mut ThreadState, ask: &Ask) -> Result<(), Refused> {
+    fn count(self, thread: &mut ThreadState, ask: &GrantAsk) -> Result<(), GrantRefusal> {
         let Some((routes, limit)) = self.limit() else {
             return Ok(());
         };
@@ -371,10 +371,10 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.table.check_admissible(thread, ask)?;
         let gate = routes.gate(ask.key);
         if !gate.is_open() {
-            return Err(Refused::Gate(gate.no_token()));
+            return Err(GrantRefusal::Gate(gate.no_token()));
         }
         if !routes.count(ask.key) {
-            return Err(Refused::ShardFull(limit));
+            return Err(GrantRefusal::ShardFull(limit));
         }
         Ok(())
     }
@@ -389,12 +389,12 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
 #[cold]
 #[inline(never)]
-fn check(routes: Router<'_>, key: Key) -> Result<(), NotServed> {
+fn check(routes: KeyRouter<'_>, key: Key) -> Result<(), NotServed> {
     routes.gate(key).check()
 }
 
 /// The highest epoch of the shards that this node knows.
 #[inline(never)]
-fn highest_epoch(routes: Router<'_>) -> Option<Epoch> {
+fn highest_epoch(routes: KeyRouter<'_>) -> Option<Epoch> {
     routes.map().iter().map(|record| record.gate.epoch()).max()
 }

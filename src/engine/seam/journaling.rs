@@ -9,19 +9,19 @@ use super::Commit;
 use crate::engine::Engine;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::queue::{LockName, SessionCore, TransactionCore};
-use crate::routing::{Router, Span};
+use crate::routing::{KeyRouter, Span};
 use crate::table::{HeldName, Layout};
 use crate::types::{Key, Timestamp};
 
 /// The journals of a node.
-pub(crate) trait Journaling<L: Layout> {
+pub(crate) trait JournalHost<L: Layout> {
     /// Notes that a holder has that lock, or has changed in a way that its shard has to know. The
     /// caller holds no lock of a queue, a space or a holder's state.
-    fn note_holder(&self, engine: &Engine<L>, core: Core, lock: LockName);
+    fn note_holder(&self, engine: &Engine<L>, core: NotedHolder, lock: LockName);
     /// Notes for the shards of these spans that a session has a later deadline, or an id.
     fn note_session(&self, engine: &Engine<L>, core: &Arc<SessionCore>, spans: &[Span]);
     /// Called under the lock of the space, so it must not start an operation.
-    fn note_range(&self, routes: Router<'_>, thread: &mut ThreadState, note: &RangeNoted<'_>);
+    fn note_range(&self, routes: KeyRouter<'_>, thread: &mut ThreadState, note: &RangeNoted<'_>);
     /// The thread has left a note in the table that no alarm would take, or has very many.
     fn follow_notes(&self, engine: &Engine<L>, thread: &mut ThreadState);
 
@@ -37,7 +37,7 @@ pub(crate) trait Journaling<L: Layout> {
 
 /// A holder that has or had a noted lock.
 #[derive(Clone, Debug)]
-pub(crate) enum Core {
+pub(crate) enum NotedHolder {
     Transaction(Arc<TransactionCore>),
     Session(Arc<SessionCore>),
 }
@@ -49,7 +49,7 @@ pub(crate) enum RangeChange {
     /// It has come from another node, and an image may have it already.
     Restored,
     Changed,
-    Listed(Core),
+    Listed(NotedHolder),
     Ended,
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct RangeNoted<'a> {
 impl<L: Layout> Engine<L> {
     /// `None` unless a shard of the engine has or had a journal.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn journaling(&self) -> Option<&dyn Journaling<L>> {
+    pub(crate) fn journaling(&self) -> Option<&dyn JournalHost<L>> {
         if !self.table.has_journals() {
             return None;
         }

@@ -6,12 +6,12 @@ use crate::routing::Span;
 use crate::table::Layout;
 
 /// The position of a lock, and its span if it is a range that may lie in several shards.
-type Route = (Vec<u8>, Option<Span>);
+type LockRoute = (Vec<u8>, Option<Span>);
 
 impl<L: Layout> Engine<L> {
     /// `None` if the position of the lock is forgotten.
     #[inline(never)]
-    pub(crate) fn route_of(&self, lock: LockName) -> Option<Route> {
+    pub(crate) fn route_of(&self, lock: LockName) -> Option<LockRoute> {
         let routes = self.shards().routes()?;
         if let Some(space) = self.spaces().of(lock.0) {
             return self.spaces().route_of(&space, lock);

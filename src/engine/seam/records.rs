@@ -9,7 +9,7 @@ use crate::table::Layout;
 use crate::types::{HolderId, Key, Mode, OwnerId};
 
 /// The calls of the engine into the records of its node.
-pub(crate) trait Records<L: Layout>: Send + Sync {
+pub(crate) trait RecordHost<L: Layout>: Send + Sync {
     /// Ends the records of a transaction whose published locks the engine has released by an abort.
     fn follow_abort(&self, engine: &Engine<L>, core: &TransactionCore);
     /// Gives the locks of a guard to records.

@@ -3,7 +3,8 @@
 //!
 //! Most sets are released before that. Each key gets the cell of a session's lease
 //! (`table/session.rs`), which sends every other caller to the key's queue. The cell names a
-//! [`Record`] in place of a session. The record has the data from which the session is made.
+//! [`DeferredRecord`] in place of a session. The record has the data from which the session is
+//! made.
 //!
 //! A record changes its kind like this:
 //!
@@ -43,10 +44,10 @@ use scopeguard::{ScopeGuard, guard};
 use super::SessionHandler;
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::thread_state::{self, ThreadState};
-use crate::engine::{Stripes, stripes};
-use crate::queue::{LockName, PlainRequest, SessionCore, Timer};
+use crate::engine::{LazyStripes, stripes};
+use crate::queue::{LockName, PlainRequest, QueueTimer, SessionCore};
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
-use crate::table::{Due, InSession, Layout, Place};
+use crate::table::{Due, GrantLocation, Layout, SlotInSession};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// The number of lists. They take the lowest numbers of sessions.
@@ -64,19 +65,19 @@ const NEVER: Tick = Tick::ENDLESS;
 
 /// All records.
 #[derive(Debug)]
-pub(super) struct Deferred(Stripes<CachePadded<Mutex<List>>, LISTS>);
+pub(super) struct Deferred(LazyStripes<CachePadded<Mutex<DeferredList>>, LISTS>);
 
 #[derive(Debug, Default)]
-struct List {
-    records: Vec<Record>,
+struct DeferredList {
+    records: Vec<DeferredRecord>,
     /// The slots of the records that are free.
     free: Vec<u32>,
-    timer: Option<Timer>,
+    timer: Option<QueueTimer>,
 }
 
 #[derive(Debug)]
-struct Record {
-    kind: Kind,
+struct DeferredRecord {
+    kind: DeferredKind,
     /// The tick at which its session has something to do.
     due: Tick,
     owner: OwnerId,
@@ -87,7 +88,7 @@ struct Record {
 /// It has a tag of its own: one in the spare values of a field takes longer to test.
 #[derive(Debug)]
 #[repr(u8)]
-enum Kind {
+enum DeferredKind {
     Free,
     /// Another thread sees this only if a panic has interrupted the grant.
     Unfinished,
@@ -107,7 +108,7 @@ struct RecordedLease {
     /// 0 if a panic has interrupted the grant.
     token: Token,
     /// [`Place::NONE`] if the key's queue holds the lease.
-    place: Place,
+    place: GrantLocation,
 }
 
 /// Whether that number of a session is that of a list.
@@ -130,7 +131,7 @@ impl Deferred {
     }
 
     #[inline]
-    fn lock(&self, number: u64) -> MutexGuard<'_, List> {
+    fn lock(&self, number: u64) -> MutexGuard<'_, DeferredList> {
         debug_assert!(is_list(number), "only a list has records");
         self.0[number as usize % LISTS].lock()
     }
@@ -147,7 +148,7 @@ impl Deferred {
     }
 }
 
-impl List {
+impl DeferredList {
     /// The slot of a record that is free, and no longer counts as such.
     #[inline]
     fn take_slot(&mut self) -> Option<u32> {
@@ -160,8 +161,8 @@ impl List {
         if slot >= MOST_RECORDS {
             return None;
         }
-        self.records.push(Record {
-            kind: Kind::Free,
+        self.records.push(DeferredRecord {
+            kind: DeferredKind::Free,
             due: NEVER,
             owner: OwnerId(0),
             leases: vec![],
@@ -172,8 +173,11 @@ impl List {
     #[inline]
     fn free_slot(&mut self, slot: u32) {
         let record = &mut self.records[slot as usize];
-        debug_assert!(!matches!(record.kind, Kind::Free), "a record is freed once");
-        record.kind = Kind::Free;
+        debug_assert!(
+            !matches!(record.kind, DeferredKind::Free),
+            "a record is freed once"
+        );
+        record.kind = DeferredKind::Free;
         record.due = NEVER;
         record.leases.clear();
         if record.leases.capacity() > KEPT_KEYS {
@@ -184,7 +188,7 @@ impl List {
 
     /// The record in that slot, if it has the lease, and the lease's index there.
     #[inline]
-    fn find(&mut self, slot: u32, lease: LockName) -> Option<(&mut Record, usize)> {
+    fn find(&mut self, slot: u32, lease: LockName) -> Option<(&mut DeferredRecord, usize)> {
         let (key, token) = lease;
         let record = self.records.get_mut(slot as usize)?;
         let at = record
@@ -195,12 +199,12 @@ impl List {
     }
 }
 
-impl Record {
+impl DeferredRecord {
     /// The deadline of its leases, unless a session has them.
     #[inline]
     fn deadline(&self) -> Option<Tick> {
         match &self.kind {
-            Kind::Set {
+            DeferredKind::Set {
                 deadline,
                 session: None,
                 ..
@@ -249,7 +253,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         number: u64,
         owner: OwnerId,
         due: Tick,
-    ) -> Option<(MutexGuard<'e, List>, InSession)> {
+    ) -> Option<(MutexGuard<'e, DeferredList>, SlotInSession)> {
         let mut list = self.engine.sessions.deferred.lock(number);
         if list.timer.is_none_or(|timer| timer.set_to > due) {
             self.set_list_timer(thread, &mut list, number, due)?;
@@ -257,10 +261,10 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         let slot = list.take_slot()?;
         let record = &mut list.records[slot as usize];
         debug_assert!(record.leases.is_empty(), "a free record has no lease");
-        record.kind = Kind::Unfinished;
+        record.kind = DeferredKind::Unfinished;
         record.due = due;
         record.owner = owner;
-        let name = InSession {
+        let name = SlotInSession {
             session: number,
             slot,
         };
@@ -273,8 +277,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     fn grant_recorded(
         self,
         thread: &mut ThreadState,
-        record: &mut Record,
-        name: InSession,
+        record: &mut DeferredRecord,
+        name: SlotInSession,
         plain: &PlainRequest,
         keys: &mut [(Key, FencingToken)],
     ) -> usize {
@@ -286,7 +290,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
                 leases.push(RecordedLease {
                     key,
                     token: Token::NONE,
-                    place: Place::NONE,
+                    place: GrantLocation::NONE,
                 });
             });
             let plain = PlainRequest { key, ..*plain };
@@ -307,7 +311,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     }
 
     #[cold]
-    fn take_back(self, thread: &mut ThreadState, list: &mut List, slot: u32) {
+    fn take_back(self, thread: &mut ThreadState, list: &mut DeferredList, slot: u32) {
         for lease in &list.records[slot as usize].leases {
             self.take_out(thread, lease.key, lease.token);
         }
@@ -331,16 +335,16 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
     fn set_list_timer(
         self,
         thread: &mut ThreadState,
-        list: &mut List,
+        list: &mut DeferredList,
         number: u64,
         due: Tick,
     ) -> Option<()> {
         let table = &self.engine.table;
         let (cell, word) = match list.timer {
-            Some(Timer { cell, .. }) => (cell, table.set_timer(cell, due)),
+            Some(QueueTimer { cell, .. }) => (cell, table.set_timer(cell, due)),
             None => table.timer(thread, Due::Session(number), due)?,
         };
-        list.timer = Some(Timer { cell, set_to: due });
+        list.timer = Some(QueueTimer { cell, set_to: due });
         self.engine.schedule(cell, word, due);
         Some(())
     }

@@ -38,17 +38,21 @@
 use scopeguard::{ScopeGuard, guard};
 
 use super::deferred::is_list;
-use super::{SessionHandler, Sessions, options};
-use crate::engine::Base;
+use super::{LiveSessions, SessionHandler, options};
+use crate::engine::EngineBase;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::nanos;
-use crate::queue::{Acquired, Hold, Holder, KeyQueue, PlainRequest, Request, SessionCore};
+use crate::queue::{
+    AcquireRequest, Acquired, KeyQueue, LeaseHold, PlainRequest, QueuedLease, SessionCore,
+};
 use crate::sync::Arc;
-use crate::table::{Contents, Handle, InSession, Layout, Name, Place, SessionLease};
+use crate::table::{
+    CellContents, GrantId, GrantLocation, Handle, Layout, SessionLease, SlotInSession,
+};
 use crate::types::{Key, Mode, Tick, Timestamp, Token};
 
 /// What backs a lease while the table holds it.
-pub(in crate::engine) enum Backing {
+pub(in crate::engine) enum LeaseBacking {
     /// A session, in that slot of its book.
     Session(Arc<SessionCore>, u32),
     /// The options beside its cell.
@@ -58,7 +62,7 @@ pub(in crate::engine) enum Backing {
 impl<L: Layout> SessionHandler<'_, L> {
     /// Grants a request that is in a session or has options, if that is simple. `None` is no
     /// refusal: the queue decides then.
-    pub(in crate::engine) fn grant_request(self, request: &Request) -> Option<Acquired> {
+    pub(in crate::engine) fn grant_request(self, request: &AcquireRequest) -> Option<Acquired> {
         let plain = &request.plain;
         let mode = request.mode;
         if request.unguarded || request.upgrade.is_some() || request.work.is_some() {
@@ -112,7 +116,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             return None;
         }
 
-        let holder = InSession::new(session.id, book.in_table.next())?;
+        let holder = SlotInSession::new(session.id, book.in_table.next())?;
         let stamp = thread.last.stamp;
         let ask = plain.ask(hash, stamp.deadline, mode);
         let granted = self
@@ -186,7 +190,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let time = &self.engine.time;
         let table = &self.engine.table;
         let mut ended = false;
-        if holder == InSession::DEFERRED {
+        if holder == SlotInSession::DEFERRED {
             // A panic may begin its lock-delay, which is up to its queue.
             ended = time.is_before(now, table.deadline_in(handle))
                 && !std::thread::panicking()
@@ -234,9 +238,9 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// The deadline of a session's lease that is still in the table. `None` if it is not there, or
     /// is over.
     #[cold]
-    pub(in crate::engine) fn deadline_of(self, handle: Handle, name: &Name) -> Option<Tick> {
+    pub(in crate::engine) fn deadline_of(self, handle: Handle, name: &GrantId) -> Option<Tick> {
         let holder = self.engine.table.session_of(handle, name.key, name.token)?;
-        let until = if holder == InSession::DEFERRED {
+        let until = if holder == SlotInSession::DEFERRED {
             self.engine.table.deadline_in(handle)
         } else {
             self.engine.sessions.get(holder.session)?.until()
@@ -252,7 +256,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         thread: &mut ThreadState,
         session: &Arc<SessionCore>,
         (key, token): (Key, Token),
-        place: Place,
+        place: GrantLocation,
     ) -> bool {
         if thread.observed {
             return false;
@@ -273,7 +277,7 @@ impl<L: Layout> SessionHandler<'_, L> {
                 .end_session_lease(thread, &lease, key, hash)
             {
                 if !session.was_closed() {
-                    self.engine.table.keep_expired(&Contents {
+                    self.engine.table.keep_expired(&CellContents {
                         key,
                         token,
                         owner: session.owner,
@@ -290,20 +294,20 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 }
 
-impl Sessions {
+impl LiveSessions {
     /// A session's lease as the key's queue would hold it. The table still has it. `None` if
     /// it has ended, or is a deferred lease that is no longer as it was found.
     pub(in crate::engine) fn holder_of<L: Layout>(
         &self,
-        base: &Base<L>,
+        base: &EngineBase<L>,
         key: Key,
         lease: &SessionLease<L>,
-    ) -> Option<(Backing, Holder)> {
-        if lease.holder == InSession::DEFERRED {
+    ) -> Option<(LeaseBacking, QueuedLease)> {
+        if lease.holder == SlotInSession::DEFERRED {
             let holder = options::holder_of(&base.time, lease, &base.table.deferral_of(lease)?);
-            return Some((Backing::Deferral, holder));
+            return Some((LeaseBacking::Deferral, holder));
         }
-        let InSession { session, slot } = lease.holder;
+        let SlotInSession { session, slot } = lease.holder;
         let (session, slot) = if is_list(session) {
             self.set_of_lease(base, lease.holder, (key, lease.token))?
         } else {
@@ -312,27 +316,27 @@ impl Sessions {
             drop(session.book.lock());
             (session, slot)
         };
-        let hold = Hold {
+        let hold = LeaseHold {
             mode: lease.mode,
             unguarded: false,
-            ..Hold::plain(Tick::ENDLESS)
+            ..LeaseHold::plain(Tick::ENDLESS)
         };
-        let backing = Backing::Session(Arc::clone(&session), slot);
+        let backing = LeaseBacking::Session(Arc::clone(&session), slot);
         let holder = Self::holder_in(base, session, lease.token, lease.deadline, hold);
         Some((backing, holder))
     }
 
     /// A lease of the session that was granted one TTL before the tick `deadline`.
     pub(in crate::engine) fn holder_in<L: Layout>(
-        base: &Base<L>,
+        base: &EngineBase<L>,
         session: Arc<SessionCore>,
         token: Token,
         deadline: Tick,
-        hold: Hold,
-    ) -> Holder {
+        hold: LeaseHold,
+    ) -> QueuedLease {
         let granted = base.time.start_of(deadline);
         let granted = granted.saturating_minus(nanos(session.ttl));
-        let mut holder = Holder::new(token, session.owner, Some(granted), hold);
+        let mut holder = QueuedLease::new(token, session.owner, Some(granted), hold);
         holder.session = Some(session);
         holder
     }
@@ -341,7 +345,7 @@ impl Sessions {
     /// holds the lock of the key's queue, and there is none.
     pub(in crate::engine) fn as_queue<L: Layout>(
         &self,
-        base: &Base<L>,
+        base: &EngineBase<L>,
         thread: &mut ThreadState,
         key: Key,
         hash: u64,
@@ -351,7 +355,7 @@ impl Sessions {
             match self.holder_of(base, key, &lease) {
                 Some((_, holder)) => break holder,
                 // It may live on as a copy.
-                None if lease.holder == InSession::DEFERRED => {}
+                None if lease.holder == SlotInSession::DEFERRED => {}
                 None => return None,
             }
         };

@@ -7,7 +7,7 @@ use std::task::Waker;
 use foldhash::fast::{FixedState, RandomState};
 
 use super::deferred::{Deferred, LISTS, is_list};
-use super::{SHARDS, Sessions, Shard};
+use super::{LiveSessions, SHARDS, SessionStripe};
 use crate::engine::stripes;
 use crate::engine::thread_state::set_signals;
 use crate::queue::SessionCore;
@@ -15,7 +15,7 @@ use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering};
 use crate::types::{HolderId, Loss, OwnerId, SharedSort};
 
-impl Sessions {
+impl LiveSessions {
     pub(in crate::engine) fn new() -> Self {
         Self {
             shards: stripes(),
@@ -47,7 +47,7 @@ impl Sessions {
         self.is_used.load(Ordering::Relaxed)
     }
 
-    fn shard(&self, id: u64) -> &Mutex<Shard> {
+    fn shard(&self, id: u64) -> &Mutex<SessionStripe> {
         &self.shards[id as usize % SHARDS]
     }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use super::SessionHandler;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::ticks::Timeline;
-use crate::engine::{Located, lease_times};
-use crate::queue::{Acquired, Holder, LeaseOptions, PlainRequest};
-use crate::table::{Ask, ChainGrant, Deferral, FirstRenewal, Layout, SessionLease};
+use crate::engine::{LocatedLease, lease_times};
+use crate::queue::{Acquired, LeaseOptions, PlainRequest, QueuedLease};
+use crate::table::{ChainGrant, Deferral, FirstRenewal, GrantAsk, Layout, SessionLease};
 use crate::types::Mode;
 use crate::wheel::Wheel;
 
@@ -32,7 +32,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         plain: PlainRequest,
         mode: Mode,
         options: LeaseOptions,
-    ) -> Option<Located<'e>> {
+    ) -> Option<LocatedLease<'e>> {
         let engine = self.engine;
         if !may_defer(mode, &options) {
             return None;
@@ -114,7 +114,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         plain: &PlainRequest,
         mode: Mode,
         options: &LeaseOptions,
-    ) -> Option<(Ask, Deferral)> {
+    ) -> Option<(GrantAsk, Deferral)> {
         if let Some(max_hold) = options.max_hold
             && !thread.last.renewal.allows(max_hold)
             && !self.plan_renewal(thread, max_hold)
@@ -154,7 +154,7 @@ pub(super) fn holder_of<L: Layout>(
     time: &Timeline,
     lease: &SessionLease<L>,
     deferral: &Deferral,
-) -> Holder {
+) -> QueuedLease {
     let options = LeaseOptions {
         lock_delay: deferral.lock_delay,
         max_hold: Some(deferral.max_hold).filter(|max_hold| !max_hold.is_zero()),
@@ -163,5 +163,5 @@ pub(super) fn holder_of<L: Layout>(
     let tick = time.tick_of(deferral.granted);
     let mut hold = lease_times::hold_of(time, tick, deferral.ttl, &options, lease.deadline);
     hold.mode = lease.mode;
-    Holder::new(lease.token, deferral.owner, Some(deferral.granted), hold)
+    QueuedLease::new(lease.token, deferral.owner, Some(deferral.granted), hold)
 }

@@ -2,9 +2,9 @@
 //! whose guard is on a coordinator or on another node, and is found by the session's id.
 //!
 //! A lease that has been exported has a deadline of its own from then on. Its session keeps its key
-//! and token in [`Book::moved`](crate::queue::SessionCore), and renews and ends it by those if
-//! it is on this node. An import notes the leases of a guard's session in the same way. Those of a
-//! coordinator's session enter its part (`queued/groups.rs`).
+//! and token in [`SessionBook::moved`](crate::queue::SessionCore), and renews and ends it by those
+//! if it is on this node. An import notes the leases of a guard's session in the same way. Those of
+//! a coordinator's session enter its part (`queued/groups.rs`).
 
 use std::ops::Bound;
 use std::sync::Weak;
@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use super::SessionHandler;
 use crate::engine::Engine;
-use crate::engine::seam::Core;
+use crate::engine::seam::NotedHolder;
 use crate::engine::thread_state::set_signals;
 use crate::error::AcquireError;
-use crate::queue::{LockName, SessionCore, Signal};
+use crate::queue::{EndSignal, LockName, SessionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
@@ -271,7 +271,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             if let Some(journals) = self.engine.journaling()
                 && had_lease
             {
-                journals.note_holder(self.engine, Core::Session(core), (old.0, token));
+                journals.note_holder(self.engine, NotedHolder::Session(core), (old.0, token));
             }
         }
     }
@@ -279,7 +279,7 @@ impl<L: Layout> SessionHandler<'_, L> {
 
 /// Sets the signals, and wakes their tasks. The caller holds no lock.
 #[inline(never)]
-fn signal_now(watches: &[Weak<Signal>], loss: Loss) {
+fn signal_now(watches: &[Weak<EndSignal>], loss: Loss) {
     let mut wakes = vec![];
     set_signals(watches, loss, &mut wakes);
     wake_all(wakes);

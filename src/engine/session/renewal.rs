@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::SessionHandler;
 use crate::engine::Engine;
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::engine::seam::coordination::SessionOp;
 use crate::engine::thread_state::ThreadState;
 use crate::error::SessionError;
@@ -67,6 +67,6 @@ impl<L: Layout> Engine<L> {
         ttl: Duration,
     ) -> Result<(), SessionError> {
         self.sessions().note(core);
-        self.leases().apply_to_moved(core, Op::Renew(ttl))
+        self.leases().apply_to_moved(core, GuardOp::Renew(ttl))
     }
 }

@@ -16,17 +16,17 @@ impl World {
 
     /// The same with that span, and that limit on its leases.
     pub(super) fn routed(routing: Routing, span: &Span, limit: Option<usize>) -> Arc<Self> {
-        let world = Self::closed(Routes::new(routing, 20, limit), false);
+        let world = Self::closed(NodeRoutes::new(routing, 20, limit), false);
         assert_eq!(world.shards().open(span, Epoch(1)), Ok(()));
         world
     }
 
     /// A node without shards.
-    pub(super) fn closed(mut routes: Option<Routes>, has_shard_terms: bool) -> Arc<Self> {
+    pub(super) fn closed(mut routes: Option<NodeRoutes>, has_shard_terms: bool) -> Arc<Self> {
         if toss() {
-            routes = routes.and_then(Routes::indexing_shards);
+            routes = routes.and_then(NodeRoutes::indexing_shards);
         }
-        Self::of(|plain| Options {
+        Self::of(|plain| EngineOptions {
             routes,
             time: plain.time.of_node(has_shard_terms),
             ..plain
@@ -216,7 +216,10 @@ fn shuttle_an_imported_lease_is_never_named_before_its_shard_opens() {
             .shards()
             .export(&Span::from(0), Epoch(2))
             .expect("frozen");
-        let world = World::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false);
+        let world = World::closed(
+            NodeRoutes::new(Routing::Hashed { slots: 1 }, 20, None),
+            false,
+        );
         // A change that fails settles the node, too.
         assert!(world.shards().freeze(&[Span::from(0)]).is_err());
         let importer = world.spawn(move |world| world.shards().import(&export));

@@ -6,8 +6,8 @@ use crate::types::Epoch;
 
 /// A node with an index and one open shard.
 fn indexed(routing: Routing, span: &Span, max_leases: Option<usize>) -> Arc<World> {
-    let routes = Routes::new(routing, 20, None).and_then(Routes::indexing_shards);
-    let world = World::of(|plain| Options {
+    let routes = NodeRoutes::new(routing, 20, None).and_then(NodeRoutes::indexing_shards);
+    let world = World::of(|plain| EngineOptions {
         max_leases,
         routes,
         ..plain

@@ -7,7 +7,10 @@ use crate::types::{Epoch, Nanos, OwnerId, Timestamp, Token};
 
 /// A node whose only shard has a journal.
 pub(super) fn journaled() -> (Arc<World>, Arc<JournalCore>) {
-    let world = World::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false);
+    let world = World::closed(
+        NodeRoutes::new(Routing::Hashed { slots: 1 }, 20, None),
+        false,
+    );
     let log = JournalCore::new(LONG);
     assert_eq!(world.shards().lead(&log, &Span::from(0), Epoch(1)), Ok(()));
     world.commit(&log);

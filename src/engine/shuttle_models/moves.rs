@@ -5,7 +5,10 @@ use crate::types::Epoch;
 
 impl World {
     pub(super) fn without_shards() -> Arc<Self> {
-        Self::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false)
+        Self::closed(
+            NodeRoutes::new(Routing::Hashed { slots: 1 }, 20, None),
+            false,
+        )
     }
 
     pub(super) fn move_shard(&self, span: &Span, to: &Self, epoch: u64) {

@@ -5,8 +5,8 @@ use crate::types::Epoch;
 
 /// A node with one bucket.
 fn ranged() -> Arc<World> {
-    let world = World::of(|plain| Options {
-        routes: Routes::new(Routing::Ranges, 20, None),
+    let world = World::of(|plain| EngineOptions {
+        routes: NodeRoutes::new(Routing::Ranges, 20, None),
         time: plain.time.of_node(false),
         buckets: 1,
         ..plain

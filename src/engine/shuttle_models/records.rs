@@ -23,7 +23,7 @@ fn slots() -> [Span; 2] {
 /// A node with these shards of two slots, and a key of each slot.
 fn with_two_slots(spans: &[Span]) -> (Arc<World>, [u64; 2]) {
     let routing = Routing::Hashed { slots: 2 };
-    let world = World::closed(Routes::new(routing, 20, None), false);
+    let world = World::closed(NodeRoutes::new(routing, 20, None), false);
     for span in spans {
         assert_eq!(world.shards().open(span, Epoch(1)), Ok(()));
     }
@@ -38,7 +38,7 @@ fn with_two_slots(spans: &[Span]) -> (Arc<World>, [u64; 2]) {
 fn with_divided_range() -> ([Arc<World>; 2], [Span; 2], RemoteLock) {
     let middle = 50_u64.to_be_bytes();
     let spans = [Span::keys("", middle), Span::keys(middle, "")];
-    let [a, b] = [(); 2].map(|()| World::closed(Routes::new(Routing::Ranges, 20, None), false));
+    let [a, b] = [(); 2].map(|()| World::closed(NodeRoutes::new(Routing::Ranges, 20, None), false));
     for span in &spans {
         assert_eq!(a.shards().open(span, Epoch(1)), Ok(()));
     }

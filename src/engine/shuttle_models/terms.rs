@@ -6,7 +6,10 @@ use crate::types::{Epoch, Timestamp};
 impl World {
     /// A node with the shards 0 and 1, which have no terms yet.
     fn with_shard_terms() -> Arc<Self> {
-        let world = Self::closed(Routes::new(Routing::Caller { slots: 2 }, 20, None), true);
+        let world = Self::closed(
+            NodeRoutes::new(Routing::Caller { slots: 2 }, 20, None),
+            true,
+        );
         for slot in 0..2 {
             assert_eq!(world.shards().open(&Span::from(slot), Epoch(1)), Ok(()));
         }

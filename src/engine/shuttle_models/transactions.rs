@@ -2,16 +2,16 @@
 //! them, or renew the authority.
 
 use super::*;
-use crate::engine::Policy;
+use crate::engine::DeadlockPolicy;
 use crate::{Prevention, Transaction, TransactionError};
 
 /// A manager that prevents deadlocks by that rule.
 fn preventing(rule: Prevention) -> Arc<World> {
-    let deadlocks = Policy {
+    let deadlocks = DeadlockPolicy {
         prevention: Some(rule),
-        ..Policy::default()
+        ..DeadlockPolicy::default()
     };
-    World::of(|plain| Options { deadlocks, ..plain })
+    World::of(|plain| EngineOptions { deadlocks, ..plain })
 }
 
 /// A transaction with its age as its owner's number.

@@ -9,7 +9,8 @@ use crate::engine::queued::RequestHandler;
 use crate::engine::ticks::{BadTtl, nanos};
 use crate::error::{AcquireError, Remedy};
 use crate::queue::{
-    Acquired, Entered, LockName, Order, RangeAsk, RangeLock, RangeObstacle, Request, Waiter,
+    AcquireRequest, Acquired, EnterResult, LockName, RangeAsk, RangeLock, RangeObstacle,
+    RangeOrder, Waiter,
 };
 use crate::routing::ShardState;
 use crate::sync::Arc;
@@ -23,7 +24,7 @@ const RETRY_TICKS: u64 = 16;
 /// A request of a transaction. If that has a lock with the same key, the request upgrades it.
 #[derive(Debug)]
 pub(crate) struct SpaceRequest {
-    pub(crate) request: Request,
+    pub(crate) request: AcquireRequest,
     pub(crate) ask: RangeAsk,
     pub(crate) may_wait: bool,
 }
@@ -35,9 +36,9 @@ impl<L: Layout> RequestHandler<'_, L> {
         space: &SpaceCore,
         asked: &SpaceRequest,
         own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
-    ) -> Result<Entered, AcquireError> {
+    ) -> Result<EnterResult, AcquireError> {
         match self.engine.spaces().enter(space, asked, own)? {
-            Entered::Waiting(waiter) if !waiter.request.is_placeholder() => {
+            EnterResult::Waiting(waiter) if !waiter.request.is_placeholder() => {
                 Ok(self.engine.waits().begin(waiter)?)
             }
             entered => Ok(entered),
@@ -53,7 +54,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         asked: &SpaceRequest,
         own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
-    ) -> Result<Entered, AcquireError> {
+    ) -> Result<EnterResult, AcquireError> {
         match self.enter_once(space, asked, own) {
             // Expired leases take slots until they are swept.
             Err(AcquireError::CapacityExceeded { .. } | AcquireError::ShardFull { .. }) => {
@@ -70,7 +71,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         asked: &SpaceRequest,
         own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
-    ) -> Result<Entered, AcquireError> {
+    ) -> Result<EnterResult, AcquireError> {
         self.with_inlined(space, |locked| locked.enter(asked, own.cloned()))
     }
 
@@ -117,7 +118,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         &mut self,
         asked: &SpaceRequest,
         own: Option<impl ExactSizeIterator<Item = LockName> + Clone>,
-    ) -> Result<Entered, AcquireError> {
+    ) -> Result<EnterResult, AcquireError> {
         let SpaceRequest {
             request,
             ask,
@@ -144,13 +145,13 @@ impl<L: Layout> LockedSpace<'_, L> {
         self.enter_shard(&ask.interval)?;
         let table = &self.state.table;
         let mut ask = ask.clone();
-        ask.passes = ask.order == Order::Passing || table.has_to_pass(&ask, own.clone());
+        ask.passes = ask.order == RangeOrder::Passing || table.has_to_pass(&ask, own.clone());
         let position = request.work.as_ref().and_then(|work| work.position);
         if !ask.order.is_placeholder() && table.admits(&ask, position.unwrap_or(u64::MAX)) {
             match self.grant(request, &ask) {
                 Err(AcquireError::AuthorityLost) if waits_for_authority => self.stall(),
                 Err(AcquireError::TokensNotReserved { .. }) if *may_wait => self.stall(),
-                granted => return granted.map(Entered::Granted),
+                granted => return granted.map(EnterResult::Granted),
             }
         } else if !may_wait {
             return Err(self.refusal_of(&ask));
@@ -160,7 +161,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         self.queues.count_waiter(&waiter, others)?;
         let table = &mut self.state.table;
         table.add_waiter(Arc::clone(&waiter), ask, own);
-        Ok(Entered::Waiting(waiter))
+        Ok(EnterResult::Waiting(waiter))
     }
 
     fn refusal_of(&self, ask: &RangeAsk) -> AcquireError {
@@ -196,7 +197,11 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Grants a request that no lock and no waiter blocks.
-    fn grant(&mut self, request: &Request, ask: &RangeAsk) -> Result<Acquired, AcquireError> {
+    fn grant(
+        &mut self,
+        request: &AcquireRequest,
+        ask: &RangeAsk,
+    ) -> Result<Acquired, AcquireError> {
         let base = self.base;
         let plain = &request.plain;
         let deadline = self.deadline(ask, plain.ttl);

@@ -8,7 +8,7 @@ use crate::table::Layout;
 use crate::types::{Interval, OwnerId, Timestamp};
 
 /// The bounds of a position or a range.
-pub(crate) struct Placement {
+pub(crate) struct RangePlacement {
     pub(crate) range: SpaceRange,
     /// The span of the shards that may have a piece of it.
     pub(crate) extent: Span,
@@ -33,7 +33,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// `None` unless a space has that lock.
-    pub(crate) fn placement_of_lock(self, name: LockName) -> Option<Placement> {
+    pub(crate) fn placement_of_lock(self, name: LockName) -> Option<RangePlacement> {
         let space = self.of(name.0)?;
         let bounds = self.with(&space, |locked| {
             let lock = locked.get(name)?;
@@ -43,7 +43,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// `None` unless it waits in a space.
-    pub(crate) fn placement_of_waiter(self, waiter: &Waiter) -> Option<Placement> {
+    pub(crate) fn placement_of_waiter(self, waiter: &Waiter) -> Option<RangePlacement> {
         let space = self.of(waiter.key())?;
         let bounds = self.with(&space, |locked| {
             let (_, ask) = locked.state.table.waiter(waiter.number())?;
@@ -56,8 +56,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self,
         space: &SpaceCore,
         (interval, is_numeric): (Interval, bool),
-    ) -> Option<Placement> {
-        Some(Placement {
+    ) -> Option<RangePlacement> {
+        Some(RangePlacement {
             range: SpaceRange::new(space.name, &interval, is_numeric),
             extent: self.extent_of(space, &interval)?,
         })

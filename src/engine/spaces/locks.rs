@@ -2,23 +2,23 @@
 //! that has the token.
 
 use super::{LockedSpace, SpaceCore, SpaceHandler, contents};
-use crate::engine::Seen;
+use crate::engine::SeenLease;
 use crate::engine::seam::RangeChange;
 use crate::events::EventKind;
-use crate::queue::{LockName, RangeLock, Signal, add_watch};
+use crate::queue::{EndSignal, LockName, RangeLock, add_watch};
 use crate::routing::NotServed;
 use crate::sync::Arc;
-use crate::table::{Ended, Layout};
+use crate::table::{Layout, LeaseMiss};
 use crate::types::{Interval, Key, Loss, Mode, OwnerId, Tick};
 
 /// Why an operation has not found a lock, or has left it alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Gone {
-    Ended(Ended),
+pub(crate) enum SpaceLockMiss {
+    Ended(LeaseMiss),
     NotServed(NotServed),
 }
 
-pub(super) const OVER: Gone = Gone::Ended(Ended::Expired);
+pub(super) const OVER: SpaceLockMiss = SpaceLockMiss::Ended(LeaseMiss::Expired);
 
 impl<L: Layout> SpaceHandler<'_, L> {
     /// Runs `f` on a lock that is live, and whose shards here are open.
@@ -26,16 +26,20 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self,
         space: &SpaceCore,
         name: LockName,
-        f: impl FnOnce(&mut LockedSpace<'_, L>, Seen) -> R,
-    ) -> Result<R, Gone> {
+        f: impl FnOnce(&mut LockedSpace<'_, L>, SeenLease) -> R,
+    ) -> Result<R, SpaceLockMiss> {
         self.with(space, |locked| {
-            let seen = Seen::plain(contents(name, locked.served(name)?));
+            let seen = SeenLease::plain(contents(name, locked.served(name)?));
             Ok(f(locked, seen))
         })
     }
 
     #[inline(never)]
-    pub(crate) fn validate(self, space: &SpaceCore, name: LockName) -> Result<Seen, Gone> {
+    pub(crate) fn validate(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+    ) -> Result<SeenLease, SpaceLockMiss> {
         self.with_lock(space, name, |_, seen| seen)
     }
 
@@ -46,7 +50,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         name: LockName,
         deadline: Tick,
-    ) -> Result<Tick, Gone> {
+    ) -> Result<Tick, SpaceLockMiss> {
         self.with(space, |locked| {
             // Also in a frozen shard, which may thaw.
             let deadline = locked.prolong(name, deadline);
@@ -59,14 +63,14 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         name: LockName,
         deadline: Tick,
-    ) -> Result<Tick, Gone> {
+    ) -> Result<Tick, SpaceLockMiss> {
         self.with_lock(space, name, |locked, seen| {
             let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
             locked.set_deadline(name, deadline)
         })
     }
 
-    pub(crate) fn release(self, space: &SpaceCore, name: LockName) -> Result<(), Gone> {
+    pub(crate) fn release(self, space: &SpaceCore, name: LockName) -> Result<(), SpaceLockMiss> {
         self.with_lock(space, name, |locked, seen| {
             let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
             locked.end(name, Loss::Released);
@@ -79,7 +83,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         name: LockName,
         owner: OwnerId,
-    ) -> Result<bool, Gone> {
+    ) -> Result<bool, SpaceLockMiss> {
         self.with_lock(space, name, |locked, seen| {
             let is_position = locked
                 .get(name)
@@ -99,15 +103,15 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// The live locks with that key, in the order of their tokens. Reads all locks of the space,
     /// unless the key is that of a number.
-    pub(crate) fn holders(self, space: &SpaceCore, key: Key) -> Result<Vec<Seen>, NotServed> {
+    pub(crate) fn holders(self, space: &SpaceCore, key: Key) -> Result<Vec<SeenLease>, NotServed> {
         self.with(space, |locked| locked.holders(key))
     }
 
     /// Ends the live locks with that key, and returns them.
-    pub(crate) fn revoke(self, space: &SpaceCore, key: Key) -> Result<Vec<Seen>, NotServed> {
+    pub(crate) fn revoke(self, space: &SpaceCore, key: Key) -> Result<Vec<SeenLease>, NotServed> {
         self.with(space, |locked| {
             let holders = locked.holders(key)?;
-            for Seen { contents, .. } in &holders {
+            for SeenLease { contents, .. } in &holders {
                 let _intervention = self.engine.interventions.begin(contents.owner, key);
                 locked.end((key, contents.token), Loss::Revoked);
             }
@@ -116,8 +120,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Returns a signal that is set when the lock ends. It is set at once if the lock is over.
-    pub(crate) fn signal(self, space: &SpaceCore, name: LockName) -> Arc<Signal> {
-        let signal = Signal::new();
+    pub(crate) fn signal(self, space: &SpaceCore, name: LockName) -> Arc<EndSignal> {
+        let signal = EndSignal::new();
         self.with(space, |locked| {
             let loss = match locked.get(name) {
                 _ if self.engine.is_closed() => Some(Loss::Closed),
@@ -144,9 +148,12 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         name: LockName,
         in_part: bool,
-    ) -> Result<Seen, Gone> {
+    ) -> Result<SeenLease, SpaceLockMiss> {
         self.with(space, |locked| {
-            Ok(Seen::plain(contents(name, locked.owned(name, in_part)?)))
+            Ok(SeenLease::plain(contents(
+                name,
+                locked.owned(name, in_part)?,
+            )))
         })
     }
 
@@ -182,9 +189,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         name: LockName,
         owner: OwnerId,
-    ) -> Result<Seen, Gone> {
+    ) -> Result<SeenLease, SpaceLockMiss> {
         self.with(space, |locked| {
-            let seen = Seen::plain(contents(name, locked.owned(name, true)?));
+            let seen = SeenLease::plain(contents(name, locked.owned(name, true)?));
             let own = locked
                 .state
                 .table
@@ -224,9 +231,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
         name: LockName,
         in_part: bool,
         deadline: Tick,
-    ) -> Result<Tick, Gone> {
+    ) -> Result<Tick, SpaceLockMiss> {
         self.with(space, |locked| {
-            if let Err(over @ Gone::Ended(_)) = locked.owned(name, true) {
+            if let Err(over @ SpaceLockMiss::Ended(_)) = locked.owned(name, true) {
                 return Err(over);
             }
             let deadline = locked.prolong(name, deadline);
@@ -241,7 +248,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         name: LockName,
         in_part: bool,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), SpaceLockMiss> {
         self.with_inlined(space, |locked| {
             let owned = locked.owned(name, in_part).map(drop);
             let own = locked.state.table.get(name);
@@ -270,7 +277,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         (name, in_part): (LockName, bool),
         mode: Mode,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), SpaceLockMiss> {
         self.with(space, |locked| {
             let lock = locked.owned(name, true)?;
             let deadline = lock.deadline;
@@ -289,15 +296,17 @@ impl<L: Layout> SpaceHandler<'_, L> {
 impl<L: Layout> LockedSpace<'_, L> {
     /// The lock, if it is live and its shards here are open.
     #[inline(never)]
-    fn served(&mut self, name: LockName) -> Result<&RangeLock, Gone> {
+    fn served(&mut self, name: LockName) -> Result<&RangeLock, SpaceLockMiss> {
         let Some(lock) = self.state.table.get(name) else {
-            self.check_slot().map_err(Gone::NotServed)?;
+            self.check_slot().map_err(SpaceLockMiss::NotServed)?;
             self.base
                 .shards()
                 .check_token(name.1)
-                .map_err(Gone::NotServed)?;
+                .map_err(SpaceLockMiss::NotServed)?;
             let of_space = self.base.name(Key::whole(self.space.number), name.1);
-            return Err(Gone::Ended(self.base.table.over(self.thread, &of_space)));
+            return Err(SpaceLockMiss::Ended(
+                self.base.table.over(self.thread, &of_space),
+            ));
         };
         self.check_served(lock)?;
         Ok(lock)
@@ -305,7 +314,7 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// The lock, if its transaction can rely on it: on the whole, or `in_part` on the pieces that
     /// belong on this node.
-    fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
+    fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, SpaceLockMiss> {
         loop {
             // A shard opens without the lock of the space. Gates and marks from before and after
             // that make a lock look lost.
@@ -317,10 +326,12 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
     }
 
-    fn owned_now(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
+    fn owned_now(&self, name: LockName, in_part: bool) -> Result<&RangeLock, SpaceLockMiss> {
         let Some(lock) = self.state.table.get(name) else {
             return Err(match self.check_slot() {
-                Err(refusal) if self.is_exported_in(&Interval::all()) => Gone::NotServed(refusal),
+                Err(refusal) if self.is_exported_in(&Interval::all()) => {
+                    SpaceLockMiss::NotServed(refusal)
+                }
                 _ => OVER,
             });
         };
@@ -329,7 +340,9 @@ impl<L: Layout> LockedSpace<'_, L> {
             return Err(OVER);
         }
         match self.elsewhere(lock)? {
-            Some(refusal) if !in_part && !lock.is_known_in_part => Err(Gone::NotServed(refusal)),
+            Some(refusal) if !in_part && !lock.is_known_in_part => {
+                Err(SpaceLockMiss::NotServed(refusal))
+            }
             _ => Ok(lock),
         }
     }
@@ -342,7 +355,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         self.base.terms().confirm_within(end, Tick::ZERO).is_none()
     }
 
-    pub(super) fn holders(&self, key: Key) -> Result<Vec<Seen>, NotServed> {
+    pub(super) fn holders(&self, key: Key) -> Result<Vec<SeenLease>, NotServed> {
         self.check_slot()?;
         let table = &self.state.table;
         let mut names = match key.as_position() {
@@ -357,9 +370,9 @@ impl<L: Layout> LockedSpace<'_, L> {
                 continue;
             };
             match self.check_served(lock) {
-                Ok(()) => holders.push(Seen::plain(contents(name, lock))),
-                Err(Gone::NotServed(refusal)) => return Err(refusal),
-                Err(Gone::Ended(_)) => {}
+                Ok(()) => holders.push(SeenLease::plain(contents(name, lock))),
+                Err(SpaceLockMiss::NotServed(refusal)) => return Err(refusal),
+                Err(SpaceLockMiss::Ended(_)) => {}
             }
         }
         Ok(holders)

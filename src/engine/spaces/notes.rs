@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::checkpoint::SavedRange;
-use crate::engine::seam::{Core, RangeChange, RangeNoted};
+use crate::engine::seam::{NotedHolder, RangeChange, RangeNoted};
 use crate::queue::{LockName, RangeLock};
 use crate::routing::{Routing, Span};
 use crate::table::Layout;
@@ -13,7 +13,7 @@ use crate::types::{Interval, Key};
 
 impl<L: Layout> SpaceHandler<'_, L> {
     #[inline(never)]
-    pub(crate) fn note_holder(self, space: &SpaceCore, name: LockName, core: Core) {
+    pub(crate) fn note_holder(self, space: &SpaceCore, name: LockName, core: NotedHolder) {
         self.with(space, |locked| {
             locked.note_present(name, || RangeChange::Listed(core));
         });

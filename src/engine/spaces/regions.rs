@@ -19,10 +19,10 @@
 use std::collections::BTreeMap;
 
 use super::{LockedSpace, STRIPES};
-use crate::engine::{Stripes, stripes};
+use crate::engine::{LazyStripes, stripes};
 use crate::error::AcquireError;
 use crate::queue::{IntervalIndex, RangeTable};
-use crate::routing::{Router, Routing, Span};
+use crate::routing::{KeyRouter, Routing, Span};
 use crate::sync::Mutex;
 use crate::table::Layout;
 use crate::types::{Interval, Key, Mode, Point};
@@ -35,7 +35,7 @@ const ANY: Mode = Mode::Exclusive;
 
 /// The regions of all spaces, each with the number of its space.
 #[derive(Debug)]
-pub(super) struct RegionIndex(Stripes<Mutex<IntervalIndex<u64>>, STRIPES>);
+pub(super) struct RegionIndex(LazyStripes<Mutex<IntervalIndex<u64>>, STRIPES>);
 
 /// The regions of one space.
 #[derive(Debug, Default)]
@@ -122,7 +122,7 @@ impl Regions {
 }
 
 /// The positions of the shard that has this one; all, if there is no such shard.
-fn shard_at(routes: Router<'_>, position: &Point) -> Interval {
+fn shard_at(routes: KeyRouter<'_>, position: &Point) -> Interval {
     let mut buffer = [0; 16];
     let map = routes.map();
     let record = position

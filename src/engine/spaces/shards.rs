@@ -12,12 +12,12 @@
 //! Each change of a lock reads the gates and marks of its shards under the lock of the space. An
 //! export marks its shard, *then* takes that lock. So a change that has succeeded is in the export.
 
-use super::locks::{Gone, OVER};
+use super::locks::{OVER, SpaceLockMiss};
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::checkpoint::Bounds;
 use crate::error::AcquireError;
 use crate::queue::{LockName, RangeLock, Waiter};
-use crate::routing::{Gate, NotServed, Router, Routing, ShardState, Span};
+use crate::routing::{Gate, KeyRouter, NotServed, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{Epoch, Interval, Key, Loss, OwnerId, SharedSort, Tick};
@@ -47,7 +47,7 @@ pub(super) fn positions_of(span: &Span) -> Interval {
 }
 
 /// The gates of the shards that have a part of the interval, and whether they have all of it.
-fn gates(routes: Router<'_>, interval: &Interval) -> (Vec<Gate>, bool) {
+fn gates(routes: KeyRouter<'_>, interval: &Interval) -> (Vec<Gate>, bool) {
     let span = Span::of_positions(interval);
     let map = routes.map();
     let mut gates = vec![];
@@ -64,7 +64,7 @@ fn gates(routes: Router<'_>, interval: &Interval) -> (Vec<Gate>, bool) {
 
 /// The open gate that all shards of the interval have.
 #[cold]
-fn common_gate(routes: Router<'_>, interval: &Interval) -> Result<Gate, AcquireError> {
+fn common_gate(routes: KeyRouter<'_>, interval: &Interval) -> Result<Gate, AcquireError> {
     let (gates, is_covered) = gates(routes, interval);
     let first = *gates.first().ok_or(UNKNOWN)?;
     first.check()?;
@@ -79,7 +79,7 @@ fn common_gate(routes: Router<'_>, interval: &Interval) -> Result<Gate, AcquireE
 /// Whether this node answers for a piece of the interval: its shard is open, or frozen and not
 /// exported.
 #[inline(never)]
-fn is_here(routes: Router<'_>, interval: &Interval) -> bool {
+fn is_here(routes: KeyRouter<'_>, interval: &Interval) -> bool {
     let map = routes.map();
     let span = Span::of_positions(interval);
     let mut records = map.overlapping(&span);
@@ -89,7 +89,7 @@ fn is_here(routes: Router<'_>, interval: &Interval) -> bool {
 }
 
 /// The gate of the shard in which the interval begins, and whether it ends there too.
-fn first_gate(routes: Router<'_>, interval: &Interval) -> Result<(Gate, bool), NotServed> {
+fn first_gate(routes: KeyRouter<'_>, interval: &Interval) -> Result<(Gate, bool), NotServed> {
     let mut start = [0; 16];
     let mut end = [0; 16];
     let start = interval.start.bytes(&mut start).unwrap_or_default();
@@ -103,7 +103,7 @@ fn first_gate(routes: Router<'_>, interval: &Interval) -> Result<(Gate, bool), N
 }
 
 /// Fails unless each shard with a part of the interval is open.
-fn check_open(routes: Router<'_>, interval: &Interval) -> Result<(), NotServed> {
+fn check_open(routes: KeyRouter<'_>, interval: &Interval) -> Result<(), NotServed> {
     let (first, is_within) = first_gate(routes, interval)?;
     if is_within {
         return first.check();
@@ -224,7 +224,10 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// Whether a lease, or a local piece of a lock in a space, is in a shard that is exported.
     pub(crate) fn is_piece_exported(self, name: LockName) -> bool {
         match self.of(name.0) {
-            Some(space) => matches!(self.owned(&space, name, true), Err(Gone::NotServed(_))),
+            Some(space) => matches!(
+                self.owned(&space, name, true),
+                Err(SpaceLockMiss::NotServed(_))
+            ),
             None => self.engine.shards().is_exported(name.0),
         }
     }
@@ -295,11 +298,11 @@ impl<L: Layout> SpaceHandler<'_, L> {
 }
 
 impl<L: Layout> LockedSpace<'_, L> {
-    fn routes(&self) -> Option<Router<'_>> {
+    fn routes(&self) -> Option<KeyRouter<'_>> {
         self.base.shards().routes()
     }
 
-    pub(super) fn ranges(&self) -> Option<Router<'_>> {
+    pub(super) fn ranges(&self) -> Option<KeyRouter<'_>> {
         self.routes()
             .filter(|routes| routes.routing == Routing::Ranges)
     }
@@ -375,26 +378,26 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Fails unless the lock is here, in open shards.
-    pub(super) fn check_served(&self, lock: &RangeLock) -> Result<(), Gone> {
-        self.check_slot().map_err(Gone::NotServed)?;
+    pub(super) fn check_served(&self, lock: &RangeLock) -> Result<(), SpaceLockMiss> {
+        self.check_slot().map_err(SpaceLockMiss::NotServed)?;
         if lock.has_left() {
-            return Err(self.elsewhere(lock)?.map_or(OVER, Gone::NotServed));
+            return Err(self.elsewhere(lock)?.map_or(OVER, SpaceLockMiss::NotServed));
         }
         let Some(routes) = self.ranges() else {
             return Ok(());
         };
         for part in lock.intervals() {
             if !part.is_empty() {
-                check_open(routes, part).map_err(Gone::NotServed)?;
+                check_open(routes, part).map_err(SpaceLockMiss::NotServed)?;
             }
         }
         Ok(())
     }
 
     /// Fails unless the lock is here for its holder, which is served until the export.
-    pub(super) fn check_for_holder(&self, lock: &RangeLock) -> Result<(), Gone> {
+    pub(super) fn check_for_holder(&self, lock: &RangeLock) -> Result<(), SpaceLockMiss> {
         match self.check_served(lock) {
-            Err(Gone::NotServed(refusal)) if !self.is_exported(lock) => {
+            Err(SpaceLockMiss::NotServed(refusal)) if !self.is_exported(lock) => {
                 let is_here = refusal.state == ShardState::Frozen && !lock.has_left();
                 if is_here { Ok(()) } else { Err(OVER) }
             }
@@ -461,7 +464,7 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// Why a part of the lock is not on this node, if there is one. Fails if its shard is here:
     /// then that part has ended elsewhere, and another owner may have had it.
-    pub(super) fn elsewhere(&self, lock: &RangeLock) -> Result<Option<NotServed>, Gone> {
+    pub(super) fn elsewhere(&self, lock: &RangeLock) -> Result<Option<NotServed>, SpaceLockMiss> {
         let (Some(routes), Some(_)) = (self.ranges(), &lock.parts) else {
             return Ok(None);
         };

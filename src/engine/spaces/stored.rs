@@ -11,7 +11,7 @@ use super::shards::positions_of;
 use super::{LockedSpace, SpaceHandler, contents};
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
-use crate::engine::Seen;
+use crate::engine::SeenLease;
 use crate::engine::seam::RangeChange;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, RangeLock};
@@ -22,11 +22,11 @@ use crate::types::{FencingToken, Interval, Key, Loss, SharedSort, SlabMap, Tick,
 
 impl<L: Layout> SpaceHandler<'_, L> {
     /// All live locks. Each space is read at one moment.
-    pub(crate) fn all_live(self) -> Vec<Seen> {
+    pub(crate) fn all_live(self) -> Vec<SeenLease> {
         let mut all = vec![];
         self.with_each(&mut |locked| {
             for (name, lock) in locked.local_locks() {
-                all.push(Seen::plain(contents(name, lock)));
+                all.push(SeenLease::plain(contents(name, lock)));
             }
         });
         all
@@ -137,7 +137,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
             let interval = key
                 .as_position()
                 .map_or_else(Interval::all, Interval::of_position);
-            for Seen { contents, mode, .. } in leases {
+            for SeenLease { contents, mode, .. } in leases {
                 let lock =
                     RangeLock::new(contents.owner, mode, interval.clone(), contents.deadline);
                 locked.begin((key, contents.token), lock);

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use crate::engine::checkpoint::save;
 use crate::engine::ticks::Timeline;
-use crate::engine::{Denied, Engine, Options};
+use crate::engine::{Denied, Engine, EngineOptions};
 use crate::error::AcquireError;
-use crate::queue::{Entered, Holder, PlainRequest, Request, SessionCore};
+use crate::queue::{AcquireRequest, EnterResult, PlainRequest, QueuedLease, SessionCore};
 use crate::reservation::{Memory, Reservation};
-use crate::table::{Ended, Layout, Name, Narrow, RenewalFailure, Wide};
+use crate::table::{GrantId, Layout, LeaseMiss, Narrow, RenewalFailure, Wide};
 use crate::types::{Mode, Nanos, OwnerId, Tick, Timestamp, Token};
 use crate::{Key, LockManager, ManualClock};
 
@@ -24,9 +24,9 @@ fn engine_of<L: Layout>(
 ) -> (ManualClock, Arc<Engine<L>>) {
     let (clock, min_ttl) = (ManualClock::new(), Duration::from_nanos(1));
     let time = Timeline::new(Arc::new(clock.clone()), Nanos(1_000_000), min_ttl, max_ttl);
-    let options = Options {
+    let options = EngineOptions {
         max_leases,
-        ..Options::plain(time, 64)
+        ..EngineOptions::plain(time, 64)
     };
     (clock, Engine::new(options).expect("memory"))
 }
@@ -40,8 +40,8 @@ fn narrow(max_leases: Option<usize>) -> (ManualClock, Arc<Engine<Narrow>>) {
 }
 
 /// A request for a plain lease of `ttl` milliseconds.
-fn request(key: u128, owner: u64, ttl: u32) -> Request {
-    Request::plain(PlainRequest {
+fn request(key: u128, owner: u64, ttl: u32) -> AcquireRequest {
+    AcquireRequest::plain(PlainRequest {
         key: Key::from_raw(key),
         owner: OwnerId(owner),
         ttl: ttl * MS,
@@ -50,7 +50,7 @@ fn request(key: u128, owner: u64, ttl: u32) -> Request {
 }
 
 /// A plain lease of owner 1, if it is granted at once.
-fn grant<L: Layout>(engine: &Arc<Engine<L>>, key: u128, ttl: u32) -> Result<Name, Denied> {
+fn grant<L: Layout>(engine: &Arc<Engine<L>>, key: u128, ttl: u32) -> Result<GrantId, Denied> {
     let granted = engine.requests().enter_now(&request(key, 1, ttl))?;
     Ok(engine.name(Key::from_raw(key), granted.token))
 }
@@ -62,7 +62,7 @@ fn fill(engine: &Arc<Engine<Narrow>>, first: u128) -> u128 {
 }
 
 /// Opens a session of owner 1, and returns it with a request for the key 1 in it.
-fn in_session<L: Layout>(engine: &Arc<Engine<L>>, ttl: u32) -> (Arc<SessionCore>, Request) {
+fn in_session<L: Layout>(engine: &Arc<Engine<L>>, ttl: u32) -> (Arc<SessionCore>, AcquireRequest) {
     let session = engine.sessions().open(crate::OwnerId(1), ttl * MS, false);
     let (session, mut request) = (session.expect("a cell"), request(1, 1, ttl));
     request.session = Some(Arc::clone(&session));
@@ -98,7 +98,8 @@ fn a_lease_that_is_renewed_after_the_wheels_visit_still_expires() {
                 assert_eq!(renewed.is_ok(), observed, "else the wheel has ended it");
             });
         });
-        let Ok(Entered::Waiting(waiter)) = engine.requests().enter(&request(1, 2, 10), observed)
+        let Ok(EnterResult::Waiting(waiter)) =
+            engine.requests().enter(&request(1, 2, 10), observed)
         else {
             assert!(!observed, "it was renewed");
             continue;
@@ -274,7 +275,7 @@ fn an_abandoned_waiter_is_passed_over() {
     let (_, engine) = wide();
     let name = grant(&engine, 1, 500).expect("free");
     let wait = |owner| match engine.requests().enter(&request(1, owner, 500), true) {
-        Ok(Entered::Waiting(waiter)) => waiter,
+        Ok(EnterResult::Waiting(waiter)) => waiter,
         other => panic!("{other:?}"),
     };
     drop(wait(2));
@@ -314,7 +315,7 @@ fn holds_of_a_lease_are_counted_to_the_end_and_no_further() {
             let holder = queue.holders.remove(token).expect("it is there");
             let mut hold = *holder.holds().next().expect("it has one");
             hold.times = u32::MAX - 1;
-            let many = Holder::new(token, holder.owner, holder.granted, hold);
+            let many = QueuedLease::new(token, holder.owner, holder.granted, hold);
             queue.holders.insert(many);
         }
     }
@@ -429,7 +430,7 @@ fn a_timer_of_a_session_that_was_closed_as_it_opened_is_given_back() {
 fn a_full_table_downgrades_and_refuses_to_wait() {
     let (clock, engine) = narrow(None);
     let name = grant(&engine, 0, 500).expect("free");
-    let sharing = Request::in_mode(request(1, 1, 500).plain, Mode::Shared);
+    let sharing = AcquireRequest::in_mode(request(1, 1, 500).plain, Mode::Shared);
     let share = || engine.requests().enter_now(&sharing);
     let [shared, _other] = [(); 2].map(|()| share().expect("shared"));
     // The first leases took the cells that marks and timers would need.
@@ -449,7 +450,7 @@ fn a_full_table_downgrades_and_refuses_to_wait() {
     }
     clock.advance(500 * MS);
     let over = engine.leases().weaken(&name, Mode::Shared);
-    assert_eq!(over, Err(RenewalFailure::Ended(Ended::Expired)));
+    assert_eq!(over, Err(RenewalFailure::Ended(LeaseMiss::Expired)));
 }
 
 /// I4: if a query leaves out a lease, a thread that read the clock before must not be able to renew

@@ -8,10 +8,10 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::engine::ticks::Timeline;
-use crate::engine::{Engine, Options};
+use crate::engine::{Engine, EngineOptions};
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Entered, PlainRequest, Request};
-use crate::table::{Name, Narrow};
+use crate::queue::{AcquireRequest, Acquired, EnterResult, PlainRequest};
+use crate::table::{GrantId, Narrow};
 use crate::types::{Nanos, OwnerId, Tick, Token};
 use crate::{Key, ManualClock};
 
@@ -27,7 +27,7 @@ const ROUNDS: usize = if cfg!(debug_assertions) {
 fn engine(clock: &ManualClock) -> Arc<Engine<Narrow>> {
     let (shortest, longest) = (Duration::from_nanos(1), Duration::from_secs(10));
     let time = Timeline::new(Arc::new(clock.clone()), Nanos(TICK), shortest, longest);
-    Engine::new(Options::plain(time, 2)).expect("memory")
+    Engine::new(EngineOptions::plain(time, 2)).expect("memory")
 }
 
 fn plain(key: usize, ticks: u64) -> PlainRequest {
@@ -64,15 +64,15 @@ impl World {
 
     /// Waits in the queue, or gives up after a while.
     fn wait(&self, key: usize, ticks: u64, leaves: bool) -> Option<Acquired> {
-        let request = Request::plain(plain(key, ticks));
+        let request = AcquireRequest::plain(plain(key, ticks));
         let waiter = match self
             .engine
             .requests()
             .enter(&request, true)
             .expect("a cell")
         {
-            Entered::Granted(acquired) => return Some(acquired),
-            Entered::Waiting(waiter) => waiter,
+            EnterResult::Granted(acquired) => return Some(acquired),
+            EnterResult::Waiting(waiter) => waiter,
         };
         for polls in 0.. {
             if let Some(granted) = waiter.take() {
@@ -87,7 +87,7 @@ impl World {
         None
     }
 
-    fn name(&self, key: usize, acquired: &Acquired) -> Name {
+    fn name(&self, key: usize, acquired: &Acquired) -> GrantId {
         self.engine.name(Key::from_raw(key as u128), acquired.token)
     }
 
@@ -115,7 +115,7 @@ impl World {
         let (mut handle, mut until) = (granted.handle, granted.deadline);
         let (
             engine,
-            Name {
+            GrantId {
                 key: raw, token, ..
             },
         ) = (&self.engine, name);

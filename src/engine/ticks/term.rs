@@ -36,7 +36,7 @@ impl AtomicReading {
 }
 
 #[derive(Debug)]
-pub(super) struct Term {
+pub(super) struct TermLimits {
     /// The reading until which the engine grants and renews; 0 once it has lost the authority.
     limit: AtomicReading,
     /// The tick until which no other manager grants the keys. It stays when the authority is lost.
@@ -56,7 +56,7 @@ pub(super) struct Term {
     horizon: Mutex<Timestamp>,
 }
 
-impl Term {
+impl TermLimits {
     pub(super) fn endless(last_end: Timestamp) -> Self {
         Self {
             limit: AtomicReading::new(ENDLESS),

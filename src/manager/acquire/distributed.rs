@@ -3,12 +3,12 @@
 use std::task::{Context, Poll, ready};
 
 use super::{Acquire, Answer, Extras, State};
-use crate::engine::seam::coordination::{Asking, KeyOp, Patience};
+use crate::engine::seam::coordination::{KeyOp, Patience, PendingLocks};
 use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::{Named, ask};
 use crate::manager::coordinated;
 use crate::manager::remote::{Wait, answer, blocking};
-use crate::queue::{Acquired, Request, WaitPolicy};
+use crate::queue::{AcquireRequest, Acquired, WaitPolicy};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::Given;
@@ -56,7 +56,7 @@ impl Acquire<'_> {
         &self,
         name: Option<Arc<[u8]>>,
         may_wait: bool,
-    ) -> Result<Asking<Acquired>, AcquireError> {
+    ) -> Result<PendingLocks<Acquired>, AcquireError> {
         let is_under_way = matches!(self.extras.as_deref(), Some(Extras::Coordinated(..)));
         if is_under_way || !matches!(*self.state, State::New) {
             return Err(AcquireError::TimedOut);
@@ -68,7 +68,7 @@ impl Acquire<'_> {
         request.conditions.min_hold = options.min_hold;
         request.conditions.max_hold = options.max_hold;
         request.conditions.permits = options.permits;
-        if let Some(Extras::Name(_, value) | Extras::Request(Request { value, .. })) =
+        if let Some(Extras::Name(_, value) | Extras::Request(AcquireRequest { value, .. })) =
             self.extras.as_deref()
         {
             request.conditions.value.clone_from(value);

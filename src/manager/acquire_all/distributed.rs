@@ -4,7 +4,7 @@ use std::task::{Context, Poll, ready};
 
 use super::{AcquireAll, CoordinatedGrant, State};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{KeyOp, Patience, Target, check_count};
+use crate::engine::seam::coordination::{CoordinatedTarget, KeyOp, Patience, check_count};
 use crate::error::{AcquireError, ValidateError};
 use crate::manager::by_key::results;
 use crate::manager::coordinated::{self, Pending};
@@ -38,7 +38,7 @@ impl<'m> AcquireAll<'m> {
     }
 
     /// The keys with their places among the shards. Fails for a TTL that no node would grant.
-    fn targets(&self) -> Result<Vec<Target>, AcquireError> {
+    fn targets(&self) -> Result<Vec<CoordinatedTarget>, AcquireError> {
         let engine = self.engine.get();
         coordinated::check(engine, self.ttl, Mode::Exclusive)?;
         check_count(self.keys.len())?;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{Lease, bad_ttl, release_error, renew_error};
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::engine::seam::coordination::{Calling, Confirmed, FIRST_GUARD, RemoteGuard};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, ReleaseFailure};
@@ -50,7 +50,7 @@ impl Lease<'_> {
 
     /// Makes a call that this node has not [carried out](Self::locally). Returns the tick until
     /// which the lease is safe.
-    async fn ask(&self, op: Op, wait: Wait) -> Result<Tick, RenewError> {
+    async fn ask(&self, op: GuardOp, wait: Wait) -> Result<Tick, RenewError> {
         let engine = self.engine.get();
         let token = self.token();
         if !self.is_coordinated() {
@@ -166,7 +166,7 @@ impl Lease<'_> {
         if is_in_session {
             return Err(RenewError::InSession { token });
         }
-        self.ask(Op::Renew(ttl), wait).await
+        self.ask(GuardOp::Renew(ttl), wait).await
     }
 
     pub(super) async fn downgrade_with(&mut self, wait: Wait) -> Result<(), RenewError> {
@@ -185,7 +185,7 @@ impl Lease<'_> {
                 self.known_deadline(),
                 Handle::queued(new.code(), self.hold()),
             );
-            return self.ask(Op::Downgrade, wait).await.map(drop);
+            return self.ask(GuardOp::Downgrade, wait).await.map(drop);
         };
         if weaker.is_err() {
             engine.check_traceable(self.key(), self.known_deadline())?;
@@ -307,7 +307,7 @@ impl Release {
     fn by_coordinator(engine: &Engine, number: u64, token: Token) -> Self {
         let token = FencingToken::granted(token);
         match engine.coordinator().and_then(|own| own.guard(number)) {
-            Some(guard) => Self::Remote(guard.call(Op::Release), token),
+            Some(guard) => Self::Remote(guard.call(GuardOp::Release), token),
             None => Self::Done(Err(ReleaseError::Expired { token })),
         }
     }

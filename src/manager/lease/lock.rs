@@ -5,7 +5,7 @@ use super::distributed::unreleased;
 use crate::engine::ReleaseFailure;
 use crate::error::ReleaseError;
 use crate::manager::remote::Wait;
-use crate::table::Ended;
+use crate::table::LeaseMiss;
 use crate::types::{Tick, Token};
 
 impl Lease<'_> {
@@ -46,7 +46,7 @@ impl Lease<'_> {
             if leases.release_if_owned(&name, dropped) {
                 Ok(())
             } else {
-                Err(Ended::Expired)
+                Err(LeaseMiss::Expired)
             }
         });
         match released {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{CoordinatedSet, lost_token};
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::error::{ReleaseError, RenewError};
 use crate::manager::durable::Durable;
 use crate::manager::lease::bad_ttl;
@@ -41,7 +41,7 @@ impl CoordinatedSet<'_> {
             .time
             .renewal(engine.time.now(), ttl)
             .map_err(|bad| bad_ttl(ttl, bad))?;
-        let call = Arc::clone(&self.holder).call(Op::Renew(ttl));
+        let call = Arc::clone(&self.holder).call(GuardOp::Renew(ttl));
         let until = confirmed_until(engine, wait, call).await;
         Ok(match until.map_err(|why| why.of_renewal(token))? {
             // It has no key.
@@ -60,21 +60,21 @@ impl CoordinatedSet<'_> {
         token: FencingToken,
         wait: Wait,
     ) -> Result<(), ReleaseError> {
-        let call = Arc::clone(&self.holder).call(Op::Release);
+        let call = Arc::clone(&self.holder).call(GuardOp::Release);
         let ended = confirmed_until(self.engine.get(), wait, call).await;
         ended.map(drop).map_err(|why| why.of_release(token))
     }
 
     pub(super) fn detach(mut self) {
         self.releases = false;
-        drop(Arc::clone(&self.holder).call(Op::Detach));
+        drop(Arc::clone(&self.holder).call(GuardOp::Detach));
     }
 }
 
 impl Drop for CoordinatedSet<'_> {
     fn drop(&mut self) {
         if self.releases {
-            drop(Arc::clone(&self.holder).call(Op::Abort));
+            drop(Arc::clone(&self.holder).call(GuardOp::Abort));
         }
     }
 }
@@ -83,7 +83,7 @@ impl Drop for CoordinatedSet<'_> {
 /// long all keys are safe. So it is not in the future if one is lost, or has left.
 pub(super) fn limit_of_deadline(session: &Session<'_>) -> Timestamp {
     let time = &session.engine_ref().get().time;
-    let limit = match session.apply_to_moved(Op::Check) {
+    let limit = match session.apply_to_moved(GuardOp::Check) {
         Ok(()) if !time.is_distributed() || lost_token(session).is_none() => time.last_tick(),
         _ => time.tick_of(time.now()),
     };

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::Session;
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::engine::seam::coordination::{Coordination, SessionOp};
 use crate::engine::ticks::BadTtl;
 use crate::error::{DurableError, SessionError};
@@ -182,7 +182,7 @@ impl Session<'_> {
     /// Renews or checks the leases that were exported, and drops those that are over. Fails unless
     /// the others are back. The caller has changed the session before (`engine/queued/frozen.rs`).
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(in crate::manager) fn apply_to_moved(&self, op: Op) -> Result<(), SessionError> {
+    pub(in crate::manager) fn apply_to_moved(&self, op: GuardOp) -> Result<(), SessionError> {
         self.engine.get().leases().apply_to_moved(&self.core, op)
     }
 }

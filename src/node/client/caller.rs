@@ -1,10 +1,10 @@
 //! The caller of background work, which has a result in any case.
 
-use crate::engine::seam::coordination::{Answer, Confirmed, Slot};
+use crate::engine::seam::coordination::{Answer, AnswerSlot, Confirmed};
 use crate::error::TransactionError;
 
 /// It gets the first result, or `Closed` if this is dropped before.
-pub(super) struct Caller<T = Confirmed>(Option<Slot<Result<T, TransactionError>>>);
+pub(super) struct Caller<T = Confirmed>(Option<AnswerSlot<Result<T, TransactionError>>>);
 
 impl<T> Caller<T> {
     pub(super) fn new() -> (Answer<Result<T, TransactionError>>, Self) {

@@ -67,7 +67,7 @@ use self::routes::LearnedRoutes;
 use super::deadlines::{DeadlineTicket, Deadlines, shrink_slab};
 use super::{Coordinator, NEVER};
 use crate::clock::limits::Drift;
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
 use crate::node::wire::link::OpenFrame;
@@ -160,7 +160,7 @@ pub(super) struct Moment<'m> {
 pub(super) enum FrameAddress {
     ThisNode,
     /// To the node that serves the place, or leads its log under that name.
-    Transport(Place, Option<u64>),
+    Transport(TargetPlace, Option<u64>),
 }
 
 /// The work that a change leaves to its caller, outside of the lock.

@@ -53,7 +53,7 @@ use super::delivery::CallFuture;
 use super::holder::CoordinatedHolder;
 use super::timers::race;
 use super::watching::Stir;
-use crate::engine::seam::coordination::{Detail, Place, Target};
+use crate::engine::seam::coordination::{CoordinatedTarget, Detail, TargetPlace};
 use crate::engine::ticks::nanos;
 use crate::error::Cycle;
 use crate::node::wire::waits::{
@@ -81,7 +81,7 @@ const FIRST_LOOK: Duration = Duration::from_millis(10);
 const GRACE: Duration = Duration::from_millis(20);
 
 /// A place on each node of a recent cycle or a long chain, with its origin and the time.
-pub(super) type BusyNodes = Vec<(u64, Place, Timestamp)>;
+pub(super) type BusyNodes = Vec<(u64, TargetPlace, Timestamp)>;
 
 impl Coordinator {
     pub(super) fn search(&self, question: SearchQuestion) -> RequestOp {
@@ -111,14 +111,14 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn busy_nodes(&self) -> Vec<Place> {
+    pub(super) fn busy_nodes(&self) -> Vec<TargetPlace> {
         let oldest = self.now().saturating_sub(BUSY_TIME);
         let mut busy = self.busy.lock();
         busy.retain(|&(.., noted)| noted >= oldest);
         busy.iter().map(|(_, place, _)| place.clone()).collect()
     }
 
-    fn note_busy(&self, nodes: Vec<(u64, Place)>) {
+    fn note_busy(&self, nodes: Vec<(u64, TargetPlace)>) {
         let now = self.now();
         let mut busy = self.busy.lock();
         for (node, place) in nodes {
@@ -268,7 +268,7 @@ impl<'w> Detection<'w> {
             let shards = shards_of(&outcomes);
             unwatched.retain(|lock| {
                 let place = &lock.target.place;
-                matches!(place, Place::Range(_)) || shards.find(place.start()).is_none()
+                matches!(place, TargetPlace::Range(_)) || shards.find(place.start()).is_none()
             });
             let located = locks.into_iter().zip(&outcomes);
             let new = located.filter(|(_, own)| own.node.is_none_or(|node| nodes.insert(node)));
@@ -301,11 +301,11 @@ impl<'w> Detection<'w> {
         .await
     }
 
-    fn item(&self, id: HolderId, key: Key, place: Place, step: u64) -> RequestItem {
+    fn item(&self, id: HolderId, key: Key, place: TargetPlace, step: u64) -> RequestItem {
         let detail = Detail::None;
         RequestItem {
             id,
-            target: Target { key, place, detail },
+            target: CoordinatedTarget { key, place, detail },
             step,
             token: Token::NONE,
             needs_step: false,
@@ -317,7 +317,7 @@ impl<'w> Detection<'w> {
     }
 
     /// An item that asks for the wait of a holder.
-    fn item_at(&self, id: HolderId, place: Place) -> RequestItem {
+    fn item_at(&self, id: HolderId, place: TargetPlace) -> RequestItem {
         self.item(id, self.awaited.target.key, place, 0)
     }
 
@@ -326,7 +326,7 @@ impl<'w> Detection<'w> {
     }
 
     /// The items for this wait and for these busy nodes, and the most waits to ask a node for.
-    fn first_items(&self, mut places: Vec<Place>) -> (Vec<RequestItem>, usize) {
+    fn first_items(&self, mut places: Vec<TargetPlace>) -> (Vec<RequestItem>, usize) {
         let most = if places.is_empty() { 0 } else { FEW_WAITS };
         places.insert(0, self.awaited.target.place.first());
         let item = |place| self.item_at(self.awaited.id, place);
@@ -369,7 +369,7 @@ impl<'w> Detection<'w> {
 
     /// Says where the holder waits. If the answers happen to show a cycle, it breaks that. Returns
     /// whether a waiter may wait for the holder.
-    async fn announce(&mut self, busy: Vec<Place>) -> bool {
+    async fn announce(&mut self, busy: Vec<TargetPlace>) -> bool {
         let id = self.awaited.id;
         let (mut items, most) = self.first_items(busy);
         let as_granted = || self.holder.one_for_each_node();

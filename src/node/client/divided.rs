@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::Coordinator;
 use super::calls::{CallArguments, CallId, ItemOutcome};
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::node::wire::{Earlier, RequestItem, RequestOp};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -46,7 +46,7 @@ fn last_position(span: &Span) -> Vec<u8> {
 }
 
 /// The suspects of a range, given the ascending borders of nodes.
-fn suspects(range: &Place, borders: &[Box<[u8]>]) -> Vec<Span> {
+fn suspects(range: &TargetPlace, borders: &[Box<[u8]>]) -> Vec<Span> {
     let mut suspects = vec![];
     for (at, piece) in range.divide(borders).into_iter().enumerate() {
         suspects.extend(piece.split_at(&last_position(&piece)).map(|(_, last)| last));
@@ -65,7 +65,7 @@ impl Coordinator {
     ) {
         let mut ranges = vec![];
         for (index, item) in order.items.iter().enumerate() {
-            if let Place::Range(_) = item.target.place {
+            if let TargetPlace::Range(_) = item.target.place {
                 ranges.push((index, item.clone()));
             }
         }
@@ -104,7 +104,7 @@ impl Coordinator {
             for suspect in suspects(&range.target.place, &borders) {
                 if search.asked.insert((*index, suspect.start().into())) {
                     let mut item = range.clone();
-                    item.target.place = Place::Range(suspect);
+                    item.target.place = TargetPlace::Range(suspect);
                     item.seen = None;
                     items.push(item);
                 }

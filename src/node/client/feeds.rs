@@ -22,7 +22,7 @@ use std::time::Duration;
 use super::Coordinator;
 use super::calls::{CallArguments, CallId, ItemOutcome};
 use super::upkeep::LONGEST_PAUSE;
-use crate::engine::seam::coordination::{Detail, Place, Target};
+use crate::engine::seam::coordination::{CoordinatedTarget, Detail, TargetPlace};
 use crate::node::wire::leases::LeaseOp;
 use crate::node::wire::{OpResult, RequestOp};
 use crate::sync::Arc;
@@ -51,7 +51,7 @@ struct FeedSubscription {
 /// What the next request of a feed says.
 pub(super) struct Listening {
     feed: u64,
-    place: Place,
+    place: TargetPlace,
     /// The number of the hints that have come.
     seen: u64,
     turn: u64,
@@ -61,7 +61,7 @@ impl FeedSubscriptions {
     /// Adds a member. Returns the first request of a new feed.
     pub(super) fn join(
         &mut self,
-        (feed, place): (u64, &Place),
+        (feed, place): (u64, &TargetPlace),
         member: u64,
         now: Timestamp,
     ) -> Option<Listening> {
@@ -114,7 +114,7 @@ impl Coordinator {
         }
         listening.turn = turn;
         let Listening { feed, seen, .. } = listening;
-        let target = Target {
+        let target = CoordinatedTarget {
             key: Key::from_raw(0),
             place: listening.place.clone(),
             detail: Detail::None,

@@ -43,9 +43,9 @@ use super::calls::ItemOutcome;
 use super::chores::{Alarm, GroupPlace, bring_forward};
 use super::holder::{CoordinatedHolder, HolderState};
 use super::{Coordinator, NEVER};
-use crate::engine::seam::coordination::{Detail, Place, Target};
+use crate::engine::seam::coordination::{CoordinatedTarget, Detail, TargetPlace};
 use crate::node::wire::RequestItem;
-use crate::queue::{SessionCore, Signal};
+use crate::queue::{EndSignal, SessionCore};
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
 use crate::table::BY_TOKEN;
@@ -86,10 +86,10 @@ impl LeaseGroup {
     pub(super) fn item_at(
         &self,
         coordinator: &Coordinator,
-        place: Place,
+        place: TargetPlace,
         seen: u64,
     ) -> RequestItem {
-        let target = Target {
+        let target = CoordinatedTarget {
             key: Key::from_raw(0),
             place,
             detail: Detail::None,
@@ -143,7 +143,7 @@ impl LeaseGroup {
             && until.min(limit) <= now
         {
             for signal in roster.watches.drain(..) {
-                Signal::set_if_watched(&signal, loss, &mut wakers);
+                EndSignal::set_if_watched(&signal, loss, &mut wakers);
             }
         }
         let is_renewal = roster.renew_at <= now;

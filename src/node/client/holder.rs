@@ -23,7 +23,7 @@ use super::locks::{GrantedStep, HolderLocks, ItemHead};
 use super::turns::LockRequests;
 use super::watching::WatchState;
 use super::{Coordinator, NEVER};
-use crate::engine::seam::coordination::{Answer, Calling, Confirmed, Ending};
+use crate::engine::seam::coordination::{Answer, Calling, Confirmed, PendingEnd};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
@@ -325,7 +325,7 @@ impl Coordinator {
         items: Vec<RequestItem>,
         ttl: Duration,
         answered: impl FnOnce() + Send + 'static,
-    ) -> Ending {
+    ) -> PendingEnd {
         let (ending, mut caller) = Caller::new();
         self.give_up_then(op, earlier, items, ttl, move |_, ended| {
             caller.tell(ended.map(|()| answered()));
@@ -396,7 +396,7 @@ impl Coordinator {
     }
 
     /// Waits for that as long as a caller does.
-    pub(crate) async fn await_ending(&self, ending: Ending) -> Result<(), TransactionError> {
+    pub(crate) async fn await_ending(&self, ending: PendingEnd) -> Result<(), TransactionError> {
         let ended = self.within(self.call_timeout(), ending).await;
         ended.unwrap_or(Err(TransactionError::Unanswered))
     }
@@ -846,7 +846,7 @@ impl CoordinatedHolder {
         })
     }
 
-    pub(super) fn give_up(&self, op: RequestOp, items: Vec<RequestItem>) -> Ending {
+    pub(super) fn give_up(&self, op: RequestOp, items: Vec<RequestItem>) -> PendingEnd {
         let state = self.state.lock();
         let ttl = self.longest_ttl(&state);
         let earlier = state.earlier();
@@ -860,7 +860,7 @@ impl CoordinatedHolder {
         mut state: MutexGuard<'_, HolderState>,
         steps: Range<u64>,
         items: Vec<RequestItem>,
-    ) -> Ending {
+    ) -> PendingEnd {
         if items.is_empty() {
             return Answer::ready(Ok(()));
         }
@@ -886,7 +886,7 @@ impl CoordinatedHolder {
     }
 
     /// Gives up the steps from `first` on, and forgets their losses.
-    pub(crate) fn roll_back(&self, first: u64) -> Ending {
+    pub(crate) fn roll_back(&self, first: u64) -> PendingEnd {
         self.roll_back_with(first, |_| ())
     }
 
@@ -896,7 +896,7 @@ impl CoordinatedHolder {
         self.roll_back_with(first, |item| item.token = Token::NONE);
     }
 
-    fn roll_back_with(&self, first: u64, change: fn(&mut RequestItem)) -> Ending {
+    fn roll_back_with(&self, first: u64, change: fn(&mut RequestItem)) -> PendingEnd {
         let mut state = self.state.lock();
         let mut items = self.take_from(&mut state, first);
         items.iter_mut().for_each(change);
@@ -966,7 +966,7 @@ impl CoordinatedHolder {
     }
 
     /// Gives up a key, with a rollback for each of its grants.
-    fn roll_back_key(&self, key: Key) -> Vec<Ending> {
+    fn roll_back_key(&self, key: Key) -> Vec<PendingEnd> {
         let mut state = self.state.lock();
         let head = self.head(&state);
         let grants = state.locks.take_key(key, head);
@@ -1035,12 +1035,12 @@ impl CoordinatedHolder {
     }
 
     /// Releases all locks. The answer says whether each was in force until then.
-    pub(crate) fn end(&self) -> Result<Ending, TransactionError> {
+    pub(crate) fn end(&self) -> Result<PendingEnd, TransactionError> {
         self.end_by(RequestOp::Commit)
     }
 
     /// Like [`end`](Self::end), with that kind of commit.
-    pub(super) fn end_by(&self, commit: RequestOp) -> Result<Ending, TransactionError> {
+    pub(super) fn end_by(&self, commit: RequestOp) -> Result<PendingEnd, TransactionError> {
         let running = self.check();
         let (items, before) = self.take_all(TransactionError::Ended, Loss::Released);
         if let [item] = &items[..]

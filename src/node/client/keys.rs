@@ -13,7 +13,7 @@ use super::calls::CallArguments;
 use super::calls::ItemOutcome;
 use super::holder::CoordinatedHolder;
 use crate::engine::seam::coordination::{
-    Answer, KeyFailure, KeyOp, KeyReply, KeyResult, SeenHolder, Slot, Target,
+    Answer, AnswerSlot, CoordinatedTarget, KeyFailure, KeyOp, KeyReply, KeyResult, SeenHolder,
 };
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
@@ -33,7 +33,7 @@ struct Results {
     op: KeyOp,
     /// One for each item. It stays `Closed` if the node is dropped first.
     each: Mutex<Vec<KeyResult>>,
-    caller: Option<Slot<Vec<KeyResult>>>,
+    caller: Option<AnswerSlot<Vec<KeyResult>>>,
 }
 
 impl Drop for Results {
@@ -63,7 +63,12 @@ impl Drop for GuardChecks {
 
 impl Coordinator {
     /// The item of a call that names a lease by its token, or only a key.
-    pub(super) fn item_of(&self, target: Target, token: Token, hold: u64) -> RequestItem {
+    pub(super) fn item_of(
+        &self,
+        target: CoordinatedTarget,
+        token: Token,
+        hold: u64,
+    ) -> RequestItem {
         RequestItem {
             id: self.new_id(OwnerId::default()),
             ttl: self.call_timeout().saturating_mul(2).max(SHORTEST_MEMORY),
@@ -80,7 +85,11 @@ impl Coordinator {
     }
 
     /// The items of a call for each of these keys and tokens.
-    pub(super) fn items_of(&self, op: &KeyOp, leases: Vec<(Target, Token)>) -> Vec<RequestItem> {
+    pub(super) fn items_of(
+        &self,
+        op: &KeyOp,
+        leases: Vec<(CoordinatedTarget, Token)>,
+    ) -> Vec<RequestItem> {
         let hold = match op {
             KeyOp::ValidateOwn | KeyOp::ReleaseOwn | KeyOp::AmendOwn(_) => FIRST_HOLD,
             _ => BY_TOKEN,
@@ -193,7 +202,7 @@ impl Coordinator {
     /// Waits until the longest lease of the key is not as it was seen, and returns it.
     pub(super) async fn await_change(
         &self,
-        target: Target,
+        target: CoordinatedTarget,
         (token, owner, value): SeenHolder,
     ) -> KeyResult {
         let item = &self.item_of(target, token, BY_TOKEN);

@@ -26,7 +26,9 @@ use super::locking::{GrantedTokens, Targets};
 use super::upkeep::RequestWatch;
 use super::{Coordinator, NEVER};
 use crate::clock::limits::Drift;
-use crate::engine::seam::coordination::{Ending, FIRST_GUARD, LeaseRequest, Patience, Target};
+use crate::engine::seam::coordination::{
+    CoordinatedTarget, FIRST_GUARD, LeaseRequest, Patience, PendingEnd,
+};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
@@ -91,7 +93,7 @@ impl Coordinator {
     /// Acquires leases on all targets, as one holder. The caller has to end it.
     pub(super) async fn acquire_all(
         self: &Arc<Self>,
-        targets: &[Target],
+        targets: &[CoordinatedTarget],
         request: &LeaseRequest,
         kind: HolderKind,
     ) -> Result<(Arc<CoordinatedHolder>, GrantedTokens), AcquireError> {
@@ -138,7 +140,7 @@ impl Coordinator {
     /// its guard.
     pub(super) async fn acquire(
         self: &Arc<Self>,
-        target: &Target,
+        target: &CoordinatedTarget,
         request: &mut LeaseRequest,
     ) -> Result<Acquired, AcquireError> {
         if request.conditions.is_reentrant {
@@ -322,7 +324,7 @@ impl CoordinatedHolder {
     }
 
     /// Weakens its hold in the background. That also gives up each earlier upgrade.
-    fn weaken(&self, mode: Mode) -> Result<Ending, TransactionError> {
+    fn weaken(&self, mode: Mode) -> Result<PendingEnd, TransactionError> {
         let (order, item) = self.begin_change()?;
         let op = RequestOp::Lease(LeaseOp::Weaken { order });
         Ok(self.give_up(op, vec![RequestItem { mode, ..item }]))
@@ -382,7 +384,7 @@ impl CoordinatedHolder {
         &self,
         commit: RequestOp,
         is_panicking: bool,
-    ) -> Result<Ending, TransactionError> {
+    ) -> Result<PendingEnd, TransactionError> {
         let state = self.state.lock();
         let number = state.id.number();
         let is_unclean = is_panicking && !state.is_unwinding && self.has_lock_delay();
@@ -398,7 +400,7 @@ impl CoordinatedHolder {
     }
 
     /// Makes its hold a shared one. That goes on in the background.
-    pub(super) fn downgrade(self: &Arc<Self>) -> Result<Ending, TransactionError> {
+    pub(super) fn downgrade(self: &Arc<Self>) -> Result<PendingEnd, TransactionError> {
         self.withdraw_from_others(self.state.lock());
         // Before the call: cancelled or unanswered, it continues (I1).
         if let Some(lock) = self.state.lock().locks.only()

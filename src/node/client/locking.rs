@@ -24,7 +24,9 @@ use super::delivery::CallFuture;
 use super::holder::{CoordinatedHolder, HolderState};
 use super::turns::{LEFT_TURN_MEMORY, LeftTurn};
 use super::upkeep::RequestWatch;
-use crate::engine::seam::coordination::{Bounds, Detail, Patience, Place, Target, check_count};
+use crate::engine::seam::coordination::{
+    CoordinatedTarget, Detail, Patience, RangeInSpace, TargetPlace, check_count,
+};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::AskOptions;
@@ -42,10 +44,10 @@ const FIRST_WINDOW: usize = 16;
 const FRESH_PART: u32 = 25;
 
 /// The locks that a request has yet to ask for. The next one is the last.
-pub(super) type Targets = SmallVec<(Target, Mode), 1>;
+pub(super) type Targets = SmallVec<(CoordinatedTarget, Mode), 1>;
 pub(super) type GrantedTokens = SmallVec<FencingToken, 1>;
 
-impl Target {
+impl CoordinatedTarget {
     fn is_range(&self) -> bool {
         matches!(&self.detail, Detail::InSpace(bounds) if !bounds.is_position)
     }
@@ -64,7 +66,7 @@ impl Target {
 
     /// The piece of a range that lies in the span.
     fn piece(&self, space: Key, span: Span) -> Self {
-        let bounds = Bounds {
+        let bounds = RangeInSpace {
             space,
             interval: span.positions(),
             is_numeric: false,
@@ -72,7 +74,7 @@ impl Target {
         };
         Self {
             key: self.key,
-            place: Place::Range(span),
+            place: TargetPlace::Range(span),
             detail: Detail::InSpace(Arc::new(bounds)),
         }
     }
@@ -82,7 +84,12 @@ impl HolderState {
     /// Whether a lock that is held answers the request. In a space, its token has to be above those
     /// of the holder's other locks there. A range that is locked again lasts for a further TTL, so
     /// it has to be `fresh`.
-    fn covers(&self, target: &Target, mode: Mode, fresh: impl FnOnce() -> Timestamp) -> bool {
+    fn covers(
+        &self,
+        target: &CoordinatedTarget,
+        mode: Mode,
+        fresh: impl FnOnce() -> Timestamp,
+    ) -> bool {
         self.locks.grant_of(target.key).is_some_and(|grant| {
             let step = grant.step;
             let requests = self.requests.as_deref();
@@ -187,7 +194,8 @@ impl CoordinatedHolder {
             let fresh = || self.coordinator.now().saturating_add(nearly_all());
             wanted.retain(|(target, mode)| !state.covers(target, *mode, fresh));
         }
-        let is_new = |(target, _): &&(Target, Mode)| state.locks.grant_of(target.key).is_none();
+        let is_new =
+            |(target, _): &&(CoordinatedTarget, Mode)| state.locks.grant_of(target.key).is_none();
         check_count(state.locks.len() + wanted.len())
             .or_else(|_| check_count(state.locks.len() + wanted.iter().filter(is_new).count()))?;
         if let Some((target, _)) = wanted.last()
@@ -559,7 +567,7 @@ impl<'h> Locking<'h> {
             if let Some(lock) = state.locks.hold(item.step, self.range.unwrap_or(item.step)) {
                 lock.note_grant(token, outcome);
                 if let Some(&key) = key {
-                    lock.set_target(Target {
+                    lock.set_target(CoordinatedTarget {
                         key,
                         ..lock.target()
                     });

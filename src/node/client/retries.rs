@@ -25,7 +25,7 @@ use scopeguard::guard;
 
 use super::holder::CoordinatedHolder;
 use super::turns::{Parked, Parking, WantedLocks};
-use crate::engine::seam::coordination::{Asking, Detail, Patience};
+use crate::engine::seam::coordination::{Detail, Patience, PendingLocks};
 use crate::error::AcquireError;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
@@ -62,7 +62,7 @@ struct ParkOnDrop<'h> {
     holder: &'h CoordinatedHolder,
     parking: &'h Arc<Parking>,
     wanted: &'h (WantedLocks, Patience),
-    request: Option<Asking<Vec<FencingToken>>>,
+    request: Option<PendingLocks<Vec<FencingToken>>>,
 }
 
 impl Future for ParkOnDrop<'_> {
@@ -95,7 +95,7 @@ impl CoordinatedHolder {
         &self,
         wanted: WantedLocks,
         patience: Patience,
-    ) -> Asking<Vec<FencingToken>> {
+    ) -> PendingLocks<Vec<FencingToken>> {
         match self.parking() {
             Some(parking) if patience != Patience::None => {
                 return Box::pin(self.share().request_slow(parking, (wanted, patience)));
@@ -110,7 +110,11 @@ impl CoordinatedHolder {
         self.state.lock().requests.as_ref()?.parking.clone()
     }
 
-    fn new_request(&self, wanted: WantedLocks, patience: Patience) -> Asking<Vec<FencingToken>> {
+    fn new_request(
+        &self,
+        wanted: WantedLocks,
+        patience: Patience,
+    ) -> PendingLocks<Vec<FencingToken>> {
         let holder = self.share();
         Box::pin(async move {
             let tokens = holder.lock(&mut wanted.into(), patience, None).await?;
@@ -156,7 +160,7 @@ impl CoordinatedHolder {
     fn await_or_park<'h>(
         &'h self,
         parking: &'h Arc<Parking>,
-        request: Asking<Vec<FencingToken>>,
+        request: PendingLocks<Vec<FencingToken>>,
         wanted: &'h (WantedLocks, Patience),
     ) -> ParkOnDrop<'h> {
         ParkOnDrop {
@@ -170,7 +174,7 @@ impl CoordinatedHolder {
     fn park(
         &self,
         parking: &Arc<Parking>,
-        request: Asking<Vec<FencingToken>>,
+        request: PendingLocks<Vec<FencingToken>>,
         wanted: (WantedLocks, Patience),
     ) {
         let number = self.coordinator.next_number();

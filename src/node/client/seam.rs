@@ -5,16 +5,16 @@ use std::time::Duration;
 use super::Coordinator;
 use super::doubts::Releases;
 use super::holder::{CoordinatedHolder, GuardKind};
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::engine::seam::coordination::{
-    Asking, Boxed, Calling, Confirmation, Confirmed, Coordination, Ending, KeyCall, KeyOp,
-    KeyResult, Known, LeaseRequest, Patience, RemoteGuard, RemoteTransaction, SeenHolder,
-    SessionOp, Target,
+    Calling, Confirmation, Confirmed, CoordinatedTarget, Coordination, GuardFuture, KeyCall, KeyOp,
+    KeyResult, KnownGuardState, LeaseRequest, Patience, PendingEnd, PendingLocks, RemoteGuard,
+    RemoteTransaction, SeenHolder, SessionOp,
 };
 use crate::error::TransactionError;
 use crate::node::stored_record::HolderKind;
 use crate::node::wire;
-use crate::queue::{Acquired, SessionCore, Signal};
+use crate::queue::{Acquired, EndSignal, SessionCore};
 use crate::sync::Arc;
 use crate::types::{FencingToken, HolderId, Interval, Key, Mode, OwnerId, Timestamp, Token};
 
@@ -23,7 +23,7 @@ impl Coordination for Arc<Coordinator> {
         Coordinator::call_timeout(self)
     }
 
-    fn pause_until(&self, at: Timestamp) -> Boxed<'static, bool> {
+    fn pause_until(&self, at: Timestamp) -> GuardFuture<'static, bool> {
         let coordinator = Arc::clone(self);
         Box::pin(async move { Coordinator::pause_until(&coordinator, at).await })
     }
@@ -32,16 +32,20 @@ impl Coordination for Arc<Coordinator> {
         self.holder(owner, ttl, GuardKind::Transaction)
     }
 
-    fn acquire(&self, target: Target, mut request: LeaseRequest) -> Asking<Acquired> {
+    fn acquire(
+        &self,
+        target: CoordinatedTarget,
+        mut request: LeaseRequest,
+    ) -> PendingLocks<Acquired> {
         let coordinator = Arc::clone(self);
         Box::pin(async move { Coordinator::acquire(&coordinator, &target, &mut request).await })
     }
 
     fn acquire_all(
         &self,
-        targets: Vec<Target>,
+        targets: Vec<CoordinatedTarget>,
         mut request: LeaseRequest,
-    ) -> Asking<(Arc<dyn RemoteGuard>, Vec<FencingToken>)> {
+    ) -> PendingLocks<(Arc<dyn RemoteGuard>, Vec<FencingToken>)> {
         let coordinator = Arc::clone(self);
         // It counts from the last grant, which no shard knows.
         let max_hold = request.conditions.max_hold.take();
@@ -59,13 +63,13 @@ impl Coordination for Arc<Coordinator> {
         Some(Coordinator::guard(self, number)?)
     }
 
-    fn target_of(&self, key: Key) -> Option<Target> {
+    fn target_of(&self, key: Key) -> Option<CoordinatedTarget> {
         let holder = self.leases_on(key).pop()?;
         let state = holder.state.lock();
         Some(state.locks.all().first()?.target())
     }
 
-    fn on_keys(&self, op: KeyOp, leases: Vec<(Target, Token)>) -> KeyCall {
+    fn on_keys(&self, op: KeyOp, leases: Vec<(CoordinatedTarget, Token)>) -> KeyCall {
         let mut items = self.items_of(&op, leases);
         let releases = matches!(op, KeyOp::Release).then(|| Releases::begin(self, &mut items));
         let call = Coordinator::on_keys(self, op, items);
@@ -75,20 +79,24 @@ impl Coordination for Arc<Coordinator> {
         }
     }
 
-    fn await_change(&self, target: Target, seen: SeenHolder) -> Boxed<'static, KeyResult> {
+    fn await_change(
+        &self,
+        target: CoordinatedTarget,
+        seen: SeenHolder,
+    ) -> GuardFuture<'static, KeyResult> {
         let coordinator = Arc::clone(self);
         Box::pin(async move { Coordinator::await_change(&coordinator, target, seen).await })
     }
 
-    fn confirm(&self, target: Target, token: Token) -> Confirmation {
+    fn confirm(&self, target: CoordinatedTarget, token: Token) -> Confirmation {
         self.holder_by_token(target, token).spawn_confirm(None)
     }
 
-    fn watch(&self, target: Target, token: Token) -> Arc<Signal> {
+    fn watch(&self, target: CoordinatedTarget, token: Token) -> Arc<EndSignal> {
         self.watch_by_token(target, token)
     }
 
-    fn watch_session(&self, session: &Arc<SessionCore>, signal: &Arc<Signal>) {
+    fn watch_session(&self, session: &Arc<SessionCore>, signal: &Arc<EndSignal>) {
         Coordinator::watch_session(self, session, signal);
     }
 
@@ -113,7 +121,7 @@ impl CoordinatedHolder {
     /// Waits for a change that has begun, for as long as a caller does.
     fn await_change(
         &self,
-        ending: Result<Ending, TransactionError>,
+        ending: Result<PendingEnd, TransactionError>,
     ) -> Calling<'static, Confirmed> {
         let coordinator = Arc::clone(&self.coordinator);
         Box::pin(async move {
@@ -127,8 +135,8 @@ impl CoordinatedHolder {
 }
 
 impl RemoteGuard for CoordinatedHolder {
-    fn known(&self) -> Known {
-        Known {
+    fn known(&self) -> KnownGuardState {
+        KnownGuardState {
             deadline: self.deadline(),
             is_in_session: self.session().is_some(),
         }
@@ -142,15 +150,15 @@ impl RemoteGuard for CoordinatedHolder {
         CoordinatedHolder::live_until(self)
     }
 
-    fn call(self: Arc<Self>, op: Op) -> Calling<'static, Confirmed> {
+    fn call(self: Arc<Self>, op: GuardOp) -> Calling<'static, Confirmed> {
         match op {
-            Op::Renew(ttl) => Box::pin(self.spawn_confirm(self.within_max_hold(ttl))),
-            Op::Release => self.await_change(self.release(wire::RequestOp::Commit, false)),
-            Op::Drop { unclean } => {
+            GuardOp::Renew(ttl) => Box::pin(self.spawn_confirm(self.within_max_hold(ttl))),
+            GuardOp::Release => self.await_change(self.release(wire::RequestOp::Commit, false)),
+            GuardOp::Drop { unclean } => {
                 self.await_change(self.release(wire::RequestOp::UnawaitedCommit, unclean))
             }
-            Op::Downgrade => self.await_change(self.downgrade()),
-            Op::Detach => {
+            GuardOp::Downgrade => self.await_change(self.downgrade()),
+            GuardOp::Detach => {
                 if self.is_single_lease() {
                     self.detach_guard();
                 } else {
@@ -158,7 +166,7 @@ impl RemoteGuard for CoordinatedHolder {
                 }
                 self.await_change(Err(TransactionError::Ended))
             }
-            Op::Abort => {
+            GuardOp::Abort => {
                 self.abandon();
                 self.await_change(Err(TransactionError::Ended))
             }
@@ -170,11 +178,16 @@ impl RemoteGuard for CoordinatedHolder {
         self.share().spawn_confirm(None)
     }
 
-    fn signal(&self) -> Arc<Signal> {
+    fn signal(&self) -> Arc<EndSignal> {
         CoordinatedHolder::signal(self)
     }
 
-    fn upgrade(self: Arc<Self>, mode: Mode, ttl: Duration, patience: Patience) -> Asking<Acquired> {
+    fn upgrade(
+        self: Arc<Self>,
+        mode: Mode,
+        ttl: Duration,
+        patience: Patience,
+    ) -> PendingLocks<Acquired> {
         Box::pin(CoordinatedHolder::upgrade(self, mode, ttl, patience))
     }
 }
@@ -216,7 +229,11 @@ impl RemoteTransaction for CoordinatedHolder {
         CoordinatedHolder::auto_renew(self, max_hold);
     }
 
-    fn lock(&self, wanted: Vec<(Target, Mode)>, patience: Patience) -> Asking<Vec<FencingToken>> {
+    fn lock(
+        &self,
+        wanted: Vec<(CoordinatedTarget, Mode)>,
+        patience: Patience,
+    ) -> PendingLocks<Vec<FencingToken>> {
         self.request(wanted, patience)
     }
 
@@ -228,7 +245,7 @@ impl RemoteTransaction for CoordinatedHolder {
         CoordinatedHolder::next_step(self.unparked())
     }
 
-    fn roll_back(&self, first: u64) -> Ending {
+    fn roll_back(&self, first: u64) -> PendingEnd {
         CoordinatedHolder::roll_back(self.unparked(), first)
     }
 

@@ -19,13 +19,13 @@ use super::groups::{GroupName, GroupRoster, HeartbeatRound, LeaseGroup, RoundTal
 use super::holder::{CoordinatedHolder, GuardKind, slack};
 use super::{Coordinator, NEVER};
 use crate::engine::seam::coordination::{
-    Answer, Confirmation, Confirmed, Place, SessionOp, Target,
+    Answer, Confirmation, Confirmed, CoordinatedTarget, SessionOp, TargetPlace,
 };
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::{LeaseOp, RequestSession};
 use crate::node::wire::{OpResult, RequestItem, RequestOp};
-use crate::queue::{SessionCore, Signal, add_watch};
+use crate::queue::{EndSignal, SessionCore, add_watch};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::types::{HolderId, Loss, Nanos, Tick, Timestamp, Token};
@@ -64,7 +64,7 @@ impl CoordinatedHolder {
     #[inline]
     pub(super) fn join_session(
         self: &Arc<Self>,
-        targets: &[Target],
+        targets: &[CoordinatedTarget],
         asked: Option<RequestSession>,
     ) {
         if let (Some(session), [target], Some(asked)) = (self.session(), targets, asked)
@@ -192,7 +192,7 @@ impl Coordinator {
     pub(super) fn watch_session(
         self: &Arc<Self>,
         session: &Arc<SessionCore>,
-        signal: &Arc<Signal>,
+        signal: &Arc<EndSignal>,
     ) {
         // The end of the session has set it.
         if signal.get().is_some() {
@@ -384,7 +384,7 @@ impl Coordinator {
         for (shard, cohort) in roster.cohorts {
             let members = cohort.members.into_values();
             let leases = members.flat_map(|own| own.end_with_session()).collect();
-            add(Place::of(shard), Some(cohort.incarnation), leases);
+            add(TargetPlace::of(shard), Some(cohort.incarnation), leases);
         }
         for loose in roster.loose.into_values() {
             let leases = loose.holder.end_with_session();

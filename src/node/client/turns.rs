@@ -11,14 +11,14 @@ use std::collections::BTreeSet;
 use std::task::Waker;
 use std::time::Duration;
 
-use crate::engine::seam::coordination::{Asking, Bounds, Patience, Target};
+use crate::engine::seam::coordination::{CoordinatedTarget, Patience, PendingLocks, RangeInSpace};
 use crate::node::wire::RequestItem;
 use crate::node::wire::waits::{ClusterTime, WaitTurn};
-use crate::queue::Standing;
+use crate::queue::VictimStanding;
 use crate::sync::{Arc, Mutex};
 use crate::types::{FencingToken, Key, Mode, OwnerId};
 
-pub(super) type WantedLocks = Vec<(Target, Mode)>;
+pub(super) type WantedLocks = Vec<(CoordinatedTarget, Mode)>;
 
 /// What a holder keeps for its requests for locks.
 #[derive(Default)]
@@ -31,7 +31,7 @@ pub(super) struct LockRequests {
     /// The last step that has locked a range.
     pub(super) last_range: u64,
     /// The bounds of that range, unless a position was asked for since.
-    pub(super) newest_range: Option<Arc<Bounds>>,
+    pub(super) newest_range: Option<Arc<RangeInSpace>>,
     /// Set once a request of a transaction has failed or was dropped.
     pub(super) parking: Option<Arc<Parking>>,
     /// It has asked anew after a `Deadlock` (`retries.rs`).
@@ -66,7 +66,7 @@ impl Waited {
         &mut self,
         item: &RequestItem,
         restarts: u64,
-        standing: Standing,
+        standing: VictimStanding,
     ) -> WaitTurn {
         let key = item.target.key;
         self.turn
@@ -145,7 +145,7 @@ pub(super) struct Parking {
 }
 
 pub(super) struct Parked {
-    pub(super) request: Asking<Vec<FencingToken>>,
+    pub(super) request: PendingLocks<Vec<FencingToken>>,
     pub(super) wanted: (WantedLocks, Patience),
     /// Tells it from an earlier stay, whose timer may still go off.
     pub(super) number: u64,

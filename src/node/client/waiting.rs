@@ -12,7 +12,7 @@ use super::turns::Waited;
 use crate::error::AcquireError;
 use crate::node::wire::RequestItem;
 use crate::node::wire::waits::WaitTurn;
-use crate::queue::Standing;
+use crate::queue::VictimStanding;
 use crate::sync::Mutex;
 use crate::types::Timestamp;
 
@@ -21,7 +21,7 @@ impl CoordinatedHolder {
     #[inline]
     pub(super) fn turn_for(&self, state: &mut HolderState, item: &RequestItem) -> WaitTurn {
         let restarts = state.requests.as_ref().map_or(0, |own| own.restarts);
-        let standing = Standing {
+        let standing = VictimStanding {
             begun: self.coordinator.stamps.at(self.begun).0,
             locks: state.locks.len(),
             was_restarted: restarts > 0,

@@ -42,12 +42,12 @@ use super::locks::HolderLocks;
 use super::upkeep::LONGEST_PAUSE;
 use super::watching::{LeaseWatch, Stir, WatchState, WatchSubject, WoundWatch};
 use super::{Coordinator, NEVER};
-use crate::engine::seam::coordination::{Confirmed, Place, Target};
+use crate::engine::seam::coordination::{Confirmed, CoordinatedTarget, TargetPlace};
 use crate::error::{AcquireError, TransactionError};
 use crate::node::wire::leases::{FeedHint, HintEvent, LeaseOp};
 use crate::node::wire::waits::SearchQuestion;
 use crate::node::wire::{OpResult, RequestItem, RequestOp};
-use crate::queue::{LockName, Signal, add_watch};
+use crate::queue::{EndSignal, LockName, add_watch};
 use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
@@ -157,7 +157,7 @@ impl Coordinator {
     /// A holder for a lease whose guard is not here. It only checks and watches that.
     pub(super) fn holder_by_token(
         self: &Arc<Self>,
-        target: Target,
+        target: CoordinatedTarget,
         token: Token,
     ) -> Arc<CoordinatedHolder> {
         let item = self.item_of(target, token, BY_TOKEN);
@@ -176,7 +176,11 @@ impl Coordinator {
     }
 
     /// A signal for the end of the lease with that token.
-    pub(super) fn watch_by_token(self: &Arc<Self>, target: Target, token: Token) -> Arc<Signal> {
+    pub(super) fn watch_by_token(
+        self: &Arc<Self>,
+        target: CoordinatedTarget,
+        token: Token,
+    ) -> Arc<EndSignal> {
         let lease = (target.key, token);
         let holder = self.watcher_of(lease).unwrap_or_else(|| {
             let holder = self.holder_by_token(target, token);
@@ -486,8 +490,8 @@ impl CoordinatedHolder {
     }
 
     /// A signal that is set when a lock is over, or is no longer known to be safe.
-    pub(super) fn signal(&self) -> Arc<Signal> {
-        let signal = Signal::new();
+    pub(super) fn signal(&self) -> Arc<EndSignal> {
+        let signal = EndSignal::new();
         // A session that is over has ended its leases.
         let _ = self.check();
         let is_by_token = self.state.lock().lease_by_token().is_some();
@@ -642,7 +646,7 @@ impl CoordinatedHolder {
                 }
                 Ok(OpResult::Graph(graph)) => {
                     for (feed, shard) in &graph.feeds {
-                        feeds.push((*feed, Place::of(shard.clone()).first()));
+                        feeds.push((*feed, TargetPlace::of(shard.clone()).first()));
                     }
                     if let Some(node) = outcome.node.filter(|_| !graph.wounds) {
                         let peaceful = &mut coordinator.watches.lock().peaceful;
@@ -670,7 +674,7 @@ impl CoordinatedHolder {
         }
     }
 
-    fn join_feeds(&self, number: u64, feeds: &[(u64, Place)]) {
+    fn join_feeds(&self, number: u64, feeds: &[(u64, TargetPlace)]) {
         let coordinator = &self.coordinator;
         let now = coordinator.now();
         let mut watches = coordinator.watches.lock();

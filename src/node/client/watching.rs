@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::NEVER;
 use super::chores::bring_forward;
-use crate::queue::Signal;
+use crate::queue::EndSignal;
 use crate::types::{Loss, Timestamp};
 
 /// The least time between two checks, unless the deadline comes before.
@@ -35,7 +35,7 @@ pub(super) enum WatchSubject {
 
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct LeaseWatch {
-    pub(super) signals: Vec<Weak<Signal>>,
+    pub(super) signals: Vec<Weak<EndSignal>>,
     /// How a lease has ended that its node calls over: by the last hint.
     pub(super) cause: Loss,
     /// When the last check has begun.
@@ -79,7 +79,7 @@ impl WatchState {
     pub(super) fn set_signals(&mut self, loss: Loss, wakers: &mut Vec<Waker>) {
         if let WatchSubject::Leases(leases) = &mut self.subject {
             for signal in leases.signals.drain(..) {
-                Signal::set_if_watched(&signal, loss, wakers);
+                EndSignal::set_if_watched(&signal, loss, wakers);
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::node::ended_transactions::{Fingerprints, ShardEnds, TransactionEnd, TransactionEnding};
 use crate::node::journal::{JournalCore, NotedEnd};
-use crate::queue::{Acquired, LockName, Phase, Releasing};
+use crate::queue::{Acquired, LockName, Releasing, TransactionPhase};
 use crate::routing::{KnownGate, Span};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Ordering};
 use crate::table::FIRST_HOLD;
@@ -396,7 +396,7 @@ impl ShardBook {
         let mut state = core.state.lock();
         state.upgrading.take_if(|own| *own == key);
         // After a wound, the record releases it.
-        if !matches!(state.phase, Phase::Aborted(_)) {
+        if !matches!(state.phase, TransactionPhase::Aborted(_)) {
             state.locks.insert(key, granted.token);
             state.has_permit |= matches!(step.1, Mode::Permit { .. });
         }

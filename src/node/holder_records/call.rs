@@ -17,7 +17,7 @@ use crate::error::{AcquireError, TransactionError};
 use crate::node::ended_transactions::{Fingerprints, ShardEnds, TransactionEnd, TransactionEnding};
 use crate::node::released_locks::{Released, Rest};
 use crate::node::stored_record::HolderKind;
-use crate::queue::{LockName, Phase, TransactionCore};
+use crate::queue::{LockName, TransactionCore, TransactionPhase};
 use crate::routing::{ShardedLockReadGuard, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Ordering};
@@ -224,8 +224,8 @@ impl<'c> HolderCall<'c> {
         let kept_until = state.kept_until;
         drop(state);
         self.ends = self.holders.ended.of(self.id);
-        self.is_prepared = phase == Phase::Prepared;
-        if let Phase::Aborted(by) = phase {
+        self.is_prepared = phase == TransactionPhase::Prepared;
+        if let TransactionPhase::Aborted(by) = phase {
             self.take_abort(by);
         }
         kept_until
@@ -236,13 +236,13 @@ impl<'c> HolderCall<'c> {
     #[cold]
     pub(super) fn take_abort(&mut self, by: Option<OwnerId>) {
         self.abort_records(by, &[]);
-        self.holder.core.state.lock().phase = Phase::Active;
+        self.holder.core.state.lock().phase = TransactionPhase::Active;
     }
 
     /// Ends the records if the engine has aborted the transaction during this call.
     pub(super) fn take_any_abort(&mut self) {
         let phase = self.holder.core.state.lock().phase;
-        if let Phase::Aborted(by) = phase {
+        if let TransactionPhase::Aborted(by) = phase {
             self.take_abort(by);
         }
     }
@@ -310,7 +310,9 @@ impl<'c> HolderCall<'c> {
     }
 
     pub(super) fn has_committed(&self) -> bool {
-        self.ends.iter().any(|end| end.phase() == Phase::Ended)
+        self.ends
+            .iter()
+            .any(|end| end.phase() == TransactionPhase::Ended)
     }
 
     /// The error for a lock that no record has.
@@ -326,12 +328,12 @@ impl<'c> HolderCall<'c> {
     #[inline(never)]
     pub(super) fn set_prepared(&mut self) -> Result<(), TransactionError> {
         let mut state = self.holder.core.state.lock();
-        if state.phase == Phase::Active {
-            state.phase = Phase::Prepared;
+        if state.phase == TransactionPhase::Active {
+            state.phase = TransactionPhase::Prepared;
         }
         let phase = state.phase;
         drop(state);
-        if let Phase::Aborted(by) = phase {
+        if let TransactionPhase::Aborted(by) = phase {
             self.take_abort(by);
             return Err(TransactionError::Aborted { by });
         }

@@ -29,7 +29,7 @@ use crate::node::journal::{
     HolderChange, HolderHeader, Home, Likely, LockSteps, RecordName, ShardCut,
 };
 use crate::node::released_locks::Released;
-use crate::queue::{LockName, Phase};
+use crate::queue::{LockName, TransactionPhase};
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Tick};
 
@@ -264,8 +264,8 @@ impl ShardBook {
                 age: state.age,
                 // Its end follows, if a wound has taken it.
                 phase: match state.phase {
-                    Phase::Prepared => Phase::Prepared,
-                    _ => Phase::Active,
+                    TransactionPhase::Prepared => TransactionPhase::Prepared,
+                    _ => TransactionPhase::Active,
                 },
                 renewed_until: time.start_of(state.renew_until),
                 undone: cut.new_rollbacks(id, state.undone.to_vec()),

@@ -14,7 +14,7 @@ use crate::engine::Engine;
 use crate::error::TransactionError;
 use crate::queue::LockName;
 use crate::sync::Arc;
-use crate::table::Wanted;
+use crate::table::WantedDeadline;
 use crate::transaction::handler::lost;
 use crate::types::{HolderId, Tick, Timestamp};
 
@@ -75,7 +75,7 @@ impl Checker<'_> {
 
     /// Renews a lock by its handle, if its lease is in the table.
     #[inline]
-    fn renew_fast(&self, lock: &mut RecordLock, wanted: &impl Wanted) -> Option<Tick> {
+    fn renew_fast(&self, lock: &mut RecordLock, wanted: &impl WantedDeadline) -> Option<Tick> {
         let engine = self.engine;
         if lock.handle.queued_code().is_some() || engine.observers.is_on() {
             return None;

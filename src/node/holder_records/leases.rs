@@ -20,16 +20,16 @@ use super::book::{BookState, ShardBook};
 use super::call::{Addressee, HolderCall};
 use super::verdicts::ShardPiece;
 use crate::engine::ticks::nanos;
-use crate::engine::{Engine, Seen};
+use crate::engine::{Engine, SeenLease};
 use crate::error::{AcquireError, LimitError};
 use crate::node::ended_transactions::{TransactionEnd, TransactionEnding};
 use crate::node::stored_record::{CallReceipt, Facts};
 use crate::node::wire::Digest;
 use crate::node::wire::leases::{LeaseOp, LeaseRefusal, RELEASE_MEMORY};
-use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
+use crate::queue::{AcquireRequest, EnterResult, PlainRequest, WaitPolicy};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
-use crate::table::{BY_TOKEN, FIRST_HOLD, Handle, Name, RenewalFailure};
+use crate::table::{BY_TOKEN, FIRST_HOLD, GrantId, Handle, RenewalFailure};
 use crate::types::{Attributes, HolderId, Key, Mode, Nanos, OwnerId, Tick, Token};
 
 /// Why a call has no result.
@@ -64,8 +64,8 @@ pub(in crate::node) struct Sighting {
     pub(in crate::node) attributes: Attributes,
 }
 
-impl From<&Seen> for Sighting {
-    fn from(seen: &Seen) -> Self {
+impl From<&SeenLease> for Sighting {
+    fn from(seen: &SeenLease) -> Self {
         Self {
             token: seen.contents.token,
             owner: seen.contents.owner,
@@ -87,7 +87,10 @@ pub(in crate::node) enum LeaseChange {
 }
 
 /// Finds a lease that is in force. The guard of its first hold has lost one that was transferred.
-pub(in crate::node) fn sight(engine: &Engine, name: &Name) -> Result<Sighting, LeaseCallFailure> {
+pub(in crate::node) fn sight(
+    engine: &Engine,
+    name: &GrantId,
+) -> Result<Sighting, LeaseCallFailure> {
     let leases = engine.leases();
     let own = match name.hold {
         BY_TOKEN => Tick::ENDLESS,
@@ -125,7 +128,7 @@ fn deadline_after(engine: &Engine, ttl: Nanos) -> Tick {
 fn renew(
     engine: &Engine,
     book: &ShardBook,
-    name: &Name,
+    name: &GrantId,
     ttl: Duration,
 ) -> Result<(), LeaseCallFailure> {
     let lease = sight(engine, name)?;
@@ -163,13 +166,13 @@ impl ShardBook {
 
 impl ShardPiece<'_> {
     /// The name of its holder's further hold in the lease, if it has got one.
-    pub(in crate::node) fn reentry(&self, engine: &Engine) -> Option<Name> {
+    pub(in crate::node) fn reentry(&self, engine: &Engine) -> Option<GrantId> {
         self.with_book(|book| Ok(book.reentry(engine, self.item.id)))
             .ok()?
     }
 
     /// The hold that its item names.
-    pub(in crate::node) fn name(&self, engine: &Engine) -> Name {
+    pub(in crate::node) fn name(&self, engine: &Engine) -> GrantId {
         let key = self.item.target.key;
         let token = self.item.token.max(Token(1));
         let hold = if self.item.names_hold {
@@ -177,7 +180,7 @@ impl ShardPiece<'_> {
         } else {
             FIRST_HOLD
         };
-        Name {
+        GrantId {
             hold,
             ..engine.name(key, token)
         }
@@ -361,7 +364,7 @@ impl Addressee<'_> {
         piece: &ShardPiece<'_>,
         (order, ttl): (u64, Nanos),
         may_wait: bool,
-    ) -> Result<Option<Entered>, LeaseCallFailure> {
+    ) -> Result<Option<EnterResult>, LeaseCallFailure> {
         let engine = self.engine;
         let name = piece.name(engine);
         let mode = piece.item.mode;
@@ -387,12 +390,12 @@ impl Addressee<'_> {
                 },
                 at_least: Token::NONE,
             };
-            let request = Request {
+            let request = AcquireRequest {
                 upgrade: Some(name.token),
                 hold: name.hold,
                 is_remote: true,
                 waits: WaitPolicy::ForKey,
-                ..Request::in_mode(plain, mode)
+                ..AcquireRequest::in_mode(plain, mode)
             };
             let entered = if may_wait {
                 engine.requests().enter_upgrade(&request)
@@ -402,11 +405,11 @@ impl Addressee<'_> {
                 match queues.deadlock_of_upgrade(&request) {
                     Some(deadlock) => Err(deadlock),
                     None => {
-                        (queues.upgrade_now(&request).map(Entered::Granted)).map_err(Into::into)
+                        (queues.upgrade_now(&request).map(EnterResult::Granted)).map_err(Into::into)
                     }
                 }
             };
-            if let Ok(Entered::Waiting(waiter)) = &entered {
+            if let Ok(EnterResult::Waiting(waiter)) = &entered {
                 call.holder.upgrade = Some(Arc::clone(waiter));
             }
             entered.map(Some).map_err(LeaseCallFailure::Denied)
@@ -437,7 +440,7 @@ impl HolderCall<'_> {
     }
 
     /// Makes the new token of an upgrade the only one of the guard, also in its record.
-    fn adopt_token(&mut self, book: &mut ShardBook, name: &Name) {
+    fn adopt_token(&mut self, book: &mut ShardBook, name: &GrantId) {
         let engine = self.engine;
         engine.queues().adopt_token(name);
         let record = book.record_mut(self.id);
@@ -478,7 +481,7 @@ impl HolderCall<'_> {
     fn release_by_token(
         &mut self,
         book: &mut ShardBook,
-        name: &Name,
+        name: &GrantId,
         known: Digest,
     ) -> Result<(), LeaseCallFailure> {
         let engine = self.engine;
@@ -502,7 +505,7 @@ impl HolderCall<'_> {
     fn change_once(
         &mut self,
         book: &mut ShardBook,
-        name: &Name,
+        name: &GrantId,
         op: &LeaseOp,
     ) -> Result<LeaseChange, LeaseCallFailure> {
         let known = book.record(self.id).and_then(|own| own.role.receipt());
@@ -543,7 +546,7 @@ impl HolderCall<'_> {
     fn change(
         &mut self,
         book: &mut ShardBook,
-        name: &Name,
+        name: &GrantId,
         op: &LeaseOp,
     ) -> Result<CallReceipt, LeaseCallFailure> {
         let engine = self.engine;

@@ -15,7 +15,7 @@ use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::{TransactionEnd, TransactionEnding};
 use crate::node::export_content::SavedRecord;
 use crate::node::released_locks::Released;
-use crate::queue::{LockName, Phase, Steps, TransactionCore};
+use crate::queue::{LockName, Steps, TransactionCore, TransactionPhase};
 use crate::routing::Span;
 use crate::sync::{Arc, Ordering};
 use crate::types::{HolderId, Mode, OwnerId, SharedSort, SlabMap, Tick, Timestamp};
@@ -170,13 +170,13 @@ impl HolderRecords {
         let mut locks: Vec<_> = saved.locks.iter().collect();
         let released = || saved.released.iter().map(|(lock, _)| *lock).collect();
         let end = match saved.phase {
-            Phase::Active | Phase::Prepared => None,
-            Phase::Aborted(by) => Some(TransactionEnd::new(
+            TransactionPhase::Active | TransactionPhase::Prepared => None,
+            TransactionPhase::Aborted(by) => Some(TransactionEnd::new(
                 id,
                 TransactionEnding::Aborted(by),
                 released(),
             )),
-            Phase::Ended => {
+            TransactionPhase::Ended => {
                 let lost = locks
                     .iter()
                     .map(|(lock, _)| *lock)
@@ -416,7 +416,7 @@ impl HolderRecords {
         let id = core.id_in(&core.state.lock());
         let whole = self.routing.whole();
         // An abort is taken afterwards, when the records are there.
-        let phase = std::mem::replace(&mut core.state.lock().phase, Phase::Prepared);
+        let phase = std::mem::replace(&mut core.state.lock().phase, TransactionPhase::Prepared);
         self.call_with(engine, id, NewCore::OfGuard(core), None, &mut |call| {
             call.holder.is_published = true;
             for (name, mode) in locks {
@@ -443,7 +443,7 @@ impl HolderRecords {
             // From now on, a cut leaves it to its records.
             core.state.lock().is_recorded = true;
             let mut state = core.state.lock();
-            if state.phase == Phase::Prepared {
+            if state.phase == TransactionPhase::Prepared {
                 state.phase = phase;
             }
             drop(state);
@@ -533,8 +533,12 @@ impl HolderCall<'_> {
             let until = time.resumed(self.now, nanos(saved.renewed_for));
             state.renew_until = state.renew_until.max(until.unwrap_or(time.last_tick()));
         }
-        if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
-            state.phase = Phase::Prepared;
+        if matches!(
+            saved.phase,
+            TransactionPhase::Prepared | TransactionPhase::Ended
+        ) && state.phase == TransactionPhase::Active
+        {
+            state.phase = TransactionPhase::Prepared;
         }
     }
 

@@ -9,7 +9,7 @@ use super::{HolderRecords, STRIPES};
 use crate::engine::Engine;
 use crate::node::ended_transactions::{ShardEnds, TransactionEnding};
 use crate::node::label::ClientRun;
-use crate::queue::{LockName, Phase, Waiter};
+use crate::queue::{LockName, TransactionPhase, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::types::{HolderId, Nanos, OwnerId};
@@ -86,7 +86,9 @@ impl RecordShard {
                     waits: record
                         .waiting()
                         .is_some_and(|own| !own.waiter.is_answered()),
-                    is_prepared: record.core.read(|state| state.phase == Phase::Prepared),
+                    is_prepared: record
+                        .core
+                        .read(|state| state.phase == TransactionPhase::Prepared),
                     first_grant: None,
                 };
                 for lock in record.locks() {
@@ -140,7 +142,9 @@ impl HolderRecords {
                 for lock in record.locks() {
                     visit(lock.id(), id.owner(), &|| RecordedLock {
                         id,
-                        is_prepared: record.core.read(|state| state.phase == Phase::Prepared),
+                        is_prepared: record
+                            .core
+                            .read(|state| state.phase == TransactionPhase::Prepared),
                         ttl: record.core.ttl(),
                         name: lock.name.clone(),
                         granted: lock.granted,

@@ -22,7 +22,7 @@ use crate::engine::Engine;
 use crate::queue::TransactionCore;
 use crate::sync::Ordering;
 use crate::sync::wake::postpone;
-use crate::table::Name;
+use crate::table::GrantId;
 use crate::types::{HolderId, Key, OwnerId, Token};
 
 /// A live lease, with a holder of one of its holds if it has a record.
@@ -69,13 +69,13 @@ impl ShardBook {
     fn holder_of(
         &self,
         engine: &Engine,
-        lease: &Name,
+        lease: &GrantId,
         owner: OwnerId,
         likely: Option<HolderId>,
     ) -> Option<HolderId> {
         // A former token names the lease too.
         let present = |token| {
-            let name = Name { token, ..*lease };
+            let name = GrantId { token, ..*lease };
             let found = engine.leases().find(&name, engine.time.now());
             found.map(|seen| seen.contents.token)
         };
@@ -102,7 +102,7 @@ impl ShardBook {
             match present(entered) {
                 Some(token) if token == lease.token => return Some(id),
                 None if has_changed
-                    && (engine.queues().hold_deadline(&Name { hold, ..*lease })).is_some() =>
+                    && (engine.queues().hold_deadline(&GrantId { hold, ..*lease })).is_some() =>
                 {
                     upgraded = upgraded.max(Some((entered, id)));
                 }
@@ -158,7 +158,7 @@ impl HolderCall<'_> {
 }
 
 impl HolderRecords {
-    /// See [`Records::with_owner`](crate::engine::seam::Records::with_owner).
+    /// See [`Records::with_owner`](crate::engine::seam::RecordHost::with_owner).
     pub(super) fn while_no_coordinator_asks(
         &self,
         engine: &Engine,

@@ -29,7 +29,7 @@ use crate::node::stored_record::{Facts, FurtherHold};
 use crate::node::wire::Digest;
 use crate::queue::LockName;
 use crate::sync::{Mutex, Ordering};
-use crate::table::Name;
+use crate::table::GrantId;
 use crate::types::{HolderId, Key, Tick, Token};
 
 /// The leases whose number of holds is unknown, so that no release by token may end them (I1). Only
@@ -64,9 +64,9 @@ impl ShardBook {
 
     /// The name of the holder's further hold, if it has got one.
     #[inline]
-    pub(super) fn reentry(&self, engine: &Engine, id: HolderId) -> Option<Name> {
+    pub(super) fn reentry(&self, engine: &Engine, id: HolderId) -> Option<GrantId> {
         let FurtherHold { lease, hold } = self.facts(id)?.entry?;
-        Some(Name {
+        Some(GrantId {
             hold,
             ..engine.name(lease.0, lease.1)
         })
@@ -86,7 +86,7 @@ impl ShardBook {
                 .filter(|lease| lease.owner == id.owner() && lease.token > name.token)
                 .find_map(|lease| {
                     let token = lease.token;
-                    leases.find(&Name { token, ..name }, now)
+                    leases.find(&GrantId { token, ..name }, now)
                 });
         }
         Some(found?.contents.deadline)
@@ -94,7 +94,7 @@ impl ShardBook {
 
     /// Defers a release by token if it has to. `known` is the digest of the further holds whose
     /// guards are on the caller's node: no `detach` of those is on its way.
-    pub(super) fn defer_release(&mut self, engine: &Engine, name: &Name, known: Digest) -> bool {
+    pub(super) fn defer_release(&mut self, engine: &Engine, name: &GrantId, known: Digest) -> bool {
         let key = name.key;
         let of_key = (key, HolderId::new(0, 0))..=(key, HolderId::new(u64::MAX, u64::MAX));
         if self.reentries.range(of_key.clone()).next().is_none() {
@@ -141,11 +141,11 @@ impl ShardBook {
 
 /// Whether a further hold is in that lease. The token in it is out of date if its guard has changed
 /// its mode.
-fn is_of_lease(engine: &Engine, entered: Token, name: &Name, has_changed: bool) -> bool {
+fn is_of_lease(engine: &Engine, entered: Token, name: &GrantId, has_changed: bool) -> bool {
     let present = |token| {
         let found = engine
             .leases()
-            .find(&Name { token, ..*name }, engine.time.now());
+            .find(&GrantId { token, ..*name }, engine.time.now());
         found.map(|seen| seen.contents.token)
     };
     match present(entered) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{Addressee, LockArguments, LockExtent, Queueing, ShardPiece};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{self, Bounds, Detail, Place};
+use crate::engine::seam::coordination::{self, Detail, RangeInSpace, TargetPlace};
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
 use crate::node::wire::{LinkRequest, LinkRequestId, RequestItem, RequestOp};
@@ -69,7 +69,7 @@ impl<'a> ModelledTransaction<'a> {
         mode: Mode,
     ) -> Result<RemoteLock, AcquireError> {
         let engine = self.address.engine;
-        let bounds = Bounds {
+        let bounds = RangeInSpace {
             space: "index".to_key(&engine.seed),
             interval: Interval::of_numbers(Included(range.start), Excluded(range.end)),
             is_numeric: true,
@@ -93,9 +93,9 @@ impl<'a> ModelledTransaction<'a> {
             id: self.address.id,
             kind: HolderKind::Transaction,
             ttl: self.address.ttl,
-            target: coordination::Target {
+            target: coordination::CoordinatedTarget {
                 key,
-                place: Place::of(span.clone()),
+                place: TargetPlace::of(span.clone()),
                 detail: Detail::None,
             },
             step: self.step,

@@ -25,7 +25,9 @@ use crate::engine::{Conflict, Engine};
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::{Facts, HolderKind};
 use crate::node::wire::leases::AskOptions;
-use crate::queue::{Acquired, Age, Entered, PlainRequest, Request, WaitPolicy, Waiter, Work};
+use crate::queue::{
+    AcquireRequest, Acquired, Age, AskingTransaction, EnterResult, PlainRequest, WaitPolicy, Waiter,
+};
 use crate::routing::{KnownGate, Span};
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Ordering};
@@ -605,7 +607,7 @@ impl HolderCall<'_> {
             let upgraded = further.kept_upgrade(self.id, (asked.key, token));
             return Err(self.missing((key, upgraded.unwrap_or(token))).into());
         }
-        let mut request = Request::in_mode(self.plain(key), asked.mode);
+        let mut request = AcquireRequest::in_mode(self.plain(key), asked.mode);
         if let Some(lock) = record.get(key) {
             let token = lock.token;
             self.checker().check(lock).map_err(|error| match error {
@@ -639,7 +641,7 @@ impl HolderCall<'_> {
         let entered = self.enter(request, asked, may_wait)?;
         let span = self.span_of(asked).unwrap_or_else(|| shard.span.clone());
         match entered {
-            Entered::Granted(granted) => {
+            EnterResult::Granted(granted) => {
                 let place = match asked.target {
                     LockExtent::InSpace(_) => LockPosition::InSpace(&span),
                     _ => LockPosition::Key(asked.routing_name(engine)),
@@ -653,7 +655,7 @@ impl HolderCall<'_> {
                 self.after_recording(book, key);
                 Ok(LockProgress::Granted(FencingToken::granted(granted.token)))
             }
-            Entered::Waiting(waiter) => {
+            EnterResult::Waiting(waiter) => {
                 let waiting = Arc::new(RecordWait {
                     waiter,
                     step,
@@ -710,10 +712,10 @@ impl HolderCall<'_> {
     /// Asks the queue of the key, or the space.
     fn enter(
         &self,
-        mut request: Request,
+        mut request: AcquireRequest,
         asked: &LockArguments,
         may_wait: bool,
-    ) -> Result<Entered, AcquireError> {
+    ) -> Result<EnterResult, AcquireError> {
         debug_assert!(!self.is_prepared, "a prepared transaction takes no lock");
         debug_assert!(self.holder.turn.is_none(), "one request at a time asks");
         debug_assert!(
@@ -751,13 +753,15 @@ impl HolderCall<'_> {
             // Only a plain lease can replace others. No coordinator asks for more.
             let is_plain = place.is_none() && request.upgrade.is_none() && request.fits_table();
             if options.conditions.replaces && is_plain && request.mode == Mode::Exclusive {
-                return Ok(Entered::Granted(self.engine.requests().replace(&request)?));
+                return Ok(EnterResult::Granted(
+                    self.engine.requests().replace(&request)?,
+                ));
             }
         }
         // Its coordinator counts the locks on other nodes too, and says whether it is a lease.
         let standing = queueing.standing.filter(|standing| !standing.is_spared);
         let detector = &self.engine.detector;
-        request.work = Some(Work {
+        request.work = Some(AskingTransaction {
             core: Some(Arc::clone(core)),
             age: Age {
                 given,
@@ -778,7 +782,7 @@ impl HolderCall<'_> {
     #[cold]
     fn take_lease_options(
         &self,
-        request: &mut Request,
+        request: &mut AcquireRequest,
         options: &AskOptions,
     ) -> Result<(), AcquireError> {
         let conditions = &options.conditions;

@@ -30,7 +30,7 @@ use crate::node::ended_transactions::{ShardEnds, TransactionEnd, fingerprint};
 use crate::node::export_content::SavedRecord;
 use crate::node::stored_record::{HolderKind, RecordRole};
 use crate::node::wire::RequestOp;
-use crate::queue::{LockName, Phase, TransactionCore};
+use crate::queue::{LockName, TransactionCore, TransactionPhase};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
@@ -211,7 +211,7 @@ impl HolderRecords {
             return None;
         };
         let is_plain = saved.role == RecordRole::Lease(None)
-            && saved.phase == Phase::Active
+            && saved.phase == TransactionPhase::Active
             && saved.age.is_none()
             && saved.renewed_for.is_zero()
             && saved.undone.is_empty()
@@ -303,7 +303,7 @@ impl HolderCall<'_> {
         let mut book = Some(shard.lock()).filter(|book| book.is_serving())?;
         let record = book.records.get_mut(&self.id)?;
         let state = holder.core.state.lock();
-        let is_plain = state.phase == Phase::Active
+        let is_plain = state.phase == TransactionPhase::Active
             && state.undone.is_empty()
             && state.age.is_none()
             && state.renew_until == Tick::ZERO

@@ -1,15 +1,15 @@
-//! The calls of the engine. [`Records`] describes them.
+//! The calls of the engine. [`RecordHost`] describes them.
 
 use super::HolderRecords;
 use crate::engine::Engine;
-use crate::engine::seam::Records;
+use crate::engine::seam::RecordHost;
 use crate::queue::{LockName, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Wide;
 use crate::types::{HolderId, Key, Mode, OwnerId};
 
-impl Records<Wide> for HolderRecords {
+impl RecordHost<Wide> for HolderRecords {
     fn follow_abort(&self, engine: &Engine, core: &TransactionCore) {
         let id = core.id_in(&core.state.lock());
         // Each call begins by taking an abort.

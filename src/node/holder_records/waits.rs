@@ -6,7 +6,9 @@ use super::call::Addressee;
 use super::{HolderRecords, RecordShard};
 use crate::engine::Engine;
 use crate::error::AcquireError;
-use crate::queue::{Age, Entered, LockName, Order, Request, Waiter, Work};
+use crate::queue::{
+    AcquireRequest, Age, AskingTransaction, EnterResult, LockName, RangeOrder, Waiter,
+};
 use crate::sync::Arc;
 use crate::transaction::{InSpace, enter_request};
 use crate::types::{HolderId, Key, Mode};
@@ -46,7 +48,7 @@ impl Addressee<'_> {
         key: Key,
         place: &InSpace,
         (step, mode): (u64, Mode),
-        order: Order,
+        order: RangeOrder,
     ) -> Option<Arc<Waiter>> {
         place.check(self.engine, mode).ok()?;
         let core = self.evaluate(|call| {
@@ -56,8 +58,8 @@ impl Addressee<'_> {
             call.record_in(shard, &mut book);
             Some(Arc::clone(&call.holder.core))
         })?;
-        let mut request = Request::in_mode(self.plain(key), mode);
-        request.work = Some(Work {
+        let mut request = AcquireRequest::in_mode(self.plain(key), mode);
+        request.work = Some(AskingTransaction {
             core: Some(core),
             age: Age::default(),
             locks: 0,
@@ -68,8 +70,8 @@ impl Addressee<'_> {
         });
         let own = None::<&std::iter::Empty<LockName>>;
         match enter_request(self.engine, request, Some(place), own, true).ok()? {
-            Entered::Waiting(waiter) => Some(waiter),
-            Entered::Granted(_) => None,
+            EnterResult::Waiting(waiter) => Some(waiter),
+            EnterResult::Granted(_) => None,
         }
     }
 

@@ -26,7 +26,7 @@ use super::messages::{
 use super::probes::Probes;
 use super::spans::SpanSet;
 use super::{format, serve};
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::node::Node;
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -149,7 +149,7 @@ impl Scope {
         let Some(transport) = self.node.engine().transport() else {
             return false;
         };
-        let place = Place::of(self.node.routing.span_at(&request.position));
+        let place = TargetPlace::of(self.node.routing.span_at(&request.position));
         let bytes = format::write_request(self.node.fingerprint, request);
         catch_panic(|| transport.send(place, leader, Arc::new(bytes.into())));
         true

@@ -13,11 +13,11 @@ use super::messages::{EndCounts, EndProgress, EndSubject, IfPrepared, SPAN_BYTES
 use super::spans::SpanSet;
 use super::state::{JournalShards, OperatorEnd};
 use crate::engine::Engine;
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::node::Node;
 use crate::node::holder_records::{Busy, RecordShard};
 use crate::node::label::ClientRun;
-use crate::queue::{Phase, SessionCore};
+use crate::queue::{SessionCore, TransactionPhase};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::types::{HolderId, SharedSort, SlabMap};
@@ -207,7 +207,7 @@ fn end_session(
     sessions.end(&core, true);
     sessions.note(&core);
     let leases = engine.leases();
-    leases.apply_to_arrived(&core, Op::Close { unclean: true });
+    leases.apply_to_arrived(&core, GuardOp::Close { unclean: true });
     true
 }
 
@@ -230,8 +230,8 @@ fn end_transaction(
         if transactions.abort_unless(&core, None, spares_prepared) {
             counts.locks += locks as u64;
             counts.waits += u64::from(has_waited);
-            counts.was_prepared |= phase == Phase::Prepared;
-        } else if core.state.lock().phase == Phase::Prepared {
+            counts.was_prepared |= phase == TransactionPhase::Prepared;
+        } else if core.state.lock().phase == TransactionPhase::Prepared {
             counts.was_prepared = true;
             return;
         }

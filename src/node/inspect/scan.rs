@@ -27,10 +27,10 @@ use super::messages::{
 };
 use super::query::Query;
 use super::spans::SpanSet;
-use crate::engine::{Placement, Rival};
+use crate::engine::{RangePlacement, Rival};
 use crate::node::Node;
 use crate::node::holder_records::{HolderRecords, RecordedLock};
-use crate::queue::{LockName, Phase, SessionCore, TransactionCore, Waiter};
+use crate::queue::{LockName, SessionCore, TransactionCore, TransactionPhase, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId, SlabMap, Token};
@@ -397,7 +397,7 @@ impl<'d> Describer<'d> {
             .cloned()
     }
 
-    fn key(&self, key: Key, told: Option<&[u8]>, place: Option<Placement>) -> Option<KeyName> {
+    fn key(&self, key: Key, told: Option<&[u8]>, place: Option<RangePlacement>) -> Option<KeyName> {
         let mut named = KeyName {
             key,
             name: None,
@@ -405,7 +405,7 @@ impl<'d> Describer<'d> {
             range: None,
         };
         let routes = self.node.engine().node().routes;
-        if let Some(Placement { mut range, extent }) = place {
+        if let Some(RangePlacement { mut range, extent }) = place {
             let is_long = |bound: &Vec<u8>| bound.len() > LONGEST_NAME;
             named.is_cut = is_long(&range.start) || range.end.as_ref().is_some_and(is_long);
             range.start.truncate(LONGEST_NAME);
@@ -531,7 +531,7 @@ impl<'d> Describer<'d> {
         if let Some(core) = core {
             let state = core.state.lock();
             lock.holder = Some(core.id_in(&state));
-            lock.is_prepared = state.phase == Phase::Prepared;
+            lock.is_prepared = state.phase == TransactionPhase::Prepared;
         }
         lock.holder = session.or(lock.holder);
         lock.in_session = session.is_some();

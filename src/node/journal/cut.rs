@@ -25,7 +25,7 @@ use super::{InFlight, JournalCore, JournalHandler, JournalState, Led, NamePins};
 use crate::checkpoint::SavedRange;
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Scanned;
-use crate::engine::seam::Core;
+use crate::engine::seam::NotedHolder;
 use crate::queue::SessionCore;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Ordering;
@@ -89,7 +89,7 @@ impl Selected<'_> {
 pub(super) struct CutRound {
     number: u64,
     /// The lowest last. They are taken from the end.
-    keys: Vec<(Key, Vec<Core>)>,
+    keys: Vec<(Key, Vec<NotedHolder>)>,
     spaces: Vec<Key>,
     sessions: Vec<Arc<SessionCore>>,
     /// The shards whose records have notes.
@@ -471,8 +471,8 @@ impl JournalHandler<'_> {
     }
 
     fn read_session(self, state: &JournalState, readings: &mut Readings, core: &Arc<SessionCore>) {
-        let (holder, core) = self.identify(Core::Session(Arc::clone(core)));
-        let Core::Session(session) = &core else {
+        let (holder, core) = self.identify(NotedHolder::Session(Arc::clone(core)));
+        let NotedHolder::Session(session) = &core else {
             return;
         };
         let spans = session.book.lock().spans.clone();
@@ -488,7 +488,7 @@ impl JournalHandler<'_> {
         state: &mut JournalState,
         readings: &mut Readings,
         key: Key,
-        cores: Vec<Core>,
+        cores: Vec<NotedHolder>,
     ) {
         // Before the leases: a name is dropped only after them.
         let pin = self.engine.shards().pin(key, &key);
@@ -516,7 +516,7 @@ impl JournalHandler<'_> {
         image: &Image,
         pins: &mut NamePins,
         key: Key,
-        mut cores: Vec<Core>,
+        mut cores: Vec<NotedHolder>,
     ) -> usize {
         let name = self.node.routes.name_of(key);
         // Its lease may begin at any moment, with a note of its own.
@@ -528,7 +528,7 @@ impl JournalHandler<'_> {
         };
         self.pin_row(pins, key, &row);
         for (token, session) in sessions {
-            let (holder, core) = self.identify(Core::Session(session));
+            let (holder, core) = self.identify(NotedHolder::Session(session));
             let touched = reading.holders.entry(holder).or_default();
             touched.leases.insert((key, token));
             cores.push(core);

@@ -15,7 +15,7 @@ use self::operation::Operations;
 use super::row::{KeyRow, Patch};
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::node::stored_record::{LockDetails, RecordRole};
-use crate::queue::{LockName, Phase, Steps};
+use crate::queue::{LockName, Steps, TransactionPhase};
 use crate::routing::{Routing, Span};
 use crate::types::{Epoch, HolderId, Key, Nanos, SharedSort, Timestamp, Token};
 
@@ -162,7 +162,7 @@ pub(crate) enum HolderHeader {
     Caller {
         role: RecordRole,
         age: Option<u64>,
-        phase: Phase,
+        phase: TransactionPhase,
         /// Until when the manager renews its locks.
         renewed_until: Timestamp,
         undone: Vec<Range<u64>>,

@@ -21,10 +21,10 @@ use super::delta::{HolderChange, HolderHeader, LockSteps, RecordName, SessionSta
 use super::image::{Image, ImageRecord};
 use super::listed::Listings;
 use super::reading::{Reading, Touched};
-use crate::engine::seam::Core;
+use crate::engine::seam::NotedHolder;
 use crate::engine::ticks::nanos;
 use crate::node::stored_record::RecordRole;
-use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
+use crate::queue::{LockName, SessionCore, TransactionCore, TransactionPhase};
 use crate::routing::Span;
 use crate::types::{HolderId, Tick, Timestamp, Token};
 
@@ -47,30 +47,32 @@ impl CurrentHolder {
 
 impl JournalHandler<'_> {
     /// The name of a holder in images. A session without an id has the one that it would get.
-    pub(super) fn identify(self, core: Core) -> (RecordName, Core) {
+    pub(super) fn identify(self, core: NotedHolder) -> (RecordName, NotedHolder) {
         let (id, is_session) = match &core {
-            Core::Transaction(core) => (HolderId::new(core.owner, core.state.lock().number), false),
-            Core::Session(core) => (self.engine.sessions().future_id(core), true),
+            NotedHolder::Transaction(core) => {
+                (HolderId::new(core.owner, core.state.lock().number), false)
+            }
+            NotedHolder::Session(core) => (self.engine.sessions().future_id(core), true),
         };
         (RecordName { id, is_session }, core)
     }
 
     #[inline(never)]
-    pub(super) fn identify_all(self, cores: &[Core]) -> Vec<(RecordName, Core)> {
+    pub(super) fn identify_all(self, cores: &[NotedHolder]) -> Vec<(RecordName, NotedHolder)> {
         cores
             .iter()
             .map(|core| self.identify(core.clone()))
             .collect()
     }
 
-    fn find(self, RecordName { id, is_session }: RecordName) -> Option<Core> {
+    fn find(self, RecordName { id, is_session }: RecordName) -> Option<NotedHolder> {
         if is_session {
-            self.engine.sessions().find(id).map(Core::Session)
+            self.engine.sessions().find(id).map(NotedHolder::Session)
         } else {
             self.engine
                 .transactions()
                 .with_guard(id)
-                .map(Core::Transaction)
+                .map(NotedHolder::Transaction)
         }
     }
 
@@ -94,8 +96,8 @@ impl JournalHandler<'_> {
         let old = image.record(holder);
         // A note may be from an earlier lead. A takeover has replaced an expired holder since.
         let present = match self.find(holder).or_else(|| touched.core.clone()) {
-            Some(Core::Transaction(core)) => self.read_transaction(holder, &core, &touched),
-            Some(Core::Session(core)) => {
+            Some(NotedHolder::Transaction(core)) => self.read_transaction(holder, &core, &touched),
+            Some(NotedHolder::Session(core)) => {
                 Some(self.read_session_state(holder, &core, &touched, span))
             }
             None => None,
@@ -202,7 +204,7 @@ impl JournalHandler<'_> {
         };
         // The guard of an ended transaction releases its locks without updating this state.
         let mut locks = BTreeSet::new();
-        if state.phase != Phase::Ended {
+        if state.phase != TransactionPhase::Ended {
             for key in &touched.keys {
                 if let Some(&token) = state.locks.get(key) {
                     locks.insert((*key, token));

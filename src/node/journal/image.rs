@@ -26,7 +26,7 @@ use crate::engine::ticks::nanos;
 use crate::node::ended_transactions::ShardEnds;
 use crate::node::released_locks::{Released, Rest};
 use crate::queue::LockName;
-use crate::routing::{Router, Routing, Span};
+use crate::routing::{KeyRouter, Routing, Span};
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Nanos, Timestamp, Token};
 
@@ -173,7 +173,7 @@ pub(super) fn of_key<T>(
 
 /// Whether the key has a position, and that is in the span.
 #[inline(never)]
-pub(super) fn has_key(span: &Span, key: Key, name: Option<&[u8]>, routes: Router<'_>) -> bool {
+pub(super) fn has_key(span: &Span, key: Key, name: Option<&[u8]>, routes: KeyRouter<'_>) -> bool {
     routes.at(key, name, |position| span.has(position)) == Some(true)
 }
 
@@ -181,7 +181,7 @@ pub(super) fn has_key(span: &Span, key: Key, name: Option<&[u8]>, routes: Router
 pub(super) fn range_within(
     range: &SavedRange,
     span: &Span,
-    routes: Router<'_>,
+    routes: KeyRouter<'_>,
 ) -> Option<SavedRange> {
     if let Some(slots) = span.as_slots() {
         let is_inside = slots.contains(&routes.routing.slot(range.space));
@@ -407,7 +407,7 @@ impl Image {
     pub(super) fn home_of(
         (key, _): LockName,
         listing: &LockSteps,
-        routes: Router<'_>,
+        routes: KeyRouter<'_>,
     ) -> Option<Span> {
         if let Some(home) = &listing.home {
             return Some(home.to_span());
@@ -553,7 +553,7 @@ impl Image {
     }
 
     /// A copy of the part within the span.
-    pub(super) fn within(&self, span: &Span, routes: Router<'_>) -> Self {
+    pub(super) fn within(&self, span: &Span, routes: KeyRouter<'_>) -> Self {
         debug_assert!(self.is_filed());
         let mut part = Self {
             version: self.version,

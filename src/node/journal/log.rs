@@ -21,7 +21,7 @@ use super::notes::JournalInbox;
 use super::sequence::{EntryEdges, Sequence};
 use super::{JournalCore, JournalHandler, JournalState, Led, NamePins};
 use crate::node::telemetry::BacklogProbe;
-use crate::routing::{Record, Router, ShardError, Span, SpanMap};
+use crate::routing::{KeyRouter, RoutedShard, ShardError, Span, SpanMap};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::types::{Epoch, Key, Nanos, Timestamp};
@@ -42,7 +42,7 @@ struct Context<'d> {
     operations: &'d Operations,
     /// Turns the times of the section into those of this node.
     offset: i128,
-    routes: Router<'d>,
+    routes: KeyRouter<'d>,
 }
 
 /// Of a section with several parts, the greatest counts.
@@ -67,7 +67,7 @@ impl JournalCore {
     }
 
     /// The journal of a shard that is open or frozen.
-    pub(crate) fn of(record: &Record) -> Option<Arc<Self>> {
+    pub(crate) fn of(record: &RoutedShard) -> Option<Arc<Self>> {
         record.journal.clone()?.downcast().ok()
     }
 
@@ -215,7 +215,7 @@ impl JournalState {
         }
     }
 
-    fn take(&mut self, span: &Span, routes: Router<'_>) -> Vec<(Span, Image)> {
+    fn take(&mut self, span: &Span, routes: KeyRouter<'_>) -> Vec<(Span, Image)> {
         self.file_divided(span);
         self.images
             .take(span, |image, part| image.within(part, routes))

@@ -28,10 +28,10 @@ use super::pace::CutPace;
 use super::waits::JournalWait;
 use super::{JournalCore, JournalHandler, JournalState};
 use crate::engine::Engine;
-use crate::engine::seam::{Core, RangeChange, RangeNoted};
+use crate::engine::seam::{NotedHolder, RangeChange, RangeNoted};
 use crate::engine::thread_state::ThreadState;
-use crate::queue::{LockName, Phase, SessionCore};
-use crate::routing::{Router, Span};
+use crate::queue::{LockName, SessionCore, TransactionPhase};
+use crate::routing::{KeyRouter, Span};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::{postpone, run_unless_postponed, wake_all};
 use crate::types::{Key, Tick, Timestamp};
@@ -46,7 +46,7 @@ const FEW_KEYS: usize = 4096;
 /// The notes for the next round of cuts, and the callers that wait.
 #[derive(Debug, Default)]
 pub(super) struct JournalInbox {
-    pub(super) keys: HashMap<Key, Vec<Core>, RandomState>,
+    pub(super) keys: HashMap<Key, Vec<NotedHolder>, RandomState>,
     /// The number of keys after they were last pruned.
     pruned: usize,
     /// By the name of the space.
@@ -85,10 +85,10 @@ pub(super) struct RangeNote {
     pub(super) span: Span,
     /// No cut has seen the lock, so its end takes the note back.
     is_new: bool,
-    pub(super) cores: Vec<Core>,
+    pub(super) cores: Vec<NotedHolder>,
 }
 
-impl Core {
+impl NotedHolder {
     fn address(&self) -> *const () {
         match self {
             Self::Transaction(core) => Arc::as_ptr(core).cast(),
@@ -100,7 +100,7 @@ impl Core {
         match self {
             Self::Transaction(core) => {
                 let state = core.state.lock();
-                state.phase != Phase::Ended && state.locks.contains_key(&key)
+                state.phase != TransactionPhase::Ended && state.locks.contains_key(&key)
             }
             Self::Session(core) => core.until() > Tick::ZERO,
         }
@@ -168,7 +168,7 @@ impl JournalInbox {
     }
 
     /// Takes the keys for a round.
-    pub(super) fn take_keys(&mut self) -> Vec<(Key, Vec<Core>)> {
+    pub(super) fn take_keys(&mut self) -> Vec<(Key, Vec<NotedHolder>)> {
         self.pruned = 0;
         std::mem::take(&mut self.keys).into_iter().collect()
     }
@@ -296,7 +296,7 @@ impl JournalCore {
 impl JournalHandler<'_> {
     /// Notes that a holder has that lock, or has changed in a way that its shard has to know. The
     /// caller holds no lock of a queue, a space or a holder's state.
-    pub(crate) fn note_holder(self, core: Core, lock @ (key, _): LockName) {
+    pub(crate) fn note_holder(self, core: NotedHolder, lock @ (key, _): LockName) {
         if let Some(space) = self.engine.spaces().of(key) {
             return self.engine.spaces().note_holder(&space, lock, core);
         }
@@ -420,7 +420,7 @@ fn collect(engine: &Engine) {
 }
 
 /// Called under the lock of the space.
-pub(crate) fn note_range(routes: Router<'_>, thread: &mut ThreadState, note: &RangeNoted<'_>) {
+pub(crate) fn note_range(routes: KeyRouter<'_>, thread: &mut ThreadState, note: &RangeNoted<'_>) {
     for log in logs_in(routes, slice::from_ref(&note.span)) {
         let mut inbox = log.inbox.lock();
         inbox.add_range(note.space, note.lock, &note.span, note.change.clone());
@@ -429,7 +429,7 @@ pub(crate) fn note_range(routes: Router<'_>, thread: &mut ThreadState, note: &Ra
 }
 
 /// The journals of the shards that overlap these spans, each once.
-fn logs_in(routes: Router<'_>, spans: &[Span]) -> Vec<Arc<JournalCore>> {
+fn logs_in(routes: KeyRouter<'_>, spans: &[Span]) -> Vec<Arc<JournalCore>> {
     let map = routes.map();
     let mut logs = vec![];
     for span in spans {

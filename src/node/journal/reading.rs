@@ -6,7 +6,7 @@ use super::delta::{HolderChange, RecordName};
 use super::image::Image;
 use super::row::KeyRow;
 use crate::checkpoint::SavedRange;
-use crate::engine::seam::Core;
+use crate::engine::seam::NotedHolder;
 use crate::queue::LockName;
 use crate::sync::MODELLED;
 use crate::types::{Key, Timestamp};
@@ -35,7 +35,7 @@ pub(super) struct Reading {
 #[derive(Debug, Default)]
 pub(super) struct Touched {
     /// Set if a note or a lease has named it.
-    pub(super) core: Option<Core>,
+    pub(super) core: Option<NotedHolder>,
     /// In any order, and with duplicates.
     pub(super) keys: Vec<Key>,
     /// The leases that a queue holds for a session.
@@ -98,7 +98,7 @@ impl Reading {
         &mut self,
         key: Key,
         image: &Image,
-        cores: Vec<(RecordName, Core)>,
+        cores: Vec<(RecordName, NotedHolder)>,
     ) -> usize {
         let known = image.holders_of(key).map(|holder| (holder, None));
         let named = cores.into_iter().map(|(holder, core)| (holder, Some(core)));

@@ -19,7 +19,7 @@ use crate::node::export_content::{
     EXPIRED, Epochs, Exported, SavedHolders, SavedRecord, SavedSession,
 };
 use crate::queue::{LockName, Steps};
-use crate::routing::{Router, ShardError, Span};
+use crate::routing::{KeyRouter, ShardError, Span};
 use crate::types::{Epoch, HolderId, Key, Nanos, Timestamp};
 
 /// An export that is being built.
@@ -53,7 +53,7 @@ impl JournalCore {
 impl JournalState {
     /// One image of all that the journal has in a span. It has the clock that is furthest ahead, so
     /// that no time falls before its start.
-    fn join_images(&mut self, span: &Span, routes: Router<'_>) -> Image {
+    fn join_images(&mut self, span: &Span, routes: KeyRouter<'_>) -> Image {
         self.images.change_in(span, Image::file_all);
         let mut joined = Image::default();
         for (_, part) in self.images.overlapping(span) {
@@ -271,7 +271,7 @@ impl ExportDraft {
         hold
     }
 
-    fn add_ranges_and_holders(&mut self, image: &Image, routes: Router<'_>) {
+    fn add_ranges_and_holders(&mut self, image: &Image, routes: KeyRouter<'_>) {
         for (&lock, range) in &image.ranges {
             match self.left(range.remaining.after_origin()) {
                 Some(remaining) => self.ranges.push(SavedRange {

@@ -27,7 +27,7 @@ use super::image::Image;
 use super::{JournalCore, JournalHandler, JournalState};
 use crate::engine::seam::{Commit, CommitFailure};
 use crate::queue::LockName;
-use crate::routing::{NotServed, Record, ShardMap, ShardState, Span};
+use crate::routing::{NotServed, RoutedShard, ShardMap, ShardState, Span};
 use crate::sync::wake::{discard, postpone, wake_all};
 use crate::types::{Epoch, Tick, Timestamp};
 
@@ -308,7 +308,7 @@ impl JournalHandler<'_> {
     }
 
     /// False for a token of a later epoch: this node has been deposed, and does not know it yet.
-    fn knows_epoch(self, record: &Record, lock: Option<LockName>) -> bool {
+    fn knows_epoch(self, record: &RoutedShard, lock: Option<LockName>) -> bool {
         lock.is_none_or(|(_, token)| token <= self.node.routes.last_token(record.gate.epoch()))
     }
 
@@ -541,7 +541,7 @@ impl JournalHandler<'_> {
 }
 
 /// Whether the shard is open or frozen.
-fn is_here(record: &Record) -> bool {
+fn is_here(record: &RoutedShard) -> bool {
     record.gate.state() != ShardState::Closed
 }
 

@@ -8,7 +8,7 @@ use crate::node::journal::{
 use crate::node::label::ClientRun;
 use crate::node::stored_record::{CallReceipt, Facts, FurtherHold, LockDetails, RecordRole};
 use crate::node::{Export, Routing};
-use crate::queue::{Phase, Steps};
+use crate::queue::{Steps, TransactionPhase};
 use crate::types::{Key, OwnerId, Timestamp, Token};
 use crate::{HolderId, LockManager, ManualClock, Mode};
 
@@ -90,7 +90,7 @@ fn snapshot_with(node: &Node, role: &RecordRole, details: &LockDetails) -> Vec<u
     let header = HolderHeader::Caller {
         role: role.clone(),
         age: None,
-        phase: Phase::Active,
+        phase: TransactionPhase::Active,
         renewed_until: Timestamp::ZERO,
         undone: vec![],
     };

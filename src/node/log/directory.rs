@@ -16,12 +16,12 @@ use super::shared::Shared;
 use super::state::State;
 use crate::routing::{Span, SpanMap};
 use crate::sync::Mutex;
-use crate::sync::changes::Changes;
+use crate::sync::changes::ChangeNotifier;
 use crate::types::{Epoch, SlabMap, Timestamp};
 
 /// No other lock is taken under this one.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Directory(Mutex<Logs>, Changes);
+pub(in crate::node) struct Directory(Mutex<Logs>, ChangeNotifier);
 
 #[derive(Debug, Default)]
 struct Logs {
@@ -193,7 +193,7 @@ impl Directory {
 #[cfg(feature = "network")]
 impl Directory {
     /// Those of the [founders](Self::founders).
-    pub(in crate::node) fn changes(&self) -> &Changes {
+    pub(in crate::node) fn changes(&self) -> &ChangeNotifier {
         &self.1
     }
 

@@ -7,7 +7,7 @@ use crate::node::export_content::SavedHolders;
 use crate::node::handler::NodeHandler;
 use crate::node::holder_records::OpeningShard;
 use crate::node::journal::JournalCore;
-use crate::routing::{Gate, Record, ShardError, ShardMap, ShardState, Span};
+use crate::routing::{Gate, RoutedShard, ShardError, ShardMap, ShardState, Span};
 use crate::types::{Epoch, Tick};
 
 impl NodeHandler<'_> {
@@ -130,7 +130,7 @@ impl NodeHandler<'_> {
             }
             is_stopped |= term.is_none();
             for &span in spans {
-                let mut record = Record::new(span.clone(), gate);
+                let mut record = RoutedShard::new(span.clone(), gate);
                 record.extend_term(term.unwrap_or(Tick::ZERO));
                 record.is_stopped = is_stopped && self.engine.time.has_shard_terms();
                 record.exported_for = exported_for;

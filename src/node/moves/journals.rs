@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::node::export_content::Exported;
 use crate::node::handler::NodeHandler;
 use crate::node::journal::{JournalCore, JournalHandler};
-use crate::routing::{Record, ShardError, ShardState, Span};
+use crate::routing::{RoutedShard, ShardError, ShardState, Span};
 use crate::types::Epoch;
 
 impl<'e> NodeHandler<'e> {
@@ -105,6 +105,6 @@ impl<'e> NodeHandler<'e> {
     }
 }
 
-fn is_of(record: &Record, log: &Arc<JournalCore>) -> bool {
+fn is_of(record: &RoutedShard, log: &Arc<JournalCore>) -> bool {
     JournalCore::of(record).is_some_and(|own| Arc::ptr_eq(&own, log))
 }

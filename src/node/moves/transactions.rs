@@ -8,7 +8,7 @@ use foldhash::fast::RandomState;
 use super::publishers::Publishers;
 use crate::checkpoint::Content;
 use crate::node::export_content::{Exported, SavedRecord};
-use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
+use crate::queue::{LockName, Published, Steps, TransactionCore, TransactionPhase};
 use crate::transaction::handler::TransactionHandler;
 use crate::types::{HolderId, OwnerId, SlabMap, Timestamp};
 
@@ -90,7 +90,7 @@ impl TransactionHandler<'_> {
         saved: &SavedRecord,
     ) -> Vec<LockName> {
         // After the gate has opened, a lock that the abort has released would look lost.
-        if let Phase::Aborted(by) = saved.phase {
+        if let TransactionPhase::Aborted(by) = saved.phase {
             self.abort(core, by);
         }
         let mut locks: Vec<_> = saved.locks.iter().map(|(lock, _)| *lock).collect();
@@ -128,7 +128,7 @@ impl Published {
         for &lock in &locks {
             self.unlist(lock);
         }
-        if matches!(self.phase, Phase::Aborted(_)) {
+        if matches!(self.phase, TransactionPhase::Aborted(_)) {
             // Its abort may not have committed. Then the guard releases them again.
             self.taken_over
                 .retain(|lock| recorded.get(lock) != Some(&number));

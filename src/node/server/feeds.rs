@@ -30,7 +30,7 @@ use crate::node::holder_records::{RecordShard, ShardPiece};
 use crate::node::wire::leases::{FeedHint, FeedNews, HintEvent};
 use crate::node::wire::waits::WaitAcknowledgement;
 use crate::node::wire::{MOST_ITEMS, OpResult, ShardVerdict};
-use crate::queue::Signal;
+use crate::queue::EndSignal;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::wake_all;
 use crate::sync::{Arc, Mutex};
@@ -72,7 +72,7 @@ struct FeedState {
     heard: Timestamp,
     is_over: bool,
     /// Each with the number of its holder.
-    leases: foldhash::HashMap<HoldName, (u64, Arc<Signal>)>,
+    leases: foldhash::HashMap<HoldName, (u64, Arc<EndSignal>)>,
     /// The digest of each one's blockers, and when that was made.
     waits: BTreeMap<HolderId, (u64, Timestamp)>,
 }
@@ -128,7 +128,7 @@ impl Feed {
         self: &Arc<Self>,
         id: HolderId,
         lease: HoldName,
-        signal: &Arc<Signal>,
+        signal: &Arc<EndSignal>,
     ) -> Option<Loss> {
         let watch = (id.number(), Arc::clone(signal));
         self.state.lock().leases.insert(lease, watch);

@@ -2,7 +2,7 @@
 
 use super::serve::{ServedRequest, border_in, done};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{Detail, Place};
+use crate::engine::seam::coordination::{Detail, TargetPlace};
 use crate::error::AcquireError;
 use crate::node::holder_records::{
     LockArguments, LockExtent, Queueing, ShardPiece, Sighting, sight,
@@ -158,7 +158,8 @@ fn note_outlasting(engine: &Engine, item: &RequestItem, options: &AskOptions) {
     let conditions = &options.conditions;
     let may_block = !(conditions.min_hold.is_zero() && conditions.lock_delay.is_zero());
     if (may_block || conditions.enters.is_some())
-        && let (Detail::Name(name), Place::Slot(_)) = (&item.target.detail, &item.target.place)
+        && let (Detail::Name(name), TargetPlace::Slot(_)) =
+            (&item.target.detail, &item.target.place)
         && engine.keeps_told_names()
     {
         let names = &engine.node_state().names;
@@ -178,7 +179,7 @@ fn is_key_at_place(engine: &Engine, item: &RequestItem) -> bool {
     let routes = engine.node().routes;
     match (&item.target.place, &item.target.detail) {
         (_, Detail::InSpace(_)) => false,
-        (Place::Key(place), Detail::Name(name)) if routes.needs_name(item.target.key) => {
+        (TargetPlace::Key(place), Detail::Name(name)) if routes.needs_name(item.target.key) => {
             Arc::ptr_eq(place, name) || place == name
         }
         (place, _) => {

@@ -11,8 +11,8 @@ use super::NodeServer;
 use super::serve::{ServedRequest, done};
 use super::waits::QueuedRequest;
 use crate::engine::Engine;
-use crate::engine::deadlock::{Candidate, Obstacle};
-use crate::engine::seam::coordination::Place;
+use crate::engine::deadlock::{BlockingTransaction, VictimCandidate};
+use crate::engine::seam::coordination::TargetPlace;
 use crate::error::Cycle;
 use crate::node::holder_records::ShardPiece;
 use crate::node::wire::waits::{
@@ -68,7 +68,8 @@ impl ServedRequest<'_> {
                     let mut open: WaiterFrontier = own.into_iter().collect();
                     if holders.insert(item.id) {
                         for (start, waiter) in server.placeholders.of(item.id) {
-                            let wait = self.read(&waiter, &Place::Key(start.into()), &mut open);
+                            let wait =
+                                self.read(&waiter, &TargetPlace::Key(start.into()), &mut open);
                             graph
                                 .placeholders
                                 .extend(wait.filter(|wait| !wait.edges.is_empty()));
@@ -116,7 +117,7 @@ impl ServedRequest<'_> {
     fn follow(
         &mut self,
         mut open: WaiterFrontier,
-        here: &Place,
+        here: &TargetPlace,
         listed: &mut ListedWaiters,
         graph: &mut Graph,
     ) {
@@ -136,7 +137,7 @@ impl ServedRequest<'_> {
     fn read(
         &mut self,
         waiter: &Arc<Waiter>,
-        here: &Place,
+        here: &TargetPlace,
         next: &mut WaiterFrontier,
     ) -> Option<GraphWait> {
         let wait = self.server.read(self.engine, waiter, here, next)?;
@@ -194,14 +195,14 @@ impl NodeServer {
         &self,
         engine: &Engine,
         waiter: &Arc<Waiter>,
-        here: &Place,
+        here: &TargetPlace,
         next: &mut WaiterFrontier,
     ) -> Option<GraphWait> {
         let id = id_of(waiter.request.core()?);
         let own = self.describe(waiter, here)?;
-        let Candidate {
+        let VictimCandidate {
             age, mut standing, ..
-        } = Candidate::of(waiter);
+        } = VictimCandidate::of(waiter);
         standing.rule = engine.detector.rule_for(standing.rule);
         standing.is_spared &= !engine.detector.is_on();
         let mut wait = GraphWait {
@@ -237,8 +238,8 @@ impl NodeServer {
     /// Where a blocker waits, if it may.
     fn address_of(
         &self,
-        of: &Obstacle,
-        here: &Place,
+        of: &BlockingTransaction,
+        here: &TargetPlace,
         next: &mut WaiterFrontier,
     ) -> Option<WaitAddress> {
         if let Some(waiter) = of.core.waiter()
@@ -252,7 +253,7 @@ impl NodeServer {
     }
 
     /// `None` if its coordinator has gone on to a later step, or has yet to be acknowledged.
-    fn describe(&self, waiter: &Arc<Waiter>, here: &Place) -> Option<QueuedRequest> {
+    fn describe(&self, waiter: &Arc<Waiter>, here: &TargetPlace) -> Option<QueuedRequest> {
         let core = waiter.request.core()?;
         let id = id_of(core);
         let weak = Arc::downgrade(waiter);
@@ -287,7 +288,7 @@ impl NodeServer {
             return None;
         }
         // The digest has no places.
-        let here = Place::Slot([0; 4]);
+        let here = TargetPlace::Slot([0; 4]);
         let mut listed = ListedWaiters::default();
         let mut digest = 0_u64;
         while let Some(waiter) = open.pop_front() {

@@ -12,7 +12,7 @@ use crate::node::stored_record::HolderKind;
 use crate::node::wire::leases::{LeaseOp, LeaseStanding, LeaseState, NamedHold, size_of_lease};
 use crate::node::wire::waits::WaitAcknowledgement;
 use crate::node::wire::{DoneVerdict, MOST_BYTES, OpResult, RequestOp, ShardVerdict};
-use crate::queue::Entered;
+use crate::queue::EnterResult;
 use crate::routing::ShardState;
 use crate::table::{BY_TOKEN, Given, Pin};
 use crate::types::{Attributes, Nanos, Tick};
@@ -235,7 +235,7 @@ impl ServedRequest<'_> {
             upgraded = address.upgrade_hold(piece, (order, ttl), true);
         }
         let answer = match upgraded {
-            Ok(Some(Entered::Waiting(waiter))) => {
+            Ok(Some(EnterResult::Waiting(waiter))) => {
                 // An upgrade that was granted meanwhile stays, and its retry finds it.
                 let _leaves = guard((), |()| _ = engine.queues().leave_queue(&waiter, None));
                 self.server

@@ -16,12 +16,12 @@ use scopeguard::guard;
 use super::NodeServer;
 use super::serve::{ServedRequest, border_in, done};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{Bounds, Detail, Place};
+use crate::engine::seam::coordination::{Detail, RangeInSpace, TargetPlace};
 use crate::error::AcquireError;
 use crate::node::holder_records::ShardPiece;
 use crate::node::wire::waits::WaitAcknowledgement;
 use crate::node::wire::{OpResult, RequestItem, ShardVerdict};
-use crate::queue::{Order, Waiter};
+use crate::queue::{RangeOrder, Waiter};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::transaction::InSpace;
@@ -44,7 +44,7 @@ struct OfRange {
     heard: Timestamp,
     /// The number of the requests that wait beside them.
     keepers: usize,
-    whole: Option<Place>,
+    whole: Option<TargetPlace>,
     /// By the first position of their pieces.
     waiters: BTreeMap<Box<[u8]>, Arc<Waiter>>,
 }
@@ -75,17 +75,17 @@ impl Placeholders {
     }
 
     /// The range for which the holder waits.
-    pub(super) fn range_of(&self, id: HolderId) -> Option<Place> {
+    pub(super) fn range_of(&self, id: HolderId) -> Option<TargetPlace> {
         self.read_last(id, |range| range.whole.clone())?
     }
 
     /// How a request stands to other waiters, if it is for a piece of that range.
-    pub(super) fn order_of(&self, item: &RequestItem) -> Option<Order> {
+    pub(super) fn order_of(&self, item: &RequestItem) -> Option<RangeOrder> {
         let is_first = self.range_of(item.id)?.start() == item.target.place.start();
         Some(if is_first {
-            Order::InTurn
+            RangeOrder::InTurn
         } else {
-            Order::LaterPiece
+            RangeOrder::LaterPiece
         })
     }
 
@@ -165,22 +165,22 @@ impl ServedRequest<'_> {
             range.heard = self.arrived;
             range
                 .whole
-                .get_or_insert_with(|| Place::of(Span::of_positions(&whole.interval)));
+                .get_or_insert_with(|| TargetPlace::of(Span::of_positions(&whole.interval)));
             range.waiters.get(span.start()).cloned()
         });
         if let Some(known) = known.filter(|waiter| !waiter.is_answered()) {
             return Some(known);
         }
-        let bounds = Bounds {
+        let bounds = RangeInSpace {
             space: whole.space,
             interval: span.positions(),
             is_numeric: false,
             is_position: false,
         };
         let order = if bounds.interval.start == whole.interval.start {
-            Order::Placeholder
+            RangeOrder::Placeholder
         } else {
-            Order::LaterPlaceholder
+            RangeOrder::LaterPlaceholder
         };
         let (key, place) = InSpace::of(self.engine, &bounds);
         let address = self.address(item.id, item.ttl);

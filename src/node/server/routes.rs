@@ -2,7 +2,7 @@
 
 use super::NodeServer;
 use crate::engine::Engine;
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::node::wire::link::FrameHead;
 use crate::node::wire::{AnnouncedRoutes, Borders, MOST_BYTES, MOST_ITEMS};
 use crate::routing::Span;
@@ -17,7 +17,7 @@ impl NodeServer {
         head: &FrameHead<'_>,
     ) -> Option<Box<AnnouncedRoutes>> {
         let is_expected = head.expected.is_some_and(|own| own.node == engine.origin);
-        let Some(position) = head.place.as_ref().map(Place::start) else {
+        let Some(position) = head.place.as_ref().map(TargetPlace::start) else {
             return (!is_expected).then(|| Box::new(self.all_routes(engine, &[0; 4])));
         };
         let is_here = self.holders.shard_at(position).is_some();

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use super::NodeServer;
 use super::draft::{Reliance, ReplyDraft};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::holder_records::{Addressee, RecordShard, RecordShards, ShardPiece};
 use crate::node::wire::leases::LeaseOp;
@@ -330,7 +330,7 @@ impl<'r> ServedRequest<'r> {
 /// The end of the shard, if the item goes on behind it.
 #[inline]
 pub(super) fn border_in<'s>(item: &RequestItem, shard: &'s RecordShard) -> Option<&'s [u8]> {
-    let Place::Range(range) = &item.target.place else {
+    let TargetPlace::Range(range) = &item.target.place else {
         return None;
     };
     Some(shard.span.end()).filter(|end| !end.is_empty() && range.has(end))

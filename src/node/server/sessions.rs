@@ -15,7 +15,7 @@
 use xxhash_rust::xxh3::Xxh3;
 
 use super::serve::{ServedRequest, done};
-use crate::engine::seam::Op;
+use crate::engine::seam::GuardOp;
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
 use crate::node::holder_records::{LeaseCallFailure, ShardPiece};
@@ -23,7 +23,7 @@ use crate::node::wire::leases::{GroupPart, LeaseOp, LeaseStanding, PartHeartbeat
 use crate::node::wire::{OpResult, ShardVerdict};
 use crate::queue::{Departures, SessionCore};
 use crate::sync::Arc;
-use crate::table::Name;
+use crate::table::GrantId;
 use crate::types::{HolderId, Key, Nanos, OwnerId, Tick};
 
 impl ServedRequest<'_> {
@@ -93,7 +93,7 @@ impl ServedRequest<'_> {
         &self,
         core: &Arc<SessionCore>,
         piece: &ShardPiece<'_>,
-        name: &Name,
+        name: &GrantId,
         horizon: Tick,
     ) -> Option<LeaseStanding> {
         let lasts = self.time_until(core.until().min(horizon));
@@ -208,7 +208,7 @@ impl ServedRequest<'_> {
         sessions.note(core);
         // Those that could not enter the part at their import.
         let leases = self.engine.leases();
-        leases.apply_to_arrived(core, Op::Close { unclean });
+        leases.apply_to_arrived(core, GuardOp::Close { unclean });
     }
 }
 

@@ -19,7 +19,7 @@
 //! through that gate finds it after the grant.
 
 use crate::node::handler::NodeHandler;
-use crate::routing::{Record, ShardError, ShardState, Span};
+use crate::routing::{RoutedShard, ShardError, ShardState, Span};
 use crate::types::{Epoch, Tick, Timestamp};
 
 impl NodeHandler<'_> {
@@ -72,7 +72,7 @@ impl NodeHandler<'_> {
     }
 
     /// The end of the node's term or of the shard's own, whichever comes first.
-    pub(in crate::node) fn end_of_terms(self, record: &Record) -> Tick {
+    pub(in crate::node) fn end_of_terms(self, record: &RoutedShard) -> Tick {
         let time = &self.engine.time;
         let own = if time.has_shard_terms() {
             record.term()

@@ -23,7 +23,7 @@ use super::{
     Borders, Digest, DoneVerdict, Earlier, LinkReply, LinkRequest, LinkRequestId, LockSummary,
     MOST_ITEMS, RequestItem, RequestName, RequestOp, ShardVerdict,
 };
-use crate::engine::seam::coordination::{Detail, Place, Target};
+use crate::engine::seam::coordination::{CoordinatedTarget, Detail, TargetPlace};
 use crate::node::bytes::{ByteReader, ByteWriter};
 use crate::routing::Routing;
 use crate::sync::Arc;
@@ -130,11 +130,11 @@ impl ByteWriter {
     }
 
     #[inline]
-    pub(super) fn place(&mut self, place: &Place) {
+    pub(super) fn place(&mut self, place: &TargetPlace) {
         match place {
-            Place::Slot(slot) => self.number(u32::from_be_bytes(*slot).into()),
-            Place::Key(key) => self.whole_string(key),
-            Place::Range(span) => self.any_span(span),
+            TargetPlace::Slot(slot) => self.number(u32::from_be_bytes(*slot).into()),
+            TargetPlace::Key(key) => self.whole_string(key),
+            TargetPlace::Range(span) => self.any_span(span),
         }
     }
 
@@ -199,15 +199,15 @@ impl ByteReader<'_> {
     }
 
     #[inline]
-    pub(super) fn place(&mut self, routing: Routing, is_range: bool) -> Option<Place> {
+    pub(super) fn place(&mut self, routing: Routing, is_range: bool) -> Option<TargetPlace> {
         Some(if is_range {
-            Place::of(self.any_span(routing)?)
+            TargetPlace::of(self.any_span(routing)?)
         } else if routing == Routing::Ranges {
-            Place::Key(self.whole_string()?.into())
+            TargetPlace::Key(self.whole_string()?.into())
         } else {
             let slot = u32::try_from(self.number()?).ok()?;
             routing.check(&slot.into()).ok()?;
-            Place::Slot(slot.to_be_bytes())
+            TargetPlace::Slot(slot.to_be_bytes())
         })
     }
 
@@ -316,12 +316,11 @@ impl ByteReader<'_> {
 }
 
 fn write_item(out: &mut ByteWriter, op: &RequestOp, item: &RequestItem, holder: &mut LastHolder) {
-    let Target { key, place, .. } = &item.target;
+    let CoordinatedTarget { key, place, .. } = &item.target;
     let detail = op.detail_of(&item.target);
     let has_holder = (item.id, item.ttl) != (holder.id, holder.ttl);
-    let is_range = matches!(place, Place::Range(_));
-    let is_named_by_place =
-        matches!((place, detail), (Place::Key(key), Detail::Name(name)) if Arc::ptr_eq(key, name));
+    let is_range = matches!(place, TargetPlace::Range(_));
+    let is_named_by_place = matches!((place, detail), (TargetPlace::Key(key), Detail::Name(name)) if Arc::ptr_eq(key, name));
     let has_detail = !is_named_by_place && !matches!(detail, Detail::None);
     let has_mode = item.mode != Mode::Exclusive;
     let has_token = item.token != Token::NONE;
@@ -375,7 +374,7 @@ fn read_item(
     let key = reader.key()?;
     let place = reader.place(routing, is_range)?;
     let detail = match (&place, is_named_by_place, has_detail) {
-        (Place::Key(name), true, false) => Detail::Name(Arc::clone(name)),
+        (TargetPlace::Key(name), true, false) => Detail::Name(Arc::clone(name)),
         (_, true, _) => return None,
         (_, false, true) => reader.detail()?,
         (_, false, false) => Detail::None,
@@ -395,7 +394,7 @@ fn read_item(
         } else {
             Token::NONE
         },
-        target: Target { key, place, detail },
+        target: CoordinatedTarget { key, place, detail },
         needs_step,
         names_hold,
         is_by_token: false,

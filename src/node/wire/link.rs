@@ -28,7 +28,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::format::{FrameRequests, LastHolder, pack, unpack};
 use super::frame::{DAMAGED, FOREIGN, MALFORMED, VERSION, read_frame};
 use super::{AnnouncedRoutes, LinkReply, LinkRequest, MOST_ITEMS, RequestName};
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::node::bytes::{self, ByteReader, ByteWriter};
 use crate::node::label::label_of;
 use crate::routing::{Routing, ShardError};
@@ -98,7 +98,7 @@ pub(crate) struct FrameHead<'f> {
     /// That of its sender, unless that is the default.
     pub(crate) label: Option<&'f str>,
     /// Where the transport has sent it. Set if the answer is likely to need routes.
-    pub(crate) place: Option<Place>,
+    pub(crate) place: Option<TargetPlace>,
 }
 
 impl FrameHead<'_> {
@@ -253,7 +253,10 @@ impl FrameWriter {
             out.whole_string(label.as_bytes());
         }
         if let Some(place) = &head.place {
-            debug_assert!(!matches!(place, Place::Range(_)), "it is one position");
+            debug_assert!(
+                !matches!(place, TargetPlace::Range(_)),
+                "it is one position"
+            );
             out.place(place);
         }
         out.list(cancelled, |out, name| out.request_name(*name));

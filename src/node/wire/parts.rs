@@ -15,7 +15,7 @@ use std::ops::Bound;
 
 use super::leases::AskOptions;
 use super::{AnnouncedRoutes, Borders, LockAsk, MOST_ITEMS, OpResult, RequestOp};
-use crate::engine::seam::coordination::{Bounds, Conditions, Detail};
+use crate::engine::seam::coordination::{Conditions, Detail, RangeInSpace};
 use crate::error::AcquireError;
 use crate::node::bytes::{ByteReader, ByteWriter};
 use crate::routing::{Routing, Span};
@@ -296,7 +296,7 @@ impl ByteReader<'_> {
                 if !is_valid {
                     return None;
                 }
-                Detail::InSpace(Arc::new(Bounds {
+                Detail::InSpace(Arc::new(RangeInSpace {
                     space,
                     interval,
                     is_numeric,

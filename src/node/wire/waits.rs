@@ -16,10 +16,10 @@
 //! - address: span, step
 
 use super::MOST_ITEMS;
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::error::Cycle;
 use crate::node::bytes::{ByteReader, ByteWriter};
-use crate::queue::Standing;
+use crate::queue::VictimStanding;
 use crate::routing::{Routing, Span};
 use crate::types::{HolderId, Key, OwnerId, Token, Victim};
 
@@ -39,7 +39,7 @@ pub(crate) struct WaitTurn {
     pub(crate) inherits: Option<u64>,
     /// The milliseconds for which it has last paused because no node would take it.
     pub(crate) pause: u8,
-    pub(crate) standing: Standing,
+    pub(crate) standing: VictimStanding,
 }
 
 /// The acknowledgement of a request that waits.
@@ -55,7 +55,7 @@ pub(crate) struct WaitAcknowledgement {
 /// Where a holder waits, and with which request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WaitAddress {
-    pub(crate) place: Place,
+    pub(crate) place: TargetPlace,
     pub(crate) step: u64,
 }
 
@@ -132,9 +132,9 @@ pub(crate) struct GraphWait {
     pub(crate) joined: ClusterTime,
     pub(crate) arrived: ClusterTime,
     pub(crate) age: Option<u64>,
-    pub(crate) standing: Standing,
+    pub(crate) standing: VictimStanding,
     /// The whole range, if that has placeholders.
-    pub(crate) range: Option<Place>,
+    pub(crate) range: Option<TargetPlace>,
     /// To those of its blockers that may wait themselves. Locks come before earlier waiters.
     pub(crate) edges: Vec<Edge>,
 }
@@ -161,7 +161,7 @@ impl ByteWriter {
         self.put(stamp.0.to_le_bytes());
     }
 
-    fn standing(&mut self, standing: &Standing) {
+    fn standing(&mut self, standing: &VictimStanding) {
         self.stamp(ClusterTime(standing.begun));
         self.number(standing.locks as u64);
         let rule = match standing.rule {
@@ -268,10 +268,10 @@ impl ByteReader<'_> {
         self.hash().map(ClusterTime)
     }
 
-    fn standing(&mut self) -> Option<Standing> {
+    fn standing(&mut self) -> Option<VictimStanding> {
         let (begun, locks) = (self.hash()?, self.count(usize::MAX)?);
         let [flags] = self.take().filter(|&[flags]| flags < 4)?;
-        Some(Standing {
+        Some(VictimStanding {
             begun,
             locks,
             was_restarted: flags & 1 != 0,
@@ -311,7 +311,7 @@ impl ByteReader<'_> {
 
     fn wait_address(&mut self, routing: Routing) -> Option<WaitAddress> {
         Some(WaitAddress {
-            place: Place::of(self.any_span(routing)?).first(),
+            place: TargetPlace::of(self.any_span(routing)?).first(),
             step: self.number()?,
         })
     }
@@ -372,7 +372,7 @@ impl ByteReader<'_> {
             arrived: self.stamp()?,
             age: self.option(Self::number)?,
             standing: self.standing()?,
-            range: self.option(|reader| reader.any_span(routing).map(Place::of))?,
+            range: self.option(|reader| reader.any_span(routing).map(TargetPlace::of))?,
             edges: self.at_most(self.len(), |reader| {
                 Some(Edge {
                     to: reader.id()?,

@@ -1,8 +1,8 @@
 //! The numbers and tokens of a lease's holds, which move with it. So after a move each guard
 //! finds its own hold on the next node.
 
-use super::Holder;
-use crate::queue::holds::{Hold, Holds};
+use super::QueuedLease;
+use crate::queue::holds::{Holds, LeaseHold};
 use crate::table::MAX_HOLDS;
 use crate::types::{Epoch, Mode, Tick, Token};
 
@@ -45,7 +45,7 @@ impl Numbering {
     }
 }
 
-impl Holder {
+impl QueuedLease {
     /// `None` if the lease was entered only once, and has no former token.
     pub(crate) fn numbering(&self, tick: Tick) -> Option<Numbering> {
         if !self.was_entered() && self.former.is_empty() {
@@ -93,9 +93,9 @@ impl Holder {
         let mut lasting = self.holds.iter().map(|(_, hold)| *hold);
         let mut holds = None::<Holds>;
         for numbered in &numbering.holds {
-            let lapsed = numbered.lapsed.map(|mode| Hold {
+            let lapsed = numbered.lapsed.map(|mode| LeaseHold {
                 mode,
-                ..Hold::plain(tick)
+                ..LeaseHold::plain(tick)
             });
             let Some(mut hold) = lapsed.or_else(|| lasting.next()) else {
                 continue;

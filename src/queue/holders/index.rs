@@ -3,12 +3,12 @@
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 
-use crate::queue::Holder;
+use crate::queue::QueuedLease;
 use crate::types::{KINDS, OwnerId, Tick, Token};
 
 /// The parts of a lease by which it is counted and indexed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct IndexedLease {
     pub(super) token: Token,
     owner: OwnerId,
     pub(super) kind: usize,
@@ -19,9 +19,9 @@ pub(super) struct Entry {
     renewal: Option<Tick>,
 }
 
-impl Entry {
+impl IndexedLease {
     #[inline]
-    pub(super) fn of(holder: &Holder) -> Self {
+    pub(super) fn of(holder: &QueuedLease) -> Self {
         Self {
             token: holder.token,
             owner: holder.owner,
@@ -42,29 +42,29 @@ impl Entry {
 
 /// See the head of this file.
 #[derive(Debug, Default)]
-pub(super) struct Index {
+pub(super) struct QueuedLeaseIndex {
     /// Owners and tokens. The first reentrant request makes this.
     pub(super) owners: OnceCell<BTreeSet<(OwnerId, Token)>>,
     /// Deadlines and tokens, for each kind of mode.
     pub(super) deadlines: [BTreeSet<(Tick, Token)>; KINDS],
-    /// Ticks of [`Holder::maintain`], and tokens.
+    /// Ticks of [`QueuedLease::maintain`], and tokens.
     pub(super) renewals: BTreeSet<(Tick, Token)>,
     /// The leases that were taken out since it was last read.
     pub(super) unread_changes: Cell<usize>,
 }
 
-impl Index {
+impl QueuedLeaseIndex {
     #[cold]
-    pub(super) fn of(holders: &mut dyn Iterator<Item = &Holder>) -> Box<Self> {
+    pub(super) fn of(holders: &mut dyn Iterator<Item = &QueuedLease>) -> Box<Self> {
         let mut index = Box::<Self>::default();
         for holder in holders {
-            index.add(Entry::of(holder));
+            index.add(IndexedLease::of(holder));
         }
         index
     }
 
     #[inline(never)]
-    pub(super) fn add(&mut self, entry: Entry) {
+    pub(super) fn add(&mut self, entry: IndexedLease) {
         self.deadlines[entry.kind].insert((entry.deadline, entry.token));
         if let Some(next) = entry.renewal {
             self.renewals.insert((next, entry.token));
@@ -75,7 +75,7 @@ impl Index {
     }
 
     #[inline(never)]
-    pub(super) fn remove(&mut self, entry: Entry) {
+    pub(super) fn remove(&mut self, entry: IndexedLease) {
         self.deadlines[entry.kind].remove(&(entry.deadline, entry.token));
         if let Some(next) = entry.renewal {
             self.renewals.remove(&(next, entry.token));

@@ -2,7 +2,7 @@
 
 /// The number of leases with each limit. Nearly all keys have one limit, which takes no memory.
 #[derive(Debug, Default)]
-pub(super) struct Limits {
+pub(super) struct PermitLimits {
     lowest: u32,
     /// The leases with that limit. If there is none, the key has no permits.
     count: u32,
@@ -10,7 +10,7 @@ pub(super) struct Limits {
     higher: Vec<(u32, u32)>,
 }
 
-impl Limits {
+impl PermitLimits {
     #[inline]
     pub(super) fn lowest(&self) -> Option<u32> {
         (self.count > 0).then_some(self.lowest)

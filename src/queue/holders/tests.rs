@@ -1,12 +1,12 @@
 use std::time::Duration;
 
 use super::*;
-use crate::queue::{Hold, PlainRequest};
+use crate::queue::{LeaseHold, PlainRequest};
 use crate::table::BY_TOKEN;
 use crate::types::{OwnerId, Tick, Token};
 
-fn request(owner: u64, mode: Mode) -> Request {
-    let mut request = Request::plain(PlainRequest {
+fn request(owner: u64, mode: Mode) -> AcquireRequest {
+    let mut request = AcquireRequest::plain(PlainRequest {
         key: crate::types::Key::from_raw(1),
         owner: OwnerId(owner),
         ttl: Duration::from_secs(1),
@@ -20,14 +20,14 @@ fn request(owner: u64, mode: Mode) -> Request {
 #[test]
 fn many_holders_are_found_as_few_are() {
     let mut random = fastrand::Rng::with_seed(5);
-    let (mut holders, mut indexed) = (Holders::default(), [false; 2]);
+    let (mut holders, mut indexed) = (QueuedLeases::default(), [false; 2]);
     for token in 1..2_000_u64 {
-        let mut hold = Hold::plain(Tick(random.u64(1..50)));
+        let mut hold = LeaseHold::plain(Tick(random.u64(1..50)));
         hold.mode = Mode::Permit { of: 1 << 20 };
         if random.bool() {
             hold.mode = Mode::Shared;
         }
-        holders.insert(Holder::new(
+        holders.insert(QueuedLease::new(
             Token(token),
             OwnerId(random.u64(0..9)),
             None,
@@ -68,13 +68,13 @@ fn many_holders_are_found_as_few_are() {
 
 #[test]
 fn the_index_goes_when_leases_are_only_granted_and_released() {
-    let mut holders = Holders::default();
+    let mut holders = QueuedLeases::default();
     let permit = |token: u64| {
-        let mut hold = Hold::plain(Tick(50));
+        let mut hold = LeaseHold::plain(Tick(50));
         hold.mode = Mode::Permit {
             of: 1_000 - token as u32,
         };
-        Holder::new(Token(token), OwnerId(1), None, hold)
+        QueuedLease::new(Token(token), OwnerId(1), None, hold)
     };
     (1..=100).for_each(|token| holders.insert(permit(token)));
     assert!(holders.index.get().is_none());

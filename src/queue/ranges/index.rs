@@ -17,12 +17,12 @@ const LEAST: usize = FULL / 4;
 
 /// In the order of their starts and serial numbers. All leaves are at one depth, and a root that is
 /// no leaf has two entries or more.
-type Node<V> = Vec<Entry<V>>;
+type IntervalNode<V> = Vec<IntervalEntry<V>>;
 
 /// An interval, or a subtree. A subtree has the start and the serial number of its first interval,
 /// and the last end of all.
 #[derive(Debug)]
-struct Entry<V> {
+struct IntervalEntry<V> {
     interval: Interval,
     serial: u64,
     below: Below<V>,
@@ -31,12 +31,12 @@ struct Entry<V> {
 #[derive(Debug)]
 enum Below<V> {
     Value(V),
-    Node(Node<V>),
+    Node(IntervalNode<V>),
 }
 
-impl<V> Entry<V> {
+impl<V> IntervalEntry<V> {
     /// The subtree of a node that is not empty.
-    fn over(node: Node<V>) -> Self {
+    fn over(node: IntervalNode<V>) -> Self {
         let first = &node[0];
         let ends = node.iter().map(|entry| &entry.interval.end);
         let interval = Interval {
@@ -51,7 +51,7 @@ impl<V> Entry<V> {
     }
 
     /// Leaves a subtree empty.
-    fn take_node(&mut self) -> Node<V> {
+    fn take_node(&mut self) -> IntervalNode<V> {
         match &mut self.below {
             Below::Node(node) => std::mem::take(node),
             Below::Value(_) => vec![],
@@ -60,33 +60,33 @@ impl<V> Entry<V> {
 }
 
 /// The number of entries that sort before that interval, or are equal to it.
-fn index_of<V>(node: &[Entry<V>], interval: &Interval, serial: u64) -> usize {
+fn index_of<V>(node: &[IntervalEntry<V>], interval: &Interval, serial: u64) -> usize {
     node.partition_point(|entry| (&entry.interval.start, entry.serial) <= (&interval.start, serial))
 }
 
 /// Takes the later half off a node that is full.
-fn split<V>(node: &mut Node<V>) -> Option<Entry<V>> {
+fn split<V>(node: &mut IntervalNode<V>) -> Option<IntervalEntry<V>> {
     if node.len() < FULL {
         return None;
     }
     let later = node.split_off(node.len() / 2);
     node.shrink_to(FULL);
-    Some(Entry::over(later))
+    Some(IntervalEntry::over(later))
 }
 
 /// Makes `child` the subtree at that index, or two if it is full.
-fn set_child<V>(parent: &mut Node<V>, at: usize, mut child: Node<V>) {
+fn set_child<V>(parent: &mut IntervalNode<V>, at: usize, mut child: IntervalNode<V>) {
     if let Some(later) = split(&mut child) {
         parent.insert(at + 1, later);
     }
-    parent[at] = Entry::over(child);
+    parent[at] = IntervalEntry::over(child);
 }
 
 /// May leave the node full.
-fn insert<V>(node: &mut Node<V>, new: Entry<V>) {
+fn insert<V>(node: &mut IntervalNode<V>, new: IntervalEntry<V>) {
     let index = index_of(node, &new.interval, new.serial);
     let at = index.saturating_sub(1);
-    let Some(Entry {
+    let Some(IntervalEntry {
         interval: all,
         below: Below::Node(child),
         ..
@@ -103,7 +103,7 @@ fn insert<V>(node: &mut Node<V>, new: Entry<V>) {
 }
 
 /// May leave the node with too few entries.
-fn remove<V>(node: &mut Node<V>, interval: &Interval, serial: u64) {
+fn remove<V>(node: &mut IntervalNode<V>, interval: &Interval, serial: u64) {
     let Some(at) = index_of(node, interval, serial).checked_sub(1) else {
         return;
     };
@@ -122,12 +122,16 @@ fn remove<V>(node: &mut Node<V>, interval: &Interval, serial: u64) {
         both.append(&mut node.remove(at + 1).take_node());
         set_child(node, at, both);
     } else if is_first || entry.interval.end == interval.end {
-        *entry = Entry::over(std::mem::take(child));
+        *entry = IntervalEntry::over(std::mem::take(child));
     }
 }
 
 /// Visits the values of the intervals that overlap the wanted one, until `is_found` accepts one.
-fn any<V: Copy>(node: &[Entry<V>], wanted: &Interval, is_found: &mut dyn FnMut(V) -> bool) -> bool {
+fn any<V: Copy>(
+    node: &[IntervalEntry<V>],
+    wanted: &Interval,
+    is_found: &mut dyn FnMut(V) -> bool,
+) -> bool {
     for entry in node {
         if entry.interval.end <= wanted.start {
             continue;
@@ -148,28 +152,28 @@ fn any<V: Copy>(node: &[Entry<V>], wanted: &Interval, is_found: &mut dyn FnMut(V
 
 /// Intervals with values. Equal intervals differ by a serial number.
 #[derive(Debug)]
-pub(crate) struct Index<V>([Node<V>; KINDS]);
+pub(crate) struct IntervalIndex<V>([IntervalNode<V>; KINDS]);
 
-impl<V> Default for Index<V> {
+impl<V> Default for IntervalIndex<V> {
     fn default() -> Self {
         Self(Default::default())
     }
 }
 
-impl<V: Copy> Index<V> {
+impl<V: Copy> IntervalIndex<V> {
     pub(crate) fn insert(&mut self, mode: Mode, interval: &Interval, serial: u64, value: V) {
         if interval.is_empty() {
             return;
         }
         let root = &mut self.0[mode.kind() as usize];
-        let new = Entry {
+        let new = IntervalEntry {
             interval: interval.clone(),
             serial,
             below: Below::Value(value),
         };
         insert(root, new);
         if let Some(later) = split(root) {
-            *root = vec![Entry::over(std::mem::take(root)), later];
+            *root = vec![IntervalEntry::over(std::mem::take(root)), later];
         }
     }
 

@@ -14,16 +14,16 @@
 //! these are. A waiter that passes is a group by itself. So is a waiter whose own transaction has a
 //! lock that would exclude the others of its group.
 //!
-//! [Placeholders](Order::Placeholder) have groups of their own. Those that don't
+//! [Placeholders](RangeOrder::Placeholder) have groups of their own. Those that don't
 //! exclude each other are each alone: a later one does not lead to what an earlier one waits for.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use foldhash::fast::RandomState;
 
-use super::index::Index;
+use super::index::IntervalIndex;
 use super::{LockName, RangeLock, RangeTable};
-use crate::queue::{Order, Waiter};
+use crate::queue::{RangeOrder, Waiter};
 use crate::sync::Arc;
 use crate::sync::shrink::{shrink, shrinks};
 use crate::types::{Interval, Mode};
@@ -41,15 +41,15 @@ pub(crate) struct RangeAsk {
     pub(crate) transaction: u64,
     /// It waits for locks only, and not for earlier waiters.
     pub(crate) passes: bool,
-    pub(crate) order: Order,
+    pub(crate) order: RangeOrder,
 }
 
 #[derive(Debug)]
-struct Group {
+struct RangeWaiterGroup {
     interval: Interval,
     mode: Mode,
     passes: bool,
-    order: Order,
+    order: RangeOrder,
     /// The numbers of its waiters, in their order. One that has left stays while it is between two
     /// others, and while most have not.
     numbers: VecDeque<u64>,
@@ -58,15 +58,15 @@ struct Group {
 }
 
 #[derive(Debug)]
-struct Member {
+struct RangeWaiter {
     group: u64,
     entry: (Arc<Waiter>, RangeAsk),
 }
 
 /// By the numbers of their waiters.
-type Members = HashMap<u64, Member, RandomState>;
+type RangeWaitersByNumber = HashMap<u64, RangeWaiter, RandomState>;
 
-impl Group {
+impl RangeWaiterGroup {
     fn first(&self) -> u64 {
         debug_assert!(self.len > 0, "a group goes with its last member");
         self.numbers.front().copied().unwrap_or(u64::MAX)
@@ -102,19 +102,19 @@ impl Group {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Waiters {
+pub(super) struct RangeWaiters {
     /// By a serial number.
-    groups: HashMap<u64, Group, RandomState>,
-    index: Index<u64>,
+    groups: HashMap<u64, RangeWaiterGroup, RandomState>,
+    index: IntervalIndex<u64>,
     /// The groups that further waiters may join.
-    open: HashMap<(Interval, Mode, Order), u64, RandomState>,
-    by_number: Members,
+    open: HashMap<(Interval, Mode, RangeOrder), u64, RandomState>,
+    by_number: RangeWaitersByNumber,
     /// The groups whose first waiters may be next, in the order in which they are tried.
     candidates: BTreeSet<(u64, u64)>,
     serial: u64,
 }
 
-impl Waiters {
+impl RangeWaiters {
     pub(super) fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
@@ -130,7 +130,7 @@ impl Waiters {
         &'w self,
         interval: &Interval,
         mode: Mode,
-        mut visit: impl FnMut(u64, &'w Group) -> Option<R>,
+        mut visit: impl FnMut(u64, &'w RangeWaiterGroup) -> Option<R>,
     ) -> Option<R> {
         if self.is_empty() {
             return None;
@@ -141,7 +141,7 @@ impl Waiters {
     }
 
     #[inline(never)]
-    fn excluding(&self, interval: &Interval, mode: Mode) -> Vec<(u64, &Group)> {
+    fn excluding(&self, interval: &Interval, mode: Mode) -> Vec<(u64, &RangeWaiterGroup)> {
         let mut groups = vec![];
         self.find(interval, mode, |id, group| {
             groups.push((id, group));
@@ -162,7 +162,7 @@ impl Waiters {
 
     /// Whether the request would wait behind one of these groups, directly or behind other waiters.
     #[inline(never)]
-    fn lead_to<'w>(&'w self, ask: &RangeAsk, mut groups: Vec<(u64, &'w Group)>) -> bool {
+    fn lead_to<'w>(&'w self, ask: &RangeAsk, mut groups: Vec<(u64, &'w RangeWaiterGroup)>) -> bool {
         let mut seen = HashSet::with_hasher(RandomState::default());
         for &(id, _) in &groups {
             seen.insert(id);
@@ -199,7 +199,7 @@ impl Waiters {
 }
 
 /// The sort key of a group among the candidates.
-fn turn(id: u64, group: &Group) -> (u64, u64) {
+fn turn(id: u64, group: &RangeWaiterGroup) -> (u64, u64) {
     (if group.passes { 0 } else { group.first() }, id)
 }
 
@@ -256,7 +256,7 @@ impl RangeTable {
         &self,
         transaction: u64,
         own: Option<impl ExactSizeIterator<Item = LockName>>,
-    ) -> Vec<(u64, &Group)> {
+    ) -> Vec<(u64, &RangeWaiterGroup)> {
         let groups = &self.waiters.groups;
         let mut blocked = vec![];
         if let Some(own) = own
@@ -356,7 +356,7 @@ impl RangeTable {
         };
         let group = waiters.groups.entry(id).or_insert_with(|| {
             waiters.index.insert(ask.mode, &ask.interval, id, id);
-            Group {
+            RangeWaiterGroup {
                 interval: ask.interval.clone(),
                 mode: ask.mode,
                 passes: ask.passes,
@@ -372,7 +372,7 @@ impl RangeTable {
         let entry = (waiter, ask);
         waiters
             .by_number
-            .insert(number, Member { group: id, entry });
+            .insert(number, RangeWaiter { group: id, entry });
         id
     }
 
@@ -394,7 +394,7 @@ impl RangeTable {
     /// Takes a waiter out. Unless it `was_granted`, the waiters behind it may be next.
     pub(crate) fn remove_waiter(&mut self, number: u64, was_granted: bool) -> Option<Arc<Waiter>> {
         let waiters = &mut self.waiters;
-        let Member {
+        let RangeWaiter {
             group: id,
             entry: (waiter, ask),
         } = waiters.by_number.remove(&number)?;
@@ -431,7 +431,7 @@ impl RangeTable {
         while !self.waiters.candidates.is_empty()
             && let Some((_, id)) = self.waiters.candidates.pop_first()
         {
-            if let Some(number) = self.waiters.groups.get(&id).map(Group::first)
+            if let Some(number) = self.waiters.groups.get(&id).map(RangeWaiterGroup::first)
                 && let Some(first) = self.waiter(number)
                 && !first.1.order.is_placeholder()
                 && self.admits(&first.1, number)
@@ -444,7 +444,7 @@ impl RangeTable {
 
     /// Makes [`next_turn`](Self::next_turn) check all waiters.
     pub(crate) fn retry_all(&mut self) {
-        let Waiters {
+        let RangeWaiters {
             groups, candidates, ..
         } = &mut self.waiters;
         candidates.extend(groups.iter().map(|(&id, group)| turn(id, group)));

@@ -4,7 +4,7 @@ use crate::types::Token;
 /// Against an ordinary list: slots are used again, and none is given twice.
 #[test]
 fn a_slot_belongs_to_one_lease_until_that_is_removed() {
-    let (mut slots, mut plain) = (Slots::default(), vec![]);
+    let (mut slots, mut plain) = (SessionSlots::default(), vec![]);
     let mut random = 7_u64;
     for token in 1..20_000_u64 {
         random = random
@@ -15,7 +15,7 @@ fn a_slot_belongs_to_one_lease_until_that_is_removed() {
         if plain.is_empty() || (random >> 33) % 3 < 1 + u64::from(grows) {
             let at = slots.next();
             assert!(plain.iter().all(|&(other, _)| other != at));
-            slots.add(key, Token(token), Place(token + 1));
+            slots.add(key, Token(token), GrantLocation(token + 1));
             plain.push((at, token));
         } else {
             let (at, token) = plain.swap_remove((random >> 40) as usize % plain.len());

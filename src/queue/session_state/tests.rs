@@ -1,5 +1,5 @@
 use super::*;
-use crate::queue::{PlainRequest, Request};
+use crate::queue::{AcquireRequest, PlainRequest};
 use crate::types::{OwnerId, Timestamp, Token};
 
 fn waiter() -> Arc<Waiter> {
@@ -9,21 +9,21 @@ fn waiter() -> Arc<Waiter> {
         ttl: Duration::from_secs(1),
         at_least: Token::NONE,
     };
-    Waiter::new(Request::plain(plain), 1, Timestamp::ZERO)
+    Waiter::new(AcquireRequest::plain(plain), 1, Timestamp::ZERO)
 }
 
 /// A lease, a waiter or a signal alone makes the book non-empty.
 #[test]
 fn a_book_with_a_lease_a_waiter_or_a_signal_is_not_empty() {
-    assert!(Book::default().is_empty());
-    let mut with_lease = Book::default();
+    assert!(SessionBook::default().is_empty());
+    let mut with_lease = SessionBook::default();
     assert!(with_lease.add_lease(Key::from_raw(1), Token(1), 1));
     assert!(!with_lease.is_empty());
-    let (waiter, signal) = (waiter(), Signal::new());
-    let mut with_waiter = Book::default();
+    let (waiter, signal) = (waiter(), EndSignal::new());
+    let mut with_waiter = SessionBook::default();
     assert!(with_waiter.add_waiter(&waiter));
     assert!(!with_waiter.is_empty());
-    let mut with_watch = Book::default();
+    let mut with_watch = SessionBook::default();
     with_watch.watches.push(Arc::downgrade(&signal));
     assert!(!with_watch.is_empty());
 }
@@ -31,7 +31,7 @@ fn a_book_with_a_lease_a_waiter_or_a_signal_is_not_empty() {
 /// I9: a long session has many acquisitions.
 #[test]
 fn acquisitions_that_have_ended_take_no_memory_for_long() {
-    let mut book = Book::default();
+    let mut book = SessionBook::default();
     let stay: Vec<_> = (0..20).map(|_| waiter()).collect();
     for staying in &stay {
         assert!(book.add_waiter(staying));

@@ -1,9 +1,9 @@
 use super::*;
-use crate::queue::{PlainRequest, Request};
+use crate::queue::{AcquireRequest, PlainRequest};
 use crate::types::{Key, Mode, Timestamp};
 
 fn waiter(number: u64, mode: Mode) -> Arc<Waiter> {
-    let request = Request::in_mode(PlainRequest::blank(Key::from_raw(1)), mode);
+    let request = AcquireRequest::in_mode(PlainRequest::blank(Key::from_raw(1)), mode);
     let waiter = Waiter::new(request, 0, Timestamp::ZERO);
     waiter.number.store(number, Ordering::Relaxed);
     waiter

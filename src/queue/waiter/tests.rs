@@ -28,6 +28,6 @@ fn a_waiter_is_reused_unless_another_thread_can_still_read_it() {
     assert!(of_search.is_answered() && !third.is_answered());
 }
 
-fn plain_request() -> Request {
-    Request::plain(PlainRequest::blank(Key::from_raw(0)))
+fn plain_request() -> AcquireRequest {
+    AcquireRequest::plain(PlainRequest::blank(Key::from_raw(0)))
 }

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::routing::{Record, Span};
+use crate::routing::{RoutedShard, Span};
 use crate::types::{Epoch, Token};
 
 /// Few different bytes, so that words are often equal, or differ only by the zeros that fill them
@@ -31,9 +31,9 @@ proptest! {
         let mut map = ShardMap::default();
         for (at, start) in bounds.iter().enumerate().filter(|(at, _)| gaps >> at & 1 == 0) {
             let span = Span::keys(start, bounds.get(at + 1).map_or(&[][..], |end| end));
-            map.insert(Record::new(span, Gate::open(Epoch(at as u64 + 1), Token::NONE, 43)));
+            map.insert(RoutedShard::new(span, Gate::open(Epoch(at as u64 + 1), Token::NONE, 43)));
         }
-        let index = Index::new(&map, 0, false);
+        let index = GateIndex::new(&map, 0, false);
         for position in positions.iter().map(whole).chain(bounds) {
             let gate = map.find(&position).map_or(Gate::UNKNOWN, |record| record.gate);
             prop_assert_eq!(index.gates.get(&position), gate);

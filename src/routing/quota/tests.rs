@@ -20,17 +20,17 @@ impl KeyNames for NoNames {
 fn a_lock_at_a_position_stays_counted_through_a_split() {
     let by_slots = (Routing::Caller { slots: 4 }, Span::slots(0..4));
     for (routing, whole) in [by_slots, (Routing::Ranges, Span::keys("", ""))] {
-        let routes = Routes::new(routing, 20, Some(2)).expect("memory");
+        let routes = NodeRoutes::new(routing, 20, Some(2)).expect("memory");
         let put = |spans: &[Span]| {
             routes.change(&whole, |map| {
                 let old = map.take(&whole);
                 for span in spans {
-                    map.insert(Record::new(
+                    map.insert(RoutedShard::new(
                         span.clone(),
                         Gate::open(Epoch(1), Token::NONE, 43),
                     ));
                 }
-                Router::new(&routes, &NoNames).recount(map, &whole, &old);
+                KeyRouter::new(&routes, &NoNames).recount(map, &whole, &old);
             });
         };
         let [low, middle, high] = [1, 2, 3].map(u32::to_be_bytes);

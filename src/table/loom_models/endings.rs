@@ -100,7 +100,7 @@ fn of_a_release_and_an_expiry_exactly_one_reports() {
         let other = spawn(b, move |b| {
             let visited = b.visit(&held);
             // Unlinked by the releaser, and not `DEAD` yet: the wheel comes back.
-            let is_expected = matches!(visited, Visit::Nothing | Visit::At(Tick(11)));
+            let is_expected = matches!(visited, WheelVisit::Nothing | WheelVisit::At(Tick(11)));
             assert!(is_expected, "{visited:?}");
         });
         let released = a.release(&held);
@@ -145,7 +145,7 @@ fn no_release_succeeds_after_the_lease_was_seen_to_be_gone() {
         });
         let revoked = a.revoke(1).is_ok();
         let ((gone, released), mut b) = other.join().unwrap();
-        assert!(!gone || released == Err(Ended::Expired), "{released:?}");
+        assert!(!gone || released == Err(LeaseMiss::Expired), "{released:?}");
         assert!(released.is_ok() || revoked);
         let totals = settle(&mut [&mut a, &mut b]);
         assert_eq!(totals.leases, 0);
@@ -165,7 +165,7 @@ fn a_release_races_a_push_on_top() {
         assert_eq!(a.release(&held), Ok(()));
         let (pushed, mut b) = other.join().unwrap();
         assert_eq!(a.validate(&pushed), Ok(Tick(10)));
-        assert_eq!(a.validate(&held), Err(Ended::Expired));
+        assert_eq!(a.validate(&held), Err(LeaseMiss::Expired));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
@@ -225,7 +225,7 @@ fn an_expiry_races_a_grant_that_skips_the_cell() {
         let top = a.lease(2, Tick(20));
         a.release(&top).expect("held");
         let other = spawn(b, |b| b.lease(3, Tick(20)));
-        assert_eq!(a.visit(&deep), Visit::Nothing);
+        assert_eq!(a.visit(&deep), WheelVisit::Nothing);
         let (pushed, mut b) = other.join().unwrap();
         assert_eq!(b.release(&pushed), Ok(()));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(0, 1, 0));

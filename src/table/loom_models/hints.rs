@@ -3,14 +3,14 @@
 use super::*;
 use crate::types::Tick;
 
-fn head(table: &Small) -> Head {
+fn head(table: &Small) -> ChainHead {
     table.newest().at(0).load::<Wide>().head()
 }
 
 /// A key that a bucket with key 1 alone in it rules out.
 fn stranger(table: &Small) -> u128 {
     let hash = |raw| table.hash(Key::from_raw(raw));
-    let alone = Head::over(Head::EMPTY, 1, hash(1));
+    let alone = ChainHead::over(ChainHead::EMPTY, 1, hash(1));
     (2..100)
         .find(|&raw| alone.rules_out(hash(raw)))
         .expect("15 of 16 keys")
@@ -29,7 +29,7 @@ fn a_cell_that_dies_behind_a_hint_is_freed() {
         let (revoked, mut b) = other.join().unwrap();
         assert!(revoked);
         assert_eq!(a.release(&front), Ok(()));
-        assert_eq!(head(&a.table), Head::EMPTY);
+        assert_eq!(head(&a.table), ChainHead::EMPTY);
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(0, 0, 1));
     });
 }

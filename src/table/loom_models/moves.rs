@@ -67,7 +67,7 @@ fn a_release_survives_a_move_by_two_helpers() {
         let held = a.lease(1, Tick(10));
         let (released, [mut a, mut b, mut c]) = during_a_move([a, b, c], |a| a.release(&held));
         assert_eq!(released, Ok(()));
-        assert_eq!(a.validate(&held), Err(Ended::Expired));
+        assert_eq!(a.validate(&held), Err(LeaseMiss::Expired));
         assert_eq!(settle(&mut [&mut a, &mut b, &mut c]), totals(0, 0, 0));
     });
 }
@@ -83,7 +83,7 @@ fn a_grant_survives_a_move_by_two_helpers() {
         let held = a.lease(held, Tick(10));
         let (granted, [mut a, mut b, mut c]) = during_a_move([a, b, c], |a| {
             let refused = a.grant(held.raw, Tick(20));
-            assert!(matches!(refused, Err(Refused::Held(found)) if found.token == held.token));
+            assert!(matches!(refused, Err(GrantRefusal::Held(found)) if found.token == held.token));
             a.lease(free, Tick(20))
         });
         assert!(granted.token > held.token);
@@ -159,7 +159,7 @@ fn a_grant_survives_a_shrinking_move() {
             start_resize(&a.table, 1);
             let other = spawn(b, Worker::help);
             let refused = a.grant(busy.raw, Tick(20));
-            assert!(matches!(refused, Err(Refused::Held(found)) if found.token == busy.token));
+            assert!(matches!(refused, Err(GrantRefusal::Held(found)) if found.token == busy.token));
             let granted = a.lease(free, Tick(20));
             let ((), mut b) = other.join().unwrap();
             assert!(granted.token > busy.token);

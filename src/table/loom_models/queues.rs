@@ -35,7 +35,7 @@ fn notices_beside(
             Marked::Full => panic!("there are cells"),
         }
         if marked != Marked::Free {
-            assert_eq!(b.grant(1, Tick(30)).err(), Some(Refused::Marked));
+            assert_eq!(b.grant(1, Tick(30)).err(), Some(GrantRefusal::Marked));
             b.grant_head(1, Tick(30)).expect("the key is free");
             b.unmark(1);
         }
@@ -57,7 +57,7 @@ fn a_release_and_a_mark_see_each_other() {
 /// Fails also if the marking thread does not check the lease again after its CAS.
 #[test]
 fn an_expiry_and_a_mark_see_each_other() {
-    one_side_notices(|a, held| assert_eq!(a.visit(held), Visit::Nothing));
+    one_side_notices(|a, held| assert_eq!(a.visit(held), WheelVisit::Nothing));
 }
 
 #[test]
@@ -84,8 +84,10 @@ fn no_grant_passes_a_mark() {
         let head = a.grant_head(1, Tick(20)).expect("the key is kept for it");
         let ((barger, neighbour), mut b) = other.join().unwrap();
         match barger {
-            Some(Refused::Marked) => {}
-            Some(Refused::Held(lease)) => assert!([held.token, head.token].contains(&lease.token)),
+            Some(GrantRefusal::Marked) => {}
+            Some(GrantRefusal::Held(lease)) => {
+                assert!([held.token, head.token].contains(&lease.token))
+            }
             other => panic!("{other:?}"),
         }
         assert!(neighbour);
@@ -108,7 +110,7 @@ fn a_mark_survives_a_move() {
         assert_eq!(a.release(&held), Ok(()));
         assert!(a.noted(), "the queue does not move on");
         let ((), mut c) = helper.join().unwrap();
-        assert_eq!(c.grant(1, Tick(10)).err(), Some(Refused::Marked));
+        assert_eq!(c.grant(1, Tick(10)).err(), Some(GrantRefusal::Marked));
         c.grant_head(1, Tick(20)).expect("the key is kept for it");
         b.unmark(1);
         assert!(c.grant(1, Tick(10)).is_err());
@@ -154,7 +156,7 @@ fn a_queue_and_a_plain_lease_exclude_each_other() {
         let beside = shared.and_then(|_| a.issue(1, false).ok());
         if shared.is_some() {
             // While the queue holds the key, the table grants it to no other request.
-            assert_eq!(a.grant(1, Tick(10)).err(), Some(Refused::Marked));
+            assert_eq!(a.grant(1, Tick(10)).err(), Some(GrantRefusal::Marked));
             a.unmark(1);
         }
         let (plain, mut b) = other.join().unwrap();
@@ -229,7 +231,7 @@ fn a_lease_before_its_mark_is_released_or_taken_over() {
         let (taken, mut b) = other.join().unwrap();
         match (released, taken) {
             (Ok(()), None) => assert!(a.noted(), "the queue does not move on"),
-            (Err(Ended::Queued), Some((token, Tick(20)))) => assert_eq!(token, held.token),
+            (Err(LeaseMiss::Queued), Some((token, Tick(20)))) => assert_eq!(token, held.token),
             other => panic!("{other:?}"),
         }
         b.unmark(1);

@@ -15,7 +15,7 @@ fn a_revocation_survives_a_rebuild() {
         let other = spawn(b, |b| b.rebuild(1));
         assert!(a.revoke(1).is_ok());
         let ((), mut b) = other.join().unwrap();
-        assert_eq!(a.validate(&gone), Err(Ended::Expired));
+        assert_eq!(a.validate(&gone), Err(LeaseMiss::Expired));
         assert_eq!(b.validate(&stays), Ok(Tick(10)));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 1));
     });
@@ -87,7 +87,7 @@ fn the_lease_behind_a_release_survives_a_rebuild() {
         assert_eq!(a.release(&held), Ok(()));
         let ((), mut b) = other.join().unwrap();
         assert_eq!(b.validate(&behind), Ok(Tick(10)));
-        assert_eq!(b.validate(&held), Err(Ended::Expired));
+        assert_eq!(b.validate(&held), Err(LeaseMiss::Expired));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }

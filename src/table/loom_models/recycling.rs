@@ -22,7 +22,7 @@ fn a_renewal_by_an_old_handle_does_not_touch_the_next_life() {
         let again = a.lease(1, Tick(20));
         again.assert_reuses_cell_of(&held);
         let (renewed, mut b) = other.join().unwrap();
-        let over = Err(RenewalFailure::Ended(Ended::Expired));
+        let over = Err(RenewalFailure::Ended(LeaseMiss::Expired));
         assert!(renewed == Ok(Tick(30)) || renewed == over, "{renewed:?}");
         assert_eq!(
             a.validate(&again),
@@ -74,7 +74,7 @@ fn a_renewal_does_not_mix_two_lives() {
         let ((validated, renewed), mut b) = other.join().unwrap();
         let deadline = validated.map(|(deadline, _)| deadline);
         assert!(matches!(deadline, Some(Tick(10)) | None), "{validated:?}");
-        let over = Err(RenewalFailure::Ended(Ended::Expired));
+        let over = Err(RenewalFailure::Ended(LeaseMiss::Expired));
         assert!(renewed == Ok(Tick(30)) || renewed == over, "{renewed:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
@@ -170,7 +170,7 @@ fn the_wheel_leaves_a_private_cell_alone() {
         let again = a.lease(1, Tick(10));
         again.assert_reuses_cell_of(&registered);
         let (_, mut b) = other.join().unwrap();
-        assert_eq!(b.visit(&again), Visit::Nothing);
+        assert_eq!(b.visit(&again), WheelVisit::Nothing);
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(0, 1, 0));
     });
 }
@@ -189,7 +189,11 @@ fn the_wheel_does_not_mix_two_lives() {
         let next = a.lease(2, NEXT_ERA);
         next.assert_reuses_cell_of(&registered);
         let (visited, mut b) = other.join().unwrap();
-        let stood = [Visit::Nothing, Visit::At(Tick(30)), Visit::At(NEXT_ERA)];
+        let stood = [
+            WheelVisit::Nothing,
+            WheelVisit::At(Tick(30)),
+            WheelVisit::At(NEXT_ERA),
+        ];
         assert!(stood.contains(&visited), "{visited:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
@@ -209,7 +213,7 @@ fn a_renewal_by_key_does_not_take_the_era_of_the_next_life() {
         a.release(&held).expect("held");
         a.lease(2, NEXT_ERA);
         let (renewed, mut b) = other.join().unwrap();
-        let over = Err(RenewalFailure::Ended(Ended::Expired));
+        let over = Err(RenewalFailure::Ended(LeaseMiss::Expired));
         assert!(renewed == Ok(Tick(30)) || renewed == over, "{renewed:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });

@@ -2,10 +2,10 @@
 //! thread at a time moves such a lease to the queue.
 
 use super::*;
-use crate::table::InSession;
+use crate::table::SlotInSession;
 use crate::types::Tick;
 
-const HOLDER: InSession = InSession {
+const HOLDER: SlotInSession = SlotInSession {
     session: 5,
     slot: 3,
 };
@@ -14,7 +14,7 @@ impl Worker {
     /// `None` if the key is not free, or the case is not simple.
     fn grant_to_session(&mut self, raw: u128) -> Option<Lease> {
         let ask = self.ask(raw, Tick(10), false);
-        let stamp = Stamp::new::<Wide>(Tick(10));
+        let stamp = DeadlineStamp::new::<Wide>(Tick(10));
         let Self { table, local, .. } = self;
         let granted = table.grant_in_session(local, &ask, HOLDER, &stamp)?;
         Some(Lease::new(raw, granted, Tick(10)))
@@ -23,7 +23,7 @@ impl Worker {
     /// Ends the lease as its guard does, or else as the end of the session does. False if the table
     /// does not hold it any more.
     fn end_in_session(&mut self, lease: &Lease) -> bool {
-        let Name { key, hash, .. } = self.name(lease);
+        let GrantId { key, hash, .. } = self.name(lease);
         let Self { table, local, path } = self;
         if *path == Path::Fast && table.session_of(lease.handle, key, lease.token).is_some() {
             let again = table.session_of(lease.handle, key, lease.token);
@@ -75,7 +75,7 @@ fn a_lease_in_a_session_ends_or_goes_to_its_queue() {
             let (queued, mut b) = other.join().unwrap();
             assert_ne!(ended, queued);
             if queued {
-                assert_eq!(a.grant(1, Tick(30)).err(), Some(Refused::Marked));
+                assert_eq!(a.grant(1, Tick(30)).err(), Some(GrantRefusal::Marked));
                 b.unmark(1);
             }
             let next = a.lease(1, Tick(30));
@@ -118,7 +118,7 @@ fn a_session_and_another_caller_exclude_each_other() {
         let held = a.grant_to_session(1);
         let (other, mut b) = other.join().unwrap();
         match (&held, &other) {
-            (Some(_), Err(refused)) => assert_eq!(*refused, Refused::InSession),
+            (Some(_), Err(refused)) => assert_eq!(*refused, GrantRefusal::InSession),
             // The session's fast path gives up when it is disturbed.
             (None, Ok(_)) => {}
             both => panic!("{both:?}"),

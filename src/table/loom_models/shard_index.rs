@@ -6,8 +6,8 @@ use crate::routing::{Routing, ShardState, Span};
 use crate::types::Epoch;
 
 fn indexed_table() -> Arc<Small> {
-    let routes = Routes::new(Routing::Hashed { slots: 1 }, 20, None);
-    table_of(routes.and_then(Routes::indexing_shards))
+    let routes = NodeRoutes::new(Routing::Hashed { slots: 1 }, 20, None);
+    table_of(routes.and_then(NodeRoutes::indexing_shards))
 }
 
 impl Worker {

@@ -6,15 +6,15 @@ use super::*;
 use crate::types::Tick;
 
 impl Worker {
-    fn share(&mut self, raw: u128, mode: Mode, deadline: Tick) -> Result<Lease, Refused> {
+    fn share(&mut self, raw: u128, mode: Mode, deadline: Tick) -> Result<Lease, GrantRefusal> {
         let mut ask = self.ask(raw, deadline, false);
         ask.mode = mode;
         let Self { table, local, path } = self;
         let lease = |granted| Lease::new(raw, granted, deadline);
         if *path == Path::Fast {
-            let stamp = Stamp::new::<Wide>(deadline).of_mode(mode);
+            let stamp = DeadlineStamp::new::<Wide>(deadline).of_mode(mode);
             let now = local.tick;
-            let asked = (&ask, Checks::All(Given::Pinned));
+            let asked = (&ask, GateChecks::All(Given::Pinned));
             let is_live = |deadline| deadline > now;
             if let Some(granted) = table.grant_beside(local, asked, &stamp, is_live, || true) {
                 return Ok(lease(granted));

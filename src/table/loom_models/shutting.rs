@@ -36,7 +36,10 @@ fn no_lease_appears_in_a_table_that_is_shut() {
         match granted {
             Ok(lease) => assert_eq!(seen, Some(lease.token)),
             Err(refused) => {
-                assert!(matches!(refused, Refused::NoToken { .. }), "{refused:?}");
+                assert!(
+                    matches!(refused, GrantRefusal::NoToken { .. }),
+                    "{refused:?}"
+                );
                 assert_eq!(seen, None);
             }
         }

@@ -1,15 +1,15 @@
 //! Rule N: a sweep stops the grants of a shard whose gate is closed.
 
 use super::*;
-use crate::routing::{Gate, Record, Routing, ShardState, Span};
+use crate::routing::{Gate, RoutedShard, Routing, ShardState, Span};
 use crate::types::{Epoch, Tick, Token};
 
 /// With one shard, which is open.
 fn node_table() -> Arc<Small> {
-    table_of(Routes::new(Routing::Hashed { slots: 1 }, 20, None))
+    table_of(NodeRoutes::new(Routing::Hashed { slots: 1 }, 20, None))
 }
 
-pub(super) fn table_of(routes: Option<Routes>) -> Arc<Small> {
+pub(super) fn table_of(routes: Option<NodeRoutes>) -> Arc<Small> {
     let table = Table::new(1, BucketHasher::new(&HashSeed::new(7)));
     let table = table.expect("memory").with_routes(routes);
     set_gate(&table, Epoch(1), ShardState::Open);
@@ -21,19 +21,22 @@ pub(super) fn set_gate(table: &Small, epoch: Epoch, state: ShardState) {
     let gate = Gate::open(epoch, Token::NONE, routes.counter_bits).with_state(state);
     routes.change(&span, |map| {
         map.take(&span);
-        map.insert(Record::new(span.clone(), gate));
+        map.insert(RoutedShard::new(span.clone(), gate));
     });
 }
 
 impl Worker {
     /// The lease, if the key is granted.
     pub(super) fn grant_on_node(&mut self, raw: u128) -> Option<Lease> {
-        let (ask, stamp) = (self.ask(raw, Tick(10), false), Stamp::new::<Wide>(Tick(10)));
+        let (ask, stamp) = (
+            self.ask(raw, Tick(10), false),
+            DeadlineStamp::new::<Wide>(Tick(10)),
+        );
         let Self { table, local, path } = self;
         let short = match path {
             Path::Fast => {
                 let gate = table.routes.as_ref()?.fast_gate(ask.key);
-                table.grant_fast(local, &ask, Checks::Gate(gate), |_| stamp, |_, _| true)
+                table.grant_fast(local, &ask, GateChecks::Gate(gate), |_| stamp, |_, _| true)
             }
             Path::ByKey => table.grant_chain(local, &ask, Given::Pinned, |_| stamp, |_| true),
             Path::Slow => ChainGrant::Neither,

@@ -35,17 +35,17 @@ pub(super) const EMPTY: Buffer = [0; LONGEST];
 
 /// Where the name of a label is.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Stored {
+pub(super) enum LabelStorage {
     /// In the buffer, with this length.
     Here(usize),
     /// Only among the pins.
     TooLong,
 }
 
-type Line = [AtomicU64; CELL_WORDS];
+type LabelLine = [AtomicU64; CELL_WORDS];
 
 #[derive(Debug)]
-pub(super) struct Labels<L: Layout>([OnceLock<Slab<L>>; LINES]);
+pub(super) struct LabelSlabs<L: Layout>([OnceLock<Slab<L>>; LINES]);
 
 /// Stores the bytes in as many words as they need.
 #[cfg_attr(not(debug_assertions), inline(always))]
@@ -82,7 +82,7 @@ fn more_lines(length: usize) -> std::ops::Range<usize> {
     }
 }
 
-impl<L: Layout> Labels<L> {
+impl<L: Layout> LabelSlabs<L> {
     pub(super) fn new() -> Self {
         Self([const { OnceLock::new() }; LINES])
     }
@@ -95,19 +95,19 @@ impl<L: Layout> Labels<L> {
 
     /// `None` if no label has needed that line's chunk so far.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn line(&self, line: usize, cell: u32) -> Option<&Line> {
+    fn line(&self, line: usize, cell: u32) -> Option<&LabelLine> {
         Some(self.0[line].get()?.get(cell)?.0)
     }
 
     /// `None` if the allocation fails.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn line_or_new(&self, line: usize, cell: u32) -> Option<&Line> {
+    fn line_or_new(&self, line: usize, cell: u32) -> Option<&LabelLine> {
         self.line(line, cell).or_else(|| self.new_line(line, cell))
     }
 
     #[cold]
     #[inline(never)]
-    fn new_line(&self, line: usize, cell: u32) -> Option<&Line> {
+    fn new_line(&self, line: usize, cell: u32) -> Option<&LabelLine> {
         if self.0[line].get().is_none() {
             // If another thread has been faster, its slab stays.
             let _ = self.0[line].set(Slab::new()?);
@@ -135,7 +135,7 @@ impl<L: Layout> Labels<L> {
     }
 
     #[inline(never)]
-    fn write_long(&self, cell: u32, first: &Line, name: &[u8]) -> bool {
+    fn write_long(&self, cell: u32, first: &LabelLine, name: &[u8]) -> bool {
         debug_assert!(
             name.len() > FIRST && Self::fits(name),
             "the name takes two to four lines"
@@ -151,18 +151,18 @@ impl<L: Layout> Labels<L> {
     }
 
     /// `None` if the label has no name.
-    pub(super) fn read(&self, cell: u32, buffer: &mut Buffer) -> Option<Stored> {
+    pub(super) fn read(&self, cell: u32, buffer: &mut Buffer) -> Option<LabelStorage> {
         let first = self.line(0, cell)?;
         let length = first[LENGTH].load(Ordering::Acquire).checked_sub(1)? as usize;
         if length > LONGEST {
-            return Some(Stored::TooLong);
+            return Some(LabelStorage::TooLong);
         }
         let (head, tail) = buffer.split_at_mut(FIRST);
         load(&first[NAME..], head);
         for (line, bytes) in more_lines(length).zip(tail.chunks_mut(LINE)) {
             load(self.line(line, cell)?, bytes);
         }
-        Some(Stored::Here(length))
+        Some(LabelStorage::Here(length))
     }
 
     /// Whether the label holds that name, or none.
@@ -170,8 +170,8 @@ impl<L: Layout> Labels<L> {
     pub(super) fn has(&self, cell: u32, name: Option<&[u8]>) -> bool {
         let mut buffer = EMPTY;
         match self.read(cell, &mut buffer) {
-            Some(Stored::Here(length)) => name == Some(&buffer[..length]),
-            Some(Stored::TooLong) => false,
+            Some(LabelStorage::Here(length)) => name == Some(&buffer[..length]),
+            Some(LabelStorage::TooLong) => false,
             None => name.is_none(),
         }
     }

@@ -5,7 +5,7 @@ use super::*;
 use crate::sync::Ordering;
 use crate::table::bucket::{DONE, FROZEN};
 use crate::table::cell::{DEAD, KILLED_EXPIRED};
-use crate::table::grant::{Opening, Walk};
+use crate::table::grant::{ChainWalk, FreeChain};
 use crate::table::local::KEPT;
 use crate::types::{Loss, Tick, Token};
 
@@ -31,7 +31,7 @@ fn assert_none_lost(round: impl FnMut(&mut Bench)) {
 }
 
 /// Two dead cells behind a live one.
-fn one_on_two_dead(bench: &mut Bench) -> Granted {
+fn one_on_two_dead(bench: &mut Bench) -> TableGrant {
     let (one, two) = (bench.grant(1, 10), bench.grant(2, 10));
     let top = bench.grant(3, 10);
     assert_eq!(bench.release(1, one), Ok(()));
@@ -52,7 +52,7 @@ fn the_end_of_the_first_cell_frees_the_dead_ones_behind_it() {
     assert_none_lost(|bench| {
         let top = one_on_two_dead(bench);
         bench.local.tick += 10;
-        assert_eq!(bench.visit(top), Visit::Nothing);
+        assert_eq!(bench.visit(top), WheelVisit::Nothing);
     });
 }
 
@@ -97,7 +97,7 @@ fn a_timer_that_is_stopped_is_no_timer_and_gives_its_cell_back() {
         bench.table.stop_timer(&mut bench.local, at);
         bench.local.tick = Tick(20);
         let visited = bench.table.visit(&mut bench.local, at);
-        assert_eq!(visited, Visit::Nothing);
+        assert_eq!(visited, WheelVisit::Nothing);
         assert!(bench.local.due.is_empty());
         bench.local.tick = Tick::ZERO;
     });
@@ -109,7 +109,7 @@ fn a_refused_request_gives_its_cell_back() {
         let held = bench.grant(1, 10);
         assert!(bench.is_held(1));
         let refused = bench.grant_at_least(2, 10, MAX_TOKEN + 1).err();
-        assert!(matches!(refused, Some(Refused::NoToken { .. })));
+        assert!(matches!(refused, Some(GrantRefusal::NoToken { .. })));
         assert_eq!(bench.mark(2), Marked::Free);
         assert_eq!(bench.release(1, held), Ok(()));
     });
@@ -122,16 +122,16 @@ fn a_cell_that_was_filled_in_for_nothing_is_free_and_dead() {
     bench.grant(1, 10);
     let next = bench.local.free.peek().expect("a cell");
     let cell = bench.table.cell(next);
-    cell.prepare::<Narrow>(&contents(7, Token(9), Tick(5)), Head::EMPTY);
+    cell.prepare::<Narrow>(&contents(7, Token(9), Tick(5)), ChainHead::EMPTY);
     bench.table.reset_next(&bench.local);
     assert_eq!(bench.table.cell(next).state::<Narrow>().tag(), DEAD);
     let taken = bench.local.free.pop().expect("a cell");
     let cell = bench.table.cell(taken);
-    cell.prepare::<Narrow>(&contents(7, Token(9), Tick(5)), Head::EMPTY);
+    cell.prepare::<Narrow>(&contents(7, Token(9), Tick(5)), ChainHead::EMPTY);
     bench.table.return_unused(&mut bench.local, taken);
     assert_eq!(bench.local.free.peek(), Some(taken), "it is given back");
     let visited = bench.table.visit(&mut bench.local, taken);
-    assert_eq!(visited, Visit::Nothing);
+    assert_eq!(visited, WheelVisit::Nothing);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn a_bucket_is_crowded_by_more_dead_cells_than_live_ones_and_four() {
             bench.release_all(over);
             let (ask, word) = (bench.ask(1_000, 10, Token::NONE), bench.word());
             match bench.table.walk_for_grant(&bench.local, word, &ask) {
-                Walk::Free(Opening { crowded, .. }) => {
+                ChainWalk::Free(FreeChain { crowded, .. }) => {
                     assert_eq!(crowded, dead > live + marks + 4, "{dead} on {live}");
                 }
                 _ => panic!("the key is free"),
@@ -210,7 +210,7 @@ fn a_bucket_is_crowded_by_more_dead_cells_than_live_ones_and_four() {
 /// Rule 8: by whatever it ends.
 #[test]
 fn the_end_of_a_lease_on_top_of_its_mark_is_noted() {
-    let ends = |end: fn(&mut Bench, Granted), loss: Loss| {
+    let ends = |end: fn(&mut Bench, TableGrant), loss: Loss| {
         let mut bench = Bench::new(1);
         let first = bench.grant(1, 10);
         assert_eq!(bench.mark(1), Marked::Yes);
@@ -225,15 +225,15 @@ fn the_end_of_a_lease_on_top_of_its_mark_is_noted() {
     };
     let by_handle = |bench: &mut Bench, granted| assert_eq!(bench.release(1, granted), Ok(()));
     let by_force = |bench: &mut Bench, _| {
-        let Name { key, hash, .. } = bench.name(1, Token::NONE);
+        let GrantId { key, hash, .. } = bench.name(1, Token::NONE);
         let revoked = bench
             .table
             .revoke(&mut bench.local, (key, hash), Token::NONE);
         assert!(revoked.is_ok());
     };
-    let by_time = |bench: &mut Bench, granted: Granted| {
+    let by_time = |bench: &mut Bench, granted: TableGrant| {
         bench.local.tick += 10;
-        assert_eq!(bench.visit(granted), Visit::Nothing);
+        assert_eq!(bench.visit(granted), WheelVisit::Nothing);
     };
     ends(by_handle, Loss::Released);
     ends(by_force, Loss::Revoked);
@@ -246,10 +246,14 @@ fn the_wheel_leaves_the_leases_of_an_observed_manager_to_their_queues() {
     let mut bench = Bench::new(1);
     bench.local.observed = true;
     let granted = bench.grant(1, 10);
-    let Name { key, hash, .. } = bench.name(1, granted.token);
+    let GrantId { key, hash, .. } = bench.name(1, granted.token);
     bench.local.tick = Tick(10);
     let visited = bench.visit(granted);
-    assert_eq!(visited, Visit::At(Tick(11)), "it may be renewed until then");
+    assert_eq!(
+        visited,
+        WheelVisit::At(Tick(11)),
+        "it may be renewed until then"
+    );
     assert_eq!(bench.local.due, [Due::KeyQueue { key, hash }]);
     assert_eq!(bench.leases(), 1);
 }
@@ -279,7 +283,7 @@ fn a_kill_in_a_bucket_that_is_done_leaves_the_cell_to_the_thread_that_frees_the_
     let old = bench.table.newest();
     assert!(bench.table.resize(&old, 1));
     let word = old.at(0).load::<Narrow>();
-    let moved = word.with_head(Head::EMPTY);
+    let moved = word.with_head(ChainHead::EMPTY);
     assert!(bench.table.newest().at(0).change(BucketWord::UNINIT, moved));
     assert!(old.at(0).change(word, word.with_flag(DONE)));
     let (at, hash) = (held.handle.cell(), bench.name(1, Token::NONE).hash);
@@ -317,7 +321,7 @@ fn marks_that_are_taken_away_under_others_do_not_pile_up() {
             assert_eq!(bench.mark(key), Marked::Yes);
             bench.unmark(1 - key);
         }
-        let Name { key, hash, .. } = bench.name(1, Token::NONE);
+        let GrantId { key, hash, .. } = bench.name(1, Token::NONE);
         assert!(bench.table.find(&mut bench.local, key, hash).is_ok());
         bench.unmark(1);
     });

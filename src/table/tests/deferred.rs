@@ -6,7 +6,7 @@ use super::*;
 
 impl Bench {
     /// A renewed lease of key 1 that is due at tick 3.
-    fn defer(&mut self) -> Granted {
+    fn defer(&mut self) -> TableGrant {
         let ask = self.ask(1, 3, Token::NONE);
         let ttl = Duration::from_millis(12);
         let deferral = Deferral {
@@ -19,7 +19,12 @@ impl Bench {
         };
         let Self { table, local } = self;
         table.stock_for_deferral(local);
-        local.last = LastStamp::new(deferral.granted, ttl, Stamp::new::<Narrow>(Tick(12)), 0);
+        local.last = LastStamp::new(
+            deferral.granted,
+            ttl,
+            DeadlineStamp::new::<Narrow>(Tick(12)),
+            0,
+        );
         let granted = table.grant_deferred_fast(local, &ask, &deferral).granted();
         granted.expect("the key is free")
     }
@@ -38,7 +43,7 @@ fn a_deferred_lease_is_released_by_the_word_of_its_grant() {
 fn a_release_that_is_under_way_loses_to_the_queue() {
     let mut bench = Bench::new(1);
     let granted = bench.defer();
-    let Name { key, hash, .. } = bench.name(1, granted.token);
+    let GrantId { key, hash, .. } = bench.name(1, granted.token);
     let Bench { table, local } = &mut bench;
     let lease = table.session_lease(local, key, hash).expect("held");
     assert!(table.take_session_lease(local, &lease, hash));
@@ -52,10 +57,10 @@ fn a_release_that_is_under_way_loses_to_the_queue() {
 fn the_wheel_passes_a_deferred_lease_to_its_queue_when_it_is_due() {
     let mut bench = Bench::new(1);
     let granted = bench.defer();
-    assert_eq!(bench.visit(granted), Visit::At(Tick(3)));
+    assert_eq!(bench.visit(granted), WheelVisit::At(Tick(3)));
     assert_eq!(bench.local.due, []);
     bench.local.tick = Tick(3);
-    assert_eq!(bench.visit(granted), Visit::Nothing);
-    let Name { key, hash, .. } = bench.name(1, granted.token);
+    assert_eq!(bench.visit(granted), WheelVisit::Nothing);
+    let GrantId { key, hash, .. } = bench.name(1, granted.token);
     assert_eq!(bench.local.due, [Due::KeyQueue { key, hash }]);
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::types::Token;
 
 /// As the engine does it: the fast path first.
-fn grant(bench: &mut Bench, key: u128) -> Option<Granted> {
+fn grant(bench: &mut Bench, key: u128) -> Option<TableGrant> {
     let ask = bench.ask(key, 10, Token::NONE);
     match bench.grant_chain(&ask, |_| true) {
         ChainGrant::Neither => bench.table.grant(&mut bench.local, &ask).ok(),
@@ -12,7 +12,7 @@ fn grant(bench: &mut Bench, key: u128) -> Option<Granted> {
     }
 }
 
-fn release(bench: &mut Bench, key: u128, granted: Granted) {
+fn release(bench: &mut Bench, key: u128, granted: TableGrant) {
     if !bench.release_fast(granted) {
         assert_eq!(bench.release(key, granted), Ok(()));
     }
@@ -52,7 +52,7 @@ fn no_dead_cell_stays_in_whichever_order_leases_end() {
                 assert_eq!(bench.release_by_key(key, granted.token), Ok(()));
             }
         }
-        assert_eq!(bench.word().head(), Head::EMPTY, "seed {seed}");
+        assert_eq!(bench.word().head(), ChainHead::EMPTY, "seed {seed}");
     }
 }
 

@@ -7,7 +7,7 @@ use crate::sync::Ordering;
 use crate::table::local::{BATCH, FreeCells, KEPT};
 use crate::types::{Loss, Tick, Timestamp, Token};
 
-fn local() -> Local {
+fn local() -> TableLocal {
     Bench::new(1).local
 }
 
@@ -40,7 +40,7 @@ fn the_youngest_free_cell_is_taken_first_and_the_oldest_go_back() {
 
 #[test]
 fn a_thread_counts_what_it_has_granted_and_ended() {
-    let counters = Counters::default();
+    let counters = ThreadCounters::default();
     let read = |count: &crate::sync::AtomicU64| count.load(Ordering::Relaxed);
     counters.add_end();
     assert_eq!(counters.leases(), -1, "another thread's");
@@ -59,7 +59,7 @@ fn a_thread_counts_what_it_has_granted_and_ended() {
 #[test]
 fn a_deadline_is_remembered_for_one_tick_and_one_ttl() {
     let ttl = Duration::new(3, 5);
-    let last = LastStamp::new(Timestamp::from_nanos(70), ttl, Stamp::default(), 0);
+    let last = LastStamp::new(Timestamp::from_nanos(70), ttl, DeadlineStamp::default(), 0);
     assert_eq!(last.ttl(), ttl);
     assert!(!last.is_of(
         Timestamp::from_nanos(70),
@@ -77,7 +77,7 @@ fn a_deadline_is_remembered_for_one_tick_and_one_ttl() {
 
 #[test]
 fn unfinished_work_of_an_operation_is_deferred() {
-    let do_deferred_work: [fn(&mut Local); 6] = [
+    let do_deferred_work: [fn(&mut TableLocal); 6] = [
         |local| local.spilled = true,
         |local| local.resized = true,
         |local| local.wants_block = true,
@@ -126,16 +126,22 @@ fn a_token_up_to_the_last_of_its_bucket_is_over_and_a_later_one_was_never_grante
     // Of the key that is held, of one that was, and of one that was not.
     assert_eq!(bench.release(2, last), Ok(()));
     for key in [1, 2, 3] {
-        assert_eq!(error_of(&mut bench, key, last.token), Some(Ended::Expired));
+        assert_eq!(
+            error_of(&mut bench, key, last.token),
+            Some(LeaseMiss::Expired)
+        );
         let beyond = error_of(&mut bench, key, last.token + 1);
-        assert_eq!(beyond, Some(Ended::NeverGranted));
+        assert_eq!(beyond, Some(LeaseMiss::NeverGranted));
     }
     assert_eq!(bench.mark(1), Marked::Yes);
     assert_eq!(bench.release(1, first), Ok(()));
-    assert_eq!(error_of(&mut bench, 1, first.token), Some(Ended::Queued));
+    assert_eq!(
+        error_of(&mut bench, 1, first.token),
+        Some(LeaseMiss::Queued)
+    );
     for key in [2, 3] {
         let other = error_of(&mut bench, key, first.token);
-        assert_eq!(other, Some(Ended::Expired), "it has no queue");
+        assert_eq!(other, Some(LeaseMiss::Expired), "it has no queue");
     }
 }
 

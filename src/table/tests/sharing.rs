@@ -6,15 +6,15 @@ use crate::types::{OwnerId, Tick, Token};
 const KEY: u128 = 1;
 
 impl Bench {
-    fn share(&mut self, mode: Mode, ttl: u64) -> Result<Granted, Refused> {
+    fn share(&mut self, mode: Mode, ttl: u64) -> Result<TableGrant, GrantRefusal> {
         let mut ask = self.ask(KEY, ttl, Token::NONE);
         ask.mode = mode;
         // The fast path and the long one agree.
-        let stamp = Stamp::new::<Narrow>(ask.deadline).of_mode(mode);
+        let stamp = DeadlineStamp::new::<Narrow>(ask.deadline).of_mode(mode);
         let now = self.local.tick;
         let short = self.table.grant_beside(
             &mut self.local,
-            (&ask, Checks::All(Given::Pinned)),
+            (&ask, GateChecks::All(Given::Pinned)),
             &stamp,
             |deadline| deadline > now,
             || true,
@@ -38,17 +38,17 @@ fn shared_leases_coexist_and_conflict_with_others() {
     for _ in 0..2 {
         let refused = bench.grant_at_least(KEY, 10, Token::NONE);
         assert!(
-            matches!(refused, Err(Refused::Held(held)) if held.token == long.token),
+            matches!(refused, Err(GrantRefusal::Held(held)) if held.token == long.token),
             "the one that lasts longest is reported: {refused:?}"
         );
         let permit = bench.share(Mode::Permit { of: 5 }, 10);
-        assert!(matches!(permit, Err(Refused::Held(_))));
+        assert!(matches!(permit, Err(GrantRefusal::Held(_))));
     }
     // One expires, deep in the chain; the other stays.
     bench.local.tick = Tick(10);
-    assert_eq!(bench.visit(short), Visit::Nothing);
+    assert_eq!(bench.visit(short), WheelVisit::Nothing);
     assert_eq!(bench.leases(), 1);
-    assert_eq!(bench.release(KEY, short), Err(Ended::Expired));
+    assert_eq!(bench.release(KEY, short), Err(LeaseMiss::Expired));
     assert!(bench.grant_at_least(KEY, 10, Token::NONE).is_err());
     assert_eq!(bench.release(KEY, long), Ok(()));
     let alone = bench.grant(KEY, 10);
@@ -90,17 +90,17 @@ fn permits_are_counted_and_those_that_are_over_are_not() {
     bench.share(three, 50).expect("two are left");
     bench.share(three, 50).expect("one is left");
     let refused = bench.share(three, 50);
-    assert!(matches!(refused, Err(Refused::Held(held)) if held.token == first.token));
+    assert!(matches!(refused, Err(GrantRefusal::Held(held)) if held.token == first.token));
     let more = bench.share(Mode::Permit { of: 4 }, 5);
     assert!(
-        matches!(more, Err(Refused::Held(_))),
+        matches!(more, Err(GrantRefusal::Held(_))),
         "the holders' limit counts"
     );
     bench.local.tick = Tick(20);
     let last = bench.share(three, 50).expect("one is over");
     assert_eq!(last.handle.mode::<Narrow>(), three);
-    assert!(matches!(bench.share(three, 50), Err(Refused::Held(_))));
-    assert_eq!(bench.release(KEY, first), Err(Ended::Expired));
+    assert!(matches!(bench.share(three, 50), Err(GrantRefusal::Held(_))));
+    assert_eq!(bench.release(KEY, first), Err(LeaseMiss::Expired));
     assert_eq!(bench.release(KEY, last), Ok(()));
     assert!(bench.share(three, 50).is_ok());
 }
@@ -129,7 +129,7 @@ fn no_lease_joins_those_of_a_key_that_others_wait_for() {
     let mut bench = Bench::new(1);
     let sharers = [(); 2].map(|()| bench.share(Mode::Shared, 100).expect("free"));
     assert_eq!(bench.mark(KEY), Marked::Ended, "the queue checks both");
-    assert_eq!(bench.share(Mode::Shared, 100), Err(Refused::Marked));
+    assert_eq!(bench.share(Mode::Shared, 100), Err(GrantRefusal::Marked));
     for (ended, lease) in sharers.into_iter().enumerate() {
         assert_eq!(bench.release(KEY, lease), Ok(()));
         let noted = bench.local.lease_ends.len();
@@ -143,7 +143,7 @@ fn the_queue_holds_the_leases_of_a_crowd() {
     for _ in 0..MOST_SHARERS {
         bench.share(Mode::Shared, 100).expect("free");
     }
-    assert_eq!(bench.share(Mode::Shared, 100), Err(Refused::Crowded));
+    assert_eq!(bench.share(Mode::Shared, 100), Err(GrantRefusal::Crowded));
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn an_upgrade_behind_another_lease_is_never_released_by_the_word_of_its_grant() 
     let Bench { table, local } = &mut bench;
     let upgraded = table.upgrade(local, &name, (Mode::Exclusive, Tick(100)), || Tick::ZERO);
     (
-        Contents {
+        CellContents {
             token: held.token,
             ..
         },

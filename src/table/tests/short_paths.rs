@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::table::grant::FEW;
-use crate::table::renew::Wanted;
+use crate::table::renew::WantedDeadline;
 use crate::types::{Tick, Token};
 
 /// Rule 1, without a walk.
@@ -12,11 +12,11 @@ fn an_empty_bucket_is_granted_on_the_fast_path_up_to_its_last_version() {
     let first = bench.grant(1, 10);
     assert_eq!(bench.release(1, first), Ok(()));
     let limit = bench.local.array.version_limit;
-    let stamp = Stamp::new::<Narrow>(Tick(10));
+    let stamp = DeadlineStamp::new::<Narrow>(Tick(10));
     let grant = |bench: &mut Bench, at_least| {
         let ask = bench.ask(1, 10, at_least);
         let Bench { table, local } = bench;
-        table.grant_if_empty(local, &ask, Checks::Unnoted, &stamp)
+        table.grant_if_empty(local, &ask, GateChecks::Unnoted, &stamp)
     };
     for token in 2..=limit {
         assert!(grant(&mut bench, Token(token + 1)).is_none());
@@ -54,7 +54,7 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_fast_path() {
         }
         let ask = bench.ask(1_000, 10, Token::NONE);
         // The last cell is not read if its fingerprint is another (rule M).
-        let oldest = Head::over(Head::EMPTY, 1, bench.name(0, Token::NONE).hash);
+        let oldest = ChainHead::over(ChainHead::EMPTY, 1, bench.name(0, Token::NONE).hash);
         let most = FEW as u128 + u128::from(oldest.rules_out(ask.hash));
         let last = bench.word().version();
         match bench.grant_chain(&ask, live) {
@@ -93,7 +93,7 @@ fn a_lease_alone_in_its_bucket_is_released_by_the_word_of_its_grant() {
     for key in 0..16 {
         let granted = bench.grant(key, 10);
         let token = granted.token + 1;
-        assert!(!bench.release_fast(Granted { token, ..granted }));
+        assert!(!bench.release_fast(TableGrant { token, ..granted }));
         assert!(bench.release_fast(granted));
         assert!(!bench.release_fast(granted), "it is over");
         assert_eq!(bench.leases(), 0);
@@ -121,7 +121,7 @@ fn a_handle_validates_its_lease_without_a_look_up() {
     let granted = bench.grant(1, 10);
     let name = bench.name(1, granted.token);
     let by_handle =
-        |bench: &Bench, name: &Name| bench.table.deadline_by_handle(granted.handle, name);
+        |bench: &Bench, name: &GrantId| bench.table.deadline_by_handle(granted.handle, name);
     assert_eq!(by_handle(&bench, &name), Some((Tick(10), granted.handle)));
     let mut renewed = granted;
     assert_eq!(bench.renew(1, &mut renewed, 20), Ok(Tick(20)));
@@ -165,7 +165,7 @@ fn a_handle_renews_its_lease_where_it_stands() {
     let mut bench = Bench::new(1);
     let granted = bench.grant(1, 100);
     let name = bench.name(1, granted.token);
-    let renew = |bench: &Bench, handle, name: &Name, wanted: (Tick, Tick)| {
+    let renew = |bench: &Bench, handle, name: &GrantId, wanted: (Tick, Tick)| {
         bench.table.renew_fast(handle, name, &wanted)
     };
     let (deadline, handle) =
@@ -251,7 +251,7 @@ fn a_lease_among_the_first_of_its_bucket_is_found_and_renewed_by_key() {
             is_seen.then_some(name.token)
         );
         assert!(live(&bench, |_| false).is_none());
-        let renew = |name: &Name, wanted: (Tick, Tick)| {
+        let renew = |name: &GrantId, wanted: (Tick, Tick)| {
             bench.table.renew_by_key_fast(&bench.local, name, &wanted)
         };
         let wrong = bench.name(key, granted.token + 1);
@@ -335,7 +335,7 @@ fn leases_of_one_bucket_are_released_in_place_in_any_order() {
     for order in [[0, 1, 2], [1, 0, 2], [1, 2, 0], [2, 0, 1]] {
         let mut bench = Bench::new(1);
         let held = [1, 2, 3].map(|key| bench.grant(key, 10));
-        for Granted { handle, token, .. } in order.map(|at| held[at]) {
+        for TableGrant { handle, token, .. } in order.map(|at| held[at]) {
             let mut release = |token, is_live| {
                 (bench.table).release_in_place(&mut bench.local, handle, token, |_| is_live)
             };
@@ -350,7 +350,7 @@ fn leases_of_one_bucket_are_released_in_place_in_any_order() {
 #[test]
 fn a_handle_does_not_release_the_lease_of_another_bucket_in_place() {
     let mut bench = Bench::new(64);
-    let Granted { handle, token, .. } = bench.grant(1, 10);
+    let TableGrant { handle, token, .. } = bench.grant(1, 10);
     let elsewhere = Handle {
         location: handle.location ^ 1 << 32,
         ..handle

@@ -31,7 +31,7 @@ fn a_table_is_shut_from_the_end_of_its_shutting_until_it_is_opened() {
     shut(&mut bench);
     assert!(bench.table.is_shut());
     let refused = bench.grant_at_least(2, 10, Token::NONE).err();
-    assert!(matches!(refused, Some(Refused::NoToken { .. })));
+    assert!(matches!(refused, Some(GrantRefusal::NoToken { .. })));
     open(&mut bench, (Token(1_000), Token(2_000)), Token(2_000));
     assert!(!bench.table.is_shut());
     assert_eq!(bench.release(1, held), Ok(()));
@@ -54,7 +54,7 @@ fn a_table_that_is_being_shut_is_not_shut_yet() {
 fn a_thread_that_knows_an_open_array_only_is_led_to_the_shut_one() {
     for beyond in [1, 1_000] {
         let mut bench = Bench::new(1);
-        let mut late = bench.table.local(Arc::new(Counters::default()));
+        let mut late = bench.table.local(Arc::new(ThreadCounters::default()));
         let wanted = late.array.base + late.array.version_limit + beyond;
         shut(&mut bench);
         bench.table.extend_allowance(Token(5_000), Token(5_000));
@@ -73,7 +73,7 @@ fn every_token_of_a_block_is_granted_and_none_beyond() {
     let refused = bench.grant_at_least(1, 10, Token::NONE).err();
     assert_eq!(
         refused,
-        Some(Refused::NoToken {
+        Some(GrantRefusal::NoToken {
             wanted: Token(1_201)
         })
     );
@@ -162,7 +162,7 @@ fn a_mark_is_put_after_the_last_version_of_a_bucket() {
     assert_eq!(bench.release(1, held), Ok(()));
     assert_eq!(
         bench.grant_at_least(1, 10, Token::NONE).err(),
-        Some(Refused::Marked)
+        Some(GrantRefusal::Marked)
     );
 }
 
@@ -178,7 +178,7 @@ fn no_mark_is_put_where_no_token_is_left() {
 fn a_lease_is_restored_where_versions_end_and_takes_one() {
     for left in [2, 1, 0] {
         let hasher = BucketHasher::new(&HashSeed::new(1));
-        let origin = Origin {
+        let origin = TokenOrigin {
             floor: Token(10_000),
             exact: false,
         };
@@ -204,7 +204,7 @@ fn a_lease_is_restored_where_versions_end_and_takes_one() {
 }
 
 /// The token of a lease that its queue holds.
-fn issue(bench: &mut Bench, at_least: Token) -> Result<Token, Refused> {
+fn issue(bench: &mut Bench, at_least: Token) -> Result<Token, GrantRefusal> {
     let ask = bench.ask_as_head(1, at_least);
     bench.table.issue(&mut bench.local, &ask, false)
 }
@@ -231,7 +231,7 @@ fn a_token_out_of_reach_uses_a_block_up_only_if_the_next_in_turn_does() {
         let refused = issue(&mut bench, Token(2_000));
         assert_eq!(
             refused,
-            Err(Refused::NoToken {
+            Err(GrantRefusal::NoToken {
                 wanted: Token(2_000)
             })
         );

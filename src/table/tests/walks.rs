@@ -16,7 +16,7 @@ const FIRST: u128 = 2;
 /// once the bucket has moved on. It is given the name of `KEY`, and the bucket's word from before.
 fn led_in_circles<R: Send>(
     flag: u32,
-    walk: impl FnOnce(&Small, &mut Local, Name, BucketWord<Narrow>) -> R + Send,
+    walk: impl FnOnce(&Small, &mut TableLocal, GrantId, BucketWord<Narrow>) -> R + Send,
 ) -> R {
     let mut bench = Bench::new(1);
     let name = bench.name(KEY, Token(1));
@@ -33,8 +33,8 @@ fn led_in_circles<R: Send>(
         cell.fill(
             key,
             OwnerId(1),
-            &Stamp::new::<Narrow>(Tick(10)),
-            Head::plain(next),
+            &DeadlineStamp::new::<Narrow>(Tick(10)),
+            ChainHead::plain(next),
         );
     }
     let array = bench.table.newest();
@@ -57,7 +57,7 @@ fn led_in_circles<R: Send>(
         thread::sleep(std::time::Duration::from_millis(5));
         let changed = || {
             let word = bucket.load::<Narrow>();
-            bucket.change(word, BucketWord::new(word.version() + 1, Head::EMPTY))
+            bucket.change(word, BucketWord::new(word.version() + 1, ChainHead::EMPTY))
         };
         while !changed() {}
         walker.join().expect("no panic")
@@ -110,7 +110,7 @@ fn a_grant_and_a_mark_that_are_led_in_circles_come_to_an_end() {
 #[test]
 fn copies_of_a_bucket_that_another_has_rebuilt_are_thrown_away() {
     led_in_circles(REBUILD, |table, local, name, _| {
-        let cells = |local: &mut Local| {
+        let cells = |local: &mut TableLocal| {
             let free: Vec<_> = std::iter::from_fn(|| local.free.pop()).collect();
             assert!(free.iter().rev().all(|&cell| local.free.push(cell)));
             free.len()
@@ -124,7 +124,7 @@ fn copies_of_a_bucket_that_another_has_rebuilt_are_thrown_away() {
 
 /// More leases than any bucket has for long: as if all cells were in it, and the table not yet
 /// grown.
-fn grant_deep(bench: &mut Bench, keys: std::ops::Range<u128>) -> Vec<(u128, Granted)> {
+fn grant_deep(bench: &mut Bench, keys: std::ops::Range<u128>) -> Vec<(u128, TableGrant)> {
     keys.map(|key| {
         bench.table.cells_in_use.store(0, Ordering::Relaxed);
         (key, bench.grant(key, 400))

@@ -7,27 +7,30 @@ use crate::types::{OwnerId, Tick, Token};
 
 fn the_words_of_a_bucket<L: Layout>() {
     let flags = [UNINIT, NORMAL, REBUILD, FROZEN, DONE];
-    let empty = BucketWord::<L>::new(3, Head::EMPTY);
+    let empty = BucketWord::<L>::new(3, ChainHead::EMPTY);
     assert!(empty.is_empty() && empty.is_normal());
     for cell in (0..L::CELL_BITS).map(|bit| 1 << bit) {
         for version in [0, 1, L::VERSION_SOFT, (1 << L::VERSION_BITS) - 1] {
             for flag in flags {
-                let word = BucketWord::<L>::new(version, Head::plain(cell)).with_flag(flag);
+                let word = BucketWord::<L>::new(version, ChainHead::plain(cell)).with_flag(flag);
                 assert_eq!(
                     (word.version(), word.cell(), word.flag()),
                     (version, cell, flag)
                 );
                 assert!(!word.is_empty(), "cell {cell}");
                 assert_eq!(
-                    word.with_head(Head::EMPTY).with_flag(flag).is_empty(),
+                    word.with_head(ChainHead::EMPTY).with_flag(flag).is_empty(),
                     flag == NORMAL
                 );
-                assert_eq!(word.with_head(Head::EMPTY).with_head(word.head()), word);
+                assert_eq!(
+                    word.with_head(ChainHead::EMPTY).with_head(word.head()),
+                    word
+                );
                 assert_eq!(word.with_flag(DONE).with_flag(flag), word);
             }
         }
-        for (behind, hash) in [(Head::EMPTY, u64::MAX), (Head::plain(1), 0)] {
-            let head = Head::over(behind, cell, hash);
+        for (behind, hash) in [(ChainHead::EMPTY, u64::MAX), (ChainHead::plain(1), 0)] {
+            let head = ChainHead::over(behind, cell, hash);
             let word = empty.with_head(head);
             assert_eq!(
                 (word.version(), word.cell(), word.flag()),
@@ -35,10 +38,14 @@ fn the_words_of_a_bucket<L: Layout>() {
             );
             assert!(head.has_hint() && head.suggests(hash) && !head.suggests(!hash));
             assert!(!head.rules_out(hash));
-            assert_eq!(head.rules_out(!hash), behind == Head::EMPTY);
-            assert_eq!(head.lacks(!hash), behind == Head::EMPTY);
-            assert!(!head.lacks(hash) && Head::EMPTY.lacks(hash) && !Head::EMPTY.rules_out(hash));
-            assert_eq!(head.without_clear().has_hint(), behind == Head::EMPTY);
+            assert_eq!(head.rules_out(!hash), behind == ChainHead::EMPTY);
+            assert_eq!(head.lacks(!hash), behind == ChainHead::EMPTY);
+            assert!(
+                !head.lacks(hash)
+                    && ChainHead::EMPTY.lacks(hash)
+                    && !ChainHead::EMPTY.rules_out(hash)
+            );
+            assert_eq!(head.without_clear().has_hint(), behind == ChainHead::EMPTY);
             for flag in [UNINIT, REBUILD, FROZEN, DONE] {
                 let head = word.with_flag(flag).head();
                 assert!(!head.has_hint() && !head.suggests(hash) && !head.rules_out(!hash));
@@ -54,15 +61,15 @@ fn the_words_of_a_cell<L: Layout>() {
     for life in [0, 1, 2, lives / 2, lives - 2, lives - 1] {
         for offset in [0, 1, offsets / 2, offsets - 1] {
             for tag in tags {
-                let state = State::<L>::new(life, offset, tag);
+                let state = CellState::<L>::new(life, offset, tag);
                 assert_eq!((state.life(), state.tag()), (life, tag));
                 assert_eq!(state.deadline(0), Tick(offset));
                 assert_eq!(state.deadline(5), Tick((5 << L::ERA_SHIFT) + offset));
-                assert_eq!(state.with_tag(HELD), State::new(life, offset, HELD));
+                assert_eq!(state.with_tag(HELD), CellState::new(life, offset, HELD));
                 // Whatever it was before, the next life is a lease's.
                 let deadline = (3 << L::ERA_SHIFT) + 17;
-                let next = state.next_life(&Stamp::new::<L>(Tick(deadline)));
-                assert_eq!(next, State::new((life + 1) % lives, 17, HELD));
+                let next = state.next_life(&DeadlineStamp::new::<L>(Tick(deadline)));
+                assert_eq!(next, CellState::new((life + 1) % lives, 17, HELD));
                 assert_eq!(next.deadline(3), Tick(deadline));
             }
         }
@@ -97,7 +104,7 @@ fn a_word_says_what_was_put_into_it() {
 #[test]
 fn a_deadline_of_the_next_era_fits_and_one_after_that_does_not() {
     let era = 4;
-    let state = State::<Narrow>::new(1, 0, HELD);
+    let state = CellState::<Narrow>::new(1, 0, HELD);
     let end = (era + 2) << Narrow::ERA_SHIFT;
     let last = state.with_deadline(era, Tick(end - 1)).expect("it fits");
     assert_eq!((last.deadline(era), last.life()), (Tick(end - 1), 1));
@@ -109,7 +116,7 @@ fn a_cell_says_what_it_was_filled_with() {
     let mut bench = Bench::new(1);
     bench.grant(1, 10);
     let cell = bench.table.cell(bench.local.free.pop().expect("a cell"));
-    let contents = Contents {
+    let contents = CellContents {
         mode: Mode::Exclusive.into(),
         key: crate::Key::from_raw(0x0123_4567_89ab_cdef_0011_2233_4455_6677),
         token: Token(71),
@@ -117,14 +124,14 @@ fn a_cell_says_what_it_was_filled_with() {
         deadline: Tick((9 << Narrow::ERA_SHIFT) + 3),
     };
     let before = cell.state::<Narrow>().life();
-    let state = cell.prepare::<Narrow>(&contents, Head::plain(0xffff));
+    let state = cell.prepare::<Narrow>(&contents, ChainHead::plain(0xffff));
     assert_eq!(state, cell.state());
     assert_eq!(state.life(), before + 1);
     assert_eq!(cell.contents(state), contents);
     assert_eq!((cell.next(), cell.era()), (0xffff, 9));
     // A mark has the bucket's version instead of the deadline.
     for version in [5, 200] {
-        cell.prepare_mark::<Narrow>(contents.key, version, Head::plain(7));
+        cell.prepare_mark::<Narrow>(contents.key, version, ChainHead::plain(7));
         let mark = cell.state::<Narrow>();
         assert!(mark.is_mark() && !mark.is_lease());
         assert_eq!((cell.key(), cell.next()), (contents.key, 7));
@@ -141,18 +148,18 @@ fn a_timer_is_due_at_its_very_tick() {
         let (at, _) = timer.expect("a cell");
         assert_eq!(
             bench.table.visit(&mut bench.local, at),
-            Visit::At(Tick(deadline))
+            WheelVisit::At(Tick(deadline))
         );
         for later in [deadline + 1, deadline + 511, deadline + 5_000] {
             bench.table.set_timer(at, Tick(later));
             assert_eq!(
                 bench.table.visit(&mut bench.local, at),
-                Visit::At(Tick(later))
+                WheelVisit::At(Tick(later))
             );
         }
         assert!(bench.local.due.is_empty());
         bench.local.tick = Tick(deadline + 5_000);
-        assert_eq!(bench.table.visit(&mut bench.local, at), Visit::Nothing);
+        assert_eq!(bench.table.visit(&mut bench.local, at), WheelVisit::Nothing);
         assert_eq!(std::mem::take(&mut bench.local.due), [due]);
         bench.local.tick = Tick::ZERO;
         bench.table.stop_timer(&mut bench.local, at);

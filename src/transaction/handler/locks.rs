@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use super::TransactionHandler;
-use crate::engine::spaces::{Gone, SpaceCore};
-use crate::engine::{ReleaseFailure, Seen};
+use crate::engine::spaces::{SpaceCore, SpaceLockMiss};
+use crate::engine::{ReleaseFailure, SeenLease};
 use crate::error::TransactionError;
 use crate::queue::LockName;
 use crate::routing::{NotServed, ShardState};
-use crate::table::{Ended, FIRST_HOLD, Handle, Name, RenewalFailure, Wanted};
+use crate::table::{FIRST_HOLD, GrantId, Handle, LeaseMiss, RenewalFailure, WantedDeadline};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Tick, Timestamp, Token};
 
 /// Where a lock is, on a node.
@@ -39,10 +39,10 @@ pub(crate) fn moved(key: Key, token: Token) -> TransactionError {
     TransactionError::Moved { key, token }
 }
 
-fn gone(key: Key, token: Token) -> impl Fn(Gone) -> TransactionError {
+fn gone(key: Key, token: Token) -> impl Fn(SpaceLockMiss) -> TransactionError {
     move |gone| match gone {
-        Gone::Ended(_) => lost(key, token),
-        Gone::NotServed(_) => moved(key, token),
+        SpaceLockMiss::Ended(_) => lost(key, token),
+        SpaceLockMiss::NotServed(_) => moved(key, token),
     }
 }
 
@@ -53,8 +53,8 @@ fn has_left(refusal: NotServed) -> bool {
 
 impl TransactionHandler<'_> {
     /// Other holds of the lease are not the transaction's.
-    pub(crate) fn name(self, key: Key, token: Token) -> Name {
-        Name {
+    pub(crate) fn name(self, key: Key, token: Token) -> GrantId {
+        GrantId {
             hold: FIRST_HOLD,
             ..self.engine.name(key, token)
         }
@@ -66,7 +66,7 @@ impl TransactionHandler<'_> {
         match engine.spaces().of(key) {
             Some(space) => matches!(
                 engine.spaces().owned(&space, (key, token), self.in_part),
-                Err(Gone::NotServed(_))
+                Err(SpaceLockMiss::NotServed(_))
             ),
             None => engine.shards().is_exported(key),
         }
@@ -110,7 +110,7 @@ impl TransactionHandler<'_> {
         key: Key,
         token: Token,
         owner: OwnerId,
-    ) -> Result<Seen, TransactionError> {
+    ) -> Result<SeenLease, TransactionError> {
         let engine = self.engine;
         if let Some(space) = engine.spaces().of(key) {
             let seen = engine.spaces().accept_part(&space, (key, token), owner);
@@ -164,7 +164,7 @@ impl TransactionHandler<'_> {
         }
         match spaces.accept_part(&space, name, owner) {
             Ok(_) => Location::LeftInPart,
-            Err(Gone::NotServed(refusal)) if has_left(refusal) => {
+            Err(SpaceLockMiss::NotServed(refusal)) if has_left(refusal) => {
                 spaces.forget_left(&space, name);
                 Location::Left
             }
@@ -173,7 +173,7 @@ impl TransactionHandler<'_> {
     }
 
     /// The lock, if it is still there, over or not.
-    pub(crate) fn find(self, key: Key, token: Token) -> Option<Seen> {
+    pub(crate) fn find(self, key: Key, token: Token) -> Option<SeenLease> {
         let engine = self.engine;
         match engine.spaces().of(key) {
             Some(space) => engine.spaces().owned(&space, (key, token), true).ok(),
@@ -263,7 +263,7 @@ impl TransactionHandler<'_> {
 
     fn renew_slow(
         self,
-        name: &Name,
+        name: &GrantId,
         deadline: Tick,
         now: Timestamp,
     ) -> Result<Tick, TransactionError> {
@@ -328,7 +328,7 @@ impl TransactionHandler<'_> {
             if leases.release_if_owned(&self.name(key, token), false) {
                 Ok(())
             } else {
-                Err(Ended::Expired)
+                Err(LeaseMiss::Expired)
             }
         });
         released.map_err(|unreleased| match unreleased {

@@ -15,7 +15,7 @@ use super::{ID_BITS, TransactionHandler};
 use crate::engine::Engine;
 use crate::engine::thread_state::ThreadState;
 use crate::error::{AcquireError, TransactionError};
-use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter};
+use crate::queue::{LockName, Published, TransactionCore, TransactionPhase, Waiter};
 use crate::routing::ShardState;
 use crate::sync::{Arc, Ordering};
 use crate::table::Due;
@@ -52,7 +52,7 @@ impl TransactionHandler<'_> {
         waiter: &Arc<Waiter>,
     ) -> Result<(), AcquireError> {
         let mut state = core.state.lock();
-        if let Phase::Aborted(by) = state.phase {
+        if let TransactionPhase::Aborted(by) = state.phase {
             return Err(AcquireError::Aborted { by });
         }
         state.waiter = Arc::downgrade(waiter);
@@ -93,9 +93,9 @@ impl TransactionHandler<'_> {
         let kept = state.check_not_taken_over();
         drop(state);
         match phase {
-            Phase::Aborted(by) => return Err(TransactionError::Aborted { by }),
-            Phase::Ended => return Err(TransactionError::Ended),
-            Phase::Active | Phase::Prepared => {}
+            TransactionPhase::Aborted(by) => return Err(TransactionError::Aborted { by }),
+            TransactionPhase::Ended => return Err(TransactionError::Ended),
+            TransactionPhase::Active | TransactionPhase::Prepared => {}
         }
         kept.and(renewed)
     }
@@ -148,7 +148,7 @@ impl TransactionHandler<'_> {
     ) -> Option<Duration> {
         let time = &self.engine.time;
         match state.phase {
-            Phase::Aborted(_) | Phase::Ended => None,
+            TransactionPhase::Aborted(_) | TransactionPhase::Ended => None,
             _ if waits && !state.is_coordinated => Some(core.ttl),
             _ if time.tick_of(now) >= state.renew_until => None,
             _ => Some(time.until(state.renew_until, now).min(core.ttl)),
@@ -159,7 +159,7 @@ impl TransactionHandler<'_> {
     /// aborted.
     pub(crate) fn restart(self, core: &TransactionCore) {
         let mut state = core.state.lock();
-        state.phase = Phase::Active;
+        state.phase = TransactionPhase::Active;
         state.has_resumed = false;
         state.taken_over.clear();
         // Its parts on other nodes stay as they have ended.
@@ -245,7 +245,7 @@ impl TransactionHandler<'_> {
             // Tick 0 stands for "at once", and may be before the wheel's first one.
             let due = state.renew_at.max(engine.time.start());
             let set = match state.timer {
-                _ if state.phase == Phase::Ended => None,
+                _ if state.phase == TransactionPhase::Ended => None,
                 Some(cell) => Some((cell, engine.table.set_timer(cell, due))),
                 None => engine
                     .table

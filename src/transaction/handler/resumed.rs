@@ -18,7 +18,7 @@
 use super::TransactionHandler;
 use super::locks::lost;
 use crate::error::TransactionError;
-use crate::queue::{LockName, Phase, Published};
+use crate::queue::{LockName, Published, TransactionPhase};
 
 impl Published {
     /// Lets other threads see locks of a guard.
@@ -32,7 +32,7 @@ impl Published {
     pub(crate) fn check_not_taken_over(&self) -> Result<(), TransactionError> {
         match (self.taken_over.first(), self.phase) {
             (None, _) => Ok(()),
-            (Some(_), Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
+            (Some(_), TransactionPhase::Aborted(by)) => Err(TransactionError::Aborted { by }),
             (Some(&(key, token)), _) => Err(lost(key, token)),
         }
     }

@@ -4,7 +4,7 @@ use std::task::{Context, Poll};
 
 use super::{Answer, InSpace, LockRequest, Stage, Target};
 use crate::engine::Engine;
-use crate::engine::seam::coordination::{self, Bounds, Detail, Patience, Place};
+use crate::engine::seam::coordination::{self, Detail, Patience, RangeInSpace, TargetPlace};
 use crate::error::AcquireError;
 use crate::manager::coordinated::{self, Pending};
 use crate::sync::Arc;
@@ -60,7 +60,7 @@ impl InSpace {
         engine: &Engine,
         key: Key,
         mode: Mode,
-    ) -> Result<coordination::Target, AcquireError> {
+    ) -> Result<coordination::CoordinatedTarget, AcquireError> {
         self.check(engine, mode)?;
         coordination::check_length(self.interval.longest_bound())?;
         let routing = engine
@@ -76,15 +76,15 @@ impl InSpace {
         if routing.check(&span).is_err() {
             engine.shards().check_grant(self.space.name)?;
         }
-        let bounds = Bounds {
+        let bounds = RangeInSpace {
             space: self.space.name,
             interval: self.interval.clone(),
             is_numeric: self.is_numeric,
             is_position: !self.is_range,
         };
-        Ok(coordination::Target {
+        Ok(coordination::CoordinatedTarget {
             key,
-            place: Place::of(span),
+            place: TargetPlace::of(span),
             detail: Detail::InSpace(Arc::new(bounds)),
         })
     }

@@ -1,7 +1,7 @@
 use std::task::{Context, Wake, Waker};
 
 use super::*;
-use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
+use crate::queue::{AcquireRequest, EnterResult, PlainRequest, WaitPolicy};
 use crate::sync::{AtomicBool, Ordering};
 use crate::types::{OwnerId, Token};
 use crate::{LockManager, ManualClock};
@@ -102,14 +102,14 @@ fn a_waker_that_parks_does_not_keep_the_next_block_away() {
     let tokens = NonZeroU64::new(10).expect("some");
     let builder = LockManager::builder().reservation(gate).block_size(tokens);
     let locks = builder.build().expect("it stands by");
-    let mut request = Request::plain(PlainRequest {
+    let mut request = AcquireRequest::plain(PlainRequest {
         key: locks.key("a"),
         owner: OwnerId(1),
         ttl: SECOND,
         at_least: Token::NONE,
     });
     request.waits = WaitPolicy::Always;
-    let Ok(Entered::Waiting(waiter)) = locks.engine().requests().enter(&request, true) else {
+    let Ok(EnterResult::Waiting(waiter)) = locks.engine().requests().enter(&request, true) else {
         panic!("there is no authority yet");
     };
     let waker = Waker::from(Arc::new(Parks(locks.clone())));

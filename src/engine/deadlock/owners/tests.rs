@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::queue::{PlainRequest, Request};
+use crate::queue::{AcquireRequest, PlainRequest};
 use crate::types::{Key, OwnerId, Timestamp, Token};
 
 fn waiter(owner: u64) -> Arc<Waiter> {
@@ -11,7 +11,7 @@ fn waiter(owner: u64) -> Arc<Waiter> {
         ttl: Duration::from_secs(1),
         at_least: Token::NONE,
     };
-    Waiter::new(Request::plain(plain), 1, Timestamp::ZERO)
+    Waiter::new(AcquireRequest::plain(plain), 1, Timestamp::ZERO)
 }
 
 /// I9: waiters that have ended are dropped now and then, and only those.

@@ -7,35 +7,35 @@ use crate::sync::wake::wake_one;
 use crate::sync::{Arc, Mutex};
 
 /// The result of some work, which goes on if this is dropped.
-pub(crate) struct Answer<T>(Arc<Mutex<State<T>>>);
+pub(crate) struct Answer<T>(Arc<Mutex<AnswerState<T>>>);
 
-struct State<T> {
+struct AnswerState<T> {
     result: Option<T>,
     waker: Option<Waker>,
 }
 
 impl<T> Answer<T> {
     pub(crate) fn ready(result: T) -> Self {
-        Self(Arc::new(Mutex::new(State {
+        Self(Arc::new(Mutex::new(AnswerState {
             result: Some(result),
             waker: None,
         })))
     }
 
     /// An answer that has yet to come, and the place for its result.
-    pub(crate) fn with_slot() -> (Self, Slot<T>) {
-        let shared = Arc::new(Mutex::new(State {
+    pub(crate) fn with_slot() -> (Self, AnswerSlot<T>) {
+        let shared = Arc::new(Mutex::new(AnswerState {
             result: None,
             waker: None,
         }));
-        (Self(Arc::clone(&shared)), Slot(shared))
+        (Self(Arc::clone(&shared)), AnswerSlot(shared))
     }
 }
 
 /// The place for the result of an [`Answer`].
-pub(crate) struct Slot<T>(Arc<Mutex<State<T>>>);
+pub(crate) struct AnswerSlot<T>(Arc<Mutex<AnswerState<T>>>);
 
-impl<T> Slot<T> {
+impl<T> AnswerSlot<T> {
     pub(crate) fn fill(self, result: T) {
         let mut state = self.0.lock();
         state.result = Some(result);

@@ -25,13 +25,13 @@
 
 use smallvec::SmallVec;
 
-use super::{Kind, List, Record, RecordedLease, own_list};
-use crate::engine::session::{MIN_POLL_TICKS, SessionHandler, Sessions};
+use super::{DeferredKind, DeferredList, DeferredRecord, RecordedLease, own_list};
+use crate::engine::session::{LiveSessions, MIN_POLL_TICKS, SessionHandler};
 use crate::engine::thread_state::{self, ThreadState};
-use crate::engine::{Base, Engine};
+use crate::engine::{Engine, EngineBase};
 use crate::queue::{Acquired, PlainRequest, SessionCore};
 use crate::sync::Arc;
-use crate::table::{Contents, InSession, Layout, Place, SessionLease};
+use crate::table::{CellContents, GrantLocation, Layout, SessionLease, SlotInSession};
 use crate::types::{FencingToken, Key, Mode, Tick, Timestamp, Token};
 
 /// A set has this many keys at most, since its list is locked while they are granted.
@@ -48,7 +48,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         self,
         plain: &PlainRequest,
         keys: &mut [(Key, FencingToken)],
-    ) -> Option<(InSession, usize)> {
+    ) -> Option<(SlotInSession, usize)> {
         if !(1..=MOST_KEYS).contains(&keys.len()) {
             return None;
         }
@@ -58,7 +58,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             let (mut list, set) = self.open_record(thread, own_list(), plain.owner, deadline)?;
             let record = &mut list.records[set.slot as usize];
             let held = self.grant_recorded(thread, record, set, plain, keys);
-            record.kind = Kind::Set {
+            record.kind = DeferredKind::Set {
                 ttl: plain.ttl,
                 deadline,
                 awaited: None,
@@ -88,7 +88,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// [`grant_set`](Self::grant_set). `None` if only its session can.
     pub(crate) fn extend_set(
         self,
-        set: InSession,
+        set: SlotInSession,
         plain: &PlainRequest,
         rest: &mut [(Key, FencingToken)],
     ) -> Option<usize> {
@@ -109,12 +109,12 @@ impl<L: Layout> SessionHandler<'_, L> {
     fn restart_set(
         self,
         thread: &mut ThreadState,
-        list: &mut List,
-        set: InSession,
+        list: &mut DeferredList,
+        set: SlotInSession,
         next: Option<Key>,
     ) {
         let record = &mut list.records[set.slot as usize];
-        let Kind::Set {
+        let DeferredKind::Set {
             deadline, awaited, ..
         } = &mut record.kind
         else {
@@ -136,10 +136,10 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// Called when the future of a gathering set is polled: it keeps its keys for another TTL.
     /// False if it has lost them.
-    pub(crate) fn keep_set(self, set: InSession) -> bool {
+    pub(crate) fn keep_set(self, set: SlotInSession) -> bool {
         let now = self.engine.time.now();
         let mut list = self.engine.sessions.deferred.lock(set.session);
-        if let Kind::Set {
+        if let DeferredKind::Set {
             ttl,
             deadline,
             session: None,
@@ -158,7 +158,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     ///
     /// It clears `guarded` as soon as the record is free, so that no panic makes the guard use it
     /// again.
-    pub(crate) fn release_set(self, guarded: &mut Option<InSession>) -> bool {
+    pub(crate) fn release_set(self, guarded: &mut Option<SlotInSession>) -> bool {
         let engine = self.engine;
         let now = engine.time.now();
         let Some(set) = *guarded else {
@@ -177,7 +177,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         if releases {
             // The last key first: a waiter for an earlier one then finds the later ones free.
             for lease in record.leases.iter().rev() {
-                if lease.place == Place::NONE {
+                if lease.place == GrantLocation::NONE {
                     queued.push((lease.key, lease.token));
                 } else {
                     self.end_unread(&mut state, lease);
@@ -195,14 +195,14 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// Frees the record of a set whose session has ended.
-    pub(crate) fn forget_set(self, set: InSession) {
+    pub(crate) fn forget_set(self, set: SlotInSession) {
         let mut list = self.engine.sessions.deferred.lock(set.session);
         list.free_slot(set.slot);
     }
 
     /// Takes the place of the guard of a set, which no caller can renew any more. The cells name
     /// the record, so that stays until the deadline.
-    pub(crate) fn detach_set(self, set: InSession) {
+    pub(crate) fn detach_set(self, set: SlotInSession) {
         let core = self.session_of_set(set);
         let deadline = core.deadline();
         let end = move |engine: &Engine<L>| {
@@ -213,13 +213,13 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// The deadline of a set that has no session.
-    pub(crate) fn deadline_of_set(self, set: InSession) -> Option<Tick> {
+    pub(crate) fn deadline_of_set(self, set: SlotInSession) -> Option<Tick> {
         let list = self.engine.sessions.deferred.lock(set.session);
         list.records[set.slot as usize].deadline()
     }
 
     /// The session of a set, which the caller has not ended.
-    pub(crate) fn session_of_set(self, set: InSession) -> Arc<SessionCore> {
+    pub(crate) fn session_of_set(self, set: SlotInSession) -> Arc<SessionCore> {
         self.engine.sessions.session_of_set(self.engine, set)
     }
 
@@ -228,7 +228,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let sessions = &self.engine.sessions;
         for list in sessions.deferred.0.iter() {
             for record in &mut list.lock().records {
-                if let Kind::Set {
+                if let DeferredKind::Set {
                     awaited: Some(_), ..
                 } = record.kind
                 {
@@ -239,20 +239,20 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 }
 
-impl Sessions {
+impl LiveSessions {
     /// Adds the plain lease that `grant` makes to a gathering set, which then lasts as long. `None`
     /// if the set has a session, or is over at `tick`.
     pub(in crate::engine) fn grant_to_set<E>(
         &self,
-        set: InSession,
+        set: SlotInSession,
         key: Key,
         tick: Tick,
         grant: impl FnOnce() -> Result<Acquired, E>,
     ) -> Option<Result<Acquired, E>> {
         let mut list = self.deferred.lock(set.session);
-        let Record { kind, leases, .. } = &mut list.records[set.slot as usize];
+        let DeferredRecord { kind, leases, .. } = &mut list.records[set.slot as usize];
         match kind {
-            Kind::Set {
+            DeferredKind::Set {
                 deadline,
                 session: None,
                 ..
@@ -261,7 +261,7 @@ impl Sessions {
                 leases.push(RecordedLease {
                     key,
                     token: acquired.token,
-                    place: Place::NONE,
+                    place: GrantLocation::NONE,
                 });
             })),
             _ => None,
@@ -272,11 +272,11 @@ impl Sessions {
     /// queue. `None` unless it belongs to a set without a session that is live at `tick`.
     pub(in crate::engine) fn mark_set_lease<L: Layout>(
         &self,
-        base: &Base<L>,
+        base: &EngineBase<L>,
         key: Key,
         lease: &SessionLease<L>,
         tick: Tick,
-    ) -> Option<Contents> {
+    ) -> Option<CellContents> {
         if !super::is_list(lease.holder.session) {
             return None;
         }
@@ -286,8 +286,8 @@ impl Sessions {
         if !base.table.mark_session_lease(lease) {
             return None;
         }
-        record.leases[at].place = Place::NONE;
-        Some(Contents {
+        record.leases[at].place = GrantLocation::NONE;
+        Some(CellContents {
             key,
             token: lease.token,
             owner: record.owner,
@@ -300,8 +300,8 @@ impl Sessions {
     /// was never given to a caller.
     pub(in crate::engine) fn set_of_lease<L: Layout>(
         &self,
-        base: &Base<L>,
-        set: InSession,
+        base: &EngineBase<L>,
+        set: SlotInSession,
         lease: (Key, Token),
     ) -> Option<(Arc<SessionCore>, u32)> {
         let mut list = self.deferred.lock(set.session);
@@ -312,8 +312,8 @@ impl Sessions {
     /// The session of a set whose future or guard is still there.
     pub(in crate::engine) fn session_of_set<L: Layout>(
         &self,
-        base: &Base<L>,
-        set: InSession,
+        base: &EngineBase<L>,
+        set: SlotInSession,
     ) -> Arc<SessionCore> {
         let mut list = self.deferred.lock(set.session);
         let session = self.session_of(base, &mut list.records[set.slot as usize]);
@@ -323,10 +323,10 @@ impl Sessions {
     /// The session of a record that is a set. It has no timer of its own.
     pub(super) fn session_of<L: Layout>(
         &self,
-        base: &Base<L>,
-        record: &mut Record,
+        base: &EngineBase<L>,
+        record: &mut DeferredRecord,
     ) -> Option<Arc<SessionCore>> {
-        let Kind::Set {
+        let DeferredKind::Set {
             ttl,
             deadline,
             awaited,
@@ -347,7 +347,7 @@ impl Sessions {
         let book = core.book.get_mut();
         for &RecordedLease { key, token, .. } in &record.leases {
             let slot = book.in_table.next();
-            book.in_table.add(key, token, Place::NONE);
+            book.in_table.add(key, token, GrantLocation::NONE);
             book.in_table.unguard(slot, (key, token));
         }
         book.awaited = *awaited;

@@ -4,7 +4,7 @@ use super::link::{ParcelInbox, RequestStay, UNKNOWN};
 use super::packing::Form;
 use super::requests::{DeliveryStage, FIRST_PAUSE, Setback};
 use super::{Calls, Moment};
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::node::wire::link::{AnswerHead, LinkAnswer, LinkNumber, ParcelEvent, Push};
 use crate::node::wire::{AnnouncedRoutes, LinkReply, RequestName, RequestOp, ShardVerdict};
 use crate::types::{Nanos, Timestamp};
@@ -331,7 +331,7 @@ impl Calls {
         {
             turn.joined.get_or_insert(queued.joined);
             // Without a lock or the placeholders of a range, it begins no search for a deadlock.
-            let is_range = matches!(call.items[0].target.place, Place::Range(_));
+            let is_range = matches!(call.items[0].target.place, TargetPlace::Range(_));
             has_work = turn.standing.locks > 0 || is_range;
         }
         if !call.op.is_watch() {

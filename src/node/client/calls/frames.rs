@@ -8,7 +8,7 @@ use super::link::{Joinable, OWN, RequestStay, SHORTEST_TIMEOUT, SentFrame, Size,
 use super::packing::{Form, summarize};
 use super::requests::{DeliveryStage, Open, Setback, spread};
 use super::{Calls, FrameAddress, Moment};
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::error::AcquireError;
 use crate::node::wire::link::{FrameHead, FrameWriter, LinkNumber, OpenFrame};
 use crate::node::wire::{
@@ -32,7 +32,7 @@ const ENTRY_SIZE: usize = 20;
 
 /// Where a frame goes.
 pub(super) struct FrameDestination {
-    pub(super) place: Place,
+    pub(super) place: TargetPlace,
     pub(super) leader: Option<u64>,
     /// The place may have another node or leader by now.
     pub(super) is_in_doubt: bool,

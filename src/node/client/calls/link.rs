@@ -7,7 +7,7 @@ use std::sync::Weak;
 use slab::Slab;
 use smallvec::SmallVec;
 
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::engine::ticks::nanos;
 use crate::node::client::NEVER;
 use crate::node::pacing::RoundTrip;
@@ -80,7 +80,7 @@ pub(super) struct NodeLink {
     is_ready: bool,
     pub(super) admission: LinkCredits,
     /// A place of the node, for a frame without requests.
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<TargetPlace>,
     pub(super) inbox: ParcelInbox,
     pub(super) pace: LinkTimes,
     pub(super) search: SuccessorSearch,

@@ -3,7 +3,7 @@
 use super::PendingCall;
 use super::requests::Open;
 use crate::clock::limits::Drift;
-use crate::engine::seam::coordination::Place;
+use crate::engine::seam::coordination::TargetPlace;
 use crate::error::AcquireError;
 use crate::node::client::NEVER;
 use crate::node::wire::{LinkReply, OpResult, ShardVerdict};
@@ -146,7 +146,7 @@ impl PendingCall {
             .skip(1)
         {
             let mut piece = self.items[index].clone();
-            piece.target.place = Place::Range(span);
+            piece.target.place = TargetPlace::Range(span);
             rest.push(self.items.len());
             self.further.push(self.outcome_of(index));
             self.items.push(piece);

@@ -2,8 +2,8 @@
 
 use std::collections::hash_map::Entry;
 
-use crate::engine::deadlock::{Candidate, choose, choose_to_pass};
-use crate::engine::seam::coordination::Place;
+use crate::engine::deadlock::{VictimCandidate, choose, choose_to_pass};
+use crate::engine::seam::coordination::TargetPlace;
 use crate::error::Cycle;
 use crate::node::wire::waits::{Edge, Graph, GraphWait};
 use crate::types::{HolderId, Token};
@@ -49,9 +49,9 @@ pub(super) struct WaitWalk {
     /// The shortest one through it. The wait that has closed it comes first.
     pub(super) cycle: Option<Vec<CycleWait>>,
     /// The holders whose waits have yet to be read, and where.
-    pub(super) unknown: Vec<(HolderId, Place)>,
+    pub(super) unknown: Vec<(HolderId, TargetPlace)>,
     /// The origin of each node on the way, and a place there.
-    pub(super) nodes: Vec<(u64, Place)>,
+    pub(super) nodes: Vec<(u64, TargetPlace)>,
 }
 
 impl KnownWaits {
@@ -173,7 +173,7 @@ pub(super) fn remedy(cycle: &[CycleWait]) -> CycleRemedy {
     let waits = cycle.iter().map(|own| &own.wait);
     let mut error = None;
     let at = choose_to_pass(&is_behind).unwrap_or_else(|| {
-        let candidate = |wait: &GraphWait| Candidate {
+        let candidate = |wait: &GraphWait| VictimCandidate {
             age: wait.age,
             owner: wait.id.owner(),
             standing: wait.standing,

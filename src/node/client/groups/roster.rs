@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 
-use crate::engine::seam::coordination::{Place, Target};
+use crate::engine::seam::coordination::{CoordinatedTarget, TargetPlace};
 use crate::node::client::NEVER;
 use crate::node::client::chores::{Deadline, GroupPlace, TermChecks};
 use crate::node::client::holder::{CoordinatedHolder, HolderState};
 use crate::node::wire::RequestItem;
 use crate::node::wire::leases::GroupPart;
-use crate::queue::Signal;
+use crate::queue::EndSignal;
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::types::{Key, Tick, Timestamp};
@@ -34,7 +34,7 @@ pub(in crate::node::client) struct Loose {
 
 pub(in crate::node::client) struct AskingLease {
     pub(in crate::node::client) holder: Arc<CoordinatedHolder>,
-    pub(in crate::node::client) place: Place,
+    pub(in crate::node::client) place: TargetPlace,
     /// The deadline of the session that its request has carried.
     carried: Tick,
 }
@@ -71,7 +71,7 @@ pub(in crate::node::client) struct GroupRoster {
     pub(super) terms: TermChecks,
     pub(super) check_at: Timestamp,
     /// The signals for the deadline of a session.
-    pub(in crate::node::client) watches: Vec<Weak<Signal>>,
+    pub(in crate::node::client) watches: Vec<Weak<EndSignal>>,
 }
 
 impl HolderState {
@@ -143,7 +143,7 @@ impl GroupRoster {
     pub(in crate::node::client) fn add_asking(
         &mut self,
         holder: &Arc<CoordinatedHolder>,
-        target: &Target,
+        target: &CoordinatedTarget,
         carried: Tick,
     ) {
         let asking = AskingLease {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::LeaseGroup;
 use super::roster::CohortAdmission;
-use crate::engine::seam::coordination::{Confirmation, Confirmed, Place};
+use crate::engine::seam::coordination::{Confirmation, Confirmed, TargetPlace};
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::client::batches::{BatchOutcomes, NodeBatch};
@@ -109,7 +109,7 @@ impl HeartbeatRound {
         group.take_out(coordinator, strays);
         let op = RequestOp::Lease(LeaseOp::KeepGroup(group.heartbeat(self.ttl)));
         let entries = cohorts.into_iter().map(|(deadline, seen)| {
-            let item = group.item_at(coordinator, Place::of(deadline.shard.clone()), seen);
+            let item = group.item_at(coordinator, TargetPlace::of(deadline.shard.clone()), seen);
             (deadline, vec![item])
         });
         self.send(coordinator, &op, entries, Self::confirm_cohorts);
@@ -122,7 +122,7 @@ impl HeartbeatRound {
     fn keep_asking(
         &self,
         coordinator: &Arc<Coordinator>,
-        mut places: Vec<Place>,
+        mut places: Vec<TargetPlace>,
         cohorts: &[(Arc<Deadline>, u64)],
     ) {
         if places.is_empty() {

@@ -18,7 +18,7 @@ use scopeguard::guard;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FIRST_WINDOW, Locking};
-use crate::engine::seam::coordination::{Place, Target};
+use crate::engine::seam::coordination::{CoordinatedTarget, TargetPlace};
 use crate::error::AcquireError;
 use crate::node::client::NEVER;
 use crate::node::client::holder::CoordinatedHolder;
@@ -79,7 +79,7 @@ impl CoordinatedHolder {
             {
                 let part = |span| {
                     let mut part = items[0].clone();
-                    part.target.place = Place::Range(span);
+                    part.target.place = TargetPlace::Range(span);
                     part
                 };
                 return Ok(spans.into_iter().map(part).collect());
@@ -154,7 +154,7 @@ impl Locking<'_> {
         let key = self.wanted[self.wanted.len() - 1].0.key;
         let holder = self.holder;
         let given_back = holder.items().into_iter().filter(|item| item.step >= first);
-        let pieces = given_back.map(|item| (Target { key, ..item.target }, item.mode));
+        let pieces = given_back.map(|item| (CoordinatedTarget { key, ..item.target }, item.mode));
         self.wanted.splice(..0, pieces.rev());
         Ok(holder
             .coordinator

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::engine::seam::coordination::{Bounds, Detail, Place, Target};
+use crate::engine::seam::coordination::{CoordinatedTarget, Detail, RangeInSpace, TargetPlace};
 use crate::node::client::calls::ItemOutcome;
 use crate::node::stored_record::HolderKind;
 use crate::node::wire::{LastAnswer, OpResult, RequestItem};
@@ -34,7 +34,7 @@ pub(super) enum Presence {
 #[repr(C, packed(8))]
 struct PackedKey(Key);
 
-/// A [`Target`] without the key of its lock.
+/// A [`CoordinatedTarget`] without the key of its lock.
 enum Site {
     /// With the name, if the node is to know that.
     Slot([u8; 4], Option<Arc<[u8]>>),
@@ -43,19 +43,21 @@ enum Site {
         is_name: bool,
     },
     /// In a space. A shard may give a range another key than the caller's.
-    Other(Box<Target>),
+    Other(Box<CoordinatedTarget>),
 }
 
 impl Site {
-    fn of(target: &Target) -> Self {
+    fn of(target: &CoordinatedTarget) -> Self {
         match (&target.place, &target.detail) {
-            (Place::Slot(slot), Detail::None) => Self::Slot(*slot, None),
-            (Place::Slot(slot), Detail::Name(name)) => Self::Slot(*slot, Some(Arc::clone(name))),
-            (Place::Key(position), Detail::None) => Self::Key {
+            (TargetPlace::Slot(slot), Detail::None) => Self::Slot(*slot, None),
+            (TargetPlace::Slot(slot), Detail::Name(name)) => {
+                Self::Slot(*slot, Some(Arc::clone(name)))
+            }
+            (TargetPlace::Key(position), Detail::None) => Self::Key {
                 position: Arc::clone(position),
                 is_name: false,
             },
-            (Place::Key(position), Detail::Name(name))
+            (TargetPlace::Key(position), Detail::Name(name))
                 if Arc::ptr_eq(position, name) || position == name =>
             {
                 Self::Key {
@@ -143,16 +145,16 @@ impl StepLock {
         }
     }
 
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> TargetPlace {
         match &self.site {
-            Site::Slot(slot, _) => Place::Slot(*slot),
-            Site::Key { position, .. } => Place::Key(Arc::clone(position)),
+            Site::Slot(slot, _) => TargetPlace::Slot(*slot),
+            Site::Key { position, .. } => TargetPlace::Key(Arc::clone(position)),
             Site::Other(target) => target.place.clone(),
         }
     }
 
     /// Its positions, if it is in a space.
-    pub(crate) fn bounds(&self) -> Option<&Bounds> {
+    pub(crate) fn bounds(&self) -> Option<&RangeInSpace> {
         let Site::Other(target) = &self.site else {
             return None;
         };
@@ -163,13 +165,13 @@ impl StepLock {
     }
 
     #[inline]
-    pub(crate) fn target(&self) -> Target {
+    pub(crate) fn target(&self) -> CoordinatedTarget {
         let name = match &self.site {
             Site::Slot(_, name) => name.as_ref(),
             Site::Key { position, is_name } => is_name.then_some(position),
-            Site::Other(target) => return Target::clone(target),
+            Site::Other(target) => return CoordinatedTarget::clone(target),
         };
-        Target {
+        CoordinatedTarget {
             key: self.key(),
             place: self.place(),
             detail: name.cloned().map_or(Detail::None, Detail::Name),
@@ -177,7 +179,7 @@ impl StepLock {
     }
 
     #[cold]
-    pub(crate) fn set_target(&mut self, target: Target) {
+    pub(crate) fn set_target(&mut self, target: CoordinatedTarget) {
         self.site = Site::Other(Box::new(target));
     }
 
@@ -235,7 +237,7 @@ impl StepLock {
         };
         let token = token.filter(|_| !self.names_hold);
         let is_range =
-            matches!(&self.site, Site::Other(own) if matches!(own.place, Place::Range(_)));
+            matches!(&self.site, Site::Other(own) if matches!(own.place, TargetPlace::Range(_)));
         // An upgrade that was given up may have changed it. The guard of a lease keeps its own.
         if let Some(token) = token.filter(|_| is_transaction && !is_range) {
             self.newest = self.newest.max(token);

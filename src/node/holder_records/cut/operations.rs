@@ -11,7 +11,7 @@ use crate::node::holder_records::book::{BookNotes, ShardBook};
 use crate::node::holder_records::record::{HolderRecord, RecordCore, RecordLock};
 use crate::node::holder_records::record_map::RecordMap;
 use crate::node::journal::{NotedEnd, OperationHead, ShardCut};
-use crate::queue::Phase;
+use crate::queue::TransactionPhase;
 use crate::sync::shrink::shrink;
 use crate::types::{HolderId, Key, Nanos, Tick, Timestamp};
 
@@ -127,7 +127,7 @@ impl Shipper<'_, '_> {
             renewed_until: time.start_of(state.renew_until),
             undone: undone.last().cloned().unwrap_or_default(),
             // Its end follows, if a wound has taken it.
-            is_prepared: state.phase == Phase::Prepared,
+            is_prepared: state.phase == TransactionPhase::Prepared,
         }
     }
 

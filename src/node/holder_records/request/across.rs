@@ -8,7 +8,7 @@ use super::{LockArguments, LockAttempt, LockExtent, LockProgress};
 use crate::error::AcquireError;
 use crate::node::holder_records::book::{BookState, RecordShard, ShardBook};
 use crate::node::holder_records::call::{HolderCall, is_divided};
-use crate::queue::{LockName, Request};
+use crate::queue::{AcquireRequest, LockName};
 use crate::routing::{ShardState, Span};
 use crate::sync::{Arc, MutexGuard};
 use crate::types::{FencingToken, HolderId, Token};
@@ -102,7 +102,7 @@ impl HolderCall<'_> {
     pub(super) fn check_further(
         &self,
         further: &FurtherBooks<'_>,
-        request: &Request,
+        request: &AcquireRequest,
     ) -> Result<(), AcquireError> {
         if let Some(refusal) = &further.refusal {
             return Err(refusal.clone());

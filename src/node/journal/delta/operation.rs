@@ -11,7 +11,7 @@ use super::{HolderHeader, Section};
 use crate::node::ended_transactions::TransactionEnd;
 use crate::node::label::ClientRun;
 use crate::node::stored_record::HolderKind;
-use crate::queue::{LockName, Phase};
+use crate::queue::{LockName, TransactionPhase};
 use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
 
 /// The operations of all sections of a delta.
@@ -213,9 +213,9 @@ impl OperationHead {
             role: self.kind.into(),
             age: self.age,
             phase: if self.is_prepared {
-                Phase::Prepared
+                TransactionPhase::Prepared
             } else {
-                Phase::Active
+                TransactionPhase::Active
             },
             renewed_until: self.renewed_until,
             undone,

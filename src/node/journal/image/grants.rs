@@ -26,7 +26,7 @@ use crate::node::journal::row::{PlainLease, PlainRow};
 use crate::node::journal::{HolderHeader, Home, KeyRow, LockSteps, RecordName};
 use crate::node::label::ClientRun;
 use crate::node::stored_record::{HolderKind, LockDetails, RecordRole};
-use crate::queue::{LockName, Phase};
+use crate::queue::{LockName, TransactionPhase};
 use crate::sync::shrink::shrinks;
 use crate::types::{HolderId, Key, Mode, Nanos, Timestamp, Token};
 
@@ -541,7 +541,7 @@ impl Image {
         let HolderHeader::Caller {
             role: RecordRole::Lease(None),
             age: None,
-            phase: Phase::Active,
+            phase: TransactionPhase::Active,
             renewed_until: Timestamp::ZERO,
             undone,
         } = &record.header

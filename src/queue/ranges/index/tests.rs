@@ -5,11 +5,11 @@ use proptest::prelude::*;
 use super::*;
 
 /// Checks the order, the sizes and the stored bounds of a tree, and returns its height.
-fn checked_height(node: &Node<u64>) -> usize {
+fn checked_height(node: &IntervalNode<u64>) -> usize {
     assert!(
         node.len() < FULL && node.is_sorted_by_key(|entry| (&entry.interval.start, entry.serial))
     );
-    let height = |entry: &Entry<u64>| {
+    let height = |entry: &IntervalEntry<u64>| {
         let Below::Node(child) = &entry.below else {
             return 1;
         };
@@ -29,7 +29,7 @@ fn checked_height(node: &Node<u64>) -> usize {
 /// An index, and a list with the same intervals.
 #[derive(Default)]
 struct Both {
-    index: Index<u64>,
+    index: IntervalIndex<u64>,
     list: Vec<(Interval, u64)>,
 }
 
