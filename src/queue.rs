@@ -11,7 +11,7 @@
 //!   a lease. A minimum hold counts as one.
 //!
 //! Most keys have no queue. The queue is made when a key first needs one, and dropped when it is
-//! empty. The key has a *mark* in the table for as long as it has a queue (rule 8 in
+//! empty. The key has a *mark* in the table for as long as it has a queue (rule `queue-mark` in
 //! `table/mark.rs`). An operation that finds the mark in the bucket goes to the queue.
 //!
 //! # Locks

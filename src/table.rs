@@ -35,50 +35,51 @@
 //!
 //! # Rules
 //!
-//! The code cites the rules of the protocol by number or letter. In short:
+//! The code cites the rules of the protocol by name. In short:
 //!
-//! - **1. Grant** (`grant.rs`, `share.rs`): take a free cell, *then* load the bucket, fill in the
+//! - **`grant`** (`grant.rs`, `share.rs`): take a free cell, *then* load the bucket, fill in the
 //!   cell, and publish it by one CAS on the bucket. Refuse if a live lease of the key conflicts.
-//! - **2. Release by handle** (`release.rs`): load the bucket, *then* the state. Unlink the first
+//! - **`handle-release`** (`release.rs`): load the bucket, *then* the state. Unlink the first
 //!   cell by one CAS; kill a deeper one.
-//! - **3. Renew** (`renew.rs`): one CAS on the exact state.
-//! - **4. Kill** (`kill.rs`), the logical deletion: CAS `HELD -> KILLED_*` on the exact state, of a
+//! - **`renew`** (`renew.rs`): one CAS on the exact state.
+//! - **`kill`** (`kill.rs`), the logical deletion: CAS `HELD -> KILLED_*` on the exact state, of a
 //!   cell that was found linked in its key's bucket.
-//! - **5. Finish a kill** (`kill.rs`): unlink the cell if it is the first, or else turn it `DEAD`.
-//! - **6. Skipped cells** (`chain.rs`): a killed cell is turned `DEAD` before it is skipped or
+//! - **`finish-kill`** (`kill.rs`): unlink the cell if it is the first, or else turn it `DEAD`.
+//! - **`skipped-cells`** (`chain.rs`): a killed cell is turned `DEAD` before it is skipped or
 //!   freed. The winner of that CAS reports the end.
-//! - **7. By key** (`lookup.rs`): walk, read the cell, reload the bucket, *then* CAS the state.
-//! - **8. Queues** (`mark.rs`, `session.rs`): a key with a wait queue has a *mark* in its bucket, a
-//!   cell that refuses grants. Its leases may be in the table, in the queue, or in both. A
-//!   session's lease acts as a mark until the queue takes it over.
-//! - **9. Freeze** (`copy.rs`): first the word of the bucket, then the states of its cells.
-//! - **10. Copy** (`copy.rs`): into fresh cells, published by one CAS. The old chain is freed when
+//! - **`by-key`** (`lookup.rs`): walk, read the cell, reload the bucket, *then* CAS the state.
+//! - **`queue-mark`** (`mark.rs`, `session.rs`): a key with a wait queue has a *mark* in its
+//!   bucket, a cell that refuses grants. Its leases may be in the table, in the queue, or in both.
+//!   A session's lease acts as a mark until the queue takes it over.
+//! - **`freeze`** (`copy.rs`): first the word of the bucket, then the states of its cells.
+//! - **`copy`** (`copy.rs`): into fresh cells, published by one CAS. The old chain is freed when
 //!   all copies are published.
-//! - **11. End of a resize** (`growth.rs`): all old buckets are `DONE` before the next one starts.
-//! - **12. Rebuild** (`copy.rs`): the same copy within one bucket, when dead cells pile up.
-//! - **13. Bounded walks** (`chain.rs`): a walk reloads its bucket every [`WALK_CHECK`] cells,
+//! - **`one-resize`** (`growth.rs`): all old buckets are `DONE` before the next one starts.
+//! - **`rebuild`** (`copy.rs`): the same copy within one bucket, when dead cells pile up.
+//! - **`bounded-walks`** (`chain.rs`): a walk reloads its bucket every [`WALK_CHECK`] cells,
 //!   because recycled cells can form a cycle.
-//! - **A. Fresh arrays** (`array.rs`): each resize makes a new array. A thread uses its cached
+//! - **`fresh-arrays`** (`array.rs`): each resize makes a new array. A thread uses its cached
 //!   array until a bucket's flag says that the bucket has moved.
-//! - **B. Shrink** (`growth.rs`): each new bucket takes the leases of two old ones.
-//! - **C. Wheel** (`expire.rs`): the wheel may visit any cell at any time. It ends a lease only
+//! - **`shrink`** (`growth.rs`): each new bucket takes the leases of two old ones.
+//! - **`wheel`** (`expire.rs`): the wheel may visit any cell at any time. It ends a lease only
 //!   after it has found the cell linked.
-//! - **D. Handles** (`release.rs`): life, key, token, tag and deadline are checked. If one differs,
-//!   the lease is looked up by key.
-//! - **E. Reasons** (`kill.rs`): the tag of a killed cell is the reason that is reported.
-//! - **F. Renewals never shorten** (`renew.rs`).
-//! - **G. Release by the word of the grant** (`release.rs`): one CAS, without a load of the bucket.
-//! - **H. Overflow** (`layout.rs`) of versions, lives and deadlines.
-//! - **J. Cells that run out** (`grant.rs`): grants take at most half; the rest is for copies.
-//! - **K. Token limit** (`token_limit.rs`): no token above it is granted. A *shut* table grants
+//! - **`handle-check`** (`release.rs`): life, key, token, tag and deadline are checked. If one
+//!   differs, the lease is looked up by key.
+//! - **`end-reason`** (`kill.rs`): the tag of a killed cell is the reason that is reported.
+//! - **`never-shorten`** (`renew.rs`): a renewal keeps a deadline that is later than its own.
+//! - **`word-release`** (`release.rs`): one CAS from the word that the grant published, without a
+//!   load of the bucket.
+//! - **`overflow`** (`layout.rs`) of versions, lives and deadlines.
+//! - **`spare-cells`** (`grant.rs`): grants take at most half; the rest is for copies.
+//! - **`token-limit`** (`token_limit.rs`): no token above it is granted. A *shut* table grants
 //!   none.
-//! - **L. Raise** (`raise.rs`): one CAS on the bucket raises its version and keeps the chain.
-//! - **M. Hints** (`bucket.rs`) in the bucket word let a grant or an end skip the walk.
-//! - **N. Gates** (`sweep.rs`, `shard_index.rs`): on a node, a grant reads its key's gate between
+//! - **`raise`** (`raise.rs`): one CAS on the bucket raises its version and keeps the chain.
+//! - **`hints`** (`bucket.rs`) in the bucket word let a grant or an end skip the walk.
+//! - **`gates`** (`sweep.rs`, `shard_index.rs`): on a node, a grant reads its key's gate between
 //!   the load of the bucket and the CAS. A sweep makes the grants under way fail.
-//! - **O. Notes** (`changes.rs`): in a shard with a journal, a thread notes the key of each change,
-//!   except for a release by rule G.
-//! - **P. Names** (`names.rs`): each cell of a named key has a label with the name, which is
+//! - **`notes`** (`changes.rs`): in a shard with a journal, a thread notes the key of each change,
+//!   except for a `word-release`.
+//! - **`labels`** (`names.rs`): each cell of a named key has a label with the name, which is
 //!   written and read like the cell.
 //!
 //! `table/rules.rs` defines all of them in full. The protocol is model-checked: `tests/spin`.
@@ -178,7 +179,7 @@ use crate::types::{Attributes, BucketHasher, Mode, Token};
 /// The greatest token: what a signed 64-bit database column holds.
 pub(crate) const MAX_TOKEN: Token = Token(i64::MAX as u64);
 
-/// Cells that a walk passes before it reloads its bucket (rule 13).
+/// Cells that a walk passes before it reloads its bucket (rule `bounded-walks`).
 const WALK_CHECK: usize = 32;
 
 /// The cell and the state in which a lease was last seen. It is a hint: each use checks that the
@@ -189,14 +190,14 @@ const WALK_CHECK: usize = 32;
 /// | in the table | hash | head | the cell's state |
 /// | a permit in the table | number of permits, hash | head | the cell's state |
 /// | a session's, in the table | kind of mode, hash | head | the same, tagged `GUARDED_SESSION` |
-/// | a deferred one that rule G may release | kind of mode, hash | head | the cell's state |
+/// | a deferred one without a lock-delay | kind of mode, hash | head | the cell's state |
 /// | held by the key's queue | seat if any, code of mode | 0 | `u64::MAX` - hold number |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
     /// `[low bits of the key's hash, or code : 32 | head, or 0 : 32]`.
     ///
     /// The [`ChainHead`] names the cell, and has the hint that a release expects in the bucket
-    /// (rule G). Whole words keep results that carry a handle in registers.
+    /// (rule `word-release`). Whole words keep results that carry a handle in registers.
     pub(crate) location: u64,
     /// See the table above.
     pub(crate) state: u64,
@@ -377,7 +378,7 @@ pub(crate) struct Table<L: Layout> {
     pub(crate) exact: bool,
     /// The leases that have expired since the last drain, if they are collected.
     pub(crate) expired: Option<Mutex<Vec<(CellContents, Attributes)>>>,
-    /// The shards, if this is the table of a node (rule N).
+    /// The shards, if this is the table of a node (rule `gates`).
     pub(crate) routes: ColdDrop<Option<NodeRoutes>>,
     /// The shards have a limit on their leases.
     pub(crate) counts_leases: bool,

@@ -1,8 +1,8 @@
 //! Queued keys: everything that happens under the lock of a key's queue.
 //!
 //! `src/queue` has the data structures and the order of locks. This module keeps a key's queue and
-//! its mark in the table in step (rule 8). Other modules lock a key through [`QueueHandler::lock`],
-//! and can change its queue only by the methods of [`LockedKey`].
+//! its mark in the table in step (rule `queue-mark`). Other modules lock a key through
+//! [`QueueHandler::lock`], and can change its queue only by the methods of [`LockedKey`].
 //!
 //! | type | stands for |
 //! |---|---|

@@ -13,7 +13,8 @@ use std::ops::RangeInclusive;
 
 use crate::types::{Epoch, Token};
 
-/// With more, the bits that a token shares with its counter would be too few for rule G.
+/// With more, the bits that a token shares with its counter would be too few for rule
+/// `word-release`.
 pub(crate) const EPOCH_BITS: RangeInclusive<u32> = 8..=24;
 
 const FIRST_SPARE_TOKEN: u64 = (1 << 63) - (1 << 56);

@@ -26,7 +26,7 @@
 //! The offset is the first token of the epoch less an *origin*: the table's lowest counter when the
 //! shard opened, rounded down to half of an epoch's tokens. So nearly half of them or more are
 //! left, and a token equals its counter in all lower bits. A release finds the bucket's version
-//! from those (rule G).
+//! from those (rule `word-release`).
 
 use super::epochs::{EPOCH_BITS, epoch_of, first_token};
 use super::{NotServed, ShardState};

@@ -5,7 +5,7 @@
 //! used last.
 //!
 //! A change of the map raises that number *first*, under the write lock. An index is made under the
-//! read lock. A grant loads the number where it would load the gate of a slot (rule N). Both
+//! read lock. A grant loads the number where it would load the gate of a slot (rule `gates`). Both
 //! accesses are sequentially consistent:
 //!
 //! - If the load comes first, no change has begun, and the index has the present gate. A sweep

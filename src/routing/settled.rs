@@ -11,8 +11,8 @@
 //! accesses are sequentially consistent:
 //!
 //! - If the numbers are equal, no change has begun in between. The shard was open throughout.
-//! - If they differ, the caller asks the gate (rule N). The lease may be a copy, even if the node
-//!   has settled again meanwhile.
+//! - If they differ, the caller asks the gate (rule `gates`). The lease may be a copy, even if the
+//!   node has settled again meanwhile.
 //!
 //! Any earlier load will do as the first. So for its refusals a thread keeps the last one.
 

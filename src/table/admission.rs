@@ -1,5 +1,6 @@
-//! The checks of a fast grant besides its bucket: the token limit (rule K), the key's gate (rule
-//! N), and the limits on leases. They run between the load of the bucket and the CAS.
+//! The checks of a fast grant besides its bucket: the token limit (rule `token-limit`), the key's
+//! gate (rule `gates`), and the limits on leases. They run between the load of the bucket and the
+//! CAS.
 //!
 //! A grant has to compare its version with a limit in any case. A thread caches that limit as its
 //! *bound*, which is zero if leases are limited. So a limit that is not set costs nothing. A stale
@@ -30,7 +31,8 @@ impl<L: Layout> Table<L> {
     }
 
     /// Whether the shard of a lease is open. Each fast refusal asks this *after* it has read the
-    /// lease in its way, which may be a copy of one that is leaving or has yet to arrive (rule N).
+    /// lease in its way, which may be a copy of one that is leaving or has yet to arrive (rule
+    /// `gates`).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn is_served(&self, local: &TableLocal, key: Key, checks: GateChecks<'_>) -> bool {
         let is_known = match (checks, &*self.routes) {
@@ -133,7 +135,7 @@ impl<L: Layout> Table<L> {
         self.token_by_journal_gate(local, ask, gate, counter)
     }
 
-    /// Rule O: the token by the gate of a journal, if the key could be noted.
+    /// Rule `notes`: the token by the gate of a journal, if the key could be noted.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn token_by_journal_gate(
         &self,
@@ -291,9 +293,9 @@ impl<L: Layout> Table<L> {
         !self.needs_slots || local.return_slots()
     }
 
-    /// Uncounts the lease that rule G has just released from that cell, as far as that needs no
-    /// lock. After an error the thread has to [settle](Self::settle). The error has the key if its
-    /// shard still counts the lease.
+    /// Uncounts the lease that rule `word-release` has just released from that cell, as far as that
+    /// needs no lock. After an error the thread has to [settle](Self::settle). The error has the
+    /// key if its shard still counts the lease.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn uncount_fast(
         &self,

@@ -17,9 +17,9 @@ use crate::types::Token;
 
 /// The buckets of one generation, in a power-of-two number.
 ///
-/// Rule A: arrays are never reused. Each resize makes one, with all words `UNINIT` (zero). It is
-/// freed when no thread caches it any more. So a thread may work on the array that it last saw,
-/// however old: a bucket that has moved says so by its flag.
+/// Rule `fresh-arrays`: arrays are never reused. Each resize makes one, with all words `UNINIT`
+/// (zero). It is freed when no thread caches it any more. So a thread may work on the array that it
+/// last saw, however old: a bucket that has moved says so by its flag.
 #[derive(Debug)]
 pub(crate) struct Array {
     words: Box<[AtomicU64]>,
@@ -63,7 +63,7 @@ impl Array {
         debug_assert!(buckets.is_power_of_two());
         debug_assert!(
             parent.as_ref().is_none_or(|parent| parent.base < base),
-            "rule G: bases rise"
+            "rule `word-release`: bases rise"
         );
         let left = parent.as_ref().map_or(0, |parent| parent.len());
         let version_limit = L::VERSION_SOFT.min(super::MAX_TOKEN.count_above(base));

@@ -76,7 +76,7 @@ pub(crate) enum GateChecks<'r> {
     /// Like `Unnoted`, for a cell that hides its token (`deferred.rs`).
     Deferred,
     /// Like `Inlined`, with a call or a lock if necessary. Only such a grant labels its cell
-    /// (rule P).
+    /// (rule `labels`).
     All(Given<'r>),
     /// Like `All`, for a coordinator's exclusive lock. Its record knows the gate, and notes the
     /// key.

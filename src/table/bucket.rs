@@ -9,11 +9,11 @@
 //! |---|---|---|
 //! | `UNINIT` (the word is 0) | its leases are still in the parent array | `NORMAL` |
 //! | `NORMAL` | the chain holds the leases of this bucket | `REBUILD`, `FROZEN` |
-//! | `REBUILD` | being copied in place, without dead cells (rule 12) | `NORMAL`, `FROZEN` |
-//! | `FROZEN` | being copied to the child array (rules 9, 10) | `DONE` |
+//! | `REBUILD` | being copied in place, without dead cells (rule `rebuild`) | `NORMAL`, `FROZEN` |
+//! | `FROZEN` | being copied to the child array (rules `freeze` and `copy`) | `DONE` |
 //! | `DONE` | the children are published; the chain is being freed, or was | none |
 //!
-//! # Hints (rule M)
+//! # Rule `hints`
 //!
 //! In a large table each cell is a cache miss. So `NORMAL` has two more forms, which describe the
 //! chain. Without one of them, every operation walks the chain.

@@ -18,7 +18,7 @@
 //!   only in private.
 //! - `HELD`, with the kind of its mode: a lease, up to its deadline; or a cell prepared in private.
 //!   Next: `HELD` with a weaker mode, `KILLED_*`, `FROZEN`, `DEAD`.
-//! - `MARK`: no lease; the key has a queue (rule 8). Next: `FROZEN_MARK`, `DEAD`.
+//! - `MARK`: no lease; the key has a queue (rule `queue-mark`). Next: `FROZEN_MARK`, `DEAD`.
 //! - `SESSION`: a lease that lasts as long as its session (`session.rs`); its deadline is that of a
 //!   lease granted with it. Next: `MARK`, `KILLED_RELEASED`, `FROZEN_SESSION`.
 //! - `FROZEN` (with the kind of its mode), `FROZEN_MARK`, `FROZEN_SESSION`: one of these three that
@@ -505,7 +505,7 @@ impl<'a> Cell<'a> {
         self.0[KEY_LOW].store(raw as u64, Ordering::Release);
         self.0[KEY_HIGH].store((raw >> 64) as u64, Ordering::Release);
         self.0[OWNER].store(owner.0, Ordering::Release);
-        // Rule M: a link never keeps `CLEAR`.
+        // Rule `hints`: a link never keeps `CLEAR`.
         let behind = behind.without_clear().0 & !ChainHead::EMPTY.0;
         self.0[LINK].store(stamp.link | u64::from(behind), Ordering::Release);
     }
@@ -526,7 +526,8 @@ impl<'a> Cell<'a> {
         state
     }
 
-    /// Rule D: whether the cell, in that state, is the grant that the handle and the name mean.
+    /// Rule `handle-check`: whether the cell, in that state, is the grant that the handle and the
+    /// name mean.
     #[inline]
     pub(crate) fn is_named<L: Layout>(
         self,

@@ -1,8 +1,8 @@
 //! Walks along the chain of a bucket, and the cells that one CAS has unlinked from it.
 //!
 //! A walk may follow a cell that has been freed and linked elsewhere, even into a cycle. So each
-//! walk loads the bucket again from time to time (rule 13), and its result is valid only if the
-//! word is unchanged.
+//! walk loads the bucket again from time to time (rule `bounded-walks`), and its result is valid
+//! only if the word is unchanged.
 
 use super::array::Bucket;
 use super::layout::Layout;
@@ -19,8 +19,8 @@ impl<L: Layout> Table<L> {
             let next = cell.next();
             let state = cell.state::<L>();
             if state.is_killed() {
-                // Rule 6: the killing thread may not have reported yet. Whichever thread wins, the
-                // cell is `DEAD` afterwards, and this thread frees it.
+                // Rule `skipped-cells`: the killing thread may not have reported yet. Whichever
+                // thread wins, the cell is `DEAD` afterwards, and this thread frees it.
                 self.report_once(local, cell, state);
             }
             self.give_cell(local, at);
@@ -39,7 +39,7 @@ impl<L: Layout> Table<L> {
         behind: ChainHead,
     ) -> Option<ChainHead> {
         debug_assert!(word.is_normal(), "a chain that is being copied is fixed");
-        // Rule M.
+        // Rule `hints`.
         if word.head().has_hint() {
             return Some(behind);
         }
@@ -59,8 +59,8 @@ impl<L: Layout> Table<L> {
         Some(at)
     }
 
-    /// Rule M: makes the end of the first lease look for dead cells behind it. Returns the word
-    /// that the bucket has then; `None` if it has changed in another way.
+    /// Rule `hints`: makes the end of the first lease look for dead cells behind it. Returns the
+    /// word that the bucket has then; `None` if it has changed in another way.
     #[inline]
     pub(super) fn drop_clear(bucket: Bucket<'_>, word: BucketWord<L>) -> Option<BucketWord<L>> {
         if !word.head().is_clear() {
@@ -74,7 +74,7 @@ impl<L: Layout> Table<L> {
         bucket.change(word, plain).then_some(plain)
     }
 
-    /// Checks each promise of rule M in a chain that no thread changes.
+    /// Checks each promise of rule `hints` in a chain that no thread changes.
     #[cfg(all(test, not(tenure_shuttle)))]
     pub(super) fn assert_hints(&self, mut head: ChainHead) {
         let unmarked = head.is_clear().then(|| self.cell(head.cell()).key());

@@ -1,4 +1,4 @@
-//! Rule O: the dirty keys of each thread, in shards with a journal (`node/journal`).
+//! Rule `notes`: the dirty keys of each thread, in shards with a journal (`node/journal`).
 //!
 //! A thread *notes* each key of which it changes a lease, before its call returns. It writes only
 //! to a list of its own. One thread at a time, the *collector*, takes the notes of all threads, for
@@ -6,7 +6,7 @@
 //!
 //! - A fast grant notes its key in the thread's ring, by ordinary stores, before the CAS. The
 //!   collector drops the note if the key has no lease any more.
-//! - A release by the word of its grant (rule G) notes nothing.
+//! - A release by rule `word-release` notes nothing.
 //! - Any other change notes its key in the thread's list afterwards, under a mutex that only the
 //!   collector shares. The collector keeps the note.
 //! - A recorded lock is noted in the records of its shard instead (`node/holder_records/cut.rs`).
@@ -22,11 +22,11 @@
 //! the CAS comes first, it finds the lease, and notes the key itself. If the raise does, the grant
 //! fails, and notes its key again.
 //!
-//! # Why rule G needs no note
+//! # Why rule `word-release` needs no note
 //!
 //! A cut that has read a lease raises the version of its bucket, *then* looks for the lease again.
 //! If the release comes first, the cut misses the lease, and notes the key itself. If the raise
-//! comes first, rule G fails, and a slower release notes it.
+//! comes first, rule `word-release` fails, and a slower release notes it.
 //!
 //! # Orderings
 //!

@@ -1,4 +1,4 @@
-//! Rules 9, 10 and 12: a chain is frozen, copied into fresh cells, and freed.
+//! Rules `freeze`, `copy` and `rebuild`: a chain is frozen, copied into fresh cells, and freed.
 //!
 //! A resize copies from one array to another; `growth.rs` has the order of the steps. A *rebuild*
 //! does the same within one bucket, with `REBUILD` in place of `FROZEN`.
@@ -23,7 +23,7 @@ use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 
 impl<L: Layout> Table<L> {
-    /// Rule 9: no grant, renewal or end succeeds in this bucket after this returns.
+    /// Rule `freeze`: no grant, renewal or end succeeds in this bucket after this returns.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn freeze(&self, bucket: Bucket<'_>) -> BucketWord<L> {
         let frozen = loop {
@@ -52,7 +52,7 @@ impl<L: Layout> Table<L> {
     pub(super) fn freeze_states(&self, bucket: Bucket<'_>, word: BucketWord<L>) {
         debug_assert!(
             matches!(word.flag(), FROZEN | REBUILD),
-            "rule 9: the word is frozen first"
+            "rule `freeze`: the word is frozen first"
         );
         let mut at = word.cell();
         while at != 0 {
@@ -100,15 +100,15 @@ impl<L: Layout> Table<L> {
             let source = self.cell(at);
             let state = source.state::<L>();
             // Killed cells are not copied: their ends are reported when the chain is freed
-            // (rule 6).
+            // (rule `skipped-cells`).
             if state.is_frozen() || matches!(state.tag(), cell::FROZEN_MARK | cell::FROZEN_SESSION)
             {
                 let copy = self.cell_for_copy(local);
                 let cell = self.cell(copy);
                 let key = source.key();
-                // Rule N.
+                // Rule `gates`.
                 self.copied_keys.add(key);
-                // Rule P.
+                // Rule `labels`.
                 if !self.copy_label(key, at, copy) {
                     out_of_memory();
                 }
@@ -133,7 +133,7 @@ impl<L: Layout> Table<L> {
                         out_of_memory();
                     }
                 }
-                // Rule M.
+                // Rule `hints`.
                 let head = ChainHead::over(*chain, copy, hash);
                 *chain = if copies.has_mark {
                     head.without_clear()
@@ -190,9 +190,9 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// A cell for a copy (rule J). Grants leave half of the cells to copies, and only a few buckets
-    /// are copied at a time. So this fails only if the allocator does, which ends the process, as
-    /// it does for every collection of `std`.
+    /// A cell for a copy (rule `spare-cells`). Grants leave half of the cells to copies, and only a
+    /// few buckets are copied at a time. So this fails only if the allocator does, which ends the
+    /// process, as it does for every collection of `std`.
     #[inline]
     fn cell_for_copy(&self, local: &mut TableLocal) -> u32 {
         local
@@ -205,7 +205,7 @@ impl<L: Layout> Table<L> {
     /// Frees a chain that this thread alone may free, since its CAS has taken the chain out of use.
     ///
     /// The cells keep their lives. `DEAD` here does not mean that the lease of a handle is over: it
-    /// may have been copied, so it is looked up by key (rule D).
+    /// may have been copied, so it is looked up by key (rule `handle-check`).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn free_chain(&self, local: &mut TableLocal, first: u32) {
         let mut at = first;
@@ -214,8 +214,8 @@ impl<L: Layout> Table<L> {
             let next = cell.next();
             let state = cell.state::<L>();
             if state.is_killed() {
-                // Rule 6. The killing thread stops at a bucket that has moved, or races with this:
-                // one of the two reports.
+                // Rule `skipped-cells`. The killing thread stops at a bucket that has moved, or
+                // races with this: one of the two reports.
                 self.report_once(local, self.cell(at), state);
             } else {
                 cell.set_state(state.with_tag(DEAD));
@@ -225,15 +225,15 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Rule 12: copies the leases of a bucket in place. That drops its dead cells, and moves each
-    /// lease to the era of its deadline. False if that can't be done.
+    /// Rule `rebuild`: copies the leases of a bucket in place. That drops its dead cells, and moves
+    /// each lease to the era of its deadline. False if that can't be done.
     #[cold]
     pub(crate) fn rebuild_bucket(&self, local: &mut TableLocal, hash: u64) -> bool {
         let array = Arc::clone(&local.array);
         let bucket = array.bucket(hash);
         let word = bucket.load::<L>();
         if word.version() + 1 >= 1 << L::VERSION_BITS {
-            // Rule H. No version is left for it: the move to a new array does the same.
+            // Rule `overflow`. No version is left for it: the move to a new array does the same.
             return self.raise_base(local, array.base + word.version() + 1);
         }
         // Publishes: the chain is fixed, as by a freeze. If this comes first, other changes of the

@@ -10,9 +10,10 @@
 //! The lease is *due* no later than at its first renewal or its end. The wheel visits the cell by
 //! then, and has the key's queue take the lease over.
 //!
-//! A lease without a lock-delay is released like a plain one, by rule G. For that, its handle has
-//! the very state of its cell. No other operation may take it for a plain lease. They all compare
-//! the token too (rule D), so the cell *hides* its token: it has one more bit, which no token has.
+//! A lease without a lock-delay is released like a plain one, by rule `word-release`. For that, its
+//! handle has the very state of its cell. No other operation may take it for a plain lease. They
+//! all compare the token too (rule `handle-check`), so the cell *hides* its token: it has one more
+//! bit, which no token has.
 //!
 //! The states and their races are those of a session's lease. One race is new:
 //!
@@ -218,7 +219,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Gives the thread a cell for the timer of a queue that has taken over a deferred lease. That
-    /// can't be refused, so it may be one of those for copies (rule J).
+    /// can't be refused, so it may be one of those for copies (rule `spare-cells`).
     pub(crate) fn stock_for_timer(&self, local: &mut TableLocal) {
         self.restock(local);
         if local.free.peek().is_none()

@@ -1,4 +1,4 @@
-//! Rule C: how leases expire.
+//! Rule `wheel`: how leases expire.
 //!
 //! Two kinds of threads end a lease after its deadline: the one that turns the wheel
 //! ([`Table::visit`]), and any that finds the lease by its key. Both do it by a kill (`kill.rs`),

@@ -56,7 +56,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Called after a fast grant has failed, or may have panicked. The cell for the thread's next
-    /// grant may be filled in already, and must not be `HELD` when it is free (rule C).
+    /// grant may be filled in already, and must not be `HELD` when it is free (rule `wheel`).
     #[cold]
     #[inline(never)]
     pub(crate) fn reset_next(&self, local: &TableLocal) {

@@ -1,4 +1,4 @@
-//! Rule 1: a grant.
+//! Rule `grant`: a grant.
 //!
 //! There are three paths, tried in this order:
 //!
@@ -82,7 +82,7 @@ pub(crate) enum GrantRefusal {
     NoToken {
         wanted: Token,
     },
-    /// The key's gate gives no token (rule N).
+    /// The key's gate gives no token (rule `gates`).
     Gate(NoToken),
     /// The key's shard has reached this limit on its leases.
     ShardFull(usize),
@@ -140,8 +140,8 @@ pub(super) enum ChainWalk<L: Layout> {
 impl<L: Layout> Table<L> {
     /// Grants a lease in a bucket whose word rules out the key, if the thread has a free cell and
     /// no other thread interferes. Refuses an exclusive one, if the first cell is the only lease of
-    /// the key and its deadline `is_live`, and its shard is open (rule N). If a node routes the
-    /// key, that may be any of the first [`FEW`] cells.
+    /// the key and its deadline `is_live`, and its shard is open (rule `gates`). If a node routes
+    /// the key, that may be any of the first [`FEW`] cells.
     ///
     /// `stamp` and `is_live` get the `TableLocal`, so that the values that they read there take no
     /// register before it is needed.
@@ -259,7 +259,7 @@ impl<L: Layout> Table<L> {
             matches!(checks, GateChecks::All(_) | GateChecks::Recorded(..)) || !self.labels_all()
         );
         let version = word.version() + 1;
-        // Rule N: after the load of the bucket.
+        // Rule `gates`: after the load of the bucket.
         let Some(token) = self.admit(local, ask, checks, version, array.base + version) else {
             unlikely();
             return ChainGrant::Neither;
@@ -315,7 +315,7 @@ impl<L: Layout> Table<L> {
                         return Err(self.refuse_by_sharers(bucket, word, at, ask.key, &is_live));
                     }
                     let held = cell.contents_of(ask.key, state);
-                    // Rule 7: the cell may have been recycled while it was read.
+                    // Rule `by-key`: the cell may have been recycled while it was read.
                     let is_valid = bucket.load_in_order::<L>() == word && is_live(held.deadline);
                     Err(is_valid.then_some(held))
                 })
@@ -347,7 +347,7 @@ impl<L: Layout> Table<L> {
     ///
     /// `BESIDE` is for keys with several leases. These end in any order and leave dead cells, so
     /// that walk goes further, and drops the dead cells in front: its caller has to free them
-    /// (rule 6).
+    /// (rule `skipped-cells`).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn walk_short<const BESIDE: bool>(
         &self,
@@ -361,7 +361,8 @@ impl<L: Layout> Table<L> {
         let mut keep = word.head();
         let mut at = word.head();
         let mut dead = 0;
-        // Rule M: the last cell is not read if it is of another key. Behind sharers it seldom is.
+        // Rule `hints`: the last cell is not read if it is of another key. Behind sharers it seldom
+        // is.
         if at.lacks(ask.hash) {
             return Ok(keep);
         }
@@ -394,7 +395,8 @@ impl<L: Layout> Table<L> {
         if at.cell() == 0 { Ok(keep) } else { Err(None) }
     }
 
-    /// Grants the lease if no live lease of the key conflicts at `local.tick`: the whole of rule 1.
+    /// Grants the lease if no live lease of the key conflicts at `local.tick`: the whole of rule
+    /// `grant`.
     ///
     /// Lock-free: a retry means that another operation on this bucket succeeded.
     #[inline(never)]
@@ -403,7 +405,8 @@ impl<L: Layout> Table<L> {
         local: &mut TableLocal,
         ask: &GrantAsk,
     ) -> Result<TableGrant, GrantRefusal> {
-        // Rule 1: the cell before the bucket. Without a cell (0), the answer may still be `Held`.
+        // Rule `grant`: the cell before the bucket. Without a cell (0), the answer may still be
+        // `Held`.
         let new = self.take_cell(local).unwrap_or(0);
         let mut cleanup = guard(&mut *local, |local| self.return_unused(local, new));
         let (granted, word, opening) = loop {
@@ -429,7 +432,7 @@ impl<L: Layout> Table<L> {
             debug_assert!(table_can_hold(ask.mode));
             let state = cell.prepare::<L>(&ask.contents(token), opening.keep);
             let hinted = ChainHead::over(opening.keep, new, ask.hash);
-            // Rule M: the end of a lease in front of its key's mark has to find that mark.
+            // Rule `hints`: the end of a lease in front of its key's mark has to find that mark.
             let head = if opening.marked {
                 hinted.without_clear()
             } else {
@@ -485,8 +488,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The version for a change of `word` that gives `ask` a token (rule K). `None`: the limit has
-    /// risen, perhaps in another array, so the caller has to load the bucket again.
+    /// The version for a change of `word` that gives `ask` a token (rule `token-limit`). `None`:
+    /// the limit has risen, perhaps in another array, so the caller has to load the bucket again.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn version_with_token(
         &self,
@@ -514,7 +517,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The version for a change of `word` that hands out no token, and so ignores the token limit
-    /// (rule H). `None`: the base has risen, so the caller has to load the bucket again.
+    /// (rule `overflow`). `None`: the base has risen, so the caller has to load the bucket again.
     #[inline]
     pub(super) fn version_without_token(
         &self,
@@ -534,7 +537,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The duties of the thread whose CAS has replaced `word`, and kept only `opening.keep` of its
-    /// chain: rule 6, then rule 12.
+    /// chain: rule `skipped-cells`, then rule `rebuild`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn clean_up(
         &self,
@@ -577,7 +580,7 @@ impl<L: Layout> Table<L> {
         let Some(routes) = &*self.routes else {
             return Ok(if self.exact { ask.at_least } else { counter });
         };
-        // Rule N: after the load of the bucket.
+        // Rule `gates`: after the load of the bucket.
         let gate = self
             .gate_for(routes, local, ask.key, Given::Pinned, counter)
             .noting();
@@ -606,7 +609,8 @@ impl<L: Layout> Table<L> {
     pub(super) fn cell_for_grant(&self, local: &mut TableLocal) -> Option<u32> {
         self.keep_sized(local);
         local.free.pop().or_else(|| {
-            // Rule J. The other half is for copies, so that a full table can still change its size.
+            // Rule `spare-cells`. The other half is for copies, so that a full table can still
+            // change its size.
             let has_cells = self.cells_in_use.load(Ordering::Relaxed) < L::MAX_LEASES;
             if has_cells { self.refill(local) } else { None }
         })
@@ -629,7 +633,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Rule C: a free cell must not be `HELD`, since the wheel may visit it.
+    /// Rule `wheel`: a free cell must not be `HELD`, since the wheel may visit it.
     #[cold]
     pub(super) fn set_dead(&self, new: u32) {
         let cell = self.cell(new);
@@ -689,8 +693,8 @@ impl<L: Layout> Table<L> {
                 live += 1;
                 if cell.key() == ask.key {
                     let contents = cell.contents(state);
-                    // Rules 1 and 4: only in an unchanged bucket is this the key's lease, to refuse
-                    // by or to kill.
+                    // Rules `grant` and `kill`: only in an unchanged bucket is this the key's
+                    // lease, to refuse by or to kill.
                     if bucket.load_in_order::<L>() != word {
                         return ChainWalk::Again;
                     }

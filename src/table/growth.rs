@@ -1,4 +1,4 @@
-//! Growing and shrinking: rules 9 to 11.
+//! Growing and shrinking: rules `freeze`, `copy` and `one-resize`.
 //!
 //! A resize makes a new array, all `UNINIT`, with the old one as its `parent`. Buckets move in
 //! *groups*. A group is the buckets of both arrays with indices that agree in the bits that both
@@ -7,7 +7,7 @@
 //! | the table | old buckets in a group | new buckets |
 //! |---|---|---|
 //! | grows | 1 | 2 |
-//! | shrinks (rule B) | 2 | 1 |
+//! | shrinks (rule `shrink`) | 2 | 1 |
 //! | only raises its token base | 1 | 1 |
 //!
 //! A group moves in four steps, each ended by a CAS:
@@ -101,7 +101,7 @@ impl<L: Layout> Table<L> {
             }
             REBUILD => self.finish_rebuild(local, &array, array.index(hash)),
             FROZEN | DONE => {
-                // Rule A: operations look for a newer array only here.
+                // Rule `fresh-arrays`: operations look for a newer array only here.
                 local.see(self.newest());
                 debug_assert!(
                     !Arc::ptr_eq(&local.array, &array),
@@ -232,8 +232,8 @@ impl<L: Layout> Table<L> {
         self.resize_due() == Some(Tick::ZERO)
     }
 
-    /// Starts a resize, unless one is under way (rule 11). False if that can't be done: no memory,
-    /// no tokens, or the table is shut.
+    /// Starts a resize, unless one is under way (rule `one-resize`). False if that can't be done:
+    /// no memory, no tokens, or the table is shut.
     #[inline(never)]
     pub(super) fn resize(&self, newest: &Arc<Array>, buckets: usize) -> bool {
         if newest.parent.is_some() {
@@ -243,8 +243,8 @@ impl<L: Layout> Table<L> {
         !newest.is_shut() && self.replace_array(newest, buckets, false)
     }
 
-    /// Rule H: makes the thread's array one that can grant the token `wanted`. False if that can't
-    /// be done: no memory, or no tokens.
+    /// Rule `overflow`: makes the thread's array one that can grant the token `wanted`. False if
+    /// that can't be done: no memory, or no tokens.
     #[cold]
     pub(crate) fn raise_base(&self, local: &mut TableLocal, wanted: Token) -> bool {
         // Of several threads that need a higher base, the highest counts. Relaxed: if another
@@ -298,9 +298,9 @@ impl<L: Layout> Table<L> {
         let groups = groups(child, parent);
         debug_assert!(child.len().max(parent.len()) <= 2 * groups);
         debug_assert!(count <= groups, "one call moves no group twice");
-        // Rule 11: each old bucket is counted once, by the winner of its `DONE`. So the subtraction
-        // picks one thread, the last, to end the resize. Partners: the subtractions of the other
-        // helpers; it acquires all that they have done.
+        // Rule `one-resize`: each old bucket is counted once, by the winner of its `DONE`. So the
+        // subtraction picks one thread, the last, to end the resize. Partners: the subtractions of
+        // the other helpers; it acquires all that they have done.
         let mut done = guard(0, |done| {
             if done > 0 && child.left.fetch_sub(done, Ordering::AcqRel) == done {
                 child.parent.clear();
@@ -319,7 +319,7 @@ impl<L: Layout> Table<L> {
                 let old = &mut [OldBucket::at(parent, low)];
                 self.move_group(local, parent, old, child, [low, high], &mut done);
             } else if parent.len() > groups {
-                // Rule B.
+                // Rule `shrink`.
                 let old = &mut [OldBucket::at(parent, low), OldBucket::at(parent, high)];
                 self.move_into_one(local, parent, old, child, low, &mut done);
             } else {
@@ -344,8 +344,8 @@ impl<L: Layout> Table<L> {
         self.move_group(local, parent, old, child, [new], done);
     }
 
-    /// Rule 10: the four steps, from those old buckets to those new ones. Counts the buckets that
-    /// it turns `DONE`.
+    /// Rule `copy`: the four steps, from those old buckets to those new ones. Counts the buckets
+    /// that it turns `DONE`.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn move_group<const NEW: usize>(
         &self,
@@ -371,7 +371,7 @@ impl<L: Layout> Table<L> {
             let split = if NEW > 1 { parent.len() as u64 } else { 0 };
             let mut version = 0;
             for &OldBucket { bucket, frozen } in &*old {
-                // Rule G: above every token that was granted there.
+                // Rule `word-release`: above every token that was granted there.
                 version = version.max((parent.base + frozen.version() + 1).count_above(child.base));
                 self.copy_chain(&mut copying, bucket, frozen, split, |_| ());
             }

@@ -1,5 +1,5 @@
-//! Rules 4, 5 and 6: logical deletion, for a lease that is not simply unlinked from the front of
-//! its bucket.
+//! Rules `kill`, `finish-kill` and `skipped-cells`: logical deletion, for a lease that is not
+//! simply unlinked from the front of its bucket.
 //!
 //! A *kill* has two steps. The first is one CAS on the state, `HELD -> KILLED_*`: from there on the
 //! lease is over, and the tag says why. The second unlinks the cell or turns it `DEAD`, and reports
@@ -89,8 +89,8 @@ impl<L: Layout> Table<L> {
         self.kill(&mut silent, hash, found.cell, found.state, KILLED_TAKEN)
     }
 
-    /// Rule 4. The caller has found the cell linked in the key's bucket of `local.array`, in that
-    /// state. True if this call ended the lease.
+    /// Rule `kill`. The caller has found the cell linked in the key's bucket of `local.array`, in
+    /// that state. True if this call ended the lease.
     #[inline(never)]
     pub(crate) fn kill(
         &self,
@@ -136,7 +136,7 @@ impl<L: Layout> Table<L> {
             self.keep_name_of_lost(contents.key);
         }
         let killed = state.with_tag(reason);
-        debug_assert!(killed.is_killed(), "rule E: the tag is a reason");
+        debug_assert!(killed.is_killed(), "rule `end-reason`: the tag is a reason");
         let granted = self.granted_for_report(found.at);
         // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in
         // the state differs and this fails; if this does, the renewal fails. The same holds for a
@@ -175,8 +175,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Rule 5: unlinks a killed cell or turns it `DEAD`, and reports the end unless another thread
-    /// has.
+    /// Rule `finish-kill`: unlinks a killed cell or turns it `DEAD`, and reports the end unless
+    /// another thread has.
     ///
     /// False if this call has done both, and knows that the key has no mark, and no queue to
     /// notify.
@@ -189,7 +189,7 @@ impl<L: Layout> Table<L> {
         killed: CellState<L>,
         contents: &CellContents,
     ) -> bool {
-        debug_assert!(killed.is_killed(), "rule 4 comes first");
+        debug_assert!(killed.is_killed(), "rule `kill` comes first");
         loop {
             let bucket = local.array.bucket(hash);
             // Partner: a release loads the bucket, then the state; see "Orderings" in `table.rs`.
@@ -228,7 +228,7 @@ impl<L: Layout> Table<L> {
                 Some(true) => {
                     // No release can unlink this cell any more with a word that it loaded while the
                     // lease was held. So the only rivals are the threads that skip or free the cell
-                    // (rule 6).
+                    // (rule `skipped-cells`).
                     self.report_once(local, cell, killed);
                     return !is_tail;
                 }
@@ -292,7 +292,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Rule 6: `KILLED_* -> DEAD`, and the winner reports.
+    /// Rule `skipped-cells`: `KILLED_* -> DEAD`, and the winner reports.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(super) fn report_once(&self, local: &mut TableLocal, cell: Cell<'_>, killed: CellState<L>) {
         debug_assert!(killed.is_killed(), "only an end is reported");

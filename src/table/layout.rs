@@ -1,4 +1,4 @@
-//! How wide each field of the two words is, and why that is wide enough (rule H).
+//! How wide each field of the two words is, and why that is wide enough (rule `overflow`).
 //!
 //! - **Version, 32 bits.** It rises with each grant of a bucket: at 30 ns a grant, the busiest
 //!   bucket overflows in two minutes. It never wraps. A grant that would pass

@@ -382,7 +382,7 @@ pub(crate) struct TableLocal {
     pub(super) ranges: LastIndex,
     /// On a node, for refusals.
     pub(super) settled: LastSettled,
-    /// The keys that it has changed in shards with a journal (rule O).
+    /// The keys that it has changed in shards with a journal (rule `notes`).
     pub(super) notes: Option<Arc<ThreadNotes>>,
     /// The key whose change the thread notes in a record, and so not here.
     pub(crate) recorded: Option<Key>,

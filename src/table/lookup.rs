@@ -1,4 +1,4 @@
-//! Rule 7: a lease is looked up by its key; and the walk over all leases.
+//! Rule `by-key`: a lease is looked up by its key; and the walk over all leases.
 //!
 //! A cell may be recycled while it is read. So a look-up loads the bucket again after it has read
 //! the cell, and the result is valid only if the word is the one that the walk began with. It may
@@ -125,7 +125,7 @@ impl<L: Layout> Table<L> {
         let mut at = word.cell();
         for _ in 0..WALK_CHECK {
             if at == 0 {
-                // Rule 7.
+                // Rule `by-key`.
                 return bucket.load_in_order::<L>() != word;
             }
             let cell = self.cell(at);
@@ -310,8 +310,8 @@ impl<L: Layout> Table<L> {
                         link: cell.link(),
                         word,
                     };
-                    // Rule 7. Without this, the cell could be a private one: a grant or a copy that
-                    // is not published.
+                    // Rule `by-key`. Without this, the cell could be a private one: a grant or a
+                    // copy that is not published.
                     if bucket.load_in_order::<L>() != word {
                         continue 'again;
                     }

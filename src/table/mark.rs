@@ -1,4 +1,4 @@
-//! Rule 8: the mark of a queue.
+//! Rule `queue-mark`: the mark of a queue.
 //!
 //! A key that has waiters, or leases that the table can't hold, has a *queue* beside the table
 //! (`src/queue`). As long as it has one, a *mark* is in its bucket: a cell with the tag `MARK`. A
@@ -25,12 +25,12 @@
 //!
 //! A thread that ends a lease changes the state or the bucket by CAS, *then* looks for a mark in
 //! the bucket. (Not if its CAS has emptied the bucket, or has replaced a word with a hint, or only
-//! one lease was beside its own: rule M.) A thread that puts a mark changes the bucket by CAS,
-//! *then* loads the state of the lease. Both sides are sequentially consistent. If the end comes
-//! first, the marking thread sees that the lease is over (a kill), or its CAS fails (a release that
-//! unlinks). If the mark comes first, the other thread sees it, and notifies the queue. A downgrade
-//! counts as an end here. If several leases share the key, any of them may have ended, so the
-//! marking thread makes the queue check all of them.
+//! one lease was beside its own: rule `hints`.) A thread that puts a mark changes the bucket by
+//! CAS, *then* loads the state of the lease. Both sides are sequentially consistent. If the end
+//! comes first, the marking thread sees that the lease is over (a kill), or its CAS fails (a
+//! release that unlinks). If the mark comes first, the other thread sees it, and notifies the
+//! queue. A downgrade counts as an end here. If several leases share the key, any of them may have
+//! ended, so the marking thread makes the queue check all of them.
 //!
 //! # Leases of the queue
 //!
@@ -141,7 +141,7 @@ impl<L: Layout> Table<L> {
                 let same = state.is_lease() && state.life() == found.state.life();
                 let is_held = same && state.kind() == EXCLUSIVE;
                 if self.is_crowded(bucket, new) {
-                    // Rule 12. Dead marks can pile up here: no grant skips them.
+                    // Rule `rebuild`. Dead marks can pile up here: no grant skips them.
                     self.rebuild_bucket(local, hash);
                 }
                 return if is_held { Marked::Yes } else { Marked::Ended };
@@ -189,7 +189,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Whether a chain from `first` on has too many dead cells (rule 12).
+    /// Whether a chain from `first` on has too many dead cells (rule `rebuild`).
     fn is_crowded(&self, bucket: Bucket<'_>, first: u32) -> bool {
         let word = bucket.load::<L>();
         let mut kept = 0;
@@ -237,8 +237,8 @@ impl<L: Layout> Table<L> {
                     self.free_skipped(local, next.cell(), keep.cell());
                 }
             } else {
-                // Rule M. A loss is tolerated: the dead cell then stays until a grant or a copy
-                // drops it.
+                // Rule `hints`. A loss is tolerated: the dead cell then stays until a grant or a
+                // copy drops it.
                 Self::drop_clear(bucket, bucket.load());
             }
             return;
@@ -378,7 +378,7 @@ impl<L: Layout> Table<L> {
             return Err(Unissued::NotSimple);
         }
         let version = word.version() + 1;
-        // Rule N: after the load of the bucket.
+        // Rule `gates`: after the load of the bucket.
         let token = self.admit(local, ask, checks, version, array.base + version);
         let token = token.ok_or(Unissued::NotSimple)?;
         // Publishes the token, as in `issue`. It races with the other lanes, and with a sweep that

@@ -1,11 +1,11 @@
-//! Rule P: the names of keys, beside their leases. A [`Key`] has only a hash of a long name. A node
-//! that routes by ranges needs the bytes, and so do its exports and journals. Introspection shows
-//! names to people, with the age of each lease.
+//! Rule `labels`: the names of keys, beside their leases. A [`Key`] has only a hash of a long name.
+//! A node that routes by ranges needs the bytes, and so do its exports and journals. Introspection
+//! shows names to people, with the age of each lease.
 //!
 //! Each cell of such a key has a *label* (`labels.rs`): the name, and the time of the grant. It is
 //! written while the cell is private, is copied with the cell, and ends with it. So the rules of a
 //! cell's own words hold for it too, and no release pays for it. A reader finds a linked cell of
-//! the key, reads its label, and then loads the bucket again (rule 7).
+//! the key, reads its label, and then loads the bucket again (rule `by-key`).
 //!
 //! A key without a cell has a name only while it is *pinned* (`pins.rs`). A guard or a transaction
 //! that has lost its lease still asks for the key's shard. So an expiry, a revocation, a transfer
@@ -342,7 +342,7 @@ impl<L: Layout> Table<L> {
                 return None;
             }
         }
-        // Rule 7: the cell may have been recycled, and its label be of two lives.
+        // Rule `by-key`: the cell may have been recycled, and its label be of two lives.
         (bucket.load_in_order::<L>() == word).then_some(found)
     }
 

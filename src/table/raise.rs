@@ -1,4 +1,4 @@
-//! Rule L: raises the token counter of a live lease's key, for quorums (`recipes/quorum`).
+//! Rule `raise`: raises the token counter of a live lease's key, for quorums (`recipes/quorum`).
 //!
 //! One CAS on the bucket raises its version, and leaves the chain as it is. So the lease keeps its
 //! token, and every later grant of the key gets a higher one than was asked for. A grant, a release

@@ -1,4 +1,4 @@
-//! Rules 2 and G: a release.
+//! Rules `handle-release` and `word-release`: a release.
 //!
 //! There are three paths, tried in this order:
 //!
@@ -35,9 +35,9 @@ pub(crate) enum LeaseMiss {
 }
 
 impl<L: Layout> Table<L> {
-    /// Releases a lease that is the first of its bucket, by the word of its grant (rule G). False
-    /// if the case is not that simple; then nothing has happened. The caller has seen that the
-    /// deadline is not over.
+    /// Releases a lease that is the first of its bucket, by the word of its grant (rule
+    /// `word-release`). False if the case is not that simple; then nothing has happened. The caller
+    /// has seen that the deadline is not over.
     ///
     /// The bucket is not read before it is changed. The word that the grant published follows from
     /// the token and the handle, and the CAS replaces that exact word only. If the CAS succeeds,
@@ -51,7 +51,7 @@ impl<L: Layout> Table<L> {
     /// first: a lease that another thread is ending already is left to [`release`](Self::release).
     ///
     /// The head of a handle always has a hint. So if the CAS succeeds, no mark of the key is behind
-    /// the cell (rule M).
+    /// the cell (rule `hints`).
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_fast(
         &self,
@@ -66,8 +66,8 @@ impl<L: Layout> Table<L> {
     /// Releases by key and token, if the lease is the first of its bucket and its deadline
     /// `is_live`. May leave deferred work.
     ///
-    /// This is a kill (rule 4), not rule G. The lease's guard may still exist, and renews by the
-    /// state alone: the state has to change before the key is free.
+    /// This is a kill (rule `kill`), not rule `word-release`. The lease's guard may still exist,
+    /// and renews by the state alone: the state has to change before the key is free.
     #[inline]
     pub(crate) fn release_by_key_fast(
         &self,
@@ -140,9 +140,9 @@ impl<L: Layout> Table<L> {
         true
     }
 
-    /// Rule 2 for a lease whose cell is as the handle saw it, wherever that is in its chain, if its
-    /// deadline `is_live`. If this returns false, [`release`](Self::release) decides. May leave
-    /// deferred work.
+    /// Rule `handle-release` for a lease whose cell is as the handle saw it, wherever that is in
+    /// its chain, if its deadline `is_live`. If this returns false, [`release`](Self::release)
+    /// decides. May leave deferred work.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn release_in_place(
         &self,
@@ -157,8 +157,8 @@ impl<L: Layout> Table<L> {
         let word = local.array.bucket(handle.hash()).load_in_order::<L>();
         let lease = cell.contents(state);
         let hash = self.hash(lease.key);
-        // Rule D. The two words of a handle may be of different copies, so the state alone does not
-        // name the lease. No two leases of a bucket have one token.
+        // Rule `handle-check`. The two words of a handle may be of different copies, so the state
+        // alone does not name the lease. No two leases of a bucket have one token.
         let is_releasable = word.is_normal()
             && cell.state_in_order::<L>() == state
             && lease.token == token
@@ -172,14 +172,14 @@ impl<L: Layout> Table<L> {
             cell,
         };
         if word.cell() != found.at {
-            // Rule E: one CAS on the bucket can't unlink a deeper cell, so it is killed as
-            // released. Races with a renewal, a freeze and other ends.
+            // Rule `end-reason`: one CAS on the bucket can't unlink a deeper cell, so it is killed
+            // as released. Races with a renewal, a freeze and other ends.
             return self.kill_seen(local, hash, found, state, &lease, KILLED_RELEASED);
         }
         self.release_first(local, hash, word, found, state, &lease) == Some(Ok(()))
     }
 
-    /// Rule 2: releases through a handle, wherever the lease is.
+    /// Rule `handle-release`: releases through a handle, wherever the lease is.
     #[inline(never)]
     pub(crate) fn release(
         &self,
@@ -195,8 +195,8 @@ impl<L: Layout> Table<L> {
             let bucket = local.array.bucket(name.hash);
             let word = bucket.load_in_order::<L>();
             let state = cell.state_in_order::<L>();
-            // Rule D: if this is not the very lease, held and live, look it up by key. It may live
-            // on as a copy.
+            // Rule `handle-check`: if this is not the very lease, held and live, look it up by key.
+            // It may live on as a copy.
             if !word.is_normal()
                 || !cell.is_named(state, handle, name)
                 || state.deadline(cell.era()) <= local.tick
@@ -210,7 +210,7 @@ impl<L: Layout> Table<L> {
             let lease = cell.contents_of(name.key, state);
             // If another operation has come first, the next round finds out which.
             if word.cell() != found.at {
-                // Rule E, as in `release_in_place`.
+                // Rule `end-reason`, as in `release_in_place`.
                 if self.kill_seen_slow(local, name.hash, found, state, &lease, KILLED_RELEASED) {
                     return Ok(());
                 }
@@ -269,9 +269,9 @@ impl<L: Layout> Table<L> {
             return Some(Err(LeaseMiss::Queued));
         }
         if keep != ChainHead::EMPTY && !word.head().has_hint() || self.notes_all_ends(local) {
-            // Rule 8: is there a mark? Not if the bucket is empty now, or had a hint. A mark that
-            // comes later is put by a thread that does not find this lease, so its queue waits for
-            // no such end.
+            // Rule `queue-mark`: is there a mark? Not if the bucket is empty now, or had a hint. A
+            // mark that comes later is put by a thread that does not find this lease, so its queue
+            // waits for no such end.
             let mut unnoted = guard(local, |local| local.lease_ends.push(note()));
             self.note_end(&mut unnoted, note());
             ScopeGuard::into_inner(unnoted);

@@ -1,4 +1,4 @@
-//! Rule 3: a renewal, one CAS on the exact state of the cell.
+//! Rule `renew`: a renewal, one CAS on the exact state of the cell.
 //!
 //! A caller with a handle tries [`renew_unchanged`](Table::renew_unchanged), then
 //! [`renew_fast`](Table::renew_fast); one with a token only,
@@ -95,7 +95,7 @@ impl<L: Layout> Table<L> {
             if cell.state::<L>() == state && wanted.is_met_by(old) {
                 return Some((old, handle.with_state(state)));
             }
-            // Rule F, in the era that was found (rule H).
+            // Rule `never-shorten`, in the era that was found (rule `overflow`).
             let (tick, deadline) = wanted.ticks();
             let renewed = state.with_deadline(era, deadline.max(old))?;
             if old <= tick {
@@ -201,10 +201,10 @@ impl<L: Layout> Table<L> {
                     }
                 }
                 Some(_) => {}
-                // Rule H. The deadline is beyond the cell's era. A rebuild copies the lease to a
-                // cell of a later one. A rebuild may lose to another change of the bucket, so it is
-                // retried until the lease has moved. If that is not enough, the deadline is out of
-                // all bounds.
+                // Rule `overflow`. The deadline is beyond the cell's era. A rebuild copies the
+                // lease to a cell of a later one. A rebuild may lose to another change of the
+                // bucket, so it is retried until the lease has moved. If that is not enough, the
+                // deadline is out of all bounds.
                 None => {
                     let here = (found.cell, found.state.life());
                     if *asked_in.get_or_insert(here) != here

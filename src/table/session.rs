@@ -1,16 +1,16 @@
 //! Leases that last as long as a session.
 //!
 //! Such a lease has no deadline of its own, and only the engine knows the session. So the table
-//! treats its cell as it treats the mark of a queue (rule 8): it refuses all grants of the key, and
-//! sends every caller to the key's queue. That queue is created lazily: the first thread that takes
-//! its lock creates it, moves the lease there, and turns the cell into the queue's mark. Most
-//! leases end before that, and without that lock.
+//! treats its cell as it treats the mark of a queue (rule `queue-mark`): it refuses all grants of
+//! the key, and sends every caller to the key's queue. That queue is created lazily: the first
+//! thread that takes its lock creates it, moves the lease there, and turns the cell into the
+//! queue's mark. Most leases end before that, and without that lock.
 //!
-//! While the bucket has the word of the grant, the lease may end by rule G, which changes no state
-//! before its compare-and-swap on that word. So a queue first takes the hint off the word under
-//! which it has found the lease. Both are sequentially consistent changes of the same word. If the
-//! end comes first, the queue fails, and finds no lease. If the queue does, rule G fails for good,
-//! as it does after any other change of the bucket.
+//! While the bucket has the word of the grant, the lease may end by rule `word-release`, which
+//! changes no state before its compare-and-swap on that word. So a queue first takes the hint off
+//! the word under which it has found the lease. Both are sequentially consistent changes of the
+//! same word. If the end comes first, the queue fails, and finds no lease. If the queue does, rule
+//! `word-release` fails for good, as it does after any other change of the bucket.
 //!
 //! From then on, one compare-and-swap on the state of the cell decides what becomes of it:
 //!
@@ -213,7 +213,8 @@ impl<L: Layout> Table<L> {
         named.then(|| SlotInSession::of_word(cell.owner().0))
     }
 
-    /// Ends a lease by rule G. False if the case is not that simple; then nothing has happened.
+    /// Ends a lease by rule `word-release`. False if the case is not that simple; then nothing has
+    /// happened.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn end_in_place(
         &self,
@@ -251,8 +252,8 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     fn kill_by_handle(&self, local: &mut TableLocal, handle: Handle, key: Key) -> bool {
         let hash = self.hash(key);
-        // Rule 4: the lease has to be linked in this bucket, and the thread may have an old array.
-        // If the lease moves after this, its state changes.
+        // Rule `kill`: the lease has to be linked in this bucket, and the thread may have an old
+        // array. If the lease moves after this, its state changes.
         let mut word = local.array.bucket(hash).load_in_order::<L>();
         if !word.is_normal() {
             word = self.find_bucket(local, hash);
@@ -356,7 +357,7 @@ impl<L: Layout> Table<L> {
         let alone = word.head().is_alone() && word.cell() == at;
         // Publishes: the bucket is empty; the winner reports the end and frees the cell. If any
         // other change of the bucket comes first, such as a grant that skips the killed cell, this
-        // fails, and rule 5 decides which thread reports.
+        // fails, and rule `finish-kill` decides which thread reports.
         if alone
             && !local.is_limited
             && cell.state::<L>() == killed
@@ -403,8 +404,8 @@ impl<L: Layout> Table<L> {
     ) -> bool {
         let word = lease.word;
         let may_be_of_grant = word.cell() == lease.at && word.head().has_hint();
-        // Publishes: the word of the grant is gone. Decides against an end by rule G; see the head
-        // of this file.
+        // Publishes: the word of the grant is gone. Decides against an end by rule `word-release`;
+        // see the head of this file.
         if may_be_of_grant
             && !local
                 .array
@@ -416,7 +417,8 @@ impl<L: Layout> Table<L> {
         self.mark_session_lease(lease)
     }
 
-    /// [Takes](Self::take_session_lease) a lease that no thread ends by rule G from now on.
+    /// [Takes](Self::take_session_lease) a lease that no thread ends by rule `word-release` from
+    /// now on.
     pub(crate) fn mark_session_lease(&self, lease: &SessionLease<L>) -> bool {
         // Publishes: the key has a queue. If the end of the lease (`end_at`) or a freeze comes
         // first, this fails, and the caller retries. If this comes first, that end fails, and finds

@@ -1,5 +1,5 @@
-//! Rule N with an index: the keys of a node in the order of their shards, so that a freeze reads
-//! only its own.
+//! Rule `gates` with an index: the keys of a node in the order of their shards, so that a freeze
+//! reads only its own.
 //!
 //! The index is an option, since each grant takes a mutex for it. It is ordered by the *position*
 //! of a key: its slot, or its bytes. So it knows nothing of shards, and a split or a merge does not

@@ -1,4 +1,5 @@
-//! Rule 1 for leases that can share a key: shared ones, permits, and those in an intention mode.
+//! Rule `grant` for leases that can share a key: shared ones, permits, and those in an intention
+//! mode.
 //!
 //! All leases of a key are cells in the chain of its bucket, whatever their modes. A grant walks
 //! past all of them. If none conflicts, it puts its own cell in front, by one CAS on the word under
@@ -68,7 +69,7 @@ impl<L: Layout> Table<L> {
             )
             .granted()?;
         if first != keep {
-            // Rule 6: the same CAS has unlinked the dead cells before `keep`.
+            // Rule `skipped-cells`: the same CAS has unlinked the dead cells before `keep`.
             let mut cleanup = Self::registration_guard(local, granted.handle.cell(), ask.deadline);
             self.free_skipped(&mut cleanup, first, keep);
             ScopeGuard::into_inner(cleanup);

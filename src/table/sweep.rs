@@ -1,4 +1,4 @@
-//! Rule N: gates, and the sweep that stops the grants of a shard.
+//! Rule `gates`: gates, and the sweep that stops the grants of a shard.
 //!
 //! On a node, a grant reads the gate of its key (`routing/gate.rs`) *after* it has loaded the
 //! bucket, and *before* its CAS. The gate gives it its token, or refuses. A closed gate alone is

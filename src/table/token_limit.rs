@@ -1,4 +1,5 @@
-//! Rule K: the highest token that may be granted. A table can also be *shut*: then it grants none.
+//! Rule `token-limit`: the highest token that may be granted. A table can also be *shut*: then it
+//! grants none.
 //!
 //! A manager with a reservation may grant tokens up to the last one of its block. The fast paths
 //! compare with their array's [`grant_limit`](Array::grant_limit) only, and know nothing of blocks.
@@ -226,10 +227,10 @@ impl<L: Layout> Table<L> {
         let Some(array) = Array::new::<L>(buckets, base, parent, allowed) else {
             return false;
         };
-        // Rule A: publishes the array, and so starts the move. Races with other threads that
-        // resize, raise the base or shut the table. The loser drops its array, which no thread
-        // has seen. A caller that needs a certain base, or a shut array, checks the winner's
-        // and tries again. Partner: the load in `newest`.
+        // Rule `fresh-arrays`: publishes the array, and so starts the move. Races with other
+        // threads that resize, raise the base or shut the table. The loser drops its array, which
+        // no thread has seen. A caller that needs a certain base, or a shut array, checks the
+        // winner's and tries again. Partner: the load in `newest`.
         self.current.replace(newest, Arc::new(array));
         true
     }

@@ -3,7 +3,7 @@
 //!
 //! An upgrade ends one lease and grants another, atomically. Other threads may renew or end the old
 //! lease until then, and may acquire the key in a compatible mode. So the bucket is copied in
-//! place, as for rule 12 (`copy.rs`), and the copy of the lease is the new one:
+//! place, as for rule `rebuild` (`copy.rs`), and the copy of the lease is the new one:
 //!
 //! 1. Bucket `NORMAL -> REBUILD`, and the states of its cells are frozen. From now on nothing comes
 //!    to the bucket and nothing in it changes, until one thread has published its copies.
@@ -109,7 +109,7 @@ impl<L: Layout> Table<L> {
                 continue;
             }
             let token = if grants {
-                // Rule N.
+                // Rule `gates`.
                 self.gated(local, name.key, array.base + version)?
             } else {
                 name.token
@@ -157,9 +157,9 @@ impl<L: Layout> Table<L> {
                 let head = ChainHead::over(cell.behind(), at, name.hash);
                 Handle::new(name.hash, head, cell.state::<L>()).of_mode(changed.mode.get())
             });
-            // Rule G: the word of a grant is in the bucket from that grant on, or never. A deeper
-            // copy could come to the front after another thread has reported its end, and its
-            // release would report it again.
+            // Rule `word-release`: the word of a grant is in the bucket from that grant on, or
+            // never. A deeper copy could come to the front after another thread has reported its
+            // end, and its release would report it again.
             let is_deep = grants && copy != Some(copying.copies.first());
             // Publishes the changed lease, and ends the old one in the same step. Races with
             // helpers, whose copies lack the change, and with a resize. If one of them wins, the

@@ -1,6 +1,6 @@
 /* core.pml -- the lease table: a fresh bucket array per generation, growing, shrinking, rebuilding in place;
  * a wheel whose registrations survive recycling; handles checked by life + key + token; reasons of ends; marks of
- * queues, and those who wait; shutting and opening.  Included by s.pml.  Rule numbers in comments: see README.md.
+ * queues, and those who wait; shutting and opening.  Included by s.pml.  The rules are in src/table/rules.rs.
  *
  * Every load, store and CAS of a shared word is ONE atomic step (sequential consistency); every
  * `goto` from one atomic block to another is a point where other processes may run.
@@ -11,12 +11,12 @@
  *   cur         the newest array.  Each process caches an array in its local c.
  * Free cells: one shared pool, nondeterministic pop (covers per-thread lists); LOWPOP: lowest first.
  * Sizes of the arrays: -DSEQ.  Switches: EXP (clock 0..MAXT), SHARED (two users of one handle),
- * FINE (each store into a private cell is a step), BOUND (rule 13: walks reload after NN cells),
+ * FINE (each store into a private cell is a step), BOUND (rule `bounded-walks`: walks reload after NN cells),
  * WFRZ (the wheel also looks at FROZEN cells), MOVE (between operations a thread's cache may have been
  * refreshed by its other operations, or the handle moved to a thread with an older cache), NPW
- * (a look of the wheel counts as progress), RELWORD (a release first tries the word of the grant (G), and words have hints (M);
- * tokens are then base + version, the base of array a is BSTEP*a, and words hold versions), SHED (rebuilds, 12),
- * RECORD (queues and marks, 8), DYNBASE with VLIM and VMASK (versions that end: bases are raised as far as is
+ * (a look of the wheel counts as progress), RELWORD (a release first tries rule `word-release`, and words have hints;
+ * tokens are then base + version, the base of array a is BSTEP*a, and words hold versions), SHED (rule `rebuild`),
+ * RECORD (rule `queue-mark`), DYNBASE with VLIM and VMASK (versions that end: bases are raised as far as is
  * wanted), LMASK and LTICK (lives that wrap), QUOTA (cells that grants may have), SHUT (allowance).
  * Mutations: M_xxx.
  * Ghosts: live/last/where/gdl/open/krl/krv per key, gl/gh per cell, pool, lnk; with RECORD slp/mrk/rlive/rtk.
@@ -102,7 +102,7 @@
 #define UNINIT 2
 #define DONE   3
 #define RBD    4      /* REBUILD */
-/* hints (M): none, CLEAR, or ALONE with a fingerprint of one bit.  SAMEPRINT: all keys have the same one */
+/* rule `hints`: none, CLEAR, or ALONE with a fingerprint of one bit.  SAMEPRINT: all keys have the same one */
 #define HNT(h) ((h)&24576)
 #define BARE(h) ((h)&8191)
 #define CLEAR 8192
@@ -503,7 +503,7 @@ choose: /* granted: what to do with the lease (local) */
   };
 
 #ifdef EXP
-/* ---------- the wheel (change C): any cell at any time ---------- */
+/* ---------- rule `wheel`: any cell at any time ---------- */
 endwl:
 #ifdef NPW
 progresswl:
@@ -579,7 +579,7 @@ wl4:
 wl5: atomic { C0; gt=tok[kn]; n=NIL; h=0; kf=3; kz=KEXP; goto kl };
 #endif
 
-/* ---------- renew by handle (3, D, F): whatever is not this very lease, held and live, goes by key ---------- */
+/* ---------- renew by handle (rules `renew`, `handle-check` and `never-shorten`): whatever is not this very lease, held and live, goes by key ---------- */
 rn:
   atomic {
     s=st[hn]; nw=clk;
@@ -690,7 +690,7 @@ rncas:
   };
 
 #ifdef RELWORD
-/* ---------- release by the word of the grant (G); whatever does not fit goes to `hop` ---------- */
+/* ---------- release by the word of the grant (rule `word-release`); whatever does not fit goes to `hop` ---------- */
 rw: /* the version of the token in the cached array; the state: exactly the one last seen */
   atomic {
     b=k%SZ(c);
@@ -751,7 +751,7 @@ rwst: /* report "released"; plain store of DEAD over the state it had seen, then
   atomic { REPX(k,tk); st[hn]=TOTAG(s,DEAD); PUT(hn); s=0; goto relend };
 #endif
 
-/* ---------- release by handle (2, D) ---------- */
+/* ---------- release by handle (rules `handle-release` and `handle-check`) ---------- */
 hop:
 #ifdef M_RSF
   atomic { s=st[hn]; goto hop1 };
@@ -803,7 +803,7 @@ hop4:
     fi
     fi
   };
-hcas: /* not first: kill it, reason released (E) */
+hcas: /* not first: kill it, reason released (rule `end-reason`) */
   atomic {
 #ifdef M_RELPLAIN
     if
@@ -868,7 +868,7 @@ relend:
     fi
   };
 
-/* ---------- give back the unlinked cells n .. pf (exclusive): finish the KILLED ones (6) ---------- */
+/* ---------- give back the unlinked cells n .. pf (exclusive): finish the KILLED ones (rule `skipped-cells`) ---------- */
 skp:
   atomic {
     do
@@ -917,7 +917,7 @@ skc:
     goto skp
   };
 
-/* ---------- kill cell kn whose state was s (4), in bucket ka, reason kz; gk,gt its key and token ---------- */
+/* ---------- kill cell kn whose state was s (rule `kill`), in bucket ka, reason kz; gk,gt its key and token ---------- */
 kl:
   atomic {
     if
@@ -956,7 +956,7 @@ kl:
        fi
     fi
   };
-/* ---------- finish a kill (5) ---------- */
+/* ---------- rule `finish-kill` ---------- */
 kc:
   atomic { C0; n=NIL; h=hd[ka]; goto kc2 };
 kc2:
@@ -980,7 +980,7 @@ kc2:
        fi
     fi
   };
-kdc: /* a dead cell will stay in the chain (M) */
+kdc: /* a dead cell will stay in the chain (rule `hints`) */
   atomic { if :: hd[ka]==h -> h=BARE(h); hd[ka]=h; goto kw :: else -> goto kc fi };
 kw:
   atomic {
@@ -1073,7 +1073,7 @@ kd2:
   };
 
 #ifdef RECORD
-/* ---------- whoever has ended a lease looks for the key's mark (8), and goes to the queue ---------- */
+/* ---------- whoever has ended a lease looks for the key's mark (rule `queue-mark`), and goes to the queue ---------- */
 nm0:
   atomic {
     C0; b=q%SZ(c); h=hd[HB];
@@ -1111,7 +1111,7 @@ nm2:
 #endif
 
 /* ---------- acquire, by-key search, revoke ---------- */
-again: /* FROZEN or DONE met: the only place where a worker reads `current` (A) */
+again: /* FROZEN or DONE met: the only place where a worker reads `current` (rule `fresh-arrays`) */
   atomic { s=0; h=0; n=NIL; pf=NIL; pref=false; sl=false;
 #ifndef M_NOREFRESH
     c=cur;
@@ -1124,7 +1124,7 @@ lh:
     if :: ntg -> h=0; goto nm0 :: else fi;
     mk=false;
 #endif
-    if   /* the private cell is taken BEFORE the bucket word is loaded (1) */
+    if   /* the private cell is taken BEFORE the bucket word is loaded (rule `grant`) */
     :: NEEDS && p==NIL ->
        if
 #ifdef QUOTA   /* grants leave the rest of the cells to copies */
@@ -1155,7 +1155,7 @@ lh:
     :: FLG(h)==FRZ || FLG(h)==DONE -> assert(cur!=c); goto again
 #endif
 #endif
-    :: mode==ACQ && HNT(h)>CLEAR && HNT(h)!=ALONE(k) -> pf=IDX(h); goto nx   /* no walk (M) */
+    :: mode==ACQ && HNT(h)>CLEAR && HNT(h)!=ALONE(k) -> pf=IDX(h); goto nx   /* no walk (rule `hints`) */
     :: FLG(h)==NORMAL -> n=IDX(h); pf=n; pref=true; goto nx
 #ifdef SHED
     :: FLG(h)==RBD -> goto reb
@@ -1246,7 +1246,7 @@ heldchk:
   };
 
 #ifdef RECORD
-/* ---------- the queue of key k (8): what is done under its lock, and its waiters ---------- */
+/* ---------- the queue of key k (rule `queue-mark`): what is done under its lock, and its waiters ---------- */
 ldmk:
   atomic {
     if
@@ -1369,7 +1369,7 @@ um2:
     :: else -> goto lh
     fi
   };
-umc: /* it stays in the chain (M); the CAS may fail */
+umc: /* it stays in the chain (rule `hints`); the CAS may fail */
   atomic { if :: HNT(hd[HB])==CLEAR -> hd[HB]=BARE(hd[HB]) :: skip fi; goto qend };
 um3: /* first: keep what comes after it */
   atomic {
@@ -1397,7 +1397,7 @@ ldtok:
     :: tok[n]==tk -> goto bkchk
     fi
   };
-bkchk: /* by key (7): found; kill it as released, or as expired if it is; or renew it */
+bkchk: /* rule `by-key`: found; kill it as released, or as expired if it is; or renew it */
   atomic {
 #ifndef M_NOBK
     if :: hd[HB]!=h -> goto lh :: else fi;
@@ -1621,7 +1621,7 @@ hpar: atomic { par[c]=false; goto hl0 };
 #endif
 
 #ifdef SHED
-/* ---------- rebuild in place (12): the copy of rules 9 and 10, of one bucket into itself ---------- */
+/* ---------- rule `rebuild`: the copy of rules `freeze` and `copy`, of one bucket into itself ---------- */
 shd:
   atomic {
     b=k%SZ(c); h=hd[HB];
@@ -1648,7 +1648,7 @@ reb: /* whoever meets it */
   };
 #endif
 
-/* ---------- migrate bucket b of array c (9, 10, A, B); its word was UNINIT ---------- */
+/* ---------- migrate bucket b of array c (rules `freeze`, `copy`, `fresh-arrays` and `shrink`); its word was UNINIT ---------- */
 mig:
   atomic {
     C0; di=HB; i=0; f0=0; f1=0; n=NIL; h=0; s=0; kn=NIL; ka=0; gk=0; rb=false;

@@ -43,111 +43,111 @@ WORK=$(mktemp -d); export WORK; trap 'rm -rf "$WORK"' EXIT
 command -v spin > /dev/null && command -v gcc > /dev/null || { echo "FAIL needs spin and gcc"; exit 2; }
 "$here/rules.sh" || touch "$WORK/surprise"
 grep -v '^#' > "$WORK/all" <<'L'
-# ---- A: a fresh array per generation, cached references, no reads of `current`
+# ---- rule `fresh-arrays`: a fresh array per generation, cached references, no reads of `current`
 v|base|-DSEQ=0 -DP0 -DA0=1 -DA1=1 -DNN=3
-v|A_grow_2growers|-DSEQ=1 -DP0 -DNN=4 -DLOWPOP -DH=2
-v|A_grow_1_2_4|-DSEQ=4 -DP0 -DNN=4 -DLOWPOP -DH=1 -DN0=1
-v|A_rebase_1_1_1_1|-DSEQ=3 -DP0 -DNN=4 -DLOWPOP -DH=1 -DN0=1
-v|A_mixed_caches|-DSEQ=3 -DNARR=2 -DPUBD -DP0 -DNN=4 -DLOWPOP -DN0=1 -DA0=1
-V|A_grow_two_leases|-DSEQ=1 -DP0 -DP1 -DNN=5 -DLOWPOP -DH=1
-V|A_grow_acquirer|-DSEQ=1 -DP0 -DNN=4 -DLOWPOP -DH=1 -DA1=1
-V|A_grow_contended|-DSEQ=1 -DP0 -DP1 -DNOH1 -DNN=5 -DLOWPOP -DH=1 -DA0=1
-V|A_mixed_caches_3|-DSEQ=3 -DNARR=3 -DPUBD -DP0 -DNN=4 -DLOWPOP -DH=1 -DA0=1
-V|A_rebase_contended|-DSEQ=3 -DNARR=3 -DP0 -DNN=4 -DLOWPOP -DH=1 -DA0=1
-# ---- B: shrinking
-v|B_1_2_1|-DSEQ=5 -DP0 -DNN=4 -DLOWPOP -DH=1 -DN0=1
-v|B_2_1_acquirer_small|-DSEQ=2 -DPUBD -DP0 -DP1 -DNOH1 -DNN=5 -DLOWPOP -DA1=1
-V|B_2_1_contended|-DSEQ=2 -DP0 -DP1 -DNOH1 -DNN=5 -DLOWPOP -DH=1 -DA1=1
-V|B_2_1_two_leases|-DSEQ=2 -DP0 -DP1 -DNN=5 -DLOWPOP -DH=1
-V|B_2_1_acquirer|-DSEQ=2 -DP0 -DNN=4 -DLOWPOP -DH=1 -DA1=1
-# ---- C: the wheel looks at any cell at any time
-v|C_wheel_release|-DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=1 -DA1=1 -DNN=3 -DLOWPOP
-v|C_wheel_thief|-DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=4 -DA0=1 -DNN=3 -DLOWPOP
-v|C_wheel_grow|-DSEQ=1 -DPUBD -DEXP -DMAXT=1 -DP0 -DO0=1 -DNN=3 -DLOWPOP
-v|C_wheel_shrink|-DSEQ=2 -DPUBD -DEXP -DMAXT=1 -DP0 -DO0=1 -DNN=3 -DLOWPOP
-v|C_thief_shrink|-DSEQ=2 -DPUBD -DEXP -DMAXT=1 -DP1 -DO1=3 -DD1=1 -DNN=3 -DLOWPOP -DNOWHEEL -DA0=1
-V|C_wheel_renew_thief|-DSEQ=0 -DEXP -DP0 -DO0=3 -DA0=1 -DNN=3
-# ---- D: handles by life + key + token
-v|D_stale_handle_other_key|-DSTALE=1 -DA1=1 -DNN=3
-v|D_stale_handle_same_key|-DSTALE=2 -DA1=1 -DNN=3
-v|D_handle_moves|-DSEQ=3 -DNARR=3 -DEXP -DMAXT=1 -DMOVE -DO0=3 -DP0 -DH=1 -DNN=3 -DLOWPOP -DNOWHEEL
-# ---- E, F: reasons, one report per grant; renew never shortens
-v|E_release_twice|-DSEQ=0 -DSHARED -DP0 -DS0=1 -DA1=1 -DNN=3
-v|E_release_and_renew|-DSEQ=0 -DSHARED -DP0 -DS0=6 -DA1=1 -DNN=3
-v|E_revoke|-DSEQ=0 -DP0 -DA1=1 -DRV=0 -DNN=3
-v|F_two_renewers|-DSEQ=0 -DSHARED -DEXP -DP0 -DO0=6 -DS0=6 -DA0=1 -DNN=2 -DNOWHEEL
-# ---- G: release by the word of the grant, which the thread may look for in any array
-v|G_base|-DRELWORD -DSEQ=0 -DP0 -DA0=1 -DA1=1 -DNN=3
-v|G_grow_2growers|-DRELWORD -DMOVE -DSEQ=1 -DP0 -DNN=4 -DLOWPOP -DH=2
-v|G_grow_again|-DRELWORD -DMOVE -DSEQ=1 -DP0 -DN0=1 -DNN=4 -DLOWPOP -DH=1
-v|G_grow_acquirer_small|-DRELWORD -DMOVE -DSEQ=1 -DPUBD -DP0 -DN0=1 -DA0=1 -DNN=3 -DLOWPOP
-v|G_shrink_again|-DRELWORD -DMOVE -DSEQ=2 -DP0 -DO0=4 -DP1 -DN1=1 -DNN=4 -DLOWPOP -DH=1
-v|G_shrink_acquirer_small|-DRELWORD -DMOVE -DSEQ=2 -DPUBD -DP0 -DN0=1 -DA1=1 -DNN=3 -DLOWPOP
-v|G_shrink_revoke|-DRELWORD -DMOVE -DSEQ=2 -DPUBD -DRVOLD -DP0 -DO0=4 -DP1 -DRV=1 -DNRV=2 -DNN=3 -DLOWPOP
-v|G_rebase|-DRELWORD -DMOVE -DSEQ=3 -DNARR=3 -DP0 -DN0=1 -DNN=4 -DLOWPOP -DH=1
-v|G_rebase_far|-DRELWORD -DBSTEP=3 -DMOVE -DSEQ=3 -DNARR=3 -DP0 -DN0=1 -DNN=4 -DLOWPOP -DH=1
-v|G_mixed_caches|-DRELWORD -DMOVE -DSEQ=3 -DNARR=2 -DPUBD -DP0 -DN0=1 -DA0=1 -DNN=4 -DLOWPOP
-v|G_wheel|-DRELWORD -DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=1 -DA1=1 -DNN=3 -DLOWPOP
-v|G_wheel_grow|-DRELWORD -DMOVE -DSEQ=1 -DPUBD -DEXP -DMAXT=1 -DP0 -DO0=1 -DNN=3 -DLOWPOP
-v|G_wheel_shrink|-DRELWORD -DMOVE -DSEQ=2 -DPUBD -DEXP -DMAXT=1 -DP0 -DO0=1 -DNN=3 -DLOWPOP
-v|G_wheel_thief|-DRELWORD -DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=3 -DA0=1 -DNN=3 -DLOWPOP
-v|G_thief_grow|-DRELWORD -DMOVE -DSEQ=1 -DPUBD -DEXP -DMAXT=1 -DP0 -DO0=3 -DA0=1 -DNN=3 -DLOWPOP -DNOWHEEL
-v|G_handle_moves|-DRELWORD -DMOVE -DSEQ=3 -DNARR=3 -DEXP -DMAXT=1 -DO0=3 -DP0 -DH=1 -DNN=3 -DLOWPOP -DNOWHEEL
-v|G_revoke|-DRELWORD -DSEQ=0 -DP0 -DA1=1 -DRV=0 -DNN=3
-v|G_release_twice|-DRELWORD -DSEQ=0 -DSHARED -DP0 -DS0=1 -DA1=1 -DNN=3
-v|G_renewals|-DRELWORD -DSEQ=0 -DSHARED -DEXP -DP0 -DO0=3 -DS0=6 -DA1=1 -DOA1=4 -DNN=2 -DNOWHEEL
-v|G_stale_handle_other_key|-DRELWORD -DSTALE=1 -DA1=1 -DNN=3
-v|G_stale_handle_same_key|-DRELWORD -DSTALE=2 -DA1=1 -DNN=3
-V|G_grow_contended|-DRELWORD -DMOVE -DSEQ=1 -DP0 -DA0=1 -DNN=4 -DLOWPOP -DH=1
-# ---- N: hints (M), which all runs with RELWORD have
-v|N_dies_behind|-DRELWORD -DTIDY -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DA1=1 -DNN=3 -DLOWPOP
-v|N_released_behind|-DRELWORD -DTIDY -DSEQ=0 -DP0 -DA1=2 -DNN=3 -DLOWPOP
-v|N_same_fingerprint|-DRELWORD -DSAMEPRINT -DSEQ=0 -DP0 -DA0=1 -DA1=1 -DNN=3 -DLOWPOP
-v|N_copy_before_mark|-DRELWORD -DRECORD -DSHED -DASLEEP -DSEQ=0 -DP0 -DQ0=1 -DB0=1 -DNN=8 -DLOWPOP
-# ---- R: the record of a key, its mark, and those who wait (8)
-v|R_wait|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DQ0=1 -DNN=4 -DLOWPOP
-v|R_two|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DQ0=2 -DNN=5 -DLOWPOP
-v|R_revoke|-DRECORD -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DQ0=1 -DNN=4 -DLOWPOP
-v|R_expire|-DRELWORD -DRECORD -DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=4 -DQ0=1 -DNN=4 -DLOWPOP
-v|R_leave_grow|-DRECORD -DSEQ=1 -DP0 -DO0=4 -DQ0=1 -DQX=OX -DH=1 -DNN=7 -DLOWPOP
-v|R_wait_grow|-DRECORD -DSEQ=1 -DPUBD -DP0 -DQ0=1 -DNN=5 -DLOWPOP
-v|R_wait_shrink|-DRECORD -DSEQ=2 -DPUBD -DP0 -DQ0=1 -DNN=5 -DLOWPOP
-v|R_leave_shed|-DRECORD -DSHED -DSEQ=0 -DP0 -DO0=4 -DQ0=1 -DQX=OX -DB0=1 -DNN=7 -DLOWPOP
-v|R_issue|-DRECORD -DSEQ=0 -DQ0=1 -DQX=OI -DA0=2 -DNN=4 -DLOWPOP
-v|R_take|-DRECORD -DSEQ=0 -DP0 -DQ0=1 -DQX=OK -DNN=4 -DLOWPOP
-v|R_take_head|-DRECORD -DSEQ=0 -DP0 -DQ0=1 -DQX=OG -DNN=4 -DLOWPOP
-V|R_wait_beside|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DP1 -DQ0=1 -DNN=5 -DLOWPOP
-V|R_leave|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DQ0=1 -DQX=OX -DA0=1 -DNN=5 -DLOWPOP
-# ---- S: a bucket rebuilt in place (12)
-v|S_shed|-DRELWORD -DSHED -DSEQ=0 -DP0 -DB0=1 -DN0=1 -DNN=5 -DLOWPOP
-v|S_shed_two|-DRELWORD -DSHED -DSEQ=0 -DP0 -DP1 -DNOH1 -DB0=2 -DNN=8 -DLOWPOP
-v|S_shed_revoke|-DSHED -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DB0=1 -DNN=5 -DLOWPOP
-v|S_shed_grow|-DRELWORD -DSHED -DSEQ=1 -DP0 -DO0=4 -DB0=1 -DH=1 -DNN=6 -DLOWPOP
-V|S_shed_grow_revoke|-DRELWORD -DSHED -DSEQ=1 -DP0 -DO0=4 -DB0=1 -DH=1 -DRV=0 -DNN=6 -DLOWPOP
-V|S_shed_contended|-DSHED -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DB0=1 -DA0=1 -DOA0=4 -DNN=6 -DLOWPOP
-v|S_shed_wheel|-DSHED -DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=1 -DB0=1 -DNN=5 -DLOWPOP
-V|S_shed_grow_release|-DRELWORD -DSHED -DSEQ=1 -DP0 -DB0=1 -DH=1 -DNN=6 -DLOWPOP
-# ---- W: fields that come to their end
-v|W_version|-DRELWORD -DDYNBASE -DVLIM=2 -DVMASK=3 -DSEQ=3 -DNARR=3 -DP0 -DN0=1 -DA1=1 -DNN=4 -DLOWPOP
-v|W_version_shed|-DRELWORD -DDYNBASE -DVLIM=2 -DVMASK=3 -DSHED -DSEQ=3 -DNARR=3 -DP0 -DA0=1 -DB0=1 -DNN=7 -DLOWPOP
-v|W_life|-DLMASK=1 -DLTICK -DSEQ=0 -DP0 -DRV=0 -DA1=2 -DNN=2 -DLOWPOP
-v|W_deadline|-DERA -DEXP -DMAXT=2 -DNREN=2 -DSHED -DSEQ=0 -DP0 -DO0=2 -DA0=1 -DOA0=4 -DNOWHEEL -DNN=4 -DLOWPOP
-# ---- O: cells run out
-v|O_cells|-DQUOTA=2 -DSEQ=1 -DPUBD -DP0 -DA1=1 -DN0=1 -DNN=6 -DLOWPOP
-V|O_cells_grow|-DQUOTA=2 -DSEQ=1 -DP0 -DA1=1 -DH=1 -DNN=7 -DLOWPOP
-# ---- T: the table is shut, and opened again with another block of tokens
-v|T_shut|-DSHUT -DL0=2 -DF1=5 -DL1=6 -DRELWORD -DDYNBASE -DSEQ=3 -DNARR=3 -DA0=1 -DNN=4 -DLOWPOP
-v|T_shut_two|-DSHUT -DL0=2 -DF1=5 -DL1=6 -DRELWORD -DDYNBASE -DSEQ=3 -DNARR=3 -DA0=2 -DNN=4 -DLOWPOP
-B|T_shut_held|-DSHUT -DL0=3 -DF1=6 -DL1=7 -DRELWORD -DDYNBASE -DSEQ=3 -DNARR=3 -DP0 -DA0=1 -DNN=4 -DLOWPOP
-# ---- X: more at once
-V|X_three_workers|-DRELWORD -DSEQ=0 -DA0=1 -DA1=1 -DA2=1 -DNN=4 -DLOWPOP
-B|X_four_generations|-DRELWORD -DSEQ=3 -DNARR=4 -DP0 -DNN=5 -DLOWPOP -DH=2
-B|X_helpers_expiry|-DRELWORD -DSEQ=1 -DEXP -DMAXT=1 -DP0 -DO0=4 -DA0=1 -DNOWHEEL -DNN=6 -DLOWPOP -DH=2
-B|X_growers_rebuild_expiry|-DRELWORD -DSHED -DSEQ=1 -DEXP -DMAXT=1 -DP0 -DO0=4 -DB0=1 -DNN=6 -DLOWPOP -DH=2
-B|X_record_growth_expiry|-DRELWORD -DRECORD -DSEQ=1 -DEXP -DMAXT=1 -DP0 -DO0=1 -DQ0=1 -DNN=7 -DLOWPOP -DH=1
-# ---- no endless cycle
-l|L_grow|-DSEQ=1 -DPUBD -DP0 -DNN=3 -DLOWPOP -DA0=1
-l|L_shrink|-DSEQ=2 -DPUBD -DP0 -DNN=3 -DLOWPOP -DA1=1
+v|arrays_grow_2growers|-DSEQ=1 -DP0 -DNN=4 -DLOWPOP -DH=2
+v|arrays_grow_1_2_4|-DSEQ=4 -DP0 -DNN=4 -DLOWPOP -DH=1 -DN0=1
+v|arrays_rebase_1_1_1_1|-DSEQ=3 -DP0 -DNN=4 -DLOWPOP -DH=1 -DN0=1
+v|arrays_mixed_caches|-DSEQ=3 -DNARR=2 -DPUBD -DP0 -DNN=4 -DLOWPOP -DN0=1 -DA0=1
+V|arrays_grow_two_leases|-DSEQ=1 -DP0 -DP1 -DNN=5 -DLOWPOP -DH=1
+V|arrays_grow_acquirer|-DSEQ=1 -DP0 -DNN=4 -DLOWPOP -DH=1 -DA1=1
+V|arrays_grow_contended|-DSEQ=1 -DP0 -DP1 -DNOH1 -DNN=5 -DLOWPOP -DH=1 -DA0=1
+V|arrays_mixed_caches_3|-DSEQ=3 -DNARR=3 -DPUBD -DP0 -DNN=4 -DLOWPOP -DH=1 -DA0=1
+V|arrays_rebase_contended|-DSEQ=3 -DNARR=3 -DP0 -DNN=4 -DLOWPOP -DH=1 -DA0=1
+# ---- rule `shrink`
+v|shrink_1_2_1|-DSEQ=5 -DP0 -DNN=4 -DLOWPOP -DH=1 -DN0=1
+v|shrink_2_1_acquirer_small|-DSEQ=2 -DPUBD -DP0 -DP1 -DNOH1 -DNN=5 -DLOWPOP -DA1=1
+V|shrink_2_1_contended|-DSEQ=2 -DP0 -DP1 -DNOH1 -DNN=5 -DLOWPOP -DH=1 -DA1=1
+V|shrink_2_1_two_leases|-DSEQ=2 -DP0 -DP1 -DNN=5 -DLOWPOP -DH=1
+V|shrink_2_1_acquirer|-DSEQ=2 -DP0 -DNN=4 -DLOWPOP -DH=1 -DA1=1
+# ---- rule `wheel`: the wheel looks at any cell at any time
+v|wheel_release|-DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=1 -DA1=1 -DNN=3 -DLOWPOP
+v|wheel_thief|-DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=4 -DA0=1 -DNN=3 -DLOWPOP
+v|wheel_grow|-DSEQ=1 -DPUBD -DEXP -DMAXT=1 -DP0 -DO0=1 -DNN=3 -DLOWPOP
+v|wheel_shrink|-DSEQ=2 -DPUBD -DEXP -DMAXT=1 -DP0 -DO0=1 -DNN=3 -DLOWPOP
+v|wheel_thief_shrink|-DSEQ=2 -DPUBD -DEXP -DMAXT=1 -DP1 -DO1=3 -DD1=1 -DNN=3 -DLOWPOP -DNOWHEEL -DA0=1
+V|wheel_renew_thief|-DSEQ=0 -DEXP -DP0 -DO0=3 -DA0=1 -DNN=3
+# ---- rule `handle-check`: handles by life + key + token
+v|handle_stale_other_key|-DSTALE=1 -DA1=1 -DNN=3
+v|handle_stale_same_key|-DSTALE=2 -DA1=1 -DNN=3
+v|handle_moves|-DSEQ=3 -DNARR=3 -DEXP -DMAXT=1 -DMOVE -DO0=3 -DP0 -DH=1 -DNN=3 -DLOWPOP -DNOWHEEL
+# ---- rules `end-reason` and `never-shorten`: one report per grant
+v|reason_release_twice|-DSEQ=0 -DSHARED -DP0 -DS0=1 -DA1=1 -DNN=3
+v|reason_release_and_renew|-DSEQ=0 -DSHARED -DP0 -DS0=6 -DA1=1 -DNN=3
+v|reason_revoke|-DSEQ=0 -DP0 -DA1=1 -DRV=0 -DNN=3
+v|renew_two_renewers|-DSEQ=0 -DSHARED -DEXP -DP0 -DO0=6 -DS0=6 -DA0=1 -DNN=2 -DNOWHEEL
+# ---- rule `word-release`: release by the word of the grant, which the thread may look for in any array
+v|word_base|-DRELWORD -DSEQ=0 -DP0 -DA0=1 -DA1=1 -DNN=3
+v|word_grow_2growers|-DRELWORD -DMOVE -DSEQ=1 -DP0 -DNN=4 -DLOWPOP -DH=2
+v|word_grow_again|-DRELWORD -DMOVE -DSEQ=1 -DP0 -DN0=1 -DNN=4 -DLOWPOP -DH=1
+v|word_grow_acquirer_small|-DRELWORD -DMOVE -DSEQ=1 -DPUBD -DP0 -DN0=1 -DA0=1 -DNN=3 -DLOWPOP
+v|word_shrink_again|-DRELWORD -DMOVE -DSEQ=2 -DP0 -DO0=4 -DP1 -DN1=1 -DNN=4 -DLOWPOP -DH=1
+v|word_shrink_acquirer_small|-DRELWORD -DMOVE -DSEQ=2 -DPUBD -DP0 -DN0=1 -DA1=1 -DNN=3 -DLOWPOP
+v|word_shrink_revoke|-DRELWORD -DMOVE -DSEQ=2 -DPUBD -DRVOLD -DP0 -DO0=4 -DP1 -DRV=1 -DNRV=2 -DNN=3 -DLOWPOP
+v|word_rebase|-DRELWORD -DMOVE -DSEQ=3 -DNARR=3 -DP0 -DN0=1 -DNN=4 -DLOWPOP -DH=1
+v|word_rebase_far|-DRELWORD -DBSTEP=3 -DMOVE -DSEQ=3 -DNARR=3 -DP0 -DN0=1 -DNN=4 -DLOWPOP -DH=1
+v|word_mixed_caches|-DRELWORD -DMOVE -DSEQ=3 -DNARR=2 -DPUBD -DP0 -DN0=1 -DA0=1 -DNN=4 -DLOWPOP
+v|word_wheel|-DRELWORD -DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=1 -DA1=1 -DNN=3 -DLOWPOP
+v|word_wheel_grow|-DRELWORD -DMOVE -DSEQ=1 -DPUBD -DEXP -DMAXT=1 -DP0 -DO0=1 -DNN=3 -DLOWPOP
+v|word_wheel_shrink|-DRELWORD -DMOVE -DSEQ=2 -DPUBD -DEXP -DMAXT=1 -DP0 -DO0=1 -DNN=3 -DLOWPOP
+v|word_wheel_thief|-DRELWORD -DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=3 -DA0=1 -DNN=3 -DLOWPOP
+v|word_thief_grow|-DRELWORD -DMOVE -DSEQ=1 -DPUBD -DEXP -DMAXT=1 -DP0 -DO0=3 -DA0=1 -DNN=3 -DLOWPOP -DNOWHEEL
+v|word_handle_moves|-DRELWORD -DMOVE -DSEQ=3 -DNARR=3 -DEXP -DMAXT=1 -DO0=3 -DP0 -DH=1 -DNN=3 -DLOWPOP -DNOWHEEL
+v|word_revoke|-DRELWORD -DSEQ=0 -DP0 -DA1=1 -DRV=0 -DNN=3
+v|word_release_twice|-DRELWORD -DSEQ=0 -DSHARED -DP0 -DS0=1 -DA1=1 -DNN=3
+v|word_renewals|-DRELWORD -DSEQ=0 -DSHARED -DEXP -DP0 -DO0=3 -DS0=6 -DA1=1 -DOA1=4 -DNN=2 -DNOWHEEL
+v|word_stale_handle_other_key|-DRELWORD -DSTALE=1 -DA1=1 -DNN=3
+v|word_stale_handle_same_key|-DRELWORD -DSTALE=2 -DA1=1 -DNN=3
+V|word_grow_contended|-DRELWORD -DMOVE -DSEQ=1 -DP0 -DA0=1 -DNN=4 -DLOWPOP -DH=1
+# ---- rule `hints`, which all runs with RELWORD have
+v|hints_dies_behind|-DRELWORD -DTIDY -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DA1=1 -DNN=3 -DLOWPOP
+v|hints_released_behind|-DRELWORD -DTIDY -DSEQ=0 -DP0 -DA1=2 -DNN=3 -DLOWPOP
+v|hints_same_fingerprint|-DRELWORD -DSAMEPRINT -DSEQ=0 -DP0 -DA0=1 -DA1=1 -DNN=3 -DLOWPOP
+v|hints_copy_before_mark|-DRELWORD -DRECORD -DSHED -DASLEEP -DSEQ=0 -DP0 -DQ0=1 -DB0=1 -DNN=8 -DLOWPOP
+# ---- rule `queue-mark`: the queue of a key, its mark, and its waiters
+v|queue_wait|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DQ0=1 -DNN=4 -DLOWPOP
+v|queue_two|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DQ0=2 -DNN=5 -DLOWPOP
+v|queue_revoke|-DRECORD -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DQ0=1 -DNN=4 -DLOWPOP
+v|queue_expire|-DRELWORD -DRECORD -DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=4 -DQ0=1 -DNN=4 -DLOWPOP
+v|queue_leave_grow|-DRECORD -DSEQ=1 -DP0 -DO0=4 -DQ0=1 -DQX=OX -DH=1 -DNN=7 -DLOWPOP
+v|queue_wait_grow|-DRECORD -DSEQ=1 -DPUBD -DP0 -DQ0=1 -DNN=5 -DLOWPOP
+v|queue_wait_shrink|-DRECORD -DSEQ=2 -DPUBD -DP0 -DQ0=1 -DNN=5 -DLOWPOP
+v|queue_leave_shed|-DRECORD -DSHED -DSEQ=0 -DP0 -DO0=4 -DQ0=1 -DQX=OX -DB0=1 -DNN=7 -DLOWPOP
+v|queue_issue|-DRECORD -DSEQ=0 -DQ0=1 -DQX=OI -DA0=2 -DNN=4 -DLOWPOP
+v|queue_take|-DRECORD -DSEQ=0 -DP0 -DQ0=1 -DQX=OK -DNN=4 -DLOWPOP
+v|queue_take_head|-DRECORD -DSEQ=0 -DP0 -DQ0=1 -DQX=OG -DNN=4 -DLOWPOP
+V|queue_wait_beside|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DP1 -DQ0=1 -DNN=5 -DLOWPOP
+V|queue_leave|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DQ0=1 -DQX=OX -DA0=1 -DNN=5 -DLOWPOP
+# ---- rule `rebuild`
+v|rebuild|-DRELWORD -DSHED -DSEQ=0 -DP0 -DB0=1 -DN0=1 -DNN=5 -DLOWPOP
+v|rebuild_two|-DRELWORD -DSHED -DSEQ=0 -DP0 -DP1 -DNOH1 -DB0=2 -DNN=8 -DLOWPOP
+v|rebuild_revoke|-DSHED -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DB0=1 -DNN=5 -DLOWPOP
+v|rebuild_grow|-DRELWORD -DSHED -DSEQ=1 -DP0 -DO0=4 -DB0=1 -DH=1 -DNN=6 -DLOWPOP
+V|rebuild_grow_revoke|-DRELWORD -DSHED -DSEQ=1 -DP0 -DO0=4 -DB0=1 -DH=1 -DRV=0 -DNN=6 -DLOWPOP
+V|rebuild_contended|-DSHED -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DB0=1 -DA0=1 -DOA0=4 -DNN=6 -DLOWPOP
+v|rebuild_wheel|-DSHED -DSEQ=0 -DEXP -DMAXT=1 -DP0 -DO0=1 -DB0=1 -DNN=5 -DLOWPOP
+V|rebuild_grow_release|-DRELWORD -DSHED -DSEQ=1 -DP0 -DB0=1 -DH=1 -DNN=6 -DLOWPOP
+# ---- rule `overflow`: fields that come to their end
+v|overflow_version|-DRELWORD -DDYNBASE -DVLIM=2 -DVMASK=3 -DSEQ=3 -DNARR=3 -DP0 -DN0=1 -DA1=1 -DNN=4 -DLOWPOP
+v|overflow_version_shed|-DRELWORD -DDYNBASE -DVLIM=2 -DVMASK=3 -DSHED -DSEQ=3 -DNARR=3 -DP0 -DA0=1 -DB0=1 -DNN=7 -DLOWPOP
+v|overflow_life|-DLMASK=1 -DLTICK -DSEQ=0 -DP0 -DRV=0 -DA1=2 -DNN=2 -DLOWPOP
+v|overflow_deadline|-DERA -DEXP -DMAXT=2 -DNREN=2 -DSHED -DSEQ=0 -DP0 -DO0=2 -DA0=1 -DOA0=4 -DNOWHEEL -DNN=4 -DLOWPOP
+# ---- rule `spare-cells`: cells run out
+v|spare_cells|-DQUOTA=2 -DSEQ=1 -DPUBD -DP0 -DA1=1 -DN0=1 -DNN=6 -DLOWPOP
+V|spare_cells_grow|-DQUOTA=2 -DSEQ=1 -DP0 -DA1=1 -DH=1 -DNN=7 -DLOWPOP
+# ---- rule `token-limit`: the table is shut, and opened again with another block of tokens
+v|limit_shut|-DSHUT -DL0=2 -DF1=5 -DL1=6 -DRELWORD -DDYNBASE -DSEQ=3 -DNARR=3 -DA0=1 -DNN=4 -DLOWPOP
+v|limit_shut_two|-DSHUT -DL0=2 -DF1=5 -DL1=6 -DRELWORD -DDYNBASE -DSEQ=3 -DNARR=3 -DA0=2 -DNN=4 -DLOWPOP
+B|limit_shut_held|-DSHUT -DL0=3 -DF1=6 -DL1=7 -DRELWORD -DDYNBASE -DSEQ=3 -DNARR=3 -DP0 -DA0=1 -DNN=4 -DLOWPOP
+# ---- more at once
+V|many_three_workers|-DRELWORD -DSEQ=0 -DA0=1 -DA1=1 -DA2=1 -DNN=4 -DLOWPOP
+B|many_four_generations|-DRELWORD -DSEQ=3 -DNARR=4 -DP0 -DNN=5 -DLOWPOP -DH=2
+B|many_helpers_expiry|-DRELWORD -DSEQ=1 -DEXP -DMAXT=1 -DP0 -DO0=4 -DA0=1 -DNOWHEEL -DNN=6 -DLOWPOP -DH=2
+B|many_growers_rebuild_expiry|-DRELWORD -DSHED -DSEQ=1 -DEXP -DMAXT=1 -DP0 -DO0=4 -DB0=1 -DNN=6 -DLOWPOP -DH=2
+B|many_record_growth_expiry|-DRELWORD -DRECORD -DSEQ=1 -DEXP -DMAXT=1 -DP0 -DO0=1 -DQ0=1 -DNN=7 -DLOWPOP -DH=1
+# ---- rule `bounded-walks`: no endless cycle
+l|bounded_grow|-DSEQ=1 -DPUBD -DP0 -DNN=3 -DLOWPOP -DA0=1
+l|bounded_shrink|-DSEQ=2 -DPUBD -DP0 -DNN=3 -DLOWPOP -DA1=1
 # ---- mutations
 m|M_done_as_empty|-DSEQ=1 -DP0 -DNN=4 -DLOWPOP -DH=1 -DA0=1 -DM_DONEEMPTY
 m|M_uninit_as_empty|-DSEQ=1 -DP0 -DNN=4 -DLOWPOP -DH=1 -DA0=1 -DM_UNINITEMPTY

@@ -4,8 +4,8 @@
 //!
 //! The table is read one class of buckets after the other, and each bucket at one moment
 //! ([`Table::collect`](crate::table::Table::collect)). A key has a queue as long as it has a mark
-//! in its bucket (rule 8). So a key without a mark has all of its leases in the bucket, at the
-//! moment at which that was read.
+//! in its bucket (rule `queue-mark`). So a key without a mark has all of its leases in the bucket,
+//! at the moment at which that was read.
 //!
 //! A key with a mark is read again, with its queue locked. Under that lock no lease of the key is
 //! granted, and none moves from the table to the queue. So the two together have all of its leases,

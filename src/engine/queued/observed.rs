@@ -101,7 +101,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         if engine.counts_leases() {
             return false;
         }
-        // Rule G needs no note.
+        // Rule `word-release` needs no note.
         let locked = self.lock_unnoted(thread, key, engine.table.hash(key));
         // Without observers no renewal or end needs that lock. None is under way any more, except
         // those that began before the first observer came.

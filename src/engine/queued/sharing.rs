@@ -70,7 +70,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         if !(self.engine.time).is_before(thread.last.now, open.sharing.until) {
             return None;
         }
-        // Rule P: the gate is chosen by the caller's name.
+        // Rule `labels`: the gate is chosen by the caller's name.
         if let (Some(name), GateChecks::All(Given::Bytes(own))) = (&open.name, checks)
             && **name != *own
         {

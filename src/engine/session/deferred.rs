@@ -318,7 +318,8 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         list.free_slot(slot);
     }
 
-    /// Ends a lease that no queue can take over. So the word of its grant is enough (rule G).
+    /// Ends a lease that no queue can take over. So the word of its grant is enough (rule
+    /// `word-release`).
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn end_unread(self, thread: &mut ThreadState, lease: &RecordedLease) {
         if !self

@@ -1,4 +1,4 @@
-//! The names of keys (rule P), on a node that routes by ranges.
+//! The names of keys (rule `labels`), on a node that routes by ranges.
 
 use super::*;
 use crate::types::Epoch;

@@ -1,4 +1,5 @@
-//! Rules 2 to 6: how a lease ends, and how its end is reported.
+//! Rules `handle-release`, `renew`, `kill`, `finish-kill` and `skipped-cells`: how a lease ends,
+//! and how its end is reported.
 
 use super::*;
 use crate::table::cell::{KILLED_EXPIRED, KILLED_REVOKED};
@@ -49,7 +50,7 @@ fn a_guard_renews_nothing_once_its_lease_was_released_by_token_and_granted_again
 }
 
 /// A renewal into the next era against a grant of another key in the bucket, which may beat the
-/// rebuild (rule H).
+/// rebuild (rule `overflow`).
 ///
 /// Fails if the renewal gives up after a rebuild that has not taken place.
 #[test]
@@ -184,7 +185,8 @@ fn two_releases_end_a_lease_once() {
         });
         let first = a.release(&held);
         let (second, mut b) = other.join().unwrap();
-        // Both may succeed: rule 2 unlinks a first cell even if it was killed meanwhile.
+        // Both may succeed: rule `handle-release` unlinks a first cell even if it was killed
+        // meanwhile.
         assert!(first.is_ok() || second.is_ok());
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(0, 0, 0));
     });

@@ -1,4 +1,4 @@
-//! Rule 1: grants against each other, and refusals.
+//! Rule `grant`: grants against each other, and refusals.
 
 use super::*;
 use crate::types::{OwnerId, Tick};

@@ -1,4 +1,4 @@
-//! Rule M: grants and ends that rely on a hint, and read no other cell.
+//! Rule `hints`: grants and ends that rely on a hint, and read no other cell.
 
 use super::*;
 use crate::types::Tick;

@@ -1,4 +1,4 @@
-//! Rules 9 to 11: freeze, copy and publish, in growth and in shrinking.
+//! Rules `freeze`, `copy` and `one-resize`: freeze, copy and publish, in growth and in shrinking.
 
 use super::*;
 use crate::types::Tick;

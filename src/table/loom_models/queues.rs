@@ -1,5 +1,5 @@
-//! Rule 8: the mark of a queue against the ends of leases, grants and moves. The queue's lock is
-//! not modelled: one thread at a time has to do with the mark.
+//! Rule `queue-mark`: the mark of a queue against the ends of leases, grants and moves. The queue's
+//! lock is not modelled: one thread at a time has to do with the mark.
 
 use super::*;
 use crate::types::Tick;

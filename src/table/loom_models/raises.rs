@@ -1,4 +1,4 @@
-//! Rule L: the token counter of a key is raised under its live lease.
+//! Rule `raise`: the token counter of a key is raised under its live lease.
 
 use super::*;
 use crate::types::{Tick, Token};

@@ -1,4 +1,4 @@
-//! Rule 12: a bucket rebuilt in place.
+//! Rule `rebuild`: a bucket rebuilt in place.
 
 use super::*;
 use crate::types::Tick;

@@ -1,4 +1,4 @@
-//! Rule N with an index by shard: a key stays in the index while a grant of it can succeed.
+//! Rule `gates` with an index by shard: a key stays in the index while a grant of it can succeed.
 
 use super::sweeps::{a_grant_is_refused_or_found, node_workers, set_gate, table_of};
 use super::*;

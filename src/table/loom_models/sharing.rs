@@ -1,4 +1,4 @@
-//! Rules 1 and 8 with several leases of one key.
+//! Rules `grant` and `queue-mark` with several leases of one key.
 
 use loom::sync::Mutex;
 

@@ -1,4 +1,4 @@
-//! Rule N: a sweep stops the grants of a shard whose gate is closed.
+//! Rule `gates`: a sweep stops the grants of a shard whose gate is closed.
 
 use super::*;
 use crate::routing::{Gate, RoutedShard, Routing, ShardState, Span};

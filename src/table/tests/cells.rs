@@ -1,5 +1,5 @@
-//! Rules 6, C and J: no cell is lost, none is given out twice, and none that is free looks like a
-//! lease.
+//! Rules `skipped-cells`, `wheel` and `spare-cells`: no cell is lost, none is given out twice, and
+//! none that is free looks like a lease.
 
 use super::*;
 use crate::sync::Ordering;
@@ -115,7 +115,7 @@ fn a_refused_request_gives_its_cell_back() {
     });
 }
 
-/// Rule C: the wheel may visit it.
+/// Rule `wheel`: the wheel may visit it.
 #[test]
 fn a_cell_that_was_filled_in_for_nothing_is_free_and_dead() {
     let mut bench = Bench::new(1);
@@ -176,7 +176,7 @@ fn no_head_of_the_store_of_free_cells_comes_back() {
     assert!(heads.windows(2).all(|pair| pair[0] >> 32 < pair[1] >> 32));
 }
 
-/// Rule 12.
+/// Rule `rebuild`.
 #[test]
 fn a_bucket_is_crowded_by_more_dead_cells_than_live_ones_and_four() {
     for (live, marks) in [(1, 0), (2, 0), (2, 1), (3, 1)] {
@@ -207,7 +207,7 @@ fn a_bucket_is_crowded_by_more_dead_cells_than_live_ones_and_four() {
     }
 }
 
-/// Rule 8: by whatever it ends.
+/// Rule `queue-mark`: by whatever it ends.
 #[test]
 fn the_end_of_a_lease_on_top_of_its_mark_is_noted() {
     let ends = |end: fn(&mut Bench, TableGrant), loss: Loss| {
@@ -258,7 +258,7 @@ fn the_wheel_leaves_the_leases_of_an_observed_manager_to_their_queues() {
     assert_eq!(bench.leases(), 1);
 }
 
-/// Rule 9.
+/// Rule `freeze`.
 #[test]
 fn a_lease_in_a_frozen_bucket_ends_where_it_moves_to() {
     let mut bench = Bench::new(1);
@@ -275,7 +275,7 @@ fn a_lease_in_a_frozen_bucket_ends_where_it_moves_to() {
     assert_eq!(bench.leases(), 0);
 }
 
-/// Rules 6 and 10: the end is reported once, whichever thread comes first.
+/// Rules `skipped-cells` and `copy`: the end is reported once, whichever thread comes first.
 #[test]
 fn a_kill_in_a_bucket_that_is_done_leaves_the_cell_to_the_thread_that_frees_the_chain() {
     let mut bench = Bench::new(1);

@@ -1,4 +1,4 @@
-//! Rule M: the hints in the word of a bucket.
+//! Rule `hints`: the hints in the word of a bucket.
 
 use super::*;
 use crate::types::Token;

@@ -130,7 +130,7 @@ fn an_array_that_has_been_moved_out_of_is_dropped() {
     assert!(!is_kept());
 }
 
-/// Rule 11, without any other thread.
+/// Rule `one-resize`, without any other thread.
 #[test]
 fn a_resize_is_over_when_each_group_has_been_used() {
     for (from, to) in [(8, 16), (16, 8), (8, 8)] {
@@ -146,7 +146,7 @@ fn a_resize_is_over_when_each_group_has_been_used() {
     }
 }
 
-/// Rule G: above every token that was granted there.
+/// Rule `word-release`: above every token that was granted there.
 #[test]
 fn a_bucket_that_has_moved_goes_on_above_its_last_token() {
     for buckets in [1, 2, 4] {
@@ -163,8 +163,8 @@ fn a_bucket_that_has_moved_goes_on_above_its_last_token() {
     }
 }
 
-/// Rule 12: any thread that needs the bucket finishes the rebuild, since the one that has begun it
-/// may be slow.
+/// Rule `rebuild`: any thread that needs the bucket finishes the rebuild, since the one that has
+/// begun it may be slow.
 #[test]
 fn a_rebuild_that_another_thread_has_begun_is_finished_when_the_bucket_is_needed() {
     let mut bench = Bench::new(1);
@@ -183,7 +183,7 @@ fn a_rebuild_that_another_thread_has_begun_is_finished_when_the_bucket_is_needed
     assert_eq!(bench.release(1, held), Ok(()));
 }
 
-/// Rule 11.
+/// Rule `one-resize`.
 #[test]
 fn a_resize_ends_although_a_helper_never_counts_its_share() {
     let mut bench = Bench::new(8);

@@ -176,7 +176,7 @@ fn an_upgrade_replaces_a_lease_that_is_alone() {
     assert_eq!(bench.leases(), 1);
 }
 
-/// Rule G.
+/// Rule `word-release`.
 #[test]
 fn an_upgrade_behind_another_lease_is_never_released_by_the_word_of_its_grant() {
     let mut bench = Bench::new(1);

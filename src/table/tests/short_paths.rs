@@ -5,7 +5,7 @@ use crate::table::grant::FEW;
 use crate::table::renew::WantedDeadline;
 use crate::types::{Tick, Token};
 
-/// Rule 1, without a walk.
+/// Rule `grant`, without a walk.
 #[test]
 fn an_empty_bucket_is_granted_on_the_fast_path_up_to_its_last_version() {
     let mut bench = Bench::new(1);
@@ -53,7 +53,7 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_fast_path() {
             assert!(matches!(over, ChainGrant::Neither));
         }
         let ask = bench.ask(1_000, 10, Token::NONE);
-        // The last cell is not read if its fingerprint is another (rule M).
+        // The last cell is not read if its fingerprint is another (rule `hints`).
         let oldest = ChainHead::over(ChainHead::EMPTY, 1, bench.name(0, Token::NONE).hash);
         let most = FEW as u128 + u128::from(oldest.rules_out(ask.hash));
         let last = bench.word().version();
@@ -86,7 +86,7 @@ fn a_lease_is_released_by_key_on_the_fast_path_if_it_is_live_and_the_one_that_is
     assert_eq!(bench.leases(), 0);
 }
 
-/// Rule G: no walk, and no load of the bucket.
+/// Rule `word-release`: no walk, and no load of the bucket.
 #[test]
 fn a_lease_alone_in_its_bucket_is_released_by_the_word_of_its_grant() {
     let mut bench = Bench::new(64);
@@ -136,7 +136,7 @@ fn a_handle_validates_its_lease_without_a_look_up() {
     assert_eq!(by_handle(&bench, &later_life), None);
 }
 
-/// Rule 3.
+/// Rule `renew`.
 #[test]
 fn a_renewal_is_wanted_of_a_live_lease_that_ends_before() {
     let wanted = (Tick(5), Tick(10));
@@ -329,7 +329,7 @@ fn a_candidate_is_stale_once_its_bucket_has_changed() {
     assert!(released.is_ok() && !candidate.is_current());
 }
 
-/// Rule 2, without the key.
+/// Rule `handle-release`, without the key.
 #[test]
 fn leases_of_one_bucket_are_released_in_place_in_any_order() {
     for order in [[0, 1, 2], [1, 0, 2], [1, 2, 0], [2, 0, 1]] {

@@ -1,4 +1,4 @@
-//! Rules H and K: where tokens come from, and where they end.
+//! Rules `overflow` and `token-limit`: where tokens come from, and where they end.
 
 use super::*;
 use crate::types::{Tick, Token};
@@ -96,7 +96,8 @@ fn a_grant_above_the_watermark_has_the_next_block_asked_for() {
     assert!(!bench.local.wants_block);
 }
 
-/// Rule G: then a token of the new array is above every one of the same version before.
+/// Rule `word-release`: then a token of the new array is above every one of the same version
+/// before.
 #[test]
 fn every_array_has_the_next_base_after_the_one_before() {
     let mut bench = with_block(2, Token(9_000), Token(1_100));

@@ -1,5 +1,5 @@
-//! Rule 13: a walk may be led round in circles by cells that are used again; and a chain may be
-//! long all the same.
+//! Rule `bounded-walks`: a walk may be led round in circles by cells that are used again; and a
+//! chain may be long all the same.
 
 use std::thread;
 
@@ -106,7 +106,7 @@ fn a_grant_and_a_mark_that_are_led_in_circles_come_to_an_end() {
     });
 }
 
-/// Rule 12.
+/// Rule `rebuild`.
 #[test]
 fn copies_of_a_bucket_that_another_has_rebuilt_are_thrown_away() {
     led_in_circles(REBUILD, |table, local, name, _| {
@@ -159,7 +159,7 @@ fn a_long_chain_is_walked_to_its_end() {
     assert!(bench.word().is_empty());
 }
 
-/// Rule 12, however many live ones are before them.
+/// Rule `rebuild`, however many live ones are before them.
 #[test]
 fn dead_cells_at_the_end_of_a_long_chain_are_counted() {
     let mut bench = Bench::new(1);

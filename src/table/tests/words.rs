@@ -100,7 +100,7 @@ fn a_word_says_what_was_put_into_it() {
     the_words_of_a_cell::<Wide>();
 }
 
-/// Rule H.
+/// Rule `overflow`.
 #[test]
 fn a_deadline_of_the_next_era_fits_and_one_after_that_does_not() {
     let era = 4;
