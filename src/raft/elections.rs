@@ -161,11 +161,14 @@ impl ElectionTimer {
                 .any(|(_, heard)| heard.is_some_and(|heard| heard.elapsed() < timing.contact()))
     }
 
+    /// When this node stands for election, unless it hears a leader before.
     fn due(&self, member: &RaftMember, metrics: &RaftMetrics<Types>) -> Instant {
         let timing: &Timing = &member.timing;
         let voters: Vec<_> = metrics.membership_config.voter_ids().collect();
         let last_leader = metrics.current_leader;
         let last = log_end(member.store.last());
+        // The longer log has the earlier turn, since no node votes for a log that is behind its
+        // own. The lower ID decides a tie.
         let is_before = |node: &&u64| {
             let contact = member
                 .contacts
@@ -179,6 +182,7 @@ impl ElectionTimer {
             })
         };
         let turn = timing.heartbeat() * 3 / 2 + timing.of(1, 0);
+        // The connection to the leader has ended since the leader was last heard.
         let has_crashed = last_leader.is_some_and(|leader| {
             let opened = member.contacts.opened(leader);
             opened.is_none_or(|opened| opened > self.heard)
@@ -195,6 +199,8 @@ impl ElectionTimer {
         let pre_vote = 2 * timing.heartbeat() + timing.of(2, 0);
         let election = (3 * timing.heartbeat() + timing.of(2, 2))
             * (1 << self.elections.saturating_sub(1).min(MAX_DOUBLINGS));
+        // The answers to an earlier try may be on their way, and a new election would void its
+        // votes.
         let later = [
             self.tried.map(|tried| tried + spread(pre_vote)),
             self.pre_voted

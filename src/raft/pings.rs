@@ -69,6 +69,7 @@ async fn keep_connected(member: Arc<dyn RaftService>, node: u64) {
         }
         let error = match member.dialer.connect_pipes(&address, node).await {
             Ok((stream, version)) => {
+                // A peer that ends each connection at once must not cause a busy loop.
                 let earliest = Instant::now() + RETRY_INTERVAL;
                 let error = stay_connected(&*member, node, stream, version).await;
                 let cause = format!("the connection to {address} has ended: {error}");

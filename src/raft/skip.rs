@@ -3,14 +3,15 @@
 //! If most nodes are copies, all nodes may lack the latest tokens. A single copy loses none, and
 //! should cause no skip.
 //!
-//! 1. A copy *owes* a skip, and so does each node that it greets. That is stored before the answer.
-//! 2. A copy supports no leader until enough other nodes are sure (`rejoin.rs`).
-//! 3. A leader that owes a skip makes it when it begins to serve, also in a Raft term that it has
-//!    led.
-//! 4. A leader *vouches* for its tokens while it serves, once any skip has committed.
-//! 5. A node owes no more if a leader has vouched since the last such greeting.
+//! - **Debt.** A copy *owes* a skip, and so does each node that it greets. That is stored before
+//!   the answer.
+//! - **Abstention.** A copy supports no leader until enough other nodes are sure (`rejoin.rs`).
+//! - **Skip.** A leader that owes a skip makes it when it begins to serve, also in a Raft term that
+//!   it has led.
+//! - **Vouching.** A leader *vouches* for its tokens while it serves, once any skip has committed.
+//! - **Settlement.** A node owes no more if a leader has vouched since the last such greeting.
 //!
-//! A leader stops serving when it has heard no majority for the contact timeout. Rule 4 assumes
+//! A leader stops serving when it has heard no majority for the contact timeout. Vouching assumes
 //! that the others can't elect a leader, grant locks, and start from copies within that time.
 //! `tests/spin/clusters/skip.pml` fails if one of these rules is weakened.
 

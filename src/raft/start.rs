@@ -172,6 +172,8 @@ impl OpenedLog {
             store.clone(),
             adapter.clone(),
         );
+        // `Raft::new` spawns its tasks on the runtime that polls it, and they belong on Raft's
+        // thread.
         let raft = thread.runtime.spawn(raft).await.map_err(io::Error::from)?;
         let member = RaftMember {
             name: options.name,

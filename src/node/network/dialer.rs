@@ -280,6 +280,7 @@ impl NodeDialer {
     async fn keep_connected(self: Arc<Self>, address: Arc<str>, mut first: Option<Greeted>) {
         let mut failures = 0;
         for attempt in (0..=u32::MAX).cycle() {
+            // It is made before the dial, so that news during the dial end the pause too.
             let mut wake_up = std::pin::pin!(self.has_new_addresses.notified());
             let dialed = match first.take() {
                 Some(greeted) => Ok(greeted),
@@ -289,6 +290,8 @@ impl NodeDialer {
                 Ok(()) => {
                     let since = Instant::now();
                     let error = self.follow(&address).await;
+                    // Only a connection that has lasted resets the backoff. Otherwise a listener
+                    // that ends each one at once would be dialed at the highest rate.
                     if since.elapsed() > LONGEST_PAUSE {
                         failures = 0;
                     }

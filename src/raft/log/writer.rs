@@ -231,6 +231,8 @@ impl LogWriter {
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             };
             let is_idle = next.is_none();
+            // Queued writes share one transaction, and so one sync. Any other request ends the
+            // batch, so that a read sees the writes before it and none after it.
             let mut writes = vec![];
             while let Some(WriterRequest::Write(write, done)) =
                 next.take_if(|request| matches!(request, WriterRequest::Write(..)))

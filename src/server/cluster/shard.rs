@@ -14,7 +14,7 @@
 //!    ended before the shard was taken over.
 //! 3. swaps that head for one with its own writer ID, and reads the log.
 //! 4. replaces the lease that it has seen by its own, and only then serves. Its replies wait for
-//!    its first batch, which fails if another node has swapped the head since step 3.
+//!    its first batch, which fails if another node has swapped the head meanwhile.
 //!
 //! When it can't renew the lease, it stops serving, writes the locks that the log lacks, and seals
 //! the head. `tests/spin/clusters/hand_over.pml` fails if one of these steps is left out.

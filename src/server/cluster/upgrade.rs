@@ -23,6 +23,8 @@ use crate::server::table::ServerTable;
 
 /// False if a node of format 1 is running. If one has crashed, this takes half of the option
 /// `term`.
+///
+/// Such a node would go on granting from the records that this one takes over.
 pub(super) async fn check_stopped(
     registry: &Registry,
     config: &ClusterConfig,
@@ -51,6 +53,8 @@ pub(super) async fn load(
     }
     let store = member.config.store.clone();
     let name = format!("{cluster}/shard-{shard}");
+    // The reservation of format 1 gives its authority only after that of the last holder has ended.
+    // The block that comes with it lies above all tokens of that format.
     let first_token = spawn_blocking(move || {
         let manager = store.reserve(&name, term)?;
         let block = manager

@@ -213,6 +213,8 @@ impl ScriptHost<'_, '_> {
         let node = self.call.node;
         let access = self.call.access;
         let shard = self.shard(command.keys(args))?;
+        // The script has seen a name as free that a client may hold, so its write could grant that
+        // lock a second time.
         if command.has(WRITE) && self.has_seen_blocked && !matches!(command.name, "DEL" | "UNLINK")
         {
             return Err(LockError::Recovering.into());

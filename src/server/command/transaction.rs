@@ -191,6 +191,8 @@ pub(super) fn exec(call: &mut CommandCall<'_>) -> CommandResult {
     }
     let has_ended = run_queue(call, &transaction, route);
     access.end_trial(has_ended);
+    // It was preempted, and runs again in its turn. So its replies and its `SELECT` are taken back,
+    // and its commands are queued again.
     if !has_ended {
         call.replies.bytes.truncate(start);
         call.client.db = db;

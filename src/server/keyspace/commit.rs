@@ -74,6 +74,8 @@ pub(crate) async fn serve(
         let mut commit_time = Duration::ZERO;
         loop {
             gather(shards, number, commit_time.min(MAX_GATHERING)).await;
+            // It is read before the batch is taken. In the other order, a change and the close
+            // could both come in between, and that change would never commit.
             let was_open = is_open();
             let Some((batch, last_token)) = shards.with(number, Keyspace::next_batch).flatten()
             else {

@@ -552,6 +552,7 @@ impl<'n> ConnectionState<'n> {
             }
             AfterCommand::Wait(waiting) => {
                 self.node.stats.waiting.add(1);
+                // The time that a forwarded command has already waited counts against its timeout.
                 let waited = self
                     .remote
                     .as_ref()

@@ -56,7 +56,7 @@ struct CompactorState {
     /// The bytes that may be written before the next look.
     allowance: usize,
     is_compaction_denied: bool,
-    /// Rule 5.
+    /// Compaction is denied and the quota nearly full, so writes are refused.
     is_stopped: bool,
 }
 
