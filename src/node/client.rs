@@ -45,18 +45,22 @@
 //!
 //! # Invariants
 //!
-//! 1. *A step is noted before it is sent, and is never used again once it is given up.* So an end
-//!    reaches each shard that may grant it. That shard releases the lock, or remembers the end and
-//!    refuses the late request. `tests/spin/clusters/coordinator.pml` checks this.
-//! 2. *Each call names its tokens and steps, or has their digest.* A failover may lose a grant
-//!    that was not durable, and a late request may then be granted anew. Only the token shows that.
-//! 3. *A deadline counts from before its request was first sent.* So no delay makes it too late.
-//!    It is short by the [`Drift`], so no fast clock on the side of the shard does either.
-//! 4. *Only the coordinator renews.* So the locks of one that has crashed end within their TTL.
-//! 5. *Only a caller releases, and never a timer.* A shard may have told a later deadline to a
-//!    caller that has the token. It ends a session and a `max_hold` by itself.
-//! 6. *Each request brings the holder's rollbacks and aborts that are not durable yet.* A node
-//!    carries them out first. So no call overtakes them, and no two steps get one token.
+//! - **Noted steps.** A step is noted before it is sent, and is never used again once it is given
+//!   up. So an end reaches each shard that may grant it. That shard releases the lock, or remembers
+//!   the end and refuses the late request. `tests/spin/clusters/coordinator.pml` checks this.
+//! - **Named tokens.** Each call names its tokens and steps, or has their digest. A failover may
+//!   lose a grant that was not durable, and a late request may then be granted anew. Only the token
+//!   shows that.
+//! - **Early deadlines.** A deadline counts from before its request was first sent. So no delay
+//!   makes it too late. It is short by the [`Drift`], so no fast clock on the side of the shard
+//!   does either.
+//! - **One renewer.** Only the coordinator renews. So the locks of one that has crashed end within
+//!   their TTL.
+//! - **No timed release.** Only a caller releases, and never a timer. A shard may have told a later
+//!   deadline to a caller that has the token. It ends a session and a `max_hold` by itself.
+//! - **Clean-ups first.** Each request brings the holder's rollbacks and aborts that are not
+//!   durable yet. A node carries them out first. So no call overtakes them, and no two steps get
+//!   one token.
 //!
 //! # Locks
 //!

@@ -30,23 +30,24 @@
 //!
 //! # Invariants
 //!
-//! 1. *A record has only what its shard has decided*: grants, losses, wounds, facts and receipts.
-//!    It goes when the shard closes. An import builds it from its bytes alone. So a deposed leader
-//!    keeps no opinion.
-//! 2. *The node keeps only what a coordinator has said*: age, TTL, automatic renewal, `prepare`,
-//!    rollbacks and ends. These are true whichever node leads, and any late copy of the call would
-//!    say the same. They are in the [`TransactionCore`] of an active holder, which its records
-//!    share. It also keeps the wound of a shard without a journal, since no failover undoes that.
-//! 3. *A lease and its record change together*, under the lock of the shard's book. So an
-//!    export or a cut finds both or neither. Only a hand-over and a wound come from other threads:
-//!    each reader of a record first lets it [catch up](book::ShardBook::catch_up) with those.
-//!    A range may have records in several books. So its calls read `ranges`, and an export writes
-//!    that from before it stops its book until it has marked its shard. An import and a thaw
-//!    write it from before they open their gate until their book serves. An import also writes it
-//!    while it adds its ranges.
-//! 4. *No call follows a record that has left.* Its coordinator asks the next node, which answers
-//!    from its own record. So an abort or a wound ends only the records here.
-//! 5. Each record is in a shard that the stripe of its holder leads to.
+//! - **The shard's part.** A record has only what its shard has decided: grants, losses, wounds,
+//!   facts and receipts. It goes when the shard closes. An import builds it from its bytes alone.
+//!   So a deposed leader keeps no opinion.
+//! - **The node's part.** The node keeps only what a coordinator has said: age, TTL, automatic
+//!   renewal, `prepare`, rollbacks and ends. These are true whichever node leads, and any late copy
+//!   of the call would say the same. They are in the [`TransactionCore`] of an active holder, which
+//!   its records share. It also keeps the wound of a shard without a journal, since no failover
+//!   undoes that.
+//! - **Changed together.** A lease and its record change together, under the lock of the shard's
+//!   book. So an export or a cut finds both or neither. Only a hand-over and a wound come from
+//!   other threads: each reader of a record first lets it [catch up](book::ShardBook::catch_up)
+//!   with those. A range may have records in several books. So its calls read `ranges`, and an
+//!   export writes that from before it stops its book until it has marked its shard. An import and
+//!   a thaw write it from before they open their gate until their book serves. An import also
+//!   writes it while it adds its ranges.
+//! - **No pursuit.** No call follows a record that has left. Its coordinator asks the next node,
+//!   which answers from its own record. So an abort or a wound ends only the records here.
+//! - **Reachable records.** Each record is in a shard that the stripe of its holder leads to.
 //!
 //! # Locks
 //!

@@ -32,13 +32,17 @@
 //!
 //! # Invariants
 //!
-//! 1. *A request is sent again only if it may be lost.* So one that waits causes no traffic.
-//! 2. *A copy has the name of the first one.* So a reply to any copy counts, with the times of the
-//!    first. Requests are idempotent: no lock's safety depends on a link.
-//! 3. *Only the acknowledgement of its last frame makes a request "taken".* A reply may be that of
-//!    an earlier copy, which its node has dropped since. `tests/spin/clusters/link.pml` checks it.
-//! 4. *A wait for a lock has no timeout.* It ends with its verdict, or with its caller.
-//! 5. *Links share no window and no credits.* So a dead node slows no call to another one.
+//! - **Quiet waits.** A request is sent again only if it may be lost. So one that waits causes no
+//!   traffic.
+//! - **Same name.** A copy has the name of the first one. So a reply to any copy counts, with the
+//!   times of the first. Requests are idempotent: no lock's safety depends on a link.
+//! - **Taken by frame.** Only the acknowledgement of its last frame makes a request "taken". A
+//!   reply may be that of an earlier copy, which its node has dropped since.
+//!   `tests/spin/clusters/link.pml` checks it.
+//! - **Untimed waits.** A wait for a lock has no timeout. It ends with its verdict, or with its
+//!   caller.
+//! - **Independent links.** Links share no window and no credits. So a dead node slows no call to
+//!   another one.
 
 mod admission;
 mod answers;

@@ -18,19 +18,21 @@
 //!
 //! # Invariants
 //!
-//! 1. *Each cycle is found.* A holder joins its queue, *then* announces, *then* follows. Take the
-//!    member whose announcement is the last to reach a lock of the cycle. That lock has its waiter
-//!    by then, and the search finds all waits and announcements.
-//! 2. *A cycle was real.* Each of its waits is read twice, and all first readings come before all
-//!    second ones. No step waits twice under one stamp, so all existed between the two.
-//! 3. *A cycle has one victim.* The choice depends only on what its waits had when they began. So
-//!    all members that find it choose the same wait.
-//! 4. *No move and no failover hides a cycle.* A waiter that joins another queue begins anew. After
-//!    a [`PAUSE`] it has the feeds of all its shards watch it (`watches.rs`), *then* announces and
-//!    searches again. A shard that leaves later ends its feed, and the waiter repeats all that.
-//! 5. *No silent waiter hides a cycle.* One without locks or without a coordinator makes no search,
-//!    and may close a cycle all the same. That gives a new blocker to the first waiter behind it
-//!    that has both. Its feed says so (`server/graph.rs`), and it searches again.
+//! - **Completeness.** Each cycle is found. A holder joins its queue, *then* announces, *then*
+//!   follows. Take the member whose announcement is the last to reach a lock of the cycle. That
+//!   lock has its waiter by then, and the search finds all waits and announcements.
+//! - **No phantoms.** A cycle was real. Each of its waits is read twice, and all first readings
+//!   come before all second ones. No step waits twice under one stamp, so all existed between the
+//!   two.
+//! - **One victim.** A cycle has one victim. The choice depends only on what its waits had when
+//!   they began. So all members that find it choose the same wait.
+//! - **Moved waits.** No move and no failover hides a cycle. A waiter that joins another queue
+//!   begins anew. After a [`PAUSE`] it has the feeds of all its shards watch it (`watches.rs`),
+//!   *then* announces and searches again. A shard that leaves later ends its feed, and the waiter
+//!   repeats all that.
+//! - **Silent waiters.** No silent waiter hides a cycle. One without locks or without a coordinator
+//!   makes no search, and may close a cycle all the same. That gives a new blocker to the first
+//!   waiter behind it that has both. Its feed says so (`server/graph.rs`), and it searches again.
 //!
 //! `tests/spin/clusters/deadlock.pml` checks these.
 //!

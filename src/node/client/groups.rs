@@ -20,12 +20,13 @@
 //!
 //! # Invariants
 //!
-//! 1. *Each member of a cohort was in the part at a count of departures that is no lower than the
-//!    cohort's.* So a heartbeat that asks from the cohort's count learns if it has left since. In
-//!    the same step that moves the deadline on, the departed members get loose.
-//! 2. *A lease that its guard has given up does not stay in an automatic part.* If its release gets
-//!    no answer, or it is not released, it is a *stray*. Each heartbeat asks its shard to take it
-//!    out, until that has answered. So it expires as if it had been renewed by name.
+//! - **Seen departures.** Each member of a cohort was in the part at a count of departures that is
+//!   no lower than the cohort's. So a heartbeat that asks from the cohort's count learns if it has
+//!   left since. In the same step that moves the deadline on, the departed members get loose.
+//! - **Strays leave.** A lease that its guard has given up does not stay in an automatic part. If
+//!   its release gets no answer, or it is not released, it is a *stray*. Each heartbeat asks its
+//!   shard to take it out, until that has answered. So it expires as if it had been renewed by
+//!   name.
 //!
 //! # Locks
 //!
@@ -213,7 +214,7 @@ impl Coordinator {
     }
 
     /// Takes the items of leases that may be in an automatic part, and have no guard that counts on
-    /// that (invariant 2).
+    /// that ("strays leave").
     #[cold]
     pub(super) fn add_strays(&self, items: &[RequestItem]) {
         for item in items

@@ -401,7 +401,7 @@ impl<'h> Locking<'h> {
         })
     }
 
-    /// Notes a step for the next target (invariant 1).
+    /// Notes a step for the next target ("noted steps" in `client.rs`).
     fn begin_first(&mut self) -> Result<RequestItem, AcquireError> {
         let mut state = self.state_for_steps()?;
         let item = self.next_item(&mut state).ok_or(AcquireError::Unanswered)?;

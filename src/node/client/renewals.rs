@@ -98,7 +98,7 @@ impl CoordinatedHolder {
     }
 
     /// Renews the locks for so long. The shard of a lease ends it then, and the locks of a
-    /// transaction or a set are left to expire (invariant 5).
+    /// transaction or a set are left to expire ("no timed release" in `client.rs`).
     pub(crate) fn auto_renew(&self, max_hold: Duration) {
         let now = self.coordinator.now();
         let mut state = self.state.lock();

@@ -285,7 +285,7 @@ impl Coordinator {
     }
 
     /// Ends the leases and the acquisitions of a session that is over. If it has expired, the
-    /// shards end its leases by themselves (invariant 5).
+    /// shards end its leases by themselves ("no timed release" in `client.rs`).
     pub(super) fn end_session(
         self: &Arc<Self>,
         session: &SessionCore,

@@ -14,14 +14,16 @@
 //! | it is wounded | it frees its locks on all nodes |
 //! | it has ended, or no caller could ask any more | it is no longer watched |
 //!
-//! 1. *Nothing waits for an answer beyond the known deadline.* So a loss is reported then, however
-//!    late or often the caller asks.
-//! 2. *A watch outlasts its signals.* A caller that polls drops each signal before any answer can
-//!    come. Its next call finds the same watch: while its guard lives, or by token for [`LINGER`].
-//! 3. *A watch by token sees no renewals*, unless they pass through this node. So it checks the
-//!    lease each time that half of the known time has passed. If that time runs out without an
-//!    answer near its end, the lease is `Unwatched`: its holder may have renewed it. A node that
-//!    has answered the check before gets a [`GRACE`] for the last one, despite rule 1.
+//! - **Timely reports.** Nothing waits for an answer beyond the known deadline. So a loss is
+//!   reported then, however late or often the caller asks.
+//! - **Lasting watches.** A watch outlasts its signals. A caller that polls drops each signal
+//!   before any answer can come. Its next call finds the same watch: while its guard lives, or by
+//!   token for [`LINGER`].
+//! - **Unseen renewals.** A watch by token sees no renewals, unless they pass through this node. So
+//!   it checks the lease each time that half of the known time has passed. If that time runs out
+//!   without an answer near its end, the lease is `Unwatched`: its holder may have renewed it. A
+//!   node that has answered the check before gets a [`GRACE`] for the last one, despite "timely
+//!   reports".
 //!
 //! A lease in a cohort has no timer and makes no check: its group has it reviewed (`groups.rs`).
 //!
@@ -387,8 +389,8 @@ impl CoordinatedHolder {
         (until > now).then_some(until)
     }
 
-    /// Checks the locks, and gives up at that time (rule 1). An answer that is there at once counts
-    /// even later.
+    /// Checks the locks, and gives up at that time ("timely reports"). An answer that is there at
+    /// once counts even later.
     pub(super) async fn check_until(
         &self,
         until: Option<Timestamp>,

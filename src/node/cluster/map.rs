@@ -26,7 +26,7 @@
 //! | `Arriving`, `Recovering` | `Opening` | same | the owner | its stream has the locks (5) |
 //! | `Opening`, `Arriving`, `Changing` | `Served` | same | the owner | its node serves the epoch |
 //!
-//! 1. For `Arriving`, also see rule 4 of `member/worker.rs`.
+//! 1. For `Arriving`, also see "imported deadlines" in `member/worker.rs`.
 //! 2. From `Departing` the epoch rises by 2, since an export for + 1 may exist.
 //! 3. It has a new session, and its node still has the shard (`member/local_shards.rs`).
 //! 4. The owner has frozen the shard before. The target becomes the owner.

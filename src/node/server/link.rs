@@ -10,13 +10,15 @@
 //!
 //! # Invariants
 //!
-//! 1. *Each request of a frame that was taken gets its verdicts in this incarnation, or the link is
-//!    forgotten.* That includes a wait that is cancelled: its coordinator may have sent it again.
-//! 2. *Each `reply` function is called once.* One is kept while a request waits, so that its reply
-//!    can be pushed. The next frame replaces it.
-//! 3. *Only a wait is withdrawn, and never a grant.* A silent coordinator may have got that.
+//! - **All answered.** Each request of a frame that was taken gets its verdicts in this
+//!   incarnation, or the link is forgotten. That includes a wait that is cancelled: its coordinator
+//!   may have sent it again.
+//! - **One answer.** Each `reply` function is called once. One is kept while a request waits, so
+//!   that its reply can be pushed. The next frame replaces it.
+//! - **Grants stay.** Only a wait is withdrawn, and never a grant. A silent coordinator may have
+//!   got that.
 //!
-//! `tests/spin/clusters/link.pml` checks the first two.
+//! `tests/spin/clusters/link.pml` checks "all answered" and "one answer".
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -280,7 +282,7 @@ impl CoordinatorLink {
         })
     }
 
-    /// Takes out a wait, and turns its request away (invariant 1).
+    /// Takes out a wait, and turns its request away, so that it has a verdict ("all answered").
     pub(super) fn withdraw(&mut self, serial: u64, now: Timestamp) -> Option<KeptRequest> {
         let wait = self.take_wait(serial)?;
         let mut reply = LinkReply::pending(RequestName {

@@ -269,7 +269,7 @@ impl GroupRoster {
         })
     }
 
-    /// Takes an answer for a member that is asking or loose (invariant 1).
+    /// Takes an answer for a member that is asking or loose ("seen departures" in `groups.rs`).
     pub(super) fn admit(
         &mut self,
         holder: &Arc<CoordinatedHolder>,

@@ -351,7 +351,7 @@ impl LeaseGroup {
         self.tend_by(coordinator, due);
     }
 
-    /// Asks the shards to take these strays out of their parts (invariant 2).
+    /// Asks the shards to take these strays out of their parts ("strays leave" in `groups.rs`).
     fn take_out(&self, coordinator: &Arc<Coordinator>, strays: Vec<RequestItem>) {
         debug_assert!(self.session.is_none() || strays.is_empty());
         let entries = strays.into_iter().map(|item| ((), vec![item]));

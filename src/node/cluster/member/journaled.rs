@@ -25,25 +25,26 @@
 //! The invariant: *the stream that the map names has every change of the shard that was ever
 //! acknowledged.*
 //!
-//! 1. A change is acknowledged only after the store has confirmed its record, which it does only
-//!    while the session lives. A member reads an owner's stream only after a read has missed that
-//!    session, or after the owner has handed the shard over. So it finds each acknowledged record.
-//! 2. A member leads a shard only after it has read that the map names its own stream. While it
-//!    lives, only its own entry names another, and that follows the last delta. So nothing is
-//!    acknowledged in a stream that a successor would not read.
-//! 3. The map names a new stream only when that has a copy of the former one's shard. An adoption
-//!    replaces all that the stream has in the span, so no lock from an earlier ownership comes
-//!    back.
-//! 4. A member that reclaims its shards for a new session (`local_shards.rs`) first stores its
-//!    whole journal in the new stream. Its writer then pauses until each shard is closed, or is
-//!    named with that stream. So rules 2 and 3 hold here too.
-//! 5. A member forgets a shard only when the map names another stream for it. A stream is removed
-//!    only when the map can never name it again (`journal/sweeper.rs`).
-//! 6. A member enters the map only when its stream has a base. So a stream without one is damaged,
-//!    and the member reports that. It does not open such a shard empty.
-//! 7. A store that has lost records breaks the invariant. No record is acknowledged on top of a
-//!    hole (`journal/stream.rs`), and a member that notices the loss (`journal/stream_ends.rs`)
-//!    stops all others with a barrier in the log (`map/log.rs`).
+//! - **Stored first.** A change is acknowledged only after the store has confirmed its record,
+//!   which it does only while the session lives. A member reads an owner's stream only after a read
+//!   has missed that session, or after the owner has handed the shard over. So it finds each
+//!   acknowledged record.
+//! - **Own stream.** A member leads a shard only after it has read that the map names its own
+//!   stream. While it lives, only its own entry names another, and that follows the last delta. So
+//!   nothing is acknowledged in a stream that a successor would not read.
+//! - **Copy first.** The map names a new stream only when that has a copy of the former one's
+//!   shard. An adoption replaces all that the stream has in the span, so no lock from an earlier
+//!   ownership comes back.
+//! - **Reclaiming.** A member that reclaims its shards for a new session (`local_shards.rs`) first
+//!   stores its whole journal in the new stream. Its writer then pauses until each shard is closed,
+//!   or is named with that stream. So "own stream" and "copy first" hold here too.
+//! - **Late removal.** A member forgets a shard only when the map names another stream for it. A
+//!   stream is removed only when the map can never name it again (`journal/sweeper.rs`).
+//! - **Based streams.** A member enters the map only when its stream has a base. So a stream
+//!   without one is damaged, and the member reports that. It does not open such a shard empty.
+//! - **No holes.** A store that has lost records breaks the invariant. No record is acknowledged on
+//!   top of a hole (`journal/stream.rs`), and a member that notices the loss
+//!   (`journal/stream_ends.rs`) stops all others with a barrier in the log (`map/log.rs`).
 //!
 //! A change that was not acknowledged may be lost. No holder was given a deadline beyond the
 //! owner's term for it, and that term is over before a takeover. A move loses no change. So a
@@ -54,11 +55,12 @@
 //! A member is *fenced* if it tells its callers nothing that rests on its term alone: it
 //! coordinates, has no hooks, and gets calls only by its listener. The others may then evict it.
 //!
-//! 8. Each deadline that it gives is acknowledged, so rules 1 to 7 keep it. It may go on granting
-//!    until it notices its eviction, but no record of those grants is confirmed.
-//! 9. An answer that changes nothing, such as `Held` or that of `validate`, needs a confirmed
-//!    record too. One whose append began less than [`PROOF_OF_LEAD`] before will do. A successor
-//!    lets more than that time pass between its read of the takeover and its first grant.
+//! - **Acknowledged deadlines.** Each deadline that it gives is acknowledged, so the rules above
+//!   keep it. It may go on granting until it notices its eviction, but no record of those grants is
+//!   confirmed.
+//! - **Proof of lead.** An answer that changes nothing, such as `Held` or that of `validate`, needs
+//!   a confirmed record too. One whose append began less than [`PROOF_OF_LEAD`] before will do. A
+//!   successor lets more than that time pass between its read of the takeover and its first grant.
 //!
 //! `tests/spin/clusters/eviction.pml` checks these.
 
@@ -77,7 +79,7 @@ use crate::node::{JournalHandle, ShardError, Span};
 use crate::types::{Epoch, SlabMap};
 use crate::{DurableError, Flush, Timestamp};
 
-/// Rule 9. It bounds the records of a member that only refuses or validates.
+/// See "proof of lead" above. It bounds the records of a member that only refuses or validates.
 pub(super) const PROOF_OF_LEAD: Duration = Duration::from_millis(100);
 /// The same, for a successor whose clock is a tenth faster.
 const END_OF_PROOF: Duration = Duration::from_millis(110);

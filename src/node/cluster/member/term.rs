@@ -11,18 +11,20 @@
 //! A term is lost when the store says that the session has ended, or when keep-alives have failed
 //! for three terms.
 //!
-//! 1. The clock is read *before* each call that opens the session or keeps it alive. The store
-//!    keeps the session for a term from that call, and the node's term ends a margin earlier. A
-//!    lock may have a longer TTL, but no holder is given a deadline beyond the term. So the node
-//!    has stopped granting, and no holder relies on its locks, before another member can miss the
-//!    session. A pause at any point only shortens the node's term.
-//! 2. A keep-alive succeeds only if no read has missed the session. So no shard was taken over
-//!    during a lapse that ends this way, and the locks are still the only ones on their keys.
-//! 3. A lost term never runs again. The next term would make its locks live, so it is withheld
-//!    until each shard is closed or reclaimed (`local_shards.rs`). A late answer for the old
-//!    session is right, by rule 2. It can't extend the node's term beyond the new one, since its
-//!    clock reading is older.
-//! 4. The thread does no work on shards, so a long export can't starve the keep-alive.
+//! - **Clock first.** The clock is read *before* each call that opens the session or keeps it
+//!   alive. The store keeps the session for a term from that call, and the node's term ends a
+//!   margin earlier. A lock may have a longer TTL, but no holder is given a deadline beyond the
+//!   term. So the node has stopped granting, and no holder relies on its locks, before another
+//!   member can miss the session. A pause at any point only shortens the node's term.
+//! - **Harmless lapse.** A keep-alive succeeds only if no read has missed the session. So no shard
+//!   was taken over during a lapse that ends this way, and the locks are still the only ones on
+//!   their keys.
+//! - **Lost for good.** A lost term never runs again. The next term would make its locks live, so
+//!   it is withheld until each shard is closed or reclaimed (`local_shards.rs`). A late answer for
+//!   the old session is right, by "harmless lapse". It can't extend the node's term beyond the new
+//!   one, since its clock reading is older.
+//! - **Free thread.** The thread does no work on shards, so a long export can't starve the
+//!   keep-alive.
 //!
 //! A keep-alive whose answer is lost still prolongs the session, and so delays the takeover. So
 //! after a timeout, the next one is sent only when the store has answered a read in time.

@@ -1,10 +1,10 @@
 //! Members with different terms, as in a rolling restart that changes the term.
 //!
 //! Each member's session and authority lease have its own term. But without a journal, a shard that
-//! moves brings deadlines within the term of its sender (rule 4 of `worker.rs`). The session of a
-//! target with a shorter term does not cover them. So the map has the *longest* term that a holder
-//! may rely on, and says whether the terms are *mixed*. While they are, a takeover without a
-//! journal waits for that longest term too.
+//! moves brings deadlines within the term of its sender ("imported deadlines" in `worker.rs`). The
+//! session of a target with a shorter term does not cover them. So the map has the *longest* term
+//! that a holder may rely on, and says whether the terms are *mixed*. While they are, a takeover
+//! without a journal waits for that longest term too.
 //!
 //! 1. A member's first entry makes the terms mixed, unless it has the map's term.
 //! 2. They stop being mixed when all members have had one term for the longest term and a margin.

@@ -3,9 +3,9 @@
 //! There is no leader. In each round a member reads the log and the sessions, changes a draft of
 //! the map, and appends the difference at the next index. Of members that try at once, one wins,
 //! and the others begin a new round. A member treats an unknown outcome like a lost race: it acts
-//! only on what it reads, which is durable (rule 5 of [`Store`]).
+//! only on what it reads, and a [`Store`] returns only entries that are durable.
 //!
-//! A member has three roles in turn:
+//! A member goes through three stages:
 //!
 //! 1. `Member`: it serves shards. After a call of `leave` it hands them over, until it has none. If
 //!    no member can take them, it is `Sealing` instead: it stores their last changes, and stops.
@@ -16,22 +16,24 @@
 //!
 //! # Why a key never has two servers
 //!
-//! 1. A node serves a shard only while the log names its session as the owner, and only within its
-//!    term (`term.rs`).
-//! 2. A living owner changes only by its own entry, and has frozen the shard before it
-//!    (`local_shards.rs`).
-//! 3. Any other change of the owner needs a read that misses the owner's session. Its term has
-//!    ended by then, never to run again, and no holder was given a deadline beyond that term.
-//!    Or it was evicted, and nothing that it does from then on reaches a caller (`journaled.rs`).
-//! 4. The holders of the leases in an export know deadlines within the term that the sender had at
-//!    the export. That term may outlast the target's. So the target renews its session before it
-//!    imports, and rule 3 then covers these deadlines. A shard that is `Arriving` opens without its
-//!    leases only a whole term after this member first saw its blob range.
-//! 5. A member closes its session early only after its term, or if no lock relies on the term. It
-//!    has then handed its shards over. Or it has frozen them *before* it found them empty, or
-//!    stored all their locks in its journal.
-//! 6. A member that reclaims a shard for its next session is that shard's owner still, so rule 2
-//!    covers it.
+//! - **Named owner.** A node serves a shard only while the log names its session as the owner, and
+//!   only within its term (`term.rs`).
+//! - **Own hand-over.** A living owner changes only by its own entry, and has frozen the shard
+//!   before it (`local_shards.rs`).
+//! - **Ended term.** Any other change of the owner needs a read that misses the owner's session.
+//!   Its term has ended by then, never to run again, and no holder was given a deadline beyond that
+//!   term. Or it was evicted, and nothing that it does from then on reaches a caller
+//!   (`journaled.rs`).
+//! - **Imported deadlines.** The holders of the leases in an export know deadlines within the term
+//!   that the sender had at the export. That term may outlast the target's. So the target renews
+//!   its session before it imports, and "ended term" then covers these deadlines. A shard that is
+//!   `Arriving` opens without its leases only a whole term after this member first saw its blob
+//!   range.
+//! - **Early close.** A member closes its session early only after its term, or if no lock relies
+//!   on the term. It has then handed its shards over. Or it has frozen them *before* it found them
+//!   empty, or stored all their locks in its journal.
+//! - **Reclaiming.** A member that reclaims a shard for its next session is that shard's owner
+//!   still, so "own hand-over" covers it.
 //!
 //! # After an outage of the store
 //!
@@ -659,7 +661,7 @@ impl Worker {
         }
     }
 
-    /// Whether no holder relies on the leases in a blob range any more (rule 4).
+    /// Whether no holder relies on the leases in a blob range any more ("imported deadlines").
     fn have_leases_ended(&self, blob_range: BlobRange) -> bool {
         let longest = self.log.map.settings.term + self.shared.margin;
         let seen = self.blob_ranges.get(&blob_range);
