@@ -28,6 +28,7 @@ use super::spans::SpanSet;
 use super::{format, serve};
 use crate::engine::seam::coordination::TargetPlace;
 use crate::node::Node;
+use crate::node::pacing::backoff;
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::wake::catch_panic;
@@ -140,8 +141,7 @@ impl Scope {
 
     /// A pause that has doubled so often.
     fn pause(&self, first: Duration, doublings: u32) -> Duration {
-        let pause = first * (1 << doublings.min(5));
-        pause.min(self.timeout / LEAST_ROUNDS).max(BACKOFF)
+        backoff(first, doublings.min(5), self.timeout / LEAST_ROUNDS).max(BACKOFF)
     }
 
     /// Hands a request to the transport. False if there is none.

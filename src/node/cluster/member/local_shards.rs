@@ -35,6 +35,7 @@ use crate::node::cluster::journal::commands::MemberJournal;
 use crate::node::cluster::map::Map;
 use crate::node::cluster::map::record::{BlobRange, MapRecord, ShardPhase, bounds};
 use crate::node::cluster::{ClusterError, SessionId, Store};
+use crate::node::pacing::backoff;
 use crate::node::telemetry::ShardMovement;
 use crate::node::{Export, Node, ShardError, ShardState, Span};
 use crate::types::{Epoch, SlabMap};
@@ -46,7 +47,7 @@ const UPLOAD_TRIES: u32 = 3;
 /// Then no shard is frozen for a while, which doubles with each further failure. Each try uses up
 /// two epochs. The same backoff applies to a single shard whose hook or last delta has failed.
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
-const DOUBLINGS: u32 = 8;
+const LONGEST_BACKOFF: Duration = Duration::from_secs(64);
 
 pub(super) struct LocalShards {
     shared: Arc<SharedMember>,
@@ -676,8 +677,8 @@ impl LocalShards {
     }
 
     fn end_of_backoff(&self, earlier_backoffs: u32) -> Timestamp {
-        let backoff = FIRST_BACKOFF * (1 << earlier_backoffs.min(DOUBLINGS));
-        self.shared.node.precise_now().saturating_add(backoff)
+        let pause = backoff(FIRST_BACKOFF, earlier_backoffs, LONGEST_BACKOFF);
+        self.shared.node.precise_now().saturating_add(pause)
     }
 
     fn set_stage(&mut self, span: &Span, stage: MoveStage) {

@@ -76,6 +76,7 @@ use crate::node::cluster::map::restarts::{self, Restarts, Suspects};
 use crate::node::cluster::map::{Map, MemberFitness, Membership, spread};
 use crate::node::cluster::pending::PendingReply;
 use crate::node::cluster::{Cluster, ClusterError, SessionId, Store, StoreError};
+use crate::node::pacing::backoff;
 use crate::node::telemetry::ReportedStatus;
 use crate::types::{Epoch, SharedSort, SlabMap};
 
@@ -203,18 +204,22 @@ impl Worker {
 
     pub(crate) fn run(mut self) {
         let idle = self.shared.idle_poll();
-        let mut backoff = Duration::ZERO;
+        let mut failed_rounds = 0_u32;
         loop {
             let next = self.round();
             let has_failed = self.shared.state.lock().failures != self.failures;
-            backoff = if has_failed {
-                (backoff * 2).max(BUSY_POLL / 4).min(idle)
+            failed_rounds = if has_failed {
+                failed_rounds.saturating_add(1)
             } else {
-                Duration::ZERO
+                0
+            };
+            let least = match failed_rounds.checked_sub(1) {
+                Some(doublings) => backoff(BUSY_POLL / 4, doublings, idle),
+                None => Duration::ZERO,
             };
             let pause = match next {
-                Ok(NextRound::Now) => backoff,
-                Ok(NextRound::Soon) => backoff.max(BUSY_POLL).min(idle),
+                Ok(NextRound::Now) => least,
+                Ok(NextRound::Soon) => least.max(BUSY_POLL).min(idle),
                 Ok(NextRound::Later) => idle,
                 Ok(NextRound::Never) => Duration::MAX,
                 Err(error) => {

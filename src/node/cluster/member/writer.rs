@@ -35,6 +35,7 @@ use crate::node::ShardError;
 use crate::node::cluster::journal::commands::{MemberJournal, WriterCommand};
 use crate::node::cluster::journal::stream::{self, StreamChange, StreamTail};
 use crate::node::cluster::{ClusterError, SessionId, Store, StoreError};
+use crate::node::pacing::backoff;
 use crate::types::Nanos;
 
 /// The pause before an append is retried. It doubles up to the worker's pause at rest.
@@ -260,7 +261,7 @@ impl MemberJournal {
         session: SessionId,
         append: impl Fn() -> Result<(), StoreError>,
     ) -> Result<(), StreamClosed> {
-        let mut pause = FIRST_PAUSE;
+        let mut failures = 0;
         loop {
             match append() {
                 Ok(()) => return Ok(()),
@@ -283,10 +284,11 @@ impl MemberJournal {
                     Poll::Pending
                 }
             });
+            let pause = backoff(FIRST_PAUSE, failures, shared.idle_poll());
             if block_on(given_up, Some(Instant::now() + pause), None).is_some() {
                 return Err(StreamClosed);
             }
-            pause = (pause * 2).min(shared.idle_poll());
+            failures = failures.saturating_add(1);
         }
     }
 }
