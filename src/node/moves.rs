@@ -180,6 +180,8 @@ impl NodeHandler<'_> {
             let exported_for = record.exported_for;
             let journal = JournalCore::of(record);
             drop(map);
+            // A shard may keep its epoch only if it was not exported. Otherwise another node may
+            // import it, and this one has to have the higher tokens.
             if epoch != gate.epoch() || exported_for > Epoch::NONE {
                 self.check_epoch(epoch, gate.epoch().max(exported_for))?;
             }
@@ -507,6 +509,8 @@ impl NodeHandler<'_> {
                 self.routes.count_over(lease[0].key, usize::MAX);
             }
         }
+        // An import is whole or nothing: an open shard that lacks a lease would grant its key
+        // again.
         if !self.add_leases(export) {
             engine.spaces().evict(span, closed.refusal(), Loss::Moved);
             for key in export.keys() {

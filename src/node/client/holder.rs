@@ -702,6 +702,7 @@ impl CoordinatedHolder {
             if let Some(result) = self.conclude(op, &items, &outcomes, end) {
                 return result;
             }
+            // An answer may come at once, so the loop would spin without a pause.
             (coordinator.sleep_until(start.saturating_add(coordinator.tick))).await;
             start = coordinator.now();
         }
@@ -932,6 +933,8 @@ impl CoordinatedHolder {
             let wakers = self.state.lock().fail(first, grant.lost(), Loss::Released);
             wake_all(wakers);
         };
+        // A rollback does not say whether its lock was in force, so a check comes first. If that
+        // has no answer or is dropped, the key is released all the same, and counts as lost.
         let unconfirmed = scopeguard::guard((), |()| {
             lose();
             self.roll_back_key(key);
@@ -991,11 +994,13 @@ impl CoordinatedHolder {
         let before = state.check();
         let until = state.until;
         let is_loss = loss == Loss::SessionOver;
+        // Before the locks go, since the report names the first of them.
         let report = is_loss.then(|| self.loss_report(&state, error, loss));
         let items = self.take_from(&mut state, 0);
         state.has_ended |= error == TransactionError::Ended;
         let mut wakers = state.fail(0, error, loss);
         wakers.extend(report.flatten());
+        // `take_from` has reset it. If it has passed, `deadline` still has to name it.
         state.until = until;
         let is_member = state.chores.member().is_some();
         let is_scheduled = state.chores.is_scheduled();
@@ -1043,6 +1048,8 @@ impl CoordinatedHolder {
     pub(super) fn end_by(&self, commit: RequestOp) -> Result<PendingEnd, TransactionError> {
         let running = self.check();
         let (items, before) = self.take_all(TransactionError::Ended, Loss::Released);
+        // The reply to its request is missing, so no caller has had the lease. A grant must then
+        // leave no trace.
         if let [item] = &items[..]
             && self.terms().has_any
             && item.token == Token::NONE
@@ -1050,6 +1057,7 @@ impl CoordinatedHolder {
             return Ok(self.give_up(RequestOp::Lease(LeaseOp::Withdraw), items));
         }
         if let Err(error) = running.and(before) {
+            // An abort would free the key at once. A lease with a lock-delay is left to expire.
             if !items.is_empty() && !self.has_lock_delay() {
                 self.give_up(RequestOp::Abort, items);
             }
@@ -1089,6 +1097,7 @@ impl CoordinatedHolder {
         let old = mem::replace(&mut state.id, self.coordinator.new_id(self.owner)).number();
         let earlier = state.earlier();
         state.change_earlier(|earlier| {
+            // A node would apply these to the new id. The abort of the old one covers them.
             earlier.rollbacks.clear();
             earlier.aborts.push(old);
         });

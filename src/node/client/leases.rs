@@ -444,6 +444,8 @@ impl CoordinatedHolder {
         let (order, item) = self.begin_change()?;
         let own = self.state.lock().locks.last().map(|grant| grant.mode);
         let own = own.unwrap_or_default();
+        // The shard may grant an upgrade whose caller has timed out or left. Without this, the
+        // lease would keep the stronger mode.
         let unfinished = guard((), |()| _ = self.weaken(own));
         let items = [RequestItem { mode, ..item }];
         let op = RequestOp::Lease(LeaseOp::Upgrade {

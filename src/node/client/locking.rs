@@ -122,6 +122,8 @@ impl CoordinatedHolder {
         let keys: SmallVec<Key, 1> = wanted.iter().map(|(target, _)| target.key).collect();
         let given_up = keys.first().filter(|_| patience != Patience::None);
         let first = self.begin_request(wanted, given_up)?;
+        // The future may be dropped at any `await`, when a shard has granted a step whose reply is
+        // still on its way.
         let unfinished = guard((), |()| self.give_up_request(first));
         let start = self.coordinator.now();
         let is_range = wanted.last().is_some_and(|(target, _)| target.is_range());
@@ -160,6 +162,7 @@ impl CoordinatedHolder {
         if self.is_transaction() {
             state.end_turn(&keys);
         } else {
+            // A lease or a set asks only once, and may be held for long.
             state.requests = None;
         }
         ScopeGuard::into_inner(unfinished);
@@ -179,6 +182,7 @@ impl CoordinatedHolder {
         given_up: Option<&Key>,
     ) -> Result<u64, AcquireError> {
         if wanted.len() > 1 {
+            // All requests take their keys in rising order, and the next target is the last.
             wanted.sort_unstable_by_key(|(target, _)| Reverse(target.key));
             wanted.dedup_by(|later, first| {
                 let is_same = later.0.key == first.0.key;
@@ -196,6 +200,8 @@ impl CoordinatedHolder {
         }
         let is_new =
             |(target, _): &&(CoordinatedTarget, Mode)| state.locks.grant_of(target.key).is_none();
+        // The first count also has the upgrades, which add no key. The exact one takes a lookup for
+        // each target, so it is made only at the limit.
         check_count(state.locks.len() + wanted.len())
             .or_else(|_| check_count(state.locks.len() + wanted.iter().filter(is_new).count()))?;
         if let Some((target, _)) = wanted.last()
@@ -482,6 +488,8 @@ impl<'h> Locking<'h> {
                 return Ok(true);
             };
             for (item, outcome) in items.iter().zip(&outcomes) {
+                // This upgrade may be rolled back below. That only weakens its lock, which keeps
+                // the new token. The holder's summaries and `token_at` have to count with that.
                 if let Ok(OpResult::Lock(_, token)) = outcome.result
                     && item.token != Token::NONE
                 {
@@ -499,6 +507,8 @@ impl<'h> Locking<'h> {
                 Some((_, AcquireError::Held { .. } | AcquireError::Delayed { .. }))
                     if self.end.is_some() =>
                 {
+                    // If it waited for `b` while it kept `c`, it could deadlock with a request that
+                    // has `b` and wants `c`.
                     Box::pin(holder.coordinator.await_ending(holder.roll_back(first))).await?;
                     for item in items.into_iter().rev() {
                         self.wanted.push((item.target, item.mode));
@@ -540,6 +550,8 @@ impl<'h> Locking<'h> {
         state.check()?;
         let mut is_short = false;
         let mut order = vec![];
+        // The list of locks takes grants in the order of their steps, but `try_pieces` has sorted
+        // the items by position.
         if !items.is_sorted_by_key(|item| item.step) {
             order.extend(0..items.len());
             order.sort_unstable_by_key(|&at| items[at].step);
@@ -602,6 +614,8 @@ fn count_settled(items: &[RequestItem], outcomes: &[ItemOutcome]) -> usize {
     let is_granted =
         |outcome: &&ItemOutcome| !matches!(outcome.result, Err(_) | Ok(OpResult::Borders(_)));
     let mut count = outcomes.iter().take_while(is_granted).count();
+    // A rollback takes all steps from its first one on. If the steps are 1, 4, 2 and only 2 is
+    // refused, 4 goes too. So only the first item is settled.
     while let Some(first) = items[count..].iter().map(|item| item.step).min()
         && let Some(later) = items[..count].iter().position(|item| item.step > first)
     {

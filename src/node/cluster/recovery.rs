@@ -35,7 +35,7 @@ pub(super) struct Recovery {
     pub(super) first_epoch: Epoch,
     pub(super) skipped_epochs: u64,
     pub(super) max_epoch: Epoch,
-    /// The length of step 3, less the term.
+    /// The length of the *waiting*, less the term.
     pub(super) wait: Duration,
     /// How long the store may be unavailable.
     pub(super) timeout: Duration,
@@ -45,7 +45,7 @@ pub(super) struct Recovery {
 struct RecoveryProgress {
     /// The id of the new cluster, once the store was read.
     cluster_id: Option<u64>,
-    /// When step 2 ended, and the length of step 3.
+    /// When the *draining* ended, and the length of the *waiting*.
     drained: Option<(Instant, Duration)>,
 }
 
@@ -93,7 +93,7 @@ impl Recovery {
         Ok(false)
     }
 
-    /// The cluster of step 4, with the shards and pins that the store has.
+    /// The cluster of the *founding*, with the shards and pins that the store has.
     fn next_map(&self, found: &MapLog, highest_epoch: Epoch) -> Result<Map, ClusterError> {
         let epoch = (highest_epoch.saturating_add(self.skipped_epochs)).saturating_add(1);
         let mut next = Map::default();

@@ -465,6 +465,7 @@ impl<'c> HolderCall<'c> {
         match released {
             Ok(()) => self.divided.push((name, rest)),
             Err(TransactionError::Lost { .. }) if follows_commit => self.divided.push((name, rest)),
+            // This call has released the range already, by its piece in another shard.
             Err(_) if self.divided.iter().any(|(own, _)| *own == name) => return Ok(()),
             Err(_) => {}
         }
@@ -631,6 +632,8 @@ impl<'c> HolderCall<'c> {
             book.add_end(until, &call.holders.ended.list(&new, 1));
             shards.push(Arc::clone(shard));
         });
+        // The abort may have overtaken the holder's first request. No shard has an end that would
+        // refuse that request, so the node keeps one.
         if shards.is_empty() && by.is_none() && !self.is_aborted_by_coordinator() {
             self.holders.ended.add_shardless(&new, until);
         }
@@ -666,6 +669,7 @@ impl<'c> HolderCall<'c> {
         if kept > tick {
             return Some(kept);
         }
+        // A request still waits, and its grant will need the record.
         if self.holder.turn.is_some() {
             return Some(time.after(tick + 1, core.ttl));
         }

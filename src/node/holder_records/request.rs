@@ -309,6 +309,7 @@ impl Addressee<'_> {
                 next.push(waker);
             }
         });
+        // The turn has ended between the two calls, so nothing would wake this request.
         if waker.is_some() {
             LockProgress::Again
         } else {
@@ -366,6 +367,7 @@ impl HolderCall<'_> {
             let mut book = shard.lock();
             match book.state {
                 BookState::Serving => {}
+                // A split or a merge has come between the lookup and the lock.
                 BookState::Replaced(_) => continue,
                 _ => return Err(self.refusal(asked)),
             }
@@ -379,6 +381,8 @@ impl HolderCall<'_> {
             let further = &mut FurtherBooks::default();
             let token = match self.ask_table(&shard, &mut book, asked) {
                 Some(granted) => granted.token,
+                // The queue may make it wait, and a search for deadlocks then has to find its
+                // locks. `publish` takes the books, so this one is freed and looked up again.
                 None if !self.holder.is_published => {
                     drop(book);
                     self.publish();
@@ -621,7 +625,8 @@ impl HolderCall<'_> {
             // A range gets a token above those of the transaction's other locks there.
             let is_newest =
                 !matches!(asked.target, LockExtent::InSpace(_)) || record.has_step(key, step);
-            // A record of release 0.2.0 may have the step of an upgrade that was still waiting.
+            // The step alone proves no grant: a stored record may have that of an upgrade that was
+            // still waiting. So the mode is checked too.
             if is_newest && held.covers(asked.mode) {
                 let record = book.record_mut(self.id);
                 if record.is_some_and(|record| record.add_step(key, step)) {

@@ -276,6 +276,8 @@ impl HolderCall<'_> {
                     return;
                 }
                 call.is_durable = shard.journal.is_some();
+                // `None` is less than any tick, so one record that fails makes the summary fail.
+                // The coordinator then asks by name, and learns which lock it is.
                 first = first.min(call.confirm_record(shard, book, ttl).ok());
                 call.compare(shard, &book.records[&call.id], found);
             } else if let Some(ttl) = ttl {

@@ -131,6 +131,8 @@ impl JournalHandler<'_> {
     pub(crate) fn cut(self, log: &Arc<JournalCore>) -> Option<Delta> {
         let _postponed = postpone();
         let state = &mut *log.state.lock();
+        // The images lack a delta that is in flight, so a comparison would repeat its changes.
+        // During a takeover, keys look free that are yet to be imported.
         if state.in_flight.is_some() || state.takeovers > 0 {
             return None;
         }
@@ -141,6 +143,8 @@ impl JournalHandler<'_> {
             sections: self.begin_epochs(state),
             ..DeltaDraft::default()
         };
+        // One new round at most. Otherwise a stream of notes without differences could keep this
+        // thread here, with the journal's lock.
         let mut may_begin = true;
         while output.sections.is_empty() {
             self.end_round_if_done(log, state);
@@ -533,6 +537,7 @@ impl JournalHandler<'_> {
             touched.leases.insert((key, token));
             cores.push(core);
         }
+        // The lease has come and gone between two cuts, so its holders have nothing to ship for it.
         if row.is_free() && !image.has_row(key) {
             cores.clear();
         }
@@ -663,6 +668,8 @@ impl JournalHandler<'_> {
         reading.rows.retain_mut(|(key, row)| {
             let mut old = image.prolonged_row(*key);
             for (&(_, token), &until) in of_key(&prolonged, *key) {
+                // The heartbeat gives the lease this deadline on each replica. A row that differs
+                // only by that need not be shipped.
                 old.to_mut().prolong(token, until);
                 row.prolong(token, until);
             }

@@ -57,6 +57,7 @@ impl JournalCore {
     pub(crate) fn new(timeout: Duration) -> Arc<Self> {
         static COUNT: atomic::AtomicU64 = atomic::AtomicU64::new(0);
         Arc::new(Self {
+            // Not 0, which is the origin of snapshots.
             origin: RandomState::new().hash_one(0_u8).max(1),
             serial: COUNT.fetch_add(1, atomic::Ordering::Relaxed),
             state: Mutex::new(JournalState::default()),
@@ -389,10 +390,13 @@ impl JournalState {
         {
             return SectionOutcome::Ignored;
         }
-        // The spans may be cut differently: a replica may have got a part by a snapshot of its own.
+        // An image that is ahead of its base has deltas that the new leader has not seen. The two
+        // lists are compared by what they cover, since their spans may differ: a replica may have
+        // got a part by a snapshot of its own.
         if !are_covered(&parts, bases, Version::le) {
             return SectionOutcome::Ignored;
         }
+        // No image is ahead of the bases. So one that differs is behind, or is missing.
         if !are_covered(bases, &parts, Version::eq) {
             return SectionOutcome::Gap;
         }
@@ -563,6 +567,8 @@ impl JournalHandler<'_> {
             let since_cut = made - section.time.signed();
             let context = Context {
                 operations: &delta.operations,
+                // The leader's own times are on this clock already. Another replica places the cut
+                // at the latest time at which it can have been, so no lock ends early.
                 offset: if is_own { 0 } else { since_cut },
                 routes: self.node.routes,
             };
@@ -573,6 +579,8 @@ impl JournalHandler<'_> {
                 state.note_gap(span, version);
                 result = result.and(Err(gap_at(span, version)));
             }
+            // The usual cases need no search: a follower has no shard to lose, and a leader expects
+            // that its own delta is applied.
             if !is_follower && (!is_undisturbed || outcome != SectionOutcome::Applied) {
                 deposed.extend(state.deposed_by(span, outcome, is_awaited));
             }

@@ -171,6 +171,7 @@ impl CoordinatorLink {
                 None
             }
             ReturnPath::Stream(stream) => {
+                // The parcels that went by the old connection may be lost with it.
                 if !self.has_stream(&stream) {
                     self.outbox.rewind();
                 }
@@ -207,6 +208,8 @@ impl CoordinatorLink {
         let taken = ParcelEvent::Taken(head.lane, head.number);
         self.outbox.writer(now).event(&taken);
         self.untold_frames += 1;
+        // The coordinator holds frames back while its window is full. An answer at half the window
+        // lets it go on sending.
         let is_full = self.untold_frames >= self.allowance.window() / 2;
         // An early answer may use up the way of the reply, which then takes a further round trip.
         let delay = head.patience.clamp(FRAME_DELAY, LONGEST_FRAME_DELAY);
@@ -244,6 +247,8 @@ impl CoordinatorLink {
         if reply.verdicts.is_empty() {
             self.untold_waits += 1;
             let needs_search = reply.queued.as_ref().is_some_and(|own| own.needs_search);
+            // The acknowledgement returns a credit, and lets a search for a deadlock begin. It can
+            // wait only while neither is urgent.
             if !needs_search && self.untold_waits < self.allowance.credits / 2 {
                 delay = WAIT_DELAY;
             }
@@ -396,6 +401,8 @@ impl CoordinatorLink {
             // A clock at its very end reads `NEVER`.
             let is_late = self.answer_by <= now && self.answer_by != NEVER;
             let is_due = is_late || self.outbox.has_unsent();
+            // Without a stream, an unused `reply` function is the only way to push the verdict of a
+            // request that waits.
             let keeps_one =
                 !is_due && self.stream.is_none() && self.has_pending() && !self.is_silent(now);
             let outlet = if self.replies.len() > usize::from(keeps_one)

@@ -85,6 +85,8 @@ impl<'r> ServedRequest<'r> {
         if let Some(earlier) = &request.earlier
             && let Some((id, ttl)) = request.holder()
         {
+            // Otherwise a request could meet a lock that its own holder has given up ("clean-ups
+            // first" in `client.rs`).
             self.address(id, ttl).catch_up(earlier);
             if self.server.placeholders.is_used() {
                 self.withdraw_placeholders();
@@ -162,6 +164,8 @@ impl<'r> ServedRequest<'r> {
             }
         }
         drop(directory);
+        // A deposed leader does not know the locks of its successor, and would call them lost.
+        // Without this piece and the later ones of its item, the coordinator asks again.
         let mut deposed = None;
         pieces.retain(|piece| {
             if self.is_deposed(piece) {

@@ -153,6 +153,8 @@ impl Calls {
             // The other shards of that node may have new nodes too.
             let search = &mut self.links[asker].search;
             search.probed = Timestamp::ZERO;
+            // A frame's timeout counts from the last copy of any frame. Without that time, the
+            // frames that are overdue go at once.
             search.resent = search.resent.min(Timestamp::from_nanos(1));
             self.links.look_at(asker, moment.now);
         }
@@ -284,6 +286,8 @@ impl Calls {
         let open = self.find(reply.name);
         let is_elsewhere =
             open.is_none_or(|open| open.stage == DeliveryStage::Taken && open.lane != lane);
+        // A copy waits on this node, but its request is over or waits on another one. Without a
+        // cancellation, that copy would keep its place in the queue.
         if is_queued && is_elsewhere {
             return self.cancel(lane, reply.name, false, moment.now);
         }
@@ -302,6 +306,7 @@ impl Calls {
         if !reply.verdicts.iter().all(is_done) {
             self.forget_routes(request, node, reply);
         }
+        // A node that turns an earlier copy away says nothing about the present one.
         if !has_progress && (!is_current || self.bounce(request, node, reply, moment)) {
             return;
         }
@@ -310,6 +315,8 @@ impl Calls {
         call.open.retain(|own| *own != request);
         let rest = call.take_verdicts(&open, node, reply, self.drift, moment.now);
         if !rest.is_empty() {
+            // A failure causes a pause. But a summary that has not matched is only sent again by
+            // name, and the rest of a request that has made progress goes on at once.
             let failures = if has_progress || open.batch.form == Form::Summaries {
                 0
             } else {

@@ -209,6 +209,8 @@ impl Calls {
                 link.new_work.shrink_to(MOST_ITEMS);
                 break;
             };
+            // A request that ends or changes its link leaves its name in the queue, so that nothing
+            // has to search for it. Such names are skipped here.
             if let Some(open) = self.requests.get_mut(name.slot as usize)
                 && (open.serial, open.stage, open.lane)
                     == (name.serial, DeliveryStage::Unsent, lane)
@@ -219,6 +221,7 @@ impl Calls {
                 let head = REQUEST_SIZE + ENTRY_SIZE * entries + call.op.size_of_value();
                 let bytes = load.size.bytes + open.batch.bytes + head;
                 let items = load.size.items + open.batch.count;
+                // An empty frame takes any request. Otherwise a large one would block its link.
                 let is_full = load.size.items > 0 && (bytes > MOST_BYTES || items > MOST_ITEMS);
                 if is_full || lacks_credit {
                     break;
@@ -344,6 +347,8 @@ impl Calls {
     #[inline]
     fn note_copy(&mut self, request: u32, now: Timestamp) {
         let open = &mut self.requests[request as usize];
+        // A reply may be that of any copy. So deadlines count from the first ("early deadlines" in
+        // `client.rs`).
         if open.copies == 0 {
             open.sent = now;
         }
@@ -360,6 +365,7 @@ impl Calls {
             && let Some(options) = ask.options.as_mut().filter(|own| own.session.is_some())
             && let Some(session) = &mut Arc::make_mut(options).session
         {
+            // The shard counts from the arrival, so each copy names the time that is left by now.
             session.lasts = session.until.nanos_since(now);
         }
     }

@@ -64,7 +64,9 @@ impl Calls {
                 .iter_mut()
                 .rfind(|batch| batch.node == node && batch.form == form);
             match newest {
-                // A summary has to have all locks of its holder.
+                // One summary stands for all locks of its holder on the node, so a further lock
+                // adds no bytes. If a full request divided them, neither digest would match the
+                // node's records.
                 Some(batch)
                     if form == Form::Summaries
                         && batch
@@ -88,7 +90,9 @@ impl Calls {
                 }),
             }
         }
-        // An end by name would spoil a summary that comes after it.
+        // Summaries go first. A commit or an abort by name ends the holder's records on its node. A
+        // summary that came after it would not match them any more, and its locks would take a
+        // second round trip.
         if batches.len() > 1 {
             batches.order_by_key(|batch| batch.form);
         }

@@ -221,6 +221,7 @@ impl Calls {
         } else if open.copies == 0 {
             link.new_work.push_back(name);
         } else {
+            // A retry keeps its place ahead of the work that was never sent.
             link.new_work.push_front(name);
         }
         self.links.mark_ready(lane);

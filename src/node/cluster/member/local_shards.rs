@@ -547,6 +547,8 @@ impl LocalShards {
                         Err(_) => {}
                     }
                 }
+                // There is no export to import. The shard opens empty, but only when no holder can
+                // rely on the leases that were in it.
                 if have_leases_ended(blob_range) && self.shared.has_term_for(Duration::ZERO) {
                     node.open(span, epoch.0)?;
                     self.hold(span, epoch);

@@ -277,6 +277,8 @@ impl Worker {
         }
         let is_check_due =
             !self.is_cut_off && self.log.is_created() && Instant::now() >= self.next_check;
+        // The streams are checked *before* the read. A stream that is gone shows a loss only if a
+        // later map still needs it: an earlier map may be from before its sweep.
         let gone = if is_check_due {
             self.check_streams()?
         } else {
@@ -676,6 +678,8 @@ impl Worker {
     fn answer_calls(&mut self, session: SessionId, sessions: &[SessionId]) {
         let map = &self.log.map;
         let max_epoch = self.shared.node.last_epoch();
+        // While the map lists a member whose session has ended, a failover is still to come. An
+        // answer from that map could name a dead owner.
         let is_complete = map
             .members
             .keys()

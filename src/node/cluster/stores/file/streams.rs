@@ -221,7 +221,7 @@ impl Streams {
 }
 
 impl StreamDirectory {
-    /// Step 1.
+    /// The writer's part of the protocol at the head of this file.
     fn append(
         &self,
         sessions: &SessionFiles,
@@ -414,8 +414,8 @@ impl StreamDirectory {
         Ok((has_start && has_end).then_some(StreamContent { records, last }))
     }
 
-    /// Step 3. Whether `last` is the final end of the stream. If not, another reader may have
-    /// sealed it.
+    /// Renames `open` to the seal. Returns whether `last` is the final end of the stream. If not,
+    /// another reader may have sealed it.
     fn seal(&self, listing: &StreamListing, last: u64) -> Result<bool, StoreError> {
         let open = self.path.join(OPEN);
         let seal = self.path.join(format!("{SEAL}{last}"));
