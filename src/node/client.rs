@@ -7,7 +7,8 @@
 //! | file | job |
 //! |---|---|
 //! | `seam.rs` | the calls of guards |
-//! | `holder.rs`, `locks.rs` | heartbeat, prepare, rollback and end of one holder; its locks |
+//! | `holder.rs`, `locks.rs` | the state of one holder; its locks |
+//! | `holder/confirm.rs`, `holder/ends.rs` | its heartbeat and `prepare`; its rollbacks and end |
 //! | `locking.rs` | a request for locks |
 //! | `waiting.rs`, `turns.rs`, `stamps.rs` | a wait; its turn; the time of the cluster |
 //! | `retries.rs` | one request for a loop of short timeouts |

@@ -1,42 +1,38 @@
-//! One holder, and the calls for all its locks.
+//! One holder: its state, and what it knows of its locks. `holder/confirm.rs` has the calls that
+//! check and renew them, and `holder/ends.rs` those that give them up.
 //!
 //! A client may hold millions of leases, and each is a holder. So its [`HolderState`] has only what
-//! each held lease needs. The rest is in two boxes:
+//! each held lease needs. The rest is in boxes:
 //!
 //! | part | made | dropped |
 //! |---|---|---|
 //! | [`LockRequests`] | when a transaction asks, or a lease has to wait | when a lease is granted |
 //! | [`RareHolderState`] | at a loss, rollback, re-entry or change of a mode | with the holder |
+//! | [`WatchState`] | when it is first watched (`watches.rs`) | when its watch ends |
 
-use std::mem;
-use std::ops::Range;
+mod confirm;
+mod ends;
+
 use std::sync::Weak;
 use std::task::Waker;
 use std::time::Duration;
 
-use super::caller::Caller;
-use super::calls::CallArguments;
-use super::calls::ItemOutcome;
+use self::ends::CleanUps;
 use super::chores::Chores;
 use super::delivery::Asker;
 use super::locks::{GrantedStep, HolderLocks, ItemHead};
 use super::turns::LockRequests;
 use super::watching::WatchState;
 use super::{Coordinator, NEVER};
-use crate::engine::seam::coordination::{Answer, Calling, Confirmed, PendingEnd};
-use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, TransactionError};
 use crate::node::stored_record::HolderKind;
-use crate::node::wire::leases::{AskOptions, LeaseOp};
+use crate::node::wire::leases::AskOptions;
 use crate::node::wire::waits::WaitAcknowledgement;
-use crate::node::wire::{Earlier, MOST_ITEMS, OpResult, RequestItem, RequestOp};
+use crate::node::wire::{Earlier, RequestItem};
 use crate::queue::SessionCore;
 use crate::sync::wake::wake_all;
-use crate::sync::{Arc, Mutex, MutexGuard};
+use crate::sync::{Arc, Mutex};
 use crate::types::{FencingToken, HolderId, Interval, Key, Loss, OwnerId, Timestamp, Token};
-
-/// An end or a rollback is retried for so long at most.
-const LONGEST_ENDING: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub(crate) enum GuardKind {
@@ -98,31 +94,44 @@ pub(crate) struct CoordinatedHolder {
     pub(super) state: Mutex<HolderState>,
 }
 
+/// The state of any kind of holder. Its flags share one word, so they have no struct for each kind.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct HolderState {
+    // Its locks.
     /// A restart takes a new one.
     pub(super) id: HolderId,
     /// Steps begin at 1, and go on after a restart.
     pub(super) next_step: u64,
     pub(super) locks: HolderLocks,
+
+    // How far it has come.
     pub(super) loss: Option<Loss>,
+    /// Only a transaction is ever prepared.
     pub(super) is_prepared: bool,
     has_ended: bool,
     /// Its guard is gone, and has left the locks in place.
     pub(super) is_detached: bool,
+
+    // Its deadline and its renewal.
     /// No lock ends before this.
     pub(super) until: Timestamp,
     /// When the next heartbeat is due, if the coordinator sends them.
     pub(super) renew_at: Timestamp,
     pub(super) chores: Chores,
+
+    // A single lease (`leases.rs`).
     pub(super) listing: LeaseListing,
     /// The thread that has got its guard was panicking already.
     pub(super) is_unwinding: bool,
     /// The end of its lease with all holds, by the last reply. It comes earlier if another hold
     /// is left, so it counts only until a check has no answer.
     pub(super) whole: Option<Timestamp>,
-    /// How a lock has ended that is found over before its deadline.
+
+    /// How a lock has ended that is found over before its deadline. A watch may know better than
+    /// `Revoked`.
     pub(super) early_loss: Loss,
+
+    // The boxes.
     pub(super) requests: Option<Box<LockRequests>>,
     pub(super) rare: Option<Box<RareHolderState>>,
     pub(super) watch: Option<Box<WatchState>>,
@@ -133,40 +142,23 @@ pub(super) struct HolderState {
 pub(super) struct RareHolderState {
     /// The first step that is lost. It is 0 if the holder is aborted.
     failure: Option<(u64, TransactionError)>,
-    /// Its rollbacks and aborts that have no answer yet.
-    earlier: Option<Arc<Earlier>>,
-    attempt: Option<Arc<TransactionAttempt>>,
+    clean_ups: CleanUps,
     /// That of a renewal, if it was above the holder's own.
     longest_ttl: Duration,
+    pub(super) hold: HoldHistory,
+}
+
+/// The state of a single lease that has further holds, or changes its mode.
+#[derive(Default)]
+pub(super) struct HoldHistory {
     /// The number of the first holder of the lease that it has asked to enter.
     pub(super) enters: Option<u64>,
     /// The other holds of its lease that this node has detached, and not released by token.
     pub(super) detached_others: u32,
     /// The newest token that the upgrade of another guard on this node has given its lease.
     pub(super) upgraded_to: Token,
-    /// The number of the changes of a lease's mode.
+    /// The number of the changes of its mode.
     pub(super) changes: u64,
-}
-
-/// One id of a transaction, which its rollbacks and its abort share. Later requests bring that
-/// abort along until all these are over: a rollback may be for a node that the abort misses.
-struct TransactionAttempt {
-    holder: Weak<CoordinatedHolder>,
-    number: u64,
-}
-
-impl TransactionAttempt {
-    fn change_earlier(&self, change: impl FnOnce(&mut Earlier)) {
-        if let Some(holder) = self.holder.upgrade() {
-            holder.state.lock().change_earlier(change);
-        }
-    }
-}
-
-impl Drop for TransactionAttempt {
-    fn drop(&mut self) {
-        self.change_earlier(|earlier| earlier.aborts.retain(|&own| own != self.number));
-    }
 }
 
 impl HolderState {
@@ -191,7 +183,7 @@ impl HolderState {
     }
 
     pub(super) fn earlier(&self) -> Option<Arc<Earlier>> {
-        self.rare.as_ref()?.earlier.clone()
+        self.rare.as_ref()?.clean_ups.earlier.clone()
     }
 
     /// Whether it is a single lease whose caller has got it.
@@ -208,20 +200,6 @@ impl HolderState {
     pub(super) fn end_turn(&mut self, keys: &[Key]) {
         if let Some(requests) = &mut self.requests {
             requests.waited.end_turn(keys);
-        }
-    }
-
-    /// Changes the calls that later requests bring along. Beyond the limit of a message, the oldest
-    /// ones come only by themselves.
-    fn change_earlier(&mut self, change: impl FnOnce(&mut Earlier)) {
-        let place = &mut self.rare().earlier;
-        let earlier = Arc::make_mut(place.get_or_insert_default());
-        change(earlier);
-        let Earlier { rollbacks, aborts } = earlier;
-        rollbacks.drain(..rollbacks.len().saturating_sub(MOST_ITEMS));
-        aborts.drain(..aborts.len().saturating_sub(MOST_ITEMS));
-        if rollbacks.is_empty() && aborts.is_empty() {
-            *place = None;
         }
     }
 
@@ -315,91 +293,6 @@ impl Coordinator {
             state,
         })
     }
-
-    /// Gives up locks in the background, until that is durable or they have expired. It calls
-    /// `answered` if each shard has the call.
-    pub(super) fn give_up(
-        self: &Arc<Self>,
-        op: RequestOp,
-        earlier: Option<Arc<Earlier>>,
-        items: Vec<RequestItem>,
-        ttl: Duration,
-        answered: impl FnOnce() + Send + 'static,
-    ) -> PendingEnd {
-        let (ending, mut caller) = Caller::new();
-        self.give_up_then(op, earlier, items, ttl, move |_, ended| {
-            caller.tell(ended.map(|()| answered()));
-        });
-        ending
-    }
-
-    /// The same, with a sequel for the result. That is dropped if the node is dropped first.
-    pub(super) fn give_up_then(
-        self: &Arc<Self>,
-        op: RequestOp,
-        earlier: Option<Arc<Earlier>>,
-        items: Vec<RequestItem>,
-        ttl: Duration,
-        then: impl FnOnce(&Arc<Self>, Result<(), TransactionError>) + Send + 'static,
-    ) {
-        debug_assert!(!op.waits(), "an end waits in no queue");
-        let start = self.now();
-        let is_release = matches!(op, RequestOp::Commit | RequestOp::UnawaitedCommit);
-        let frees = is_release || matches!(op, RequestOp::Abort);
-        let order = CallArguments {
-            op,
-            earlier,
-            items,
-            timeout: self.persistence(ttl),
-            cleans_up_since: Some(start),
-        };
-        self.begin_end(order, move |this, items, outcomes| {
-            let ended = worst(&items, &outcomes)
-                .map_err(|error| this.explain_end(error, &items[0], start, is_release));
-            if ended == Err(TransactionError::Unanswered) && frees {
-                this.add_strays(&items);
-            }
-            then(this, ended);
-        });
-    }
-
-    /// The error for the caller of an end that has failed. It reports a loss that a release finds.
-    #[cold]
-    fn explain_end(
-        &self,
-        error: TransactionError,
-        first: &RequestItem,
-        start: Timestamp,
-        is_release: bool,
-    ) -> TransactionError {
-        let owner = first.id.owner();
-        match (error, FencingToken::new(first.token.0)) {
-            // A shard remembers an end for the TTL. A later retry finds its locks gone.
-            (TransactionError::Lost { .. }, _) if start.saturating_add(first.ttl) <= self.now() => {
-                return TransactionError::Unanswered;
-            }
-            (TransactionError::Lost { key, token }, Ok(_)) if is_release => {
-                self.telemetry.lost_at_release(owner, key, token);
-            }
-            (TransactionError::Aborted { by: None }, Ok(token)) if is_release => {
-                self.telemetry.revoked(owner, first.target.key, token);
-            }
-            _ => {}
-        }
-        error
-    }
-
-    /// For how long an end is retried, for locks with that TTL.
-    pub(super) fn persistence(&self, ttl: Duration) -> Duration {
-        let time = ttl.saturating_mul(2).min(LONGEST_ENDING);
-        time.saturating_add(self.call_timeout())
-    }
-
-    /// Waits for that as long as a caller does.
-    pub(crate) async fn await_ending(&self, ending: PendingEnd) -> Result<(), TransactionError> {
-        let ended = self.within(self.call_timeout(), ending).await;
-        ended.unwrap_or(Err(TransactionError::Unanswered))
-    }
 }
 
 /// A deadline that is so near to the end of a `max_hold` counts as that end. A shard counts from
@@ -419,24 +312,6 @@ pub(super) fn error_of(item: &RequestItem, error: &AcquireError) -> TransactionE
         AcquireError::Closed => TransactionError::Closed,
         _ => TransactionError::Unanswered,
     }
-}
-
-/// The most significant error of a call.
-fn worst(items: &[RequestItem], outcomes: &[ItemOutcome]) -> Result<(), TransactionError> {
-    debug_assert_eq!(items.len(), outcomes.len(), "each item has an outcome");
-    let errors = outcomes.iter().map(|outcome| outcome.result.as_ref().err());
-    let failed = items
-        .iter()
-        .zip(errors)
-        .filter_map(|(item, error)| Some((item, error?)));
-    let worst = failed.min_by_key(|&(item, error)| match &**error {
-        AcquireError::Aborted { .. } => 0,
-        AcquireError::Lapsed { token } if token.to_token() == item.token => 1,
-        // The commit of its shard has found another lock lost.
-        AcquireError::Lapsed { .. } => 2,
-        _ => 3,
-    });
-    worst.map_or(Ok(()), |(item, error)| Err(error_of(item, error)))
 }
 
 impl CoordinatedHolder {
@@ -622,403 +497,6 @@ impl CoordinatedHolder {
         })
     }
 
-    /// Checks all locks, and with a TTL renews them.
-    pub(crate) async fn confirm(
-        &self,
-        ttl: Option<Duration>,
-    ) -> Result<Confirmed, TransactionError> {
-        let op = RequestOp::Confirm(ttl);
-        self.ask_all(self.coordinator.timeout_for(&op), op).await
-    }
-
-    pub(crate) async fn keep_alive(
-        self: &Arc<Self>,
-    ) -> Result<Option<Timestamp>, TransactionError> {
-        if let Err(lost @ TransactionError::Lost { .. }) = self.check() {
-            self.renew_the_rest();
-            return Err(lost);
-        }
-        Ok(self.spawn_confirm(Some(self.ttl)).await?.until)
-    }
-
-    /// Renews the other locks of a transaction that has lost one. A rollback may undo that loss.
-    #[cold]
-    fn renew_the_rest(self: &Arc<Self>) {
-        let op = RequestOp::Confirm(Some(self.ttl));
-        let state = self.state.lock();
-        let items = state.locks.items(self.head(&state));
-        drop(state);
-        let order = CallArguments {
-            timeout: self.coordinator.timeout_for(&op),
-            op: op.clone(),
-            earlier: self.earlier(),
-            items,
-            cleans_up_since: None,
-        };
-        let this = Arc::clone(self);
-        self.coordinator
-            .begin_call(order, move |_, items, outcomes| {
-                // The caller knows of the loss.
-                let _ = this.end_call(&op, &items, &outcomes);
-            });
-    }
-
-    pub(crate) async fn prepare(&self) -> Result<(), TransactionError> {
-        self.check()?;
-        // Also if an error follows: some shards may be prepared.
-        self.state.lock().is_prepared = true;
-        self.ask_until_safe(self.coordinator.call_timeout(), &RequestOp::Prepare)
-            .await
-            .map(drop)
-    }
-
-    /// Makes a call for all locks. It succeeds only if they are still safe at its end.
-    ///
-    /// The future is boxed, so that its many callers share its code and stay small.
-    #[inline(never)]
-    pub(super) fn ask_all(&self, call_timeout: Duration, op: RequestOp) -> Calling<'_, Confirmed> {
-        debug_assert!(
-            matches!(op, RequestOp::Confirm(_) | RequestOp::Prepare),
-            "the call keeps the locks"
-        );
-        Box::pin(async move { self.ask_until_safe(call_timeout, &op).await })
-    }
-
-    async fn ask_until_safe(
-        &self,
-        call_timeout: Duration,
-        op: &RequestOp,
-    ) -> Result<Confirmed, TransactionError> {
-        let coordinator = &self.coordinator;
-        let mut start = coordinator.now();
-        let end = start.saturating_add(call_timeout);
-        loop {
-            let items = self.begin_call(op)?;
-            let left = end.saturating_duration_since(start);
-            let (items, outcomes) = (coordinator
-                .call(op.clone(), self.earlier(), items, left)
-                .with_items())
-            .await;
-            if let Some(result) = self.conclude(op, &items, &outcomes, end) {
-                return result;
-            }
-            // An answer may come at once, so the loop would spin without a pause.
-            (coordinator.sleep_until(start.saturating_add(coordinator.tick))).await;
-            start = coordinator.now();
-        }
-    }
-
-    /// The result of a call for all locks. `None` if its answers are so old that the locks may be
-    /// over, and there is time until the `end` to ask again.
-    pub(super) fn conclude(
-        &self,
-        op: &RequestOp,
-        items: &[RequestItem],
-        outcomes: &[ItemOutcome],
-        end: Timestamp,
-    ) -> Option<Result<Confirmed, TransactionError>> {
-        let confirmed = match self.end_call(op, items, outcomes) {
-            Ok(confirmed) => confirmed,
-            Err(error) => return Some(Err(error)),
-        };
-        let now = self.coordinator.now();
-        let is_safe = |until: Option<Timestamp>| until.is_none_or(|own| own > now);
-        if is_safe(confirmed.until) || is_safe(self.deadline_of_whole()) {
-            return Some(Ok(confirmed));
-        }
-        (end <= now).then_some(Err(TransactionError::Unanswered))
-    }
-
-    /// The items of a call for all locks.
-    pub(super) fn begin_call(&self, op: &RequestOp) -> Result<Vec<RequestItem>, TransactionError> {
-        self.check()?;
-        let mut state = self.state.lock();
-        if let RequestOp::Confirm(Some(ttl)) = *op
-            && ttl > self.longest_ttl(&state)
-        {
-            state.rare().longest_ttl = ttl;
-        }
-        Ok(state.locks.items(self.head(&state)))
-    }
-
-    /// Takes the outcomes of that call. Those of steps that were given up meanwhile don't count.
-    pub(super) fn end_call(
-        &self,
-        op: &RequestOp,
-        items: &[RequestItem],
-        outcomes: &[ItemOutcome],
-    ) -> Result<Confirmed, TransactionError> {
-        debug_assert_eq!(items.len(), outcomes.len(), "each item has an outcome");
-        self.compare_with_cohort(outcomes);
-        let now = self.coordinator.now();
-        let drift = self.coordinator.drift;
-        let mut state = self.state.lock();
-        let number = self.coordinator.next_number();
-        let mut failure = None;
-        let mut answered = Ok(());
-        let mut until = NEVER;
-        // Both lists are in the order of their steps.
-        let mut at = 0;
-        let mut expired = None;
-        let early_loss = state.early_loss;
-        for lock in state.locks.iter_mut() {
-            at += items[at..]
-                .iter()
-                .take_while(|sent| sent.step < lock.step)
-                .count();
-            if let Some(sent) = items.get(at).filter(|sent| sent.step == lock.step) {
-                let loss = if lock.until <= now {
-                    expired = Some(lock.until);
-                    Loss::Expired
-                } else {
-                    early_loss
-                };
-                match outcomes[at]
-                    .result
-                    .as_ref()
-                    .map_err(|error| error_of(sent, error))
-                {
-                    // The call has named the token from before an upgrade.
-                    Err(TransactionError::Lost { .. })
-                        if lock.names_hold && lock.token != sent.token =>
-                    {
-                        answered = Err(TransactionError::Unanswered);
-                    }
-                    Ok(_) => lock.note(&outcomes[at], number, self.is_transaction()),
-                    Err(error @ TransactionError::Lost { .. }) => {
-                        _ = failure.get_or_insert((lock.grant, error, loss));
-                    }
-                    Err(aborted @ TransactionError::Aborted { .. }) => {
-                        failure = Some((0, aborted, loss));
-                    }
-                    Err(error) => answered = Err(error),
-                }
-            }
-            until = until.min(lock.until);
-        }
-        let needs_review = state.watch.is_some() && (failure.is_some() || until < state.until);
-        state.until = until;
-        let mut wakers = vec![];
-        if let Some((step, error, loss)) = failure {
-            let error = state.locks.grant(step).map_or(error, GrantedStep::lost);
-            let loss = match (loss, expired) {
-                (Loss::Expired, Some(until)) => state.expiry(until, self.slack()),
-                _ => loss,
-            };
-            wakers = self.fail(&mut state, step, error, loss);
-        }
-        if let [
-            outcome @ ItemOutcome {
-                result: Ok(OpResult::Leases(_)),
-                ..
-            },
-        ] = outcomes
-        {
-            state.note_whole(outcome, drift);
-        } else if let (Err(_), Some(whole)) = (answered, &mut state.whole) {
-            *whole = Timestamp::ZERO;
-        }
-        let ttl = op
-            .renewal()
-            .or(matches!(op, RequestOp::Prepare).then_some(self.ttl));
-        let first = outcomes
-            .iter()
-            .filter(|own| own.result.is_ok())
-            .min_by_key(|own| own.until);
-        let is_short = ttl
-            .zip(first)
-            .is_some_and(|(ttl, first)| state.chores.note(first, nanos(ttl), drift));
-        drop(state);
-        if failure.is_some() {
-            self.leave_group();
-        }
-        if is_short {
-            self.schedule();
-        }
-        wake_all(wakers);
-        if needs_review {
-            self.review_watch();
-        }
-        self.check().and(answered)?;
-        let is_durable = outcomes.iter().all(|outcome| outcome.is_durable);
-        Ok(Confirmed {
-            until: self.deadline(),
-            is_durable,
-        })
-    }
-
-    pub(super) fn give_up(&self, op: RequestOp, items: Vec<RequestItem>) -> PendingEnd {
-        let state = self.state.lock();
-        let ttl = self.longest_ttl(&state);
-        let earlier = state.earlier();
-        drop(state);
-        self.coordinator.give_up(op, earlier, items, ttl, || ())
-    }
-
-    /// Sends the rollback of these steps. Each later request brings it along, until it is durable.
-    pub(super) fn send_rollback(
-        &self,
-        mut state: MutexGuard<'_, HolderState>,
-        steps: Range<u64>,
-        items: Vec<RequestItem>,
-    ) -> PendingEnd {
-        if items.is_empty() {
-            return Answer::ready(Ok(()));
-        }
-        state.change_earlier(|earlier| earlier.rollbacks.push(steps.clone()));
-        let ttl = self.longest_ttl(&state);
-        let attempt = self.attempt(&mut state);
-        drop(state);
-        let op = RequestOp::Rollback(steps.clone());
-        let answered =
-            move || attempt.change_earlier(|earlier| earlier.rollbacks.retain(|own| *own != steps));
-        self.coordinator.give_up(op, None, items, ttl, answered)
-    }
-
-    fn attempt(&self, state: &mut HolderState) -> Arc<TransactionAttempt> {
-        let number = state.id.number();
-        let new = || {
-            Arc::new(TransactionAttempt {
-                holder: Weak::clone(&self.me),
-                number,
-            })
-        };
-        Arc::clone(state.rare().attempt.get_or_insert_with(new))
-    }
-
-    /// Gives up the steps from `first` on, and forgets their losses.
-    pub(crate) fn roll_back(&self, first: u64) -> PendingEnd {
-        self.roll_back_with(first, |_| ())
-    }
-
-    /// The same for a request that has failed. Its caller has got no token, so its items name none,
-    /// and each shard returns the permits that it has upgraded.
-    pub(super) fn take_back(&self, first: u64) {
-        self.roll_back_with(first, |item| item.token = Token::NONE);
-    }
-
-    fn roll_back_with(&self, first: u64, change: fn(&mut RequestItem)) -> PendingEnd {
-        let mut state = self.state.lock();
-        let mut items = self.take_from(&mut state, first);
-        items.iter_mut().for_each(change);
-        let steps = first..state.next_step;
-        let failure = state.rare.as_mut().map(|rare| &mut rare.failure);
-        let undone = failure.and_then(|failure| failure.take_if(|(step, _)| *step >= first));
-        if undone.is_some() && !state.has_ended {
-            state.loss = None;
-        }
-        self.send_rollback(state, steps, items)
-    }
-
-    /// Releases the lock on a key. False if there is none. Unless it is known to have been in
-    /// force, it counts as lost.
-    pub(crate) async fn unlock(&self, key: Key) -> Result<bool, TransactionError> {
-        let (grant, mut items) = {
-            let state = self.state.lock();
-            let head = self.head(&state);
-            (state.locks.grant_of(key), state.locks.items_of(key, head))
-        };
-        let Some(grant) = grant else {
-            return match self.check() {
-                Err(TransactionError::Lost { .. }) | Ok(()) => Ok(false),
-                Err(error) => Err(error),
-            };
-        };
-        // A summary would have to have its other locks too.
-        for item in &mut items {
-            item.seen = None;
-        }
-        let first = (items.first()).map_or(grant.step, |item| item.step.min(grant.step));
-        let lose = || {
-            let wakers = self.state.lock().fail(first, grant.lost(), Loss::Released);
-            wake_all(wakers);
-        };
-        // A rollback does not say whether its lock was in force, so a check comes first. If that
-        // has no answer or is dropped, the key is released all the same, and counts as lost.
-        let unconfirmed = scopeguard::guard((), |()| {
-            lose();
-            self.roll_back_key(key);
-        });
-        let coordinator = &self.coordinator;
-        let outcomes = coordinator
-            .call(
-                RequestOp::Confirm(None),
-                self.earlier(),
-                &items,
-                coordinator.call_timeout(),
-            )
-            .await;
-        let confirmed = worst(&items, &outcomes);
-        if let Err(lost @ TransactionError::Lost { .. }) = confirmed {
-            // As on a manager, a lock that is lost stays in the list.
-            scopeguard::ScopeGuard::into_inner(unconfirmed);
-            lose();
-            return Err(lost);
-        }
-        confirmed.inspect_err(|&error| {
-            let is_revoked = error == TransactionError::Aborted { by: None };
-            if is_revoked && self.state.lock().loss.is_none() {
-                coordinator.telemetry.revoked(self.owner, key, grant.token);
-            }
-        })?;
-        scopeguard::ScopeGuard::into_inner(unconfirmed);
-        for ending in self.roll_back_key(key) {
-            coordinator.await_ending(ending).await?;
-        }
-        Ok(true)
-    }
-
-    /// Gives up a key, with a rollback for each of its grants.
-    fn roll_back_key(&self, key: Key) -> Vec<PendingEnd> {
-        let mut state = self.state.lock();
-        let head = self.head(&state);
-        let grants = state.locks.take_key(key, head);
-        drop(state);
-        let mut endings = vec![];
-        for (first, items) in grants {
-            let last = items.last().map_or(first, |item| item.step);
-            endings.push(self.send_rollback(self.state.lock(), first..last + 1, items));
-        }
-        endings
-    }
-
-    /// Gives up all steps. Later calls fail with that error. Returns their items, and the failure
-    /// that has come before.
-    pub(super) fn take_all(
-        &self,
-        error: TransactionError,
-        loss: Loss,
-    ) -> (Vec<RequestItem>, Result<(), TransactionError>) {
-        let mut state = self.state.lock();
-        state.read_cohort();
-        let before = state.check();
-        let until = state.until;
-        let is_loss = loss == Loss::SessionOver;
-        // Before the locks go, since the report names the first of them.
-        let report = is_loss.then(|| self.loss_report(&state, error, loss));
-        let items = self.take_from(&mut state, 0);
-        state.has_ended |= error == TransactionError::Ended;
-        let mut wakers = state.fail(0, error, loss);
-        wakers.extend(report.flatten());
-        // `take_from` has reset it. If it has passed, `deadline` still has to name it.
-        state.until = until;
-        let is_member = state.chores.member().is_some();
-        let is_scheduled = state.chores.is_scheduled();
-        let is_watched = state.watch.is_some();
-        drop(state);
-        if is_member {
-            self.leave_group();
-        }
-        if is_scheduled {
-            self.schedule();
-        }
-        wake_all(wakers);
-        if is_watched {
-            self.review_watch();
-        }
-        (items, before)
-    }
-
     /// Whether its lease has to expire after an unclean end, so that a lock-delay follows.
     pub(super) fn has_lock_delay(&self) -> bool {
         self.terms().has_lock_delay
@@ -1037,79 +515,6 @@ impl CoordinatedHolder {
 
     pub(super) fn slack(&self) -> Duration {
         slack(self.ttl)
-    }
-
-    /// Releases all locks. The answer says whether each was in force until then.
-    pub(crate) fn end(&self) -> Result<PendingEnd, TransactionError> {
-        self.end_by(RequestOp::Commit)
-    }
-
-    /// Like [`end`](Self::end), with that kind of commit.
-    pub(super) fn end_by(&self, commit: RequestOp) -> Result<PendingEnd, TransactionError> {
-        let running = self.check();
-        let (items, before) = self.take_all(TransactionError::Ended, Loss::Released);
-        // The reply to its request is missing, so no caller has had the lease. A grant must then
-        // leave no trace.
-        if let [item] = &items[..]
-            && self.terms().has_any
-            && item.token == Token::NONE
-        {
-            return Ok(self.give_up(RequestOp::Lease(LeaseOp::Withdraw), items));
-        }
-        if let Err(error) = running.and(before) {
-            // An abort would free the key at once. A lease with a lock-delay is left to expire.
-            if !items.is_empty() && !self.has_lock_delay() {
-                self.give_up(RequestOp::Abort, items);
-            }
-            return Err(error);
-        }
-        Ok(self.give_up(commit, items))
-    }
-
-    pub(crate) async fn commit(&self) -> Result<(), TransactionError> {
-        self.coordinator.await_ending(self.end()?).await
-    }
-
-    /// Releases all locks of a guard that is dropped. Its work may not be done, so it is no commit.
-    pub(crate) fn abandon(&self) {
-        if self.state.lock().has_ended {
-            return;
-        }
-        let (items, _) = self.take_all(TransactionError::Ended, Loss::Released);
-        if !items.is_empty() {
-            self.give_up(RequestOp::Abort, items);
-        }
-    }
-
-    /// Releases all locks, and fails later calls. False if it was aborted or had ended before.
-    pub(crate) fn abort(&self) -> bool {
-        let (items, before) = self.take_all(TransactionError::Aborted { by: None }, Loss::Revoked);
-        self.give_up(RequestOp::Abort, items);
-        matches!(before, Ok(()) | Err(TransactionError::Lost { .. }))
-    }
-
-    /// Releases all locks, and begins again under a new id.
-    pub(crate) fn restart(&self) {
-        let mut state = self.state.lock();
-        let items = self.take_from(&mut state, 0);
-        let attempt = self.attempt(&mut state);
-        state.rare().attempt = None;
-        let old = mem::replace(&mut state.id, self.coordinator.new_id(self.owner)).number();
-        let earlier = state.earlier();
-        state.change_earlier(|earlier| {
-            // A node would apply these to the new id. The abort of the old one covers them.
-            earlier.rollbacks.clear();
-            earlier.aborts.push(old);
-        });
-        let ttl = self.longest_ttl(&state);
-        state.requests().restarts += 1;
-        state.rare().failure = None;
-        state.loss = None;
-        state.is_prepared = false;
-        drop(state);
-        let answered = move || drop(attempt);
-        self.coordinator
-            .give_up(RequestOp::Abort, earlier, items, ttl, answered);
     }
 
     /// Leaves the locks in place, for calls by token.

@@ -291,8 +291,8 @@ impl Coordinator {
         let mut is_for_other = false;
         for guard in &guards {
             if let Some(rare) = &mut guard.state.lock().rare {
-                is_for_other |= rare.detached_others > 0;
-                rare.detached_others = rare.detached_others.saturating_sub(1);
+                is_for_other |= rare.hold.detached_others > 0;
+                rare.hold.detached_others = rare.hold.detached_others.saturating_sub(1);
             }
         }
         let only = (guards.first().cloned()).filter(|_| guards.len() == 1 && !is_for_other);

@@ -154,7 +154,7 @@ impl Coordinator {
         state.listing = LeaseListing::ByNumber;
         state.is_unwinding = std::thread::panicking();
         if request.conditions.enters.is_some() {
-            state.rare().enters = request.conditions.enters;
+            state.rare().hold.enters = request.conditions.enters;
         }
         let number = state.id.number();
         drop(state);
@@ -225,7 +225,7 @@ impl HolderState {
 
     /// Tells the holds of one lease from others, although an upgrade leaves them their tokens.
     pub(super) fn newest_token(&self) -> Option<Token> {
-        let upgraded_to = (self.rare.as_ref()).map_or(Token::NONE, |rare| rare.upgraded_to);
+        let upgraded_to = (self.rare.as_ref()).map_or(Token::NONE, |rare| rare.hold.upgraded_to);
         Some(upgraded_to.max(self.locks.last()?.token.to_token()))
     }
 
@@ -291,7 +291,7 @@ impl CoordinatedHolder {
     fn first_holder(&self) -> u64 {
         let state = self.state.lock();
         let is_first = (state.locks.iter()).any(|own| !own.names_hold || own.step == FIRST_HOLD);
-        let enters = state.rare.as_ref().and_then(|rare| rare.enters);
+        let enters = state.rare.as_ref().and_then(|rare| rare.hold.enters);
         let entered = enters.filter(|_| !is_first);
         entered.unwrap_or(state.id.number())
     }
@@ -319,8 +319,8 @@ impl CoordinatedHolder {
             .item_of_hold(&mut state)
             .ok_or(TransactionError::Ended)?;
         let rare = state.rare();
-        rare.changes += 1;
-        Ok((rare.changes, item))
+        rare.hold.changes += 1;
+        Ok((rare.hold.changes, item))
     }
 
     /// Weakens its hold in the background. That also gives up each earlier upgrade.
@@ -374,7 +374,7 @@ impl CoordinatedHolder {
         for other in self.others(self.state.lock()) {
             let mut state = other.state.lock();
             let rare = state.rare();
-            rare.detached_others = rare.detached_others.saturating_add(1);
+            rare.hold.detached_others = rare.hold.detached_others.saturating_add(1);
         }
         self.detach();
     }
@@ -423,7 +423,7 @@ impl CoordinatedHolder {
         let holder = Arc::clone(self);
         coordinator.begin_call(call, move |_, items, outcomes| {
             // A later upgrade may have replaced the token.
-            let is_outdated = holder.state.lock().rare().changes > order;
+            let is_outdated = holder.state.lock().rare().hold.changes > order;
             caller.tell(if is_outdated {
                 Ok(())
             } else {
@@ -498,7 +498,7 @@ impl CoordinatedHolder {
             let mut state = other.state.lock();
             if state.newest_token() == lease {
                 let rare = state.rare();
-                rare.upgraded_to = rare.upgraded_to.max(new);
+                rare.hold.upgraded_to = rare.hold.upgraded_to.max(new);
             }
         }
         if new != old {
