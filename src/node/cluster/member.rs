@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `worker.rs` | the thread that reads the log, and proposes changes of the map |
+//! | `worker/draft.rs`, `worker/leave.rs` | its next changes, such as takeovers; how it leaves |
 //! | `term.rs` | the thread that keeps the session alive |
 //! | `term_change.rs` | members with different terms |
 //! | `suspicion.rs` | accuses the members that are not heard, and evicts them |

@@ -53,6 +53,9 @@
 //! barrier to the log (`map/log.rs`), and stops. It keeps its session and tries again until the
 //! barrier is stored.
 
+mod draft;
+mod leave;
+
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -60,24 +63,23 @@ use std::time::{Duration, Instant};
 use super::local_shards::{self, LocalShards};
 use super::lookup::RouteLookup;
 use super::registration::Registration;
-use super::request::{self, ShardRequest};
+use super::request::ShardRequest;
 use super::shared::{MemberTerm, SharedMember};
 #[cfg(feature = "network")]
 use super::suspicion::{self, Suspicion, WorkerTimes};
 use super::term_change::TermChange;
-use super::tokens::{self, TokenWatch};
+use super::tokens::TokenWatch;
 use crate::Timestamp;
 use crate::node::Span;
 use crate::node::cluster::journal::stream_ends::EmptiedStreams;
 use crate::node::cluster::journal::sweeper::Sweeper;
 use crate::node::cluster::map::log::MapLog;
-use crate::node::cluster::map::record::{BlobRange, MapRecord, NO_OWNER, ShardPhase};
-use crate::node::cluster::map::restarts::{self, Restarts, Suspects};
-use crate::node::cluster::map::{Map, MemberFitness, Membership, spread};
+use crate::node::cluster::map::record::{BlobRange, MapRecord};
+use crate::node::cluster::map::restarts::Restarts;
+use crate::node::cluster::map::{Map, MemberFitness};
 use crate::node::cluster::pending::PendingReply;
 use crate::node::cluster::{Cluster, ClusterError, SessionId, Store, StoreError};
 use crate::node::pacing::backoff;
-use crate::node::telemetry::ReportedStatus;
 use crate::types::{Epoch, SharedSort, SlabMap};
 
 /// The pause between rounds while shards are changing.
@@ -107,7 +109,7 @@ pub(crate) struct Worker {
     store: Arc<dyn Store>,
     log: MapLog,
     joining: Option<PendingJoin>,
-    role: WorkerStage,
+    stage: WorkerStage,
     registration: Option<Registration>,
     /// The shards of a lost term, until the next session reclaims them.
     retained: Option<LocalShards>,
@@ -173,7 +175,7 @@ impl Worker {
             store,
             log: MapLog::default(),
             joining: Some(joining),
-            role: WorkerStage::Member,
+            stage: WorkerStage::Member,
             registration: None,
             retained: None,
             has_ended_early: false,
@@ -270,9 +272,9 @@ impl Worker {
     fn round(&mut self) -> Result<NextRound, ClusterError> {
         let store_has_failed = self.take_calls()?;
         self.check_term()?;
-        match self.role {
+        match self.stage {
             WorkerStage::Left => return Ok(NextRound::Never),
-            WorkerStage::Sealing => return self.advance_role().map(|()| NextRound::Soon),
+            WorkerStage::Sealing => return self.advance_stage().map(|()| NextRound::Soon),
             WorkerStage::Member | WorkerStage::Flushing { .. } => {}
         }
         let is_check_due =
@@ -632,7 +634,7 @@ impl Worker {
             self.shared.report(error);
         }
         if is_settled && has_stream {
-            self.advance_role()?;
+            self.advance_stage()?;
         }
         Ok(next)
     }
@@ -698,160 +700,6 @@ impl Worker {
             .retain_mut(|lookup| lookup.keeps_waiting(&routes, &self.shared.node, sessions));
     }
 
-    /// The map with the next transitions of this member, and of its callers.
-    fn draft(&mut self, registration: &Registration, sessions: &[SessionId]) -> Map {
-        let max_epoch = self.shared.node.last_epoch();
-        let mut draft = match &self.joining {
-            Some(joining) if !self.log.is_created() => {
-                joining.first_map(&self.shared, registration.id)
-            }
-            _ => Map::clone(&self.log.map),
-        };
-        draft
-            .members
-            .retain(|member, _| sessions.binary_search(member).is_ok());
-        let member = draft
-            .members
-            .entry(registration.id)
-            .or_insert_with(|| self.new_membership(registration));
-        member.is_leaving = !self.leave_replies.is_empty();
-        let now = self.shared.node.precise_now();
-        self.term_change.draft(&mut draft, now, self.shared.margin);
-        #[cfg(feature = "network")]
-        self.waive_grace_periods(&draft);
-        #[cfg(feature = "network")]
-        let has_evicted = (self.suspicion).draft(
-            &self.shared,
-            registration.id,
-            &self.log.map,
-            &mut draft,
-            self.times,
-        );
-        #[cfg(not(feature = "network"))]
-        let has_evicted = false;
-        registration.local_shards.draft(&mut draft, &self.log.map);
-        draft.is_uneven |= !draft.has_servers_of(&self.log.map);
-        spread::withdraw_offers(&mut draft);
-        tokens::raise_epochs(&mut draft, &self.tokens.low_shards(&self.shared));
-        // The shards that this member is about to reclaim look like orphans, and its load is not
-        // known yet. Those of an evicted member are about to become orphans.
-        if registration.local_shards.is_reclaiming() || has_evicted {
-            return draft;
-        }
-        let suspects = self.restarts.suspects(&draft, now, self.shared.term);
-        self.take_over(&mut draft, registration.id, &suspects);
-        if draft.is_uneven {
-            spread::rebalance(&mut draft, &suspects, max_epoch);
-        }
-        request::draft(&mut self.requests, &mut draft, max_epoch);
-        // Without a term the session may be about to end, and the leases would end with it.
-        if self.shared.has_term_for(Duration::ZERO) {
-            spread::accept_offers(&mut draft, registration.id);
-        }
-        draft
-    }
-
-    fn new_membership(&self, registration: &Registration) -> Membership {
-        let shared = &self.shared;
-        // One that is about to reclaim shards has lost its session in an outage of the store.
-        let needs_proof =
-            shared.listens() && !shared.only_routes && registration.local_shards.is_empty();
-        Membership {
-            address: shared.address.to_string(),
-            joined: self.log.last,
-            only_routes: shared.only_routes,
-            term: shared.term,
-            is_fenced: shared.is_fenced(),
-            standing: if needs_proof {
-                MemberFitness::Unfit
-            } else {
-                MemberFitness::Fit
-            },
-            ..Membership::default()
-        }
-    }
-
-    /// Gives the shards of the members that have gone to others: the first step of a failover.
-    fn take_over(&mut self, draft: &mut Map, session: SessionId, suspects: &Suspects) {
-        debug_assert!(
-            draft.members.contains_key(&session),
-            "the draft lacks its author"
-        );
-        let now = self.shared.node.precise_now();
-        self.update_grace_periods(draft);
-        let max_epoch = self.shared.node.last_epoch();
-        let mut suspects = suspects.clone();
-        for (accuser, member) in &draft.members {
-            for accused in &member.accused {
-                if (draft.members.get(accused)).is_some_and(|own| !own.answered.contains(accuser)) {
-                    suspects.insert(*accused, restarts::SuspicionCause::Accused);
-                }
-            }
-        }
-        spread::take_over(draft, session, &suspects, max_epoch, &|orphan| {
-            self.delays_takeover(orphan, session, now)
-        });
-    }
-
-    /// Gives each owner that has gone a grace period, which ends a term after the last outage.
-    /// Mixed terms prolong it (`term_change.rs`).
-    fn update_grace_periods(&mut self, draft: &Map) {
-        let outage_ended = self.shared.state.lock().outage_ended;
-        let mut new_end = match outage_ended {
-            Some(ended) => ended.saturating_add(self.shared.term),
-            None => Timestamp::ZERO,
-        };
-        if draft.has_mixed_terms && !draft.settings.has_journal {
-            let longest = draft.settings.term + self.shared.margin;
-            new_end = new_end.max(self.shared.node.precise_now().saturating_add(longest));
-        }
-        let earlier = mem::take(&mut self.grace_periods);
-        for (owner, _) in draft.shards.owners() {
-            if !draft.members.contains_key(&owner) {
-                // The first grace period applies, so that one outage after another can't delay a
-                // takeover forever.
-                let end = earlier.get(&owner).copied().unwrap_or(new_end);
-                self.grace_periods.insert(owner, end);
-            }
-        }
-    }
-
-    /// A member whose session has ended, and that is not heard either, reclaims no shard.
-    #[cfg(feature = "network")]
-    fn waive_grace_periods(&mut self, draft: &Map) {
-        let Some(direct) = &self.shared.direct else {
-            return;
-        };
-        for contact in direct.contacts() {
-            if contact.hearing.is_lost()
-                && !draft.members.contains_key(&contact.session)
-                && (draft.settings.has_journal || !draft.has_mixed_terms)
-            {
-                self.grace_periods.insert(contact.session, Timestamp::ZERO);
-            }
-        }
-    }
-
-    /// Whether this member must not yet give away a shard whose owner has gone.
-    fn delays_takeover(&self, orphan: &MapRecord, session: SessionId, now: Timestamp) -> bool {
-        if let Some(&end) = self.grace_periods.get(&orphan.owner)
-            && now < end
-            && orphan.phase != ShardPhase::Vacant
-        {
-            return true;
-        }
-        match orphan.phase {
-            // A vacant shard names its owner's stream at once. The sweeper relies on a member being
-            // listed before that.
-            ShardPhase::Vacant => !self.log.map.members.contains_key(&session),
-            // With a journal, the leases in a blob range are also in a stream.
-            ShardPhase::Arriving(range) => {
-                !self.shared.has_journal() && !self.have_leases_ended(range)
-            }
-            _ => false,
-        }
-    }
-
     /// Tries to append the draft, unless another member is in the middle of a long change.
     fn propose(&mut self, draft: &Map) -> Result<NextRound, ClusterError> {
         debug_assert!(!self.has_proposed, "two proposals follow one read");
@@ -872,79 +720,6 @@ impl Worker {
         match outcome {
             Ok(()) | Err(StoreError::Conflict) => Ok(NextRound::Now),
             Err(error) => self.failed(error),
-        }
-    }
-
-    /// Takes the steps of leaving. The log shows whether this member is leaving.
-    fn advance_role(&mut self) -> Result<(), ClusterError> {
-        let Some(registration) = &mut self.registration else {
-            return Ok(());
-        };
-        let map = &self.log.map;
-        let term = self.shared.term;
-        let node = &self.shared.node;
-        let has_successors = map.has_active_member();
-        match self.role {
-            WorkerStage::Left => {}
-            _ if self.leave_replies.is_empty() => {}
-            WorkerStage::Sealing => {
-                if registration.local_shards.is_flushed()? {
-                    self.leave();
-                    return Err(ClusterError::Stopped);
-                }
-            }
-            _ if !has_successors => {
-                node.withdraw_waits();
-                registration.local_shards.seal();
-                self.role = WorkerStage::Sealing;
-                self.shared.wake_worker();
-            }
-            WorkerStage::Member if is_handing_over(registration, map, node.last_epoch()) => {}
-            WorkerStage::Member => {
-                node.withdraw_waits();
-                self.role = WorkerStage::Flushing {
-                    begun_by: node.precise_now(),
-                    since: Instant::now(),
-                };
-                self.shared.wake_worker();
-            }
-            WorkerStage::Flushing { begun_by, since } => {
-                if !node.has_clean_ups_begun_by(begun_by) || since.elapsed() > term {
-                    self.leave();
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn leave(&mut self) {
-        self.shared.probe.observe(|| ReportedStatus::Left);
-        self.role = WorkerStage::Left;
-        self.shared.update(|state| {
-            state.stopped.get_or_insert(ClusterError::Stopped);
-        });
-        self.shared.end_hooks(&ClusterError::Stopped);
-        self.end_session();
-        self.shared.drain_listener();
-        for reply in self.leave_replies.drain(..) {
-            reply.send(Ok(()));
-        }
-        self.refuse_calls(&ClusterError::Stopped);
-    }
-
-    fn end_session(&mut self) {
-        // Otherwise the session has to run out: a holder, or the application, relies on the term.
-        let may_close = self.registration.take().is_some_and(|own| {
-            self.log.map.shards.count_of(own.id) == 0
-                || (own.local_shards.is_sealed() && !self.shared.guards_data)
-                || own.local_shards.freeze_if_empty()
-        });
-        let term = self.shared.update(|state| state.term.take());
-        if let Some(MemberTerm { session, .. }) = term
-            && may_close
-            && let Err(error) = self.store.close_session(session)
-        {
-            self.shared.report(error);
         }
     }
 
@@ -971,21 +746,6 @@ impl Worker {
     }
 }
 
-/// Whether a shard of this session can still go to another member, or is in transit there.
-fn is_handing_over(registration: &Registration, map: &Map, max_epoch: Epoch) -> bool {
-    for record in map.shards.unsettled() {
-        if record.owner == registration.id || record.stream() == registration.id {
-            return true;
-        }
-    }
-    if registration.local_shards.is_handing_over(map) {
-        return true;
-    }
-    map.shards
-        .iter()
-        .any(|record| record.owner == registration.id && record.can_move(max_epoch))
-}
-
 impl PendingJoin {
     /// Their sessions end within a term if they have crashed.
     fn await_earlier_members(&self, term: Duration) -> Result<NextRound, ClusterError> {
@@ -994,29 +754,6 @@ impl PendingJoin {
         } else {
             Err(ClusterError::OtherProtocol)
         }
-    }
-
-    fn first_map(&self, shared: &SharedMember, session: SessionId) -> Map {
-        // A listener takes shards only when it is known to be reached.
-        let (owner, phase) = if shared.only_routes || shared.listens() {
-            (NO_OWNER, ShardPhase::Vacant)
-        } else {
-            (session, ShardPhase::Opening)
-        };
-        let mut map = Map {
-            settings: shared.settings(session.get()),
-            ..Map::default()
-        };
-        for span in &self.spans {
-            map.shards.put(MapRecord {
-                span: span.clone(),
-                owner,
-                epoch: self.first_epoch,
-                phase,
-                pin: None,
-            });
-        }
-        map
     }
 }
 
