@@ -40,7 +40,7 @@ use std::sync::Arc;
 
 #[cfg(feature = "network")]
 pub(super) use self::connections::{ConnectionProbe, ConnectionRefusal, Unsent};
-use self::events::Event;
+use self::events::TelemetryEvent;
 #[cfg(feature = "group")]
 pub(super) use self::groups::GroupProbe;
 pub(super) use self::journals::{BacklogProbe, UncommittedChanges};
@@ -169,7 +169,7 @@ impl NodeReporter {
     }
 
     /// Makes the event only if there is a subscriber.
-    fn emit(self: &Arc<Self>, event: impl FnOnce() -> Event) {
+    fn emit(self: &Arc<Self>, event: impl FnOnce() -> TelemetryEvent) {
         if events::has_subscriber() {
             let event = event();
             self.deliver(move |reporter| event.trace(&reporter.label));

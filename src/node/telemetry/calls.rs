@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-use super::{Event, NodeReporter, Series, Telemetry, amount};
+use super::{NodeReporter, Series, Telemetry, TelemetryEvent, amount};
 use crate::engine::Engine;
 use crate::engine::report::NodeReport;
 use crate::error::{AcquireError, TransactionError};
@@ -21,7 +21,7 @@ struct LostLock {
 impl LostLock {
     fn deliver(&self) {
         self.reporter.count(self.cause);
-        self.reporter.emit(|| Event::LockLost {
+        self.reporter.emit(|| TelemetryEvent::LockLost {
             cause: self.cause.label(),
             owner: self.owner.0,
             key: self.key,
@@ -46,7 +46,7 @@ impl Telemetry {
             for series in all.chain(std::iter::repeat_n(Series::RetriesTurnedAway, turned_away)) {
                 reporter.count(series);
                 let cause = series.label();
-                reporter.emit(|| Event::RequestRetried { cause });
+                reporter.emit(|| TelemetryEvent::RequestRetried { cause });
             }
         }
     }
@@ -79,7 +79,7 @@ impl Telemetry {
         if let Some(reporter) = self.0.get() {
             reporter.count(series);
             let error = series.label();
-            reporter.emit(|| Event::RequestFailed { error });
+            reporter.emit(|| TelemetryEvent::RequestFailed { error });
         }
     }
 
@@ -159,7 +159,7 @@ impl Telemetry {
             };
             reporter.count(series);
             let kind = series.label();
-            reporter.emit(|| Event::RequestRefused { kind });
+            reporter.emit(|| TelemetryEvent::RequestRefused { kind });
         }
     }
 
@@ -178,7 +178,7 @@ impl Telemetry {
                 .metrics
                 .report_deadlocks_to(NodeReport(Arc::new(move |cycle| {
                     reporter.count(Series::Deadlocks);
-                    reporter.emit(|| Event::Deadlock {
+                    reporter.emit(|| TelemetryEvent::Deadlock {
                         cycle: cycle.clone(),
                     });
                 })));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::{Event, IfOn, NodeReporter, Series, Telemetry};
+use super::{IfOn, NodeReporter, Series, Telemetry, TelemetryEvent};
 
 /// Strangers must not fill the log. So this time lies between two warnings with one reason.
 const WARNING_PAUSE: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ impl ConnectionProbe {
     pub(in crate::node) fn accepted(&self, from: SocketAddr, label: &str) {
         self.report(|reporter| {
             reporter.add(Series::Inbound, 1);
-            reporter.emit(|| Event::Accepted {
+            reporter.emit(|| TelemetryEvent::Accepted {
                 from,
                 // The peer has chosen it, and must not write lines of the log.
                 peer: label.escape_debug().to_string(),
@@ -69,7 +69,7 @@ impl ConnectionProbe {
 
     pub(in crate::node) fn accept_failed(&self, error: &dyn Display) {
         self.report(|reporter| {
-            reporter.emit(|| Event::AcceptFailed {
+            reporter.emit(|| TelemetryEvent::AcceptFailed {
                 error: error.to_string(),
             });
         });
@@ -90,7 +90,7 @@ impl ConnectionProbe {
             reporter.count(series);
             if self.may_warn(why) {
                 let reason = series.label();
-                reporter.emit(|| Event::ConnectionRefused { from, reason });
+                reporter.emit(|| TelemetryEvent::ConnectionRefused { from, reason });
             }
         });
     }
@@ -110,7 +110,7 @@ impl ConnectionProbe {
     pub(in crate::node) fn connected(&self, address: &str) {
         self.report(|reporter| {
             reporter.add(Series::Outbound, 1);
-            reporter.emit(|| Event::Connected {
+            reporter.emit(|| TelemetryEvent::Connected {
                 address: address.to_owned(),
             });
         });
@@ -126,7 +126,7 @@ impl ConnectionProbe {
         self.report(|reporter| {
             reporter.count(Series::Reconnects);
             if is_first {
-                reporter.emit(|| Event::ConnectionFailed {
+                reporter.emit(|| TelemetryEvent::ConnectionFailed {
                     error: error.to_string(),
                 });
             }
@@ -141,22 +141,22 @@ impl ConnectionProbe {
     }
 
     pub(in crate::node) fn certificate_reloaded(&self) {
-        self.report(|reporter| reporter.emit(|| Event::CertificateReloaded {}));
+        self.report(|reporter| reporter.emit(|| TelemetryEvent::CertificateReloaded {}));
     }
 
     pub(in crate::node) fn certificate_not_reloaded(&self, error: &str) {
         let error = error.to_owned();
-        self.report(|reporter| reporter.emit(|| Event::CertificateNotReloaded { error }));
+        self.report(|reporter| reporter.emit(|| TelemetryEvent::CertificateNotReloaded { error }));
     }
 
     pub(in crate::node) fn certificate_ending(&self, concern: &dyn Display) {
         let reason = format!("it {concern}");
-        self.report(|reporter| reporter.emit(|| Event::CertificateEnding { reason }));
+        self.report(|reporter| reporter.emit(|| TelemetryEvent::CertificateEnding { reason }));
     }
 
     pub(in crate::node) fn certificate_invalid(&self, concern: &dyn Display) {
         let reason = format!("it {concern}");
-        self.report(|reporter| reporter.emit(|| Event::CertificateInvalid { reason }));
+        self.report(|reporter| reporter.emit(|| TelemetryEvent::CertificateInvalid { reason }));
     }
 
     #[inline]
@@ -170,7 +170,7 @@ impl ConnectionProbe {
             };
             reporter.count(series);
             let reason = series.label();
-            reporter.emit(|| Event::MessageDropped { reason });
+            reporter.emit(|| TelemetryEvent::MessageDropped { reason });
         });
     }
 }

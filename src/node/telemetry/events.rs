@@ -10,18 +10,18 @@ use crate::error::Cycle;
 use crate::routing::Span;
 use crate::types::{FencingToken, Key};
 
-/// Defines [`Event`]. Each field is shown by its `Display`.
+/// Defines [`TelemetryEvent`]. Each field is shown by its `Display`.
 macro_rules! events {
     ($($event:ident $level:ident $message:literal { $($field:ident: $type:ty),* $(,)? })+) => {
         #[cfg_attr(
             not(all(feature = "network", feature = "tracing")),
             allow(dead_code, reason = "one feature makes some, and the other reads them")
         )]
-        pub(super) enum Event {
+        pub(super) enum TelemetryEvent {
             $($event { $($field: $type),* },)+
         }
 
-        impl Event {
+        impl TelemetryEvent {
             /// Runs the subscriber.
             pub(super) fn trace(&self, node: &str) {
                 #[cfg(feature = "tracing")]

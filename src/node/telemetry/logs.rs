@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Event, IfOn, SampleSource, Series, Telemetry};
+use super::{IfOn, SampleSource, Series, Telemetry, TelemetryEvent};
 use crate::engine::Engine;
 use crate::types::Timestamp;
 
@@ -139,7 +139,7 @@ impl ObservedReplica {
         reporter.shift(Some(before.series()), Some(role.series()));
         if role == ReportedRole::Leader {
             reporter.count(Series::Leads);
-            reporter.emit(|| Event::LeadBegan { log });
+            reporter.emit(|| TelemetryEvent::LeadBegan { log });
         } else if before == ReportedRole::Leader {
             let cause = match role {
                 ReportedRole::TimedOut => Series::TimedOut,
@@ -148,8 +148,8 @@ impl ObservedReplica {
             };
             reporter.count(cause);
             reporter.emit(|| match cause {
-                Series::TimedOut => Event::LeadTimedOut { log },
-                _ => Event::LeadEnded {
+                Series::TimedOut => TelemetryEvent::LeadTimedOut { log },
+                _ => TelemetryEvent::LeadEnded {
                     log,
                     cause: cause.label(),
                 },

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{Event, IfOn, NodeReporter, Series, Telemetry, amount};
+use super::{IfOn, NodeReporter, Series, Telemetry, TelemetryEvent, amount};
 use crate::sync::wake::postpone;
 
 /// The status of a member, as an operator sees it.
@@ -106,7 +106,7 @@ impl MemberProbe {
 
     pub(in crate::node) fn peer_joined(&self, address: &str) {
         if let Some(reporter) = self.reporter() {
-            reporter.emit(|| Event::PeerJoined {
+            reporter.emit(|| TelemetryEvent::PeerJoined {
                 address: address.to_owned(),
             });
         }
@@ -115,7 +115,7 @@ impl MemberProbe {
     pub(in crate::node) fn evicted(&self, address: &str) {
         if let Some(reporter) = self.reporter() {
             reporter.count(Series::Evictions);
-            reporter.emit(|| Event::Evicted {
+            reporter.emit(|| TelemetryEvent::Evicted {
                 address: address.to_owned(),
             });
         }
@@ -127,9 +127,9 @@ impl MemberProbe {
             reporter.emit(|| {
                 let address = address.to_owned();
                 if has_left {
-                    Event::PeerLeft { address }
+                    TelemetryEvent::PeerLeft { address }
                 } else {
-                    Event::PeerLost { address }
+                    TelemetryEvent::PeerLost { address }
                 }
             });
         }
@@ -144,7 +144,7 @@ impl MemberProbe {
                 StoreFailure::SessionEnded => Series::SessionEnded,
                 StoreFailure::RolledBack => Series::RolledBack,
             });
-            reporter.emit(|| Event::StoreFailed {
+            reporter.emit(|| TelemetryEvent::StoreFailed {
                 error: error.to_string(),
             });
         }
@@ -159,16 +159,20 @@ impl ObservedMemberState {
         let before = self.status.as_ref().and_then(ReportedStatus::series);
         reporter.shift(before, status.series());
         match &status {
-            ReportedStatus::Joined if self.has_joined => reporter.emit(|| Event::TermResumed {}),
-            ReportedStatus::Joined => reporter.emit(|| Event::Joined {}),
+            ReportedStatus::Joined if self.has_joined => {
+                reporter.emit(|| TelemetryEvent::TermResumed {})
+            }
+            ReportedStatus::Joined => reporter.emit(|| TelemetryEvent::Joined {}),
             ReportedStatus::Rejoining if self.has_joined => {
                 reporter.count(Series::Lapses);
-                reporter.emit(|| Event::TermLapsed {});
+                reporter.emit(|| TelemetryEvent::TermLapsed {});
             }
             ReportedStatus::Rejoining => {}
-            ReportedStatus::Left => reporter.emit(|| Event::Stopped { cause: "left" }),
-            ReportedStatus::Dropped => reporter.emit(|| Event::Stopped { cause: "dropped" }),
-            ReportedStatus::Failed(error) => reporter.emit(|| Event::Failed {
+            ReportedStatus::Left => reporter.emit(|| TelemetryEvent::Stopped { cause: "left" }),
+            ReportedStatus::Dropped => {
+                reporter.emit(|| TelemetryEvent::Stopped { cause: "dropped" })
+            }
+            ReportedStatus::Failed(error) => reporter.emit(|| TelemetryEvent::Failed {
                 error: error.clone(),
             }),
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Event, NodeReporter, Series, Telemetry};
+use super::{NodeReporter, Series, Telemetry, TelemetryEvent};
 use crate::engine::Engine;
 use crate::sync::wake::postpone;
 use crate::types::Timestamp;
@@ -110,9 +110,9 @@ impl NodeReporter {
             let seconds = lag.as_secs_f64();
             self.emit(|| {
                 if is_stalled {
-                    Event::CommitsStalled { seconds }
+                    TelemetryEvent::CommitsStalled { seconds }
                 } else {
-                    Event::CommitsResumed {}
+                    TelemetryEvent::CommitsResumed {}
                 }
             });
         }

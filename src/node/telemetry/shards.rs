@@ -1,6 +1,6 @@
 //! The shards on a node, and their moves.
 
-use super::{Event, Series, Telemetry};
+use super::{Series, Telemetry, TelemetryEvent};
 use crate::routing::{ShardMap, ShardState, Span};
 
 /// How a shard has come to a node, or has left it.
@@ -44,7 +44,7 @@ impl Telemetry {
         if (open, frozen) != (were_open, were_frozen) {
             reporter.add(Series::OpenShards, open - were_open);
             reporter.add(Series::FrozenShards, frozen - were_frozen);
-            reporter.emit(|| Event::ShardsChanged {
+            reporter.emit(|| TelemetryEvent::ShardsChanged {
                 span: span.clone(),
                 open,
                 frozen,
@@ -69,10 +69,10 @@ impl Telemetry {
             let (span, kind) = (span.clone(), series.label());
             match how {
                 ShardMovement::TakenOver | ShardMovement::Lost => {
-                    Event::ShardFailedOver { span, kind }
+                    TelemetryEvent::ShardFailedOver { span, kind }
                 }
                 ShardMovement::Sent | ShardMovement::Received | ShardMovement::Cancelled => {
-                    Event::ShardMoved { span, kind }
+                    TelemetryEvent::ShardMoved { span, kind }
                 }
             }
         });
